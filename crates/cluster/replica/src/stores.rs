@@ -115,6 +115,15 @@ impl Stores {
         self.synced(Waiter::Background).await
     }
 
+    /// Returns once the unlogged writes up to now are on disk too. That takes a flush, so the caller must hold no lock.
+    ///
+    /// # Errors
+    /// The flush has failed.
+    pub async fn checkpoint(&self) -> Result<(), Error> {
+        let disk = Arc::clone(&self.disk);
+        self.syncer.on_disk(move || disk.checkpoint()).await.map_err(stored)
+    }
+
     async fn synced(&self, waiter: impl FnOnce(oneshot::Sender<()>) -> Waiter) -> Result<(), Error> {
         let (done, is_done) = oneshot::channel();
         self.syncer.wait(waiter(done));

@@ -17,7 +17,7 @@ pub(crate) async fn run(shard: Arc<Shard>) {
     while !shard.has_ended() {
         shard.wake_filler.notified().await;
         // After a failure, the next tick begins again.
-        while fetch(&shard).await == Ok(true) {}
+        while checkpoint(&shard).await.is_ok() && fetch(&shard).await == Ok(true) {}
     }
 }
 
@@ -34,6 +34,16 @@ pub(crate) async fn serve(
     });
     let late = |_| Error::unavailable("other background work came first; ask again");
     tokio::time::timeout(local.timeouts.request * PAGE_TIMEOUTS, page).await.map_err(late)?
+}
+
+/// Makes the records durable if the replica waits for that, as before its log begins again.
+async fn checkpoint(shard: &Shard) -> Result<(), Error> {
+    let Some(applied) = shard.with(|replica, _| Ok(replica.begin_checkpoint()))? else { return Ok(()) };
+    shard.host.local.stores.checkpoint().await?;
+    shard.with(|replica, _| {
+        replica.end_checkpoint(applied);
+        Ok(())
+    })
 }
 
 /// Returns whether a page was stored.

@@ -29,6 +29,7 @@ pub(crate) enum Event {
     HeardSleeping(NodeId, EntryId),
     Sum(Sum),
     Polled(Vec<slipring_shard::PolledLog>),
+    NoticePauseEnded,
     Disconnected(NodeId),
     /// The waiter that a change of this key has woken was gone.
     Unwoken(Bytes),

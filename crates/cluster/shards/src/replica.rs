@@ -98,6 +98,7 @@ pub(crate) struct Replica {
 pub(crate) struct Stepped {
     pub(crate) sync: Option<SyncKind>,
     pub(crate) has_more: bool,
+    pub(crate) are_notices_paused: bool,
 }
 
 /// Whether a sync also waits for the mark of the WAL.
@@ -170,10 +171,14 @@ impl Replica {
         self.send(ctx);
         self.follow_role(ctx, &mut answers);
         // The only voter confirms its own rounds at once.
-        has_more |= self.answer_confirmed(ctx, &mut answers);
+        has_more |= self.answer_confirmed(ctx, &mut answers) && ctx.shard.queues.lock().waiting() > 0;
         self.fall_asleep(ctx);
         let kind = if self.raft.needs_marked_sync() { SyncKind::Marked } else { SyncKind::Plain };
-        Ok(Stepped { sync: self.raft.begin_sync().then_some(kind), has_more })
+        Ok(Stepped {
+            sync: self.raft.begin_sync().then_some(kind),
+            has_more,
+            are_notices_paused: self.raft.are_commit_notices_paused(),
+        })
     }
 
     /// Ends the lead, before the replica is dropped.
@@ -235,6 +240,7 @@ impl Replica {
             Event::Raft(_, Envelope { message: Message::Restart(_), .. }) if !self.is_checkpointed() => {
                 self.request_checkpoint(ctx);
             }
+            Event::NoticePauseEnded => self.input(Input::NoticePauseEnded),
             Event::Polled(answers) => self.input(Input::Polled(answers)),
             Event::Raft(from, envelope) => self.input(Input::Received(from, envelope)),
             Event::Disconnected(node) => self.input(Input::Disconnected(node)),

@@ -232,7 +232,7 @@ impl Shard {
         let view = local.view();
         let bucket = &view.bucket(self.id.bucket)?.bucket;
         // The orders of a leader follow changes that are not committed.
-        if slot.replica.as_ref().is_some_and(Replica::is_proposaling) && request.is_search() {
+        if slot.replica.as_ref().is_some_and(Replica::has_pending_proposal) && request.is_search() {
             return None;
         }
         let revision = *self.revision.borrow();

@@ -1,10 +1,14 @@
 //! The log and the state of a replica, as records of the disk engine.
 //!
 //! They are in a bucket of their own, with the number of the strong bucket and the highest bit set. The position of an entry has
-//! the shard in its top six bits, and the index below. Index 0 has the two records of the state. Each record is a byte of
+//! the shard in its top six bits, and the index below. Index 0 has the records of the state. Each record is a byte of
 //! version, and then postcard. So all shards of a node share one sync, and their logs are encrypted and checked as all records are.
 //!
-//! Invariant: the engine loses only its last batches, so no later write is on disk without an earlier one.
+//! The engine keeps entries only in its WAL. [`Applied`] changes with the records in unlogged batches, so a crash takes both back to
+//! the last flush.
+//!
+//! Invariant: the WAL has every entry after the flushed [`Applied`]. So applied entries leave the log only in an unlogged batch, or
+//! after a checkpoint.
 
 use std::ops::RangeInclusive;
 
@@ -21,6 +25,7 @@ const VERSION: u8 = 1;
 const INDEX_BITS: u32 = 58;
 const STATE: &[u8] = b"state";
 const APPLIED: &[u8] = b"applied";
+const RECOVERY: &[u8] = b"recovery";
 
 /// The part of the state that rarely changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +47,15 @@ pub(crate) struct Applied {
     pub(crate) totals: Totals,
     /// No entry before this index is stored.
     pub(crate) kept_from: u64,
+}
+
+/// The part of the state that only a start reads. Logs of 0.1.2 lack it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Recovery {
+    /// A start applies the entries up to this one again. The only voter does not update it, because its whole log is committed.
+    pub(crate) commit: EntryId,
+    /// So many torn tails of the WAL are known to have left this log without a gap in its committed entries.
+    pub(crate) settled_tails: u64,
 }
 
 /// The place of one replica's log.
@@ -70,6 +84,29 @@ impl Store {
     pub(crate) fn state(self, engine: &dyn Engine) -> Result<(State, Applied), Error> {
         let both = self.read(engine, 0, STATE)?.zip(self.read(engine, 0, APPLIED)?);
         both.ok_or_else(|| Error::new(ErrorKind::Corrupt, "the state of the replica is missing"))
+    }
+
+    pub(crate) fn recovery(self, engine: &dyn Engine) -> Result<Recovery, Error> {
+        Ok(self.read(engine, 0, RECOVERY)?.unwrap_or_default())
+    }
+
+    /// The first index that the records may lack, if a damaged log can still tell.
+    pub(crate) fn first_unapplied(self, engine: &dyn Engine) -> Option<u64> {
+        if let Ok(Some(applied)) = self.read::<Applied>(engine, 0, APPLIED) {
+            return Some(applied.id.index + 1);
+        }
+        // Entries may be applied twice, if all later ones follow. So this is the start of the last run without a gap.
+        let (bucket, positions) = self.places();
+        let mut first = None;
+        let mut next = 0;
+        let visit = &mut |position: Position, _: &[u8], record: Option<&[u8]>| {
+            let index = position.0 - positions.start().0;
+            first = record.and(first.filter(|_| index == next).or(Some(index)));
+            next = index + 1;
+            true
+        };
+        engine.scan(bucket, self.at(1, &[]).position..=*positions.end(), None, visit).ok()?;
+        first
     }
 
     pub(crate) fn entry(self, engine: &dyn Engine, index: u64) -> Result<Option<Entry>, Error> {
@@ -104,6 +141,14 @@ impl Batch {
         self.put(0, APPLIED, applied, 64);
     }
 
+    pub(crate) fn recovery(&mut self, recovery: &Recovery) {
+        self.put(0, RECOVERY, recovery, 32);
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.records.is_empty()
+    }
+
     pub(crate) fn entry(&mut self, entry: &Entry) {
         self.put(entry.id.index, &[], entry, entry.size() as usize);
     }
@@ -119,7 +164,11 @@ impl Batch {
     }
 
     pub(crate) fn apply(&self, engine: &dyn Engine) -> Result<(), Error> {
-        if self.records.is_empty() { Ok(()) } else { engine.apply(&self.writes()).map_err(stored) }
+        if self.is_empty() { Ok(()) } else { engine.apply(&self.writes()).map_err(stored) }
+    }
+
+    pub(crate) fn apply_unlogged(&self, engine: &dyn Engine) -> Result<(), Error> {
+        engine.apply_unlogged(&self.writes()).map_err(stored)
     }
 
     fn put(&mut self, index: u64, key: &'static [u8], value: &impl Serialize, bytes: usize) {

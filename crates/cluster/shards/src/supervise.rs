@@ -12,12 +12,16 @@ use slipring_tasks::{block_in_place, let_others_run, lock, warn_limited};
 use tokio::sync::oneshot;
 
 use crate::generations::{Note, Stage};
-use crate::replica::{Replica, ReplicaContext, Stepped};
+use crate::poll;
+use crate::queues::Event;
+use crate::replica::{Replica, ReplicaContext, Stepped, SyncKind, salvage_entries};
 use crate::shard::{Report, Shard, Slot};
 use crate::store::{Applied, State, Store};
 
 /// The rest after a failure.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
+/// The followers of a busy shard may learn of its last commit so much later, which saves a message to each for every entry.
+const NOTICE_PAUSE: Duration = Duration::from_millis(5);
 
 /// Supervises the shard until its bucket is deleted and its records are gone.
 pub(crate) async fn run(shard: Arc<Shard>) {
@@ -88,6 +92,11 @@ async fn begin(shard: &Shard, view: &View, last: Option<Note>) -> Result<(), Err
         last.generation + u64::from(!Mutant::ReuseRaftId.is_planted())
     });
     if last.is_some() {
+        if let Some(ctx) = ReplicaContext::of(shard, view) {
+            block_in_place(|| salvage_entries(&ctx));
+        }
+        // Without its log, the changes of the last generation must be on disk.
+        local.stores.checkpoint().await?;
         local.stores.remove_range(Disk, store.places(), || true).await?;
     }
     let missing = (!is_founding).then(|| id.range());
@@ -101,7 +110,7 @@ async fn begin(shard: &Shard, view: &View, last: Option<Note>) -> Result<(), Err
     });
     batch.applied(&Applied::default());
     batch.apply(local.stores.disk.as_ref())?;
-    sync(shard).await.map_err(|_| not_synced())?;
+    sync(shard, SyncKind::Marked).await.map_err(|_| not_synced())?;
     shard.host.generations.set(id, Some(Note { generation, stage: Stage::Active }))
 }
 
@@ -126,7 +135,14 @@ async fn live(shard: &Shard, generation: u64) -> Result<(), Error> {
         }
         opened => opened?,
     }
-    let served = serve(shard).await;
+    let served = {
+        let mut serving = std::pin::pin!(serve(shard));
+        tokio::select! {
+            biased;
+            served = &mut serving => served,
+            () = poll::run(shard) => serving.await,
+        }
+    };
     shard.queues.lock().events = None;
     let replica = lock(&shard.slot).replica.take();
     replica.into_iter().for_each(|replica| replica.close(shard, &host.local.view()));
@@ -143,9 +159,13 @@ fn open(shard: &Shard, generation: u64) -> Result<(), Error> {
 
 async fn serve(shard: &Shard) -> Result<(), Error> {
     let (mut syncing, mut is_synced) = (None, false);
-    while let Some(Stepped { must_sync, has_more }) = step(shard, is_synced)? {
-        if must_sync {
-            syncing = Some(sync(shard));
+    let mut notice_pause = None;
+    while let Some(Stepped { sync: kind, has_more, are_notices_paused }) = step(shard, is_synced)? {
+        if are_notices_paused && notice_pause.is_none() {
+            notice_pause = Some(Box::pin(tokio::time::sleep(NOTICE_PAUSE)));
+        }
+        if let Some(kind) = kind {
+            syncing = Some(sync(shard, kind));
         }
         if has_more {
             shard.wake_replica.notify_one();
@@ -154,6 +174,11 @@ async fn serve(shard: &Shard) -> Result<(), Error> {
         is_synced = tokio::select! {
             biased;
             Some(synced) = OptionFuture::from(syncing.as_mut()) => synced.map(|()| true).map_err(|_| not_synced())?,
+            Some(()) = OptionFuture::from(notice_pause.as_mut()) => {
+                notice_pause = None;
+                shard.post(Event::NoticePauseEnded);
+                false
+            }
             () = shard.wake_replica.notified() => false,
         };
         if is_synced {
@@ -189,16 +214,19 @@ fn publish(shard: &Shard, slot: &mut Slot) {
     slot.is_readable = replica.is_readable();
     // An entry that is not applied was not acknowledged, unless it is from before the start.
     let is_current = slot.is_only_copy || applied == raft.log().last();
-    slot.is_only_copy = slot.is_readable && is_current && raft.log().voters().members == [raft.me()];
+    slot.is_only_copy = slot.is_readable && is_current && raft.is_only_voter();
     *shard.report.lock() = replica.report();
     shard
         .revision
         .send_if_modified(|revision| std::mem::replace(revision, totals.revision) != totals.revision);
 }
 
-fn sync(shard: &Shard) -> oneshot::Receiver<()> {
+fn sync(shard: &Shard, kind: SyncKind) -> oneshot::Receiver<()> {
     let (done, synced) = oneshot::channel();
-    shard.host.local.stores.syncer.wait(Waiter::Client(done));
+    shard.host.local.stores.syncer.wait(match kind {
+        SyncKind::Plain => Waiter::Client(done),
+        SyncKind::Marked => Waiter::Marked(done),
+    });
     synced
 }
 
@@ -221,6 +249,6 @@ async fn remove_records(shard: &Shard) -> Result<bool, Error> {
         known.bucket.replace_range(id.range(), &[], &[])?;
         known.bucket.recount_within(&id.range());
     }
-    local.stores.syncer.mark_dirty();
-    local.stores.next_sync().await.map(|()| true)
+    // A sync would leave out the records that entries have removed.
+    local.stores.checkpoint().await.map(|()| true)
 }

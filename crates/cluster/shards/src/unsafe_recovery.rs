@@ -17,6 +17,7 @@ use slipring_shard::{EntryId, Member};
 use slipring_wire::OwnShard;
 
 use crate::message::Body;
+use crate::replica::Replica;
 use crate::shard::{Report, Shard};
 
 const PATIENCE: Duration = Duration::from_millis(900);
@@ -58,13 +59,20 @@ pub(crate) async fn attempt(shard: Arc<Shard>) -> Result<(), Error> {
         term: heard.iter().map(|id| id.term).fold(highest(|own| own.term), u64::max),
         index: heard.iter().map(|id| id.index).fold(highest(|own| own.last), u64::max),
     };
-    shard.with(|replica, ctx| {
-        // A leader may have appeared during the questions.
-        if replica.raft.log().last() != (EntryId { term: before.1, index: before.0.last })
-            || shard.leader().is_some()
-        {
-            return Ok(());
+    // A leader may appear during the questions, or during the checkpoint.
+    let check_leaderless = |replica: &Replica| {
+        let is_unchanged = replica.raft.log().last() == EntryId { term: before.1, index: before.0.last };
+        if is_unchanged && shard.leader().is_none() {
+            Ok(())
+        } else {
+            Err(Error::unavailable("the shard has a leader"))
         }
+    };
+    shard.with(|replica, ctx| check_leaderless(replica).and_then(|()| replica.commit_alone(ctx)))?;
+    // The new log cannot repeat the changes that are only in memory.
+    host.local.stores.checkpoint().await?;
+    shard.with(|replica, ctx| {
+        check_leaderless(replica)?;
         tracing::error!(
             bucket = %ctx.bucket.name,
             shard = shard.id.number,

@@ -87,6 +87,8 @@ pub enum Input {
     Suspended,
     /// These nodes have answered a poll of a replica that [is in doubt](Raft::is_in_doubt).
     Polled(Vec<PolledLog>),
+    /// The [pause of commit notices](Raft::are_commit_notices_paused) is over.
+    NoticePauseEnded,
 }
 
 /// A task for the owner.
@@ -212,6 +214,7 @@ impl Raft {
             }
             Input::Examined(health) => self.health = health,
             Input::Suspended => self.step_down(),
+            Input::NoticePauseEnded => self.resume_commit_notices(),
             Input::Polled(answers) => self.polled(&answers),
         }
         self.settle_doubt();

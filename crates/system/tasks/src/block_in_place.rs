@@ -127,6 +127,11 @@ pub fn access_disk<R>(access: impl FnOnce() -> R) -> R {
     if SLOWNESS.is_high() {
         return block_in_place(access);
     }
+    keep_tasks(access)
+}
+
+/// Runs an access on this thread, in such a way that another one can take its tasks if the disk hangs.
+pub(crate) fn keep_tasks<R>(access: impl FnOnce() -> R) -> R {
     let keeps_tasks = AT_DISK.compare_exchange(0, 1, Ordering::Relaxed, Ordering::Relaxed).is_ok() || {
         let others = threads().saturating_sub(1);
         let enter =

@@ -1,6 +1,6 @@
 //! Applies committed entries to the records, answers their jobs, and shortens the log.
 //!
-//! Invariant: the changes of an entry and the note that it is applied are one batch.
+//! Invariant: the changes of an entry, the note that it is applied and the removal of old entries are one unlogged batch.
 
 use slipring_model::{Error, Room, limits, record_name};
 use slipring_replica::{Refusal, changes};
@@ -61,8 +61,9 @@ impl Replica {
             if !has_more || self.raft.log().bytes_between(began, applied) >= STEP_BYTES {
                 return Ok(has_more);
             }
-            match self.apply_next(ctx) {
-                Ok(id) => self.answer_entry(ctx, id, answers),
+            let entry = self.entry(ctx, applied + 1).expect("entries stay in memory until they are applied");
+            match self.apply_entry(ctx, &entry) {
+                Ok(()) => self.answer_entry(ctx, entry.id, answers),
                 // The next view has the split bucket, and the next tick uses it.
                 Err(Refusal::Stale) => return Ok(false),
                 Err(Refusal::Failed(error)) => return Err(error),
@@ -70,9 +71,9 @@ impl Replica {
         }
     }
 
-    fn apply_next(&mut self, ctx: &ReplicaContext<'_>) -> Result<EntryId, Refusal> {
-        let index = self.raft.applied().0.index + 1;
-        let entry = self.entry(ctx, index).expect("entries stay in memory until they are applied");
+    /// Applies the entry after the applied one.
+    pub(super) fn apply_entry(&mut self, ctx: &ReplicaContext<'_>, entry: &Entry) -> Result<(), Refusal> {
+        let index = entry.id.index;
         self.compact(ctx);
         let (mut batch, kept_from) = (self.store.batch(), self.raft.log().base().index);
         batch.remove(self.kept_from..kept_from);
@@ -87,11 +88,14 @@ impl Replica {
                 &[]
             }
         };
-        let (ticks, apply) = (ticks_for(&entry), || ctx.bucket.apply(changes, &batch.writes()));
+        let ticks = ticks_for(entry);
+        let mut apply = || {
+            let spliced = self.resolve_splices(ctx, entry.id, changes)?;
+            ctx.bucket.apply(changes, &spliced, &batch.writes())
+        };
         if ticks > 0 { block_in_place(apply) } else { apply() }?;
         // The followers hear of the commit only after this step.
         self.raft.excuse_silence(ticks);
-        ctx.local.stores.syncer.mark_dirty();
         self.kept_from = kept_from;
         // A restore skips revisions. The index must see that gap, so that even the watchers of quiet keys get their error.
         let before = match changes::each(changes).next() {
@@ -111,7 +115,7 @@ impl Replica {
             .pop_front_if(|entry| log.bytes_between(entry.id.index - 1, index) > tail_bytes)
             .is_some()
         {}
-        Ok(entry.id)
+        Ok(())
     }
 
     /// Compacts the log without a new entry. If the log itself has filled the disk, no write would bring one.
@@ -124,8 +128,7 @@ impl Replica {
         let mut batch = self.store.batch();
         batch.remove(self.kept_from..kept_from);
         batch.applied(&Applied { kept_from, ..self.applied() });
-        batch.apply(ctx.disk())?;
-        ctx.local.stores.syncer.mark_dirty();
+        batch.apply_unlogged(ctx.disk())?;
         self.kept_from = kept_from;
         Ok(())
     }
@@ -134,7 +137,7 @@ impl Replica {
         let (log, shards) = (self.raft.log(), u64::from(ctx.shard.id.of));
         let (entries, bytes) =
             (ctx.shard.host.log_entries / shards, (limits::SHARD_LOG_BYTES / shards).max(LOG_BYTES_MIN));
-        // Each pop logs a whole page. So on a full disk, a log that may still grow would use up the room of the consumers.
+        // Each pop adds an entry. So on a full disk, a log that may still grow would use up the room of the consumers.
         let bytes = match ctx.disk().room(0) {
             Room::Ample => bytes,
             Room::Scarce | Room::Spent => {

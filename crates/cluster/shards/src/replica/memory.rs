@@ -5,10 +5,11 @@
 
 use slipring_requests::Held;
 
+use super::splices::OwnSplices;
 use super::{Replica, ReplicaContext};
 
-/// The memory of one entry in the index of a log.
-pub(super) const INDEX_ENTRY_BYTES: u64 = 64;
+/// The memory of one entry in the index of a log, and in that of the WAL.
+pub(super) const INDEX_ENTRY_BYTES: u64 = 128;
 
 /// An entry is copied into a batch for the store, and into messages.
 const COPIES_OF_ENTRY: usize = 2;
@@ -36,7 +37,10 @@ impl Replica {
         let before_tail = self.tail.front().map_or(applied, |entry| entry.id.index.saturating_sub(1));
         let index_bytes = (log.last().index - log.base().index) * INDEX_ENTRY_BYTES;
         self.memory.history.set((index_bytes + log.bytes_between(before_tail, applied)) as usize);
-        self.memory.unapplied.set(COPIES_OF_ENTRY * log.bytes_between(applied, log.last().index) as usize);
+        let spliced_bytes = self.own_splices.as_ref().map_or(0, OwnSplices::bytes);
+        self.memory
+            .unapplied
+            .set(spliced_bytes + COPIES_OF_ENTRY * log.bytes_between(applied, log.last().index) as usize);
     }
 }
 

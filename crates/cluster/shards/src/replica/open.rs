@@ -6,11 +6,11 @@ use slipring_model::{Error, ErrorKind};
 use slipring_shard::{Base, Log, Member, Raft};
 
 use super::{Replica, ReplicaContext};
-use crate::store::Store;
+use crate::store::{Applied, Store};
 
 impl Replica {
     /// # Errors
-    /// `Corrupt`: its vote is lost, or an entry that it has not applied. Otherwise, a later attempt may work.
+    /// `Corrupt`: its vote is lost, or an entry after the last flush. Otherwise, a later attempt may work.
     pub(crate) fn open(ctx: &ReplicaContext<'_>, generation: u64) -> Result<Self, Error> {
         let (store, disk) = (Store(ctx.shard.id), ctx.disk());
         let (state, applied) = store.state(disk)?;
@@ -26,13 +26,11 @@ impl Replica {
         for entry in older {
             log.extend_back(&entry, std::mem::replace(&mut size, entry.size()));
         }
-        let mut tail = VecDeque::new();
         while let Some(entry) = store.entry(disk, log.last().index + 1)? {
             if entry.id.index != log.last().index + 1 {
                 return Err(Error::new(ErrorKind::Corrupt, "an entry of the log is in the wrong place"));
             }
             log.push(&entry);
-            tail.push_back(entry);
         }
         let seed = u64::from_le_bytes(ctx.local.peering.own.entropy.bytes());
         let is_whole = state.missing.is_none() && applied.id.index >= state.whole_at;
@@ -43,17 +41,24 @@ impl Replica {
         if is_damaged {
             raft.skip_damage(0);
         }
-        Ok(Self {
+        let recovery = store.recovery(disk)?;
+        if recovery.settled_tails != disk.torn_tails() {
+            raft.doubt_tail();
+        }
+        let mut replica = Self {
             raft,
             store,
             effects: Vec::new(),
             outbox: Vec::new(),
-            tail,
+            tail: VecDeque::new(),
             memory: super::memory::LogMemory::new(ctx),
             missing: state.missing,
             whole_at: state.whole_at,
             kept_from: applied.kept_from,
             is_state_changed: false,
+            recovery,
+            checkpointed: Applied::default(),
+            wants_checkpoint: false,
             differing: None,
             uncounted: (!is_whole).then(|| ctx.range()),
             sum: None,
@@ -63,8 +68,11 @@ impl Replica {
             epoch: 0,
             target: Vec::new(),
             leading: None,
+            own_splices: None,
             heard_time: None,
             failure: None,
-        })
+        };
+        replica.replay(ctx)?;
+        Ok(replica)
     }
 }

@@ -3,8 +3,8 @@
 //! A new replica, one that has fallen out of the leader's log, a damaged record and a range that differs are all mended so. The
 //! replica goes on to follow the log while it fetches, and it continues after a restart or with another leader.
 //!
-//! Invariant: a page is stored only if it is not older than the replica's applied entry. Entries have whole records, so applying
-//! them again on a newer page ends in the same state.
+//! Invariant: a page is stored only if it is not older than the replica's applied entry. Applying entries again on a newer page
+//! ends in the same state, because a splice skips a newer record, and a whole record takes it back to where the later splices apply.
 
 use std::ops::RangeInclusive;
 
@@ -113,36 +113,47 @@ impl Replica {
         let ((log, positions), mut batch) = (self.store.places(), self.store.batch());
         if overlap(part.within(log), &positions).is_some() {
             self.raft.skip_damage(u64::MAX);
+            batch.remove(self.tail.iter().map(|entry| entry.id.index));
             self.tail.iter().for_each(|entry| batch.entry(entry));
-            batch.applied(&self.applied());
+            batch.recovery(&self.recovery);
+            // This note must not outlast its records. The engine flushes both before it drops the table.
+            let mut unlogged = self.store.batch();
+            unlogged.applied(&self.applied());
+            unlogged.apply_unlogged(ctx.disk()).inspect_err(|error| self.failure = Some(error.clone()))?;
         }
         batch.state(&self.state());
         batch.apply(ctx.disk()).inspect_err(|error| self.failure = Some(error.clone()))
     }
 
-    /// Makes this replica the only voter, with the records and the entries that it has.
+    /// Applies the whole log, as the first step of an unsafe recovery.
+    pub(crate) fn commit_alone(&mut self, ctx: &ReplicaContext<'_>) -> Result<(), Error> {
+        self.raft.commit_alone();
+        self.paused_ticks = 0;
+        let applied = (|| {
+            while self.apply(ctx, &mut ctx.shard.answers())? {}
+            if self.raft.applied().0 != self.raft.log().last() {
+                return Err(Error::unavailable("the partitions were just split"));
+            }
+            Ok(())
+        })();
+        applied.inspect_err(|error| self.failure = Some(error.clone()))
+    }
+
+    /// Makes this replica the only voter, with the records that it has. A checkpoint must have followed [`Replica::commit_alone`].
     pub(crate) fn take_over_alone(
         &mut self,
         ctx: &ReplicaContext<'_>,
         beyond: EntryId,
         revision: u64,
     ) -> Result<(), Error> {
-        self.raft.commit_alone();
-        self.paused_ticks = 0;
-        let stored = (|| {
-            while self.apply(ctx, &mut ctx.shard.answers())? {}
-            if self.raft.applied().0 != self.raft.log().last() {
-                return Err(Error::unavailable("the partitions were just split"));
-            }
-            self.raft.take_over_alone(beyond, revision, &mut self.effects);
-            let mut batch = self.take_effects(ctx);
-            // In the same batch: after a crash, the only voter could never fetch the records that a new log lacks.
-            (self.missing, self.whole_at) = (None, 0);
-            batch.state(&self.state());
-            self.examine(ctx);
-            batch.apply(ctx.disk())
-        })();
-        stored.inspect_err(|error| self.failure = Some(error.clone()))
+        self.raft.take_over_alone(beyond, revision, &mut self.effects);
+        let mut batch = self.take_effects(ctx);
+        // In the same batch: after a crash, the only voter could never fetch the records that a new log lacks.
+        self.missing = None;
+        self.whole_at = 0;
+        batch.state(&self.state());
+        self.examine(ctx);
+        batch.apply(ctx.disk()).inspect_err(|error| self.failure = Some(error.clone()))
     }
 
     pub(super) fn range_to_fetch(&self, ctx: &ReplicaContext<'_>) -> Option<RangeInclusive<Position>> {

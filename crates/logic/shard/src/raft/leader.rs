@@ -40,6 +40,7 @@ pub(super) struct Leading {
     pub(super) successor: Option<(NodeId, u32)>,
     /// Whether the successor was asked since the last tick.
     pub(super) has_asked_successor: bool,
+    are_commit_notices_paused: bool,
 }
 
 struct TimedRound {
@@ -111,6 +112,19 @@ impl Raft {
         }
     }
 
+    /// Whether the leader has sent a message only for its commit index. It sends no other such notice until the owner resumes
+    /// them, because under load the next entry carries that index.
+    #[must_use]
+    pub fn are_commit_notices_paused(&self) -> bool {
+        matches!(&self.role, Role::Leader(leading) if leading.are_commit_notices_paused)
+    }
+
+    pub(super) fn resume_commit_notices(&mut self) {
+        if let Role::Leader(leading) = &mut self.role {
+            leading.are_commit_notices_paused = false;
+        }
+    }
+
     /// The nodes that get the leader's entries.
     pub fn followers(&self) -> impl Iterator<Item = NodeId> {
         let peers = if let Role::Leader(leading) = &self.role { Some(&leading.peers) } else { None };
@@ -142,6 +156,7 @@ impl Raft {
             ticks: 0,
             successor: None,
             has_asked_successor: false,
+            are_commit_notices_paused: false,
         });
         self.track_peers();
         self.append_own(self.log.totals(), Body::Empty, effects);
@@ -293,6 +308,7 @@ impl Raft {
     pub(super) fn replicate(&mut self, effects: &mut Vec<Effect>) {
         let Self { role: Role::Leader(leading), log, commit, .. } = self else { return };
         let (news, (term, generation)) = ((leading.round, *commit), (self.vote.term, self.me.generation));
+        let may_notify = !leading.are_commit_notices_paused;
         for (node, peer) in &mut leading.peers {
             if peer.next <= log.base().index {
                 (peer.next, peer.is_streaming) = (log.base().index + 1, false);
@@ -300,8 +316,11 @@ impl Raft {
             while let Some((previous, _)) = log.at(peer.next - 1) {
                 let is_open = peer.is_streaming && peer.health.has_room && peer.next <= log.last().index;
                 let is_open = is_open && log.bytes_between(peer.synced, previous.index) < WINDOW_BYTES;
-                if !is_open && peer.told == news && !peer.must_probe {
-                    break;
+                if !is_open && peer.told.0 == leading.round && !peer.must_probe {
+                    if peer.told == news || !may_notify {
+                        break;
+                    }
+                    leading.are_commit_notices_paused = true;
                 }
                 let entries = is_open.then(|| peer.next..=log.run_end(peer.next, MESSAGE_BYTES));
                 peer.next = entries.as_ref().map_or(peer.next, |entries| entries.end() + 1);

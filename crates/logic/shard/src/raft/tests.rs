@@ -38,6 +38,20 @@ fn groups_stay_safe_under_faults_and_reach_their_target() {
 }
 
 #[test]
+fn commit_index_of_a_busy_leader_travels_with_its_next_entry() {
+    let mut group = Group::found(1, &[0, 1, 2]);
+    group.run(5);
+    for lag in [0, 1, 1] {
+        let id = group.propose(0).expect("the leader accepts changes");
+        group.drain();
+        assert_eq!(group.raft(1).commit(), id.index - lag);
+    }
+    group.input(0, Input::NoticePauseEnded);
+    group.drain();
+    assert_eq!(group.raft(1).commit(), group.raft(0).commit());
+}
+
+#[test]
 fn leader_that_is_cut_off_confirms_no_round() {
     let mut group = Group::found(1, &[0, 1, 2]);
     group.run(5);

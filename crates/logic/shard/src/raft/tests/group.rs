@@ -254,10 +254,27 @@ impl Group {
                 } else if let Some(nth) = self.network.iter().position(|packet| packet.due_ms <= self.now_ms)
                 {
                     self.deliver(nth);
+                } else if let Some(at) =
+                    self.hosts.iter().position(|host| host.raft.are_commit_notices_paused())
+                {
+                    self.input(at, Input::NoticePauseEnded);
                 } else {
                     break;
                 }
             }
+        }
+    }
+
+    /// Completes all syncs and messages, without any timer.
+    pub(super) fn drain(&mut self) {
+        loop {
+            for at in 0..NODES {
+                self.sync(at);
+            }
+            if self.network.is_empty() {
+                return;
+            }
+            self.deliver(0);
         }
     }
 

@@ -24,12 +24,18 @@ impl<'a> Buffer<'a> {
 
     pub(crate) fn push(&mut self, bytes: &[u8]) -> Outcome<()> {
         self.call.run.work(1 + bytes.len() / 16)?;
-        let missing = (self.bytes.len() + bytes.len()).saturating_sub(self.held_bytes);
-        if missing > 0 {
-            self.hold(missing + HELD_BYTES_STEP)?;
-        }
+        self.hold_up_to(self.bytes.len() + bytes.len())?;
         self.bytes.extend_from_slice(bytes);
         Ok(())
+    }
+
+    /// Makes sure that at least so many bytes are counted.
+    #[inline]
+    pub(crate) fn hold_up_to(&mut self, bytes: usize) -> Outcome<()> {
+        match bytes.saturating_sub(self.held_bytes) {
+            0 => Ok(()),
+            missing => self.hold(missing + HELD_BYTES_STEP),
+        }
     }
 
     /// Counts memory until the buffer is dropped.

@@ -8,12 +8,14 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use mlua::{Lua, LuaOptions, RegistryKey, StdLib, Table, Value};
+use mlua::{Lua, LuaOptions, LuaString, RegistryKey, StdLib, Table, Value};
 
 use crate::globals::Globals;
 use crate::host::{Host, Invocation, Stopped};
-use crate::limits::{CACHE_BYTES_MAX, CACHE_CHUNKS_MAX, IDLE_BYTES_MAX, IDLE_FREE_BYTES, MEMORY_BYTES_MAX};
-use crate::native::{VALUE_WORK, describe, until_zero, with_small_input};
+use crate::limits::{
+    CACHE_BYTES_MAX, CACHE_CHUNKS_MAX, IDLE_BYTES_MAX, IDLE_FREE_BYTES, MEMORY_BYTES_MAX, STRING_BYTES,
+};
+use crate::native::{VALUE_WORK, describe, until_zero};
 use crate::registration::Registered;
 use crate::resp_writer::Writer;
 use crate::run::{Fault, Outcome, Run};
@@ -34,8 +36,8 @@ pub fn limit_idle_states(bytes: usize) {
 
 /// The text of an error is cut to this length.
 const ERROR_BYTES_MAX: usize = 1 << 20;
-/// The memory of a string in a table, besides its bytes.
-const STRING_BYTES: usize = 64;
+/// The memory of the field names, such as `err`, that are looked up in the result of a script.
+const FIELD_NAME_BYTES: usize = 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
@@ -182,14 +184,14 @@ impl Engine {
         random::seed(&self.run, invocation.seed);
         let result = self.hosted(host, longest, || {
             let input = || Ok((self.strings(invocation.keys)?, self.strings(invocation.arguments)?));
-            let count = invocation.keys.len() + invocation.arguments.len();
             let words = invocation.keys.iter().chain(invocation.arguments);
-            self.run.cover(&self.lua, words.map(|word| word.len() + STRING_BYTES).sum())?;
-            let (keys, arguments) = with_small_input(&self.lua, count.saturating_mul(longest + 1), input)?;
+            let input_bytes = words.map(|word| word.len() + STRING_BYTES).sum();
+            self.run.cover(&self.lua, input_bytes)?;
+            let (keys, arguments) = self.run.convert(&self.lua, input_bytes, input)?;
             let result = task(keys, arguments)?;
             let mut writer = Writer::new(&self.lua, &self.run, invocation, reply);
             match result {
-                Ok(value) => writer.value(&value, 0),
+                Ok(value) => self.run.convert(&self.lua, FIELD_NAME_BYTES, || writer.value(&value, 0)),
                 Err(text) => writer.line(b'-', &text),
             }
         });
@@ -252,11 +254,11 @@ impl Engine {
     }
 
     fn strings(&self, items: &[Bytes]) -> Outcome<Table> {
-        let table = self.lua.create_table_with_capacity(items.len(), 0)?;
-        for (index, item) in items.iter().enumerate() {
-            self.run.work(VALUE_WORK + item.len() / 16)?;
-            table.raw_seti(index + 1, self.lua.create_string(item)?)?;
-        }
-        Ok(table)
+        // After a stop, the table ends early and is dropped.
+        let items = items
+            .iter()
+            .map(|item| self.run.work(VALUE_WORK + item.len() / 16).is_ok().then(|| LuaString::wrap(item)));
+        let table = self.lua.create_sequence_from(items)?;
+        self.run.work(0).map(|()| table)
     }
 }

@@ -26,7 +26,8 @@ pub(crate) fn install(module: &Module<'_>, settings: &Rc<Cell<Settings>>) -> mlu
     let current = Rc::clone(settings);
     module.define("decode", move |call| {
         check_one_argument(call)?;
-        Ok(vec![decoder::decode(call, current.get(), &call.string(1)?.as_bytes())?])
+        let input = call.string(1)?.as_bytes();
+        Ok(vec![call.decode(&input, || decoder::decode(call, current.get(), &input))?])
     })?;
     module.define("new", |call| {
         call.run.work(4096)?;

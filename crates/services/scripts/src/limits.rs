@@ -9,6 +9,10 @@ pub const SOURCE_BYTES_MAX: usize = 4 << 20;
 
 /// The memory that a run may use beyond the grant of its host. Most scripts need no more.
 pub(crate) const FREE_BYTES: usize = 256 << 10;
+/// The memory of a string in a table, besides its bytes.
+pub(crate) const STRING_BYTES: usize = 64;
+/// The most memory that one byte of RESP, JSON or MessagePack takes as a Lua value: a table, and its place in another one.
+pub(crate) const DECODED_GROWTH_MAX: usize = 128;
 /// The words `elseif` and `break` in one source. The compiler's time grows with the square of their number.
 pub(crate) const JUMPS_MAX: usize = 10_000;
 /// The nesting of replies, JSON and MessagePack, and the recursion of a pattern.

@@ -56,7 +56,7 @@ impl Packer<'_> {
 
     fn table(&mut self, table: &Table, depth: usize) -> Outcome<()> {
         let (mut count, mut last) = (0, Some(0.0_f64));
-        for pair in table.pairs::<Value, Value>() {
+        for pair in table.pairs::<Value, bool>() {
             self.call.run.work(VALUE_WORK)?;
             let index = number_of(&pair?.0).filter(|index| *index >= 1.0 && index.fract() == 0.0);
             (count, last) = (count + 1, last.zip(index).map(|(last, index)| last.max(index)));
@@ -136,7 +136,7 @@ fn unpack(call: &Call<'_>, limit: i32, offset: i32) -> Results {
                     .into(),
             );
         }
-        results.push(unpacker.value(0)?);
+        results.push(call.decode(unpacker.rest, || unpacker.value(0))?);
     }
     if !is_whole {
         let next = if unpacker.rest.is_empty() { -1.0 } else { (length - unpacker.rest.len()) as f64 };
@@ -164,8 +164,11 @@ impl<'a> Unpacker<'a> {
         }
         let table = self.call.lua.create_table()?;
         for index in 1..=count {
-            let key = if is_map { self.value(depth + 1)? } else { Value::Number(index as f64) };
-            table.raw_set(key, self.value(depth + 1)?)?;
+            let first = self.value(depth + 1)?;
+            match is_map {
+                true => table.raw_set(first, self.value(depth + 1)?)?,
+                false => table.raw_seti(index as usize, first)?,
+            }
         }
         Ok(Value::Table(table))
     }

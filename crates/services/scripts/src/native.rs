@@ -2,9 +2,10 @@
 
 use std::rc::Rc;
 
-use mlua::{Lua, LuaString, MultiValue, Table, Value};
+use mlua::{IntoLuaMulti, Lua, LuaString, MultiValue, Table, Value, Variadic};
 
 use crate::host::Stopped;
+use crate::limits::{DECODED_GROWTH_MAX, STRING_BYTES};
 use crate::number;
 use crate::run::{Fault, Outcome, Run};
 
@@ -12,8 +13,6 @@ use crate::run::{Fault, Outcome, Run};
 pub(crate) const VALUE_WORK: usize = 32;
 /// The work of an error, for which `mlua` writes a traceback.
 const ERROR_WORK: usize = 4096;
-
-const SMALL_INPUT_BYTES_MAX: usize = 64 << 10;
 
 pub(crate) type Results = Outcome<Vec<Value>>;
 
@@ -62,7 +61,14 @@ impl Call<'_> {
     /// Makes a string, and counts the work.
     pub(crate) fn text(&self, bytes: &[u8]) -> Outcome<Value> {
         self.run.work(VALUE_WORK + bytes.len() / 16)?;
-        Ok(Value::String(self.lua.create_string(bytes)?))
+        self.run.convert(self.lua, bytes.len() + STRING_BYTES, || {
+            Ok(Value::String(self.lua.create_string(bytes)?))
+        })
+    }
+
+    /// Runs `decode`, which makes Lua values from an encoded input and runs no code of a script.
+    pub(crate) fn decode<T>(&self, input: &[u8], decode: impl FnOnce() -> Outcome<T>) -> Outcome<T> {
+        self.run.convert(self.lua, input.len().saturating_mul(DECODED_GROWTH_MAX), decode)
     }
 
     /// Makes a table with one field, such as `{ok = "PONG"}`.
@@ -102,38 +108,24 @@ impl<'a> Module<'a> {
         name: &str,
         body: impl Fn(&Call<'_>) -> Results + 'static,
     ) -> mlua::Result<()> {
-        self.define_boxed(name, Box::new(body))
+        self.define_boxed(name, Box::new(move |call| body(call).map(Variadic::from)))
     }
 
-    /// This is not generic, so the glue of `mlua` is compiled once.
-    fn define_boxed(&self, name: &str, body: Box<dyn Fn(&Call<'_>) -> Results>) -> mlua::Result<()> {
+    /// As [`Module::define`], for any type of result. The glue of `mlua` is compiled once for each such type.
+    pub(crate) fn define_boxed<R: IntoLuaMulti + 'static>(
+        &self,
+        name: &str,
+        body: Box<dyn Fn(&Call<'_>) -> Outcome<R>>,
+    ) -> mlua::Result<()> {
         let run = Rc::clone(self.run);
         let function = self.lua.create_function(move |lua, values: MultiValue| {
             let results = run
                 .work(VALUE_WORK * (1 + values.len()))
                 .and_then(|()| body(&Call { lua, run: &run, values }));
-            results.map(MultiValue::from_vec).map_err(|fault| raise(lua, &run, fault))
+            results.map_err(|fault| raise(lua, &run, fault))
         })?;
         self.table.raw_set(name, function)
     }
-}
-
-/// Runs `convert`, which makes Lua values from `input_bytes` bytes and runs no code of a script.
-///
-/// Under a memory limit, `mlua` makes a protected call for each allocation. A small input cannot take much memory, so the
-/// limit is lifted for it.
-pub(crate) fn with_small_input<T>(
-    lua: &Lua,
-    input_bytes: usize,
-    convert: impl FnOnce() -> Outcome<T>,
-) -> Outcome<T> {
-    if input_bytes > SMALL_INPUT_BYTES_MAX {
-        return convert();
-    }
-    let limit = lua.set_memory_limit(0)?;
-    let result = convert();
-    lua.set_memory_limit(limit)?;
-    result
 }
 
 pub(crate) fn number_of(value: &Value) -> Option<f64> {

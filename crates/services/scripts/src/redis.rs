@@ -20,11 +20,8 @@ pub(crate) fn install(module: &Module<'_>) -> mlua::Result<()> {
     {
         module.table.raw_set(name, value)?;
     }
-    module.define("call", |call| run_command(call).map(|reply| vec![reply]))?;
-    module.define("pcall", |call| match run_command(call) {
-        Ok(reply) | Err(Fault::Value(reply)) => Ok(vec![reply]),
-        Err(fault) => Err(fault),
-    })?;
+    module.define_boxed("call", Box::new(run_command))?;
+    module.define_boxed("pcall", Box::new(try_command))?;
     module.define("error_reply", |call| tagged_reply(call, true))?;
     module.define("status_reply", |call| tagged_reply(call, false))?;
     module.define("sha1hex", sha1hex)?;
@@ -61,6 +58,13 @@ fn install_constants(module: &Module<'_>) -> mlua::Result<()> {
     module.table.raw_set("REDIS_VERSION_NUM", 0x07_04_00)
 }
 
+fn try_command(call: &Call<'_>) -> Outcome<Value> {
+    match run_command(call) {
+        Ok(reply) | Err(Fault::Value(reply)) => Ok(reply),
+        Err(fault) => Err(fault),
+    }
+}
+
 /// An error reply comes as `Fault::Value`.
 fn run_command(call: &Call<'_>) -> Outcome<Value> {
     let mut memory = Buffer::new(call);
@@ -90,11 +94,13 @@ fn command(call: &Call<'_>, memory: &mut Buffer<'_>) -> Outcome<Vec<Bytes>> {
         return Err(call.refusal("ERR Please specify at least one argument for this redis lib call"));
     }
     let mut words = call.run.words.take();
+    let mut word_bytes = 0;
     for value in &call.values {
         words.push(match (value, number_of(value)) {
             (Value::String(text), _) => {
                 let bytes = text.as_bytes();
-                memory.hold(bytes.len())?;
+                word_bytes += bytes.len();
+                memory.hold_up_to(word_bytes)?;
                 call.run.work(bytes.len() / 16)?;
                 Bytes::copy_from_slice(&bytes)
             }

@@ -4,7 +4,7 @@ use mlua::{Table, Value};
 use slipring_resp::{Element, Elements};
 
 use crate::limits::DEPTH_MAX;
-use crate::native::{Call, VALUE_WORK, with_small_input};
+use crate::native::{Call, VALUE_WORK};
 use crate::run::Outcome;
 
 /// The elements for which an array gets room in advance.
@@ -17,7 +17,7 @@ pub(crate) fn read(call: &Call<'_>, reply: &[u8]) -> Outcome<Value> {
     if reply.starts_with(b":") {
         return reader.value(0);
     }
-    with_small_input(call.lua, reply.len(), || reader.value(0))
+    call.decode(reply, || reader.value(0))
 }
 
 struct Reader<'a> {

@@ -42,7 +42,7 @@ impl<'a> Writer<'a> {
         if let Value::Table(set) = table.raw_get("set")? {
             return self.collection(&set, false, depth);
         }
-        let length = self.count(table.sequence_values::<Value>())?;
+        let length = self.count(table.sequence_values::<bool>())?;
         self.write(0, |sink| sink.array(length))?;
         (1..=length).try_for_each(|index| self.value(&table.raw_get(index)?, depth + 1))
     }
@@ -53,7 +53,7 @@ impl<'a> Writer<'a> {
     }
 
     fn collection(&mut self, table: &Table, is_map: bool, depth: usize) -> Outcome<()> {
-        let count = self.count(table.pairs::<Value, Value>())?;
+        let count = self.count(table.pairs::<bool, bool>())?;
         self.write(0, |sink| if is_map { sink.map(count) } else { sink.set(count) })?;
         for pair in table.pairs::<Value, Value>() {
             let (key, value) = pair?;

@@ -73,6 +73,9 @@ pub(crate) struct Run {
     /// The memory that needs no grant: the state before the run, and a little more.
     free_bytes: Cell<usize>,
     granted_bytes: Cell<usize>,
+    /// The memory limit of the Lua state, and whether [`Run::convert`] has lifted it.
+    limit_bytes: Cell<usize>,
+    is_converting: Cell<bool>,
     /// The run asks for a larger grant once it uses more.
     ask_above_bytes: Cell<usize>,
     seen_bytes: Cell<usize>,
@@ -132,8 +135,32 @@ impl Run {
         } else {
             used + limit.saturating_sub(used) / GRANT_GROWTH
         });
+        self.limit_bytes.set(limit);
         lua.set_memory_limit(limit)?;
         Ok(())
+    }
+
+    /// Runs `task`, which adds at most `bytes_max` to the Lua state and runs no code of a script.
+    ///
+    /// Under a memory limit, `mlua` makes a protected call for each string, table and element, which costs several times as much as
+    /// the value. So the limit is lifted for a task that cannot reach it.
+    #[inline]
+    pub(crate) fn convert<T>(
+        &self,
+        lua: &Lua,
+        bytes_max: usize,
+        task: impl FnOnce() -> Outcome<T>,
+    ) -> Outcome<T> {
+        if self.is_converting.get() || lua.used_memory().saturating_add(bytes_max) > self.limit_bytes.get() {
+            return task();
+        }
+        lua.set_memory_limit(0)?;
+        self.is_converting.set(true);
+        let result = task();
+        self.is_converting.set(false);
+        // The task may have raised the grant.
+        lua.set_memory_limit(self.limit_bytes.get())?;
+        result
     }
 
     /// Whether the hook has become so frequent that the state should not serve another run.

@@ -51,13 +51,16 @@ impl<'a> Decoder<'a> {
             )));
         }
         let table = self.call.lua.create_table()?;
-        for index in 1_u32.. {
-            let (key, token) = match self.token()? {
+        for index in 1.. {
+            match self.token()? {
                 Token::Mark(mark) if mark == close && index == 1 => break,
-                token if close == b']' => (Value::Number(index.into()), token),
-                token => (self.key(token)?, self.token()?),
-            };
-            table.raw_set(key, self.value(token, depth + 1)?)?;
+                token if close == b']' => table.raw_seti(index, self.value(token, depth + 1)?)?,
+                token => {
+                    let key = self.key(token)?;
+                    let token = self.token()?;
+                    table.raw_set(key, self.value(token, depth + 1)?)?;
+                }
+            }
             match self.token()? {
                 Token::Mark(b',') => {}
                 Token::Mark(mark) if mark == close => break,
@@ -132,8 +135,13 @@ impl<'a> Decoder<'a> {
         loop {
             let rest = self.rest();
             let (plain, rest) = rest.split_at(memchr::memchr3(b'"', b'\\', 0, rest).unwrap_or(rest.len()));
-            text.push(plain)?;
             self.at += plain.len();
+            // A string without escapes needs no copy.
+            if text.bytes().is_empty() && rest.starts_with(b"\"") {
+                self.at += 1;
+                return self.call.text(plain).map(Token::Scalar);
+            }
+            text.push(plain)?;
             let escape = match rest {
                 [b'"', ..] => break,
                 [b'\\', b'u', ..] => unicode_escape(rest).ok_or("invalid unicode escape code"),

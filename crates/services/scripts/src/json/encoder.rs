@@ -1,6 +1,7 @@
 //! `cjson.encode`. A table with only positive integers as keys is an array, and an empty table is an object.
 
 use mlua::{Table, Value};
+use slipring_resp::Digits;
 
 use super::settings::{Settings, Switch};
 use crate::buffer::Buffer;
@@ -54,7 +55,7 @@ impl Encoder<'_> {
             return Err(Fault::Message(format!("Cannot serialise, excessive nesting ({depth})")));
         }
         let (mut count, mut last) = (0_usize, 0);
-        for pair in table.pairs::<Value, Value>() {
+        for pair in table.pairs::<Value, bool>() {
             self.call.run.work(VALUE_WORK)?;
             let index = number_of(&pair?.0).filter(|index| *index >= 1.0 && index.fract() == 0.0);
             let Some(index) = index else { return Ok(0) };
@@ -96,7 +97,7 @@ impl Encoder<'_> {
 
     fn number(&mut self, number: f64) -> Outcome<()> {
         if number.fract() == 0.0 && number != 0.0 && number.abs() < 10f64.powi(self.settings.digits as i32) {
-            return self.output.push((number as i64).to_string().as_bytes());
+            return self.output.push(&Digits::signed(number as i64));
         }
         if number.is_finite() {
             return self.output.push(number::rounded(number, self.settings.digits).as_bytes());

@@ -99,6 +99,9 @@ fn memory_limit_cannot_be_caught() {
         "local s, t = ('x'):rep(1e6), {} for i = 1, 200 do t[i] = s end redis.pcall('exists', unpack(t))",
         "local s, t = ('x'):rep(1e6), {} for i = 1, 200 do t[i] = s end pcall(table.concat, t)",
         "local s, t = ('x'):rep(12e7), nil while true do t = {t, cjson.decode('[[], {}]')} end",
+        // Only the decoder allocates in these loops.
+        "local s, t = ('x'):rep(12e7), nil while true do local u = cjson.decode('[1]') u[1] = t t = u end",
+        "local s, t = ('x'):rep(12e7), nil while true do local u = cmsgpack.unpack('\\145\\1') u[1] = t t = u end",
     ];
     for source in sources {
         let mut host = TestHost::default();
@@ -106,6 +109,15 @@ fn memory_limit_cannot_be_caught() {
         assert_eq!((result, host.calls), (Err(Stopped::Memory), 0), "{source}");
     }
     assert_eq!(run("return #('x'):rep(5e7)").unwrap(), ":50000000|");
+}
+
+#[test]
+fn invalid_key_in_a_decoded_map_is_an_error_of_the_script() {
+    for key in ["\\192", "\\202\\127\\192\\0\\0"] {
+        let source =
+            format!("return {{pcall(cmsgpack.unpack, '\\129{key}\\1') or 7, cmsgpack.unpack('\\8')}}");
+        assert_eq!(run(&source).unwrap(), "*2|:7|:8|");
+    }
 }
 
 #[test]

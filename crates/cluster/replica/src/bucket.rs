@@ -26,8 +26,10 @@ mod purge;
 mod restore;
 mod room;
 mod save;
+mod scan;
 mod shard;
 mod sizes;
+mod splices;
 mod split;
 mod store;
 mod tombstones;
@@ -48,12 +50,12 @@ use parking_lot::{Mutex, MutexGuard};
 use slipring_clients::ClientMemory;
 use slipring_model::bucket::EngineKind;
 use slipring_model::{
-    Actor, BucketId, BucketName, BucketSpec, Error, ErrorKind, PartitionId, Position, limits, record_name,
+    Actor, BucketId, BucketName, BucketSpec, Error, ErrorKind, PartitionId, Position, record_name,
 };
 use slipring_replication::PageEntry;
 use slipring_service::keyspace::Intent;
 use slipring_service::{Bundle, Cell, Cells, Context, InvalidCell, with_cell};
-use slipring_storage::{Engine, PackCache, PackedEngine, RecordKey, hint_all};
+use slipring_storage::{Engine, PackCache, PackLookup, PackedEngine, RecordKey, hint_all};
 use slipring_tasks::{lock, lock_unless_crowded};
 
 use crate::failure::{damaged, is_damage, stored, too_late};
@@ -74,7 +76,9 @@ pub use notes::{Notes, Taken};
 use partition::{Edit, Merged, Partition, decode, not_a_cell};
 pub use proposal::{Proposal, Proposed, TtlChange};
 pub use room::Purpose;
+use scan::PieceSize;
 pub use shard::ShardPage;
+pub use splices::{Fetching, SplicedRecord};
 use tombstones::Tombstones;
 pub use upkeep::{DropTimes, Dropped};
 use write_set::WriteSet;
@@ -372,30 +376,18 @@ impl Bucket {
         limit: usize,
         now_ms: u64,
     ) -> Result<(Vec<Bytes>, Option<Position>), Error> {
-        let (mut keys, mut next) = (Vec::new(), None);
-        let (mut visited, mut bytes, mut last) = (0, 0, None);
-        self.engine
-            .scan(self.id, range, None, &mut |position, key, record| {
-                let is_full = keys.len() >= limit
-                    || visited >= limits::SCAN_PIECE_RECORDS
-                    || bytes >= limits::SCAN_PIECE_BYTES;
-                if is_full && last != Some(position) {
-                    next = Some(position);
-                    return false;
-                }
-                (visited, last) = (visited + 1, Some(position));
-                bytes += key.len() + record.map_or(0, <[u8]>::len);
-                // A damaged record may have a value. The other replicas know.
-                if record_name::is_cell(key) {
-                    return true;
-                }
-                let cell = self.decode(position, key, record);
-                if cell.is_none_or(|cell| cell.value(now_ms).is_some()) {
-                    keys.push(Bytes::copy_from_slice(&record_name::key_of(key)));
-                }
-                true
-            })
-            .map_err(stored)?;
+        let mut keys = Vec::new();
+        let next = self.scan_piece(range, PieceSize::USUAL, |position, key, record| {
+            // A damaged record may have a value. The other replicas know.
+            if record_name::is_cell(key) {
+                return true;
+            }
+            let cell = self.decode(position, key, record);
+            if cell.is_none_or(|cell| cell.value(now_ms).is_some()) {
+                keys.push(Bytes::copy_from_slice(&record_name::key_of(key)));
+            }
+            keys.len() < limit
+        })?;
         Ok((keys, next))
     }
 
@@ -408,35 +400,24 @@ impl Bucket {
         limit: usize,
     ) -> Result<(Vec<PageEntry<Bytes>>, Option<Position>), Error> {
         let mut page: Vec<PageEntry<Bytes>> = Vec::new();
-        let (mut next, mut cells, mut visited, mut last) = (None, Vec::new(), 0, None);
+        let mut cells = Vec::new();
         let swept = self.partition(*range.start()).floors.swept;
-        self.engine
-            .scan(self.id, range, None, &mut |position, name, record| {
-                if visited >= limit && last.is_some_and(|last| last != position) {
-                    next = Some(position);
-                    return false;
+        let next = self.scan_piece(range, PieceSize::of_records(limit), |position, name, record| {
+            if let Some(cell) = self.decode(position, name, record).filter(|cell| !cell.is_under(swept)) {
+                // The note of a deleted key that must get rid of its losers may have been lost.
+                if let Some((conflicts, record)) = self.conflicts.as_ref().zip(record)
+                    && cell.has_only_losers(None)
+                    && self.spec.service() == "kv"
+                {
+                    conflicts.add(name, record);
                 }
-                (visited, last) = (visited + 1, Some(position));
-                if let Some(cell) = self.decode(position, name, record).filter(|cell| !cell.is_under(swept)) {
-                    // The note of a deleted key that must get rid of its losers may have been lost.
-                    if let Some((conflicts, record)) = self.conflicts.as_ref().zip(record)
-                        && cell.has_only_losers(None)
-                        && self.spec.service() == "kv"
-                    {
-                        conflicts.add(name, record);
-                    }
-                    if record_name::is_cell(name) {
-                        cells.push(Found::of(position, name, &cell));
-                    }
-                    page.push(PageEntry {
-                        position,
-                        key: Bytes::copy_from_slice(name),
-                        digest: cell.digest(),
-                    });
+                if record_name::is_cell(name) {
+                    cells.push(Found::of(position, name, &cell));
                 }
-                true
-            })
-            .map_err(stored)?;
+                page.push(PageEntry { position, key: Bytes::copy_from_slice(name), digest: cell.digest() });
+            }
+            true
+        })?;
         dead_cells::take_out(self, &mut page, cells)?;
         Ok((page, next))
     }
@@ -469,42 +450,66 @@ impl Bucket {
         key: &[u8],
         with: &mut dyn FnMut(Option<&[u8]>),
     ) -> Result<(), Error> {
-        self.read_from(position, key, None, with)
+        self.note_use(position);
+        self.read_from(self.engine.as_ref(), position, key, with)
     }
 
-    /// As [`Bucket::read`], for several records of a key. The caller must hold its partition for as long as it uses `pack`.
-    fn read_locked(
+    /// Prepares the reads of a key. The caller must hold its partition for as long as it uses `packs`.
+    fn open_key(&self, header: RecordKey<'_>, packs: &mut PackCache) -> Result<(), Error> {
+        self.note_use(header.position);
+        let Some(packed) = &self.packed else { return Ok(()) };
+        self.noting(header.position, header.key, packs.load(packed, header).map_err(stored))
+    }
+
+    /// Calls `with` if a record of the key that was opened last exists. Otherwise as [`Bucket::read`].
+    #[inline]
+    fn read_of_key(
         &self,
-        position: Position,
-        key: &[u8],
-        pack: &mut PackCache,
-        with: &mut dyn FnMut(Option<&[u8]>),
+        header: RecordKey<'_>,
+        subkey: Option<&[u8]>,
+        packs: &mut PackCache,
+        mut with: impl FnMut(&[u8]),
     ) -> Result<(), Error> {
-        self.read_from(position, key, Some(pack), with)
+        match packs.find(subkey) {
+            PackLookup::Packed(record) => with(record),
+            PackLookup::Absent => {}
+            PackLookup::Loose => {
+                let engine = self.packed.as_ref().map_or(self.engine.as_ref(), |packed| packed.inner());
+                let position = subkey.map_or(header.position, |subkey| header.position.of_cell(subkey));
+                let name = subkey.map(|subkey| record_name::of_cell(header.key, subkey));
+                self.read_from(engine, position, name.as_deref().unwrap_or(header.key), &mut |record| {
+                    match record {
+                        Some(record) => with(record),
+                        None if subkey.is_none() => packs.note_no_header(),
+                        None => {}
+                    }
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn note_use(&self, position: Position) {
+        if let Some(evictor) = &self.evictor {
+            evictor.note_use(position);
+        }
     }
 
     #[inline(always)]
     fn read_from(
         &self,
+        engine: &dyn Engine,
         position: Position,
         key: &[u8],
-        pack: Option<&mut PackCache>,
         with: &mut dyn FnMut(Option<&[u8]>),
     ) -> Result<(), Error> {
-        if let Some(evictor) = &self.evictor {
-            evictor.note_use(position);
-        }
         let mut bytes = 0;
         let read = || {
-            let at = self.at(position, key);
-            let with = &mut |record: Option<&[u8]>| {
+            engine.read(self.at(position, key), &mut |record| {
                 bytes = record.map_or(0, <[u8]>::len);
                 with(record);
-            };
-            match (pack, &self.packed) {
-                (Some(pack), Some(packed)) => packed.read_cached(at, pack, with),
-                _ => self.engine.read(at, with),
-            }
+            })
         };
         let read = self.large.read(position, read).map_err(stored);
         self.large.note(position, bytes);

@@ -2,7 +2,6 @@
 //!
 //! They never run on another node, so this node must have a copy.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -14,11 +13,12 @@ use slipring_service::{Access, Cells, Context, Footprint, Kind, Rules, Service};
 use slipring_tasks::Boxed;
 use tokio::sync::oneshot;
 
+use crate::batch::Batch;
 use crate::call::{Call, CallOptions, Pending};
-use crate::in_flight::Origin;
 use crate::operation::needs::OnDemand;
 use crate::operation::transaction::QuorumTransaction;
 use crate::operation::{Client, Operation, Steps, Typed};
+use crate::params::Origin;
 use crate::requests::Requests;
 use crate::target::Target;
 
@@ -132,13 +132,12 @@ pub fn reconcile(
         let view = requests.local.view();
         let target = Target::of(&view, bucket, Position::of(&name))?;
         let rules = requests.rules(target.bucket.bucket.spec.service())?;
-        let names = BTreeSet::from([name.clone()]);
-        let uses = Uses { whole: names.clone(), names, reconciles: true, clock_lead_ms, ..Uses::default() };
+        let uses = Uses::to_reconcile(name.clone(), clock_lead_ms);
         let (client, answer) = oneshot::channel();
         let step = Typed::new(&Reconciliation, name, (), Some(Client::Here(client)), None);
         let mut transaction = QuorumTransaction::new(Steps::from_buf([Box::new(step)]), false, None);
         transaction.on_demand = Some(OnDemand { uses, indexer: |_, _, _| Ok(()), rules });
-        run_here(requests, target, Box::new(transaction))?;
+        run_here(requests, target, transaction)?;
         Call::Pending(Pending::new(answer)).await
     })
 }
@@ -186,27 +185,33 @@ fn start(
     let rules = requests.rules(service).ok();
     let write = OwnWrite { rules, is_kv: rules.is_some() && service == "kv", restored };
     let ((client, answer), footprint) = (oneshot::channel(), OWN_WRITES.footprint(&write));
-    let mut operation: Box<dyn Operation> =
-        Box::new(Typed::new(&OWN_WRITES, name, write, Some(Client::Here(client)), None));
-    if !matches!(footprint, Footprint::Header) {
-        operation = Box::new(QuorumTransaction::new(Steps::from_buf([operation]), false, None));
+    let operation = Typed::new(&OWN_WRITES, name, write, Some(Client::Here(client)), None);
+    if matches!(footprint, Footprint::Header) {
+        run_here(requests, target, operation)?;
+    } else {
+        run_here(
+            requests,
+            target,
+            QuorumTransaction::new(Steps::from_buf([Box::new(operation)]), false, None),
+        )?;
     }
-    run_here(requests, target, operation)?;
     Ok(Call::Pending(Pending::new(answer)))
 }
 
 fn run_here(
     requests: &Arc<Requests>,
     target: Target<'_>,
-    operation: Box<dyn Operation>,
+    mut operation: impl Operation + 'static,
 ) -> Result<(), Error> {
     requests.local.peering.check_may_serve()?;
     // One of these replicas has each acknowledged write, even if the bucket asks fewer for a read.
     let Quorum { n, r, w } = target.place.quorum;
     let read_acks = r.max(n + 1 - w.min(n));
     let options = CallOptions { read_acks: Some(read_acks), stays_here: true, ..CallOptions::default() };
-    let mut work = requests.work(target, operation, options, requests.local.now());
-    work.params.origin = Origin::Node;
-    requests.coordinate(target, work);
+    let mut params =
+        requests.params(target.bucket.bucket.id, operation.access(), &options, requests.local.now());
+    params.is_transaction = operation.as_transaction().is_some();
+    params.origin = Origin::Node;
+    requests.coordinate(target, Batch::of(params, target.position, operation));
     Ok(())
 }

@@ -68,15 +68,14 @@ fn run_on_header(replica: &Replica, words: &[Bytes]) -> Option<Result<(), String
 }
 
 fn uses_of(commands: &[Vec<Bytes>]) -> Uses {
-    let mut uses = Uses::default();
-    let tag = tagged("");
+    let mut key_uses = Vec::new();
     for words in commands {
-        uses.names.extend(words.iter().filter(|word| word.starts_with(&tag)).cloned());
-        let mut key_uses = Vec::new();
         handler(words).add_key_uses(words, &mut key_uses);
-        for used in key_uses {
-            uses.add(used);
-        }
+    }
+    let mut uses = Uses::new(key_uses);
+    let tag = tagged("");
+    for key in commands.iter().flatten().filter(|word| word.starts_with(&tag)) {
+        uses.add_header(key.clone());
     }
     uses
 }
@@ -85,7 +84,7 @@ fn uses_of(commands: &[Vec<Bytes>]) -> Uses {
 pub(crate) fn counts_members(replica: &Replica, request: &str, key: &str) -> bool {
     let mut uses = uses_of(&encode(request));
     uses.widen(&replica.bucket, replica.context.now_ms);
-    uses.whole.contains(&tagged(key))
+    uses.whole().any(|name| *name == tagged(key))
 }
 
 fn transact(replica: &Replica, commands: &[Vec<Bytes>]) -> Vec<Reply> {
@@ -206,6 +205,47 @@ pub(crate) fn stored_name(record: &Record) -> Bytes {
         Kind::SortedSet => "zscore",
         Kind::String | Kind::Cells => return record_name::of_cell(&key, member.name.as_bytes()).into(),
     };
-    let names = uses_of(&[vec![command.into(), key, member.name.clone().into()]]).names;
-    names.into_iter().find(|name| record_name::is_cell(name)).expect("the command names a member")
+    let uses = uses_of(&[vec![command.into(), key, member.name.clone().into()]]);
+    uses.names().find(|name| record_name::is_cell(name)).expect("the command names a member")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::case::Case;
+
+    /// For each type: a command that needs all members, and those that name theirs. `?` stands for a member.
+    const COMMANDS: [(&str, &str); 3] = [
+        (
+            "HLEN k",
+            "HSET k ? 1 ? x, HSETNX k ? 2, HINCRBY k ? 3, HINCRBYFLOAT k ? 0.5, HMGET k ? ?, HDEL k ? ?, HTTL k FIELDS 1 ?, \
+             HEXPIRE k 90 FIELDS 2 ? ?, HEXPIRE k 0 FIELDS 1 ?, HPERSIST k FIELDS 1 ?",
+        ),
+        ("SCARD k", "SADD k ? ?, SADD k ?, SREM k ? ?, SMISMEMBER k ? ?, SMOVE k k ?"),
+        (
+            "ZCARD k",
+            "ZADD k 1 ? 2 ?, ZADD k GT CH 3 ?, ZADD k XX -0 ?, ZINCRBY k inf ?, ZINCRBY k -inf ?, ZREM k ? ?, ZMSCORE k ? ?",
+        ),
+    ];
+
+    #[test]
+    fn named_members_answer_as_the_tree_of_all_members_does() {
+        let mut rng = fastrand::Rng::with_seed(1);
+        let members = ["a".to_owned(), "b".to_owned(), "c".repeat(40), "d".repeat(5000)].map(Bytes::from);
+        for (count, commands) in COMMANDS {
+            let commands: Vec<_> =
+                commands.split(", ").chain(["EXISTS k", "DEL k"]).flat_map(encode).collect();
+            let [named, whole] = [0, 1].map(|number| Replica::new(&Case::new(Vec::new()), number));
+            for step in 0..600 {
+                let mut request: Vec<_> =
+                    (0..rng.u8(1..4)).filter_map(|_| rng.choice(&commands).cloned()).collect();
+                for word in request.iter_mut().flatten().filter(|word| *word == "?") {
+                    *word = rng.choice(&members).unwrap().clone();
+                }
+                let replies = [transact(&named, &request), transact(&named, &encode(count))].concat();
+                request.extend(encode(count));
+                assert_eq!(replies, transact(&whole, &request), "{count}, step {step}");
+            }
+        }
+    }
 }

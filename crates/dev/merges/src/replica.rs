@@ -1,6 +1,5 @@
 //! One real bucket, with the calls that a node makes around it.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -106,27 +105,24 @@ impl Replica {
     ) {
         uses.widen(&self.bucket, self.context.now_ms);
         let runner = Runner { indexer: slipring_types::index, rules: &KV, check_time: &|| Ok(()) };
-        for header in &uses.whole {
+        for header in uses.whole() {
             while self.bucket.digest_of_key(header, Some(runner.indexer)).expect("no damage").is_none() {}
         }
-        let executed = self.at(
-            uses.names.iter().find(|name| !record_name::is_cell(name)).expect("a request has a key"),
-            |address| {
-                Writer::change_one(&self.bucket, |writer| {
-                    writer.execute_on_demand(
-                        address,
-                        self.context,
-                        self.epoch,
-                        &uses,
-                        runner,
-                        |source, context| {
-                            let keys = Keyspace::new(source, context, false);
-                            run(&keys).map(|()| keys.finish())
-                        },
-                    )
-                })
-            },
-        );
+        let executed = self.at(&uses.names().next().expect("a request has a key"), |address| {
+            Writer::change_one(&self.bucket, |writer| {
+                writer.execute_on_demand(
+                    address,
+                    self.context,
+                    self.epoch,
+                    &uses,
+                    runner,
+                    |source, context| {
+                        let keys = Keyspace::new(source, context, false);
+                        run(&keys).map(|()| keys.finish())
+                    },
+                )
+            })
+        });
         executed.expect("the replica admits the request").response.expect("the request is valid");
     }
 
@@ -176,11 +172,7 @@ impl Replica {
         if !self.bucket.may_disagree(key, self.context.now_ms).expect("no damage") {
             return;
         }
-        let names = BTreeSet::from([key.clone()]);
-        self.on_keyspace(
-            Uses { whole: names.clone(), names, reconciles: true, ..Uses::default() },
-            &mut |_| Ok(()),
-        );
+        self.on_keyspace(Uses::to_reconcile(key.clone(), 0), &mut |_| Ok(()));
     }
 
     pub(crate) fn drop_expired(&self) {

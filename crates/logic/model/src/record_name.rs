@@ -10,6 +10,7 @@ use std::borrow::Cow;
 const MARK: [u8; 3] = [0xff, 0, 1];
 /// Follows the mark in a separator.
 const CELL: u8 = 1;
+const SEPARATOR: [u8; 4] = [MARK[0], MARK[1], MARK[2], CELL];
 /// Follows the mark where a key contains it.
 const ESCAPE: u8 = 0;
 
@@ -36,7 +37,26 @@ pub fn of_key(key: &[u8]) -> Cow<'_, [u8]> {
 /// The name of a cell. `header` is the name of the header of its key.
 #[must_use]
 pub fn of_cell(header: &[u8], subkey: &[u8]) -> Vec<u8> {
-    [header, &MARK, &[CELL], subkey].concat()
+    let mut name = Vec::with_capacity(header.len() + SEPARATOR.len() + subkey.len());
+    append_cell(&mut name, header, subkey);
+    name
+}
+
+/// As [`of_cell`], into a buffer.
+#[inline]
+pub fn append_cell(out: &mut Vec<u8>, header: &[u8], subkey: &[u8]) {
+    out.extend_from_slice(header);
+    out.extend_from_slice(&SEPARATOR);
+    out.extend_from_slice(subkey);
+}
+
+/// The subkey in a name, if it is that of a cell under this header.
+#[must_use]
+#[inline]
+pub fn subkey_under<'n>(header: &[u8], name: &'n [u8]) -> Option<&'n [u8]> {
+    let (start, rest) = name.split_at_checked(header.len())?;
+    let (separator, subkey) = rest.split_first_chunk()?;
+    (*separator == SEPARATOR && start == header).then_some(subkey)
 }
 
 /// Splits the name of a cell into the name of its header and its subkey. A header has no subkey.

@@ -13,6 +13,10 @@ mod entries;
 mod index;
 mod members;
 mod memory;
+mod named;
+mod paged_string;
+pub mod splice;
+mod strings;
 mod summary;
 
 use std::cell::{Cell as Shared, RefCell};
@@ -23,9 +27,12 @@ use serde::{Deserialize, Serialize};
 use slipring_model::{Error, ErrorKind, EventClass, NodeId, Position, limits, record_name};
 
 pub use crate::cell::{Intent, Write, score_of, sortable_score};
+pub use crate::cell::{ShardRecord, put_sized, take_sized};
 pub use changes::{KeyChange, Outcome};
 pub use index::{Index, Indexer, Member};
-pub use members::{KeyUse, MemberChange, Members, Removal, is_continued, revival};
+pub use members::{KeyUse, MemberChange, MemberChanges, Members, Removal, Subkey, is_continued, revival};
+pub use named::NamedMembers;
+pub use paged_string::{PagedString, xor_into};
 pub use summary::{HEADER_SLICE, Slice, Summary, slice_name, slice_of_name};
 
 use crate::{Cell, Context, KeyEvent, Kind};
@@ -65,6 +72,16 @@ pub trait Source {
     /// A page of the key with this header.
     fn page(&self, header: &Bytes, number: u64) -> Result<Option<Bytes>, Error> {
         Ok(self.header(&page_name(header, number), 0)?.map(|page| page.value))
+    }
+
+    /// The members that the transaction names, of a collection whose header has no value.
+    fn named_members(&self, _header: &Bytes) -> NamedMembers {
+        NamedMembers::default()
+    }
+
+    /// Whether the string with this header may move into pages.
+    fn may_page_string(&self, _name: &Bytes) -> Result<bool, Error> {
+        Ok(false)
     }
 
     /// Whether a header has an expired value that a write would replace before its removal has reported it.
@@ -173,16 +190,18 @@ struct Entry {
     is_cleared: bool,
     changed: BTreeMap<u64, Option<Bytes>>,
     cached: BTreeMap<u64, Bytes>,
+    string: Option<Box<strings::StringState>>,
     /// Whether a command has deleted the key itself, and not only its last member.
     is_deleted: bool,
     intent: Intent,
-    members: BTreeMap<Bytes, MemberChange>,
+    members: members::ChangeLog,
+    named: NamedMembers,
 }
 
 impl Entry {
     /// Whether it has a change that leaves no collection.
     fn is_changed_string(&self) -> bool {
-        self.is_changed && self.header.as_ref().is_none_or(|header| header.kind == Kind::String)
+        self.is_changed && self.header.as_ref().is_none_or(|header| header.kind.is_string())
     }
 }
 
@@ -240,17 +259,16 @@ impl<'s> Keyspace<'s> {
         Ok(())
     }
 
-    /// Notes the change of a member, if keys merge. The caller must also write the header.
-    pub fn put_member(&self, key: &Bytes, subkey: Bytes, change: MemberChange) -> Result<(), Error> {
-        let bytes = subkey.len() + change.value.as_ref().map_or(0, Bytes::len) + 2 * ENTRY_BYTES;
-        let replaced = self.with_entry(key, |entry| {
-            let change = change.after(entry.members.get(&subkey));
-            let length = subkey.len();
-            let before = entry.members.insert(subkey, change);
-            before.map_or(0, |before| length + before.value.map_or(0, |value| value.len()) + 2 * ENTRY_BYTES)
+    /// Notes changes of members in their order, if keys merge. The caller must also write the header.
+    pub fn put_members(&self, key: &Bytes, changes: MemberChanges) -> Result<(), Error> {
+        let mut bytes_before = 0;
+        let bytes = self.with_entry(key, |entry| {
+            bytes_before = entry.members.bytes;
+            entry.members.append(changes);
+            entry.members.bytes
         })?;
         let state = &mut *self.state.borrow_mut();
-        state.held_bytes = state.held_bytes + bytes - replaced;
+        state.held_bytes = state.held_bytes + bytes - bytes_before;
         self.cover(state)
     }
 
@@ -277,21 +295,28 @@ impl<'s> Keyspace<'s> {
                 Entry { is_cleared: true, is_deleted, intent: Intent::overwrite(), ..Entry::default() },
             )
         })?;
-        self.state.borrow_mut().changed_bytes -=
-            pages.changed.values().map(|page| page_bytes(key, page)).sum::<usize>();
+        let state = &mut *self.state.borrow_mut();
+        state.held_bytes -= pages.string.map_or(0, |string| string.held_bytes());
+        state.changed_bytes -= pages.changed.values().map(|page| page_bytes(key, page)).sum::<usize>()
+            + pages.named.changed_bytes();
         Ok(true)
     }
 
     /// A page that the header of the key refers to.
     pub fn page(&self, key: &Bytes, number: u64) -> Result<Bytes, Error> {
+        self.find_page(key, number)?.ok_or_else(damaged)
+    }
+
+    #[inline]
+    fn find_page(&self, key: &Bytes, number: u64) -> Result<Option<Bytes>, Error> {
         let known = |entry: &mut Entry| match entry.changed.get(&number) {
             Some(page) => Some(page.clone()),
             None => entry.cached.get(&number).cloned().map(Some).or(entry.is_cleared.then_some(None)),
         };
         if let Some(page) = self.with_entry(key, known)? {
-            return page.ok_or_else(damaged);
+            return Ok(page);
         }
-        let page = self.source.page(&name_of(key), number)?.ok_or_else(damaged)?;
+        let Some(page) = self.source.page(&name_of(key), number)? else { return Ok(None) };
         let state = &mut *self.state.borrow_mut();
         if let Some(entry) = state.keys.get_mut(key).filter(|_| state.cached_bytes < CACHE_BYTES_MAX) {
             state.cached_bytes += page.len() + ENTRY_BYTES;
@@ -299,7 +324,7 @@ impl<'s> Keyspace<'s> {
         }
         // The command may keep a large page after the cache is full.
         self.cover_with(state, page.len())?;
-        Ok(page)
+        Ok(Some(page))
     }
 
     /// Writes or removes a page. The caller must also write the header.
@@ -412,11 +437,15 @@ impl<'s> Keyspace<'s> {
         if key.len() > limits::KEY_BYTES_MAX {
             return Err(Error::new(ErrorKind::Invalid, "the key is longer than 4096 bytes"));
         }
-        let header = self.load(&name_of(key))?;
+        let name = name_of(key);
+        let header = self.load(&name)?;
+        let is_partial =
+            header.as_ref().is_some_and(|header| header.kind != Kind::String && header.value.is_empty());
+        let named = if is_partial { self.source.named_members(&name) } else { NamedMembers::default() };
         state.held_bytes +=
             key.len() + 4 * ENTRY_BYTES + header.as_ref().map_or(0, |header| header.value.len());
         self.cover(state)?;
-        Ok(state.keys.add(key, Entry { header, ..Entry::default() }))
+        Ok(state.keys.add(key, Entry { header, named, ..Entry::default() }))
     }
 
     /// Changes a header, and counts its bytes.
@@ -490,9 +519,19 @@ fn name_of(key: &Bytes) -> Bytes {
 }
 
 /// The name of a page's record. Its subkey is the number without leading zeros.
-fn page_name(header: &[u8], number: u64) -> Bytes {
-    let digits = number.to_be_bytes();
-    record_name::of_cell(header, digits.split_at(number.leading_zeros() as usize / 8).1).into()
+#[must_use]
+pub fn page_name(header: &[u8], number: u64) -> Bytes {
+    record_name::of_cell(header, page_subkey(&number.to_be_bytes())).into()
+}
+
+/// The position of a page, from that of its header.
+#[must_use]
+pub fn page_position(header: Position, number: u64) -> Position {
+    header.of_cell(page_subkey(&number.to_be_bytes()))
+}
+
+fn page_subkey(digits: &[u8; 8]) -> &[u8] {
+    digits.split_at(u64::from_be_bytes(*digits).leading_zeros() as usize / 8).1
 }
 
 /// The name of a cell without a key: `OWN_RECORD_KEY` would need an escape to be the name of a header.

@@ -54,6 +54,9 @@ impl<'k> Hash<'k> {
     }
 
     pub(crate) fn save(&mut self, event: &'static str) -> Result<(), Error> {
+        if self.pages.is_partial() {
+            return self.pages.save_named(event);
+        }
         let is_mortal = !self.pages.keys.merges && self.ends.len() > 0 && self.ends.len() == self.table.len();
         self.pages.expires_at = self.expires_at;
         if is_mortal && let Some((last, _)) = self.ends.at(&self.pages, self.ends.len() - 1)? {
@@ -74,6 +77,9 @@ impl<'k> Hash<'k> {
     }
 
     pub(crate) fn get(&self, name: &[u8]) -> Result<Option<Field>, Error> {
+        if self.pages.is_partial() {
+            return Ok(self.pages.named(name)?.map(|(value, expires_at)| Field { value, expires_at }));
+        }
         let Some(stored) = self.table.get(&self.pages, name)? else { return Ok(None) };
         Ok(self
             .living(&stored)?
@@ -82,6 +88,9 @@ impl<'k> Hash<'k> {
 
     /// Writes a field. Returns whether it is new.
     pub(crate) fn put(&mut self, name: &[u8], value: &[u8], expires_at: Option<u64>) -> Result<bool, Error> {
+        if self.pages.is_partial() {
+            return Ok(!self.pages.put_named(name, Some(value), expires_at)?);
+        }
         let stored = match expires_at {
             None => joined(&[0], value),
             Some(at) => record(&[at], value).into(),
@@ -120,6 +129,9 @@ impl<'k> Hash<'k> {
 
     /// Returns whether the field was there.
     pub(crate) fn remove(&mut self, name: &[u8]) -> Result<bool, Error> {
+        if self.pages.is_partial() {
+            return self.pages.put_named(name, None, None);
+        }
         self.pages.note_member(name, None, None);
         let before = self.table.remove(&mut self.pages, name)?;
         self.forget(name, before)

@@ -26,7 +26,9 @@ pub fn index(keys: &Keyspace<'_>, kind: Kind, cells: &[Member]) -> Result<(), Er
 
 fn change(keys: &Keyspace<'_>, kind: Kind, cells: &[Member]) -> Done {
     let key = &Bytes::new();
-    let mut all = cells.iter().map(|cell| parts(cell).map(|(member, value)| (member, value, cell)));
+    let mut all = cells
+        .iter()
+        .map(|cell| parts(&cell.subkey, &cell.value).map(|(member, value)| (member, value, cell)));
     match kind {
         Kind::Hash => {
             let mut hash = Hash::open(keys, key)?;
@@ -59,8 +61,7 @@ fn change(keys: &Keyspace<'_>, kind: Kind, cells: &[Member]) -> Done {
 /// Notes all members of a collection as new members of another key.
 pub(crate) fn copy(keys: &Keyspace<'_>, kind: Kind, from: &Bytes, to: &Bytes) -> Done {
     let put = |member: &[u8], value: &[u8], expires_at| {
-        let (subkey, change) = cell(kind, member, Some(value), expires_at);
-        keys.put_member(to, subkey, change)
+        keys.put_members(to, vec![cell(kind, member, Some(value), expires_at)])
     };
     let all = 0..usize::MAX;
     Ok(match kind {

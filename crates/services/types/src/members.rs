@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use slipring_model::{Error, ErrorKind};
 use slipring_service::Kind;
-use slipring_service::keyspace::{Intent, Member, MemberChange, damaged, score_of};
+use slipring_service::keyspace::{Intent, MemberChange, Subkey, damaged, score_of};
 
 use crate::encoding::{fields, record};
 
@@ -22,12 +22,14 @@ pub fn needs_order() -> Error {
     Error::new(ErrorKind::Invalid, message)
 }
 
-pub(crate) fn subkey(kind: Kind, member: &[u8]) -> Bytes {
+pub(crate) fn subkey(kind: Kind, member: &[u8]) -> Subkey {
     if member.len() <= SHORT_BYTES_MAX {
-        let mut subkey = Vec::with_capacity(2 + member.len());
-        subkey.extend_from_slice(&[kind as u8, SHORT]);
-        subkey.extend_from_slice(member);
-        return subkey.into();
+        let mut subkey = Subkey::from_elem(SHORT, 2 + member.len());
+        if let [first, _, rest @ ..] = subkey.as_mut_slice() {
+            *first = kind as u8;
+            rest.copy_from_slice(member);
+        }
+        return subkey;
     }
     // Files with the same SHA-1 digest are public, and someone may store both.
     let second = xxhash_rust::xxh3::xxh3_64(member).to_be_bytes();
@@ -40,7 +42,7 @@ pub(crate) fn cell(
     member: &[u8],
     value: Option<&[u8]>,
     expires_at: Option<u64>,
-) -> (Bytes, MemberChange) {
+) -> (Subkey, MemberChange) {
     let value = value.map(|value| match member.len() <= SHORT_BYTES_MAX {
         true => Bytes::copy_from_slice(value),
         false => record(&[member.len() as u64], &[member, value].concat()).into(),
@@ -49,21 +51,18 @@ pub(crate) fn cell(
 }
 
 /// The member in a cell, and its value.
-pub(crate) fn parts(cell: &Member) -> Result<(&[u8], &[u8]), Error> {
-    if let [_, SHORT, member @ ..] = &cell.subkey[..] {
-        return Ok((member, &cell.value));
+pub(crate) fn parts<'c>(subkey: &'c [u8], value: &'c [u8]) -> Result<(&'c [u8], &'c [u8]), Error> {
+    if let [_, SHORT, member @ ..] = subkey {
+        return Ok((member, value));
     }
-    let ([length], rest) = fields(&cell.value)?;
+    let ([length], rest) = fields(value)?;
     rest.split_at_checked(length as usize).ok_or_else(damaged)
 }
 
 /// The member in a cell, and its value, for people. A score becomes text. `None` if the bytes are cut, or belong to no member.
 #[must_use]
 pub fn shown_member(subkey: &[u8], value: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
-    let (member, value) = match subkey {
-        [_, SHORT, member @ ..] => (member, value),
-        _ => fields(value).ok().and_then(|([length], rest)| rest.split_at_checked(length as usize))?,
-    };
+    let (member, value) = parts(subkey, value).ok()?;
     let score = value
         .try_into()
         .ok()

@@ -1,6 +1,7 @@
 //! The pages of one collection, with the changes of the command that has opened it.
 //!
-//! Invariant: nothing reaches the keyspace before `save`, so a command that is refused halfway leaves the collection whole.
+//! Invariant: nothing reaches the keyspace before `save`, so a command that is refused halfway leaves the collection whole. Only named
+//! members change at once, so a command that names its members must make all its checks before its first write.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,7 @@ use bytes::{Buf, Bytes};
 use slipring_kv::WRONG_TYPE;
 use slipring_model::{Error, EventClass};
 use slipring_service::Kind;
-use slipring_service::keyspace::{Header, Intent, Keyspace, MemberChange, damaged};
+use slipring_service::keyspace::{Header, Intent, Keyspace, MemberChange, MemberChanges, damaged};
 
 use crate::encoding::{Gap, fields, number_bytes};
 use crate::fault::Done;
@@ -35,7 +36,9 @@ pub(crate) struct Pages<'k> {
     /// Those beyond `FEW_PAGES`.
     more_changed: BTreeMap<u64, Vec<u8>>,
     /// The changes of members by their subkeys, if keys merge.
-    pub(crate) members: Vec<(Bytes, MemberChange)>,
+    pub(crate) members: MemberChanges,
+    /// The number of known members, if the transaction sees only those that it names. The trees are empty then.
+    known: Option<usize>,
 }
 
 impl<'k> Pages<'k> {
@@ -46,6 +49,7 @@ impl<'k> Pages<'k> {
         let mut exists = false;
         let mut expires_at = default_expiry(keys);
         let mut next = 1;
+        let mut known = None;
         if let Some(header) = keys.get(key)? {
             if header.kind != kind {
                 return Err(WRONG_TYPE.into());
@@ -53,8 +57,9 @@ impl<'k> Pages<'k> {
             rest = header.value;
             exists = true;
             expires_at = header.expires_at;
-            // A quorum bucket shows only the members that the command names, and there may be none.
-            if !keys.merges || !rest.is_empty() {
+            if keys.merges && rest.is_empty() {
+                known = Some(keys.known_members(key)?);
+            } else {
                 let ([FORMAT, stored_next], trees) = fields(&rest)? else { return Err(damaged().into()) };
                 next = stored_next;
                 rest.advance(rest.len() - trees.len());
@@ -70,6 +75,7 @@ impl<'k> Pages<'k> {
             changed: Vec::new(),
             more_changed: BTreeMap::new(),
             members: Vec::new(),
+            known,
         };
         Ok((pages, rest))
     }
@@ -79,6 +85,41 @@ impl<'k> Pages<'k> {
         if self.keys.merges {
             self.members.push(members::cell(self.kind, member, value, expires_at));
         }
+    }
+
+    /// Whether the transaction sees only the members that it names.
+    pub(crate) fn is_partial(&self) -> bool {
+        self.known.is_some()
+    }
+
+    /// The value and the expiry of a named member.
+    pub(crate) fn named(&self, member: &[u8]) -> Result<Option<(Bytes, Option<u64>)>, Error> {
+        let subkey = members::subkey(self.kind, member);
+        let Some((mut cell, expires_at)) = self.keys.named_member(&self.key, &subkey)? else {
+            return Ok(None);
+        };
+        let (_, value) = members::parts(&subkey, &cell)?;
+        cell.advance(cell.len() - value.len());
+        Ok(Some((cell, expires_at)))
+    }
+
+    /// Writes or removes a named member, and notes that. Returns whether the member existed.
+    pub(crate) fn put_named(
+        &mut self,
+        member: &[u8],
+        value: Option<&[u8]>,
+        expires_at: Option<u64>,
+    ) -> Result<bool, Error> {
+        self.note_member(member, value, expires_at);
+        let (subkey, change) = self.members.last().expect("only keys that merge have named members");
+        let existed = self.keys.change_named(&self.key, subkey, change)?;
+        self.known = self.known.map(|known| known + usize::from(value.is_some()) - usize::from(existed));
+        Ok(existed)
+    }
+
+    /// As [`Pages::save`], for a collection of which only named members are known.
+    pub(crate) fn save_named(&mut self, event: &'static str) -> Result<(), Error> {
+        self.save((self.known != Some(0)).then(Vec::new), event)
     }
 
     /// Notes that the last write of a member, which has left `value`, was no overwrite.
@@ -139,6 +180,7 @@ impl<'k> Pages<'k> {
             self.changed.clear();
             self.more_changed.clear();
             self.members.clear();
+            self.known = None;
             if keys.remove_empty(key)? {
                 self.note(event);
                 keys.note(key, EventClass::Generic, "del");
@@ -160,13 +202,13 @@ impl<'k> Pages<'k> {
             keys.put_page(key, number, (!page.is_empty()).then(|| page.into()))?;
         }
         if keys.merges {
-            for (subkey, change) in self.members.drain(..) {
-                keys.put_member(key, subkey, change)?;
-            }
+            keys.put_members(key, std::mem::take(&mut self.members))?;
         }
-        let mut front = Gap::open(&mut header, 0..0, number_bytes(FORMAT) + number_bytes(self.next));
-        front.number(FORMAT);
-        front.number(self.next);
+        if !self.is_partial() {
+            let mut front = Gap::open(&mut header, 0..0, number_bytes(FORMAT) + number_bytes(self.next));
+            front.number(FORMAT);
+            front.number(self.next);
+        }
         let value = header.into();
         keys.put(key, Header { kind: self.kind, value, expires_at: self.expires_at, written_at_ms: 0 })?;
         if !existed {

@@ -28,6 +28,9 @@ impl<'k> Set<'k> {
     }
 
     pub(crate) fn save(&mut self, event: &'static str) -> Result<(), Error> {
+        if self.pages.is_partial() {
+            return self.pages.save_named(event);
+        }
         let header = || Tree::header(&[&self.table.tree, &Tree::default()], &[self.table.is_large.into()]);
         self.pages.save((self.len() > 0).then(header), event)
     }
@@ -46,17 +49,26 @@ impl<'k> Set<'k> {
     }
 
     pub(crate) fn has(&self, member: &[u8]) -> Result<bool, Error> {
+        if self.pages.is_partial() {
+            return Ok(self.pages.named(member)?.is_some());
+        }
         Ok(self.table.get(&self.pages, member)?.is_some())
     }
 
     /// Returns whether the member is new.
     pub(crate) fn add(&mut self, member: &[u8]) -> Result<bool, Error> {
+        if self.pages.is_partial() {
+            return Ok(!self.pages.put_named(member, Some(&[]), None)?);
+        }
         self.pages.note_member(member, Some(&[]), None);
         Ok(self.table.put(&mut self.pages, member, &[])?.is_none())
     }
 
     /// Returns whether the member was there.
     pub(crate) fn remove(&mut self, member: &[u8]) -> Result<bool, Error> {
+        if self.pages.is_partial() {
+            return Ok(self.has(member)? && self.pages.put_named(member, None, None)?);
+        }
         let was_there = self.table.remove(&mut self.pages, member)?.is_some();
         if was_there {
             self.pages.note_member(member, None, None);

@@ -37,6 +37,9 @@ impl<'k> SortedSet<'k> {
     }
 
     pub(crate) fn save(&mut self, event: &'static str) -> Result<(), Error> {
+        if self.pages.is_partial() {
+            return self.pages.save_named(event);
+        }
         self.pages.save((self.len() > 0).then(|| Tree::header(&[&self.order, &self.scores.tree], &[])), event)
     }
 
@@ -55,6 +58,12 @@ impl<'k> SortedSet<'k> {
     }
 
     pub(crate) fn find(&self, member: &[u8]) -> Result<Found, Error> {
+        if self.pages.is_partial() {
+            return Ok(Found {
+                score: self.pages.named(member)?.map(|(score, _)| score_in(&score)),
+                cursor: None,
+            });
+        }
         if self.scores.is_large {
             let cursor = self.scores.seek(&self.pages, member)?;
             return Ok(Found { score: cursor.value.as_deref().map(score_in), cursor: Some(cursor) });
@@ -69,6 +78,9 @@ impl<'k> SortedSet<'k> {
 
     /// Gives a member a score.
     pub(crate) fn put(&mut self, member: &[u8], score: f64, found: Found) -> Result<(), Error> {
+        if self.pages.is_partial() {
+            return self.pages.put_named(member, Some(&stored(score)), None).map(drop);
+        }
         self.pages.note_member(member, Some(&stored(score)), None);
         if found.score == Some(score) {
             return Ok(());
@@ -116,6 +128,9 @@ impl<'k> SortedSet<'k> {
     /// Returns whether the member was there.
     pub(crate) fn remove(&mut self, member: &[u8]) -> Result<bool, Error> {
         let Some(score) = self.score(member)? else { return Ok(false) };
+        if self.pages.is_partial() {
+            return self.pages.put_named(member, None, None);
+        }
         self.pages.note_member(member, None, None);
         self.order.remove(&mut self.pages, &place(score, member))?;
         self.scores.remove(&mut self.pages, member).map(|_| true)

@@ -5,6 +5,7 @@
 //!
 //! Invariant: a record is either in the pack of its key or *loose*, at its own place. One batch moves it from one to the other.
 
+mod cache;
 mod codec;
 mod filter;
 mod scan;
@@ -17,9 +18,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::RwLock;
 use slipring_model::{BucketId, Position, Room, Space, record_name};
 use slipring_tasks::lock_shared;
-use smallvec::SmallVec;
 
 use crate::{Engine, Error, RecordKey, Unreadable, Write};
+pub use cache::{PackCache, PackLookup};
 use filter::Filter;
 use scan::Unpacker;
 use write_set::WriteSet;
@@ -43,13 +44,6 @@ pub struct PackedEngine {
     moving: RwLock<()>,
     /// Rises before and after each such move, so that a read needs no lock (a seqlock).
     moves: AtomicU64,
-}
-
-/// The pack that [`PackedEngine::read_cached`] has read last. It is valid until the next write to its key.
-#[derive(Default)]
-pub struct PackCache {
-    header: Option<SmallVec<[u8; 48]>>,
-    pack: codec::Decoded,
 }
 
 impl PackedEngine {
@@ -119,14 +113,13 @@ impl PackedEngine {
     /// Its members are unknown, so all reads of the key fail. Writes store loose records, which show once the pack is removed.
     #[must_use]
     pub fn damaged_pack<'k>(&self, header: &'k [u8]) -> Option<RecordKey<'k>> {
-        let pack = pack_of(RecordKey { bucket: self.bucket, position: Position::of(header), key: header });
-        if !self.may_have_pack(pack) || !is_pack(pack.position, header) {
-            return None;
-        }
-        matches!(self.read_pack(pack), Err(Error::Damaged { .. })).then_some(pack)
+        let at = RecordKey { bucket: self.bucket, position: Position::of(header), key: header };
+        let is_damaged = !record_name::is_cell(header)
+            && matches!(PackCache::default().load(self, at), Err(Error::Damaged { .. }));
+        is_damaged.then(|| pack_of(at))
     }
 
-    /// As [`Engine::apply`], but `apply` gets the writes for [`Self::inner`], and must apply them.
+    /// As [`Engine::apply`], but `apply` gets the writes for [`Self::inner`], and must apply them. The packs in `cache` are not read again.
     ///
     /// # Errors
     /// Those of `apply`, and any disk error.
@@ -134,74 +127,13 @@ impl PackedEngine {
     pub fn apply_with(
         &self,
         writes: &[Write<'_>],
+        cache: &PackCache,
         apply: impl Fn(&[Write<'_>]) -> Result<(), Error>,
     ) -> Result<(), Error> {
         if writes.iter().any(|write| self.may_have_pack(write.at) || record_name::is_cell(write.at.key)) {
-            return WriteSet::of(self, writes)?.commit(&apply);
+            return WriteSet::of(self, writes, cache)?.commit(&apply);
         }
         apply(writes)
-    }
-
-    /// As [`Engine::read`] at the position of the record's name, but consecutive reads of one key share a lookup of its pack.
-    ///
-    /// The caller must exclude writes to the key for as long as it uses `cache`.
-    ///
-    /// # Errors
-    /// As [`Engine::read`].
-    pub fn read_cached(
-        &self,
-        at: RecordKey<'_>,
-        cache: &mut PackCache,
-        with: &mut dyn FnMut(Option<&[u8]>),
-    ) -> Result<(), Error> {
-        let (header, subkey) = record_name::split(at.key);
-        if self.may_have_pack(at) {
-            if cache.header.as_deref() != Some(header) {
-                let place = RecordKey { position: pack_position(at.position), key: header, ..at };
-                let pack = if is_pack(place.position, header) { self.read_pack(place)? } else { None };
-                cache.pack = pack.unwrap_or_default();
-                cache.header = Some(SmallVec::from_slice(header));
-            }
-            if let Some((_, cell)) = cache.pack.records().find(|(packed, _)| *packed == subkey) {
-                with(Some(cell));
-                return Ok(());
-            }
-        }
-        if subkey.is_none() || self.may_have_loose_member(at) {
-            return self.engine.read(at, with);
-        }
-        with(None);
-        Ok(())
-    }
-
-    /// Visits the subkeys and cells of all members of a key, if that needs no scan. Returns whether it has.
-    ///
-    /// The caller must exclude writes to the key.
-    ///
-    /// # Errors
-    /// As [`Engine::read`].
-    pub fn visit_packed_members(
-        &self,
-        header: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]),
-    ) -> Result<bool, Error> {
-        let own = Position::of(header);
-        let place = RecordKey { bucket: self.bucket, position: pack_position(own), key: header };
-        if own == place.position || self.may_have_loose_member(place) {
-            return Ok(false);
-        }
-        for (subkey, cell) in self.read_pack(place)?.unwrap_or_default().records() {
-            if let Some(subkey) = subkey {
-                visit(subkey, cell);
-            }
-        }
-        Ok(true)
-    }
-
-    fn read_pack(&self, at: RecordKey<'_>) -> Result<Option<codec::Decoded>, Error> {
-        let mut pack = None;
-        self.engine.read(at, &mut |bytes| pack = bytes.map(codec::decode))?;
-        pack.transpose().map_err(|_| damaged(at))
     }
 
     #[inline]
@@ -329,7 +261,11 @@ impl Engine for PackedEngine {
     }
 
     fn apply(&self, writes: &[Write<'_>]) -> Result<(), Error> {
-        self.apply_with(writes, |writes| self.engine.apply(writes))
+        self.apply_with(writes, &PackCache::default(), |writes| self.engine.apply(writes))
+    }
+
+    fn apply_unlogged(&self, writes: &[Write<'_>]) -> Result<(), Error> {
+        self.apply_with(writes, &PackCache::default(), |writes| self.engine.apply_unlogged(writes))
     }
 
     fn scan(
@@ -348,6 +284,22 @@ impl Engine for PackedEngine {
 
     fn sync(&self) -> Result<(), Error> {
         self.engine.sync()
+    }
+
+    fn sync_marked(&self) -> Result<(), Error> {
+        self.engine.sync_marked()
+    }
+
+    fn checkpoint(&self) -> Result<(), Error> {
+        self.engine.checkpoint()
+    }
+
+    fn unsynced_bytes(&self) -> u64 {
+        self.engine.unsynced_bytes()
+    }
+
+    fn torn_tails(&self) -> u64 {
+        self.engine.torn_tails()
     }
 
     fn allow_packs(&self) -> Result<(), Error> {

@@ -15,9 +15,10 @@ use super::live::Difference;
 use super::moves::Refusal;
 use super::partition::Edit;
 use super::room::{Demand, Purpose};
+use super::scan::PieceSize;
 use super::write_set::WriteSet;
 use super::{Bucket, Partition, StampClock, decode, not_a_cell};
-use crate::failure::{stored, too_late};
+use crate::failure::too_late;
 
 /// The number of keys that one page deletes. Keys on one position stay on one page.
 const PAGE_KEYS: usize = 128;
@@ -68,30 +69,24 @@ impl Bucket {
         let mut guard = self.enter(*range.start())?;
         let partition = &mut *guard;
         partition.admit(clearing.epoch)?;
-        let (mut batch, mut page, mut walk) = (WriteSet::default(), Page::default(), Walk::default());
+        let mut batch = WriteSet::default();
+        let mut page = Page::default();
         let (mut damaged, mut buried): (Vec<(Position, Bytes)>, _) = (Vec::new(), Ok(()));
-        self.engine
-            .scan(self.id, range, None, &mut |position, key, record| {
-                let is_full = batch.len() >= PAGE_KEYS || walk.records >= limits::SCAN_PIECE_RECORDS;
-                if !walk.goes_on(position, key.len() + record.map_or(0, <[u8]>::len), is_full) {
-                    page.next = Some(position);
-                    return false;
+        page.next = self.scan_piece(range, PieceSize::USUAL, |position, key, record| {
+            match self.decode(position, key, record) {
+                // The clearing of a key covers its cells.
+                Some(cell) if cell.is_bare() || record_name::is_cell(key) => {}
+                Some(_) if buried.is_err() => {}
+                Some(cell) => {
+                    buried = partition.bury(&mut batch, position, key, Counts::of(&cell), &cell, clearing);
                 }
-                match self.decode(position, key, record) {
-                    // The clearing of a key covers its cells.
-                    Some(cell) if cell.is_bare() || record_name::is_cell(key) => {}
-                    Some(cell) => {
-                        buried =
-                            partition.bury(&mut batch, position, key, Counts::of(&cell), &cell, clearing);
-                    }
-                    None => {
-                        damaged.push((position, Bytes::copy_from_slice(key)));
-                        batch.remove(position, key, Counts::of_damaged());
-                    }
+                None => {
+                    damaged.push((position, Bytes::copy_from_slice(key)));
+                    batch.remove(position, key, Counts::of_damaged());
                 }
-                buried.is_ok()
-            })
-            .map_err(stored)?;
+            }
+            buried.is_ok() && batch.len() < PAGE_KEYS
+        })?;
         buried?;
         // Another replica repairs a damaged record. Until then its causal context is unknown, so no tombstone can cover
         // it.
@@ -167,26 +162,21 @@ impl Bucket {
 
     /// The keys of a range with a value, and their cells without the values.
     fn still_there(&self, range: RangeInclusive<Position>) -> Result<Page, Refusal> {
-        let (mut page, mut walk, mut is_damaged) = (Page::default(), Walk::default(), false);
-        self.engine
-            .scan(self.id, range, None, &mut |position, key, record| {
-                let is_full = walk.records >= PAGE_RECORDS;
-                if !walk.goes_on(position, key.len() + record.map_or(0, <[u8]>::len), is_full) {
-                    page.next = Some(position);
-                    return false;
+        let mut page = Page::default();
+        let mut is_damaged = false;
+        let size = PieceSize { records: PAGE_RECORDS, ..PieceSize::USUAL };
+        page.next = self.scan_piece(range, size, |position, key, record| {
+            match self.decode(position, key, record) {
+                Some(cell) if cell.is_bare() || record_name::is_cell(key) => {}
+                Some(cell) => {
+                    let mut shape = Vec::new();
+                    cell.without_values().encode(&mut shape);
+                    page.cells.push((Bytes::copy_from_slice(key), shape.into()));
                 }
-                match self.decode(position, key, record) {
-                    Some(cell) if cell.is_bare() || record_name::is_cell(key) => {}
-                    Some(cell) => {
-                        let mut shape = Vec::new();
-                        cell.without_values().encode(&mut shape);
-                        page.cells.push((Bytes::copy_from_slice(key), shape.into()));
-                    }
-                    None => is_damaged = true,
-                }
-                true
-            })
-            .map_err(stored)?;
+                None => is_damaged = true,
+            }
+            true
+        })?;
         if is_damaged { Err(being_healed().into()) } else { Ok(page) }
     }
 
@@ -239,25 +229,6 @@ impl Partition {
         let difference = Difference { was, ..self.change(None, cell, &edit) };
         batch.add_record(position, key, &difference, self.record(&difference));
         Ok(())
-    }
-}
-
-/// The progress of a scan.
-#[derive(Default)]
-struct Walk {
-    records: usize,
-    bytes: usize,
-    last: Option<Position>,
-}
-
-impl Walk {
-    /// Whether the page includes the record at a position. Keys on one position stay on one page.
-    fn goes_on(&mut self, position: Position, bytes: usize, is_full: bool) -> bool {
-        if (is_full || self.bytes >= limits::SCAN_PIECE_BYTES) && self.last != Some(position) {
-            return false;
-        }
-        (self.records, self.bytes, self.last) = (self.records + 1, self.bytes + bytes, Some(position));
-        true
     }
 }
 

@@ -15,6 +15,7 @@ use slipring_tasks::lock;
 
 use super::dead_cells::Headers;
 use super::live::{Counts, Live};
+use super::scan::PieceSize;
 use super::{Bucket, Partition};
 use crate::budget::PIECE_RECORDS;
 use crate::failure::{is_damage, stored};
@@ -44,34 +45,24 @@ impl Bucket {
         let end = partition.end(self.bits);
         let mut guard = self.partition(end);
         let Some(from) = guard.uncounted.filter(|_| !guard.is_over) else { return Ok(false) };
-        let (mut next, mut last, mut visited, mut bytes) = (None, None, 0, 0);
         let mut counters = Vec::new();
-        self.engine
-            .scan(self.id, from..=end, None, &mut |position, key, record| {
-                if (visited >= PIECE_RECORDS || bytes >= PIECE_BYTES) && last != Some(position) {
-                    next = Some(position);
-                    return false;
-                }
-                (visited, last) = (visited + 1, Some(position));
-                bytes += record.map_or(0, <[u8]>::len);
-                let cell = self.decode(position, key, record);
-                // A damaged record counts until it is repaired.
-                let worth = cell.as_ref().map_or_else(Counts::of_damaged, Counts::without_digest);
-                match record_name::is_cell(key) {
-                    true => self.live.note_cell(worth),
-                    false => self.live.note(position, Counts::default(), worth),
-                }
-                self.live.note_tombstone(position, Counts::default(), worth);
-                cell.iter()
-                    .filter(|_| worth.is_tombstone)
-                    .for_each(|cell| guard.note_tombstone(position, cell));
-                guard.expiries.note(position, key, None, worth.end);
-                if record_name::is_cell(key) && cell.is_some_and(|cell| cell.has_exact_sums()) {
-                    counters.extend(record.map(|record| (key.to_vec(), record.to_vec())));
-                }
-                true
-            })
-            .map_err(stored)?;
+        let size = PieceSize { records: PIECE_RECORDS, bytes: PIECE_BYTES };
+        let next = self.scan_piece(from..=end, size, |position, key, record| {
+            let cell = self.decode(position, key, record);
+            // A damaged record counts until it is repaired.
+            let worth = cell.as_ref().map_or_else(Counts::of_damaged, Counts::without_digest);
+            match record_name::is_cell(key) {
+                true => self.live.note_cell(worth),
+                false => self.live.note(position, Counts::default(), worth),
+            }
+            self.live.note_tombstone(position, Counts::default(), worth);
+            cell.iter().filter(|_| worth.is_tombstone).for_each(|cell| guard.note_tombstone(position, cell));
+            guard.expiries.note(position, key, None, worth.end);
+            if record_name::is_cell(key) && cell.is_some_and(|cell| cell.has_exact_sums()) {
+                counters.extend(record.map(|record| (key.to_vec(), record.to_vec())));
+            }
+            true
+        })?;
         guard.uncounted = next;
         let mut headers = Headers::default();
         for (name, record) in &counters {

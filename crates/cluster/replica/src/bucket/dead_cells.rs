@@ -7,16 +7,15 @@
 //! A dead cell that other replicas may still need is *buried* instead: it becomes a tombstone, which travels and waits for the purge.
 
 use bytes::Bytes;
-use slipring_model::limits::{SCAN_PIECE_BYTES, SCAN_PIECE_RECORDS};
 use slipring_model::{Dot, Error, Mutant, PartitionId, Position, record_name};
 use slipring_replication::PageEntry;
 use slipring_service::{Cell, Content};
 
 use super::live::{Counts, Difference};
+use super::scan::PieceSize;
 use super::write_set::WriteSet;
 use super::{Bucket, decode};
 use crate::budget::Backlog;
-use crate::failure::stored;
 
 /// The result of one piece of removal.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -143,15 +142,10 @@ pub fn sweep_some(bucket: &Bucket, from: Position, is_alone: impl Fn() -> bool) 
     }
     let is_alone = is_alone();
     let end = from.partition(bucket.bits).end(bucket.bits);
-    let (mut visited, mut bytes, mut last, mut next) = (0, 0, None, None);
+    let mut visited = 0;
     let (mut cells, mut headers, mut expired) = (Vec::new(), Vec::new(), Vec::new());
-    let visit = &mut |position, name: &[u8], record: Option<&[u8]>| {
-        if (visited >= SCAN_PIECE_RECORDS || bytes >= SCAN_PIECE_BYTES) && last != Some(position) {
-            next = Some(position);
-            return false;
-        }
-        (visited, last) = (visited + 1, Some(position));
-        bytes += record.map_or(0, <[u8]>::len);
+    let next = bucket.scan_piece(from..=end, PieceSize::USUAL, |position, name, record| {
+        visited += 1;
         let Some(cell) = bucket.decode(position, name, record) else { return true };
         if record_name::is_cell(name) {
             cells.push(Found::of(position, name, &cell));
@@ -161,8 +155,7 @@ pub fn sweep_some(bucket: &Bucket, from: Position, is_alone: impl Fn() -> bool) 
             expired.push(Bytes::copy_from_slice(name));
         }
         true
-    };
-    bucket.engine.scan(bucket.id, from..=end, None, visit).map_err(stored)?;
+    })?;
     let (mut batch, mut bare) = (WriteSet::default(), WriteSet::default());
     let Verdicts { dead, half_dead, mut ended } = dead_among(bucket, cells)?;
     expired.retain(|name| !ended.contains(name));
@@ -246,12 +239,10 @@ pub(super) fn is_unended(header: &Cell<'_>) -> bool {
 /// Whether there are any cells of the key with this header.
 pub(super) fn has_cells(bucket: &Bucket, header: &Found) -> Result<bool, Error> {
     let mut has_cells = false;
-    let visit = &mut |_, name: &[u8], _: Option<&[u8]>| {
-        let (of, subkey) = record_name::split(name);
-        has_cells = of == header.name && subkey.is_some();
-        !has_cells
-    };
-    bucket.engine.scan(bucket.id, header.position.of_cells(), None, visit).map_err(stored)?;
+    bucket.scan_members(&header.name, header.position.of_cells(), |_, _| {
+        has_cells = true;
+        false
+    })?;
     Ok(has_cells)
 }
 
@@ -259,6 +250,7 @@ pub(super) fn has_cells(bucket: &Bucket, header: &Found) -> Result<bool, Error> 
 mod tests {
     use std::sync::Arc;
 
+    use slipring_model::limits::SCAN_PIECE_RECORDS;
     use slipring_model::{Actor, BucketId, BucketSpec, Room};
     use slipring_service::{Cells, Context, Scope};
     use slipring_storage::{Engine, MemoryEngine};

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use slipring_model::bucket::OnFull;
 use slipring_model::{BucketSpec, Error, Position, Room, record_name};
-use slipring_storage::{Engine, PackedEngine, Write};
+use slipring_storage::{Engine, PackCache, PackedEngine, Write};
 use slipring_tasks::warn_limited;
 use smallvec::SmallVec;
 
@@ -56,6 +56,8 @@ pub(super) struct Evictor {
     parts: Box<[RwLock<Index>]>,
     /// The positions that the index has given up.
     chosen: Mutex<VecDeque<Position>>,
+    /// Whether there are any. Every request asks, so it needs no lock. It changes only under that of `chosen`.
+    has_chosen: AtomicBool,
     /// Those of them that have lost only some of their records, and whether there are any.
     leaving: Mutex<BTreeSet<Position>>,
     has_leaving: AtomicBool,
@@ -92,6 +94,7 @@ impl Evictor {
         Some(Self {
             parts: (0..parts).map(|_| RwLock::new(Index::new(bytes_max / parts))).collect(),
             chosen: Mutex::default(),
+            has_chosen: AtomicBool::new(false),
             leaving: Mutex::default(),
             has_leaving: AtomicBool::new(false),
             bytes_max: AtomicU64::new(bytes_max),
@@ -119,10 +122,16 @@ impl Evictor {
     pub(super) fn prefetch(&self, positions: &[Position]) {
         for positions in positions.chunks(PREFETCH_KEYS).filter(|positions| positions.len() > 1) {
             // A lock waits for all earlier loads, so none lies between the lookups.
-            let groups = positions.iter().map(|position| group(*position));
-            let parts: SmallVec<[_; PREFETCH_KEYS]> =
-                groups.filter_map(|group| Some((self.part(group).try_read()?, group))).collect();
-            parts.iter().for_each(|(part, group)| part.prefetch(*group));
+            let mut parts = SmallVec::<[_; PREFETCH_KEYS]>::new();
+            for position in positions {
+                let group = group(*position);
+                if let Some(part) = self.part(group).try_read() {
+                    parts.push((part, group));
+                }
+            }
+            for (part, group) in &parts {
+                part.prefetch(*group);
+            }
         }
     }
 
@@ -168,15 +177,22 @@ impl Evictor {
         let mut leaving = self.leaving.lock();
         if is_leaving {
             leaving.insert(position);
-            self.chosen.lock().push_back(position);
+            self.choose(&[position]);
         } else {
             leaving.remove(&position);
         }
         self.has_leaving.store(!leaving.is_empty(), Ordering::Relaxed);
     }
 
-    fn has_chosen(&self) -> bool {
-        !self.chosen.lock().is_empty()
+    #[inline(always)]
+    pub(super) fn has_chosen(&self) -> bool {
+        self.has_chosen.load(Ordering::Relaxed)
+    }
+
+    fn choose(&self, positions: &[Position]) {
+        let mut chosen = self.chosen.lock();
+        chosen.extend(positions);
+        self.has_chosen.store(!chosen.is_empty(), Ordering::Relaxed);
     }
 
     fn set_limit(&self, bytes: u64) {
@@ -185,7 +201,7 @@ impl Evictor {
         self.parts
             .iter()
             .for_each(|part| part.write().set_limit(bytes / self.parts.len() as u64, &mut given_up));
-        self.chosen.lock().extend(given_up);
+        self.choose(&given_up);
     }
 
     /// The sum of the sizes of all keys.
@@ -211,7 +227,7 @@ impl Evictor {
         }
         drop(part);
         if !given_up.is_empty() {
-            self.chosen.lock().extend(given_up);
+            self.choose(&given_up);
         }
     }
 
@@ -219,6 +235,7 @@ impl Evictor {
     fn take_chosen(&self) -> Vec<Position> {
         let mut chosen = self.chosen.lock();
         let count = chosen.len().min(KEYS_AT_ONCE.max(chosen.len() / 4));
+        self.has_chosen.store(count < chosen.len(), Ordering::Relaxed);
         chosen.drain(..count).collect()
     }
 }
@@ -306,20 +323,40 @@ impl Evictor {
     }
 
     /// Applies writes to the engine, and notes the sizes of their records. A pack counts as one record.
-    pub(super) fn write(&self, bucket: &Bucket, writes: &[Write<'_>]) -> Result<(), Error> {
+    ///
+    /// `replaced_bytes` is the length of the record that a single write replaces, if the caller has read it. 0: there is none.
+    pub(super) fn write(
+        &self,
+        bucket: &Bucket,
+        writes: &[Write<'_>],
+        replaced_bytes: Option<usize>,
+    ) -> Result<(), Error> {
         let packed = packed(bucket);
-        packed.apply_with(writes, |writes| self.apply(packed.inner(), writes)).map_err(stored)
+        let applied = packed.apply_with(writes, &PackCache::default(), |stored| {
+            // If a pack takes the write, the engine gets other records than the caller has read.
+            self.apply(packed.inner(), stored, replaced_bytes.filter(|_| std::ptr::eq(stored, writes)))
+        });
+        applied.map_err(stored)
     }
 
-    fn apply(&self, engine: &dyn Engine, writes: &[Write<'_>]) -> Result<(), slipring_storage::Error> {
-        let mut before = Vec::with_capacity(writes.len());
+    #[inline]
+    fn apply(
+        &self,
+        engine: &dyn Engine,
+        writes: &[Write<'_>],
+        replaced_bytes: Option<usize>,
+    ) -> Result<(), slipring_storage::Error> {
+        let mut before = SmallVec::<[u64; 4]>::new();
         for Write { at, .. } in writes {
-            let mut note = |record: Option<&[u8]>| before.push(size_of(at.key, record));
-            engine.read(*at, &mut note)?;
+            match replaced_bytes {
+                Some(0) => before.push(0),
+                Some(bytes) => before.push(size(at.key.len() + bytes)),
+                None => engine.read(*at, &mut |record| before.push(size_of(at.key, record)))?,
+            }
         }
         engine.apply(writes)?;
-        for (Write { at, record }, before) in writes.iter().zip(before) {
-            self.resize(at.position, before, size_of(at.key, *record));
+        for (Write { at, record }, before) in writes.iter().zip(&before) {
+            self.resize(at.position, *before, size_of(at.key, *record));
         }
         Ok(())
     }
@@ -330,7 +367,7 @@ impl Evictor {
             let mut partition = bucket.partition(position);
             if partition.is_over {
                 // The same bucket with finer partitions removes it.
-                self.chosen.lock().push_back(position);
+                self.choose(&[position]);
             } else if self.part(position).read().size(position).is_some()
                 && !self.leaving.lock().contains(&position)
             {

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use slipring_model::limits::{SCAN_PIECE_BYTES, SCAN_PIECE_RECORDS};
 use slipring_model::{Error, Position, record_name};
 use slipring_service::Cell;
-use slipring_storage::Write;
+use slipring_storage::{PackCache, Write};
 
 use super::{Bucket, Partition, decode};
 use crate::failure::stored;
@@ -195,17 +195,17 @@ impl<I: KeyIndex> Cached<I> {
     /// Reads a small key by one lookup, because a scan must ask every table on the disk. Returns whether that was possible.
     fn read_pack(&mut self, bucket: &Bucket, position: Position, header: &[u8]) -> Result<bool, Error> {
         let Some(packed) = &bucket.packed else { return Ok(false) };
-        let mut failure = None;
-        let visit = &mut |subkey: &[u8], record: &[u8]| {
+        let mut packs = PackCache::default();
+        packs.load(packed, bucket.at(Position::of(header), header)).map_err(stored)?;
+        let Some(members) = packs.all_members() else { return Ok(false) };
+        let mut loaded = Ok(true);
+        for (subkey, record) in members {
             let at = position.of_cell(subkey);
             let cell = Cell::decode(record)
                 .inspect_err(|_| bucket.note_damage(at, &record_name::of_cell(header, subkey)));
-            if let Err(error) = self.index.load(at, subkey, cell.ok(), record.len()) {
-                failure = Some(error);
-            }
-        };
-        let is_read = packed.visit_packed_members(header, visit).map_err(stored)?;
-        failure.map_or(Ok(is_read), Err)
+            loaded = self.index.load(at, subkey, cell.ok(), record.len()).and(loaded);
+        }
+        loaded
     }
 
     fn settle(&mut self, header: &[u8]) -> Result<(), Error> {

@@ -2,11 +2,11 @@
 
 use std::borrow::Cow;
 
-use slipring_model::{Dot, Error, Position, record_name};
-use slipring_service::{Cell, Content};
+use slipring_model::{Dot, Error, Position};
+use slipring_service::keyspace::PagedString;
+use slipring_service::{Cell, Content, Kind};
 
 use super::{Bucket, decode};
-use crate::failure::stored;
 
 /// The most cells of a key that are counted.
 const CELLS_MAX: u64 = 10_000;
@@ -35,10 +35,8 @@ impl Bucket {
         let (position, mut outline) = (Position::of(header), Outline::default());
         let record = self.cell(position, header)?;
         let mut cell = decode(record.as_deref())?;
-        let visit = &mut |_, name: &[u8], record: Option<&[u8]>| {
-            let (of, subkey) = record_name::split(name);
-            let member = record.filter(|_| of == header && subkey.is_some()).map(Cell::decode);
-            let Some(Ok(member)) = member else { return true };
+        let visit = |_: &[u8], record: Option<&[u8]>| {
+            let Some(Ok(member)) = record.map(Cell::decode) else { return true };
             outline.has_more = outline.members + outline.removed_members == CELLS_MAX;
             let writes: Vec<Dot> = member.siblings.iter().map(|sibling| sibling.dot).collect();
             let is_live = member.value(now_ms).is_some() && !cell.has_cleared(&writes);
@@ -48,10 +46,14 @@ impl Bucket {
         };
         // The cells of a strong bucket are pages, and no members.
         if !self.spec.is_strong() {
-            self.engine.scan(self.id, position.of_cells(), None, visit).map_err(stored)?;
+            self.scan_members(header, position.of_cells(), visit)?;
         }
+        let is_paged = cell.kind() == Kind::PagedString;
         for sibling in cell.siblings.iter_mut() {
             outline.lengths.push(match &mut sibling.content {
+                Content::Register(value) if is_paged => {
+                    PagedString::decode(&std::mem::take(value))?.length as u64
+                }
                 Content::Register(value) => std::mem::replace(value, Cow::Borrowed(&[])).len() as u64,
                 _ => 0,
             });

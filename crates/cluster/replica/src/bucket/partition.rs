@@ -154,7 +154,7 @@ impl Partition {
             _ if keeps_cleared_sums && decode(record).is_ok_and(|stored| stored.has_counted()) => false,
             _ => cell.encode_overwritten_as(kind, has_cells, change, dot, stamp, &mut self.scratch),
         };
-        if is_encoded && let Change::Put { expires_at, .. } = change {
+        if is_encoded && let Change::Put { expires_at, .. } | Change::Clear { expires_at, .. } = change {
             return Difference::to_value(record, was, *expires_at);
         }
         let mut changed = if follows_intent {

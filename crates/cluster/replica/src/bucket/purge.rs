@@ -5,16 +5,16 @@
 use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
 
-use slipring_model::{Error, Floor, Floors, PartitionId, Position, Slot, Timestamp, limits, record_name};
+use slipring_model::{Error, Floor, Floors, PartitionId, Position, Slot, Timestamp, record_name};
 use slipring_service::{Cell, Retired};
 
 use super::dead_cells::{Found, has_cells, is_unended};
 use super::live::Counts;
+use super::scan::PieceSize;
 use super::tombstones::Pass;
 use super::write_set::WriteSet;
 use super::{Bucket, Partition};
 use crate::budget::PIECE_RECORDS;
-use crate::failure::stored;
 
 /// The records that one piece of a pass has found.
 struct Piece {
@@ -141,20 +141,12 @@ impl Bucket {
         range: RangeInclusive<Position>,
         piece: &mut Piece,
     ) -> Result<Option<Position>, Error> {
-        let (mut visited, mut bytes, mut last, mut next) = (0, 0, None, None);
-        let visit = &mut |position, name: &[u8], record: Option<&[u8]>| {
-            if (visited >= limits::SCAN_PIECE_RECORDS || bytes >= limits::SCAN_PIECE_BYTES)
-                && last != Some(position)
-            {
-                next = Some(position);
-                return false;
+        self.scan_piece(range, PieceSize::USUAL, |position, name, record| {
+            if let Some(cell) = self.decode(position, name, record) {
+                piece.add(position, name, &cell);
             }
-            (visited, bytes, last) = (visited + 1, bytes + record.map_or(0, <[u8]>::len), Some(position));
-            self.decode(position, name, record).iter().for_each(|cell| piece.add(position, name, cell));
             true
-        };
-        self.engine.scan(self.id, range, None, visit).map_err(stored)?;
-        Ok(next)
+        })
     }
 }
 

@@ -6,13 +6,13 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use slipring_model::{Error, ErrorKind, PartitionId, Position, limits};
-use slipring_storage::Write;
+use slipring_storage::{PackCache, Write};
 
 use super::changes;
 use super::live::Counts;
-use super::store::Sorted;
+use super::store::{Logging, Sorted};
 use super::write_set::Effect;
-use super::{Bucket, Refusal};
+use super::{Bucket, Refusal, SplicedRecord};
 use crate::failure::stored;
 
 /// A page ends once it has so many bytes.
@@ -30,18 +30,32 @@ pub struct ShardPage {
 }
 
 impl Bucket {
-    /// Stores the changes of an entry, and `also` in the same batch.
+    /// Stores the changes of an entry, and `also` in the same unlogged batch. `spliced` contains the result of each splice.
     ///
     /// # Errors
     /// `Stale`: the bucket was split, so the next view has its successor. Otherwise, the batch may be stored or not.
-    pub fn apply(&self, changes: &[u8], also: &[Write<'_>]) -> Result<(), Refusal> {
-        let mut effects = Vec::new();
-        let mut writes = Vec::new();
-        for change in changes::each(changes).filter(|change| !change.is_blank) {
+    pub fn apply(
+        &self,
+        changes: &[u8],
+        spliced: &[SplicedRecord],
+        also: &[Write<'_>],
+    ) -> Result<(), Refusal> {
+        let count = changes::each(changes).count();
+        let mut effects = Vec::with_capacity(count);
+        let mut writes = Vec::with_capacity(count + also.len());
+        let mut spliced = spliced.iter();
+        for change in changes::each(changes).filter(|change| !change.is_blank()) {
+            if change.is_splice() {
+                let SplicedRecord { position, name, record } =
+                    spliced.next().expect("each splice has a result");
+                let Some(record) = record else { continue };
+                writes.push(Write { at: self.at(*position, name), record: Some(record) });
+            } else {
+                writes.push(self.write(change.name, change.record));
+            }
             effects.push(Effect { was: change.was, is: change.is });
-            writes.push(self.write(change.name, change.record));
         }
-        self.store_shard(writes, &effects, also)
+        self.store_shard(Logging::Unlogged, writes, &effects, also)
     }
 
     /// The first records of a range. Records on one position stay on one page.
@@ -130,7 +144,7 @@ impl Bucket {
         let removals: Vec<Write<'_>> = removals.filter(is_gone).collect();
         writes.extend(removals);
         let effects = vec![Effect { was: Counts::default(), is: Counts::default() }; writes.len()];
-        self.store_shard(writes, &effects, also)?;
+        self.store_shard(Logging::Logged, writes, &effects, also)?;
         self.damaged.lock().retain(|(position, _)| !done.contains(position));
         Ok(next)
     }
@@ -191,6 +205,7 @@ impl Bucket {
 
     fn store_shard<'w>(
         &self,
+        logging: Logging,
         mut writes: Vec<Write<'w>>,
         effects: &[Effect],
         also: &[Write<'w>],
@@ -205,6 +220,6 @@ impl Bucket {
             return Err(Refusal::Stale);
         }
         writes.extend_from_slice(also);
-        Ok(self.store(&mut held, &writes, effects)?)
+        Ok(self.store(logging, &mut held, &writes, effects, &PackCache::default(), None)?)
     }
 }

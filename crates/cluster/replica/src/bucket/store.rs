@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::MutexGuard;
 use slipring_model::{Error, Mutant, PartitionId, Position, Room};
-use slipring_storage::{RecordKey, Write};
+use slipring_storage::{PackCache, RecordKey, Write};
 use slipring_tasks::run_for;
 use smallvec::SmallVec;
 
@@ -17,6 +17,14 @@ use super::room::Demand;
 use super::write_set::{Effect, WriteSet};
 use super::{Bucket, Locked, Merged, Notes, Partition, decode};
 use crate::failure::stored;
+
+/// Whether a batch goes to the WAL.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Logging {
+    Logged,
+    /// A Raft entry has the changes already.
+    Unlogged,
+}
 
 /// The locked partitions of some records.
 pub(super) trait Held {
@@ -73,7 +81,14 @@ impl Bucket {
         let scratch = take(&mut partition.scratch);
         let write = Write { at, record: difference.is_kept.then_some(&scratch) };
         let effect = Effect { was: difference.was, is: difference.is };
-        let result = self.store(partition, &[write], &[effect]);
+        let result = self.store(
+            Logging::Logged,
+            partition,
+            &[write],
+            &[effect],
+            &PackCache::default(),
+            Some(difference.before),
+        );
         partition.scratch = scratch;
         result.inspect_err(|_| partition.trim_scratch())
     }
@@ -84,7 +99,14 @@ impl Bucket {
             return Ok(());
         }
         let write = |(position, key, record)| Write { at: self.at(position, key), record };
-        self.store(held, &batch.records().map(write).collect::<Vec<_>>(), batch.effects())
+        self.store(
+            Logging::Logged,
+            held,
+            &batch.records().map(write).collect::<Vec<_>>(),
+            batch.effects(),
+            &batch.packs,
+            None,
+        )
     }
 
     /// Stores records, each with its effect. Writes beyond the effects belong to no bucket, and only share the batch.
@@ -93,17 +115,26 @@ impl Bucket {
     #[inline(always)]
     pub(super) fn store(
         &self,
+        logging: Logging,
         held: &mut impl Held,
         writes: &[Write<'_>],
         effects: &[Effect],
+        packs: &PackCache,
+        replaced_bytes: Option<usize>,
     ) -> Result<(), Error> {
         let size = |write: &Write<'_>| write.record.map_or(0, <[u8]>::len);
         for write in writes.iter().take(effects.len()) {
             self.note_in_indexes(held.partition(write.at.position.partition(self.bits)), write);
         }
         let result = run_for(writes.iter().map(size).sum(), || match &self.evictor {
-            Some(evictor) => evictor.write(self, writes),
-            None => self.engine.apply(writes).map_err(stored),
+            // An eviction may have changed a pack since the batch has read it.
+            Some(evictor) => evictor.write(self, writes, replaced_bytes),
+            None if logging == Logging::Unlogged => self.engine.apply_unlogged(writes).map_err(stored),
+            None => match &self.packed {
+                Some(packed) => packed.apply_with(writes, packs, |writes| packed.inner().apply(writes)),
+                None => self.engine.apply(writes),
+            }
+            .map_err(stored),
         });
         for (write @ Write { at, record }, effect) in writes.iter().zip(effects) {
             let partition = held.partition(at.position.partition(self.bits));

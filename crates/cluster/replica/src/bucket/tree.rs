@@ -13,8 +13,8 @@ use slipring_service::digest_of;
 
 use super::Bucket;
 use super::live::Digest;
+use super::scan::PieceSize;
 use crate::budget::{Budget, Class, PIECE_RECORDS};
-use crate::failure::stored;
 
 /// The leaves of one partition.
 pub(super) struct Tree {
@@ -101,24 +101,19 @@ impl Bucket {
         }
         let tree = partition.tree.get_or_insert_with(|| Box::new(Tree::new(id, self.bits)));
         let Some(from) = tree.unread.take() else { return Ok(()) };
-        let (mut visited, mut last, mut has_cleared) = (0, None, false);
-        let visit = &mut |position, name: &[u8], record: Option<&[u8]>| {
-            if visited >= PIECE_RECORDS && last != Some(position) {
-                tree.unread = Some(position);
-                return false;
-            }
-            (visited, last) = (visited + 1, Some(position));
+        let mut has_cleared = false;
+        let size = PieceSize::of_records(PIECE_RECORDS);
+        let read = self.scan_piece(from..=id.end(self.bits), size, |position, name, record| {
             if let Some(cell) = self.decode(position, name, record) {
                 tree.add(position, Sum::of(position, cell.digest()));
                 has_cleared |= !record_name::is_cell(name)
                     && cell.cleared().is_some_and(|seen| !seen.is_empty() || cell.is_bare());
             }
             true
-        };
-        let read = self.engine.scan(self.id, from..=id.end(self.bits), None, visit).map_err(stored);
+        });
         // A start forgets which partitions need a sweep.
         partition.has_dead_cells |= has_cleared;
-        read.inspect_err(|_| partition.tree = None)
+        read.map(|next| tree.unread = next).inspect_err(|_| partition.tree = None)
     }
 }
 

@@ -8,8 +8,9 @@ use std::ops::Range;
 
 use foldhash::fast::RandomState;
 use slipring_model::Position;
+use slipring_storage::PackCache;
 
-use super::changes::{BLANK, Changed};
+use super::changes::{BLANK, Changed, Form};
 use super::live::{Counts, Difference};
 
 /// The effect of one write on the counts of its partition.
@@ -27,6 +28,8 @@ pub(super) struct WriteSet {
     /// Empty in a log entry, whose bytes contain the effects.
     effects: Vec<Effect>,
     log: Option<LogIndex>,
+    /// The packs that its transactions have read. They are valid while their partitions stay locked.
+    pub(super) packs: PackCache,
 }
 
 /// The place of one change in the buffer.
@@ -68,19 +71,17 @@ pub(super) struct Mark {
 }
 
 impl WriteSet {
-    /// An empty set with room for so many usual changes.
-    pub(super) fn with_room_for(count: usize) -> Self {
-        Self {
-            bytes: Vec::with_capacity(count * 192),
-            entries: Vec::with_capacity(count),
-            effects: Vec::with_capacity(count),
-            log: None,
+    /// Makes room for so many usual changes, so that the buffers do not grow with each of them.
+    pub(super) fn reserve(&mut self, count: usize) {
+        self.bytes.reserve(count * 160);
+        self.entries.reserve(count);
+        match &mut self.log {
+            Some(log) => {
+                log.latest.reserve(count);
+                log.links.reserve(count);
+            }
+            None => self.effects.reserve(count),
         }
-    }
-
-    /// Makes room for a few small records, so that the buffer does not grow with each of them.
-    pub(super) fn reserve_for_transaction(&mut self) {
-        self.bytes.reserve(512);
     }
 
     /// An empty entry of a Raft log.
@@ -106,7 +107,7 @@ impl WriteSet {
         log.growth += size(record.map_or(0, <[u8]>::len)) - size(before);
         let previous = log.latest.insert(position, self.entries.len());
         log.links.push(Link { offset: self.bytes.len(), previous });
-        let name = Changed { name, record, was, is, is_blank: false }.encode(&mut self.bytes);
+        let name = Changed { name, record, was, is, form: Form::Whole }.encode(&mut self.bytes);
         let record = record.map(|record| self.bytes.len() - record.len()..self.bytes.len());
         self.entries.push(Entry { position, name, record });
     }

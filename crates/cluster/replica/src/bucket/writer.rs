@@ -25,11 +25,15 @@ const BATCH_ITEMS_MAX: usize = 32;
 /// A batch ends once it has so many changes, or so many bytes.
 const BATCH_CHANGES: usize = 256;
 const BATCH_BYTES: usize = 128 * 1024;
+/// A header and a few members.
+const USUAL_TRANSACTION_CHANGES: usize = 4;
 
 /// Runs writes on this node's copy of a quorum bucket.
 pub struct Writer<'b> {
     bucket: &'b Bucket,
     locked: Guards<'b>,
+    /// The expected number of items in a batch.
+    size: usize,
     writes: WriteSet,
     /// Whether items share a write to the engine. If not, a single record is stored straight from its partition.
     is_batching: bool,
@@ -167,11 +171,12 @@ impl<'b> Writer<'b> {
     fn new(bucket: &'b Bucket, items: usize) -> Self {
         // In memory a batch saves nothing.
         let is_batching = items > 1 && bucket.spec.engine() == EngineKind::Disk;
-        let size = items.min(BATCH_ITEMS_MAX);
+        let size = if is_batching { items.min(BATCH_ITEMS_MAX) } else { 1 };
         Self {
             bucket,
-            locked: if is_batching { Guards::with_capacity(size) } else { Guards::new() },
-            writes: if is_batching { WriteSet::with_room_for(size) } else { WriteSet::default() },
+            locked: Guards::with_capacity(size),
+            size,
+            writes: WriteSet::default(),
             is_batching,
             items: 0..0,
             failures: Vec::new(),
@@ -183,7 +188,9 @@ impl<'b> Writer<'b> {
         self.lock(position, Reach::Partition)?;
         let partition = self.locked.partition(position.partition(self.bucket.bits));
         partition.admit(epoch)?;
-        self.writes.reserve_for_transaction();
+        if self.writes.is_empty() {
+            self.writes.reserve(self.size * USUAL_TRANSACTION_CHANGES);
+        }
         Ok(Transaction::begin(self.bucket, partition, &mut self.writes))
     }
 
@@ -191,6 +198,9 @@ impl<'b> Writer<'b> {
         self.lock(position, Reach::Record)?;
         let partition = self.locked.partition(position.partition(self.bucket.bits));
         partition.admit(epoch)?;
+        if self.is_batching && self.writes.is_empty() {
+            self.writes.reserve(self.size);
+        }
         Ok(Locked { partition, batch: self.is_batching.then_some(&mut self.writes) })
     }
 
@@ -235,6 +245,7 @@ impl<'b> Writer<'b> {
             self.writes.truncate(Mark::default());
         }
         self.items.start = self.items.end;
+        self.writes.packs.clear();
         self.locked.clear();
     }
 }
@@ -244,7 +255,7 @@ mod tests {
     use std::sync::Arc;
 
     use slipring_model::{Actor, BucketId, BucketSpec, PartitionId, Room};
-    use slipring_service::keyspace::{Header, KeyUse, Keyspace, MemberChange, Members};
+    use slipring_service::keyspace::{Header, KeyUse, Keyspace, MemberChange, Members, Subkey};
     use slipring_service::{Kind, Scope};
     use slipring_storage::Engine;
     use slipring_storage::faults::FaultyEngine;
@@ -323,18 +334,16 @@ mod tests {
                 writer.execute_steps(&address, context, 1, keys.clone().map(step).into(), false)
             }
             _ => {
-                let [named, unnamed] = [(); 2].map(|()| Bytes::from(vec![Kind::Hash as u8, rng.u8(..4)]));
-                let mut uses = Uses::default();
-                for key in keys.clone() {
-                    uses.add(KeyUse { key, members: Members::Named(vec![named.clone()]) });
-                }
+                let [named, unnamed] = [(); 2].map(|()| Subkey::from(vec![Kind::Hash as u8, rng.u8(..4)]));
+                let key_use = |key| KeyUse { key, members: Members::Named(vec![named.clone()]) };
+                let uses = Uses::new(keys.clone().map(key_use).into());
                 let runner = Runner { indexer: |_, _, _| Ok(()), rules: &NoRules, check_time: &|| Ok(()) };
                 let member = MemberChange { value: Some(seed.to_string().into()), ..MemberChange::removal() };
                 writer.execute_on_demand(&address, context, 1, &uses, runner, |source, context| {
                     let keyspace = Keyspace::new(source, context, false);
                     for key in &keys {
-                        keyspace.put_member(key, named.clone(), member.clone())?;
-                        keyspace.put_member(key, unnamed.clone(), member.clone())?;
+                        keyspace.put_members(key, vec![(named.clone(), member.clone())])?;
+                        keyspace.put_members(key, vec![(unnamed.clone(), member.clone())])?;
                         keyspace.put(key, Header { kind: Kind::Hash, ..Header::default() })?;
                     }
                     Ok(keyspace.finish())

@@ -10,23 +10,24 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use slipring_model::{BucketId, Error, Moment, Mutant, NodeId, Position, record_name};
+use slipring_model::{BucketId, Error, Mutant, NodeId, Position, record_name};
 use slipring_peering::Peering;
 use slipring_replica::{Bucket, Compared, first_of, is_damage};
 use slipring_service::keyspace::{HEADER_SLICE, Indexer, Slice, slice_name};
-use slipring_service::{Access, Cells, Context, Rules, Scope, Search};
+use slipring_service::{Access, Rules, Scope, Search};
 use slipring_tasks::Boxed;
 use slipring_wire::{Compare, Slices};
 use tokio::sync::oneshot;
 
-use crate::copies::wait_for_copy;
-use crate::failure::{too_few, unknown_bucket};
-use crate::in_flight::{Nodes, RequestParams, Work};
+use crate::batch::Batch;
+use crate::copies::{held, wait_for_copy};
+use crate::failure::{moving, too_few};
+use crate::in_flight::Nodes;
 use crate::memory::limit_summaries;
 use crate::operation::Operation;
-use crate::operation::events::Events;
 use crate::operation::needs::OnDemand;
 use crate::operation::transaction::QuorumTransaction;
+use crate::params::RequestParams;
 use crate::requests::Requests;
 use crate::target::Target;
 use slipring_clients::ClientMemory;
@@ -63,49 +64,46 @@ impl WholeKeys {
         let OnDemand { uses, indexer, .. } = transaction.on_demand.as_mut()?;
         uses.widen(bucket, now_ms);
         let indexer = Some(*indexer).filter(|_| !uses.reconciles);
-        let has_others = uses.names.iter().any(|name| !uses.whole.contains(record_name::split(name).0));
-        let headers: Vec<Bytes> = uses.whole.iter().cloned().collect();
+        let has_others = uses.has_partial_key();
+        let headers: Vec<Bytes> = uses.whole().cloned().collect();
         (!headers.is_empty()).then_some(Self { headers, indexer, rules: None, has_others })
     }
 }
 
 impl Requests {
     /// Starts the comparison of the whole keys of a request. Returns the request if it has none.
-    pub(crate) fn compare_first(self: &Arc<Self>, target: Target<'_>, mut work: Work) -> Option<Work> {
+    pub(crate) fn compare_first(self: &Arc<Self>, target: Target<'_>, mut batch: Batch) -> Option<Batch> {
         let now_ms = || self.local.context(&target.bucket.bucket.spec).now_ms;
-        let Some(keys) = work
-            .operation
-            .as_transaction()
-            .and_then(|all| WholeKeys::of(all, &target.bucket.bucket, now_ms()))
+        let Some(keys) =
+            batch.only().as_transaction().and_then(|all| WholeKeys::of(all, &target.bucket.bucket, now_ms()))
         else {
-            return Some(work);
+            return Some(batch);
         };
         let (requests, epoch) = (Arc::clone(self), target.view.epoch());
         self.local.peering.tasks.spawn("comparison of keys", async move {
-            let mut aligning = std::pin::pin!(requests.align((work.params, work.read_acks, epoch), &keys));
-            let patience = work.params.deadline.since(requests.local.now());
+            let mut aligning = std::pin::pin!(requests.align(batch.params, epoch, &keys));
+            let patience = batch.params.deadline.since(requests.local.now());
             let Ok(compared) = tokio::time::timeout(patience, &mut aligning).await else {
-                requests.answer(work.operation, Err(still_reading()));
-                // The summary may take long, and the next coordinator need not wait for it.
-                drop(work.tenure);
+                // This also ends the tenure: the summary may take long, and the next coordinator need not wait for it.
+                requests.answer(batch, Err(still_reading()));
                 return drop(aligning.await);
             };
             // An error would send the request to another coordinator.
             if let Err(error) = &compared
-                && requests.local.is_layout_change(error, epoch, work.params.deadline).await
+                && requests.local.is_layout_change(error, epoch, batch.params.deadline).await
             {
-                return requests.submit_again(work, epoch + 1);
+                return requests.submit_again(batch, epoch + 1);
             }
             let view = requests.local.view();
-            match (compared, Target::of(&view, work.params.bucket, work.position)) {
-                (_, Err(error)) => requests.answer(work.operation, Err(error)),
-                _ if !requests.still_holds(epoch, (work.params.bucket, work.position)) => {
-                    requests.submit_again(work, view.epoch_to_wait_for());
+            match (compared, Target::of(&view, batch.params.bucket, batch.position())) {
+                (_, Err(error)) => requests.answer(batch, Err(error)),
+                _ if !requests.still_holds(epoch, (batch.params.bucket, batch.position())) => {
+                    requests.submit_again(batch, view.epoch_to_wait_for());
                 }
-                (Err(error), _) if is_damage(&error) => requests.pass_on(work, &error),
-                (Err(error), _) => requests.answer(work.operation, Err(error)),
-                (Ok(()), Ok(target)) if keys.has_others => requests.read_and_write(target, work),
-                (Ok(()), Ok(target)) => requests.write(target, work),
+                (Err(error), _) if is_damage(&error) => requests.pass_on(batch, &error),
+                (Err(error), _) => requests.answer(batch, Err(error)),
+                (Ok(()), Ok(target)) if keys.has_others => requests.read(target, batch),
+                (Ok(()), Ok(target)) => requests.write(target, batch),
             }
         });
         None
@@ -113,7 +111,8 @@ impl Requests {
 
     async fn align(
         self: &Arc<Self>,
-        (params, read_acks, epoch): (RequestParams, Option<u8>, u64),
+        params: RequestParams,
+        epoch: u64,
         keys: &WholeKeys,
     ) -> Result<(), Error> {
         let (mut digests, indexer) = (Vec::with_capacity(keys.headers.len()), keys.indexer);
@@ -125,7 +124,7 @@ impl Requests {
         }
         while !digests.is_empty() && !Mutant::CountStaleCopy.is_planted() {
             let compare = Compare { bucket: params.bucket, epoch, keys: digests };
-            let answers = self.ask_quorum(&compare, read_acks, params.deadline).await?;
+            let answers = self.ask_quorum(&compare, params).await?;
             let Some(first) = answers.iter().map(|answer| answer.index).min() else { break };
             let (key, _) = compare.keys.get(first as usize).ok_or_else(moving)?;
             if let Compared::Slices(own) =
@@ -133,7 +132,7 @@ impl Requests {
             {
                 let theirs =
                     answers.iter().filter(|answer| answer.index == first).map(|answer| &answer.slices);
-                self.repair((params, read_acks), key, differences(&own, theirs)).await?;
+                self.repair(params, key, differences(&own, theirs)).await?;
             }
             digests = compare.keys.into_iter().skip(first as usize + 1).collect();
         }
@@ -160,10 +159,7 @@ impl Requests {
         let mut keeps_lock = false;
         while self.local.now() < end {
             let view = self.local.view();
-            let (bucket, place) = view.place(bucket, position).ok_or_else(unknown_bucket)?;
-            if place.mine.is_none() || bucket.bucket.is_closed(position.partition(view.bits)) {
-                return Err(moving());
-            }
+            let bucket = held(&view, bucket, position).map_err(|_| moving())?;
             if let Some(found) = look(&bucket.bucket)? {
                 return Ok(found);
             }
@@ -179,19 +175,14 @@ impl Requests {
     }
 
     /// The answers of a read quorum that name a difference.
-    async fn ask_quorum(
-        &self,
-        compare: &Compare,
-        read_acks: Option<u8>,
-        deadline: Moment,
-    ) -> Result<Vec<Slices>, Error> {
+    async fn ask_quorum(&self, compare: &Compare, params: RequestParams) -> Result<Vec<Slices>, Error> {
         let (local, view) = (&self.local, self.local.view());
         let position = compare.keys.first().map(|(key, _)| Position::of(key)).unwrap_or_default();
         let place = Target::of(&view, compare.bucket, position)?.place;
         let (needed, mut answered, mut differing) =
-            (place.read_quorums(read_acks), Nodes::from_slice(&[local.me]), Vec::new());
+            (place.read_quorums(params.read_acks), Nodes::from_slice(&[local.me]), Vec::new());
         let ask = async |node: NodeId| {
-            (node, local.peering.ask(node, compare.clone(), deadline.since(local.now())).await)
+            (node, local.peering.ask(node, compare.clone(), params.deadline.since(local.now())).await)
         };
         let mut answers: FuturesUnordered<_> = place.others(local.me).map(ask).collect();
         while !needed.is_met(|node| answered.contains(&node)) {
@@ -211,7 +202,7 @@ impl Requests {
     /// Reads slices of a key from a quorum. Each has its number and its bytes.
     async fn repair(
         self: &Arc<Self>,
-        (params, read_acks): (RequestParams, Option<u8>),
+        params: RequestParams,
         key: &Bytes,
         slices: BTreeMap<u16, u64>,
     ) -> Result<(), Error> {
@@ -226,7 +217,7 @@ impl Requests {
         }
         let read = async |scope: Scope| {
             let (done, result) = oneshot::channel();
-            let operation = Box::new(Repair { key: key.clone(), scope, done: Some(done) });
+            let operation = Repair { key: key.clone(), scope, done: Some(done) };
             let params = RequestParams {
                 access: Access::Read,
                 is_read: true,
@@ -235,7 +226,7 @@ impl Requests {
                 is_free: true,
                 ..params
             };
-            self.submit(Work { read_acks, ..params.work(Position::of(key), operation) }, Nodes::new(), None);
+            self.submit(Batch::of(params, Position::of(key), operation), &[], None);
             result.await.unwrap_or_else(|_| Err(moving()))
         };
         let mut reads = futures::stream::iter(scopes).map(read).buffer_unordered(REPAIRS_MAX);
@@ -295,10 +286,6 @@ fn still_reading() -> Error {
     )
 }
 
-fn moving() -> Error {
-    Error::unavailable("the partition is moving; nothing was done, try again")
-}
-
 /// A read that is made only for its repairs. It never leaves this node.
 struct Repair {
     key: Bytes,
@@ -317,14 +304,6 @@ impl Operation for Repair {
 
     fn access(&self) -> Access {
         Access::Read
-    }
-
-    fn run(&mut self, _: &Context, _: &mut Cells<'_>) {}
-
-    fn note_events(&mut self, _: BucketId, _: &mut Cells<'_>) {}
-
-    fn take_events(&mut self) -> Events {
-        Events::new()
     }
 
     fn encode(&self, _: &mut Vec<u8>) -> Result<(), Error> {

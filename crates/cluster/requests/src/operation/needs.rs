@@ -17,10 +17,14 @@ impl OnDemand {
     /// Those of some requests, if they are of that kind.
     pub(crate) fn of(steps: &[Box<dyn Operation>]) -> Option<Self> {
         let (indexer, rules) = steps.iter().find_map(|step| step.indexer())?;
-        let mut uses = Uses::default();
-        uses.names.extend(steps.iter().map(|step| step.key().clone()));
-        for key in steps.iter().flat_map(|step| step.key_uses()) {
-            uses.add(key);
+        let (first, rest) = steps.split_first()?;
+        let mut keys = first.key_uses();
+        for step in rest {
+            keys.extend(step.key_uses());
+        }
+        let mut uses = Uses::new(keys);
+        for step in steps {
+            uses.add_header(step.key().clone());
         }
         Some(Self { uses, indexer, rules })
     }

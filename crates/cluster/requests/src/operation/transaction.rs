@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use slipring_model::{BucketId, Error, ErrorKind, limits};
+use slipring_model::{Error, ErrorKind, limits};
 use slipring_peering::Peering;
-use slipring_service::{Access, Cells, Context, Found, Scope};
+use slipring_service::{Access, Found, Scope};
 
 use crate::operation::events::Events;
 use crate::operation::forwarder::Forwarder;
@@ -76,7 +76,7 @@ impl Operation for QuorumTransaction {
             all.whole.extend(scope.whole);
         }
         if let Some(on_demand) = &self.on_demand {
-            all.names.extend(on_demand.uses.names.iter().cloned());
+            all.names.extend(on_demand.uses.names());
         }
         all.names.retain(|name| name != self.key());
         for names in [&mut all.names, &mut all.whole] {
@@ -92,14 +92,6 @@ impl Operation for QuorumTransaction {
 
     fn is_read(&self) -> bool {
         self.steps.iter().all(|step| step.is_read())
-    }
-
-    fn run(&mut self, context: &Context, cells: &mut Cells<'_>) {
-        self.steps.iter_mut().for_each(|step| step.run(context, cells));
-    }
-
-    fn note_events(&mut self, bucket: BucketId, cells: &mut Cells<'_>) {
-        self.steps.iter_mut().for_each(|step| step.note_events(bucket, cells));
     }
 
     fn take_events(&mut self) -> Events {

@@ -12,7 +12,7 @@ use slipring_types::{Client, Effects};
 use tokio::time::Instant;
 
 use super::keyless;
-use super::message::{Request, Response, Script, ScriptCall, WriteAcks, traced_bytes};
+use super::message::{Request, Response, Script, ScriptCall, traced_bytes};
 use super::table::{Body, Table};
 use crate::admit::{self, Rejection};
 use crate::reply::error_text;
@@ -139,9 +139,7 @@ impl Host<'_> {
                 command.run(self.keys, words, &client, &mut self.effects, sink.out)?;
             }
             Ok(Body::Keyless(run)) => {
-                if let Err(text) = run(words, self, sink) {
-                    sink.error(text.as_bytes());
-                }
+                run.run_in_script(self.script, self.table.catalogue, self.keys.context.now_ms, words, sink);
             }
             Ok(Body::Publish(kind)) => self.publish(words, *kind, sink)?,
             Err(rejection) => {
@@ -172,7 +170,8 @@ impl Host<'_> {
     fn calls_of(&mut self, spec: &'static Spec) -> &mut ScriptCall {
         let name = spec.name.as_bytes();
         let calls = &mut self.response.calls;
-        let at = calls.iter().position(|call| call.name == name).unwrap_or(calls.len());
+        // Each name is that of a row of the table, so equal names have one address.
+        let at = calls.iter().position(|call| std::ptr::eq(&*call.name, name)).unwrap_or(calls.len());
         if at == calls.len() {
             calls.push(ScriptCall { name: Bytes::from_static(name), count: 0, failed: 0, rejected: 0 });
         }
@@ -200,7 +199,7 @@ impl Host<'_> {
     /// The message leaves only after the commit, so the reply counts the subscribers that would receive it now.
     fn publish(&mut self, words: &[Bytes], kind: TopicKind, sink: &mut Sink<'_>) -> Result<(), Error> {
         let (topic, message) = keyless::publication(words, kind);
-        match self.script.subscribers.count(&topic, &message) {
+        match self.script.node.subscribers.count(&topic, &message) {
             Ok(count) => sink.integer(i64::try_from(count).unwrap_or(i64::MAX)),
             Err(error) => {
                 sink.error(error_text(&error).as_bytes());
@@ -225,16 +224,6 @@ impl Host<'_> {
             self.failure = Some(error);
             Interrupted
         })
-    }
-}
-
-impl keyless::Context for Host<'_> {
-    fn now_ms(&self) -> u64 {
-        self.keys.context.now_ms
-    }
-
-    fn write_acks(&self) -> WriteAcks {
-        self.script.write_acks
     }
 }
 

@@ -21,8 +21,8 @@ const SUM: u8 = 1;
 const TOMBSTONE: u8 = 2;
 const EXPIRED: u8 = 3;
 pub(super) const HAS_EXPIRY: u8 = 0b100;
-const HAS_BASELINES: u8 = 0b1000;
-const HAS_CLEARED: u8 = 0b1_0000;
+pub(super) const HAS_BASELINES: u8 = 0b1000;
+pub(super) const HAS_CLEARED: u8 = 0b1_0000;
 const TAG_MAX: u8 = 0b1_1111;
 /// The versions of nearly all cells fit into so many bytes.
 pub(super) const SKELETON_BYTES: usize = 128;
@@ -107,7 +107,14 @@ impl<'a> Cell<'a> {
         stamp: Timestamp,
         out: &mut Vec<u8>,
     ) -> bool {
-        let Change::Put { value, expires_at, seen: None } = change else { return false };
+        let (value, expires_at) = match change {
+            Change::Put { value, expires_at, seen: None } => (value, expires_at),
+            // The clearing that creates a key covers no write.
+            Change::Clear { value: Some(value), expires_at } if has_cells && self.context.is_empty() => {
+                (value, expires_at)
+            }
+            _ => return false,
+        };
         let note = Note::Kind.of(kind as i64);
         let cleared = match &*self.siblings {
             _ if kind == Kind::String => return false,
@@ -354,6 +361,31 @@ fn put_number(out: &mut impl Output, number: u64) {
         0x4000..0x20_0000 => out.extend_from_slice(&[low | 0x80, middle | 0x80, high]),
         _ => put_long_number(out, number),
     }
+}
+
+/// Appends a number as LEB128.
+#[inline]
+pub(crate) fn put_varint(out: &mut Vec<u8>, number: u64) {
+    put_long_number(out, number);
+}
+
+/// Reads a number that [`put_varint`] has written, and moves past it.
+#[inline]
+pub(crate) fn take_varint(input: &mut &[u8]) -> Option<u64> {
+    take_number(input).ok()
+}
+
+/// Appends bytes after their length.
+pub fn put_sized(out: &mut Vec<u8>, bytes: &[u8]) {
+    put_varint(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
+}
+
+/// Reads bytes that [`put_sized`] has written, and moves past them.
+#[inline]
+pub fn take_sized<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = take_count(input).ok()?;
+    take(input, length).ok()
 }
 
 fn put_long_number(out: &mut impl Output, mut number: u64) {

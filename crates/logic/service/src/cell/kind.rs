@@ -22,21 +22,38 @@ pub enum Kind {
     Hash = 4,
     /// A stream.
     Stream = 5,
+    /// A string of a strong bucket that is stored in pages. Services see it as a `String`.
+    #[doc(hidden)]
+    PagedString = 6,
 }
 
 impl Kind {
-    const COLLECTIONS: [Self; 5] = [Self::List, Self::Set, Self::SortedSet, Self::Hash, Self::Stream];
-
     /// The kind with a stored number. An unknown one is a string.
     pub(super) fn with_number(number: i64) -> Self {
-        Self::COLLECTIONS.into_iter().find(|kind| number == *kind as i64).unwrap_or_default()
+        match number {
+            1 => Self::List,
+            2 => Self::Set,
+            3 => Self::SortedSet,
+            4 => Self::Hash,
+            5 => Self::Stream,
+            6 => Self::PagedString,
+            _ => Self::String,
+        }
+    }
+
+    /// Whether it is a string in either stored form.
+    #[must_use]
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_string(self) -> bool {
+        matches!(self, Self::String | Self::PagedString)
     }
 
     /// The name that Redis gives it.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Self::String => "string",
+            Self::String | Self::PagedString => "string",
             Self::List => "list",
             Self::Set => "set",
             Self::SortedSet => "zset",
@@ -64,6 +81,11 @@ impl Cell<'_> {
     pub fn kind(&self) -> Kind {
         if self.siblings.iter().all(|sibling| sibling.baselines.is_empty()) {
             return Kind::String;
+        }
+        if let [only @ Sibling { content: Content::Register(_), .. }] = &*self.siblings
+            && !only.has_role()
+        {
+            return only.kind();
         }
         let base = self.base().filter(|base| matches!(base.content, Content::Register(_)));
         base.map_or(Kind::String, Sibling::kind)

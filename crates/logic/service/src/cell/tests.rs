@@ -386,6 +386,10 @@ proptest! {
         };
         let change = Change::Put { value: "new".into(), expires_at, seen: None };
         let (next, stamp) = (dot(actor, 20_000), Timestamp(7));
+        let creation = Change::Clear { value: Some("".into()), expires_at };
+        let mut created = Vec::new();
+        prop_assert!(Cell::default().encode_overwritten_as(Kind::Set, true, &creation, next, stamp, &mut created));
+        prop_assert_eq!(created, encoded(&Cell::default().changed(&creation, next, stamp).with_kind(next, Kind::Set)));
         for cell in play(&steps) {
             let (mut short, changed) = (Vec::new(), write(&cell, &change, next, stamp.0));
             if cell.encode_overwritten(&change, (next, stamp), &mut short) {

@@ -5,9 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use slipring_model::EventClass;
 
-use super::{
-    Entry, Header, Intent, Keyspace, MemberChange, State, Wait, name_of, own_record_name, page_name,
-};
+use super::{Entry, Header, Intent, Keyspace, MemberChanges, State, Wait, name_of, own_record_name};
 use crate::{Cell, Change, KeyEvent};
 
 /// All effects of a transaction.
@@ -34,10 +32,10 @@ pub struct KeyChange {
     pub name: Bytes,
     /// The new header; `None` if the key is deleted.
     pub header: Option<Header>,
-    /// The names of pages, with their new bytes.
-    pub pages: Vec<(Bytes, Option<Bytes>)>,
-    /// The changed members by their subkeys, if keys merge.
-    pub members: BTreeMap<Bytes, MemberChange>,
+    /// The new bytes of pages, by their numbers.
+    pub pages: BTreeMap<u64, Option<Bytes>>,
+    /// The changed members in the order of their subkeys, each once, if keys merge.
+    pub members: MemberChanges,
     /// Whether the stored pages or members are gone.
     pub is_cleared: bool,
     /// Whether a command has deleted the key itself, and not only its last member.
@@ -58,7 +56,14 @@ impl Keyspace<'_> {
             if let Some((key, entry)) = keys.all.get_mut(number)
                 && entry.is_changed_string()
             {
-                let unchanged = Entry { header: entry.header.clone(), ..Entry::default() };
+                let mut unchanged = Entry { header: entry.header.clone(), ..Entry::default() };
+                if entry.is_paged_string() {
+                    // The source has none of these changes, so later commands still need the pages.
+                    entry.seal_string();
+                    unchanged.changed = std::mem::take(&mut entry.changed);
+                    unchanged.string = entry.string.take();
+                    unchanged.string.get_or_insert_default().last_change = Some(outcome.changes.len());
+                }
                 outcome.changes.push(std::mem::replace(entry, unchanged).into_change(key, false));
             }
         }
@@ -71,9 +76,17 @@ impl Keyspace<'_> {
         let mut keys = keys.all;
         keys.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
         let mut expired = Vec::new();
-        for (key, entry) in keys {
+        for (key, mut entry) in keys {
             if !entry.is_changed {
+                if let Some(change) =
+                    entry.string.and_then(|string| outcome.changes.get_mut(string.last_change?))
+                {
+                    change.pages = entry.changed;
+                }
                 continue;
+            }
+            if entry.is_paged_string() {
+                entry.seal_string();
             }
             outcome.changes.push(entry.into_change(&key, self.merges));
             if self.wants_events && self.source.has_just_expired(&name_of(&key)) {
@@ -95,11 +108,8 @@ impl Entry {
     fn into_change(self, key: &Bytes, merges: bool) -> KeyChange {
         let Self { header, changed, members, is_cleared, is_deleted, intent, .. } = self;
         let name = name_of(key);
-        let mut pages = Vec::new();
-        if !merges && !changed.is_empty() {
-            pages.extend(changed.into_iter().map(|(number, page)| (page_name(&name, number), page)));
-        }
-        KeyChange { name, header, pages, members, is_cleared, is_deleted, intent }
+        let pages = if merges { BTreeMap::new() } else { changed };
+        KeyChange { name, header, pages, members: members.finish(), is_cleared, is_deleted, intent }
     }
 }
 

@@ -1,19 +1,23 @@
 //! The keys that a keyspace has used. A command asks for its key several times in a row, and most transactions have one key.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 use bytes::Bytes;
+use foldhash::fast::FixedState;
 
 use super::Entry;
 
 /// The first keys are searched one by one.
-const UNINDEXED_KEYS: usize = 4;
+const UNINDEXED_KEYS: usize = 2;
+/// A transaction with more keys is usually a script, which has up to so many.
+const SCRIPT_KEYS: usize = 14;
 
 /// Entries in the order of their first use. Each keeps its number.
 #[derive(Default)]
 pub(super) struct Entries {
     pub(super) all: Vec<(Bytes, Entry)>,
-    numbers: BTreeMap<Bytes, usize>,
+    /// Only for lookups, so its order cannot show.
+    numbers: HashMap<Bytes, usize, FixedState>,
     /// The number of the entry that was found or added last.
     pub(super) last: usize,
 }
@@ -31,13 +35,27 @@ impl Entries {
         unindexed.or_else(|| self.numbers.get(key).copied())
     }
 
+    /// Removes the entry that was added last.
+    pub(super) fn pop(&mut self) {
+        if let Some((key, _)) = self.all.pop() {
+            self.numbers.remove(&key);
+            self.last = 0;
+        }
+    }
+
     /// Adds a key that is absent.
     pub(super) fn add(&mut self, key: &Bytes, entry: Entry) -> &mut Entry {
         self.last = self.all.len();
         match self.last {
             0 => self.all.reserve_exact(1),
             1..UNINDEXED_KEYS => {}
-            _ => _ = self.numbers.insert(key.clone(), self.last),
+            _ => {
+                if self.numbers.is_empty() {
+                    self.all.reserve(SCRIPT_KEYS);
+                    self.numbers.reserve(SCRIPT_KEYS);
+                }
+                self.numbers.insert(key.clone(), self.last);
+            }
         }
         self.all.push((key.clone(), entry));
         &mut self.all.last_mut().expect("it was just added").1

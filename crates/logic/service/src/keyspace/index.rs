@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use slipring_model::{Error, Position};
 
-use super::{ENTRY_BYTES, Header, Keyspace, Source, damaged};
-use crate::{Cell, Context, Kind};
+use super::{ENTRY_BYTES, Header, Keyspace, Source, Subkey, damaged};
+use crate::{Cell, Context, Kind, Value};
 
 /// Nothing has expired at time 0. A member leaves the index when its cell loses the value.
 const TIMELESS: Context = Context { now_ms: 0, random: 0, default_ttl_ms: None, keeps_siblings: false };
@@ -20,7 +20,7 @@ pub type Indexer = fn(&Keyspace<'_>, Kind, &[Member]) -> Result<(), Error>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     /// Its subkey.
-    pub subkey: Bytes,
+    pub subkey: Subkey,
     /// Its value, or the last one if it is removed.
     pub value: Bytes,
     /// The Unix time in milliseconds at which it expires.
@@ -30,17 +30,26 @@ pub struct Member {
 }
 
 impl Member {
-    /// The member in a cell, if the cell has a value at `now_ms` and belongs to a collection of this kind.
+    /// The member in a cell, if it has a [value](Member::value_in).
+    pub(super) fn of(kind: Kind, subkey: &[u8], cell: &Cell<'_>, now_ms: u64) -> Option<Self> {
+        let Value { bytes, expires_at, .. } = Self::value_in(kind, subkey, cell, now_ms)?;
+        Some(Self {
+            subkey: Subkey::from_slice(subkey),
+            value: bytes.into_owned().into(),
+            expires_at,
+            is_removed: false,
+        })
+    }
+
+    /// The value of a cell at `now_ms`, if the cell belongs to a collection of this kind.
     #[must_use]
-    pub fn of(kind: Kind, subkey: &[u8], cell: &Cell<'_>, now_ms: u64) -> Option<Self> {
-        let value =
-            cell.value(now_ms).filter(|_| kind != Kind::String && subkey.first() == Some(&(kind as u8)))?;
-        let (subkey, expires_at) = (Bytes::copy_from_slice(subkey), value.expires_at);
-        Some(Self { subkey, value: value.bytes.into_owned().into(), expires_at, is_removed: false })
+    #[inline]
+    pub fn value_in<'c>(kind: Kind, subkey: &[u8], cell: &'c Cell<'_>, now_ms: u64) -> Option<Value<'c>> {
+        cell.value(now_ms).filter(|_| kind != Kind::String && subkey.first() == Some(&(kind as u8)))
     }
 }
 
-/// All members of a collection, or some of them.
+/// All members of a collection.
 pub struct Index {
     indexer: Indexer,
     kind: Kind,

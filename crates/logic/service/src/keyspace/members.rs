@@ -5,15 +5,27 @@
 //!
 //! Source: Bieniusa et al., "An optimized conflict-free replicated set" (2012).
 
+use std::mem::{swap, take};
+
 use bytes::Bytes;
 use slipring_model::VersionVector;
+use smallvec::SmallVec;
 
-use super::KeyChange;
+use super::{ENTRY_BYTES, KeyChange};
 use crate::cell::{CONTINUED, Intent, Presence, Write};
 use crate::{Cell, Cells, Change, Kind};
 
 /// The value of a header after the write that has created its key, in a cache.
 const CREATED: &[u8] = &[];
+
+/// The changes of a key are compacted each time that they have grown by a half, and by so many bytes.
+const UNCOMPACTED_BYTES: usize = 16 * 1024;
+
+/// The subkey of a member. A short one needs no allocation.
+pub type Subkey = SmallVec<[u8; 32]>;
+
+/// Changes of members, with their subkeys.
+pub type MemberChanges = Vec<(Subkey, MemberChange)>;
 
 /// A key that a request uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,9 +40,9 @@ pub struct KeyUse {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Members {
     /// Those with these subkeys. The request removes none, and counts none.
-    Named(Vec<Bytes>),
+    Named(Vec<Subkey>),
     /// Those with these subkeys, and whether there is any other.
-    Removed(Vec<Bytes>),
+    Removed(Vec<Subkey>),
     /// None, but the command may delete or replace the key.
     Replaced,
     /// All.
@@ -61,18 +73,66 @@ pub enum Removal {
     Held(VersionVector),
 }
 
+/// The changes that a transaction has made to the members of one key, in their order.
+#[derive(Default)]
+pub(super) struct ChangeLog {
+    changes: MemberChanges,
+    pub(super) bytes: usize,
+    compacted_bytes: usize,
+}
+
+impl ChangeLog {
+    pub(super) fn append(&mut self, changes: MemberChanges) {
+        self.bytes += memory_of(&changes);
+        if self.changes.is_empty() {
+            self.changes = changes;
+        } else {
+            self.changes.extend(changes);
+        }
+        // A script may write one member again and again.
+        if self.bytes > self.compacted_bytes + self.compacted_bytes / 2 + UNCOMPACTED_BYTES {
+            compact(&mut self.changes);
+            self.bytes = memory_of(&self.changes);
+            self.compacted_bytes = self.bytes;
+        }
+    }
+
+    pub(super) fn finish(mut self) -> MemberChanges {
+        compact(&mut self.changes);
+        self.changes
+    }
+}
+
+fn memory_of(changes: &MemberChanges) -> usize {
+    let mut bytes = 0;
+    for (subkey, change) in changes {
+        bytes += subkey.len() + change.value.as_ref().map_or(0, Bytes::len) + 2 * ENTRY_BYTES;
+    }
+    bytes
+}
+
+/// Sorts changes by their subkeys, and leaves one for each member, with the effect of all its changes.
+fn compact(changes: &mut MemberChanges) {
+    if changes.is_sorted_by(|(one, _), (next, _)| one < next) {
+        return;
+    }
+    // The sort is stable, so the changes of one member keep their order.
+    changes.sort_by(|(one, _), (other, _)| one.cmp(other));
+    changes.dedup_by(|(subkey, later), (kept, earlier)| {
+        let is_same_member = subkey == kept;
+        if is_same_member {
+            later.intent = take(&mut earlier.intent).then(take(&mut later.intent));
+            swap(earlier, later);
+        }
+        is_same_member
+    });
+}
+
 impl MemberChange {
     /// The removal of a member.
     #[must_use]
     pub fn removal() -> Self {
         Self { value: None, expires_at: None, intent: Intent::overwrite() }
-    }
-
-    /// The effect of an earlier change and this one.
-    #[must_use]
-    pub fn after(self, earlier: Option<&Self>) -> Self {
-        let Some(earlier) = earlier else { return self };
-        Self { intent: earlier.intent.clone().then(self.intent), ..self }
     }
 
     /// The write to the member's cell, if it needs one.
@@ -100,6 +160,12 @@ impl KeyChange {
     #[must_use]
     pub fn emptied(name: Bytes) -> Self {
         Self { name, is_cleared: true, intent: Intent::overwrite(), ..Self::default() }
+    }
+
+    /// Removes some members before the other changes.
+    pub fn remove_first(&mut self, subkeys: Vec<Subkey>) {
+        self.members.splice(..0, subkeys.into_iter().map(|subkey| (subkey, MemberChange::removal())));
+        compact(&mut self.members);
     }
 
     /// The write to the header in a quorum bucket, if it needs one. `stored` is the header so far, and `cells` a view of it.
@@ -142,7 +208,7 @@ impl KeyChange {
             Some(header) => {
                 let expires_at = header.expires_at;
                 let has_members = cells.value().is_some() || stored.is_emptied_at(now_ms);
-                if self.members.values().any(MemberChange::writes_value) {
+                if self.members.iter().any(|(_, member)| member.writes_value()) {
                     intent.presence = Some(Presence::Added);
                 } else if stored.is_emptied() {
                     intent.presence = Some(Presence::Found);

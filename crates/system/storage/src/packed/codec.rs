@@ -13,6 +13,8 @@
 //!
 //! Numbers are LEB128, of one or two bytes.
 
+use std::ops::Range;
+
 use smallvec::SmallVec;
 
 /// The limits of a pack. Each write copies the whole pack, and each read searches it.
@@ -27,23 +29,81 @@ pub(super) type Record<'p> = (Option<&'p [u8]>, &'p [u8]);
 /// The records of a key, in the order of their subkeys.
 pub(super) type Pack<'p> = [Record<'p>];
 
-/// The records of a decoded pack, in one buffer.
+/// The records of decoded packs, in one buffer.
 #[derive(Default)]
 pub(super) struct Decoded {
     bytes: Vec<u8>,
-    /// The lengths of each subkey and its cell.
-    lengths: SmallVec<[(Option<u16>, u16); 8]>,
+    spans: Vec<Span>,
+}
+
+/// The place of a record in that buffer. Its cell follows its subkey.
+struct Span {
+    start: usize,
+    cell: Range<usize>,
+    is_member: bool,
 }
 
 impl Decoded {
+    /// Appends the records of a pack, or none of them.
+    pub(super) fn append(&mut self, bytes: &[u8]) -> Result<(), Malformed> {
+        let before = self.len();
+        let mut reader = Reader { bytes, base: None };
+        let prefix = reader.prefix().ok_or(Malformed)?;
+        self.bytes.reserve(BYTES_MAX / 2);
+        self.spans.reserve(MEMBERS_MAX);
+        while !reader.bytes.is_empty() {
+            let Some(entry) = reader.entry() else {
+                self.truncate(before);
+                return Err(Malformed);
+            };
+            let start = self.bytes.len();
+            if let Some(suffix) = entry.suffix {
+                self.bytes.extend_from_slice(prefix);
+                self.bytes.extend_from_slice(suffix);
+            }
+            let cell_start = self.bytes.len();
+            self.bytes.extend_from_slice(entry.base);
+            self.bytes.extend_from_slice(entry.rest);
+            entry.patch(self.bytes.split_at_mut(cell_start).1);
+            self.spans.push(Span {
+                start,
+                cell: cell_start..self.bytes.len(),
+                is_member: entry.suffix.is_some(),
+            });
+        }
+        Ok(())
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.spans.len()
+    }
+
+    pub(super) fn truncate(&mut self, records: usize) {
+        self.spans.truncate(records);
+        self.bytes.truncate(self.spans.last().map_or(0, |span| span.cell.end));
+    }
+
     pub(super) fn records(&self) -> impl Iterator<Item = Record<'_>> {
-        let mut rest = self.bytes.as_slice();
-        self.lengths.iter().map(move |(subkey_bytes, cell_bytes)| {
-            let (subkey, behind) = rest.split_at(subkey_bytes.unwrap_or(0).into());
-            let (cell, behind) = behind.split_at((*cell_bytes).into());
-            rest = behind;
-            (subkey_bytes.and(Some(subkey)), cell)
-        })
+        self.some(0..self.len())
+    }
+
+    pub(super) fn some(&self, numbers: Range<usize>) -> impl ExactSizeIterator<Item = Record<'_>> {
+        self.spans.get(numbers).unwrap_or_default().iter().map(|span| (self.subkey(span), self.cell(span)))
+    }
+
+    /// Finds a cell among the records of one pack.
+    pub(super) fn find(&self, numbers: Range<usize>, subkey: Option<&[u8]>) -> Option<&[u8]> {
+        self.spans.get(numbers)?.iter().find(|span| self.subkey(span) == subkey).map(|span| self.cell(span))
+    }
+
+    #[inline]
+    fn subkey(&self, span: &Span) -> Option<&[u8]> {
+        self.bytes.get(span.start..span.cell.start).filter(|_| span.is_member)
+    }
+
+    #[inline]
+    fn cell(&self, span: &Span) -> &[u8] {
+        self.bytes.get(span.cell.clone()).unwrap_or_default()
     }
 }
 
@@ -81,25 +141,8 @@ pub(super) fn encode(pack: &Pack<'_>) -> Vec<u8> {
 }
 
 pub(super) fn decode(bytes: &[u8]) -> Result<Decoded, Malformed> {
-    let mut reader = Reader { bytes, base: None };
-    let prefix = reader.prefix().ok_or(Malformed)?;
-    let mut out = Vec::with_capacity(BYTES_MAX.min(3 * bytes.len()));
-    let mut lengths = SmallVec::new();
-    while !reader.bytes.is_empty() {
-        let entry = reader.entry().ok_or(Malformed)?;
-        if let Some(suffix) = entry.suffix {
-            out.extend_from_slice(prefix);
-            out.extend_from_slice(suffix);
-        }
-        let start = out.len();
-        out.extend_from_slice(entry.base);
-        out.extend_from_slice(entry.rest);
-        entry.patch(out.split_at_mut(start).1);
-        // Each number of a pack has at most 15 bits.
-        let subkey_bytes = entry.suffix.map(|suffix| (prefix.len() + suffix.len()) as u16);
-        lengths.push((subkey_bytes, (out.len() - start) as u16));
-    }
-    Ok(Decoded { bytes: out, lengths })
+    let mut decoded = Decoded::default();
+    decoded.append(bytes).map(|()| decoded)
 }
 
 /// Decodes one cell of a pack.
@@ -138,12 +181,32 @@ fn compared(base: Option<&[u8]>, length: usize) -> &[u8] {
 
 fn put_cell(out: &mut Vec<u8>, cell: &[u8], base: &[u8]) {
     let (head, rest) = cell.split_at(base.len());
-    let mask = head.iter().zip(base).rfold(0, |mask, (own, other)| mask << 1 | u64::from(own != other));
+    let mask = differences(head, base);
     out.extend_from_slice(mask.to_le_bytes().split_at(base.len().div_ceil(8)).0);
-    out.extend(offsets(mask).filter_map(|offset| head.get(offset)));
+    for offset in offsets(mask) {
+        out.push(head.get(offset).copied().unwrap_or_default());
+    }
     out.extend_from_slice(rest);
 }
 
+/// A bit for each byte in which two slices of the same length differ. Compares eight bytes at once.
+fn differences(one: &[u8], other: &[u8]) -> u64 {
+    const LOW_BITS: u64 = u64::from_ne_bytes([0x7f; 8]);
+    /// Multiplying by this gathers the lowest bit of each byte in the highest byte.
+    const GATHER: u64 = 0x0102_0408_1020_4080;
+    let (words, rest) = one.as_chunks();
+    let (other_words, other_rest) = other.as_chunks();
+    let mut mask =
+        rest.iter().zip(other_rest).rfold(0, |mask, (one, other)| mask << 1 | u64::from(one != other));
+    for (one, other) in words.iter().zip(other_words).rev() {
+        let bits = u64::from_le_bytes(*one) ^ u64::from_le_bytes(*other);
+        let nonzero_bytes = (((bits & LOW_BITS) + LOW_BITS) | bits) & !LOW_BITS;
+        mask = mask << 8 | (nonzero_bytes >> 7).wrapping_mul(GATHER) >> 56;
+    }
+    mask
+}
+
+#[inline]
 fn put_number(out: &mut Vec<u8>, number: usize) {
     assert!(number < 1 << 14, "a pack is small");
     match number {

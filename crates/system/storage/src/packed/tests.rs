@@ -84,6 +84,20 @@ fn draw_record(rng: &mut Rng, headers: &[Vec<u8>], members: usize) -> Record {
     (position, name, Some((0..length).map(|_| rng.u8(..2)).collect()))
 }
 
+fn read_cached(packed: &PackedEngine, cache: &mut PackCache, name: &[u8]) -> Option<Vec<u8>> {
+    let (header, subkey) = record_name::split(name);
+    cache.load(packed, at(header)).expect("read");
+    let found = match cache.find(subkey) {
+        PackLookup::Packed(cell) => Some(cell.to_vec()),
+        PackLookup::Loose => read(packed.inner(), at(name)).expect("read"),
+        PackLookup::Absent => None,
+    };
+    if found.is_none() && subkey.is_none() {
+        cache.note_no_header();
+    }
+    found
+}
+
 #[test]
 fn packed_engine_behaves_like_a_plain_one() {
     let headers = headers();
@@ -117,19 +131,22 @@ fn packed_engine_behaves_like_a_plain_one() {
                 let record = cell.as_deref().filter(|_| rng.u8(..10) >= removals_of_ten);
                 writes.push(Write { at: RecordKey { bucket: BUCKET, position: *position, key }, record });
             }
+            // The batch has read some of its keys.
+            let mut cache = PackCache::default();
+            for write in writes.iter().skip(step % 3) {
+                read_cached(&packed, &mut cache, write.at.key);
+            }
             plain.apply(&writes).expect("stored");
-            packed.apply(&writes).expect("stored");
+            packed.apply_with(&writes, &cache, |writes| packed.inner().apply(writes)).expect("stored");
 
             let [(start, ..), (end, ..), (position, name, _)] =
                 [(); 3].map(|()| draw_record(rng, &headers, members));
             for at in writes.iter().map(|write| write.at).chain([at(&name), pack_of(at(&name))]) {
                 assert_eq!(read(&packed, at), read(&plain, at), "seed {seed}, step {step}");
             }
-            let mut cache = PackCache::default();
+            cache.clear();
             for name in batch.iter().map(|(_, name, _)| name).chain([&name]) {
-                let mut found = None;
-                let keep = &mut |record: Option<&[u8]>| found = record.map(<[u8]>::to_vec);
-                packed.read_cached(at(name), &mut cache, keep).expect("read");
+                let found = read_cached(&packed, &mut cache, name);
                 assert_eq!(Ok(found), read(&plain, at(name)), "seed {seed}, step {step}");
             }
             let header = record_name::split(&name).0;
@@ -141,7 +158,10 @@ fn packed_engine_behaves_like_a_plain_one() {
                     Some(cell.to_vec()),
                 ));
             };
-            if packed.visit_packed_members(header, visit).expect("read") {
+            if let Some(members) = cache.all_members() {
+                for (subkey, cell) in members {
+                    visit(subkey, cell);
+                }
                 let mut expected = scan(&plain, position.of_cells(), None, usize::MAX);
                 expected.retain(|(_, name, _)| name != header && record_name::split(name).0 == header);
                 visited.sort();

@@ -8,9 +8,10 @@ use std::sync::atomic::Ordering;
 use parking_lot::RwLockWriteGuard;
 use slipring_model::{Position, record_name};
 
+use super::cache::{CachedKey, PackCache};
 use super::codec::{self, BYTES_MAX, MEMBERS_MAX, Pack, Record};
 use super::filter::Filter;
-use super::{PackedEngine, is_pack, is_packable, pack_of};
+use super::{PackedEngine, is_pack, is_packable, pack_of, pack_position};
 use crate::{Error, RecordKey, Write};
 
 /// The most records that a write scans near its key.
@@ -28,25 +29,24 @@ struct OwnedRecord {
     bytes: Option<Vec<u8>>,
 }
 
-/// A write of the batch, with the place of the pack of its key.
-#[derive(Clone, Copy)]
-struct KeyedWrite<'w> {
+/// Adjacent writes of one key, with the place of its pack.
+struct Run<'w> {
     pack: RecordKey<'w>,
-    write: Write<'w>,
+    writes: &'w [Write<'w>],
 }
 
-impl<'w> KeyedWrite<'w> {
-    /// As [`is_packable`], but a member needs no hash of its key. The caller has checked `pack` with [`is_pack`].
-    fn is_packable(&self, subkey: Option<&'w [u8]>) -> bool {
-        let RecordKey { position, key, .. } = self.write.at;
-        match subkey {
-            Some(subkey) => position != self.pack.position && position == position.of_cell(subkey),
-            None => is_packable(position, key),
-        }
-    }
-
-    fn is_member(&self) -> bool {
-        self.write.at.key.len() > self.pack.key.len()
+impl<'w> Run<'w> {
+    /// Takes the first run of some writes.
+    fn take(writes: &mut &'w [Write<'w>]) -> Option<Self> {
+        let (first, rest) = writes.split_first()?;
+        let pack = pack_of(first.at);
+        let is_of_key = |Write { at, .. }: &&Write<'_>| {
+            pack_position(at.position) == pack.position
+                && at.bucket == pack.bucket
+                && (at.key == pack.key || record_name::subkey_under(pack.key, at.key).is_some())
+        };
+        let more = rest.iter().take_while(is_of_key).count();
+        Some(Self { pack, writes: writes.split_off(..=more)? })
     }
 }
 
@@ -64,7 +64,11 @@ pub(super) struct WriteSet<'w> {
 }
 
 impl<'w> WriteSet<'w> {
-    pub(super) fn of(owner: &'w PackedEngine, writes: &[Write<'w>]) -> Result<Self, Error> {
+    pub(super) fn of(
+        owner: &'w PackedEngine,
+        mut writes: &'w [Write<'w>],
+        cache: &PackCache,
+    ) -> Result<Self, Error> {
         let mut set = Self {
             owner,
             loose: Vec::new(),
@@ -73,17 +77,19 @@ impl<'w> WriteSet<'w> {
             removed_packs: Vec::new(),
             moving: None,
         };
-        let keyed: Vec<_> =
-            writes.iter().map(|write| KeyedWrite { pack: pack_of(write.at), write: *write }).collect();
-        let is_same_key = |one: &KeyedWrite<'_>, other: &KeyedWrite<'_>| one.pack == other.pack;
-        let pack_of_run = |run: &[KeyedWrite<'w>]| run.first().expect("no run is empty").pack;
         // The writes of a key are usually adjacent, so only their runs need sorting.
-        let mut runs: Vec<_> = keyed.chunk_by(is_same_key).collect();
+        let mut runs = Vec::with_capacity(writes.len());
+        while let Some(run) = Run::take(&mut writes) {
+            runs.push(run);
+        }
+        set.packs.reserve(runs.len());
         // The sort is stable, so writes to one record keep their order.
-        runs.sort_by_key(|run| pack_of_run(run));
-        for runs in runs.chunk_by(|one, other| pack_of_run(one) == pack_of_run(other)) {
-            let writes = if let [only] = runs { *only } else { &runs.concat() };
-            set.add_key(pack_of_run(writes), writes)?;
+        runs.sort_by(|one, other| one.pack.cmp(&other.pack));
+        for runs in runs.chunk_by(|one, other| one.pack == other.pack) {
+            let first = runs.first().expect("no chunk is empty");
+            let joined = || runs.iter().flat_map(|run| run.writes).copied().collect::<Vec<_>>();
+            let writes = if runs.len() == 1 { first.writes } else { &joined() };
+            set.add_key(first.pack, writes, cache)?;
         }
         Ok(set)
     }
@@ -91,6 +97,7 @@ impl<'w> WriteSet<'w> {
     pub(super) fn commit(self, apply: Apply<'_>) -> Result<(), Error> {
         let Self { owner, loose, packs, derived, removed_packs, moving } = self;
         let mut writes: Vec<Write<'_>> = loose;
+        writes.reserve(derived.len() + packs.len());
         for record in &derived {
             let at = RecordKey { bucket: owner.bucket, position: record.position, key: &record.name };
             writes.push(Write { at, record: record.bytes.as_deref() });
@@ -117,39 +124,53 @@ impl<'w> WriteSet<'w> {
         Ok(())
     }
 
-    fn add_key(&mut self, at: RecordKey<'w>, writes: &[KeyedWrite<'w>]) -> Result<(), Error> {
+    fn add_key(&mut self, at: RecordKey<'w>, writes: &[Write<'w>], cache: &PackCache) -> Result<(), Error> {
         let loose_before = self.loose.len();
-        match self.pack_key(at, writes) {
+        match self.pack_key(at, writes, cache) {
             Ok(Outcome::Translated) => {}
             // A repair writes over damage, so damage must not fail a write.
             Ok(Outcome::StaysLoose) | Err(Error::Damaged { .. }) => {
                 self.loose.truncate(loose_before);
-                self.loose.extend(writes.iter().map(|keyed| keyed.write));
+                self.loose.extend_from_slice(writes);
             }
             Err(error) => return Err(error),
         }
         Ok(())
     }
 
-    fn pack_key(&mut self, at: RecordKey<'w>, writes: &[KeyedWrite<'w>]) -> Result<Outcome, Error> {
+    fn pack_key(
+        &mut self,
+        at: RecordKey<'w>,
+        writes: &[Write<'w>],
+        cache: &PackCache,
+    ) -> Result<Outcome, Error> {
         let owner = self.owner;
-        if at.bucket != owner.bucket || !is_pack(at.position, at.key) {
-            return Ok(Outcome::StaysLoose);
-        }
         // Only the removal of a damaged pack names its place. A cache may still have a whole copy, which must not return.
-        if writes.iter().any(|keyed| keyed.write.at == at) {
+        if at.bucket != owner.bucket || writes.iter().any(|write| write.at == at) {
             return Ok(Outcome::StaysLoose);
         }
-        if owner.may_have_pack(at)
-            && let Some(stored) = owner.read_pack(at)?
-        {
-            return self.update(at, stored.records().collect(), writes);
+        let Some(key) = cache.key(at) else {
+            let position = Position::of(at.key);
+            if pack_position(position) != at.position {
+                return Ok(Outcome::StaysLoose);
+            }
+            let mut cache = PackCache::default();
+            cache.load(owner, RecordKey { position, ..at })?;
+            return self.pack_key(at, writes, &cache);
+        };
+        if key.position == at.position {
+            return Ok(Outcome::StaysLoose);
+        }
+        let stored = cache.records_of(key);
+        if stored.len() > 0 {
+            return self.update(at, key, stored.collect(), writes);
         }
         // A sweep or an eviction may leave the key small.
-        if writes.iter().all(|keyed| keyed.write.record.is_none()) {
+        if writes.iter().all(|write| write.record.is_none()) {
             owner.large_keys.remove(scattered(at));
         }
-        let writes_member = writes.iter().any(|keyed| keyed.is_member() && keyed.write.record.is_some());
+        let writes_member =
+            writes.iter().any(|write| write.at.key.len() > at.key.len() && write.record.is_some());
         if !writes_member
             || !owner.is_packing.load(Ordering::Acquire)
             || owner.large_keys.contains(scattered(at))
@@ -160,19 +181,20 @@ impl<'w> WriteSet<'w> {
         if writes.len() > MEMBERS_MAX + 1 {
             return Ok(Outcome::StaysLoose);
         }
-        self.create(at, writes)
+        self.create(at, key, writes)
     }
 
     fn update<'p>(
         &mut self,
         at: RecordKey<'w>,
+        key: &CachedKey,
         mut pack: Vec<Record<'p>>,
-        writes: &[KeyedWrite<'w>],
+        writes: &[Write<'w>],
     ) -> Result<Outcome, Error>
     where
         'w: 'p,
     {
-        self.change(&mut pack, writes, Loose::Any)?;
+        self.change(RecordKey { position: key.position, ..at }, &mut pack, writes, Loose::Any)?;
         if !codec::fits(&pack) {
             self.owner.large_keys.insert(scattered(at));
         } else if codec::members(&pack) > 0 {
@@ -192,9 +214,9 @@ impl<'w> WriteSet<'w> {
         Ok(Outcome::Translated)
     }
 
-    fn create(&mut self, at: RecordKey<'w>, writes: &[KeyedWrite<'w>]) -> Result<Outcome, Error> {
+    fn create(&mut self, at: RecordKey<'w>, key: &CachedKey, writes: &[Write<'w>]) -> Result<Outcome, Error> {
         let owner = self.owner;
-        let Some(moved) = self.loose_records(at)? else {
+        let Some(moved) = self.loose_records(at, key)? else {
             owner.large_keys.insert(scattered(at));
             return Ok(Outcome::StaysLoose);
         };
@@ -203,7 +225,12 @@ impl<'w> WriteSet<'w> {
             pack.push((record_name::split(&record.name).1, record.bytes.as_deref().unwrap_or_default()));
         }
         pack.sort_unstable();
-        self.change(&mut pack, writes, if moved.is_empty() { Loose::Members } else { Loose::None })?;
+        self.change(
+            RecordKey { position: key.position, ..at },
+            &mut pack,
+            writes,
+            if moved.is_empty() { Loose::Members } else { Loose::None },
+        )?;
         if !codec::fits(&pack) {
             owner.large_keys.insert(scattered(at));
             return Ok(Outcome::StaysLoose);
@@ -225,17 +252,20 @@ impl<'w> WriteSet<'w> {
     /// Applies writes to a pack.
     fn change<'p>(
         &mut self,
+        header: RecordKey<'_>,
         pack: &mut Vec<Record<'p>>,
-        writes: &[KeyedWrite<'w>],
+        writes: &[Write<'w>],
         loose: Loose,
     ) -> Result<(), Error>
     where
         'w: 'p,
     {
         let mut is_full = false;
-        for keyed @ KeyedWrite { write, .. } in writes {
-            let subkey = record_name::split(write.at.key).1;
-            if !keyed.is_packable(subkey) {
+        for write in writes {
+            let subkey = record_name::subkey_under(header.key, write.at.key);
+            // As `is_packable`, without a hash of the key.
+            let position = subkey.map_or(header.position, |subkey| header.position.of_cell(subkey));
+            if write.at.position != position || position == pack_position(position) {
                 self.loose.push(*write);
                 continue;
             }
@@ -272,10 +302,10 @@ impl<'w> WriteSet<'w> {
     }
 
     /// The records that move into the new pack of a key. `None` if they are too large, or one is damaged.
-    fn loose_records(&self, at: RecordKey<'_>) -> Result<Option<Vec<OwnedRecord>>, Error> {
+    fn loose_records(&self, at: RecordKey<'_>, key: &CachedKey) -> Result<Option<Vec<OwnedRecord>>, Error> {
         let mut records = Vec::new();
         // A scan cannot use the Bloom filters of a disk, so a new key gets none. Loose members without a header stay loose.
-        if !self.is_loose(RecordKey { position: Position::of(at.key), ..at })? {
+        if !key.may_have_loose_header || !self.is_loose(RecordKey { position: key.position, ..at })? {
             return Ok(Some(records));
         }
         let mut scanned = 0;

@@ -65,12 +65,11 @@ impl Transaction<'_> {
             drop_evicted(bucket, partition, position, &mut cells)?;
         }
         let mut headers = Headers::default();
-        let mut pack = PackCache::default();
         for (key, cell) in &cells {
             if key.len() > limits::RECORD_NAME_BYTES_MAX {
                 return Err(Error::new(ErrorKind::Invalid, "the key is longer than 4096 bytes"));
             }
-            let record = record_beside(bucket, position, key, &mut pack)?;
+            let record = record_beside(bucket, position, key, &mut self.writes.packs)?;
             if record.is_none() && partition.floors.epoch > 0 && headers.is_dead(bucket, key, cell)? {
                 continue;
             }

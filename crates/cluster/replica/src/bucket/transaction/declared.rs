@@ -1,17 +1,19 @@
 //! Commands and scripts in a quorum bucket: their keyspace reads from a snapshot of the keys that they have declared.
 //!
-//! A request that names its members sees an index of only those. Any other sees the index in the summary of its key.
+//! A request that names its members sees only those. Any other sees the index in the summary of its key.
 
 use bytes::Bytes;
 use slipring_clients::Reservation;
+use slipring_model::bucket::Durability;
 use slipring_model::{Error, Position};
-use slipring_service::keyspace::{Header, Index, Indexer, Member, Outcome, Source, undeclared};
+use slipring_service::keyspace::{Header, Indexer, Member, NamedMembers, Outcome, Source, undeclared};
 use slipring_service::{Cell, Cells, Context, Kind, Rules, value_of};
+use smallvec::SmallVec;
 
-use super::super::{CellAddress, Partition, Purpose, Refusal};
+use super::super::{Bucket, CellAddress, Partition, Purpose, Refusal};
 use super::members::{DeclaredKey, MemberWriter};
 use super::read_set::{ReadSet, Stored};
-use super::records::check_size;
+use super::records::{check_size, position_beside};
 use super::removal::HeldMembers;
 use super::uses::{Other, Uses, other_member};
 use super::{Ran, Transaction, unchanged};
@@ -29,18 +31,11 @@ pub struct Runner<'r> {
 
 struct Snapshot<'s> {
     /// In the order of their names.
-    keys: Vec<VisibleKey<'s>>,
+    keys: &'s [DeclaredKey<'s>],
+    bucket: &'s Bucket,
     partition: &'s Partition,
     memory: &'s Reservation<'s>,
-    check_time: &'s dyn Fn() -> Result<(), Error>,
-}
-
-/// A key as commands see it.
-struct VisibleKey<'s> {
-    stored: &'s Stored<'s>,
-    header: Option<Header>,
-    /// The index of the named members, unless the request needs all.
-    named: Option<Index>,
+    runner: Runner<'s>,
     now_ms: u64,
 }
 
@@ -57,26 +52,23 @@ impl Transaction<'_> {
         let bucket = self.bucket;
         let now_ms = context.now_ms;
         let read_memory = bucket.reservation();
-        let mut reads = ReadSet::with_room_for(uses.names.len(), address.position);
-        for name in &uses.names {
-            reads.load(bucket, name)?;
-            check_size(reads.bytes())?;
-            // The snapshot has a second copy of each value.
-            read_memory.resize(2 * reads.bytes())?;
-        }
-        if !uses.names.contains(address.key) {
-            reads.load(bucket, address.key)?;
-        }
+        let reads = self.read_declared(address, uses, &read_memory)?;
         let records = reads.decode(bucket)?;
-        let mut keys = DeclaredKey::all_of(&records);
-        for key in &mut keys {
-            self.prepare(key, address, uses, runner.indexer, now_ms)?;
+        let mut records = records.as_slice();
+        let mut keys = SmallVec::<[_; 1]>::new();
+        for used in &uses.keys {
+            let header = records.split_off_first().expect("each header was read");
+            let members = records.split_off(..used.subkeys.len()).expect("each member was read");
+            let mut key = DeclaredKey { header, used, members, witness: None, is_whole: used.is_whole };
+            self.prepare(&mut key, address, Some(runner.indexer).filter(|_| !uses.reconciles), now_ms)?;
+            keys.push(key);
         }
 
         let memory = bucket.reservation();
         context.random = self.partition.draw(address.actor);
-        let outcome =
-            self.snapshot(&keys, runner, &memory, now_ms).and_then(|snapshot| run(&snapshot, context));
+        let snapshot =
+            Snapshot { keys: &keys, bucket, partition: self.partition, memory: &memory, runner, now_ms };
+        let outcome = run(&snapshot, context);
         let purpose = Purpose::consume_if(outcome.as_ref().is_ok_and(|outcome| !outcome.produces));
         let mut writer =
             MemberWriter { transaction: &mut self, keys: &keys, address, rules: runner.rules, now_ms };
@@ -92,7 +84,39 @@ impl Transaction<'_> {
             Err(error) => return unchanged(Err(error)),
         }
         // A partition may begin to move while its only copy waits for the disk. The changed members are known only here.
-        self.commit_for_quorum(purpose, address, true)
+        let needs_bundle = !address.is_alone || bucket.spec.durability() == Durability::Fsync;
+        self.commit_for_quorum(purpose, address, needs_bundle)
+    }
+
+    /// Reads each header, and then its named members.
+    fn read_declared(
+        &mut self,
+        address: &CellAddress<'_>,
+        uses: &Uses,
+        memory: &Reservation<'_>,
+    ) -> Result<ReadSet, Error> {
+        let bucket = self.bucket;
+        let packs = &mut self.writes.packs;
+        let mut reads = ReadSet::with_room_for(uses.keys.iter().map(|key| 1 + key.subkeys.len()).sum());
+        for key in &uses.keys {
+            let position = match key.name == address.key {
+                true => address.position,
+                false => position_beside(bucket, address.position, &key.name)?,
+            };
+            let header = bucket.at(position, &key.name);
+            bucket.open_key(header, packs)?;
+            let mut load = |subkey| {
+                reads.load(bucket, header, subkey, packs)?;
+                check_size(reads.bytes())?;
+                // The keyspace has a second copy of each value.
+                memory.resize(2 * reads.bytes())
+            };
+            load(None)?;
+            for subkey in &key.subkeys {
+                load(Some(subkey))?;
+            }
+        }
+        Ok(reads)
     }
 
     /// Finds what the request needs of a key besides its named members.
@@ -100,16 +124,14 @@ impl Transaction<'_> {
         &mut self,
         key: &mut DeclaredKey<'_>,
         address: &CellAddress<'_>,
-        uses: &Uses,
-        indexer: Indexer,
+        indexer: Option<Indexer>,
         now_ms: u64,
     ) -> Result<(), Refusal> {
         let Stored { name, cell, .. } = key.header;
-        key.is_whole = uses.whole.contains(*name);
-        let is_shrinking = uses.shrinking.contains(*name);
+        let is_shrinking = key.used.is_shrinking;
         // A member may have arrived after its key was emptied. The key exists then, and keeps its TTL.
         if !key.is_whole && (is_shrinking || self.partition.merges(address.is_alone) && cell.is_emptied()) {
-            match other_member(self.bucket, name, uses, now_ms)? {
+            match other_member(self.bucket, key.used, now_ms)? {
                 Other::Member(witness) => key.witness = Some(witness),
                 Other::NoneFound if is_shrinking && address.is_alone => key.is_whole = true,
                 // Only the copies of a quorum can tell that the key becomes empty.
@@ -117,40 +139,41 @@ impl Transaction<'_> {
                 Other::NoneFound | Other::NoCollection => {}
             }
         }
-        let indexer = Some(indexer).filter(|_| !uses.reconciles);
         if key.is_whole && may_have_members(cell) && !self.bucket.summarize(self.partition, name, indexer)? {
             return Err(Refusal::Stale);
         }
         Ok(())
     }
+}
 
-    fn snapshot<'s>(
-        &'s self,
-        declared: &'s [DeclaredKey<'s>],
-        runner: Runner<'s>,
-        memory: &'s Reservation<'s>,
-        now_ms: u64,
-    ) -> Result<Snapshot<'s>, Error> {
-        let mut keys = Vec::with_capacity(declared.len());
-        for key in declared {
-            let mut visible = VisibleKey { stored: key.header, header: None, named: None, now_ms };
-            if key.header.record.is_some() {
-                visible.header = self.visible_header(key, &mut visible.named, runner, now_ms)?;
-            }
-            keys.push(visible);
-        }
-        Ok(Snapshot { keys, partition: self.partition, memory, check_time: runner.check_time })
+/// Whether the key of a header is more than a string that has never had members.
+fn may_have_members(header: &Cell<'_>) -> bool {
+    header.siblings.iter().any(|sibling| sibling.cleared.is_some())
+        || header.kind() != Kind::String
+        || header.is_emptied()
+}
+
+fn named_members(key: &DeclaredKey<'_>, now_ms: u64) -> NamedMembers {
+    let kind = key.header.cell.member_kind();
+    let cleared = key.header.cleared();
+    let mut members = NamedMembers::new(key.members.len(), key.witness.is_some());
+    for (subkey, stored) in key.used.subkeys.iter().zip(key.members) {
+        let rest = stored.without(&cleared);
+        let cell = rest.as_ref().unwrap_or(&stored.cell);
+        members.push(subkey, Member::value_in(kind, subkey, cell, now_ms).as_ref());
+    }
+    members
+}
+
+impl Source for Snapshot<'_> {
+    fn read(&self, _: &Bytes) -> Result<Option<Bytes>, Error> {
+        Err(undeclared())
     }
 
-    /// The header of a key that exists. Builds the index of the named members in `named`, if the key needs one.
-    fn visible_header(
-        &self,
-        key: &DeclaredKey<'_>,
-        named: &mut Option<Index>,
-        Runner { indexer, rules, .. }: Runner<'_>,
-        now_ms: u64,
-    ) -> Result<Option<Header>, Error> {
-        let Stored { name, cell, .. } = key.header;
+    fn header(&self, name: &Bytes, _: u64) -> Result<Option<Header>, Error> {
+        let Self { now_ms, runner: Runner { rules, .. }, .. } = *self;
+        let key = DeclaredKey::find(self.keys, name)?;
+        let Stored { record: Some(_), cell, .. } = key.header else { return Ok(None) };
         let kind = cell.member_kind();
         let is_emptied = kind != Kind::String && cell.is_emptied_at(now_ms);
         let mut header = Header { kind, ..Header::default() };
@@ -166,8 +189,7 @@ impl Transaction<'_> {
             None => return Ok(None),
         }
         if !key.is_whole {
-            header.value = named.insert(index_of_named(key, kind, indexer, now_ms)?).root().clone();
-            return Ok((!is_emptied || !header.value.is_empty()).then_some(header));
+            return Ok((!is_emptied || !named_members(key, now_ms).is_empty()).then_some(header));
         }
         let summary = self.partition.summaries.whole(name).expect("the key was summarized under this lock");
         // The index of a summary keeps expired fields until they are dropped.
@@ -179,56 +201,19 @@ impl Transaction<'_> {
         // Concurrent removals, or the expiry of fields, can leave a header without members.
         Ok((!index.root().is_empty()).then(|| Header { value: index.root().clone(), ..header }))
     }
-}
 
-/// Whether the key of a header is more than a string that has never had members.
-fn may_have_members(header: &Cell<'_>) -> bool {
-    header.siblings.iter().any(|sibling| sibling.cleared.is_some())
-        || header.kind() != Kind::String
-        || header.is_emptied()
-}
-
-/// An index of the named members of a key, and of its witness.
-fn index_of_named(key: &DeclaredKey<'_>, kind: Kind, indexer: Indexer, now_ms: u64) -> Result<Index, Error> {
-    let cleared = key.header.cell.cleared().unwrap_or_default();
-    let mut members = Vec::with_capacity(key.members.len());
-    for (subkey, stored) in &key.members {
-        members.extend(match stored.without(&cleared) {
-            Some(cell) => Member::of(kind, subkey, &cell, now_ms),
-            None => Member::of(kind, subkey, &stored.cell, now_ms),
-        });
-    }
-    if let Some(witness) = &key.witness {
-        let index = members.partition_point(|member| member.subkey < witness.member.subkey);
-        members.insert(index, witness.member.clone());
-    }
-    let mut index = Index::new(kind, indexer);
-    index.change(&members).map(|()| index)
-}
-
-impl Snapshot<'_> {
-    fn key(&self, name: &[u8]) -> Option<&VisibleKey<'_>> {
-        self.keys.get(self.keys.binary_search_by(|key| key.stored.name.cmp(name)).ok()?)
-    }
-}
-
-impl Source for Snapshot<'_> {
-    fn read(&self, _: &Bytes) -> Result<Option<Bytes>, Error> {
-        Err(undeclared())
-    }
-
-    fn header(&self, name: &Bytes, _: u64) -> Result<Option<Header>, Error> {
-        self.key(name).map(|key| key.header.clone()).ok_or_else(undeclared)
+    fn named_members(&self, header: &Bytes) -> NamedMembers {
+        DeclaredKey::find(self.keys, header).map(|key| named_members(key, self.now_ms)).unwrap_or_default()
     }
 
     fn page(&self, header: &Bytes, number: u64) -> Result<Option<Bytes>, Error> {
-        let named = self.key(header).and_then(|key| key.named.as_ref());
-        let index = named.or_else(|| self.partition.summaries.whole(header)?.index());
+        let index = self.partition.summaries.whole(header).and_then(|summary| summary.index());
         index.map_or(Ok(None), |index| index.page(header, number))
     }
 
     fn has_just_expired(&self, name: &Bytes) -> bool {
-        self.key(name).is_some_and(|key| Cells::new(&key.stored.cell, key.now_ms).has_just_expired())
+        DeclaredKey::find(self.keys, name)
+            .is_ok_and(|key| Cells::new(&key.header.cell, self.now_ms).has_just_expired())
     }
 
     fn merges(&self) -> bool {
@@ -248,6 +233,6 @@ impl Source for Snapshot<'_> {
     }
 
     fn check_time(&self) -> Result<(), Error> {
-        (self.check_time)()
+        (self.runner.check_time)()
     }
 }

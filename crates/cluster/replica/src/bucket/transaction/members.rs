@@ -3,52 +3,44 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use slipring_model::{Bug, Dot, Error, Timestamp, record_name};
+use slipring_model::{Bug, Dot, Error, Timestamp};
 use slipring_service::keyspace::{KeyChange, Removal, Write, revival, undeclared};
 use slipring_service::{Cell, Cells, Change, Kind, Rules};
+use smallvec::SmallVec;
 
 use super::super::CellAddress;
 use super::super::partition::Edit;
 use super::Transaction;
 use super::read_set::{ReadSet, Stored};
 use super::removal::{HeldMembers, room_beside};
-use super::uses::Witness;
+use super::uses::UsedKey;
 
 /// The records that a transaction has read of one key.
 pub(super) struct DeclaredKey<'r> {
     pub(super) header: &'r Stored<'r>,
-    /// The named members, in the order of their subkeys.
-    pub(super) members: Vec<(&'r [u8], &'r Stored<'r>)>,
-    pub(super) witness: Option<Box<Witness>>,
+    pub(super) used: &'r UsedKey,
+    /// The record of each subkey in `used`.
+    pub(super) members: &'r [Stored<'r>],
+    /// The timestamp of a member that the transaction does not name, if it has looked for one.
+    pub(super) witness: Option<Timestamp>,
     /// Whether this copy has all that a quorum has of the key. If the key may have members, it then has a summary.
     pub(super) is_whole: bool,
 }
 
 impl<'r> DeclaredKey<'r> {
-    /// Groups records by their keys, in the order of the names. Members must be sorted, and come after their header.
-    pub(super) fn all_of(records: &'r [Stored<'r>]) -> Vec<Self> {
-        let mut keys: Vec<Self> = Vec::with_capacity(1);
-        for stored in records {
-            let (header, subkey) = record_name::split(stored.name);
-            let index = keys.partition_point(|key| key.header.name < header);
-            match subkey {
-                None => keys.insert(
-                    index,
-                    Self { header: stored, members: Vec::new(), witness: None, is_whole: false },
-                ),
-                Some(subkey) => {
-                    if let Some(key) = keys.get_mut(index).filter(|key| key.header.name == header) {
-                        key.members.push((subkey, stored));
-                    }
-                }
-            }
-        }
-        keys
+    /// Finds a key among those of a transaction, which are in the order of their names.
+    pub(super) fn find<'k>(keys: &'k [Self], name: &[u8]) -> Result<&'k Self, Error> {
+        let index = keys.binary_search_by_key(&name, |key| key.header.name).ok();
+        index.and_then(|index| keys.get(index)).ok_or_else(undeclared)
     }
 
-    fn member(&self, subkey: &[u8]) -> Option<&'r Stored<'r>> {
-        let index = self.members.binary_search_by_key(&subkey, |(subkey, _)| subkey).ok()?;
-        self.members.get(index).map(|(_, stored)| *stored)
+    /// The record of a named member. `rank` is its place among the changed ones, which usually are all named ones.
+    fn member(&self, subkey: &[u8], rank: usize) -> Option<&'r Stored<'r>> {
+        let subkeys = &self.used.subkeys;
+        if subkeys.get(rank).is_some_and(|named| named.as_slice() == subkey) {
+            return self.members.get(rank);
+        }
+        self.members.get(subkeys.binary_search_by_key(&subkey, |named| named).ok()?)
     }
 }
 
@@ -68,20 +60,25 @@ impl<'w> MemberWriter<'w, '_> {
         }
         let bucket = self.transaction.bucket;
         let mut room = if keys.iter().any(|key| key.is_cleared) { room_beside(&keys) } else { 0 };
-        let mut removals = Vec::with_capacity(keys.len());
+        let mut removals = SmallVec::<[_; 1]>::new();
         // The timestamp must follow that of every replaced write, so all reads come first.
-        let mut unnamed = ReadSet::with_room_for(0, self.address.position);
+        let mut unnamed = ReadSet::default();
         for key in &mut keys {
-            let declared = self.declared(&key.name)?;
+            let declared = DeclaredKey::find(self.keys, &key.name)?;
             removals.push((declared, self.removal(declared, key, &mut room)?));
-            for subkey in key.members.keys().filter(|subkey| declared.member(subkey).is_none()) {
-                unnamed.load(bucket, &record_name::of_cell(&key.name, subkey))?;
+            let header = bucket.at(declared.header.position, &key.name);
+            let packs = &mut self.transaction.writes.packs;
+            for (rank, (subkey, _)) in key.members.iter().enumerate() {
+                if declared.member(subkey, rank).is_none() {
+                    bucket.open_key(header, packs)?;
+                    unnamed.load(bucket, header, Some(subkey), packs)?;
+                }
             }
         }
         let unnamed = unnamed.decode(bucket)?;
         let stamp = self.stamp(&unnamed)?;
         let mut unnamed = unnamed.iter();
-        for (key, (declared, removal)) in keys.into_iter().zip(removals) {
+        for (key, (declared, removal)) in keys.iter_mut().zip(removals) {
             self.change_key(declared, key, removal, &mut unnamed, stamp)?;
         }
         Ok(())
@@ -89,7 +86,7 @@ impl<'w> MemberWriter<'w, '_> {
 
     /// Makes a header say whether its key has members. Members that expire after `expired_ms` keep it alive.
     pub(super) fn reconcile(&mut self, name: &[u8], expired_ms: u64) -> Result<(), Error> {
-        let declared = self.declared(name)?;
+        let declared = DeclaredKey::find(self.keys, name)?;
         let header = &declared.header.cell;
         let Some(members) = self.held_members(declared) else { return Ok(()) };
         if header.is_emptied() && members.has_any(self.now_ms)? {
@@ -105,11 +102,6 @@ impl<'w> MemberWriter<'w, '_> {
         Ok(())
     }
 
-    fn declared(&self, name: &[u8]) -> Result<&'w DeclaredKey<'w>, Error> {
-        let index = self.keys.binary_search_by_key(&name, |key| key.header.name).ok();
-        index.and_then(|index| self.keys.get(index)).ok_or_else(undeclared)
-    }
-
     fn merges(&self) -> bool {
         self.transaction.partition.merges(self.address.is_alone)
     }
@@ -119,8 +111,8 @@ impl<'w> MemberWriter<'w, '_> {
         let mut last = unnamed.iter().map(|stored| stored.cell.last_stamp()).max().unwrap_or_default();
         for key in self.keys {
             last = last.max(key.header.cell.last_stamp());
-            last = key.witness.as_ref().map_or(last, |witness| last.max(witness.stamp));
-            for (_, member) in &key.members {
+            last = last.max(key.witness.unwrap_or_default());
+            for member in key.members {
                 last = last.max(member.cell.last_stamp());
             }
         }
@@ -160,13 +152,14 @@ impl<'w> MemberWriter<'w, '_> {
     fn change_key<'r>(
         &mut self,
         declared: &DeclaredKey<'r>,
-        key: KeyChange,
+        key: &mut KeyChange,
         removal: Removal,
         unnamed: &mut std::slice::Iter<'r, Stored<'r>>,
         stamp: Timestamp,
     ) -> Result<(), Error> {
-        let mut stored_member =
-            |subkey: &[u8]| declared.member(subkey).or_else(|| unnamed.next()).expect("each member was read");
+        let mut stored_member = |subkey: &[u8], rank| {
+            declared.member(subkey, rank).or_else(|| unnamed.next()).expect("each member was read")
+        };
         let mut header = Cow::Borrowed(&declared.header.cell);
         let may_lack_keys = self.transaction.bucket.may_lack_keys(self.address);
         let mut cells = Cells::new(&header, self.now_ms);
@@ -175,19 +168,19 @@ impl<'w> MemberWriter<'w, '_> {
         if may_lack_keys {
             cells.expect_other_keys();
         }
-        let mut cleared = header.cleared().map(|cleared| *cleared).unwrap_or_default();
+        let mut cleared = declared.header.cleared();
         let kind = match (&key.header, &removal) {
             (Some(new), _) => new.kind,
             (None, Removal::Clearing) => Kind::String,
             (None, _) => header.member_kind(),
         };
         if let Removal::Held(held) = &removal {
-            cleared.join(held);
+            cleared.to_mut().join(held);
         }
         let Some(write) = key.of_merging_header(&header, cells, removal, self.now_ms) else {
             // The next key must find its own records in `unnamed`.
-            for subkey in key.members.keys() {
-                stored_member(subkey);
+            for (rank, (subkey, _)) in key.members.iter().enumerate() {
+                stored_member(subkey, rank);
             }
             return Ok(());
         };
@@ -198,15 +191,15 @@ impl<'w> MemberWriter<'w, '_> {
                 partition.counter = partition.counter.max(1);
                 header.to_mut().context.add(Dot { actor: self.address.actor, counter: partition.counter });
             }
-            cleared.join(&header.context);
+            cleared.to_mut().join(&header.context);
             self.transaction.bucket.find_early_sums(partition, &key.name, self.address.is_alone)?;
             if let Some(sums) = partition.early_sums.under(&key.name, &header) {
-                cleared.join(sums);
+                cleared.to_mut().join(sums);
             }
         }
         let mark = self.transaction.writes.mark();
-        for (subkey, member) in key.members {
-            let stored = stored_member(&subkey);
+        for (rank, (subkey, member)) in key.members.drain(..).enumerate() {
+            let stored = stored_member(&subkey, rank);
             let rest = stored.without(&cleared);
             let cell = rest.as_ref().unwrap_or(&stored.cell);
             let Some(write) = member.of_cell(cell, kind, self.now_ms) else { continue };

@@ -1,31 +1,27 @@
 //! Stored records of one locked partition, copied into one buffer so that their cells can borrow from it.
 
+use std::borrow::Cow;
 use std::ops::Range;
 
 use slipring_model::{Error, Position, VersionVector, record_name};
 use slipring_service::Cell;
-use slipring_storage::PackCache;
+use slipring_storage::{PackCache, RecordKey};
 
 use super::super::Bucket;
 use super::super::write_set::append;
-use super::records::position_beside;
 
 /// The bytes of a usual member with its name.
 const USUAL_RECORD_BYTES: usize = 96;
 
+#[derive(Default)]
 pub(super) struct ReadSet {
-    /// A position in the partition.
-    home: Position,
     bytes: Vec<u8>,
     entries: Vec<Entry>,
-    pack: PackCache,
 }
 
 struct Entry {
     position: Position,
     name: Range<usize>,
-    /// The length of the name of its header.
-    header_bytes: usize,
     record: Option<Range<usize>>,
 }
 
@@ -38,6 +34,15 @@ pub(super) struct Stored<'r> {
 }
 
 impl<'r> Stored<'r> {
+    /// The writes that the clearings of this header have seen.
+    pub(super) fn cleared(&self) -> Cow<'_, VersionVector> {
+        match &*self.cell.siblings {
+            [only] => only.cleared.as_deref().map(Cow::Borrowed),
+            _ => self.cell.cleared().map(|cleared| Cow::Owned(*cleared)),
+        }
+        .unwrap_or_default()
+    }
+
     /// The cell of a member without the writes that a clearing has seen. `None` if it has no such write.
     pub(super) fn without(&self, cleared: &VersionVector) -> Option<Cell<'r>> {
         let has_cleared_write = self.cell.siblings.iter().any(|sibling| cleared.covers(sibling.dot));
@@ -46,27 +51,27 @@ impl<'r> Stored<'r> {
 }
 
 impl ReadSet {
-    pub(super) fn with_room_for(count: usize, home: Position) -> Self {
-        let bytes = Vec::with_capacity(count * USUAL_RECORD_BYTES);
-        Self { home, bytes, entries: Vec::with_capacity(count), pack: PackCache::default() }
+    pub(super) fn with_room_for(count: usize) -> Self {
+        Self { bytes: Vec::with_capacity(count * USUAL_RECORD_BYTES), entries: Vec::with_capacity(count) }
     }
 
-    /// Reads a record that the set does not contain yet.
-    pub(super) fn load(&mut self, bucket: &Bucket, name: &[u8]) -> Result<(), Error> {
-        let (header, subkey) = record_name::split(name);
-        let same_key = self.entries.last().filter(|last| {
-            last.header_bytes == header.len() && self.bytes.split_at(last.name.start).1.starts_with(header)
-        });
-        let position = match same_key.zip(subkey) {
-            Some((last, subkey)) => last.position.of_cell(subkey),
-            None => position_beside(bucket, self.home, name)?,
-        };
+    /// Reads the header or a member of the key that the bucket has opened last.
+    pub(super) fn load(
+        &mut self,
+        bucket: &Bucket,
+        header: RecordKey<'_>,
+        subkey: Option<&[u8]>,
+        packs: &mut PackCache,
+    ) -> Result<(), Error> {
         let mut record = None;
-        bucket.read_locked(position, name, &mut self.pack, &mut |found| {
-            record = found.map(|found| append(&mut self.bytes, found));
-        })?;
-        let name = append(&mut self.bytes, name);
-        self.entries.push(Entry { position, name, header_bytes: header.len(), record });
+        bucket.read_of_key(header, subkey, packs, |found| record = Some(append(&mut self.bytes, found)))?;
+        let start = self.bytes.len();
+        match subkey {
+            Some(subkey) => record_name::append_cell(&mut self.bytes, header.key, subkey),
+            None => self.bytes.extend_from_slice(header.key),
+        }
+        let position = subkey.map_or(header.position, |subkey| header.position.of_cell(subkey));
+        self.entries.push(Entry { position, name: start..self.bytes.len(), record });
         Ok(())
     }
 

@@ -61,9 +61,11 @@ pub(super) fn record_beside(
     name: &[u8],
     pack: &mut PackCache,
 ) -> Result<Option<Vec<u8>>, Error> {
-    let position = position_beside(bucket, at, name)?;
+    let (header, subkey) = record_name::split(name);
+    let header = bucket.at(position_beside(bucket, at, header)?, header);
     let mut record = None;
-    bucket.read_locked(position, name, pack, &mut |found| record = found.map(<[u8]>::to_vec))?;
+    bucket.open_key(header, pack)?;
+    bucket.read_of_key(header, subkey, pack, |found| record = Some(found.to_vec()))?;
     Ok(record)
 }
 

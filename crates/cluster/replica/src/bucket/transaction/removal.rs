@@ -1,13 +1,12 @@
 //! Ends a collection member by member, so that a request removes only the members that it could have read.
 
 use bytes::Bytes;
-use slipring_model::{Error, Position, limits, record_name};
-use slipring_service::keyspace::{KeyChange, MemberChange, Removal, Summary};
+use slipring_model::{Error, Position, limits};
+use slipring_service::keyspace::{KeyChange, MemberChange, Removal, Subkey, Summary};
 use slipring_service::{Cell, Kind, Rules, value_of};
 
 use super::super::existence::{is_announced, is_of_kind};
 use super::super::{Bucket, decode};
-use crate::failure::stored;
 
 /// The most members that one request removes singly. Their partition is locked meanwhile.
 pub(super) const SINGLE_REMOVALS_MAX: usize = 50_000;
@@ -26,7 +25,7 @@ pub(super) struct HeldMembers<'m> {
 /// The bytes that a transaction with these changes has left for tombstones.
 pub(super) fn room_beside(changes: &[KeyChange]) -> usize {
     let size = |key: &KeyChange| {
-        let member = |(subkey, member): (&Bytes, &MemberChange)| {
+        let member = |(subkey, member): &(Subkey, MemberChange)| {
             key.name.len() + subkey.len() + member.value.as_ref().map_or(0, Bytes::len) + CELL_BYTES
         };
         key.header.as_ref().map_or(0, |header| header.value.len())
@@ -41,17 +40,14 @@ impl HeldMembers<'_> {
         let cleared = self.header.cleared().unwrap_or_default();
         let mut goes_on = true;
         for range in self.summary.occupied(Position::of(self.name)) {
-            let visit = &mut |_, name: &[u8], record: Option<&[u8]>| {
-                if let (key, Some(subkey)) = record_name::split(name)
-                    && key == self.name
-                    && let Ok(cell) = decode(record).map(|cell| cell.after(&cleared))
+            self.bucket.scan_members(self.name, range, |subkey, record| {
+                if let Ok(cell) = decode(record).map(|cell| cell.after(&cleared))
                     && cell.has_value()
                 {
                     goes_on = visit(subkey, &cell);
                 }
                 goes_on
-            };
-            self.bucket.engine.scan(self.bucket.id, range, None, visit).map_err(stored)?;
+            })?;
             if !goes_on {
                 break;
             }
@@ -93,7 +89,7 @@ impl HeldMembers<'_> {
                 false => is_announced(cell, self.header),
             };
             if is_removed {
-                subkeys.push(Bytes::copy_from_slice(subkey));
+                subkeys.push(Subkey::from_slice(subkey));
                 bytes += self.name.len() + subkey.len() + CELL_BYTES;
                 fits = bytes <= *room && subkeys.len() <= SINGLE_REMOVALS_MAX;
             }
@@ -103,11 +99,7 @@ impl HeldMembers<'_> {
             return Ok(Removal::Held(self.summary.held().clone()));
         }
         *room -= bytes;
-        for subkey in subkeys {
-            let removal = MemberChange::removal();
-            let both = key.members.remove(&subkey).map(|later| later.after(Some(&removal)));
-            key.members.insert(subkey, both.unwrap_or(removal));
-        }
+        key.remove_first(subkeys);
         Ok(Removal::Singly { awaits_member })
     }
 }

@@ -12,9 +12,9 @@ mod syncer;
 mod view;
 
 pub use bucket::{
-    Bucket, CellAddress, Clearing, Compared, DropTimes, Dropped, Executed, Notes, Outline, Page, Proposal,
-    Proposed, Purpose, Refusal, ShardPage, StampClock, Taken, TtlChange, Wiped, Writer, changes, dead_cells,
-    first_of, keys_of, transaction,
+    Bucket, CellAddress, Clearing, Compared, DropTimes, Dropped, Executed, Fetching, Notes, Outline, Page,
+    Proposal, Proposed, Purpose, Refusal, ShardPage, SplicedRecord, StampClock, Taken, TtlChange, Wiped,
+    Writer, changes, dead_cells, first_of, keys_of, transaction,
 };
 pub use budget::{Backlog, Budget, Class, PIECE_RECORDS};
 pub use failure::{damaged, is_damage, stored, too_late};

@@ -1,7 +1,7 @@
 //! The part of a shard in backups and restores.
 //!
-//! A backup notes a mark in the log, and then reads pages and the entries after the mark alternately. Entries have whole records, so
-//! the pages and the entries up to any index after the last page are the shard at that index.
+//! A backup notes a mark in the log, and then reads pages and the entries after the mark alternately. A splice names the version that
+//! it changes, so the pages and the entries up to any index after the last page are the shard at that index.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use slipring_model::{Error, ErrorKind, Position};
 use slipring_replica::{Class, PIECE_RECORDS, changes};
 use slipring_ring::INTENTS_LEVEL;
+use slipring_service::keyspace::splice;
 use slipring_service::{Cell, SavedRecord};
 use slipring_shard::{Body as EntryBody, Entry};
 use slipring_tasks::Boxed;
@@ -35,7 +36,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 pub struct SavedEntry {
     /// Its name.
     pub mark: LogMark,
-    /// The records that it changes, in order.
+    /// The records that it changes, in order. The value of a record may be a splice.
     pub records: Vec<SavedRecord>,
 }
 
@@ -80,9 +81,16 @@ impl ShardBackup {
             let convert = |entry: Entry| {
                 let bytes: &[u8] =
                     if let EntryBody::Changes { changes, .. } = &entry.body { changes } else { &[] };
-                let stored = changes::each(bytes).filter(|change| !change.is_blank());
-                let records =
-                    stored.map(|change| saved(change.name, change.record)).collect::<Result<_, _>>()?;
+                let mut names = changes::SpliceNames::default();
+                let mut records = Vec::new();
+                for change in changes::each(bytes).filter(|change| !change.is_blank()) {
+                    let mut record = saved(change.name, change.record)?;
+                    if let Some(write) = record.writes.first_mut().filter(|_| change.is_splice()) {
+                        write.kind |= splice::SAVED_FLAG;
+                        record.name = names.complete(&change);
+                    }
+                    records.push(record);
+                }
                 Ok(SavedEntry { mark: mark_of((entry.id, entry.totals)), records })
             };
             entries.into_iter().map(convert).collect()

@@ -5,6 +5,9 @@
 //!
 //! Invariant: only applied entries are read, and all replicas have the same ones.
 
+mod entries;
+mod strings;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +18,7 @@ use slipring_model::{Error, ErrorKind, Position, Slot, limits, record_name};
 use slipring_replica::changes;
 use slipring_requests::Held;
 use slipring_service::{Cell, Kind};
-use slipring_shard::{Body as EntryBody, Entry};
+use slipring_shard::Entry;
 use slipring_tasks::Boxed;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -23,15 +26,14 @@ use crate::forward::find_leader;
 use crate::message::{Body, Filter};
 use crate::shard::Shard;
 use crate::watch_index::Skipped;
+use entries::{REST, changes_of, entries_after, no_leader};
 
 /// A question for changes waits so long for the first one.
 const WAIT: Duration = Duration::from_secs(1);
-/// One page covers so many bytes of the log, or one entry.
-const PAGE_BYTES: u64 = 1024 * 1024;
+/// A page ends with the entry in which the rebuilt strings reach so many bytes, or within it at twice as many.
+const STRING_BYTES: usize = 4 * 1024 * 1024;
 /// The memory that counts for a watch, and for its question on the leader, besides the key.
 const WATCH_BYTES: usize = 2048;
-/// The rest after a page without a match, so that a search through the log leaves the replica to its writers.
-const REST: Duration = Duration::from_millis(2);
 /// The rest while the shard has no leader.
 const RETRY_AFTER: Duration = Duration::from_millis(25);
 
@@ -208,7 +210,7 @@ pub(crate) async fn serve(shard: Arc<Shard>, mut after: u64, filter: Filter) -> 
         if timeout_at(deadline, applied.wait_for(|applied| *applied > revision)).await.is_err() {
             continue;
         }
-        let page = read_page(&shard, after, &filter)?;
+        let page = read_page(&shard, after, &filter).await?;
         if !page.changes.is_empty() {
             return Ok(page);
         }
@@ -217,8 +219,8 @@ pub(crate) async fn serve(shard: Arc<Shard>, mut after: u64, filter: Filter) -> 
     }
 }
 
-fn read_page(shard: &Shard, after: u64, filter: &Filter) -> Result<Changes, Error> {
-    let mut entries = entries_after(shard, after)?;
+async fn read_page(shard: &Shard, after: u64, filter: &Filter) -> Result<Changes, Error> {
+    let mut entries = shard.with(|replica, ctx| entries_after(replica, ctx, after))?;
     let mut seen = after;
     let restore = entries.iter().position(|entry| {
         let is_restore = is_restore_after(entry, seen);
@@ -234,38 +236,51 @@ fn read_page(shard: &Shard, after: u64, filter: &Filter) -> Result<Changes, Erro
         Some(index) => entries.truncate(index),
         None => {}
     }
-    let found: Vec<_> = entries.iter().flat_map(|entry| select(entry, after, filter)).collect();
-    let bytes = found
-        .iter()
-        .map(|(change, _)| size_of::<Changed>() + change.name.len() + change.record.map_or(0, <[u8]>::len));
-    let memory = shard.host.requests().clients.memory.hold(bytes.sum())?;
-    Ok(Changes {
-        changes: found.into_iter().map(|(change, revision)| copy(change, revision)).collect(),
-        revision: entries.last().map_or(after, |entry| after.max(entry.totals.revision)),
-        _memory: Some(memory),
-    })
+    let Selection { found, revision, bytes } = select_page(&entries, after, filter);
+    let memory = shard.host.requests().clients.memory.hold(bytes)?;
+    let mut strings = strings::values(shard, &entries, &found).await?;
+    let changes =
+        found.into_iter().map(|(change, revision)| copy(change, revision, strings.remove(&revision)));
+    Ok(Changes { changes: changes.collect(), revision, _memory: Some(memory) })
 }
 
-fn entries_after(shard: &Shard, revision: u64) -> Result<Vec<Entry>, Error> {
-    shard.with(|replica, ctx| {
-        let (log, applied) = (replica.raft.log(), replica.raft.applied().0.index);
-        let Some(last) = log.last_up_to(revision) else {
-            shard.host.metrics.watches_gone.inc();
-            let oldest = log.at(log.base().index).map_or(0, |(_, totals)| totals.revision);
-            let message = format!(
-                "the changes after revision {revision} have left the log, which begins after revision {oldest}; read the \
-                 keys again, and watch from the current revision"
-            );
-            return Err(Error::new(ErrorKind::Conflict, message));
-        };
-        let indices = last + 1..=log.run_end(last + 1, PAGE_BYTES).min(applied);
-        Ok(indices.map_while(|index| replica.entry(ctx, index)).collect())
-    })
+/// The changes of one page, each with its revision.
+struct Selection<'e> {
+    found: Vec<(changes::Changed<'e>, u64)>,
+    /// The page has all matches up to this revision.
+    revision: u64,
+    /// The memory of their copies.
+    bytes: usize,
+}
+
+/// An edit of a few bytes stands for a whole string, so a page may end before the last entry, or within an entry.
+fn select_page<'e>(entries: &'e [Entry], after: u64, filter: &Filter) -> Selection<'e> {
+    let mut page = Selection { found: Vec::new(), revision: after, bytes: 0 };
+    let mut string_bytes = 0;
+    for entry in entries {
+        for (change, revision) in select(entry, after, filter) {
+            let rebuilt = change.paged_string().map_or(0, |string| string.length);
+            let bytes =
+                size_of::<Changed>() + change.name.len() + change.record.map_or(0, <[u8]>::len).max(rebuilt);
+            string_bytes += rebuilt;
+            if string_bytes > 0 && page.bytes > 0 && page.bytes + bytes > 2 * STRING_BYTES {
+                page.revision = revision - 1;
+                return page;
+            }
+            page.bytes += bytes;
+            page.found.push((change, revision));
+        }
+        page.revision = after.max(entry.totals.revision);
+        if string_bytes >= STRING_BYTES {
+            break;
+        }
+    }
+    page
 }
 
 /// Whether a restore has skipped revisions between this one and the entry. They belong to a history that is lost.
 fn is_restore_after(entry: &Entry, revision: u64) -> bool {
-    let EntryBody::Changes { changes: bytes, .. } = &entry.body else { return false };
+    let bytes = changes_of(entry);
     changes::each(bytes).next().is_some_and(|change| change.is_blank())
         && entry.totals.revision - changes::each(bytes).count() as u64 > revision
 }
@@ -283,8 +298,7 @@ fn select<'e>(
     after: u64,
     filter: &Filter,
 ) -> impl Iterator<Item = (changes::Changed<'e>, u64)> {
-    let bytes: &[u8] = if let EntryBody::Changes { changes, .. } = &entry.body { changes } else { &[] };
-    changes::with_revisions(bytes, entry.totals.revision).filter(move |(change, revision)| {
+    changes::with_revisions(changes_of(entry), entry.totals.revision).filter(move |(change, revision)| {
         *revision > after
             && change.is_visible()
             && !record_name::is_cell(change.name)
@@ -292,7 +306,8 @@ fn select<'e>(
     })
 }
 
-fn copy(change: changes::Changed<'_>, revision: u64) -> Changed {
+/// `rebuilt` is the value of a string with pages.
+fn copy(change: changes::Changed<'_>, revision: u64, rebuilt: Option<Bytes>) -> Changed {
     let cell = change.record.and_then(|record| Cell::decode(record).ok());
     let is_string = cell.as_ref().is_some_and(|cell| cell.kind() == Kind::String);
     // A value that is written with a past expiry is removed by a later change.
@@ -300,11 +315,9 @@ fn copy(change: changes::Changed<'_>, revision: u64) -> Changed {
     Changed {
         key: Bytes::copy_from_slice(&record_name::key_of(change.name)),
         expires_at: value.as_ref().and_then(|value| value.expires_at),
-        value: value.map(|value| if is_string { value.bytes.into_owned().into() } else { Bytes::new() }),
+        value: value.map(|value| {
+            if is_string { value.bytes.into_owned().into() } else { rebuilt.unwrap_or_default() }
+        }),
         revision,
     }
-}
-
-fn no_leader() -> Error {
-    Error::unavailable("the shard has no leader that this node reaches; try again, and see `slipring status`")
 }

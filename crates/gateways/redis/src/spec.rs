@@ -101,6 +101,9 @@ pub(crate) struct Facts {
     upper_name: Option<String>,
     is_of_strings: bool,
     is_of_any_kind: bool,
+    /// Whether it uses a part of a string. In a strong bucket, the executor runs it: a change needs only the pages of
+    /// that part, and no reply waits with the whole value.
+    pub(crate) uses_string_part: bool,
     needs_executor: bool,
     needs_order: bool,
     has_movable_keys: bool,
@@ -124,6 +127,21 @@ impl Spec {
             is_exec: self.name == "exec",
             upper_name: has_one_word.then(|| self.name.to_ascii_uppercase()),
             is_of_strings,
+            uses_string_part: is_of_strings
+                && matches!(
+                    self.name.as_str(),
+                    "append"
+                        | "bitfield"
+                        | "bitfield_ro"
+                        | "getbit"
+                        | "setbit"
+                        | "setrange"
+                        | "bitcount"
+                        | "bitpos"
+                        | "getrange"
+                        | "strlen"
+                        | "substr"
+                ),
             is_of_any_kind: is_of_strings && (is_generic || self.name == "memory|usage"),
             needs_executor,
             needs_order: self.is_of_lists() || self.has(BLOCKING) || self.name.starts_with("fcall"),

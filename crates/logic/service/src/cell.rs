@@ -16,6 +16,7 @@ mod plain;
 mod resolve;
 mod retired;
 mod saved;
+mod shard_record;
 mod siblings;
 mod sums;
 mod tombstones;
@@ -26,7 +27,8 @@ use std::borrow::Cow;
 use slipring_model::{Dot, Mutant, Timestamp, VersionVector};
 
 pub use amount::{score_of, sortable_score};
-pub use codec::InvalidCell;
+pub use codec::{InvalidCell, put_sized, take_sized};
+pub(crate) use codec::{put_varint, take_varint};
 pub(crate) use intent::Presence;
 pub use intent::{Intent, Write};
 pub use kind::Kind;
@@ -34,6 +36,7 @@ pub use plain::{PlainCell, with_cell};
 pub use resolve::{Value, ValueKind, integer};
 pub use retired::Retired;
 pub use saved::{SavedRecord, SavedWrite};
+pub use shard_record::ShardRecord;
 pub use siblings::Siblings;
 
 use crate::Change;

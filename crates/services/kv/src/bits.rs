@@ -7,6 +7,9 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
+/// A field touches at most so many bytes.
+pub(crate) const FIELD_BYTES_MAX: usize = 9;
+
 /// A place for a number in a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BitField {
@@ -102,6 +105,14 @@ impl BitOperation {
             Self::Get(_) => 0,
             Self::Set(field, ..) | Self::Add(field, ..) => field.positions().end.div_ceil(8),
         }
+    }
+
+    /// The offset of the first byte of its field, and the same operation on a value that begins there.
+    pub(crate) fn localize(mut self) -> (usize, Self) {
+        let (Self::Get(field) | Self::Set(field, ..) | Self::Add(field, ..)) = &mut self;
+        let start = (field.offset / 8) as usize;
+        field.offset %= 8;
+        (start, self)
     }
 
     /// Runs on a value that is long enough. Returns `None` after an overflow that fails.

@@ -26,7 +26,8 @@ pub fn events<'c>(
             let after = if let Written::Value(value) = change { Some(value) } else { None };
             let before = before.as_ref();
             let is_same = || {
-                before.zip(after).is_some_and(|(before, after)| before.bytes[..] == after[..])
+                matches!(change, Written::Same)
+                    || before.zip(after).is_some_and(|(before, after)| before.bytes[..] == after[..])
                     || !has_set_bits(request, response)
             };
             let expired = before.is_some_and(|before| before.expires_at.is_some());

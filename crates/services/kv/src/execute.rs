@@ -1,12 +1,13 @@
 //! Executes each request on its key.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use slipring_model::{VersionVector, limits};
 use slipring_service::{Cell, Cells, Context};
 
-use crate::bits::BitOperation;
+use crate::bits::{BitOperation, FIELD_BYTES_MAX};
 use crate::bitwise::Bitwise;
 use crate::decimal::{self, NoSum};
 use crate::key::Key;
@@ -51,8 +52,8 @@ pub fn execute<'c>(context: &Context, request: Request, own: &mut impl Key<'c>) 
         }
         Request::Add { delta, .. } => add(context, delta, own),
         Request::AddFloat { delta, .. } => add_decimal(context, &delta, own),
-        Request::Append { tail, .. } => splice(context, own, None, &tail),
-        Request::SetRange { offset, part, .. } => splice(context, own, Some(offset), &part),
+        Request::Append { tail, .. } => splice(context, own, None, tail),
+        Request::SetRange { offset, part, .. } => splice(context, own, Some(offset), part),
         Request::Expire { at, only, .. } => expire(at, only, own),
         Request::GetAndExpire { expiry, .. } => get_and_expire(expiry, own),
         Request::Persist => match own.found() {
@@ -196,29 +197,22 @@ fn add_decimal<'c>(context: &Context, delta: &[u8], own: &mut impl Key<'c>) -> R
 }
 
 /// Writes `part` at `offset`, or appends it.
-fn splice<'c>(context: &Context, own: &mut impl Key<'c>, offset: Option<u64>, part: &[u8]) -> Response {
+fn splice<'c>(context: &Context, own: &mut impl Key<'c>, offset: Option<u64>, part: Bytes) -> Response {
     let before = own.value();
     let expires_at = before.as_ref().map_or_else(|| fresh_expiry(context), |value| value.expires_at);
     let is_new_and_empty = before.is_none() && offset.is_none();
-    let mut value = before.map(|value| value.bytes.into_owned()).unwrap_or_default();
+    let length = own.length();
     if part.is_empty() && !is_new_and_empty {
-        return Response::Integer(value.len() as i64);
+        return Response::Integer(length as i64);
     }
-    let start = offset.unwrap_or(value.len() as u64);
+    let start = offset.unwrap_or(length as u64);
     let end = start.saturating_add(part.len() as u64);
     if end > limits::VALUE_BYTES_MAX as u64 {
         return Response::TooLarge;
     }
-    let (start, end) = (start as usize, end as usize);
-    if value.len() < end {
-        value.resize(end, 0);
-    }
-    if let Some(target) = value.get_mut(start..end) {
-        target.copy_from_slice(part);
-    }
-    let length = value.len() as i64;
-    own.put(value.into(), expires_at);
-    Response::Integer(length)
+    let length = length.max(end as usize);
+    own.write_parts(length, vec![(start as usize, part)], expires_at);
+    Response::Integer(length as i64)
 }
 
 fn get_and_expire<'c>(expiry: Expiry, own: &mut impl Key<'c>) -> Response {
@@ -334,20 +328,42 @@ fn restore<'c>(
 fn change_bits<'c>(context: &Context, operations: &[BitOperation], own: &mut impl Key<'c>) -> Response {
     let found = own.value();
     let (is_found, expires_at) = (found.is_some(), found.as_ref().and_then(|found| found.expires_at));
-    let before = found.map(|found| found.bytes).unwrap_or_default();
     let needed = operations.iter().map(|operation| operation.bytes()).max().unwrap_or_default();
     if needed > limits::VALUE_BYTES_MAX as u64 {
         return Response::TooLarge;
     }
-    let mut value = Cow::Borrowed(&*before);
-    if needed > value.len() as u64 {
-        value.to_mut().resize(needed as usize, 0);
-    }
-    let numbers = operations.iter().map(|operation| operation.run(&mut value)).collect();
-    if let Cow::Owned(value) = value {
-        own.put(value.into(), if is_found { expires_at } else { fresh_expiry(context) });
+    let mut changed = BTreeMap::new();
+    let numbers = operations.iter().map(|operation| run_on_field(*operation, own, &mut changed)).collect();
+    let length = own.length();
+    if needed as usize > length || !changed.is_empty() {
+        let changed = Vec::from_iter(changed);
+        let runs = changed.chunk_by(|(offset, _), (next, _)| offset + 1 == *next);
+        let parts =
+            runs.filter_map(|run| Some((run.first()?.0, run.iter().map(|(_, byte)| *byte).collect())));
+        let expires_at = if is_found { expires_at } else { fresh_expiry(context) };
+        own.write_parts(length.max(needed as usize), parts.collect(), expires_at);
     }
     Response::Numbers { numbers, is_found, expires_at }
+}
+
+/// Runs an operation on the bytes of its field. `changed` contains the bytes that the request has written, by their offsets.
+fn run_on_field<'c>(
+    operation: BitOperation,
+    own: &mut impl Key<'c>,
+    changed: &mut BTreeMap<usize, u8>,
+) -> Option<i64> {
+    let (start, operation) = operation.localize();
+    let mut before = [0; FIELD_BYTES_MAX];
+    own.read_part(start, &mut before);
+    for (offset, byte) in changed.range(start..start + FIELD_BYTES_MAX) {
+        *before.get_mut(offset - start).expect("the range is that of the field") = *byte;
+    }
+    let mut field = Cow::Borrowed(before.as_slice());
+    let number = operation.run(&mut field);
+    if let Cow::Owned(after) = field {
+        changed.extend((start..).zip(after).take(operation.bytes() as usize));
+    }
+    number
 }
 
 fn expire<'c>(at: u64, only: ExpireIf, own: &mut impl Key<'c>) -> Response {

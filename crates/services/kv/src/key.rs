@@ -24,6 +24,8 @@ pub enum Written<'v> {
     Removal,
     /// The key has this string.
     Value(&'v [u8]),
+    /// Parts of the string are written with the bytes that they had.
+    Same,
     /// Any other change, such as an increment.
     Other,
 }
@@ -44,6 +46,13 @@ pub trait Key<'c> {
     fn cells(&mut self) -> Option<&mut Cells<'c>>;
     /// The change so far, for the events.
     fn written(&self) -> Option<Written<'_>>;
+
+    /// The length of the string.
+    fn length(&mut self) -> usize;
+    /// Copies the bytes of the string from an offset into `part`, which contains zeros.
+    fn read_part(&mut self, offset: usize, part: &mut [u8]);
+    /// Extends the string with zeros to `length`, and writes parts at their offsets within it.
+    fn write_parts(&mut self, length: usize, parts: Vec<(usize, Bytes)>, expires_at: Option<u64>);
 
     fn put(&mut self, value: Bytes, expires_at: Option<u64>);
     fn put_sum(&mut self, sum: Bytes, expires_at: Option<u64>);
@@ -93,6 +102,30 @@ impl<'c> Key<'c> for Cells<'c> {
     #[inline]
     fn put(&mut self, value: Bytes, expires_at: Option<u64>) {
         Cells::put(self, value, expires_at);
+    }
+
+    fn length(&mut self) -> usize {
+        Cells::value(self).map_or(0, |value| value.bytes.len())
+    }
+
+    fn read_part(&mut self, offset: usize, part: &mut [u8]) {
+        if let Some(value) = Cells::value(self) {
+            for (byte, stored) in part.iter_mut().zip(value.bytes.iter().skip(offset)) {
+                *byte = *stored;
+            }
+        }
+    }
+
+    fn write_parts(&mut self, length: usize, parts: Vec<(usize, Bytes)>, expires_at: Option<u64>) {
+        let mut string = Vec::with_capacity(length);
+        string.extend_from_slice(&Cells::value(self).map(|value| value.bytes).unwrap_or_default());
+        string.resize(length, 0);
+        for (offset, part) in parts {
+            if let Some(target) = string.get_mut(offset..offset + part.len()) {
+                target.copy_from_slice(&part);
+            }
+        }
+        Cells::put(self, string, expires_at);
     }
 
     fn put_sum(&mut self, sum: Bytes, expires_at: Option<u64>) {

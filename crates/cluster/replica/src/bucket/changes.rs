@@ -2,11 +2,21 @@
 //!
 //! A change is a byte of flags, the expiry times before and after it if there are any (8 bytes each), the length of the name (2),
 //! the name, and, unless the record is removed, its length (4) and its bytes. Numbers are little-endian. A change has all that
-//! the counts of a bucket need, so a follower stores it without a read.
+//! the counts of a bucket need, so a follower stores a whole record without a read.
 //!
 //! A blank is only its byte of flags. It keeps the revision of a change that a later one of the entry replaces.
+//!
+//! From protocol version 13 on:
+//! - The record of a page or of a collection's header may contain a [splice](slipring_service::keyspace::splice) in place of its value.
+//!   The lengths of such a change are LEB128. The name of a page omits its key if the preceding splice has the same key.
+//! - Before-images may follow the last change. Each is the name and the value of a string whose pages the entry abandons.
 
 use std::ops::Range;
+
+use bytes::Bytes;
+use slipring_model::record_name;
+use slipring_service::Kind;
+use slipring_service::keyspace::{PagedString, ShardRecord, put_sized, take_sized};
 
 use super::live::Counts;
 
@@ -16,17 +26,29 @@ const IS_LIVE: u8 = 4;
 const HAS_END: u8 = 8;
 const HAS_RECORD: u8 = 16;
 pub(super) const BLANK: u8 = 32;
+const IS_SPLICE: u8 = 64;
+const OMITS_KEY: u8 = 128;
+/// Begins a before-image. No change has these flags.
+const BEFORE_IMAGE: u8 = BLANK | HAS_RECORD;
+
+/// How a change contains its record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Form {
+    Whole,
+    Blank,
+    Splice { omits_key: bool },
+}
 
 /// One changed record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Changed<'b> {
-    /// The name of the record.
+    /// The name of the record. For the splice of a page, see [`SpliceNames`].
     pub name: &'b [u8],
-    /// Its new bytes; `None` if it is removed.
+    /// Its new bytes; `None` if it is removed. The value in the record of a splice is that splice.
     pub record: Option<&'b [u8]>,
     pub(super) was: Counts,
     pub(super) is: Counts,
-    pub(super) is_blank: bool,
+    pub(super) form: Form,
 }
 
 impl<'b> Changed<'b> {
@@ -39,7 +61,26 @@ impl<'b> Changed<'b> {
     /// Whether it only keeps a revision.
     #[must_use]
     pub fn is_blank(&self) -> bool {
-        self.is_blank
+        self.form == Form::Blank
+    }
+
+    /// Whether its value needs an earlier version of the record.
+    #[must_use]
+    pub fn is_splice(&self) -> bool {
+        matches!(self.form, Form::Splice { .. })
+    }
+
+    /// The string with pages that it leaves, if it leaves one.
+    #[must_use]
+    pub fn paged_string(&self) -> Option<PagedString<'b>> {
+        let header = ShardRecord::decode(self.record?).filter(|header| header.kind == Kind::PagedString)?;
+        PagedString::decode(header.value).ok()
+    }
+
+    /// The same, if its edits apply to the preceding value of its key.
+    #[must_use]
+    pub fn continued_string(&self) -> Option<PagedString<'b>> {
+        self.paged_string().filter(|string| string.previous_length > 0)
     }
 
     /// Whether the record has a value after the change.
@@ -56,10 +97,21 @@ impl<'b> Changed<'b> {
                 | flag(self.was.end.is_some(), HAD_END)
                 | flag(self.is.is_live, IS_LIVE)
                 | flag(self.is.end.is_some(), HAS_END)
-                | flag(self.record.is_some(), HAS_RECORD),
+                | flag(self.record.is_some(), HAS_RECORD)
+                | flag(self.is_splice(), IS_SPLICE)
+                | flag(self.form == Form::Splice { omits_key: true }, OMITS_KEY),
         );
-        for end in self.was.end.into_iter().chain(self.is.end) {
+        if let Some(end) = self.was.end {
             bytes.extend_from_slice(&end.to_le_bytes());
+        }
+        if let Some(end) = self.is.end {
+            bytes.extend_from_slice(&end.to_le_bytes());
+        }
+        if self.is_splice() {
+            put_sized(bytes, self.name);
+            let name = bytes.len() - self.name.len()..bytes.len();
+            put_sized(bytes, self.record.expect("a splice leaves a record"));
+            return name;
         }
         bytes.extend_from_slice(&u16::try_from(self.name.len()).expect("names are short").to_le_bytes());
         let name = bytes.len()..bytes.len() + self.name.len();
@@ -72,25 +124,46 @@ impl<'b> Changed<'b> {
     }
 
     /// Reads the change at the begin of `bytes`, and moves past it.
+    #[inline(always)]
     pub(super) fn take(bytes: &mut &'b [u8]) -> Option<Self> {
-        let [flags] = array(bytes)?;
-        if flags == BLANK {
-            let nothing = Counts::default();
-            return Some(Self { name: &[], record: None, was: nothing, is: nothing, is_blank: true });
+        let (&flags, mut rest) = bytes.split_first().filter(|(flags, _)| **flags != BEFORE_IMAGE)?;
+        let was = take_counts(&mut rest, flags & WAS_LIVE != 0, flags & HAD_END != 0)?;
+        let is = take_counts(&mut rest, flags & IS_LIVE != 0, flags & HAS_END != 0)?;
+        let mut change = Self { name: &[], record: None, was, is, form: Form::Blank };
+        if flags & IS_SPLICE != 0 {
+            change.form = Form::Splice { omits_key: flags & OMITS_KEY != 0 };
+            change.name = take_sized(&mut rest)?;
+            change.record = Some(take_sized(&mut rest)?);
+        } else if flags != BLANK {
+            change.form = Form::Whole;
+            let length = u16::from_le_bytes(array(&mut rest)?);
+            (change.name, rest) = rest.split_at_checked(length.into())?;
+            if flags & HAS_RECORD != 0 {
+                let length = u32::from_le_bytes(array(&mut rest)?);
+                let (record, behind) = rest.split_at_checked(length as usize)?;
+                change.record = Some(record);
+                rest = behind;
+            }
         }
-        let mut counts = |live, end| {
-            let end = if flags & end == 0 { None } else { Some(u64::from_le_bytes(array(bytes)?)) };
-            Some(Counts { is_live: flags & live != 0, end, ..Counts::default() })
-        };
-        let (was, is) = (counts(WAS_LIVE, HAD_END)?, counts(IS_LIVE, HAS_END)?);
-        let length = u16::from_le_bytes(array(bytes)?);
-        let name = bytes.split_off(..usize::from(length))?;
-        let mut record = None;
-        if flags & HAS_RECORD != 0 {
-            let length = u32::from_le_bytes(array(bytes)?);
-            record = Some(bytes.split_off(..length as usize)?);
+        *bytes = rest;
+        Some(change)
+    }
+}
+
+/// Completes the names of the splices in an entry.
+#[derive(Default)]
+pub struct SpliceNames<'b> {
+    header: &'b [u8],
+}
+
+impl<'b> SpliceNames<'b> {
+    /// The whole name of the next splice.
+    pub fn complete(&mut self, splice: &Changed<'b>) -> Bytes {
+        if let Form::Splice { omits_key: true } = splice.form {
+            return [self.header, splice.name].concat().into();
         }
-        Some(Self { name, record, was, is, is_blank: false })
+        self.header = record_name::split(splice.name).0;
+        Bytes::copy_from_slice(splice.name)
     }
 }
 
@@ -105,24 +178,32 @@ pub fn with_revisions(bytes: &[u8], last: u64) -> impl Iterator<Item = (Changed<
     each(bytes).zip(first..)
 }
 
-/// The same changes with blanks for those that begin at some offsets, unless the counts need them.
-pub(super) fn blanked(all: &[u8], mut offsets: Vec<usize>) -> Vec<u8> {
-    offsets.sort_unstable();
-    let (mut bytes, mut done) = (Vec::new(), 0);
-    for offset in offsets {
-        let mut rest = all.split_at(offset).1;
-        if Changed::take(&mut rest).is_some_and(|change| change.was == change.is) {
-            bytes.extend_from_slice(all.get(done..offset).expect("a change is replaced once"));
-            bytes.push(BLANK);
-            done = all.len() - rest.len();
-        }
-    }
-    bytes.extend_from_slice(all.split_at(done).1);
-    bytes
+/// The names of the strings whose pages an entry abandons, with their values before the entry.
+pub fn before_images(mut bytes: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    while Changed::take(&mut bytes).is_some() {}
+    std::iter::from_fn(move || {
+        bytes = bytes.strip_prefix(&[BEFORE_IMAGE])?;
+        take_sized(&mut bytes).zip(take_sized(&mut bytes))
+    })
 }
 
+pub(super) fn add_before_image(bytes: &mut Vec<u8>, name: &[u8], value: &[u8]) {
+    bytes.push(BEFORE_IMAGE);
+    put_sized(bytes, name);
+    put_sized(bytes, value);
+}
+
+#[inline(always)]
+fn take_counts(bytes: &mut &[u8], is_live: bool, has_end: bool) -> Option<Counts> {
+    let end = if has_end { Some(u64::from_le_bytes(array(bytes)?)) } else { None };
+    Some(Counts { is_live, end, ..Counts::default() })
+}
+
+#[inline(always)]
 fn array<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
-    bytes.split_off(..N)?.try_into().ok()
+    let (array, rest) = bytes.split_first_chunk()?;
+    *bytes = rest;
+    Some(*array)
 }
 
 #[cfg(test)]
@@ -134,8 +215,8 @@ mod tests {
         let (absent, ending) =
             (Counts::default(), Counts { is_live: true, end: Some(258), ..Counts::default() });
         let all = [
-            Changed { name: b"k", record: Some(b"cell"), was: absent, is: ending, is_blank: false },
-            Changed { name: b"", record: None, was: ending, is: absent, is_blank: false },
+            Changed { name: b"k", record: Some(b"cell"), was: absent, is: ending, form: Form::Whole },
+            Changed { name: b"", record: None, was: ending, is: absent, form: Form::Whole },
         ];
         let mut bytes = Vec::new();
         all.iter().for_each(|change| _ = change.encode(&mut bytes));
@@ -145,19 +226,28 @@ mod tests {
     }
 
     #[test]
-    fn blanks_keep_the_revisions_and_the_counts() {
-        let (absent, live) = (Counts::default(), Counts { is_live: true, ..Counts::default() });
-        let change =
-            |record, was| Changed { name: b"k", record: Some(record), was, is: live, is_blank: false };
-        let (mut bytes, mut offsets) = (Vec::new(), Vec::new());
-        for change in [change(b"1", absent), change(b"2", live), change(b"3", live), change(b"4", live)] {
-            offsets.push(bytes.len());
+    fn splices_and_before_images_keep_their_stored_form() {
+        let live = Counts { is_live: true, ..Counts::default() };
+        let splice = |name, omits_key| Changed {
+            name,
+            record: Some(b"cell"),
+            was: live,
+            is: live,
+            form: Form::Splice { omits_key },
+        };
+        let all = [splice(b"k", false), splice(b"\xff\0\x01\x01p", true)];
+        let mut bytes = Vec::new();
+        for change in all {
             change.encode(&mut bytes);
         }
-        offsets.pop();
-        let bytes = blanked(&bytes, offsets);
-        let records: Vec<_> = each(&bytes).map(|change| change.record).collect();
-        assert_eq!(records, [Some(&b"1"[..]), None, None, Some(b"4")]);
-        assert!(each(&bytes).all(|change| change.is_blank != change.is_visible()));
+        add_before_image(&mut bytes, b"s", b"old");
+        assert_eq!(bytes, b"\x55\x01k\x04cell\xd5\x05\xff\0\x01\x01p\x04cell\x30\x01s\x03old");
+        assert!(each(&bytes).eq(all));
+        assert!(before_images(&bytes).eq([(&b"s"[..], &b"old"[..])]));
+        let mut names = SpliceNames::default();
+        assert_eq!(
+            all.map(|splice| names.complete(&splice)),
+            [b"k".to_vec(), record_name::of_cell(b"k", b"p")]
+        );
     }
 }

@@ -5,11 +5,15 @@
 //! Invariant: a request that fails leaves no change. An expired value is removed by a change of its own before a request misses it,
 //! so a later leader with a slower clock cannot bring it back.
 
+mod entry;
 mod keyspace;
 mod load;
+mod open_keys;
+mod strings;
 mod upkeep;
 
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -27,12 +31,16 @@ use super::transaction::records::{Records, Touched, cells_of};
 use super::transaction::steps::StepState;
 use super::transaction::{CellVisitor, Step, Transaction, visit_cell};
 use super::write_set::WriteSet;
-use super::{Bucket, CellAddress, Partition, changes, decode};
+use super::{Bucket, CellAddress, Partition, SplicedRecord, changes, decode};
+use open_keys::OpenKeys;
 
 /// The most bytes of records that one transaction reads.
 const READ_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// A search reads at most so many pieces of a key for one proposal.
 const SEARCH_PIECES_MAX: usize = 16;
+/// The buffers of a proposal begin with room for so many changes, and for a record of so many bytes.
+const USUAL_CHANGES: usize = 28;
+const USUAL_RECORD_BYTES: usize = 1024;
 
 /// The changes of one entry so far.
 pub struct Proposal<'b> {
@@ -45,7 +53,13 @@ pub struct Proposal<'b> {
     /// The purpose of the current request.
     purpose: Purpose,
     writes: WriteSet,
-    /// All results besides the changes.
+    /// Present once a command has used a keyspace in a proposal that takes changes.
+    open: Option<Box<OpenKeys>>,
+    /// The revision after which the leader's log begins. Present if all replicas read splices and strings with pages.
+    log_start: Option<u64>,
+    /// The headers that belong or have belonged to strings with pages.
+    paged_strings: BTreeSet<Bytes>,
+    /// All results besides the changes, and the growth that the write set does not count.
     made: Proposed,
     bytes_read: usize,
     /// The memory of the request that runs, or that has run last.
@@ -72,8 +86,15 @@ pub struct Proposed {
     deadline_ms: Option<u64>,
     /// The clients that wait for a change.
     pub waits: Vec<Wait>,
-    /// The places in `changes` of pages and headers of collections that later changes replace.
-    replaced: Vec<usize>,
+    /// The result of each splice among the changes.
+    pub spliced: Vec<SplicedRecord>,
+}
+
+/// A record as a service sees it.
+struct ServiceRecord {
+    record: Option<Vec<u8>>,
+    /// For a string with pages: the bytes by which the record is longer than the stored header.
+    surplus: Option<i64>,
 }
 
 /// A change of the time at which a record expires.
@@ -99,12 +120,6 @@ impl Proposed {
     pub fn last_deadline_ms(&self) -> Option<u64> {
         self.ttl_changes().filter_map(|change| change.after_ms).chain(self.deadline_ms).max()
     }
-
-    /// The changes for the log. Many commands on one collection change the same few pages, and only the last bytes of each are stored.
-    #[must_use]
-    pub fn into_entry(self) -> Vec<u8> {
-        if self.replaced.is_empty() { self.changes } else { changes::blanked(&self.changes, self.replaced) }
-    }
 }
 
 impl<'b> Proposal<'b> {
@@ -119,6 +134,9 @@ impl<'b> Proposal<'b> {
             purpose: Purpose::Write,
             made: Proposed::default(),
             writes: WriteSet::for_log(),
+            open: None,
+            log_start: None,
+            paged_strings: BTreeSet::new(),
             bytes_read: 0,
             memory: bucket.reservation(),
             has_met_expired: false,
@@ -127,8 +145,16 @@ impl<'b> Proposal<'b> {
 
     /// The same proposal for changes. A majority of the replicas has this room.
     #[must_use]
-    pub fn writing(self, others: Room) -> Self {
+    pub fn writing(mut self, others: Room) -> Self {
+        self.writes.reserve(USUAL_CHANGES);
+        self.partition.scratch.reserve(USUAL_RECORD_BYTES);
         Self { others: Some(others), ..self }
+    }
+
+    /// The same proposal for replicas that all read splices and strings with pages. The leader's log begins after the revision `log_start`.
+    #[must_use]
+    pub fn splicing(self, log_start: u64) -> Self {
+        Self { log_start: Some(log_start), ..self }
     }
 
     /// The revision of the last change.
@@ -145,7 +171,7 @@ impl<'b> Proposal<'b> {
     /// The bytes that the records of the shard gain so far.
     #[must_use]
     pub fn growth(&self) -> i64 {
-        self.writes.mark().growth
+        self.writes.mark().growth + self.made.growth
     }
 
     /// The Unix time in milliseconds at which its requests run.
@@ -167,7 +193,7 @@ impl<'b> Proposal<'b> {
     /// The bytes of the changes, and those of the records that were read.
     #[must_use]
     pub fn sizes(&self) -> (usize, usize) {
-        (self.writes.bytes(), self.bytes_read)
+        (self.writes.bytes() + self.open.as_ref().map_or(0, |open| open.changed_bytes), self.bytes_read)
     }
 
     /// Whether a proposal for reads has met an expired value since the last call.
@@ -177,13 +203,20 @@ impl<'b> Proposal<'b> {
 
     /// Ends the proposal.
     #[must_use]
-    pub fn finish(self) -> Proposed {
-        Proposed {
-            revision: self.revision(),
-            growth: self.growth(),
-            changes: self.writes.into_bytes(),
-            ..self.made
+    pub fn finish(mut self) -> Proposed {
+        let growth = self.growth();
+        let mut changes = std::mem::take(&mut self.writes).into_bytes();
+        if let Some(mut open) = self.open.take() {
+            let encoded = entry::encode(changes, &mut open, self.stamp(), self.log_start.is_some());
+            changes = encoded.changes;
+            self.made.spliced = encoded.spliced;
         }
+        self.add_before_images(&mut changes);
+        // The entry stays in memory for a while, and the budget counts only its length.
+        if changes.capacity() > 2 * changes.len() {
+            changes = changes.as_slice().to_vec();
+        }
+        Proposed { revision: self.revision(), growth, changes, ..self.made }
     }
 
     /// Runs a request on the header of a key.
@@ -195,7 +228,7 @@ impl<'b> Proposal<'b> {
         (position, name): (Position, &Bytes),
         run: impl FnOnce(&Context, &mut Cells<'_>) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let record = self.load(position, name)?;
+        let ServiceRecord { record, surplus } = self.load_for_service(position, name)?;
         let cell = decode(record.as_deref())?;
         self.context.random = self.partition.draw(Actor::OF_SHARDS);
         let mut cells =
@@ -203,10 +236,15 @@ impl<'b> Proposal<'b> {
         run(&self.context, &mut cells)?;
         let Some(change) = cells.header_change().filter(|_| self.others.is_some()) else { return Ok(()) };
         let edit = ADDRESS.edit(change, self.stamp());
+        let mark = self.writes.mark();
         self.transact(|transaction| {
             let difference = transaction.partition.change(record.as_deref(), &cell, &edit);
             transaction.put_scratch(position, name, &difference)
-        })
+        })?;
+        if let Some(surplus) = surplus {
+            self.note_replacement(name, surplus, mark);
+        }
+        Ok(())
     }
 
     /// Runs the requests of a transaction in order. The changes of a group of them count only if each has made some.
@@ -222,12 +260,24 @@ impl<'b> Proposal<'b> {
     ) -> Result<Vec<Range<usize>>, Error> {
         // The removals of expired values must stay even if the requests' own changes do not.
         let mut records = Records::new();
+        let mut surpluses = Vec::new();
         let before = self.bytes_read;
         for step in &steps {
-            self.load_all(&mut records, &step.key, &step.scope, before)?;
+            self.load_all(&mut records, &mut surpluses, &step.key, &step.scope, before)?;
         }
+        let mut assembled = BTreeMap::new();
+        for (name, _) in surpluses.iter().filter(|_| !groups.is_empty()) {
+            assembled
+                .extend(records.get(name).and_then(|touched| Some((name.clone(), touched.record.clone()?))));
+        }
+        let mark = self.writes.mark();
         let mut state = StepState { records, address: ADDRESS, stamp: self.stamp(), context: self.context };
-        self.transact(|transaction| transaction.run_groups(&mut steps, groups, &mut state))
+        let dropped =
+            self.transact(|transaction| transaction.run_groups(&mut steps, groups, &assembled, &mut state))?;
+        for (name, surplus) in surpluses {
+            self.note_replacement(&name, surplus, mark);
+        }
+        Ok(dropped)
     }
 
     /// The revision of the last change of a key, if it has a record or a change in this proposal.
@@ -303,10 +353,15 @@ impl<'b> Proposal<'b> {
     fn load_all(
         &mut self,
         records: &mut Records,
+        surpluses: &mut Vec<(Bytes, i64)>,
         key: &Bytes,
         scope: &Scope,
         before: usize,
     ) -> Result<(), Error> {
+        let stamp = self.stamp();
+        if let Some(open) = self.open.as_mut().filter(|_| !scope.is_empty()) {
+            self.partition.counter += open.close_pages_of(key, &mut self.writes, stamp);
+        }
         let mut names: Vec<Bytes> = std::iter::once(key).chain(&scope.names).cloned().collect();
         for header in &scope.whole {
             names.extend(cells_of(self.bucket, header, &mut 0)?.into_iter().map(|(name, _)| name));
@@ -320,7 +375,9 @@ impl<'b> Proposal<'b> {
         }
         for name in names {
             if let Entry::Vacant(entry) = records.entry(name) {
-                let record = self.load(Position::of(entry.key()), entry.key())?;
+                let ServiceRecord { record, surplus } =
+                    self.load_for_service(Position::of(entry.key()), entry.key())?;
+                surpluses.extend(surplus.map(|surplus| (entry.key().clone(), surplus)));
                 if self.bytes_read - before > READ_BYTES_MAX {
                     let message =
                         "the keys of the transaction have more than 64 MiB; nothing was done, split it";
@@ -331,6 +388,25 @@ impl<'b> Proposal<'b> {
             }
         }
         Ok(())
+    }
+
+    /// As [`Proposal::load`], but a string with pages is assembled.
+    #[inline]
+    fn load_for_service(&mut self, position: Position, name: &Bytes) -> Result<ServiceRecord, Error> {
+        let record = self.load(position, name)?;
+        match &record {
+            Some(stored)
+                if !self.paged_strings.is_empty() && decode(Some(stored))?.kind() == Kind::PagedString =>
+            {
+                let before = self.bytes_read;
+                let assembled = self.assemble(name, stored)?;
+                // Absent pages take memory too.
+                self.bytes_read = before + assembled.len();
+                let surplus = Some(assembled.len() as i64 - stored.len() as i64);
+                Ok(ServiceRecord { record: Some(assembled), surplus })
+            }
+            _ => Ok(ServiceRecord { record, surplus: None }),
+        }
     }
 
     /// A copy of the current record of a name, after the removal of an expired value.
@@ -345,6 +421,9 @@ impl<'b> Proposal<'b> {
         let mut must_expire = false;
         visit_cell(self.bucket, &self.writes, position, name, &mut |record, cell| {
             self.bytes_read += name.len() + record.map_or(0, <[u8]>::len);
+            if cell.kind() == Kind::PagedString {
+                self.paged_strings.insert(name.clone());
+            }
             let is_expired = cell.first_end().is_some_and(|end| end <= self.context.now_ms);
             must_expire = is_expired && self.others.is_some();
             if !must_expire {

@@ -111,6 +111,19 @@ impl<'t> Transaction<'t> {
         Ok(())
     }
 
+    /// Takes the next revision of a shard for a page, whose record of `bytes` stays outside of the write set. A blank keeps its place.
+    pub(super) fn put_page(
+        &mut self,
+        name: &[u8],
+        bytes: usize,
+        difference: &Difference,
+    ) -> Result<(), Error> {
+        self.bucket.add_demand(&mut self.demand, name, bytes, difference)?;
+        self.partition.counter += 1;
+        self.writes.add_blank();
+        Ok(())
+    }
+
     /// Leaves the changes in the write set, if there is room for them. `others` is as for [`Bucket::admit`].
     pub(super) fn commit(&mut self, purpose: Purpose, others: Option<Room>) -> Result<(), Error> {
         self.bucket.admit(&self.demand, purpose, others)?;

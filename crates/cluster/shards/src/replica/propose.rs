@@ -14,6 +14,7 @@ use slipring_requests::{EncodedOutcomes, Pipeline, Progress, ShardRequest};
 use slipring_shard::Totals;
 
 use super::receipts::{self, Earlier};
+use super::splices::OwnSplices;
 use super::watched_keys::{self, ExpiredFields};
 use super::{Replica, ReplicaContext};
 use crate::job::{Answers, Job, Task, unknown};
@@ -106,6 +107,12 @@ impl Replica {
         let mut proposal = Proposal::new(ctx.bucket, totals.revision, context);
         if !is_of_reads {
             proposal = proposal.writing(ctx.room_of_others());
+            // Until then, a node of 0.1.2 may still join, and get this entry.
+            if ctx.view.layout.requires_intents() {
+                let log = self.raft.log();
+                proposal =
+                    proposal.splicing(log.at(log.base().index).map_or(0, |(_, totals)| totals.revision));
+            }
             let leading = self.leading.as_mut().filter(|leading| leading.upkeep.is_due());
             leading.into_iter().for_each(|leading| leading.upkeep(ctx, &mut proposal, context.now_ms));
         }
@@ -136,13 +143,13 @@ impl Replica {
                 leading.time.note(&proposed, &mut batch.receipts);
             }
             ctx.shard.host.metrics.entries.inc();
+            ctx.shard.host.metrics.entry_bytes.inc_by((proposed.changes.len() + batch.receipts.len()) as u64);
             let bytes = totals.bytes.saturating_add_signed(proposed.growth);
             let totals = Totals { revision: proposed.revision, time_ms: context.now_ms, bytes };
-            Some(Proof::Entry(self.raft.propose(
-                totals,
-                (proposed.into_entry().into(), batch.receipts.into()),
-                &mut self.effects,
-            )))
+            let body = (proposed.changes.into(), batch.receipts.into());
+            let entry = self.raft.propose(totals, body, &mut self.effects);
+            self.own_splices = Some(OwnSplices { entry, records: proposed.spliced });
+            Some(Proof::Entry(entry))
         };
         let mut queues = ctx.shard.queues.lock();
         queues.ran.extend(proof.filter(|_| !batch.done.is_empty()).map(|proof| (proof, batch.done)));
@@ -265,7 +272,7 @@ impl Replica {
             let message = "a restore is filling the bucket; nothing was done: see `slipring backup status`";
             return Err(Error::unavailable(message));
         }
-        if batch.is_of_reads && self.is_proposaling() && request.is_search()
+        if batch.is_of_reads && self.has_pending_proposal() && request.is_search()
             || self.check_watched(ctx, request.watched(), proposal)? == Progress::Later
         {
             return Ok(Progress::Later);

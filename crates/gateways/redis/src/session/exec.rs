@@ -137,9 +137,13 @@ impl Session {
         watched: Watched,
         parts: &mut Vec<Part>,
     ) -> Result<(), Error> {
-        let needs_executor =
-            commands.iter().zip(&are_steps).any(|(command, is_step)| *is_step && uses_executor(command.spec));
-        self.begin_collecting(needs_executor);
+        let steps = || {
+            commands.iter().zip(&are_steps).filter(|(_, is_step)| **is_step).map(|(command, _)| command.spec)
+        };
+        // The executor cannot run the commands of other services.
+        let prefers_executor =
+            steps().any(|spec| spec.facts.uses_string_part) && steps().all(Spec::is_of_strings);
+        self.begin_collecting(prefers_executor || steps().any(uses_executor));
         for (mut command, is_step) in commands.into_iter().zip(are_steps) {
             if is_step {
                 self.run(std::slice::from_mut(&mut command)).await;

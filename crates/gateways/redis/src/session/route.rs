@@ -75,6 +75,12 @@ pub(super) struct InFlight {
     pub(super) is_sealed: bool,
 }
 
+impl BucketKind {
+    fn has_paged_strings(self) -> bool {
+        self.has_executor && self.shards.is_some()
+    }
+}
+
 impl KeyGroup {
     /// The group of all these keys, or the error reply if they have several.
     pub(super) fn of<'k>(
@@ -194,7 +200,10 @@ impl Session {
         };
         let prefers_executor = command.is_hot
             || self.transaction.uses_executor && spec.is_of_strings()
-            || spec.is_of_any_kind() && self.expects_collection(spec);
+            || spec.is_of_any_kind() && self.expects_collection(spec)
+            || spec.facts.uses_string_part
+                && self.transaction.collected.is_none()
+                && self.bucket_kind().has_paged_strings();
         if prefers_executor { Handler::Executor } else { Handler::Service(service) }
     }
 

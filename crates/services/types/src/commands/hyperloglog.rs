@@ -47,7 +47,7 @@ fn refusal(invalid: Invalid) -> Fault {
 }
 
 fn string(call: &Call<'_>, key: &Bytes) -> Done<Option<Header>> {
-    let header = call.keys.get(key)?;
+    let header = call.keys.get_whole(key)?;
     ensure(header.as_ref().is_none_or(|header| header.kind == Kind::String), WRONG_TYPE).map(|()| header)
 }
 
@@ -58,7 +58,10 @@ fn write(call: &Call<'_>, value: Vec<u8>) -> Done {
         Header { expires_at: default_expiry(call.keys), ..Header::default() }
     });
     call.keys.note(key, EventClass::String, "pfadd");
-    Ok(call.keys.put(key, Header { value: value.into(), ..header })?)
+    if header.kind == Kind::PagedString {
+        call.keys.remove(key)?;
+    }
+    Ok(call.keys.put(key, Header { kind: Kind::String, value: value.into(), ..header })?)
 }
 
 fn union(call: &Call<'_>) -> Done<Registers> {

@@ -68,7 +68,7 @@ fn encoding(call: &Call<'_>, key: &Bytes, kind: Kind) -> Done<RedisReply> {
 /// Replaces a key by a copy of another one, page by page.
 pub(super) fn copy(call: &Call<'_>, from: &Bytes, to: &Bytes) -> Done {
     let keys = call.keys;
-    let Some(header) = keys.get(from)? else { return Ok(()) };
+    let Some(header) = keys.get_whole(from)? else { return Ok(()) };
     keys.remove(to)?;
     if header.kind != Kind::String {
         let (pages, trees) = trees(call, from, header.kind)?;

@@ -9,7 +9,7 @@ use slipring_formats::rdb::{Invalid, Value};
 use slipring_kv::{Found, InvalidPayload, Key, Stored, Written};
 use slipring_model::Error;
 use slipring_resp::Digits;
-use slipring_service::keyspace::{Header, Intent};
+use slipring_service::keyspace::{Header, Intent, PagedString};
 use slipring_service::{Cells, Kind, integer};
 
 use super::{dump, keys};
@@ -21,12 +21,16 @@ pub(super) struct OpenKey<'k, 'c> {
     call: &'k Call<'c>,
     key: &'k Bytes,
     header: Option<Header>,
+    /// The bytes of a string with pages, if the request needs them all.
+    assembled: Option<Bytes>,
     /// Whether the request uses only the existence and the TTL of a collection.
     accepts_any_kind: bool,
     /// The other keys of the request, sorted.
     others: Vec<Self>,
     copy_target: Option<Bytes>,
     change: Option<Change>,
+    /// The failure of a read. It ends the command before any change or reply.
+    failure: Option<Error>,
 }
 
 enum Change {
@@ -37,6 +41,11 @@ enum Change {
     /// The result of an increment, which merges with concurrent ones.
     Sum {
         value: Bytes,
+        expires_at: Option<u64>,
+    },
+    Parts {
+        length: usize,
+        parts: Vec<(usize, Bytes)>,
         expires_at: Option<u64>,
     },
     Expire(Option<u64>),
@@ -55,10 +64,12 @@ impl<'k, 'c> OpenKey<'k, 'c> {
             call,
             key,
             header,
+            assembled: None,
             accepts_any_kind: false,
             others: Vec::new(),
             copy_target: None,
             change: None,
+            failure: None,
         })
     }
 
@@ -90,13 +101,29 @@ impl<'k, 'c> OpenKey<'k, 'c> {
         Ok(())
     }
 
+    /// Whether one of the keys is a string with pages. Its value is empty until [`Self::assemble_strings`].
+    pub(super) fn has_paged_string(&self) -> bool {
+        self.header.as_ref().is_some_and(|header| header.kind == Kind::PagedString)
+            || self.others.iter().any(Self::has_paged_string)
+    }
+
+    pub(super) fn assemble_strings(&mut self) -> Result<(), Error> {
+        if self.header.as_ref().is_some_and(|header| header.kind == Kind::PagedString) {
+            self.assembled = self.call.keys.get_whole(self.key)?.map(|whole| whole.value);
+        }
+        self.others.iter_mut().try_for_each(Self::assemble_strings)
+    }
+
     /// The kind of the key, if it is a collection.
     pub(super) fn collection(&self) -> Option<Kind> {
-        self.header.as_ref().map(|header| header.kind).filter(|kind| *kind != Kind::String)
+        self.header.as_ref().map(|header| header.kind).filter(|kind| !kind.is_string())
     }
 
     pub(super) fn save(&mut self) -> Done {
         let keys = self.call.keys;
+        if let Some(failure) = self.failure.take() {
+            return Err(failure.into());
+        }
         if let Some(target) = &self.copy_target {
             keys::copy(self.call, self.key, target)?;
         }
@@ -105,6 +132,11 @@ impl<'k, 'c> OpenKey<'k, 'c> {
             Some(Change::Put { value, expires_at }) => self.write(value, expires_at, Intent::overwrite()),
             Some(Change::Sum { value, expires_at }) => {
                 self.write(value, expires_at, Intent::increment(self.string().cloned()))
+            }
+            Some(Change::Parts { length, parts, expires_at }) => {
+                // The keyspace would have to copy a string that is shared.
+                self.header = None;
+                Ok(keys.write_string(self.key, length, &parts, expires_at)?)
             }
             Some(Change::Expire(expires_at)) => set_expiry(keys, self.key, expires_at),
             Some(Change::Remove) => Ok(keys.remove(self.key).map(drop)?),
@@ -115,7 +147,7 @@ impl<'k, 'c> OpenKey<'k, 'c> {
     }
 
     fn write(&self, value: Bytes, expires_at: Option<u64>, intent: Intent) -> Done {
-        if self.collection().is_some() {
+        if self.header.as_ref().is_some_and(|header| header.kind != Kind::String) {
             self.call.keys.remove(self.key)?;
         }
         let header = Header { kind: Kind::String, value, expires_at, written_at_ms: 0 };
@@ -123,7 +155,24 @@ impl<'k, 'c> OpenKey<'k, 'c> {
     }
 
     fn string(&self) -> Option<&Bytes> {
-        self.header.as_ref().filter(|header| header.kind == Kind::String).map(|header| &header.value)
+        let inline = self.header.as_ref().filter(|header| header.kind == Kind::String);
+        inline.map(|header| &header.value).or(self.assembled.as_ref())
+    }
+
+    fn stored_length(&self) -> Result<usize, Error> {
+        match &self.header {
+            Some(Header { kind: Kind::PagedString, value, .. }) => Ok(PagedString::decode(value)?.length),
+            _ => Ok(self.string().map_or(0, Bytes::len)),
+        }
+    }
+
+    /// Whether the string already has this length and these parts.
+    fn contains(&self, length: usize, parts: &[(usize, Bytes)]) -> bool {
+        let is_stored = |(offset, part): &(usize, Bytes)| {
+            let mut stored = vec![0; part.len()];
+            self.call.keys.read_string(self.key, *offset, &mut stored).is_ok() && stored == *part
+        };
+        self.stored_length() == Ok(length) && parts.iter().all(is_stored)
     }
 }
 
@@ -167,11 +216,29 @@ impl Key<'static> for OpenKey<'_, '_> {
     fn written(&self) -> Option<Written<'_>> {
         match self.change.as_ref()? {
             Change::Put { value, .. } => Some(Written::Value(value)),
-            Change::Sum { .. } | Change::Expire(_) => Some(Written::Other),
+            Change::Parts { length, parts, .. } if self.contains(*length, parts) => Some(Written::Same),
+            Change::Parts { .. } | Change::Sum { .. } | Change::Expire(_) => Some(Written::Other),
             Change::Remove => Some(Written::Removal),
             // The events depend on the value, so `save` notes them.
             Change::Restore { .. } => None,
         }
+    }
+
+    fn length(&mut self) -> usize {
+        self.stored_length().unwrap_or_else(|failure| {
+            self.failure = Some(failure);
+            0
+        })
+    }
+
+    fn read_part(&mut self, offset: usize, part: &mut [u8]) {
+        if self.failure.is_none() {
+            self.failure = self.call.keys.read_string(self.key, offset, part).err();
+        }
+    }
+
+    fn write_parts(&mut self, length: usize, parts: Vec<(usize, Bytes)>, expires_at: Option<u64>) {
+        self.change = Some(Change::Parts { length, parts, expires_at });
     }
 
     fn put(&mut self, value: Bytes, expires_at: Option<u64>) {

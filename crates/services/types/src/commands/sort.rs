@@ -170,7 +170,7 @@ fn look_up(call: &Call<'_>, pattern: &[u8], element: &Bytes) -> Done<Option<Byte
     let (before, after) = (pattern.split_at(star).0, pattern.split_at(star + 1).1);
     let arrow = after.windows(2).position(|pair| pair == b"->").filter(|arrow| arrow + 2 < after.len());
     let key = Bytes::from([before, element, after.split_at(arrow.unwrap_or(after.len())).0].concat());
-    let header = if key.len() <= limits::KEY_BYTES_MAX { call.keys.get(&key)? } else { None };
+    let header = if key.len() <= limits::KEY_BYTES_MAX { call.keys.get_whole(&key)? } else { None };
     Ok(match (header, arrow) {
         (Some(header), None) if header.kind == Kind::String => Some(header.value),
         (Some(header), Some(arrow)) if header.kind == Kind::Hash => {

@@ -73,6 +73,13 @@ impl KvCommand {
         self.row.flags & flags != 0
     }
 
+    fn needs_whole_strings(&self, request: &Request) -> bool {
+        match request {
+            Request::Append { .. } | Request::SetRange { .. } | Request::Bits { .. } => false,
+            _ => !self.has(GENERIC) || matches!(self.row.name, "dump" | "object|encoding"),
+        }
+    }
+
     fn words_per_key(&self) -> usize {
         if self.has(MULTI_SHARD) && self.row.arguments.starts_with('(') { 2 } else { 1 }
     }
@@ -115,6 +122,7 @@ impl KvCommand {
                 Err(reply) => return Ok(reply),
             };
         let others = if let Footprint::Keys(others) = KV.footprint(&request) { others } else { Vec::new() };
+        let loaded_before = keys.loaded_keys();
         let mut own = OpenKey::new(call, key)?;
         if self.has(GENERIC) || self.describe.is_some() {
             own.accept_any_kind()?;
@@ -124,6 +132,9 @@ impl KvCommand {
         }
         if !others.is_empty() {
             own.open_others(&others)?;
+        }
+        if own.has_paged_string() && self.needs_whole_strings(&request) {
+            own.assemble_strings()?;
         }
 
         // A command such as `RENAME k k` looks at its key only to choose a reply. Redis reports no such look.
@@ -143,6 +154,9 @@ impl KvCommand {
             Some((describe, kind)) => describe(call, key, kind)?,
             None => reply(response),
         };
+        if !self.has(WRITE) {
+            keys.unload_string(loaded_before);
+        }
         let is_failed_write = self.has(WRITE) && matches!(reply, RedisReply::Error(_));
         match lookup.filter(|_| !is_generic_write && !is_failed_write) {
             Some(Lookup::Found { expires_at }) => effects.count_hit(expires_at),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use slipring_model::{Actor, Dot, Error, Position, Timestamp, record_name};
-use slipring_service::keyspace::{Keyspace, Source};
+use slipring_service::keyspace::{Keyspace, Source, page_name};
 use slipring_service::{Cell, Change, Context, Kind};
 
 use crate::{Client, Effects, Handler};
@@ -53,8 +53,12 @@ impl Shard {
             if matches!(change, Some(Change::Clear { .. })) {
                 self.records.retain(|name, _| record_name::split(name).0 != key.name);
             }
-            key.pages.iter().for_each(|(name, page)| {
-                self.store(name, page.clone().map(|page| (page, None)), Kind::String)
+            key.pages.iter().for_each(|(number, page)| {
+                self.store(
+                    &page_name(&key.name, *number),
+                    page.clone().map(|page| (page, None)),
+                    Kind::String,
+                )
             });
             let kind = key.header.as_ref().map_or(Kind::String, |header| header.kind);
             self.store(&key.name, key.header.map(|header| (header.value, header.expires_at)), kind);

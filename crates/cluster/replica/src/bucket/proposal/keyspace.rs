@@ -5,17 +5,35 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use slipring_model::{Actor, Error, ErrorKind, Mutant, Position, Timestamp, limits, record_name};
-use slipring_service::keyspace::{Header, KeyChange, Keyspace, Outcome, Source};
-use slipring_service::{Change, Kind};
+use slipring_service::Kind;
+use slipring_service::keyspace::{Header, KeyChange, Keyspace, Outcome, ShardRecord, Source};
 
-use super::super::decode;
+use super::super::live::{Counts, Difference};
 use super::super::partition::Edit;
+use super::super::{Bucket, decode};
+use super::entry::SPLICED_BYTES_MIN;
+use super::open_keys::{KeyNumber, OpenKeys, Rewrite, StoredHeader, Subject, read_shared};
 use super::{ADDRESS, Proposal, Purpose, Transaction};
 
 struct Reader<'r, 'b> {
     proposal: RefCell<&'r mut Proposal<'b>>,
     shard: RangeInclusive<Position>,
     check_time: &'r dyn Fn() -> Result<(), Error>,
+}
+
+/// Adds the changes of one outcome to a transaction.
+struct OutcomeWriter<'w> {
+    bucket: &'w Bucket,
+    open: &'w mut OpenKeys,
+    stamp: Timestamp,
+    /// The open pages get these changes only after the commit, so a rollback need not restore them.
+    pages: Vec<PageChange>,
+}
+
+struct PageChange {
+    index: usize,
+    revision: u64,
+    value: Option<Bytes>,
 }
 
 impl Proposal<'_> {
@@ -52,58 +70,151 @@ impl Proposal<'_> {
         if !outcome.produces {
             self.purpose = Purpose::Consume;
         }
-        let stamp = self.stamp();
-        let mut replaced = std::mem::take(&mut self.made.replaced);
-        let replaced_before = replaced.len();
-        let stored = self.transact(|transaction| {
-            outcome.changes.iter().try_for_each(|key| change_key(transaction, key, stamp, &mut replaced))
-        });
-        if stored.is_err() {
-            replaced.truncate(replaced_before);
-        }
-        self.made.replaced = replaced;
+        let mut open = self.open.take().unwrap_or_default();
+        let stored = self.write_keys(&mut open, &mut outcome.changes);
+        self.open = Some(open);
         self.note_deadline(outcome.deadline_ms);
         self.made.waits.append(&mut outcome.waits);
         stored.map(|()| true)
     }
+
+    fn write_keys(&mut self, open: &mut OpenKeys, keys: &mut [KeyChange]) -> Result<(), Error> {
+        let mut page_count = 0;
+        for key in keys.iter() {
+            page_count += key.pages.len();
+            if key.header.as_ref().is_some_and(|header| header.kind == Kind::PagedString) {
+                self.paged_strings.insert(key.name.clone());
+            }
+        }
+        let rewrites_before = open.rewrites.len();
+        let pages_before = open.page_count();
+        let pages = Vec::with_capacity(page_count);
+        let mut writer = OutcomeWriter { bucket: self.bucket, open, stamp: self.stamp(), pages };
+        let stored = self
+            .transact(|transaction| keys.iter_mut().try_for_each(|key| writer.write_key(transaction, key)));
+        if stored.is_ok() {
+            for PageChange { index, revision, value } in writer.pages {
+                self.made.growth += open.change_page(index, revision, value);
+            }
+        } else {
+            open.rewrites.truncate(rewrites_before);
+            open.close_unchanged(pages_before);
+        }
+        stored
+    }
+
+    /// The current value of a page.
+    pub(super) fn read_page(&mut self, header: &Bytes, number: u64) -> Result<Option<Bytes>, Error> {
+        if self.others.is_none() {
+            let page = self.bucket.stored_page(header, Position::of(header), number)?;
+            self.bytes_read += header.len() + page.as_ref().map_or(0, Bytes::len);
+            return Ok(page);
+        }
+        let open = self.open.get_or_insert_default();
+        let key = open.open(header);
+        open.read_page(self.bucket, &self.writes, key, number, &mut self.bytes_read)
+    }
 }
 
-/// Writes the pages of a key, and then its header. Adds the offsets of the changes that they make obsolete to `replaced`.
-fn change_key(
-    transaction: &mut Transaction<'_>,
-    key: &KeyChange,
-    stamp: Timestamp,
-    replaced: &mut Vec<usize>,
-) -> Result<(), Error> {
-    let mut has_cells = false;
-    for (name, page) in &key.pages {
-        let position = Position::of(name);
-        let earlier = transaction.writes.logged(position, name).map(|change| change.offset);
-        has_cells |= transaction.update(position, name, |partition, record, cell| {
-            let change = match page.clone() {
-                Some(value) => Change::Put { value, expires_at: None, seen: None },
-                None if record.is_some() => Change::Remove { seen: None },
-                None => return None,
-            };
-            replaced.extend(earlier);
-            Some(partition.change(record, cell, &ADDRESS.edit(&change, stamp)))
-        })?;
+impl OutcomeWriter<'_> {
+    /// Writes the pages of a key, and then its header.
+    fn write_key(&mut self, transaction: &mut Transaction<'_>, change: &mut KeyChange) -> Result<(), Error> {
+        let key = self.open.open(&change.name);
+        let revision = transaction.partition.counter;
+        for (number, value) in &mut change.pages {
+            self.write_page(transaction, key, *number, value.take())?;
+        }
+        let has_written_pages = transaction.partition.counter > revision;
+        self.write_header(transaction, key, change, has_written_pages)
     }
-    let position = Position::of(&key.name);
-    let earlier = transaction.writes.logged(position, &key.name).map(|change| change.offset);
-    let kind = key.header.as_ref().map_or(Kind::String, |header| header.kind);
-    transaction.update(position, &key.name, |partition, record, cell| {
-        let change = key.of_header(cell)?;
-        // A watch reports each value of a string.
-        replaced.extend(earlier.filter(|_| cell.kind() != Kind::String));
-        Some(partition.change(record, cell, &Edit { has_cells, kind, ..ADDRESS.edit(&change, stamp) }))
-    })?;
-    Ok(())
+
+    fn write_page(
+        &mut self,
+        transaction: &mut Transaction<'_>,
+        key: KeyNumber,
+        number: u64,
+        value: Option<Bytes>,
+    ) -> Result<(), Error> {
+        let index = self.open.open_page(self.bucket, transaction.writes, key, number)?;
+        let page = self.open.page(index);
+        if value.is_none() && page.record_bytes == 0 {
+            return Ok(());
+        }
+        let offset = transaction.writes.bytes();
+        let revision = transaction.partition.counter + 1;
+        let bytes = value.as_ref().map_or(0, |value| ShardRecord::page_bytes(revision, value.len()));
+        transaction.put_page(&page.name, bytes, &page.difference(value.is_some()))?;
+        self.open.rewrites.push(Rewrite { offset, subject: Subject::Page { index, revision } });
+        self.pages.push(PageChange { index, revision, value });
+        Ok(())
+    }
+
+    fn write_header(
+        &mut self,
+        transaction: &mut Transaction<'_>,
+        key: KeyNumber,
+        change: &KeyChange,
+        has_written_pages: bool,
+    ) -> Result<(), Error> {
+        let position = self.open.key(key).position;
+        let offset = transaction.writes.bytes();
+        let logged = transaction.writes.logged(position, &change.name);
+        let earlier = logged.as_ref().map(|logged| logged.offset);
+        let read_again;
+        let record = match (logged, &self.open.key(key).header) {
+            (Some(logged), _) => logged.record,
+            (None, StoredHeader::Record(record)) => Some(&record[..]),
+            (None, StoredHeader::Absent) => None,
+            (None, StoredHeader::Unknown) => {
+                read_again = self.bucket.cell(position, &change.name)?;
+                read_again.as_deref()
+            }
+        };
+        let old = record.and_then(ShardRecord::decode);
+        let was_collection = old.is_some_and(|old| !old.kind.is_string());
+        let kind = change.header.as_ref().map_or(Kind::String, |header| header.kind);
+        // The pages of a string may come with a later change of the outcome.
+        let has_cells = has_written_pages || kind == Kind::PagedString;
+        let partition = &mut *transaction.partition;
+        let difference = match &change.header {
+            Some(header) if !change.is_cleared && old.is_some() == record.is_some() => {
+                partition.counter += 1;
+                partition.scratch.clear();
+                let cleared = old.and_then(|old| old.cleared).or(has_cells.then_some(0));
+                let Header { value, expires_at, .. } = header;
+                let revision = partition.counter;
+                ShardRecord { revision, stamp: self.stamp, expires_at: *expires_at, kind, cleared, value }
+                    .encode(&mut partition.scratch);
+                let was = old.map(|old| Counts::of_value(old.expires_at)).unwrap_or_default();
+                Difference::to_value(record, was, *expires_at)
+            }
+            // A deletion, or a value in place of a tombstone or a counter.
+            _ => {
+                let cell = self.bucket.decode_named(&change.name, record)?;
+                let Some(change) = change.of_header(&cell) else { return Ok(()) };
+                partition.change(
+                    record,
+                    &cell,
+                    &Edit { has_cells, kind, ..ADDRESS.edit(&change, self.stamp) },
+                )
+            }
+        };
+        transaction.put_scratch(position, &change.name, &difference)?;
+        // A watch reports each value of a string, so the entry must contain its headers as they are.
+        if let Some(offset) = earlier.filter(|_| was_collection) {
+            self.open.rewrites.push(Rewrite { offset, subject: Subject::Replaced });
+        }
+        if !kind.is_string()
+            && change.header.as_ref().is_some_and(|header| header.value.len() >= SPLICED_BYTES_MIN)
+        {
+            self.open.rewrites.push(Rewrite { offset, subject: Subject::Header { key, earlier } });
+        }
+        Ok(())
+    }
 }
 
 impl Reader<'_, '_> {
-    fn position(&self, name: &[u8]) -> Result<Position, Error> {
-        let position = Position::of(name);
+    fn within_shard(&self, position: Position) -> Result<Position, Error> {
         if !self.shard.contains(&position) {
             let message = "the request uses keys of several shards; nothing was done: give them the same hash tag, or use a \
                            bucket with one shard";
@@ -114,13 +225,42 @@ impl Reader<'_, '_> {
 }
 
 impl Source for Reader<'_, '_> {
+    /// The record may have expired.
     fn read(&self, name: &Bytes) -> Result<Option<Bytes>, Error> {
-        Ok(self.proposal.borrow_mut().load(self.position(name)?, name)?.map(Bytes::from))
+        let proposal = &mut **self.proposal.borrow_mut();
+        let record = if proposal.others.is_some() {
+            let open = proposal.open.get_or_insert_default();
+            let key = open.open(name);
+            match proposal.writes.logged(self.within_shard(open.key(key).position)?, name) {
+                Some(logged) => logged.record.map(Bytes::copy_from_slice),
+                None => open.stored_header(proposal.bucket, key)?,
+            }
+        } else {
+            read_shared(proposal.bucket, self.within_shard(Position::of(name))?, name)?
+        };
+        proposal.bytes_read += name.len() + record.as_ref().map_or(0, Bytes::len);
+        Ok(record)
     }
 
     fn header(&self, name: &Bytes, now_ms: u64) -> Result<Option<Header>, Error> {
+        let Some(record) = self.read(name)? else { return Ok(None) };
+        let proposal = &mut **self.proposal.borrow_mut();
+        if let Some(ShardRecord { kind, value, expires_at, stamp, .. }) = ShardRecord::decode(&record)
+            && expires_at.is_none_or(|at| at > now_ms)
+        {
+            if kind == Kind::PagedString {
+                proposal.paged_strings.insert(name.clone());
+            }
+            return Ok(Some(Header {
+                kind,
+                value: record.slice_ref(value),
+                expires_at,
+                written_at_ms: stamp.unix_ms(),
+            }));
+        }
+        // A counter, a tombstone, damage, or an expired value that needs its removal.
         let mut header = None;
-        self.proposal.borrow_mut().visit(self.position(name)?, name, &mut |_, cell| {
+        proposal.visit(Position::of(name), name, &mut |_, cell| {
             header = cell.value(now_ms).map(|value| Header {
                 kind: cell.kind(),
                 value: value.bytes.into_owned().into(),
@@ -129,6 +269,14 @@ impl Source for Reader<'_, '_> {
             });
         })?;
         Ok(header)
+    }
+
+    fn page(&self, header: &Bytes, number: u64) -> Result<Option<Bytes>, Error> {
+        self.proposal.borrow_mut().read_page(header, number)
+    }
+
+    fn may_page_string(&self, name: &Bytes) -> Result<bool, Error> {
+        self.proposal.borrow_mut().may_page_string(name)
     }
 
     fn revision(&self) -> u64 {

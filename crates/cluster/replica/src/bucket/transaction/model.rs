@@ -237,7 +237,7 @@ fn check_proposals(requests: &[Request]) {
             proposed.revision - revision,
             super::super::changes::each(&proposed.changes).count() as u64
         );
-        bucket.apply(&proposed.changes, &[]).expect("it is stored");
+        bucket.apply(&proposed.changes, &proposed.spliced, &[]).expect("it is stored");
         (revision, bytes) = (proposed.revision, bytes + proposed.growth);
         let records = bucket.shard_page(all.clone()).expect("a page").records;
         assert_eq!(

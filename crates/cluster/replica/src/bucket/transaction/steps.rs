@@ -2,6 +2,7 @@
 //!
 //! A request on cells with subkeys is a transaction of its own: it changes the cells and the header of its key.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -112,10 +113,13 @@ impl Transaction<'_> {
     }
 
     /// Runs requests in a strong bucket. Returns the groups that were rolled back, because one of their requests changed nothing.
+    ///
+    /// `assembled` contains the records that the requests see in place of the headers of strings with pages.
     pub(in crate::bucket) fn run_groups(
         &mut self,
         steps: &mut [Step<'_>],
         groups: &[Range<usize>],
+        assembled: &BTreeMap<Bytes, Vec<u8>>,
         state: &mut StepState<'_>,
     ) -> Result<Vec<Range<usize>>, Error> {
         let invalid =
@@ -130,7 +134,10 @@ impl Transaction<'_> {
                 let names: Vec<Bytes> = changed.map(|(_, name, _)| Bytes::copy_from_slice(name)).collect();
                 self.roll_back_to(savepoint);
                 for name in names {
-                    let record = self.read(&name)?;
+                    let mut record = self.read(&name)?;
+                    if decode(record.as_deref())?.kind() == Kind::PagedString {
+                        record = assembled.get(&name).cloned();
+                    }
                     state.records.insert(name, Touched { record, difference: None });
                 }
                 dropped.push(group.clone());

@@ -49,7 +49,7 @@ impl Leader {
             }
             let proposed = proposal.finish();
             self.upkeep.note(&proposed);
-            self.bucket.apply(&proposed.changes, &[]).expect("it is stored");
+            self.bucket.apply(&proposed.changes, &proposed.spliced, &[]).expect("it is stored");
             self.revision = proposed.revision;
             self.bytes += proposed.growth;
             if !is_held {

@@ -1,0 +1,136 @@
+//! Strings with pages, for those who need them whole: services, and watches.
+//!
+//! A watch derives the old values of such a string from the stored one, by the edits in the log. So an entry that deletes or replaces the
+//! string carries a before-image, as long as the log contains one of its edits.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use slipring_model::{Error, Position, Room, limits};
+use slipring_service::Kind;
+use slipring_service::keyspace::{PagedString, ShardRecord, damaged, page_name, page_position};
+
+use super::super::transaction::records::cells_of;
+use super::super::write_set::Mark;
+use super::super::{Bucket, changes, decode};
+use super::Proposal;
+
+/// What an entry does to a string.
+struct StringChanges {
+    /// Whether its first change is an edit of the stored value.
+    edits_stored: bool,
+    /// Whether any change deletes or replaces it.
+    is_replaced: bool,
+}
+
+impl Bucket {
+    /// The stored value of a key in a strong bucket, with its pages if it is a string. The caller must hold the lock of the replica.
+    ///
+    /// # Errors
+    /// A record is damaged.
+    pub fn whole_string(&self, name: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        let position = Position::of(name);
+        let record = self.cell(position, name)?;
+        let header = self.decode_named(name, record.as_deref())?;
+        let Some(value) = header.value(0) else { return Ok(None) };
+        if header.kind() != Kind::PagedString {
+            return Ok(Some(value.bytes.into_owned()));
+        }
+        let page = &mut |number| self.stored_page(name, position, number);
+        PagedString::decode(&value.bytes)?.assemble(page).map(Some)
+    }
+
+    /// The stored value of a page. `position` is that of its header.
+    pub(super) fn stored_page(
+        &self,
+        header: &[u8],
+        position: Position,
+        number: u64,
+    ) -> Result<Option<Bytes>, Error> {
+        let name = page_name(header, number);
+        let position = page_position(position, number);
+        let mut page = Ok(None);
+        self.read(position, &name, &mut |record| {
+            page = match record.and_then(ShardRecord::decode) {
+                Some(stored) => Ok(Some(Bytes::copy_from_slice(stored.value))),
+                None => decode(record).map(|_| None),
+            };
+        })?;
+        self.noting(position, &name, page)
+    }
+}
+
+impl Proposal<'_> {
+    /// The record that a service sees in place of the header of a string with pages.
+    ///
+    /// It declares the pages dead. So whichever change the service makes on top of it, they are swept afterwards.
+    pub(super) fn assemble(&mut self, name: &Bytes, record: &[u8]) -> Result<Vec<u8>, Error> {
+        let header = ShardRecord::decode(record).ok_or_else(damaged)?;
+        let value =
+            PagedString::decode(header.value)?.assemble(&mut |number| self.read_page(name, number))?;
+        Ok(ShardRecord { kind: Kind::String, cleared: Some(header.revision), value: &value, ..header }
+            .to_vec())
+    }
+
+    /// Corrects the totals if a request since `mark` has replaced an assembled record, which was `surplus` bytes longer than the stored one.
+    pub(super) fn note_replacement(&mut self, name: &[u8], surplus: i64, mark: Mark) {
+        let position = Position::of(name);
+        if self.writes.logged(position, name).is_some_and(|change| change.offset >= mark.bytes) {
+            self.made.growth += surplus;
+            self.made.cleared.push(position);
+        }
+    }
+
+    /// Whether a string may move into pages. Cells that a service keeps under its key would later die with those pages.
+    pub(super) fn may_page_string(&mut self, name: &Bytes) -> Result<bool, Error> {
+        if self.log_start.is_none() {
+            return Ok(false);
+        }
+        let mut may_have_cells = false;
+        self.visit(Position::of(name), name, &mut |_, header| {
+            may_have_cells =
+                header.has_value() && header.kind() == Kind::String && header.cleared().is_some();
+        })?;
+        // With the limit used up, the search fails at the first living cell.
+        let mut bytes = limits::TRANSACTION_BYTES_MAX;
+        Ok(!may_have_cells || !self.has_changed(name) && cells_of(self.bucket, name, &mut bytes).is_ok())
+    }
+
+    /// Appends the before-images that watches may need. A watch that lacks one ends as if its revision had left the log.
+    pub(super) fn add_before_images(&self, entry: &mut Vec<u8>) {
+        // A deletion must work on a full disk.
+        if self.paged_strings.is_empty() || self.others != Some(Room::Ample) {
+            return;
+        }
+        let mut strings = BTreeMap::new();
+        for change in changes::each(entry).filter(changes::Changed::is_visible) {
+            if let Some(name) = self.paged_strings.get(change.name) {
+                let is_edit = change.continued_string().is_some();
+                let first = StringChanges { edits_stored: is_edit, is_replaced: false };
+                strings.entry(name).or_insert(first).is_replaced |= !is_edit;
+            }
+        }
+        for (name, changes) in strings.into_iter().filter(|(_, changes)| changes.is_replaced) {
+            if let Some(image) = self.before_image(name, &changes, entry.len()) {
+                changes::add_before_image(entry, name, &image);
+            }
+        }
+    }
+
+    fn before_image(&self, name: &[u8], changes: &StringChanges, entry_bytes: usize) -> Option<Vec<u8>> {
+        let record = self.bucket.cell(Position::of(name), name).ok()??;
+        let paged = ShardRecord::decode(&record).filter(|header| header.kind == Kind::PagedString);
+        let is_needed = changes.edits_stored || paged?.revision > self.log_start?;
+        let length = match paged {
+            Some(header) => PagedString::decode(header.value).ok()?.length,
+            None => record.len(),
+        };
+        let bytes = entry_bytes + name.len() + length;
+        let fits =
+            bytes <= limits::TRANSACTION_BYTES_MAX && self.bucket.engine.room(bytes as u64) == Room::Ample;
+        if !is_needed || !fits || self.memory.resize(bytes + length).is_err() {
+            return None;
+        }
+        self.bucket.whole_string(name).ok()?
+    }
+}

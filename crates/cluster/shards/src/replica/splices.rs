@@ -1,0 +1,36 @@
+//! Gives a replica the whole records for the splices of an entry. Its author still has them, and any other replica rebuilds them.
+
+use slipring_model::Error;
+use slipring_replica::{Fetching, SplicedRecord};
+use slipring_shard::EntryId;
+
+use super::{Replica, ReplicaContext};
+
+/// The results of the splices in the entry that this replica has proposed last.
+pub(super) struct OwnSplices {
+    pub(super) entry: EntryId,
+    pub(super) records: Vec<SplicedRecord>,
+}
+
+impl OwnSplices {
+    pub(super) fn bytes(&self) -> usize {
+        self.records.iter().map(SplicedRecord::bytes).sum()
+    }
+}
+
+impl Replica {
+    /// The results of the splices in the entry after the applied one.
+    pub(super) fn resolve_splices(
+        &mut self,
+        ctx: &ReplicaContext<'_>,
+        entry: EntryId,
+        changes: &[u8],
+    ) -> Result<Vec<SplicedRecord>, Error> {
+        // Another leader's entry may have taken the index, but then it has another term.
+        if let Some(own) = self.own_splices.take().filter(|own| own.entry == entry) {
+            return Ok(own.records);
+        }
+        let fetching = Fetching { missing: self.missing.clone(), is_ahead: entry.index <= self.whole_at };
+        ctx.bucket.resolve_splices(changes, &fetching)
+    }
+}

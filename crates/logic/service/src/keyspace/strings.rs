@@ -1,0 +1,213 @@
+//! Reads and changes parts of a string, whether it lies in its header or in [pages](super::paged_string).
+//!
+//! A long string moves into pages with its first small change. A change of a large share moves it back, which costs about as much as
+//! that change itself.
+//!
+//! Invariant: the edits in a header lead from the value of the preceding change of its key to its own value.
+
+use bytes::Bytes;
+use slipring_model::Error;
+
+use super::paged_string::{PAGE_BYTES, PagedString, xor_into};
+use super::{Entry, Header, Keyspace, name_of};
+use crate::Kind;
+use crate::cell::{put_sized, put_varint};
+
+/// A string of up to so many bytes stays in its header.
+const INLINE_BYTES_MAX: usize = 256;
+/// The name of each page repeats the key. With a longer key, the longest string would not fit into one entry.
+const PAGED_KEY_BYTES_MAX: usize = 512;
+/// A change is small if the string is so many times longer.
+const SMALL_CHANGE_FACTOR: usize = 16;
+/// The most bytes of an edit besides the changed ones.
+const EDIT_BYTES: usize = 8;
+
+/// What a keyspace knows about a string with pages.
+#[derive(Default)]
+pub(super) struct StringState {
+    /// The length before `edits`, if the current command has changed bytes.
+    previous_length: Option<usize>,
+    edits: Vec<u8>,
+    /// The assembled string, until its next change.
+    whole: Option<Bytes>,
+    /// The index of the key's latest change in the outcome. That change gets the pages when the transaction ends.
+    pub(super) last_change: Option<usize>,
+}
+
+impl Keyspace<'_> {
+    /// As [`Keyspace::get`], but a string with pages is returned whole, with the kind `String`.
+    pub fn get_whole(&self, key: &Bytes) -> Result<Option<Header>, Error> {
+        let header = match self.get(key)? {
+            Some(header) if header.kind == Kind::PagedString => header,
+            other => return Ok(other),
+        };
+        if let Some(value) = self.with_string(key, |state| state.whole.clone())? {
+            return Ok(Some(Header { kind: Kind::String, value, ..header }));
+        }
+        let string = PagedString::decode(&header.value)?;
+        self.hold(string.length)?;
+        let value = Bytes::from(string.assemble(&mut |number| self.find_page(key, number))?);
+        self.with_string(key, |state| state.whole = Some(value.clone()))?;
+        Ok(Some(Header { kind: Kind::String, value, ..header }))
+    }
+
+    /// Copies the bytes of a string from an offset into `part`, which must contain zeros.
+    pub fn read_string(&self, key: &Bytes, mut offset: usize, mut part: &mut [u8]) -> Result<(), Error> {
+        let Some(header) = self.get(key)? else { return Ok(()) };
+        if header.kind != Kind::PagedString {
+            xor_into(part, header.value.get(offset..).unwrap_or_default());
+            return Ok(());
+        }
+        let string = PagedString::decode(&header.value)?;
+        while offset < string.length && !part.is_empty() {
+            let (piece, rest) = part.split_at_mut(part.len().min(PAGE_BYTES - offset % PAGE_BYTES));
+            let page = self.find_page(key, string.page_at(offset))?.unwrap_or_default();
+            xor_into(piece, page.get(offset % PAGE_BYTES..).unwrap_or_default());
+            offset += piece.len();
+            part = rest;
+        }
+        Ok(())
+    }
+
+    /// Extends a string or an absent key with zeros to `length`, and writes parts at their offsets within it.
+    pub fn write_string(
+        &self,
+        key: &Bytes,
+        length: usize,
+        parts: &[(usize, Bytes)],
+        expires_at: Option<u64>,
+    ) -> Result<(), Error> {
+        let edit_bytes = parts.iter().map(|(_, part)| EDIT_BYTES + part.len()).sum();
+        let (kind, value) = if self.needs_pages(key, length, edit_bytes)? {
+            (Kind::PagedString, self.write_in_pages(key, length, parts)?)
+        } else {
+            (Kind::String, self.write_inline(key, length, parts)?)
+        };
+        self.put(key, Header { kind, value, expires_at, written_at_ms: 0 })
+    }
+
+    fn needs_pages(&self, key: &Bytes, length: usize, edit_bytes: usize) -> Result<bool, Error> {
+        if self.merges || length <= INLINE_BYTES_MAX || key.len() > PAGED_KEY_BYTES_MAX {
+            return Ok(false);
+        }
+        let earlier_bytes = self.with_string(key, |state| state.edits.len())?;
+        if (earlier_bytes + edit_bytes) * SMALL_CHANGE_FACTOR > length {
+            return Ok(false);
+        }
+        match self.get(key)? {
+            Some(header) if header.kind == Kind::PagedString => Ok(true),
+            // The log will not contain this value, so no edit can start from it.
+            Some(_) if self.with_entry(key, |entry| entry.is_changed)? => Ok(false),
+            _ => self.source.may_page_string(&name_of(key)),
+        }
+    }
+
+    /// Returns the new value of the header.
+    fn write_inline(&self, key: &Bytes, length: usize, parts: &[(usize, Bytes)]) -> Result<Bytes, Error> {
+        let old = if self.get(key)?.is_some_and(|header| header.kind == Kind::PagedString) {
+            let whole = self.get_whole(key)?;
+            self.remove(key)?;
+            whole.map(|header| header.value)
+        } else {
+            // Without a second owner, a script changes the bytes in place.
+            self.change(key, |entry| entry.header.as_mut().map(|header| std::mem::take(&mut header.value)))?
+        };
+        let mut string = Vec::from(old.unwrap_or_default());
+        string.reserve_exact(length.saturating_sub(string.len()));
+        string.resize(length, 0);
+        for (offset, part) in parts {
+            overwrite(&mut string, *offset, part);
+        }
+        Ok(string.into())
+    }
+
+    /// Returns the new value of the header. [`Entry::seal_string`] adds the edits.
+    fn write_in_pages(&self, key: &Bytes, length: usize, parts: &[(usize, Bytes)]) -> Result<Bytes, Error> {
+        let header = self.get(key)?.unwrap_or_default();
+        let string = match header.kind {
+            Kind::PagedString => PagedString::decode(&header.value)?,
+            _ => self.move_into_pages(key, &header.value)?,
+        };
+        let mut edits = Vec::new();
+        for (offset, part) in parts {
+            put_varint(&mut edits, *offset as u64);
+            put_sized(&mut edits, part);
+            let start = edits.len() - part.len();
+            self.write_part(key, &string, *offset, edits.split_at_mut(start).1)?;
+        }
+        self.count_change(0, edits.len())?;
+        let outdated = self.with_string(key, |state| {
+            state.previous_length.get_or_insert(string.length);
+            state.edits.append(&mut edits);
+            state.whole.take()
+        })?;
+        self.state.borrow_mut().held_bytes -= outdated.map_or(0, |whole| whole.len());
+        Ok(PagedString { length, edits: &[], ..string }.encode())
+    }
+
+    /// Writes `part` into its pages, and leaves its XOR with the old bytes there.
+    fn write_part(
+        &self,
+        key: &Bytes,
+        string: &PagedString<'_>,
+        mut offset: usize,
+        mut part: &mut [u8],
+    ) -> Result<(), Error> {
+        while !part.is_empty() {
+            let within = offset % PAGE_BYTES;
+            let (piece, rest) = part.split_at_mut(part.len().min(PAGE_BYTES - within));
+            let old = self.find_page(key, string.page_at(offset))?.unwrap_or_default();
+            let mut page = vec![0; old.len().max(within + piece.len())];
+            overwrite(&mut page, 0, &old);
+            overwrite(&mut page, within, piece);
+            xor_into(piece, old.get(within..).unwrap_or_default());
+            self.put_page(key, string.page_at(offset), Some(page.into()))?;
+            offset += piece.len();
+            part = rest;
+        }
+        Ok(())
+    }
+
+    fn move_into_pages(&self, key: &Bytes, value: &Bytes) -> Result<PagedString<'static>, Error> {
+        // Two strings of one key can share a revision only within this keyspace, which then stores no page of the first.
+        let generation = self.revision();
+        let string = PagedString { generation, length: value.len(), previous_length: 0, edits: &[] };
+        for (index, page) in value.chunks(PAGE_BYTES).enumerate() {
+            if page.iter().any(|byte| *byte != 0) {
+                self.put_page(key, string.page_at(index * PAGE_BYTES), Some(value.slice_ref(page)))?;
+            }
+        }
+        Ok(string)
+    }
+
+    fn with_string<R>(&self, key: &Bytes, visit: impl FnOnce(&mut StringState) -> R) -> Result<R, Error> {
+        self.with_entry(key, |entry| visit(entry.string.get_or_insert_default()))
+    }
+}
+
+impl StringState {
+    /// The bytes that count among those that the keyspace holds.
+    pub(super) fn held_bytes(&self) -> usize {
+        self.whole.as_ref().map_or(0, Bytes::len)
+    }
+}
+
+impl Entry {
+    pub(super) fn is_paged_string(&self) -> bool {
+        self.header.as_ref().is_some_and(|header| header.kind == Kind::PagedString)
+    }
+
+    /// Moves the edits of a string with pages into its header. A change of the TTL alone has none, and must drop the stored ones.
+    pub(super) fn seal_string(&mut self) {
+        let Some(header) = &mut self.header else { return };
+        let Ok(string) = PagedString::decode(&header.value) else { return };
+        let state = self.string.get_or_insert_default();
+        let previous_length = state.previous_length.take().unwrap_or(string.length);
+        header.value = PagedString { previous_length, edits: &state.edits, ..string }.encode();
+        state.edits.clear();
+    }
+}
+
+fn overwrite(string: &mut [u8], offset: usize, part: &[u8]) {
+    string.get_mut(offset..offset + part.len()).expect("the part is within the string").copy_from_slice(part);
+}

@@ -188,6 +188,7 @@ impl<'a> Archiver<'a> {
         let numbers = self.segment.content.buckets.iter().map(|saved| BucketId(saved.number));
         let is_over = !broken.is_empty()
             || !has_same_buckets
+            || layout.requires_intents() && !self.session.is_current()
             || !numbers.eq(archived_buckets(layout).into_keys())
             || self.segment.files().count() >= SEGMENT_FILES
             || self.began_at.elapsed() >= SEGMENT_TIME;
@@ -307,6 +308,7 @@ impl<'a> Archiver<'a> {
         // Pruning needs an epoch from after the last entry of the previous segment, and `layout` is older.
         let catalogue = self.session.catalogue()?;
         summary.epoch = catalogue.epoch;
+        summary.format = self.session.format();
         summary.started_ms = catalogue.now_ms;
         summary.seen_ms = Some(catalogue.now_ms);
         self.segment.content.existing =

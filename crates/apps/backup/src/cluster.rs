@@ -4,11 +4,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
-use slipring_model::{Backoff, ErrorKind, Position};
-use slipring_node::backup::{Catalogue, Step};
+use slipring_model::{Backoff, BucketId, ErrorKind, Position};
+use slipring_node::backup::{Catalogue, LogMark, SavedEntry, SavedPage, Step};
 use slipring_ring::{BackupChange, INTENTS_LEVEL};
 
 use crate::error::Error;
+use crate::manifest::FORMAT;
 
 /// The delays before a step is repeated.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
@@ -58,6 +59,34 @@ impl<'s> Session<'s> {
     /// Whether every member has the steps of protocol version 13.
     pub(crate) fn is_current(&self) -> bool {
         self.level >= INTENTS_LEVEL
+    }
+
+    /// The next records of a shard, not older than an index, and the index that they are not newer than.
+    pub(crate) fn shard_page(
+        &mut self,
+        bucket: BucketId,
+        shard: u8,
+        from: Position,
+        index: u64,
+    ) -> Result<(SavedPage, u64), Error> {
+        let step = if self.is_current() { Step::ShardPageV2 } else { Step::ShardPage };
+        self.ask(&step(bucket, shard, from, index))
+    }
+
+    /// The next entries of a shard.
+    pub(crate) fn log(
+        &mut self,
+        bucket: BucketId,
+        shard: u8,
+        after: LogMark,
+    ) -> Result<Vec<SavedEntry>, Error> {
+        let step = if self.is_current() { Step::LogV2 } else { Step::Log };
+        self.ask(&step(bucket, shard, after))
+    }
+
+    /// The format that the answers of the cluster need. Release 0.1.2 can restore a backup from before the end of an upgrade.
+    pub(crate) fn format(&self) -> u32 {
+        if self.is_current() { FORMAT } else { 1 }
     }
 
     pub(crate) fn limit_patience(&mut self, limit: Duration) {

@@ -237,6 +237,7 @@ fn first_content(catalogue: &Catalogue, base: Option<&Manifest>, scope: &Scope) 
 impl Taking<'_> {
     /// `old` has the files that earlier backups have written.
     fn run(mut self, old: &BTreeSet<FileName>) -> Result<Taken, Error> {
+        self.manifest.summary.format = self.session.format();
         // Pruning finds the files of a chain through its manifests.
         self.archive.write(UNFINISHED, &self.manifest)?;
         let verified = self.save_buckets().and_then(|()| {
@@ -266,6 +267,8 @@ impl Taking<'_> {
     fn save_buckets(&mut self) -> Result<(), Error> {
         let mut index = 0;
         while let Some(saved) = self.manifest.content.buckets.get(index) {
+            // After a failure, the session may have learned that an upgrade has ended.
+            self.manifest.summary.format = self.session.format();
             let first = At { index, bucket: BucketId(saved.number), shard: 0 };
             match self.save_bucket(first) {
                 Ok(()) => {}
@@ -414,12 +417,8 @@ impl Taking<'_> {
             let page: SavedPage = match &mut follower {
                 None => self.session.ask(&Step::Page(at.bucket, from))?,
                 Some(follower) => {
-                    let (page, index): (_, u64) = self.session.ask(&Step::ShardPage(
-                        at.bucket,
-                        at.shard,
-                        from,
-                        follower.log.last.index,
-                    ))?;
+                    let (page, index) =
+                        self.session.shard_page(at.bucket, at.shard, from, follower.log.last.index)?;
                     newest = index.max(newest);
                     // The shard keeps only its last entries, so they cannot wait for the last page.
                     follower.advance(&mut self.session, self.files, newest, log_bytes)?;

@@ -1,7 +1,7 @@
 //! Copies the log of one shard to files, for a backup or for the archiver.
 
 use slipring_model::BucketId;
-use slipring_node::backup::{LogHold, LogMark, LogReader, SavedEntry, Step};
+use slipring_node::backup::{LogHold, LogMark, LogReader, Step};
 use slipring_service::SavedRecord;
 
 use crate::cluster::Session;
@@ -65,8 +65,7 @@ impl LogFollower {
     ) -> Result<(), Error> {
         let mut read_bytes = 0;
         while self.log.last.index < index && read_bytes < bytes_max {
-            let entries: Vec<SavedEntry> = session.ask(&Step::Log(self.bucket, self.shard, self.log.last))?;
-            for entry in entries {
+            for entry in session.log(self.bucket, self.shard, self.log.last)? {
                 // A restore compares marks where the archive joins a backup, and that may be at an empty entry.
                 if !entry.records.is_empty() || self.reader == LogReader::Schedule {
                     self.writer.add(files, &entry)?;

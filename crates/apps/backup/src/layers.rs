@@ -10,6 +10,7 @@ use slipring_service::SavedRecord;
 
 use crate::error::Error;
 use crate::files::{FileName, Files, Reader, Writer};
+use crate::splices::{self, is_splice};
 
 /// One layer. Each list is sorted by position, and then by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,7 +22,7 @@ pub(crate) struct Layer {
 /// A record with its position.
 pub(crate) type Placed = (Position, SavedRecord);
 
-/// The records of several sorted lists. Of those with one name, the last list wins.
+/// The records of several sorted lists. Of those with one name, the last list wins, and splices are applied in order.
 pub(crate) struct Merge<'f> {
     /// Each list with its next record.
     lists: Vec<(Reader<'f>, Option<Placed>)>,
@@ -89,15 +90,25 @@ impl<'f> Merge<'f> {
             };
             let mut winner = None;
             for (reader, head) in &mut self.lists {
-                if head.as_ref().is_some_and(|head| order(head) == (position, &name)) {
-                    winner = std::mem::replace(head, reader.next()?.map(placed));
-                    if head.as_ref().is_some_and(|head| order(head) <= (position, &name)) {
+                while let Some((_, change)) = head.take_if(|head| order(head) == (position, &name)) {
+                    winner = Some(splices::apply(winner, change));
+                    *head = reader.next()?.map(placed);
+                    // In a sorted log, the splices of a record follow each other.
+                    let is_in_order = |next: &Placed| {
+                        order(next) > (position, &name) || next.1.name == name && is_splice(&next.1)
+                    };
+                    if !head.as_ref().is_none_or(is_in_order) {
                         return Err(reader.damaged("has records out of order"));
                     }
                 }
             }
-            if winner.as_ref().is_some_and(|(_, record)| !record.writes.is_empty()) {
-                return Ok(winner);
+            match winner {
+                Some(record) if is_splice(&record) => {
+                    let problem = "changes a record that the backup does not contain".to_owned();
+                    return Err(Error::Damaged { place: "the saved log".to_owned(), problem });
+                }
+                Some(record) if !record.writes.is_empty() => return Ok(Some((position, record))),
+                _ => {}
             }
         }
     }

@@ -25,6 +25,7 @@ mod prune;
 mod replay;
 mod restore;
 mod schedule;
+mod splices;
 mod target;
 mod timeline;
 mod verify;

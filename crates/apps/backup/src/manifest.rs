@@ -17,7 +17,7 @@ use crate::key::{Key, random, sha256};
 use crate::layers::Layer;
 
 /// The version of the format. Every later release reads all earlier ones.
-pub(crate) const FORMAT: u32 = 1;
+pub(crate) const FORMAT: u32 = 2;
 /// Ends the id of a backup that lacks buckets or blobs. Earlier releases ignore such a name, and would overlook the gaps.
 pub(crate) const PARTIAL: &str = "-partial";
 /// The clocks of two backups differ by fewer milliseconds, unless one is wrong.

@@ -12,6 +12,7 @@ use crate::error::Error;
 use crate::files::{Files, Writer};
 use crate::layers::{Layer, placed};
 use crate::manifest::Log;
+use crate::splices::is_splice;
 
 /// The memory for records that wait to be sorted, and that of a record besides its bytes.
 pub(crate) const SORTED_BYTES: usize = 32 * 1024 * 1024;
@@ -26,7 +27,8 @@ pub(crate) fn layers_of(
     sorted_bytes: usize,
 ) -> Result<Vec<Layer>, Error> {
     let mut layers = Vec::new();
-    let mut records = BTreeMap::new();
+    // For each name: its last whole record, if there is one, and the later splices.
+    let mut records = BTreeMap::<_, Vec<SavedRecord>>::new();
     let mut bytes = 0;
     let whole = logs.first().map_or(0, |(_, log)| log.whole.index);
     let mut joint: Option<LogMark> = None;
@@ -44,18 +46,21 @@ pub(crate) fn layers_of(
             }
             for (position, record) in entry.records.into_iter().map(placed) {
                 bytes += RECORD_BYTES + record.bytes();
-                bytes -= records
-                    .insert((position, record.name.clone()), record)
-                    .map_or(0, |old| RECORD_BYTES + old.bytes());
+                let changes =
+                    records.entry((position, record.name.clone())).or_insert_with(|| Vec::with_capacity(1));
+                if !is_splice(&record) {
+                    bytes -= changes.drain(..).map(|old| RECORD_BYTES + old.bytes()).sum::<usize>();
+                }
+                changes.push(record);
             }
             if bytes >= sorted_bytes {
-                layers.push(write(scratch, std::mem::take(&mut records).into_values())?);
+                layers.push(write(scratch, std::mem::take(&mut records).into_values().flatten())?);
                 bytes = 0;
             }
         }
         joint = Some(log.last);
     }
-    layers.push(write(scratch, records.into_values())?);
+    layers.push(write(scratch, records.into_values().flatten())?);
     Ok(layers)
 }
 

@@ -7,6 +7,7 @@ mod choose;
 mod fill;
 mod functions;
 mod settings;
+mod strings;
 
 use serde::Serialize;
 use slipring_interchange::StateKind;

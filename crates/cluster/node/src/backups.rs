@@ -11,7 +11,7 @@ use slipring_accounts::{Right, check, current_caller};
 use slipring_model::{BucketId, Error, ErrorKind, KeyEvents, Position};
 use slipring_requests::Region;
 use slipring_ring::{BackupChange, Backups, BucketEntry, Changes, Command, PURGE_LEVEL, Spread};
-use slipring_service::SavedRecord;
+use slipring_service::{Kind, SavedRecord};
 use slipring_shards::{LogHold, LogMark};
 use slipring_tasks::{Boxed, run_for};
 use slipring_wire::ToApplication;
@@ -47,6 +47,10 @@ pub enum Step {
     Set(Setting),
     /// Reports damage in a target, for the log and the metrics of the node.
     Damage(String),
+    /// As `ShardPage`, for a backup of format 2, which may contain strings with pages.
+    ShardPageV2(BucketId, u8, Position, u64),
+    /// As `Log`, for a backup of format 2, which may contain splices.
+    LogV2(BucketId, u8, LogMark),
 }
 
 impl Step {
@@ -55,6 +59,16 @@ impl Step {
     pub fn question(&self, epoch: u64) -> Bytes {
         encode(&(epoch, self))
     }
+}
+
+/// Checks that a backup of format 1 can express these records. Its reader would take any later kind for a plain string.
+fn check_format_1(records: &[SavedRecord]) -> Result<(), Error> {
+    if records.iter().flat_map(|record| &record.writes).all(|write| write.kind <= Kind::Stream as u8) {
+        return Ok(());
+    }
+    let message = "the cluster was upgraded, and the bucket needs format 2 of backups; start the backup again with the cluster's \
+                   release of slipring";
+    Err(Error::new(ErrorKind::Invalid, message))
 }
 
 /// A setting that a new cluster has already, with its default value.
@@ -147,9 +161,19 @@ impl Node {
                     encode(&(shards.backup(bucket, shard)?.mark().await?, now_ms))
                 }
                 Step::ShardPage(bucket, shard, from, index) => {
+                    let (page, index) = shards.backup(bucket, shard)?.page(from, index).await?;
+                    check_format_1(&page.records)?;
+                    encode(&(page, index))
+                }
+                Step::ShardPageV2(bucket, shard, from, index) => {
                     encode(&shards.backup(bucket, shard)?.page(from, index).await?)
                 }
-                Step::Log(bucket, shard, after) => encode(&shards.backup(bucket, shard)?.log(after).await?),
+                Step::Log(bucket, shard, after) => {
+                    let entries = shards.backup(bucket, shard)?.log(after).await?;
+                    entries.iter().try_for_each(|entry| check_format_1(&entry.records))?;
+                    encode(&entries)
+                }
+                Step::LogV2(bucket, shard, after) => encode(&shards.backup(bucket, shard)?.log(after).await?),
                 Step::Count(bucket) => encode(&self.count(bucket, &Region::whole()).await?),
                 Step::Change(change) => {
                     let change = serde_json::from_str(&change)

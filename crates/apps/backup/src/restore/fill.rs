@@ -1,5 +1,6 @@
 //! Sends the records of one bucket to the cluster, in batches in which each cell follows its header.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use slipring_model::{BucketId, Position, record_name};
@@ -8,6 +9,7 @@ use slipring_ring::{BackupChange, Restoring};
 use slipring_service::SavedRecord;
 
 use super::functions::is_own_record;
+use super::strings;
 use crate::cluster::{Progress, Session, share};
 use crate::error::Error;
 use crate::files::Files;
@@ -126,18 +128,27 @@ impl Filling<'_, '_> {
                 if start >= from {
                     owners.extend(header.has_cells.then(|| header.clone()));
                     self.keys += 1;
-                    self.make_room(header.bytes())?;
-                    self.push(header);
+                    if !strings::is_paged(&header) {
+                        self.add_header(header)?;
+                    }
                 }
             }
+            let mut string_pages = BTreeMap::new();
             while let Some((_, cell)) = state.cells.next_if(|(at, _)| *at <= end)? {
                 // A cell without its header belongs to a key that was deleted, or that began after the start of the backup.
                 let owner = owners.iter().find(|header| header.name == record_name::split(&cell.name).0);
                 if let Some(header) = owner.filter(|header| !header.has_cleared(&cell)) {
-                    self.add_cell(header, cell)?;
+                    if !strings::is_paged(header) {
+                        self.add_cell(header, cell)?;
+                    } else if let Some(page) = cell.writes.last().and_then(|write| write.value.clone()) {
+                        string_pages.insert(cell.name, page);
+                    }
                 } else if is_own_record(&cell) {
                     self.own_record = Some(cell);
                 }
+            }
+            for header in owners.into_iter().filter(strings::is_paged) {
+                self.add_header(strings::join(header, &mut string_pages)?)?;
             }
         }
         while let Some((_, cell)) = state.cells.next_if(|_| true)? {
@@ -145,6 +156,12 @@ impl Filling<'_, '_> {
                 self.own_record = Some(cell);
             }
         }
+        Ok(())
+    }
+
+    fn add_header(&mut self, header: SavedRecord) -> Result<(), Error> {
+        self.make_room(header.bytes())?;
+        self.push(header);
         Ok(())
     }
 

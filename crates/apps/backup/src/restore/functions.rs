@@ -3,7 +3,7 @@
 use bytes::{Buf, Bytes};
 use slipring_formats::rdb;
 use slipring_model::{BucketId, Position, limits, record_name};
-use slipring_node::backup::{LogMark, SavedPage, Step};
+use slipring_node::backup::{LogMark, Step};
 use slipring_service::keyspace::OWN_RECORD_KEY;
 use slipring_service::{SavedRecord, SavedWrite};
 
@@ -24,7 +24,7 @@ pub(super) fn restore(
     let position = Position::of(&saved.name);
     let shard = position.shard(shards);
     let (mark, _): (LogMark, u64) = session.ask(&Step::Mark(bucket, shard))?;
-    let (page, _): (SavedPage, u64) = session.ask(&Step::ShardPage(bucket, shard, position, mark.index))?;
+    let (page, _) = session.shard_page(bucket, shard, position, mark.index)?;
     let (version, present) = decode(&page.records.into_iter().find(is_own_record).unwrap_or_default())?;
     let (_, libraries) = decode(&saved)?;
     if libraries.iter().all(|library| present.contains(library)) {

@@ -296,3 +296,43 @@ def test_log_is_not_repeated_after_a_lost_connection(node, tmp_path):
     bucket.do("CLIENT", "KILL", "TYPE", "normal")
     message = running.communicate(timeout=COMMAND_TIMEOUT)[1]
     assert "must not run twice" in message and "THE IMPORT IS INCOMPLETE" in message and running.returncode == 1
+
+
+def write_versions(path, keys):
+    """Writes each key as a string and as a hash, in changing order. Returns the last type of each."""
+    lines = []
+    for key in range(keys):
+        versions = [{"value": "text"}, {"type": "hash", "value": {"field": key}}]
+        lines += [{"key": f"key:{key}", **version} for version in versions[:: 1 if key % 3 else -1]]
+    path.write_text("\n".join(map(json.dumps, lines)))
+    return {line["key"]: line.get("type", "string").encode() for line in lines}
+
+
+def types_of(connection, keys):
+    pipeline = connection.pipeline(transaction=False)
+    for key in keys:
+        pipeline.type(key)
+    return dict(zip(keys, pipeline.execute(), strict=True))
+
+
+@pytest.mark.parametrize("preset", ["strong", "durable"])
+def test_last_version_of_each_key_wins_in_a_large_file(node, tmp_path, preset):
+    bucket = Bucket(node, preset)
+    expected = write_versions(tmp_path / "keys.jsonl", 3000)
+    bucket.run("import", tmp_path / "keys.jsonl")
+    assert types_of(bucket.client, expected) == expected
+
+
+def test_large_file_needs_only_two_connections(tmp_path):
+    node = Node(tmp_path, 0, extra=("--user-connections", "2", "--request-timeout-ms", "30000")).start()
+    try:
+        admin = client(node.redis_port, 0)
+        admin.execute_command("ACL", "SETUSER", "ada", "on", ">secret", "~*", "+@all", "-@admin")
+        (tmp_path / "password").write_text("secret")
+        expected = write_versions(tmp_path / "keys.jsonl", 3000)
+        slipring(
+            "import", tmp_path / "keys.jsonl", "--user", "ada", "--password-file", tmp_path / "password", node=node
+        )
+        assert types_of(admin, expected) == expected
+    finally:
+        node.kill()

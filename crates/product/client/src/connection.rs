@@ -11,6 +11,7 @@ use std::time::Duration;
 
 pub use reply::Reply;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
+use slipring_resp::Digits;
 use socket2::{SockRef, Socket, TcpKeepalive};
 
 use crate::local::{LocalNode, Question};
@@ -102,9 +103,9 @@ impl Connection {
     pub fn send<A: AsRef<[u8]>, C: AsRef<[A]>>(&mut self, commands: &[C]) -> io::Result<()> {
         let mut bytes = Vec::new();
         for command in commands {
-            write!(bytes, "*{}\r\n", command.as_ref().len())?;
+            put_length(&mut bytes, b'*', command.as_ref().len());
             for argument in command.as_ref() {
-                write!(bytes, "${}\r\n", argument.as_ref().len())?;
+                put_length(&mut bytes, b'$', argument.as_ref().len());
                 bytes.extend_from_slice(argument.as_ref());
                 bytes.extend_from_slice(b"\r\n");
             }
@@ -142,6 +143,13 @@ impl Connection {
     pub fn closer(&self) -> io::Result<Closer> {
         self.stream.get_ref().socket().try_clone().map(Closer)
     }
+}
+
+/// Appends the first line of an array or a string.
+fn put_length(bytes: &mut Vec<u8>, kind: u8, length: usize) {
+    bytes.push(kind);
+    bytes.extend_from_slice(&Digits::unsigned(length as u64));
+    bytes.extend_from_slice(b"\r\n");
 }
 
 impl Stream {

@@ -27,6 +27,9 @@ use crate::progress::Progress;
 use crate::report::{Report, Sample, counted};
 use crate::server::Server;
 
+/// Fewer keys would not repay the logins of further connections.
+const PARALLEL_KEYS_MIN: u64 = 5000;
+
 /// The options of an import.
 #[derive(clap::Args)]
 pub struct Import {
@@ -208,7 +211,11 @@ impl Run<'_> {
         if !self.begin(&report)? {
             return Ok((report, None));
         }
-        let mut pipeline = Pipeline::new(self.cluster.another());
+        let mut pipeline = if has_commands || report.keys < PARALLEL_KEYS_MIN {
+            Pipeline::new(self.cluster.another())
+        } else {
+            Pipeline::parallel(&self.cluster)
+        };
         let mut loader = Loader::new(self.buckets, Some(&mut pipeline));
         loader.nodes = Some(self.client.nodes(self.cluster.limit));
         loader.postpones = has_commands;

@@ -147,6 +147,10 @@ impl<'l> Loader<'l> {
         } else {
             self.report.libraries += 1;
         }
+        // An earlier library of the same name may be on another connection.
+        if let Some(pipeline) = &mut self.pipeline {
+            pipeline.flush()?;
+        }
         let load = || Step::replacing(header.clone(), command([&"FUNCTION", &"LOAD", &"REPLACE", code]));
         strong.into_iter().try_for_each(|bucket| self.push(bucket, load()))
     }

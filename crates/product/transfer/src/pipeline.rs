@@ -1,151 +1,99 @@
-//! Sends the steps of an import to the cluster, many at a time, and repeats them after a failure.
+//! Spreads the steps of an import over connections to the cluster, in the order that costs a node least.
 //!
-//! Invariant: a step leaves the queue only after its replies and those of all earlier steps. After a failure, the whole queue runs
-//! again, so a later step always has the last word on its key.
+//! Invariant: the steps of one key use one connection, and keep their order.
 
-use std::collections::VecDeque;
-use std::time::Duration;
+mod window;
 
-use anyhow::bail;
-use slipring_client::connection::Reply;
-use slipring_interchange::{Step, StepKind, quoted};
+use std::collections::HashSet;
 
-use crate::server::{Lost, Server, UNREAD_BYTES_MAX, broken, bytes_of, is_refusal, lasting};
+use bytes::Bytes;
+use slipring_interchange::{Step, StepKind};
+use slipring_model::Slot;
 
-/// The steps or the bytes from which on they are sent. The node works on the earlier batches during that time.
-const BATCH_STEPS: usize = 256;
-const BATCH_BYTES: usize = 512 << 10;
-const BATCHES_MAX: usize = 4;
-/// The wait after a broken connection. Until its default time limit, a node may still run the commands that it has received.
-const SETTLING_TIME: Duration = Duration::from_secs(3);
+use crate::server::Server;
+use window::Window;
+
+/// A node runs one batch of a connection at a time. With several connections, it works while a batch waits for the disk or for
+/// other nodes.
+const CONNECTIONS_MAX: usize = 4;
+/// The limits of the deferred collections.
+const DEFERRED_STEPS_MAX: usize = 1000;
+const DEFERRED_BYTES_MAX: usize = 512 << 10;
 
 /// The writes to the cluster.
 pub(crate) struct Pipeline {
-    server: Server,
-    /// The bucket of all steps in the queue.
+    windows: Vec<Window>,
+    /// The bucket of the deferred steps.
     bucket: u32,
-    queue: VecDeque<Step>,
-    queued_bytes: usize,
-    /// The steps at the front of the queue that the current connection has received, and the bytes of the others.
-    sent: usize,
-    unsent_bytes: usize,
+    /// Small collections. A node ends a batch at each change between strings and collections, so they wait for each other.
+    deferred: Vec<Step>,
+    deferred_keys: HashSet<Bytes>,
+    deferred_bytes: usize,
 }
 
 impl Pipeline {
+    /// A pipeline with one connection, for any steps.
     pub(crate) fn new(server: Server) -> Self {
-        Self { server, bucket: 0, queue: VecDeque::new(), queued_bytes: 0, sent: 0, unsent_bytes: 0 }
+        Self {
+            windows: vec![Window::new(server)],
+            bucket: 0,
+            deferred: Vec::new(),
+            deferred_keys: HashSet::new(),
+            deferred_bytes: 0,
+        }
+    }
+
+    /// A pipeline for steps that use only their own key. It has as many connections as the node allows this user.
+    pub(crate) fn parallel(server: &Server) -> Self {
+        let accepted = (0..CONNECTIONS_MAX).map_while(|_| server.another_if_accepted());
+        let windows: Vec<Window> = accepted.map(Window::new).collect();
+        let single = Self::new(server.another());
+        if windows.is_empty() { single } else { Self { windows, ..single } }
     }
 
     /// Adds a step. An error may belong to an earlier one.
     pub(crate) fn push(&mut self, bucket: u32, step: Step) -> anyhow::Result<()> {
-        let (bytes, kind) = (size(&step), step.kind);
-        // The commands of a log may have long replies.
-        let is_full = kind == StepKind::Once && self.queued_bytes + bytes > UNREAD_BYTES_MAX;
-        if bucket != self.bucket || kind == StepKind::Adding || is_full {
-            self.flush()?;
+        let may_overtake = step.kind == StepKind::Replacing && !self.deferred_keys.contains(&step.key);
+        let is_full = self.deferred.len() >= DEFERRED_STEPS_MAX || self.deferred_bytes >= DEFERRED_BYTES_MAX;
+        if bucket != self.bucket || !may_overtake || is_full {
+            self.send_deferred()?;
         }
         self.bucket = bucket;
-        self.queue.push_back(step);
-        self.queued_bytes += bytes;
-        self.unsent_bytes += bytes;
-        if kind == StepKind::Adding {
-            self.flush()
-        } else if self.queue.len() - self.sent >= BATCH_STEPS || self.unsent_bytes >= BATCH_BYTES {
-            self.run_until(BATCHES_MAX - 1)
-        } else {
-            Ok(())
+        if !is_whole_collection(&step) {
+            return self.send(step);
         }
+        self.deferred_bytes += window::size(&step);
+        self.deferred_keys.insert(step.key.clone());
+        self.deferred.push(step);
+        Ok(())
     }
 
     /// Waits until the cluster has acknowledged all steps.
     pub(crate) fn flush(&mut self) -> anyhow::Result<()> {
-        self.run_until(0)
+        self.send_deferred()?;
+        self.windows.iter_mut().try_for_each(Window::flush)
     }
 
-    /// Sends all steps, and waits until at most so many batches are left.
-    fn run_until(&mut self, batches: usize) -> anyhow::Result<()> {
-        while let Err(error) = self.attempt(batches) {
-            (self.sent, self.unsent_bytes) = (0, self.queued_bytes);
-            self.server.recover(error)?;
-        }
-        Ok(())
+    fn send_deferred(&mut self) -> anyhow::Result<()> {
+        self.deferred_keys.clear();
+        self.deferred_bytes = 0;
+        std::mem::take(&mut self.deferred).into_iter().try_for_each(|step| self.send(step))
     }
 
-    fn attempt(&mut self, batches: usize) -> anyhow::Result<()> {
-        if self.sent < self.queue.len() {
-            let commands: Vec<_> =
-                self.queue.iter().skip(self.sent).flat_map(|step| &step.commands).collect();
-            let written = self.server.connection(self.bucket)?.send(&commands);
-            (self.sent, self.unsent_bytes) = (self.queue.len(), 0);
-            written.map_err(|error| self.interrupted(error))?;
+    fn send(&mut self, step: Step) -> anyhow::Result<()> {
+        // Each connection has a range of the ring, so their batches do not wait for the same partitions.
+        let index = Slot::of(&step.key).start().shard(self.windows.len() as u8);
+        // A small node has room for only one large value at a time, so the connections share one limit.
+        let queued_bytes: usize = self.windows.iter().map(Window::queued_bytes).sum();
+        if self.windows.len() > 1 && queued_bytes + window::size(&step) > window::BYTES_MAX {
+            self.windows.iter_mut().try_for_each(Window::flush)?;
         }
-        while self.queue.len() > batches * BATCH_STEPS || self.queued_bytes > batches * BATCH_BYTES {
-            self.finish_first()?;
-        }
-        Ok(())
-    }
-
-    fn finish_first(&mut self) -> anyhow::Result<()> {
-        let replies = self.replies(0)?;
-        if let Some(failure) = replies.iter().find_map(|reply| is_passing(reply).then(|| reply.text())) {
-            return Err(self.drain(replies, failure));
-        }
-        let Some(step) = self.queue.pop_front() else { return Ok(()) };
-        (self.sent, self.queued_bytes) = (self.sent - 1, self.queued_bytes - size(&step));
-        self.server.has_succeeded();
-        match replies.iter().find(|reply| matches!(reply, Reply::Error(text) if !step.is_repeated_by(text))) {
-            Some(error) => bail!("the cluster refuses {}: {}", quoted(&step.key), error.text()),
-            None => Ok(()),
-        }
-    }
-
-    /// The replies to the step at this place of the queue. Those of a transaction replace the reply to EXEC.
-    fn replies(&mut self, place: usize) -> anyhow::Result<Vec<Reply>> {
-        let mut replies = Vec::new();
-        for _ in 0..self.queue.get(place).map_or(0, |step| step.commands.len()) {
-            match self.server.connection(self.bucket)?.receive() {
-                Ok(Reply::List(items)) if !items.is_empty() => replies.extend(items),
-                Ok(reply) => replies.push(reply),
-                Err(error) => return Err(self.interrupted(error)),
-            }
-        }
-        Ok(replies)
-    }
-
-    /// Waits for the other replies after a failure, so that no old write overtakes its repetition.
-    fn drain(&mut self, first: Vec<Reply>, failure: String) -> anyhow::Error {
-        let mut first = Some(first);
-        for place in 0..self.sent {
-            let replies = match first.take().map_or_else(|| self.replies(place), Ok) {
-                Ok(replies) => replies,
-                Err(error) => return error,
-            };
-            if self.queue.get(place).is_some_and(|step| step.kind == StepKind::Once)
-                && !replies.iter().all(is_refusal)
-            {
-                return unrepeatable(&failure);
-            }
-        }
-        Lost(failure).into()
-    }
-
-    fn interrupted(&self, error: std::io::Error) -> anyhow::Error {
-        if self.queue.iter().take(self.sent).any(|step| step.kind == StepKind::Once) {
-            return unrepeatable(&error.to_string());
-        }
-        std::thread::sleep(SETTLING_TIME);
-        broken(error)
+        let window = self.windows.get_mut(usize::from(index)).expect("each range has a connection");
+        window.push(self.bucket, step)
     }
 }
 
-fn is_passing(reply: &Reply) -> bool {
-    matches!(reply, Reply::Error(_)) && lasting(reply.clone()).is_err()
-}
-
-fn unrepeatable(failure: &str) -> anyhow::Error {
-    anyhow::anyhow!("the cluster has failed during commands that must not run twice: {failure}")
-}
-
-fn size(step: &Step) -> usize {
-    step.commands.iter().map(bytes_of).sum()
+fn is_whole_collection(step: &Step) -> bool {
+    let name = step.commands.first().and_then(|words| words.first());
+    step.kind == StepKind::Replacing && name.is_some_and(|name| name == "RESTORE")
 }

@@ -79,6 +79,13 @@ impl Server {
         Self { addresses, tls, login, open: None, failing_since: None, ..*self }
     }
 
+    /// As [`Self::another`], unless the node is down, or has reached a limit of connections.
+    pub(crate) fn another_if_accepted(&self) -> Option<Self> {
+        let mut connection = self.connect().ok()?;
+        prepare(&mut connection, &command([&"PING"])).ok()?;
+        Some(Self { open: Some((connection, 0)), ..self.another() })
+    }
+
     /// Each node alone, without attempts after a failure.
     pub(crate) fn each_node(&self) -> impl Iterator<Item = Self> {
         self.addresses
@@ -103,12 +110,14 @@ impl Server {
 
     /// The connection, with this database selected. If the database changes, no reply may be unread.
     pub(crate) fn connection(&mut self, database: u32) -> anyhow::Result<&mut Connection> {
-        let (mut connection, selected) =
-            self.open.take().map_or_else(|| self.connect().map(|new| (new, 0)), Ok)?;
-        if selected != database {
-            prepare(&mut connection, &command([&"SELECT", &database.to_string()]))?;
+        if self.open.is_none() {
+            self.open = Some((self.connect()?, 0));
         }
-        Ok(&mut self.open.insert((connection, database)).0)
+        if let Some((mut connection, _)) = self.open.take_if(|(_, selected)| *selected != database) {
+            prepare(&mut connection, &command([&"SELECT", &database.to_string()]))?;
+            self.open = Some((connection, database));
+        }
+        Ok(&mut self.open.as_mut().expect("it was just opened").0)
     }
 
     /// Sends commands that may be repeated, and gives each reply to `each`. A reply may be an error that does not pass.

@@ -156,6 +156,10 @@ fn collections(table: &mut Table) {
     table.load(strong.keys(MILLION).long(), push_ten, Write("RPOP list"), BOTH);
     table.load(strong, SET, Write("XADD stream * myfield xxx"), BOTH);
 
+    // Each command changes one bit of 1.25 MB.
+    let bitmap = Group::new("bitmap", STRONG).peers(ON_DISK).keys(1);
+    table.load(bitmap, Write("SETBIT b 9999999 1"), Write("SETBIT b {offset} {bit}"), BOTH);
+
     let events = Group::new("large-key-events", CACHE).keys(MILLION).long();
     for (bucket, setup, kinds) in
         [("strong", STRONG, large_keys::STRONG), ("quorum", QUORUM, large_keys::QUORUM)]
@@ -316,6 +320,9 @@ fn maintenance(table: &mut Table, parameters: &Parameters) {
     for (bucket, setup) in [("quorum", QUORUM), ("strong", STRONG)] {
         let group = Group::new("restart", setup).peers(ON_DISK).keys(MILLION).rounds(1);
         table.add(group, bucket, "the time from kill -9 to the first read", transfer::restart);
+        let group = Group::new("full-log", setup).peers(ON_DISK).keys(MILLION).long();
+        let about = "the time from kill -9 at the start of a flush to the first read";
+        table.add(group, bucket, about, transfer::restart_with_full_log);
         let group = Group::new("import", setup).peers(&[Peer::Redis]).keys(MILLION).long();
         table.add(
             group,

@@ -4,6 +4,7 @@
 //!
 //! - `{key}`: the number of the request's key, in twelve digits;
 //! - `{n}`: another random number below the number of keys, in twelve digits;
+//! - `{offset}`: a random number of seven digits, and `{bit}`: 0 or 1;
 //! - `{value}`: 100 random bytes;
 //! - `{size}`, `{middle}`, `{middle+9}`: the number of keys, half of it, and nine more.
 
@@ -23,15 +24,25 @@ pub(crate) struct Template {
 enum Hole {
     Key,
     Number,
+    Offset,
+    Bit,
     Value,
 }
 
 impl Hole {
-    const ALL: [(&str, Self); 3] = [("{key}", Self::Key), ("{n}", Self::Number), ("{value}", Self::Value)];
+    const ALL: [(&str, Self); 5] = [
+        ("{key}", Self::Key),
+        ("{n}", Self::Number),
+        ("{offset}", Self::Offset),
+        ("{bit}", Self::Bit),
+        ("{value}", Self::Value),
+    ];
 
     fn bytes(self) -> usize {
         match self {
             Self::Key | Self::Number => DIGITS,
+            Self::Offset => 7,
+            Self::Bit => 1,
             Self::Value => VALUE_BYTES,
         }
     }
@@ -88,6 +99,8 @@ impl Template {
             match hole {
                 Hole::Key => write_digits(key, place),
                 Hole::Number => write_digits(fastrand::u32(..self.keys), place),
+                Hole::Offset => write_digits(fastrand::u32(1_000_000..10_000_000), place),
+                Hole::Bit => write_digits(fastrand::u32(..2), place),
                 Hole::Value => fastrand::fill(place),
             }
         }

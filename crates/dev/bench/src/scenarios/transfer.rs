@@ -30,9 +30,40 @@ const READERS: usize = 6;
 const READ_ROUNDS: usize = 2;
 /// The interval between two looks at the memory of a command.
 const INTERVAL: Duration = Duration::from_millis(5);
+/// A flush has begun when the tables have grown by so many bytes.
+const FLUSH_BYTES_MIN: u64 = 1 << 20;
+/// The interval between two looks for a flush, and the longest wait for one.
+const FLUSH_INTERVAL: Duration = Duration::from_millis(20);
+const FLUSH_PATIENCE: Duration = Duration::from_secs(300);
 
 pub(crate) fn restart(server: &mut Server, size: Size) -> Result<Figures> {
     fill(server, Operation::Set, CONNECTIONS, size.keys)?;
+    kill_and_read(server)
+}
+
+/// Kills a node just after a flush has begun, when its start has the most to replay. A peer gets only the keys.
+pub(crate) fn restart_with_full_log(server: &mut Server, size: Size) -> Result<Figures> {
+    if server.system.peer.is_some() {
+        return restart(server, size);
+    }
+    fill(server, Operation::Set, CONNECTIONS, size.keys)?;
+    let store = server.first_node()?.data.join("data");
+    let tables = store.join("records");
+    let flushing_bytes = disk_bytes(&tables) + FLUSH_BYTES_MIN;
+    let mut clients = Clients::open(&server.endpoint, CONNECTIONS, size.keys)?;
+    let load = Load { operation: Operation::Set, pipeline: 16, length: Length::For(FLUSH_INTERVAL) };
+    let began = Instant::now();
+    while disk_bytes(&tables) < flushing_bytes {
+        ensure!(began.elapsed() < FLUSH_PATIENCE, "no flush has written to {}", tables.display());
+        clients.run(load)?;
+    }
+    let log_bytes = disk_bytes(&store.join("log"));
+    let mut figures = kill_and_read(server)?;
+    figures.add("files of the log, MB", log_bytes as f64 / 1e6);
+    Ok(figures)
+}
+
+fn kill_and_read(server: &mut Server) -> Result<Figures> {
     let starting = server.restart()?;
     let began = Instant::now();
     wait_until(|| server.endpoint.client()?.ask(&["GET", &name(0)]))?;

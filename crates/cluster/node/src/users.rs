@@ -23,6 +23,9 @@ use crate::node::Node;
 const ATTEMPTS_MAX: usize = 10;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
+/// The layout stores no user with more bytes of rules.
+const PATTERN_BYTES_MAX: usize = 64 * 1024;
+
 /// The time that a member has to confirm a change, the time if it is not connected, and the rest between two questions.
 const PATIENCE: Duration = Duration::from_secs(5);
 const ABSENT_PATIENCE: Duration = Duration::from_secs(1);
@@ -82,6 +85,14 @@ impl Users<'_> {
     pub async fn set(&self, name: &str, rules: Vec<String>) -> Result<(), Error> {
         if !is_user_name(name) {
             return Err(invalid("Usernames can't contain spaces or null characters"));
+        }
+        // Each pattern is compared with all earlier ones, on a thread for which logins wait.
+        let patterns: BTreeSet<&String> =
+            rules.iter().filter(|rule| rule.starts_with(['~', '%', '&', '('])).collect();
+        if patterns.iter().map(|rule| rule.len() + 1).sum::<usize>() > PATTERN_BYTES_MAX {
+            return Err(invalid(format!(
+                "a user has at most {PATTERN_BYTES_MAX} bytes of rules; nothing was done"
+            )));
         }
         let own: BTreeSet<&'static str> =
             self.0.redis_commands().iter().map(|command| command.name).collect();

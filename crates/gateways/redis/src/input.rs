@@ -36,6 +36,8 @@ pub(super) struct Input {
     pub(super) buffer: BytesMut,
     /// Whether the client has finished sending, or the node has stopped reading.
     pub(super) has_ended: bool,
+    /// Whether the buffer is a part of a large allocation. Its capacity shows only the part behind the parsed commands.
+    has_grown: bool,
     bytes_max: usize,
     /// Holds `true` once the node reads no more commands.
     stopping: watch::Receiver<bool>,
@@ -72,7 +74,13 @@ impl Input {
     /// Creates the input buffer of one connection. `client_memory` is the number of bytes that all clients of the node
     /// share. The connection reads until `stopping` holds `true`.
     pub(super) fn new(client_memory: usize, stopping: watch::Receiver<bool>) -> Self {
-        Self { buffer: BytesMut::new(), has_ended: false, bytes_max: client_memory / SHARE, stopping }
+        Self {
+            buffer: BytesMut::new(),
+            has_ended: false,
+            has_grown: false,
+            bytes_max: client_memory / SHARE,
+            stopping,
+        }
     }
 
     /// Discards the buffer and stops reading.
@@ -97,12 +105,14 @@ impl Input {
         let mut larger = BytesMut::with_capacity(self.buffer.len() + more);
         larger.extend_from_slice(&self.buffer);
         self.buffer = larger;
+        self.has_grown = true;
     }
 
     /// Frees the memory of large commands that have run.
     pub(super) fn shrink(&mut self) {
-        if self.buffer.capacity() > SMALL_BYTES {
+        if self.has_grown || self.buffer.capacity() > SMALL_BYTES {
             self.buffer = BytesMut::from(&self.buffer[..]);
+            self.has_grown = self.buffer.len() > SMALL_BYTES;
         }
     }
 

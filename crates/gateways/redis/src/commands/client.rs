@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use slipring_node::Held;
 use slipring_resp::{Command, decimal};
 use tokio::time::Instant;
 
 use super::row::{Row, family, row};
 use super::{SYNTAX, argument, help_row, number, shown, too_many, tracking, word};
-use crate::server::clients::Client;
+use crate::reply::error_text;
+use crate::server::clients::{Client, SHORT_NAME_BYTES};
 use crate::server::pause::Span;
 use crate::server::reports::Closing;
 use crate::session::Handler::Now;
@@ -140,12 +142,29 @@ fn is_printable(name: &[u8]) -> bool {
 }
 
 /// Sets the name of the connection. Refuses a name that CLIENT LIST cannot show.
-pub(super) fn rename(session: &mut Session, name: Bytes) -> Result<(), &'static str> {
+pub(super) fn rename(session: &mut Session, name: Bytes) -> Result<(), String> {
     if !is_printable(&name) {
-        return Err("ERR Client names cannot contain spaces, newlines or special characters.");
+        return Err("ERR Client names cannot contain spaces, newlines or special characters.".to_owned());
     }
+    let name = kept(session, &name)?;
     session.registration.client.relabel(|label| label.name = name);
     Ok(())
+}
+
+/// A copy of a name for the label of the connection. A long one counts in the memory for clients.
+fn kept(session: &Session, name: &[u8]) -> Result<Bytes, String> {
+    struct Counted {
+        name: Vec<u8>,
+        _held: Held,
+    }
+    impl AsRef<[u8]> for Counted {
+        fn as_ref(&self) -> &[u8] {
+            &self.name
+        }
+    }
+    let held = session.node.client_memory().hold(name.len().saturating_sub(SHORT_NAME_BYTES));
+    let held = held.map_err(|error| error_text(&error))?;
+    Ok(Bytes::from_owner(Counted { name: name.to_vec(), _held: held }))
 }
 
 fn set_name(session: &mut Session, command: &Command) {
@@ -166,6 +185,10 @@ fn set_info(session: &mut Session, command: &Command) {
         let error = format!("ERR {option} cannot contain spaces, newlines or special characters.");
         return session.writer.error(error);
     }
+    let value = match kept(session, &value) {
+        Ok(value) => value,
+        Err(error) => return session.writer.error(error),
+    };
     session.registration.client.relabel(|label| match option.as_str() {
         "lib-name" => label.library = value,
         _ => label.library_version = value,
@@ -204,6 +227,11 @@ fn list(session: &mut Session, command: &Command) {
         }
         _ => return session.writer.error(SYNTAX),
     };
+    // Usual lines always get their reply, because an operator needs them most when the memory is full.
+    let long_names = wanted.iter().map(|client| client.label().bytes().saturating_sub(SHORT_NAME_BYTES));
+    if !session.has_room_to_copy(long_names.sum(), false) {
+        return session.write_no_room(false);
+    }
     let text: String =
         wanted.iter().map(|client| client.line(|id| session.server.catalogue.name_of(id))).collect();
     session.writer.verbatim(&text);

@@ -1,13 +1,14 @@
 //! COMMAND: describes the command table for clients.
 
+use bytes::Bytes;
 use slipring_model::Pattern;
 use slipring_resp::Command;
 use slipring_types::Find;
 
 use super::row::{Row, row};
 use super::{SYNTAX, argument, help_row, word};
-use crate::session::Handler::Now;
-use crate::session::Session;
+use crate::executor::keyless::{Context, write_each};
+use crate::session::Handler::Anywhere;
 use crate::spec::catalogue::Catalogue;
 use crate::spec::flags::{ANY_TIME, CONNECTION, NO_MANDATORY_KEYS, VARYING_ORDER};
 use crate::spec::grammar::{Argument, Kind};
@@ -18,35 +19,41 @@ pub(super) const ROWS: &[Row] = &[row(
     "command",
     "[subcommand [argument...]]",
     LISTS,
-    Now(everything),
+    Anywhere(everything),
     ("2.8.13", "Describes all commands."),
 )
 .with(COMMAND)];
 
 const COMMAND: &[Row] = &[
-    row("count", "", TELLS, Now(number_of_commands), ("2.8.13", "Returns the number of commands.")),
+    row("count", "", TELLS, Anywhere(number_of_commands), ("2.8.13", "Returns the number of commands.")),
     row(
         "docs",
         "[command-name...]",
         LISTS,
-        Now(docs),
+        Anywhere(docs),
         ("7.0.0", "Returns the summary and the arguments of commands."),
     ),
-    row("getkeys", "command argument...", TELLS, Now(get_keys), ("2.8.13", "Returns the keys of a command.")),
+    row(
+        "getkeys",
+        "command argument...",
+        TELLS,
+        Anywhere(get_keys),
+        ("2.8.13", "Returns the keys of a command."),
+    ),
     row(
         "getkeysandflags",
         "command argument...",
         TELLS,
-        Now(get_keys_and_flags),
+        Anywhere(get_keys_and_flags),
         ("7.0.0", "Returns the keys of a command, and how the command uses them."),
     ),
     help_row(CONNECTION, "5.0.0"),
-    row("info", "[command-name...]", LISTS, Now(info), ("2.8.13", "Describes commands.")),
+    row("info", "[command-name...]", LISTS, Anywhere(info), ("2.8.13", "Describes commands.")),
     row(
         "list",
         "[FILTERBY (MODULE module-name | ACLCAT category | PATTERN pattern)]",
         LISTS,
-        Now(list),
+        Anywhere(list),
         ("7.0.0", "Returns the names of commands."),
     ),
 ];
@@ -54,34 +61,33 @@ const COMMAND: &[Row] = &[
 const TELLS: u64 = ANY_TIME | CONNECTION;
 const LISTS: u64 = TELLS | VARYING_ORDER;
 
-fn everything(session: &mut Session, _command: &Command) {
-    let specs = session.server.catalogue.all();
-    session.writer.array(specs.len());
-    specs.iter().for_each(|spec| entry(spec, &mut session.writer));
+fn everything(context: &mut dyn Context, _command: &[Bytes]) {
+    let specs = context.catalogue().all();
+    context.writer().array(specs.len());
+    specs.iter().for_each(|spec| entry(spec, context.writer()));
 }
 
-fn number_of_commands(session: &mut Session, _command: &Command) {
-    session.writer.integer(session.server.catalogue.all().len() as i64);
+fn number_of_commands(context: &mut dyn Context, _command: &[Bytes]) {
+    let count = context.catalogue().all().len();
+    context.writer().integer(count as i64);
 }
 
-fn info(session: &mut Session, command: &Command) {
+fn info(context: &mut dyn Context, command: &[Bytes]) {
     if command.len() == 2 {
-        return everything(session, command);
+        return everything(context, command);
     }
-    session.writer.array(command.len() - 2);
-    for name in command.iter().skip(2) {
-        match session.server.catalogue.named(name) {
-            Some(spec) => entry(spec, &mut session.writer),
-            None => session.writer.null(),
-        }
-    }
+    let catalogue = context.catalogue();
+    write_each(context, Writer::array, command.iter().skip(2), |name, writer| match catalogue.named(name) {
+        Some(spec) => entry(spec, writer),
+        None => writer.null(),
+    });
 }
 
-fn list(session: &mut Session, command: &Command) {
+fn list(context: &mut dyn Context, command: &[Bytes]) {
     let filter = argument(command, 4);
     let mut pattern = match Pattern::read(&filter.to_ascii_lowercase()) {
         Ok(pattern) => pattern,
-        Err(error) => return session.writer.error(format!("ERR {error}")),
+        Err(error) => return context.writer().error(format!("ERR {error}")),
     };
     let category = word(command, 4);
     let mut is_wanted = |spec: &Spec| match word(command, 3).as_str() {
@@ -92,13 +98,13 @@ fn list(session: &mut Session, command: &Command) {
     let is_filter = command.len() == 5
         && word(command, 2) == "filterby"
         && matches!(word(command, 3).as_str(), "pattern" | "aclcat" | "module");
-    let specs = session.server.catalogue.all().iter().flat_map(Spec::with_subcommands);
+    let specs = context.catalogue().all().iter().flat_map(Spec::with_subcommands);
     let names: Vec<_> = match command.len() {
         2 => specs.map(|spec| &spec.name).collect(),
         _ if is_filter => specs.filter(|spec| is_wanted(spec)).map(|spec| &spec.name).collect(),
-        _ => return session.writer.error(SYNTAX),
+        _ => return context.writer().error(SYNTAX),
     };
-    session.writer.bulks(&names);
+    context.writer().bulks(&names);
 }
 
 /// Ten elements: name, arity, flags, first key, last key, step, categories, tips, key specs, subcommands.
@@ -158,14 +164,13 @@ fn key_spec((find, step): (Find, i64), flags: &[&str], writer: &mut Writer) {
     }
 }
 
-fn docs(session: &mut Session, command: &Command) {
-    let catalogue = session.server.catalogue;
+fn docs(context: &mut dyn Context, command: &[Bytes]) {
+    let catalogue = context.catalogue();
     let asked: Vec<&Spec> = match command.len() {
         2 => catalogue.all().iter().collect(),
         _ => command.iter().skip(2).filter_map(|name| catalogue.named(name)).collect(),
     };
-    session.writer.map(asked.len());
-    asked.into_iter().for_each(|spec| doc(spec, &mut session.writer));
+    write_each(context, Writer::map, asked.into_iter(), doc);
 }
 
 fn doc(spec: &Spec, writer: &mut Writer) {
@@ -229,7 +234,7 @@ fn arguments(items: &[Argument], uses: usize, writer: &mut Writer) {
 }
 
 /// The inner command of COMMAND GETKEYS with its row, or the error for the reply.
-fn inner(catalogue: &'static Catalogue, command: &Command) -> Result<(Command, &'static Spec), String> {
+fn inner(catalogue: &'static Catalogue, command: &[Bytes]) -> Result<(Command, &'static Spec), String> {
     let inner: Command = command.iter().skip(2).cloned().collect();
     let spec = catalogue.find(&inner);
     if !catalogue.is_listed(spec) {
@@ -247,26 +252,26 @@ fn inner(catalogue: &'static Catalogue, command: &Command) -> Result<(Command, &
     Ok((inner, spec))
 }
 
-fn get_keys(session: &mut Session, command: &Command) {
-    match inner(session.server.catalogue, command) {
+fn get_keys(context: &mut dyn Context, command: &[Bytes]) {
+    match inner(context.catalogue(), command) {
         Ok((inner, spec)) => {
             let keys: Vec<_> = keys(spec, &inner).collect();
-            session.writer.bulks(&keys);
+            context.writer().bulks(&keys);
         }
-        Err(error) => session.writer.error(error),
+        Err(error) => context.writer().error(error),
     }
 }
 
-fn get_keys_and_flags(session: &mut Session, command: &Command) {
-    let (inner, spec) = match inner(session.server.catalogue, command) {
+fn get_keys_and_flags(context: &mut dyn Context, command: &[Bytes]) {
+    let (inner, spec) = match inner(context.catalogue(), command) {
         Ok(found) => found,
-        Err(error) => return session.writer.error(error),
+        Err(error) => return context.writer().error(error),
     };
     let uses = spec.named_uses(&inner);
-    session.writer.array(uses.len());
+    context.writer().array(uses.len());
     for (key, flags) in uses {
-        session.writer.array(2);
-        session.writer.bulk(key);
-        simple_set(&flags, &mut session.writer);
+        context.writer().array(2);
+        context.writer().bulk(key);
+        simple_set(&flags, context.writer());
     }
 }

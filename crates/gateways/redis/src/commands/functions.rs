@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use slipring_formats::rdb::{self, Invalid};
 use slipring_model::{Pattern, limits};
+use slipring_node::Held;
 use slipring_resp::Command;
 use slipring_scripts::{COMPILED_GROWTH, Function, Library};
 use slipring_service::keyspace::OWN_RECORD_KEY;
@@ -146,7 +147,12 @@ async fn manage(session: &mut Session, command: &Command) -> Result<(), String> 
             change(session, remove).await?;
         }
         ("dump" | "list" | "stats", _) => {
-            let (all, writer) = (current(session).await?, &mut session.writer);
+            let all = current(session).await?;
+            let has_code = name == "dump" || (2..command.len()).any(|at| word(command, at) == "withcode");
+            if has_code && !session.has_room_to_copy(code_bytes(&all.libraries), false) {
+                return Err(error_text(&session.no_room(false)));
+            }
+            let writer = &mut session.writer;
             match name.as_str() {
                 "dump" => writer.bulk(&payload_of(&all.libraries)),
                 "list" => list(&all.libraries, command, writer)?,
@@ -184,6 +190,7 @@ async fn restore(session: &mut Session, command: &Command) -> Result<(), String>
         );
     }
     let libraries = libraries_in(session, &argument(command, 2))?;
+    let _held = hold(session, code_bytes(&libraries))?;
     let add = |mut all: Vec<Library>| {
         all.retain(|_| policy != "flush");
         libraries.iter().try_fold(all, |all, library| with(all, library, policy == "replace"))
@@ -209,6 +216,15 @@ fn with(mut all: Vec<Library>, new: &Library, replaces: bool) -> Result<Vec<Libr
     Ok(all)
 }
 
+fn code_bytes(libraries: &[Library]) -> usize {
+    libraries.iter().map(|library| library.code.len()).sum()
+}
+
+/// Counts memory that a command keeps while it waits.
+fn hold(session: &Session, bytes: usize) -> Result<Held, String> {
+    slipring_node::budget_of(&session.node).execution().hold(bytes).map_err(|error| error_text(&error))
+}
+
 fn payload_of(libraries: &[Library]) -> Vec<u8> {
     rdb::dump_libraries(&libraries.iter().map(|library| library.code.clone()).collect::<Vec<_>>())
 }
@@ -217,19 +233,24 @@ fn payload_of(libraries: &[Library]) -> Vec<u8> {
 fn load_library(session: &Session, code: Bytes) -> Result<Library, String> {
     /// The top level gets the available memory divided by this. Its need is unknown, and other requests run beside it.
     const SHARE: usize = 4;
-    let pool = session.node.memory_budget().execution();
+    let pool = slipring_node::budget_of(&session.node).execution();
     let granted = (pool.available() / SHARE).min(slipring_scripts::MEMORY_BYTES_MAX);
-    let _held = pool.hold(granted + COMPILED_GROWTH * code.len()).map_err(|error| error_text(&error))?;
+    let _held = hold(session, granted + COMPILED_GROWTH * code.len())?;
     block_in_place(|| Library::load_within(code, granted))
 }
 
 fn libraries_in(session: &Session, payload: &[u8]) -> Result<Vec<Library>, String> {
-    let codes =
-        rdb::restore_libraries(payload, 2 * limits::VALUE_BYTES_MAX).map_err(|invalid| match invalid {
-            Invalid::Checksum => "ERR DUMP payload version or checksum are wrong",
-            Invalid::Type => "ERR given type is not a function",
-            Invalid::Value | Invalid::TooLarge => "ERR Failed loading library payload",
-        })?;
+    const BYTES_MAX: usize = 2 * limits::VALUE_BYTES_MAX;
+    // A short payload can be compressed code of that size.
+    let pool = slipring_node::budget_of(&session.node).execution();
+    let room = (pool.available() / COMPILED_GROWTH).max(2 * payload.len()).min(BYTES_MAX);
+    let codes = rdb::restore_libraries(payload, room).map_err(|invalid| match invalid {
+        Invalid::Checksum => "ERR DUMP payload version or checksum are wrong".to_owned(),
+        Invalid::Type => "ERR given type is not a function".to_owned(),
+        Invalid::TooLarge if room < BYTES_MAX => error_text(&pool.refusal()),
+        Invalid::Value | Invalid::TooLarge => "ERR Failed loading library payload".to_owned(),
+    })?;
+    let _held = hold(session, codes.iter().map(Bytes::len).sum())?;
     codes.into_iter().map(|code| load_library(session, code)).collect()
 }
 
@@ -267,7 +288,9 @@ async fn change(
 ) -> Result<(), String> {
     for _ in 0..ATTEMPTS_MAX {
         let before = current(session).await?;
-        let payload = payload_of(&change(before.libraries.clone())?);
+        let libraries = change(before.libraries.clone())?;
+        let _held = hold(session, code_bytes(&before.libraries) + code_bytes(&libraries))?;
+        let payload = payload_of(&libraries);
         if payload.len() > limits::VALUE_BYTES_MAX {
             return Err(
                 "ERR the libraries of a bucket have at most 16 MiB; nothing was changed: delete some"

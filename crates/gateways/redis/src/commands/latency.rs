@@ -1,5 +1,7 @@
 //! LATENCY: commands that took longer than a threshold, and histograms of all durations.
 
+use std::collections::BTreeSet;
+
 use slipring_resp::Command;
 
 use super::row::{Row, family, row};
@@ -119,8 +121,11 @@ fn histogram(session: &mut Session, command: &Command) {
         2 => catalogue.all().iter().collect(),
         _ => command.iter().skip(2).filter_map(|name| catalogue.named(name)).collect(),
     };
+    // A command that is named again gets no second entry, so the table bounds the reply.
+    let mut seen = BTreeSet::new();
     let summaries = asked
         .into_iter()
+        .filter(|spec| seen.insert(spec.id))
         .flat_map(Spec::with_subcommands)
         .map(|spec| (spec, session.server.stats.of(spec.id)));
     let called: Vec<_> = summaries.filter(|(_, summary)| summary.calls > 0).collect();

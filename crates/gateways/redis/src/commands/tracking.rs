@@ -1,5 +1,6 @@
 //! CLIENT TRACKING: client-side caching.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -115,10 +116,25 @@ impl Options {
     }
 }
 
+/// The prefixes that overlap with another one. A comparison of all pairs could take seconds.
+fn overlapping(mut prefixes: Vec<&Bytes>) -> BTreeSet<&Bytes> {
+    prefixes.sort_unstable();
+    let mut found = BTreeSet::new();
+    let mut shortest: Option<&Bytes> = None;
+    for prefix in prefixes {
+        match shortest {
+            Some(shorter) if prefix.starts_with(shorter) => found.extend([shorter, prefix]),
+            _ => shortest = Some(prefix),
+        }
+    }
+    found
+}
+
 /// Refuses prefixes that overlap, because the client would get two messages for one key.
 fn check_prefixes(new: &[Bytes], known: &[&Bytes]) -> Result<(), Vec<u8>> {
     let overlap = |one: &Bytes, other: &Bytes| one.starts_with(other) || other.starts_with(one);
-    for (at, prefix) in new.iter().enumerate() {
+    let overlapping = overlapping(new.iter().chain(known.iter().copied()).collect());
+    for (at, prefix) in new.iter().enumerate().filter(|(_, prefix)| overlapping.contains(prefix)) {
         let existing = known.iter().find(|other| overlap(prefix, other)).map(|other| (*other, "an existing"));
         let provided = || new.iter().skip(at + 1).find(|other| overlap(prefix, other));
         if let Some((other, which)) = existing.or_else(|| provided().map(|other| (other, "another provided")))

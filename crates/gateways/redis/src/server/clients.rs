@@ -74,6 +74,16 @@ pub(crate) struct Label {
     pub(crate) caller: Option<Arc<Caller>>,
 }
 
+/// Names up to this length count in no budget, and logs keep no more of a name.
+pub(crate) const SHORT_NAME_BYTES: usize = 1024;
+
+impl Label {
+    /// The bytes that the client has chosen.
+    pub(crate) fn bytes(&self) -> usize {
+        self.name.len() + self.library.len() + self.library_version.len()
+    }
+}
+
 /// The last activity of a connection. The connection updates it once per batch of commands.
 #[derive(Default)]
 pub(crate) struct Activity {

@@ -10,6 +10,8 @@ const ENTRIES_MAX: usize = 128;
 const SPAN_MS: u64 = 60_000;
 /// The most bytes of an object that are kept.
 const OBJECT_BYTES_MAX: usize = 256;
+/// The longest line of a client, which contains names of its choice.
+const CLIENT_BYTES_MAX: usize = 4096;
 
 /// The reason for a denial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +59,7 @@ impl Denial {
     ) -> Self {
         object.truncate(OBJECT_BYTES_MAX);
         let user = user.chars().take(OBJECT_BYTES_MAX).collect();
+        let client = client.chars().take(CLIENT_BYTES_MAX).collect();
         Self { id: 0, count: 1, reason, object, user, is_queued, client, created_ms: 0, updated_ms: 0 }
     }
 

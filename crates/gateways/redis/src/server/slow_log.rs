@@ -7,7 +7,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use slipring_resp::Command;
 
-use super::clients::Client;
+use super::clients::{Client, SHORT_NAME_BYTES};
 use crate::spec::Spec;
 use crate::spec::flags::SECRET;
 
@@ -47,7 +47,7 @@ impl Entry {
             took,
             arguments: if has_secret(spec, command) { hidden(command) } else { shortened(command) },
             address: client.ends.peer.clone(),
-            client_name: client.label().name,
+            client_name: client.label().name.iter().take(SHORT_NAME_BYTES).copied().collect(),
         }
     }
 }

@@ -123,7 +123,8 @@ impl Node {
     /// An empty turn, for the Redis commands of one connection.
     #[must_use]
     pub fn turn(&self) -> Turn<RedisOutcome> {
-        Turn::new(Arc::clone(&self.running.requests))
+        let requests = Arc::clone(&self.running.requests);
+        slipring_requests::measured_turn(requests, |outcome| outcome.reply.held_bytes())
     }
 
     /// Runs a Redis command of a service on one key. The arguments begin with the key.

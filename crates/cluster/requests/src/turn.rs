@@ -103,54 +103,7 @@ impl<T: Send + 'static> Turn<T> {
     where
         F: FnOnce(S::Response) -> Result<T, Error> + Send + Sync + 'static,
     {
-        self.call_with_ttl(service, address, request, None, convert)
-    }
-
-    /// As [`Turn::call`]. With `ttl_start_ms`, the expiry time in the request is a TTL added to that time.
-    #[inline(always)]
-    pub fn call_with_ttl<S: Service, F>(
-        &mut self,
-        service: &'static S,
-        address: Address<'_>,
-        request: &S::Request,
-        ttl_start_ms: Option<u64>,
-        convert: F,
-    ) -> Delivery<T>
-    where
-        F: FnOnce(S::Response) -> Result<T, Error> + Send + Sync + 'static,
-    {
-        let RequestBatch { requests, committers } = &mut self.batch;
-        let reply = ToMailbox { mailbox: &self.mailbox, convert };
-        enter(requests, committers, service, address, Cow::Borrowed(request), ttl_start_ms, reply)
-    }
-
-    /// As [`Turn::call`], without a clone of the request. The answer goes to `mailbox`.
-    pub fn submit<S: Service, U: Send + 'static, F>(
-        &mut self,
-        mailbox: &Mailbox<U>,
-        service: &'static S,
-        address: Address<'_>,
-        request: S::Request,
-        convert: F,
-    ) -> Delivery<U>
-    where
-        F: FnOnce(S::Response) -> Result<U, Error> + Send + Sync + 'static,
-    {
-        let RequestBatch { requests, committers } = &mut self.batch;
-        enter(
-            requests,
-            committers,
-            service,
-            address,
-            Cow::Owned(request),
-            None,
-            ToMailbox { mailbox, convert },
-        )
-    }
-
-    /// As [`Transaction::run`], but the transaction may wait until the turn runs, and has its place among the other requests.
-    pub fn add_transaction(&mut self, transaction: Transaction) {
-        transaction.add_to(&mut self.batch.committers);
+        call_in_turn(self, service, address, request, None, convert)
     }
 
     /// Starts all requests that wait. The turn is empty afterwards.
@@ -165,6 +118,47 @@ impl<T: Send + 'static> Turn<T> {
     pub async fn run_shared(&mut self) {
         self.batch.start_shared().await;
     }
+}
+
+// Programs can reach each method of `Turn`, so the calls that only gateways need are functions.
+
+/// As [`Turn::call`]. With `ttl_start_ms`, the expiry time in the request is a TTL added to that time.
+#[inline(always)]
+pub fn call_in_turn<S: Service, T: Send + 'static, F>(
+    turn: &mut Turn<T>,
+    service: &'static S,
+    address: Address<'_>,
+    request: &S::Request,
+    ttl_start_ms: Option<u64>,
+    convert: F,
+) -> Delivery<T>
+where
+    F: FnOnce(S::Response) -> Result<T, Error> + Send + Sync + 'static,
+{
+    let RequestBatch { requests, committers } = &mut turn.batch;
+    let reply = ToMailbox { mailbox: &turn.mailbox, convert };
+    enter(requests, committers, service, address, Cow::Borrowed(request), ttl_start_ms, reply)
+}
+
+/// As [`Turn::call`], without a clone of the request. The answer goes to `mailbox`.
+pub fn submit_to_turn<S: Service, T, U: Send + 'static, F>(
+    turn: &mut Turn<T>,
+    mailbox: &Mailbox<U>,
+    service: &'static S,
+    address: Address<'_>,
+    request: S::Request,
+    convert: F,
+) -> Delivery<U>
+where
+    F: FnOnce(S::Response) -> Result<U, Error> + Send + Sync + 'static,
+{
+    let RequestBatch { requests, committers } = &mut turn.batch;
+    enter(requests, committers, service, address, Cow::Owned(request), None, ToMailbox { mailbox, convert })
+}
+
+/// As [`Transaction::run`], but the transaction may wait until the turn runs, and has its place among the other requests.
+pub fn add_to_turn<T>(turn: &mut Turn<T>, transaction: Transaction) {
+    transaction.add_to(&mut turn.batch.committers);
 }
 
 impl<T> Drop for Turn<T> {
@@ -191,6 +185,14 @@ impl RequestBatch {
     }
 }
 
+/// An empty turn whose answers count with their own size. A command such as `STRLEN` makes a number of a large response.
+#[must_use]
+pub fn measured_turn<T: Send + 'static>(requests: Arc<Requests>, bytes_of: fn(&T) -> usize) -> Turn<T> {
+    let turn = Turn::new(requests);
+    turn.mailbox.measure_with(bytes_of);
+    turn
+}
+
 /// As [`call`](crate::call()), but in one batch with the requests of other tasks that are ready now. The request starts when
 /// this is awaited, and then continues even if the call is dropped.
 ///
@@ -199,15 +201,17 @@ impl RequestBatch {
 pub async fn call_shared<S: Service>(
     requests: &Arc<Requests>,
     service: &'static S,
-    (bucket, key): (BucketId, Bytes),
+    bucket: BucketId,
+    key: Bytes,
     request: S::Request,
     options: CallOptions,
+    ttl_start_ms: Option<u64>,
 ) -> Result<S::Response, Error> {
     let mut batch = RequestBatch::new(Arc::clone(requests));
     let call = {
         let arrival = &Arrival::at(&requests.local);
         let address = Address { arrival, bucket, key: &key, position: None, options: &options };
-        enter_with_future(requests, &mut batch.committers, service, address, request, None)
+        enter_with_future(requests, &mut batch.committers, service, address, request, ttl_start_ms)
     };
     // The batch is empty before the first wait, so a cancelled caller drops no request.
     batch.start_shared().await;

@@ -50,6 +50,8 @@ struct Slots<T> {
     first: u64,
     /// The answers that the owner waits for, from the first missing one on.
     awaited: Option<(Range<u64>, Waker)>,
+    /// The memory of an answer, if it can be far less than that of its response.
+    bytes_of: Option<fn(&T) -> usize>,
 }
 
 enum Slot<T> {
@@ -60,7 +62,7 @@ enum Slot<T> {
 
 impl<T> Default for Mailbox<T> {
     fn default() -> Self {
-        Self(Arc::new(Mutex::new(Slots { slots: VecDeque::new(), first: 0, awaited: None })))
+        Self(Arc::new(Mutex::new(Slots { slots: VecDeque::new(), first: 0, awaited: None, bytes_of: None })))
     }
 }
 
@@ -111,6 +113,11 @@ impl<T> Delivery<T> {
 }
 
 impl<T> Mailbox<T> {
+    /// Lets each answer hold only its own memory while it waits.
+    pub(crate) fn measure_with(&self, bytes_of: fn(&T) -> usize) {
+        self.0.lock().bytes_of = Some(bytes_of);
+    }
+
     /// Makes a place for one more answer.
     #[inline]
     pub(crate) fn expect<F>(&self, convert: F) -> (Letter<T, F>, Ticket) {
@@ -182,8 +189,13 @@ impl<T> Slots<T> {
 
 impl<T, F> Letter<T, F> {
     #[inline]
-    fn deliver(&self, answer: Answer<T>) {
+    fn deliver(&self, mut answer: Answer<T>) {
         let mut slots = self.slots.lock();
+        if let (Ok(converted), Some(held)) = &mut answer
+            && let Some(bytes_of) = slots.bytes_of
+        {
+            held.set(bytes_of(converted).min(held.bytes()));
+        }
         *slots.slot(self.number) = Slot::Filled(answer);
         let Some((numbers, waker)) = slots.awaited.take_if(|(numbers, _)| numbers.start == self.number)
         else {

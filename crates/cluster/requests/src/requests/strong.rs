@@ -9,7 +9,7 @@ use std::sync::Weak;
 use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 use slipring_clients::{Held, REQUEST_BYTES, Waiting};
-use slipring_model::{BucketId, BucketName, Error, ErrorKind, Position, limits};
+use slipring_model::{Error, ErrorKind, Position, limits};
 use slipring_replica::transaction::Step;
 use slipring_replica::{Bucket, Proposal, Purpose, View};
 use slipring_service::{Cells, Context};
@@ -26,8 +26,6 @@ use crate::requests::pipeline::ShardRouter;
 
 /// So many steps take some milliseconds.
 const MANY_STEPS: usize = 1000;
-/// The protocol level from which every leader counts TTLs on the clock of its shard, so that the nodes' clocks may disagree.
-pub(crate) const SHARD_CLOCK_LEVEL: u8 = 13;
 
 /// One request or transaction for a shard.
 #[derive(Default)]
@@ -96,12 +94,6 @@ impl Requests {
         self.shards.get_or_init(|| router);
     }
 
-    /// Whether a bucket is strong.
-    #[must_use]
-    pub fn is_strong(&self, bucket: BucketId) -> bool {
-        self.local.routing.load().bucket(bucket).is_some_and(|known| known.bucket.spec.is_strong())
-    }
-
     /// Whether this node runs a service.
     #[must_use]
     pub fn runs(&self, service: &str) -> bool {
@@ -116,11 +108,15 @@ impl ShardRequest {
     }
 
     pub(crate) fn of_transaction(
-        steps: Steps,
+        mut steps: Steps,
         conditions: Conditions,
         client: Option<Channel<()>>,
         waiting: Waiting,
     ) -> Self {
+        // The port has reserved memory for the small responses of the first steps.
+        for step in steps.iter_mut().skip(limits::TRANSACTION_REQUESTS_MAX) {
+            step.count_small_response();
+        }
         let state = TransactionState { conditions, client, rejection: None, _waiting: Some(waiting) };
         Self { steps, transaction: Some(Box::new(state)), ..Self::default() }
     }
@@ -174,6 +170,9 @@ impl ShardRequest {
         }
         if transaction.is_none() && steps.len() != 1 {
             return Err(invalid_request());
+        }
+        for step in steps.iter_mut().skip(limits::TURN_REQUESTS_MAX) {
+            step.count_small_response();
         }
         let size = length + steps.len() * REQUEST_BYTES;
         let is_large = size > limits::TURN_ITEM_BYTES_MAX;
@@ -421,17 +420,6 @@ impl ShardRequest {
         requests.publish(&self.events);
         self.steps.iter_mut().for_each(|step| requests.publish(&step.take_events()));
     }
-}
-
-/// The error for work that only a strong bucket can do.
-#[cold]
-#[must_use]
-pub fn needs_strong(bucket: &BucketName, work: &str) -> Error {
-    let message = format!(
-        "{work} needs a strong bucket, and \"{bucket}\" is a quorum bucket; nothing was done: create one with \
-         `slipring bucket create NAME --preset strong`, and name it in the request"
-    );
-    Error::new(ErrorKind::Invalid, message)
 }
 
 /// Appends the bytes of `encode` after their length.

@@ -19,8 +19,6 @@ pub(super) const REQUESTS_AT_ONCE: usize = limits::TRANSACTION_REQUESTS_MAX;
 const ARGUMENT_BYTES: usize = 128;
 /// A response up to this size counts nowhere else until the connection has taken it.
 const SMALL_RESPONSE_BYTES: usize = 1024;
-/// Most responses are far smaller. So those of one command count for at most the budget divided by this, and an idle node has room.
-const RESPONSES_SHARE: usize = 3;
 /// The limit on pending replies covers commands with so few arguments.
 const FEW_ARGUMENTS: usize = 4;
 /// The first bytes of a connection do not count, so that small commands run while the budget is full.
@@ -60,7 +58,8 @@ impl Session {
         let memory = &mut self.pipeline.request_memory;
         let total = memory.bytes + bytes;
         if total > FREE_BYTES {
-            let held = memory.held.get_or_insert_with(|| self.node.memory_budget().execution().held());
+            let held =
+                memory.held.get_or_insert_with(|| slipring_node::budget_of(&self.node).execution().held());
             if !held.try_set(total - FREE_BYTES) {
                 return Err(error_text(&held.refusal()));
             }
@@ -84,16 +83,16 @@ impl Session {
     fn cost(&self, spec: &Spec, words: &[Bytes]) -> usize {
         let has_many = spec.service.is_some() && spec.keys.are_many() && !spec.is_one_request();
         let mut running = if has_many { requests(spec, words).len() } else { 1 };
-        let mut responses_max = usize::MAX;
-        if running > REQUESTS_AT_ONCE {
-            responses_max = self.node.memory_budget().bytes_max() / RESPONSES_SHARE;
-            // Only a transaction has all its requests at once.
-            if self.node.shard_count(self.bucket).is_none() && !spec.has(ALL_OR_NONE) {
-                running = REQUESTS_AT_ONCE;
-            }
+        // Only a transaction has all its requests at once.
+        if running > REQUESTS_AT_ONCE
+            && self.node.shard_count(self.bucket).is_none()
+            && !spec.has(ALL_OR_NONE)
+        {
+            running = REQUESTS_AT_ONCE;
         }
+        // The further responses of a transaction count with their true size, as they arise.
         let responses =
-            if spec.combination() == Combination::Array { running * SMALL_RESPONSE_BYTES } else { 0 };
-        words.len() * ARGUMENT_BYTES + running * REQUEST_BYTES + responses.min(responses_max)
+            if spec.combination() == Combination::Array { running.min(REQUESTS_AT_ONCE) } else { 0 };
+        words.len() * ARGUMENT_BYTES + running * REQUEST_BYTES + responses * SMALL_RESPONSE_BYTES
     }
 }

@@ -6,7 +6,7 @@ use std::cell::Cell;
 
 use slipring_model::Error;
 
-use super::{Keyspace, State};
+use super::{HELD_BYTES_MAX, Keyspace, State};
 
 /// The reservation grows in steps of this size. The first step needs none.
 const STEP_BYTES: usize = 64 * 1024;
@@ -41,6 +41,36 @@ impl Keyspace<'_> {
     pub fn hold_for_command(&self, bytes: usize) -> Result<(), Error> {
         self.memory.command.set(self.memory.command.get() + bytes);
         self.cover(&self.state.borrow())
+    }
+
+    /// The number of keys in memory.
+    #[inline]
+    pub fn loaded_keys(&self) -> usize {
+        self.state.borrow().keys.all.len()
+    }
+
+    /// If memory is short, unloads the string that a read has just loaded. Before the read, `loaded_before` keys were in memory.
+    ///
+    /// So `EXISTS` can look at more bytes than the node has. Earlier keys stay, because they may differ from the stored ones.
+    #[inline]
+    pub fn unload_string(&self, loaded_before: usize) {
+        let state = &mut *self.state.borrow_mut();
+        if state.held_bytes > STEP_BYTES {
+            self.unload_if_short(state, loaded_before);
+        }
+    }
+
+    fn unload_if_short(&self, state: &mut State, loaded_before: usize) {
+        let is_short = state.held_bytes > self.source.available_bytes().min(HELD_BYTES_MAX / 2);
+        if is_short
+            && let Some([(_, entry)]) = state.keys.all.get(loaded_before..)
+            && let Some(header) = entry.header.as_ref().filter(|header| header.kind.is_string())
+            && !entry.is_changed
+        {
+            state.held_bytes -=
+                header.value.len() + entry.string.as_ref().map_or(0, |string| string.held_bytes());
+            state.keys.pop();
+        }
     }
 
     /// Counts bytes until the transaction ends.

@@ -186,7 +186,9 @@ fn range(call: &RedisCall<'_>) -> Made {
     let (from, to) = (call.integer(0)?, call.integer(1)?);
     read(move |found| {
         let value = found.map(|found| found.value).unwrap_or_default();
-        RedisReply::Text(value.slice(within(value.len(), from, to)))
+        let part = value.slice(within(value.len(), from, to));
+        // A waiting reply counts with its own length, so a short one must not keep the value alive.
+        RedisReply::Text(if part.len() < value.len() / 2 { part.to_vec().into() } else { part })
     })
 }
 

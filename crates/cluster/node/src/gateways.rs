@@ -22,10 +22,28 @@ impl Node {
         request: S::Request,
         options: CallOptions,
     ) -> Result<S::Response, Error> {
+        self.call_with_ttl(service, bucket, key, request, options, None).await
+    }
+
+    /// As [`Self::call_shared`]. `ttl_start_ms` is the time to which a TTL was added for the deadline in the request. A strong
+    /// bucket counts that TTL on the clock of its shard, so that no wrong clock shortens it.
+    ///
+    /// # Errors
+    /// Those of [`Self::call`].
+    pub async fn call_with_ttl<S: Service>(
+        &self,
+        service: &'static S,
+        bucket: BucketId,
+        key: Bytes,
+        request: S::Request,
+        options: CallOptions,
+        ttl_start_ms: Option<u64>,
+    ) -> Result<S::Response, Error> {
         let written =
             (service.access(&request) != Access::Read).then(|| (key.clone(), service.footprint(&request)));
+        let requests = &self.running.requests;
         let result =
-            slipring_requests::call_shared(&self.running.requests, service, (bucket, key), request, options)
+            slipring_requests::call_shared(requests, service, bucket, key, request, options, ttl_start_ms)
                 .await;
         if let Some((key, footprint)) = written {
             let others = if let Footprint::Keys(others) = &footprint { others.as_slice() } else { &[] };

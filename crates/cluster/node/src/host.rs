@@ -19,6 +19,12 @@ impl Node {
     }
 }
 
+/// The memory budget of a node. [`Node::client_memory`] is one of its pools.
+#[must_use]
+pub fn budget_of(node: &Node) -> &slipring_clients::MemoryBudget {
+    &node.running.requests.clients.budget
+}
+
 /// The stalls of a node, for the gateways that decide which requests still run after one.
 #[must_use]
 #[inline]

@@ -76,7 +76,7 @@ impl Node {
     pub async fn clear_region(&self, bucket: BucketId, region: &Region) -> Result<u64, Error> {
         check(Right::Clear, Some(bucket), &[(b"*", KeyUse::WRITES)], &[])?;
         self.check_no_application(bucket)?;
-        match self.running.requests.is_strong(bucket) {
+        match self.shard_count(bucket).is_some() {
             true => self.running.shards.clear(bucket, region).await,
             false => self.running.ranges.clear(bucket, region).await,
         }

@@ -47,7 +47,7 @@ pub mod backup {
 pub use builder::{Builder, TransportFactory};
 pub use conflicts::{CONFLICTS_LISTED_MAX, Conflict, ConflictPage};
 pub use explain::{CopyReport, Explanation, Version};
-pub use host::{is_waking, stalls_of, status_json};
+pub use host::{budget_of, is_waking, stalls_of, status_json};
 pub use key_usage::{HotKeyReport, LargeKeyPage};
 pub use node::{Force, Node};
 pub use plan::Proposal;
@@ -75,7 +75,7 @@ pub use slipring_repair::{Membership, OtherClusters, UnsentKeys};
 pub use slipring_replica::DiskWaits;
 pub use slipring_requests::{
     Address, Arrival, Call, CallOptions, DURATION_BUCKETS, Delivery as RequestDelivery, Durations, Gateway,
-    Mailbox, Pending, Region, RequestGroup, ScanPage, Ticket, Transaction, Turn, duration_bucket,
+    Mailbox, Pending, Region, RequestGroup, ScanPage, Ticket, Transaction, Turn, add_to_turn, submit_to_turn, duration_bucket,
 };
 pub use slipring_security as security;
 pub use slipring_shards::{Changed, WakeUp, Watch, Watched};

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use slipring_accounts::{Accounts, Right, check};
 use slipring_channels::Channels;
-use slipring_clients::{ClientLimits, ClientMemory, MemoryBudget, Quotas};
+use slipring_clients::{ClientLimits, ClientMemory, Quotas};
 use slipring_consensus::{GroupStatus, PROPOSAL_PATIENCE};
 use slipring_model::{
     BucketId, BucketPolicy, ClusterId, Error, ErrorKind, NodeId, Position, Space, limits, record_name,
@@ -115,29 +115,7 @@ impl Node {
         request: S::Request,
         options: CallOptions,
     ) -> Call<S::Response> {
-        slipring_requests::call(&self.running.requests, service, (bucket, key), request, options)
-    }
-
-    /// As [`Self::call_shared`]. `ttl_start_ms` is the time to which a TTL was added for the deadline in the request. A strong
-    /// bucket counts that TTL on the clock of its shard, so that no wrong clock shortens it.
-    ///
-    /// # Errors
-    /// Those of [`Self::call`].
-    pub async fn call_with_ttl<S: Service>(
-        &self,
-        service: &'static S,
-        bucket: BucketId,
-        key: Bytes,
-        request: S::Request,
-        options: CallOptions,
-        ttl_start_ms: Option<u64>,
-    ) -> Result<S::Response, Error> {
-        match ttl_start_ms.filter(|_| self.running.requests.is_strong(bucket)) {
-            Some(start_ms) => {
-                self.transaction(bucket).with(options).run_with_ttl(service, key, request, start_ms).await
-            }
-            None => self.call_shared(service, bucket, key, request, options).await,
-        }
+        slipring_requests::call(&self.running.requests, service, bucket, &key, request, &options, None)
     }
 
     /// Begins a transaction on keys of a bucket with one hash tag, or on keys of one shard of a strong bucket.
@@ -439,12 +417,6 @@ impl Node {
         self.running.requests.is_load_high()
     }
 
-    /// The memory budget of this node. [`Node::client_memory`] is one of its pools.
-    #[must_use]
-    pub fn memory_budget(&self) -> &MemoryBudget {
-        &self.running.requests.clients.budget
-    }
-
     /// The memory for requests of clients in flight.
     #[must_use]
     pub fn client_memory(&self) -> &ClientMemory {
@@ -558,8 +530,12 @@ impl Node {
         peering.tasks.stop();
         shards.stop();
         peering.transport().shutdown();
-        view.buckets().for_each(|bucket| local.stores.keep_count(&bucket.bucket));
-        match local.stores.disk.sync() {
+        let checkpoint = local.stores.disk.checkpoint();
+        // A count includes the unlogged writes, so it is valid only once they are durable.
+        if checkpoint.is_ok() {
+            view.buckets().for_each(|bucket| local.stores.keep_count(&bucket.bucket));
+        }
+        match checkpoint {
             Err(error) if error.passes() => {
                 tracing::warn!(%error, "the operating system has the last writes, but they are not forced to disk");
                 Ok(())

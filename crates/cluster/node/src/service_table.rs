@@ -265,10 +265,10 @@ impl<S: Service> Runner for Bound<S> {
             }
             (None, Some(RedisTurn { turn, arrival, position })) => {
                 let address = Address { arrival, bucket, key, position, options };
-                turn.call_with_ttl(service, address, request, call.ttl_start_ms(), finish)
+                slipring_requests::call_in_turn(turn, service, address, request, call.ttl_start_ms(), finish)
             }
             (None, None) => Delivery::of(
-                slipring_requests::call_with_ttl(
+                slipring_requests::call(
                     requests,
                     service,
                     bucket,
@@ -305,7 +305,7 @@ fn fail<R: Send + 'static>(kind: ErrorKind, message: String) -> Answer<R> {
 fn call_json<S: Service>(
     requests: &Arc<Requests>,
     service: &'static S,
-    at: (BucketId, Bytes),
+    (bucket, key): (BucketId, Bytes),
     (request, options): (&[u8], CallOptions),
 ) -> Answer<Bytes> {
     let request = match serde_json::from_slice(request) {
@@ -316,7 +316,7 @@ fn call_json<S: Service>(
             return fail(ErrorKind::Invalid, message);
         }
     };
-    let call = slipring_requests::call(requests, service, at, request, options);
+    let call = slipring_requests::call(requests, service, bucket, &key, request, &options, None);
     Box::pin(async move {
         let response = call.await?;
         let json = serde_json::to_vec(&response).map_err(|error| {

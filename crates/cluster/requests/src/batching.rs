@@ -3,21 +3,16 @@
 //! A **turn** collects the requests of one read from a client, or of one frame of a peer (`peer`).
 //! Connections that are ready at the same time share a turn (`shared`, `prefetch`). Requests of a turn with the same
 //! coordinator and replicas become a **batch** (`forming`, `start`), and their answers return through a `mailbox`.
-//! `read`, `write` and `forward` drive a `batch` in flight, and `replica` answers it on the other nodes.
+//! `replica` answers a shared batch on the other nodes.
 //!
-//! Invariant: batching changes no outcome. If copies differ or the layout changes, a request leaves its batch and goes on alone.
+//! Invariant: batching changes no outcome. If copies differ or the layout changes, a request goes on in a batch of its own.
 
-pub(crate) mod batch;
 pub(crate) mod forming;
-mod forward;
 pub(crate) mod list;
 pub(crate) mod mailbox;
-pub(crate) mod members;
 pub(crate) mod peer;
 mod prefetch;
-pub(crate) mod read;
-mod read_set;
+pub(crate) mod read_set;
 mod replica;
 pub(crate) mod shared;
 pub(crate) mod start;
-pub(crate) mod write;

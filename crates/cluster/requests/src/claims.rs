@@ -16,8 +16,9 @@ use slipring_replica::View;
 use slipring_tasks::Boxed;
 use slipring_wire::{Claim, Reply, Request};
 
+use crate::batch::Batch;
 use crate::copies::unknown_layout;
-use crate::in_flight::{Entry, Nodes, Work};
+use crate::in_flight::Entry;
 use crate::requests::Requests;
 use crate::target::Target;
 use crate::tenures::{Admission, ClaimId, End, Parked, Round, Tenure, Verdict};
@@ -42,49 +43,59 @@ enum Vote {
 }
 
 impl Requests {
-    /// Gives a write the tenure of its partition. Returns `None` if the write is parked until this node has the tenure.
-    pub(crate) fn with_tenure(self: &Arc<Self>, target: Target<'_>, mut work: Work) -> Option<Work> {
-        if work.tenure.is_some() || !work.needs_tenure() || self.tenures.is_uncontested(target.place) {
-            return Some(work);
+    /// Gives writes the tenures of their partitions. Returns `false` if this node lacks one that they need.
+    #[inline]
+    pub(crate) fn try_tenures(&self, target: Target<'_>, batch: &mut Batch) -> bool {
+        if batch.tenures.is_empty()
+            && batch.params.needs_tenure()
+            && !self.tenures.is_uncontested(target.place)
+        {
+            let Some(held) = self.tenures.held(batch.params.bucket, &batch.positions) else { return false };
+            batch.tenures = held;
         }
-        let params = work.params;
-        let position = work.position;
-        if let Some(mut held) = self.tenures.held(params.bucket, &[position]) {
-            work.tenure = held.pop();
-            return Some(work);
+        true
+    }
+
+    /// Parks writes until this node has their tenures, and coordinates them then.
+    pub(crate) fn wait_for_tenure(self: &Arc<Self>, target: Target<'_>, batch: Batch) {
+        // Each partition has its own claim.
+        if batch.is_shared {
+            return self.submit(batch, &[], None);
         }
-        let id = self.in_flight.insert(Entry::Parked(work), params.deadline);
-        match self.tenures.admit(params.bucket, Parked { id, position }) {
-            Admission::Admitted(tenure) => return Some(Work { tenure: Some(tenure), ..self.unpark(id)? }),
+        let params = batch.params;
+        let id = self.in_flight.insert(1, Entry::Parked(Box::new(batch)), params.deadline);
+        let parked = || Parked { id, position: target.position };
+        match self.tenures.admit(params.bucket, parked()) {
+            Admission::Admitted(tenure) => self.start_parked(parked(), &tenure),
             Admission::MustClaim(claim) => self.start_claim(claim),
             Admission::Parked => {}
         }
-        None
     }
 
     /// Removes a parked write. Returns `None` if its deadline has ended it.
-    fn unpark(&self, id: u64) -> Option<Work> {
-        let Entry::Parked(work) = self.in_flight.remove(id)? else { return None };
-        Some(work)
+    fn unpark(&self, id: u64) -> Option<Batch> {
+        let Entry::Parked(batch) = self.in_flight.remove(id)? else { return None };
+        Some(*batch)
     }
 
     /// Rejects a parked write.
     pub(crate) fn reject_parked(&self, id: u64) {
-        if let Some(work) = self.unpark(id) {
+        if let Some(batch) = self.unpark(id) {
             let message = "the coordinator of the key is changing; nothing was done, try again";
-            self.answer(work.operation, Err(Error::unavailable(message)));
+            self.answer(batch, Err(Error::unavailable(message)));
         }
     }
 
     fn start_parked(self: &Arc<Self>, write: Parked, tenure: &Arc<Tenure>) {
-        let Some(work) = self.unpark(write.id) else { return };
+        let Some(mut batch) = self.unpark(write.id) else { return };
         let view = self.local.view();
-        match Target::of(&view, work.params.bucket, work.position) {
+        match Target::of(&view, batch.params.bucket, batch.position()) {
             // A new choice of the coordinator could return the write to a replica that has already refused it.
             Ok(target) if target.place.mine.is_some() && self.local.peering.may_serve() => {
-                self.coordinate(target, Work { tenure: Some(Arc::clone(tenure)), ..work });
+                batch.tenures.push(Arc::clone(tenure));
+                self.coordinate(target, batch);
             }
-            _ => self.submit(work, Nodes::new(), None),
+            _ => self.submit(batch, &[], None),
         }
     }
 

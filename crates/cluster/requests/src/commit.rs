@@ -10,9 +10,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use slipring_model::{Error, ErrorKind, Moment, Position};
 
-use crate::admission::{Lookup, check_places};
+use crate::admission::Lookup;
 use crate::call::CallOptions;
 use crate::operation::{Channel, Operation, Recipient, Steps};
+use crate::protocol::Protocol;
 use crate::requests::Requests;
 use crate::requests::strong::Conditions;
 use crate::target::Target;
@@ -76,11 +77,10 @@ impl Committers {
     }
 
     #[inline(always)]
-    pub(crate) fn of(&mut self, target: Target<'_>) -> Route<'_> {
-        if target.bucket.bucket.spec.is_strong() {
-            Route::Raft(&mut self.raft)
-        } else {
-            Route::Quorum(&mut self.quorum)
+    pub(crate) fn of(&mut self, protocol: Protocol) -> Route<'_> {
+        match protocol {
+            Protocol::Quorum => Route::Quorum(&mut self.quorum),
+            Protocol::Raft { .. } => Route::Raft(&mut self.raft),
         }
     }
 
@@ -124,7 +124,7 @@ impl TransactionBody {
 
     /// Checks the number and the places of its keys.
     fn check_keys(&self, target: Target<'_>, most: usize) -> Result<(), Error> {
-        check_places(target, self.names().map(|name| Position::of(name)))?;
+        Protocol::of(target.bucket).check_places(self.names().map(|name| Position::of(name)))?;
         if self.names().count() > most {
             let message = format!("a transaction has at most {most} requests; nothing was done");
             return Err(Error::new(ErrorKind::Invalid, message));

@@ -8,8 +8,6 @@ use slipring_replica::stored;
 use slipring_replication::WriteInput;
 use slipring_wire::Reply;
 
-use crate::batching::write;
-use crate::in_flight::Entry;
 use crate::requests::Requests;
 
 /// Syncs as soon as a client waits, and at least once per interval while there are new writes.
@@ -21,9 +19,6 @@ pub(crate) async fn sync(requests: Arc<Requests>, interval: Duration) {
             Ok(()) => {
                 for (from, id) in synced.requests {
                     match from == requests.local.me {
-                        true if requests.batches.issues(id) => {
-                            write::drive(&requests, id, WriteInput::Persisted)
-                        }
                         true => requests.drive_write(id, WriteInput::Persisted),
                         false => requests.local.peering.answer(from, id, Reply::Stored),
                     }
@@ -55,20 +50,18 @@ fn sync_failed(requests: &Arc<Requests>, waiting: Vec<(NodeId, u64)>, error: &sl
             local.peering.answer(from, id, stored(error.clone()).into());
             continue;
         }
-        let singles = if requests.batches.issues(id) { write::split(requests, id) } else { vec![id] };
-        singles.into_iter().for_each(|id| give_up(requests, id, &reason));
+        match requests.split_write(id) {
+            Some(rows) => rows.iter().for_each(|row| give_up(requests, row.id, &reason)),
+            None => give_up(requests, id, &reason),
+        }
     }
 }
 
 /// Ends a write that this node coordinates, because its sync has failed.
 fn give_up(requests: &Arc<Requests>, id: u64, reason: &str) {
-    let operation = requests.in_flight.with(id, |entry| match entry {
-        Entry::Write(write) => (write.operation.take(), false),
-        _ => (None, false),
-    });
-    if let Some((Some(operation), _)) = operation {
+    if let Some(batch) = requests.with_write(id, |write, _| write.batch.take()).flatten() {
         let message = format!("{reason}; this write may be kept or lost");
-        requests.answer(operation, Err(Error::new(ErrorKind::OutcomeUnknown, message)));
+        requests.answer(batch, Err(Error::new(ErrorKind::OutcomeUnknown, message)));
     }
     requests.drive_write(id, WriteInput::DeadlinePassed);
 }

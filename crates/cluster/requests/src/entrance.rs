@@ -11,7 +11,8 @@ use slipring_replica::Refusal;
 use slipring_service::{Access, Cells, Context, Service};
 use tokio::sync::oneshot;
 
-use crate::admission::{Lookup, admit, name_of, runs_only_in_shards};
+use crate::admission::{Lookup, admit, name_of};
+use crate::batch::Batch;
 use crate::batching::list::Kind;
 use crate::batching::mailbox::{Delivery, Letter, Mailbox};
 use crate::call::{Call, CallOptions, Pending};
@@ -21,6 +22,7 @@ use crate::local_node::arrival::Arrival;
 use crate::operation::events::events_of;
 use crate::operation::{Channel, Client, Recipient, Typed};
 use crate::permission::check_caller;
+use crate::protocol::{Protocol, runs_only_in_shards};
 use crate::requests::Requests;
 use crate::target::Target;
 
@@ -84,7 +86,10 @@ where
 
     #[inline(always)]
     fn now(self, result: Result<R, Error>) -> Delivery<T> {
-        Delivery::Ready(result.and_then(self.convert))
+        match result {
+            Ok(response) => Delivery::Ready((self.convert)(response)),
+            Err(error) => Delivery::Ready(Err(error)),
+        }
     }
 
     #[inline(always)]
@@ -97,18 +102,8 @@ where
 /// Runs one request of a service on a key of a bucket.
 ///
 /// The answer is ready at once if this node alone can answer. Otherwise the request continues even if the call is dropped.
+/// With `ttl_start_ms`, the expiry time in the request is a TTL added to that time.
 pub fn call<S: Service>(
-    requests: &Arc<Requests>,
-    service: &'static S,
-    (bucket, key): (BucketId, Bytes),
-    request: S::Request,
-    options: CallOptions,
-) -> Call<S::Response> {
-    call_with_ttl(requests, service, bucket, &key, request, &options, None)
-}
-
-/// As [`call`]. With `ttl_start_ms`, the expiry time in the request is a TTL added to that time.
-pub fn call_with_ttl<S: Service>(
     requests: &Arc<Requests>,
     service: &'static S,
     bucket: BucketId,
@@ -148,28 +143,30 @@ pub(crate) fn enter<S: Service, C: ReplyTo<S::Response>>(
     ttl_start_ms: Option<u64>,
     reply: C,
 ) -> C::Answer {
-    if let Err(error) = check_caller(service, bucket, key, &request) {
+    let borrowed: &S::Request = &request;
+    if let Err(error) = check_caller(service, bucket, key, borrowed) {
         return reply.now(Err(error));
     }
-    requests.hot_keys.note(service, (bucket, key), &request);
+    requests.hot_keys.note(service, (bucket, key), borrowed);
     let escaped = position.is_none().then(|| name_of(key.clone()));
     let name = escaped.as_ref().unwrap_or(key);
     let target = match Target::of(&arrival.view, bucket, position.unwrap_or_else(|| Position::of(name))) {
         Ok(target) => target,
         Err(error) => return reply.now(Err(error)),
     };
-    let lookup = match admit(requests, target, service, name, &request, options) {
+    let protocol = Protocol::of(target.bucket);
+    let lookup = match admit(requests, target, protocol, service, name, borrowed, options) {
         Ok(lookup) => lookup,
         Err(error) => return reply.now(Err(error)),
     };
     let admitted = || Admitted { requests, target, options, began: arrival.now };
-    let mut route = committers.of(target);
+    let mut route = committers.of(protocol);
     // A request on one header needs no box: it is built in the array of its batch, or runs on the only copy at once.
     if const { !runs_only_in_shards::<S>() && !S::IS_ON_DEMAND }
         && lookup == Lookup::Header
         && let Route::Quorum(quorum) = &mut route
     {
-        let access = service.access(&request);
+        let access = service.access(borrowed);
         if quorum.gains_from_batch(target, access == Access::BlindWrite) {
             let params = requests.params(bucket, access, options, arrival.now);
             if let Some(list) = quorum.join(admitted(), params, Kind::of::<Typed<S, C::Recipient>>()) {
@@ -184,12 +181,23 @@ pub(crate) fn enter<S: Service, C: ReplyTo<S::Response>>(
             quorum.start(requests);
         }
         let mut response = None;
-        if let Err(error) = requests.try_alone(target, arrival, service, name, &request, &mut response) {
+        let is_alone = requests.can_answer_now(target, access);
+        if is_alone
+            && let Err(error) =
+                requests.try_alone(target, arrival, service, name, borrowed, access, &mut response)
+        {
             return reply.now(Err(error));
         }
         if let Some(response) = response {
             return reply.now(Ok(response));
         }
+        let waiting = requests.accept(is_alone);
+        let (recipient, answer) = reply.later();
+        let client = Some(Client::Here(recipient));
+        let operation = Typed::new(service, name.clone(), request.into_owned(), client, Some(waiting));
+        let params = requests.params(bucket, access, options, arrival.now);
+        requests.submit(Batch::of(params, target.position, operation), &[], None);
+        return answer;
     }
     let (recipient, answer) = reply.later();
     let operation =
@@ -199,10 +207,11 @@ pub(crate) fn enter<S: Service, C: ReplyTo<S::Response>>(
 }
 
 impl Requests {
-    /// Runs a request if this node alone can answer it now. Only then it stores the response.
+    /// Runs a request on the only copy. It stores no response if the layout has changed.
     ///
     /// The response stays in its place. If the function returned it, each layer below would copy it.
     #[inline(always)]
+    #[expect(clippy::too_many_arguments, reason = "the values are unrelated")]
     fn try_alone<S: Service>(
         &self,
         target: Target<'_>,
@@ -210,12 +219,9 @@ impl Requests {
         service: &'static S,
         key: &Bytes,
         request: &S::Request,
+        access: Access,
         answer: &mut Option<S::Response>,
     ) -> Result<(), Error> {
-        let access = service.access(request);
-        if !self.can_answer_now(target, access) {
-            return Ok(());
-        }
         let mut events = None;
         let mut held = None;
         let mut run = |context: &Context, cells: &mut Cells<'_>| {
@@ -252,7 +258,9 @@ impl Requests {
             }
         }
         // From now on the caller counts the memory of the response.
-        held.transpose()?;
+        if let Some(Err(refusal)) = held {
+            return Err(refusal);
+        }
         if let Some(events) = events {
             self.publish(&events);
         }

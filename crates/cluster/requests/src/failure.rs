@@ -9,6 +9,10 @@ pub(crate) fn unknown_bucket() -> Error {
     Error::unavailable("this node does not know that bucket yet")
 }
 
+pub(crate) fn moving() -> Error {
+    Error::unavailable("the partition is moving; nothing was done, try again")
+}
+
 /// Too few replicas can be reached for a request.
 pub(crate) fn unreachable(reachable: Shortfall) -> Error {
     let Shortfall { held, needed, members, side } = reachable;

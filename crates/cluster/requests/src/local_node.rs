@@ -78,7 +78,7 @@ impl LocalNode {
 
     /// The actor of this node's changes under an assignment.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn actor(&self, bucket: &BucketView, assignment: u64) -> Actor {
         let incarnation = if Mutant::ReuseDots.is_planted() { 0 } else { self.peering.own.incarnation };
         let actor = Actor { assignment, incarnation };
@@ -116,7 +116,7 @@ impl LocalNode {
 
     /// The least room on the replicas that a write needs, if it uses those with the most room.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn room_of_others(&self, spec: &BucketSpec, needed: impl FnOnce() -> Quorums) -> Room {
         let (peering, rooms) = (&self.peering, &self.peering.rooms);
         if rooms.are_ample() || spec.on_full() == OnFull::Evict {

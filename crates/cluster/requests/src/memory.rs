@@ -23,7 +23,7 @@ pub(crate) struct ChangeMemory<'r> {
 
 impl ChangeMemory<'_> {
     /// Adds the changes of one request, or withdraws them.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn add(&self, cells: &mut Cells<'_>) -> Result<(), Error> {
         // Beyond this limit, a transaction fails, or has replaced its own changes.
         self.bytes.set(limits::TRANSACTION_BYTES_MAX.min(self.bytes.get() + cells.written_bytes()));

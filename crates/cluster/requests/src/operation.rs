@@ -26,6 +26,9 @@ use slipring_clients::{ClientMemory, Held, counted};
 /// Most encoded requests and responses fit into so many bytes.
 const USUAL_BYTES: usize = 128;
 
+const NO_ROOM_FOR_ANSWER: &str =
+    "the request was run, but clients have too many bytes in flight for its answer";
+
 /// The client of a request.
 pub(crate) enum Client<C> {
     /// A client of this node.
@@ -114,7 +117,9 @@ pub(crate) trait Operation: Send + Sync {
     }
 
     /// Runs the service on a cell and stores the response. It may run again, and then the last response counts.
-    fn run(&mut self, context: &Context, cells: &mut Cells<'_>);
+    ///
+    /// A transaction does nothing here, because each of its steps runs on cells of its own.
+    fn run(&mut self, _context: &Context, _cells: &mut Cells<'_>) {}
 
     /// Whether it finds its keys while it runs.
     fn is_on_demand(&self) -> bool {
@@ -125,6 +130,9 @@ pub(crate) trait Operation: Send + Sync {
     fn run_on_demand(&mut self, _keys: &Keyspace<'_>) -> Result<usize, Error> {
         Ok(0)
     }
+
+    /// Makes its response count from the first byte, because it is one of very many.
+    fn count_small_response(&mut self) {}
 
     /// Holds memory for the response of the last run, until the client takes it.
     fn hold_response(&mut self, _memory: &ClientMemory) -> Result<(), Error> {
@@ -160,10 +168,12 @@ pub(crate) trait Operation: Send + Sync {
     }
 
     /// Notes the events of the last run. `cells` has its changes.
-    fn note_events(&mut self, bucket: BucketId, cells: &mut Cells<'_>);
+    fn note_events(&mut self, _bucket: BucketId, _cells: &mut Cells<'_>) {}
 
     /// Takes the events that were noted.
-    fn take_events(&mut self) -> Events;
+    fn take_events(&mut self) -> Events {
+        Events::new()
+    }
 
     /// Appends the encoded request, for its coordinator.
     fn encode(&self, bytes: &mut Vec<u8>) -> Result<(), Error>;
@@ -186,6 +196,7 @@ pub(crate) struct Typed<S: Service, C = Channel<<S as Service>::Response>> {
     response: Option<S::Response>,
     /// The memory of a large response that was made on this node.
     held: Option<Held>,
+    counts_small_response: bool,
     events: Events,
     /// Taken with the answer. A step of a forwarded transaction or job has none.
     client: Option<Client<C>>,
@@ -211,6 +222,7 @@ impl<S: Service, C> Typed<S, C> {
             request,
             response: None,
             held: None,
+            counts_small_response: false,
             events: Events::new(),
             client,
             found: None,
@@ -218,6 +230,13 @@ impl<S: Service, C> Typed<S, C> {
             is_too_short: false,
             _waiting: waiting,
         }
+    }
+
+    /// The bytes of a response that count in the memory of clients.
+    #[inline]
+    fn counted_bytes(&self, response: &S::Response) -> usize {
+        let bytes = self.service.response_bytes(response);
+        if self.counts_small_response { bytes } else { counted(bytes) }
     }
 }
 
@@ -235,24 +254,12 @@ pub(crate) fn after_run(error: Error, is_read: bool) -> Error {
     Error::new(ErrorKind::OutcomeUnknown, format!("the request was run, but {}", error.message))
 }
 
-/// Holds memory for a response until the client takes it. Small responses need none.
+/// Holds memory for the copy of a cell. A small one needs none.
 #[inline]
-fn hold(response_bytes: usize, is_read: bool, memory: &ClientMemory) -> Result<Option<Held>, Error> {
-    let bytes = counted(response_bytes);
-    if bytes == 0 {
-        return Ok(None);
-    }
-    let message = "the request was run, but clients have too many bytes in flight for its answer";
-    let refused = |refusal| if is_read { refusal } else { Error::new(ErrorKind::OutcomeUnknown, message) };
-    memory.hold(bytes).map(Some).map_err(refused)
-}
-
-/// A response with its memory, or an error, as an answer.
-#[inline]
-fn answer_of<R>(answer: Result<(R, Option<Held>), Error>) -> Answer<R> {
-    match answer {
-        Ok((response, held)) => (Ok(response), held),
-        Err(error) => (Err(error), None),
+pub(crate) fn hold(bytes: usize, memory: &ClientMemory) -> Result<Option<Held>, Error> {
+    match counted(bytes) {
+        0 => Ok(None),
+        bytes => memory.hold(bytes).map(Some),
     }
 }
 
@@ -362,10 +369,14 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
         Ok(self.service.response_bytes(self.response.insert(response)))
     }
 
+    fn count_small_response(&mut self) {
+        self.counts_small_response = true;
+    }
+
+    #[inline]
     fn hold_response(&mut self, memory: &ClientMemory) -> Result<(), Error> {
         self.held = None;
-        let bytes =
-            self.response.as_ref().map_or(0, |response| counted(self.service.response_bytes(response)));
+        let bytes = self.response.as_ref().map_or(0, |response| self.counted_bytes(response));
         if bytes > 0 {
             self.held = Some(memory.hold(bytes).inspect_err(|_| self.response = None)?);
         }
@@ -431,16 +442,18 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
                 );
             }
             Some(Client::Here(client)) => {
-                let response = self.response.take();
-                let held = self.held.take();
-                client.receive(answer_of(result.and_then(|()| {
-                    let response = response.expect("a request that succeeds has a response");
-                    if held.is_some() {
-                        return Ok((response, held));
-                    }
-                    hold(self.service.response_bytes(&response), self.is_read(), memory)
-                        .map(|held| (response, held))
-                })));
+                if let Err(error) = result {
+                    self.drop_response();
+                    return client.receive((Err(error), None));
+                }
+                if self.held.is_none()
+                    && let Err(refusal) = self.hold_response(memory)
+                {
+                    let unknown = Error::new(ErrorKind::OutcomeUnknown, NO_ROOM_FOR_ANSWER);
+                    return client.receive((Err(if self.is_read() { refusal } else { unknown }), None));
+                }
+                let response = self.response.take().expect("a request that succeeds has a response");
+                client.receive((Ok(response), self.held.take()));
             }
             None => {}
         }

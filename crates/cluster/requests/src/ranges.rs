@@ -19,6 +19,7 @@ use slipring_wire::{RangeRequest, Reply};
 
 use crate::failure::unknown_bucket;
 use crate::local_node::LocalNode;
+use crate::protocol::Protocol;
 use crate::requests::HintSink;
 
 pub use count::Counted;
@@ -64,26 +65,13 @@ impl Ranges {
 
     /// The node that answers for a position: the first healthy replica, or the leader of a shard.
     fn source(&self, view: &View, bucket: BucketId, at: Position) -> Result<NodeId, Error> {
-        let (LocalNode { me, peering, .. }, (known, place)) = (&self.local, place_of(view, bucket, at)?);
-        if known.bucket.spec.is_strong() {
-            return self
-                .shards
-                .leader(bucket, at)
-                .ok_or_else(|| Error::unavailable("a shard has no leader; try again"));
-        }
-        if place.is_held_by(*me) && peering.may_serve() {
-            return Ok(*me);
-        }
-        let healthy = place.replicas.iter().copied().find(|node| node != me && peering.is_reachable(*node));
-        healthy.ok_or_else(|| Error::unavailable("no replica of a partition can be reached; try again"))
+        let (known, place) = place_of(view, bucket, at)?;
+        Protocol::of(known).source(&self.local, place, || self.shards.leader(bucket, at))
     }
 
-    /// Whether this node has all records at a position.
+    /// Whether this node has all records at a position, and may serve them.
     fn is_whole(&self, view: &View, bucket: BucketId, at: Position) -> bool {
-        view.place(bucket, at).is_some_and(|(known, place)| match known.bucket.spec.is_strong() {
-            true => self.shards.leader(bucket, at) == Some(self.local.me),
-            false => place.is_held_by(self.local.me),
-        })
+        self.source(view, bucket, at) == Ok(self.local.me)
     }
 }
 

@@ -1,112 +1,138 @@
 //! Reads that this node coordinates, including the quorum read before a change.
+//!
+//! One machine asks the replicas for a whole batch. It can repair only one key, so for a shared batch it merely counts the
+//! answers, and `digests` compares them.
+
+mod digests;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use slipring_model::{BucketId, Error, Mutant, NodeId, Position};
+use slipring_model::{BucketId, Error, ErrorKind, Mutant, NodeId, Position};
 use slipring_replica::{Refusal, damaged, is_damage, transaction};
 use slipring_replication::{Quorums, ReadCoordinator, ReadEffect, ReadInput, ReadOutcome};
-use slipring_service::{Access, digest_of};
+use slipring_service::{Access, Scope, digest_of};
 use slipring_transport::SendError;
-use slipring_wire::{Digest, Fetch, Message, Request, Store};
+use slipring_wire::{Digest, Fetch, Message, Reply, Request, Store};
 
+use crate::batch::Batch;
 use crate::failure::{overloaded, too_few, unreachable};
-use crate::in_flight::{Entry, Nodes, Work, note_asked};
+use crate::in_flight::{CellDigest, Entry, Nodes, ReadEntry, add_missing};
+use crate::operation::hold;
 use crate::requests::Requests;
 use crate::target::Target;
-use slipring_clients::counted;
+
+/// The largest read quorum of a shared batch, which compares its digests with those of one other replica.
+pub(crate) const SHARED_QUORUM_MAX: u8 = 2;
 
 impl Requests {
-    /// Coordinates a request on this node.
-    pub(crate) fn coordinate(self: &Arc<Self>, target: Target<'_>, work: Work) {
+    /// Coordinates requests with the replicas of `target`.
+    pub(crate) fn coordinate(self: &Arc<Self>, target: Target<'_>, mut batch: Batch) {
         // The tenure comes before the quorum read, so that the read sees every write of the previous coordinator.
-        let Some(mut work) = self.with_tenure(target, work) else { return };
-        if let Some(trace) = &mut work.trace {
+        if !self.try_tenures(target, &mut batch) {
+            return self.wait_for_tenure(target, batch);
+        }
+        if let Some(trace) = &mut batch.trace {
             trace.coordinate(&self.local.traces);
         }
-        let peering = &self.local.peering;
-        let reads = target.place.read_quorums(work.read_acks);
-        let only_reads = work.params.is_read;
-        let writes = (!only_reads).then(|| target.place.write_quorums(work.write_acks));
-        let needs_read = only_reads || work.params.access == Access::ReadModifyWrite;
-        let needed = [needs_read.then_some(&reads), writes.as_ref()];
-        // This check comes before any change here. If a replica is overloaded later, the outcome of the write is
-        // unknown.
-        let is_up = |node| peering.is_reachable(node);
-        let is_free = |node| is_up(node) && peering.takes_more(node);
-        let lacks = |holds: &dyn Fn(NodeId) -> bool| {
-            needed.into_iter().flatten().find(|quorums| !quorums.is_met(holds))
-        };
-        if let Some(busy) = lacks(&is_free) {
-            let error = match lacks(&is_up) {
-                Some(lacking) => unreachable(lacking.shortfall(is_up)),
-                None => overloaded(busy.shortfall(is_free)),
-            };
-            return self.answer(work.operation, Err(error));
+        if batch.is_shared {
+            self.metrics.count_batch(batch.len());
         }
-        if let Some(work) = self.compare_first(target, work) {
-            self.read_and_write(target, work);
+        if batch.params.access == Access::BlindWrite {
+            return self.write(target, batch);
+        }
+        // Without a quorum, or with keys that differ, its requests come here again one by one.
+        if batch.is_shared {
+            return self.read(target, batch);
+        }
+        let reads = target.place.read_quorums(batch.params.read_acks);
+        let writes = target.place.write_quorums(batch.params.write_acks);
+        let needed: &[_] = if batch.params.is_read { &[&reads] } else { &[&reads, &writes] };
+        if let Err(error) = self.check_quorums(needed) {
+            return self.answer(batch, Err(error));
+        }
+        if let Some(batch) = self.compare_first(target, batch) {
+            self.read(target, batch);
         }
     }
 
-    /// Runs a request, after a read from a quorum if it needs one.
-    pub(crate) fn read_and_write(self: &Arc<Self>, target: Target<'_>, work: Work) {
-        let reads = target.place.read_quorums(work.read_acks);
-        let is_enough_alone = reads.is_met(|node| node == self.local.me);
-        if work.params.access == Access::BlindWrite
-            || is_enough_alone && work.params.access == Access::ReadModifyWrite
-        {
-            return self.write(target, work);
-        }
-        self.read(target, work, (reads, is_enough_alone));
+    /// Checks that enough replicas take messages. This comes before any change here. If a replica is overloaded later, the
+    /// outcome of a write is unknown.
+    pub(crate) fn check_quorums(&self, needed: &[&Quorums]) -> Result<(), Error> {
+        let is_up = |node| self.local.peering.is_reachable(node);
+        let is_free = |node| is_up(node) && self.local.peering.takes_more(node);
+        let Some(busy) = needed.iter().find(|quorums| !quorums.is_met(is_free)) else { return Ok(()) };
+        Err(match needed.iter().find(|quorums| !quorums.is_met(is_up)) {
+            Some(lacking) => unreachable(lacking.shortfall(is_up)),
+            None => overloaded(busy.shortfall(is_free)),
+        })
     }
 
-    fn read(
-        self: &Arc<Self>,
-        target: Target<'_>,
-        mut work: Work,
-        (needed, is_enough_alone): (Quorums, bool),
-    ) {
+    /// Runs requests after a read from a quorum.
+    pub(crate) fn read(self: &Arc<Self>, target: Target<'_>, mut batch: Batch) {
         let Target { view, bucket, place, position } = target;
-        let (me, peering) = (self.local.me, &self.local.peering);
-        if !place.is_held_by(me) && bucket.bucket.is_closed(position.partition(view.bits)) {
-            let reason = Error::unavailable("this node is still removing an earlier copy of the key");
-            return self.pass_on(work, &reason);
-        }
-        let copy = transaction::copy(&bucket.bucket, position, work.operation.key(), &work.operation.scope());
-        let own = copy.and_then(|own| {
-            let digest = own.as_deref().map(digest_of);
-            Ok((own, digest.transpose().map_err(damaged)?))
-        });
-        let (own, digest) = match own {
-            Ok(own) => own,
-            Err(error) if is_damage(&error) => return self.pass_on(work, &error),
-            Err(error) => return self.answer(work.operation, Err(error)),
-        };
-        if is_enough_alone && !self.still_holds(view.epoch(), (work.params.bucket, position)) {
-            return self.submit_again(work, view.epoch());
-        }
-        if is_enough_alone {
-            let result = self.execute_on(target, own.as_deref(), work.operation.as_mut());
-            return self.answer(work.operation, result);
-        }
-        work.held = None;
-        let bytes = counted(own.as_ref().map_or(0, Bytes::len));
-        if bytes > 0 {
-            match self.clients.memory.hold(bytes) {
-                Ok(held) => work.held = Some(held),
-                Err(refusal) => return self.answer(work.operation, Err(refusal)),
+        let me = self.local.me;
+        let params = batch.params;
+        let epoch = view.epoch();
+        let needed = place.read_quorums(params.read_acks);
+        let is_enough_alone = needed.is_met(|node| node == me);
+        if is_enough_alone && params.access != Access::Read {
+            if batch.is_shared && params.is_transaction && place.alone().is_none() {
+                digests::widen(self, target, &mut batch);
             }
+            return self.write(target, batch);
         }
-        let mut others: Nodes = place.others(me).collect();
-        others.sort_by_key(|node| !peering.is_reachable(*node));
-        let machine =
-            Box::new(ReadCoordinator::new(me, needed, own.zip(digest), others).above(place.floors.seen));
-        let deadline = work.params.deadline;
-        let entry = Entry::Read { machine, work, epoch: view.epoch(), asked: Nodes::new() };
-        let id = self.in_flight.insert(entry, deadline);
+        let mut own = None;
+        let mut own_digests = Vec::new();
+        let question = if batch.is_shared {
+            if is_enough_alone {
+                return digests::answer(self, target, batch, epoch, None);
+            }
+            digests::question(self, target, &mut batch, &mut own_digests)
+        } else {
+            if !place.is_held_by(me) && bucket.bucket.is_closed(position.partition(view.bits)) {
+                let reason = Error::unavailable("this node is still removing an earlier copy of the key");
+                return self.pass_on(batch, &reason);
+            }
+            let key = batch.only().key().clone();
+            let more = batch.only().scope();
+            own = match own_copy(target, &key, &more) {
+                Ok(own) => own,
+                Err(error) if is_damage(&error) => return self.pass_on(batch, &error),
+                Err(error) => return self.answer(batch, Err(error)),
+            };
+            if is_enough_alone && !self.still_holds(epoch, (params.bucket, position)) {
+                return self.submit_again(batch, epoch);
+            }
+            if is_enough_alone {
+                return self.answer_from(target, own.map(|(cell, _)| cell), batch);
+            }
+            Request::Digest(Digest { bucket: params.bucket, epoch, key, more })
+        };
+        let _held = match hold(own.as_ref().map_or(0, |(cell, _)| cell.len()), &self.clients.memory) {
+            Ok(held) => held,
+            Err(refusal) => return self.answer(batch, Err(refusal)),
+        };
+        let mut others: Nodes =
+            place.others(me).filter(|node| self.local.peering.is_reachable(*node)).collect();
+        // A shared batch has not checked its quorum, so it must not wait for a replica that is away.
+        if !batch.is_shared {
+            add_missing(&mut others, place.others(me));
+        }
+        let count = batch.len();
+        let read = Box::new(ReadEntry {
+            machine: ReadCoordinator::new(me, needed, own, others).above(place.floors.seen),
+            batch,
+            epoch,
+            question,
+            asked: Nodes::new(),
+            own_digests,
+            is_overloaded: false,
+            _held,
+        });
+        let id = self.in_flight.insert(count, Entry::Read(read), params.deadline);
         self.in_flight.arm_hedge(id, self.local.now().after(self.local.timeouts.hedge));
-        self.drive_read(id, ReadInput::Started);
+        self.drive_read(id, ReadInput::Started, None);
     }
 
     /// Whether this node's copy of a key is still valid for the layout `epoch`. A read of the copy counts only if it
@@ -116,61 +142,100 @@ impl Requests {
         now.place(bucket, position).is_some_and(|(_, place)| place.still_counts(epoch))
     }
 
-    /// Passes one input to a read in flight and carries out its effects.
-    pub(crate) fn drive_read(self: &Arc<Self>, id: u64, input: ReadInput) {
-        let mut inputs = vec![input];
-        while let Some(input) = inputs.pop() {
-            let mut effects = Vec::new();
-            let handled = self.in_flight.with(id, |entry| {
-                let Entry::Read { machine, work, epoch, asked } = entry else { return (None, false) };
-                machine.handle(input, &mut effects);
-                note_asked(asked, effects.iter().filter_map(ReadEffect::asks));
-                let is_over = matches!(effects.last(), Some(ReadEffect::Settle(_)));
-                let names_keys = effects.iter().any(|effect| !matches!(effect, ReadEffect::Settle(_)));
-                let keys = names_keys.then(|| (work.operation.key().clone(), work.operation.scope()));
-                let trace = work.trace.as_ref().map(|trace| trace.context());
-                (Some((work.params.bucket, keys, (*epoch, trace))), is_over)
-            });
-            let Some((Some((bucket, keys, (epoch, trace))), mut settled)) = handled else { return };
-            for effect in effects {
-                let (key, more) = keys.clone().unwrap_or_default();
-                let (to, request) = match effect {
-                    ReadEffect::Digest { to } => (to, Request::Digest(Digest { bucket, epoch, key, more })),
-                    ReadEffect::Fetch { to } => (to, Request::Fetch(Fetch { bucket, epoch, key, more })),
-                    ReadEffect::Repair { to, cell } => {
-                        self.metrics.read_repairs.inc();
-                        (to, Request::Store(Store { bucket, epoch, key, cell }))
-                    }
-                    ReadEffect::RepairHere { cell } => {
-                        let repaired = self.repair_here(Store { bucket, epoch, key, cell });
-                        // Without this repair, fewer replicas than required hold the answer.
-                        if let Err(refusal) = repaired
-                            && !Mutant::DecideOnStaleCopy.is_planted()
-                            && let Some(Entry::Read { work, .. }) =
-                                settled.take().or_else(|| self.in_flight.remove(id))
-                        {
-                            return match refusal {
-                                Refusal::Stale => {
-                                    self.submit_again(work, self.local.view().epoch_to_wait_for());
-                                }
-                                Refusal::Failed(error) => self.pass_on(work, &error),
-                            };
-                        }
-                        continue;
-                    }
-                    ReadEffect::Settle(outcome) => {
-                        if let Some(Entry::Read { work, .. }) = settled.take() {
-                            self.settle_read(work, outcome, epoch);
-                        }
-                        continue;
-                    }
-                };
-                let message = Message::Request { id, request, trace };
-                if let Err(refusal) = self.local.peering.try_send(to, message) {
-                    self.in_flight.note_overload(id, refusal == SendError::Overloaded);
-                    inputs.push(ReadInput::Failed { from: to });
-                }
+    /// Passes on the reply of a replica that was asked.
+    pub(crate) fn read_replied(self: &Arc<Self>, id: u64, from: NodeId, reply: Reply, is_shared: bool) {
+        let input = match (reply, is_shared) {
+            (Reply::DigestMany(digests), true) => {
+                return self.drive_read(id, ReadInput::Digested { from, digest: None }, Some(&digests));
             }
+            (Reply::Digest(digest), false) => ReadInput::Digested { from, digest },
+            (Reply::Cell(cell), false) => ReadInput::Fetched { from, cell },
+            (Reply::Stored, false) => ReadInput::Repaired { from },
+            (reply @ Reply::Stale { .. }, false) | (reply, true) => {
+                let Some(Entry::Read(read)) = self.in_flight.remove(id) else { return };
+                return match reply {
+                    Reply::Stale { epoch } if !is_shared => self.submit_again(read.batch, epoch),
+                    // The rejection may concern only one of the keys.
+                    _ => self.submit(read.batch, &[], None),
+                };
+            }
+            (refusal, false) => {
+                let is_overloaded = matches!(refusal, Reply::Failed { kind: ErrorKind::Overloaded, .. });
+                return self.read_failed(id, from, is_overloaded);
+            }
+        };
+        self.drive_read(id, input, None);
+    }
+
+    fn read_failed(self: &Arc<Self>, id: u64, from: NodeId, is_overloaded: bool) {
+        self.in_flight.with(id, |entry| match entry {
+            Entry::Read(read) => (read.is_overloaded |= is_overloaded, false),
+            _ => ((), false),
+        });
+        self.drive_read(id, ReadInput::Failed { from }, None);
+    }
+
+    /// Passes one input to a read in flight and carries out its effects. The answer to a shared batch comes with its `digests`.
+    pub(crate) fn drive_read(self: &Arc<Self>, id: u64, input: ReadInput, digests: Option<&[CellDigest]>) {
+        let mut effects = Vec::new();
+        let mut question = None;
+        let handled = self.in_flight.with(id, |entry| {
+            let Entry::Read(read) = entry else { return (None, false) };
+            read.machine.handle(input, &mut effects);
+            add_missing(&mut read.asked, effects.iter().filter_map(ReadEffect::asks));
+            if effects.iter().any(|effect| !matches!(effect, ReadEffect::Settle(_))) {
+                question = Some(read.question.clone());
+            }
+            let trace = read.batch.trace.as_ref().map(|trace| trace.context());
+            (trace, matches!(effects.last(), Some(ReadEffect::Settle(_))))
+        });
+        let Some((trace, mut settled)) = handled else { return };
+        let mut failures = Vec::new();
+        for effect in effects {
+            let (to, request) = match (effect, question.clone()) {
+                (ReadEffect::Digest { to }, Some(question)) => (to, question),
+                (ReadEffect::Fetch { to }, Some(Request::Digest(Digest { bucket, epoch, key, more }))) => {
+                    (to, Request::Fetch(Fetch { bucket, epoch, key, more }))
+                }
+                (
+                    ReadEffect::Repair { to, cell },
+                    Some(Request::Digest(Digest { bucket, epoch, key, .. })),
+                ) => {
+                    self.metrics.read_repairs.inc();
+                    (to, Request::Store(Store { bucket, epoch, key, cell }))
+                }
+                (
+                    ReadEffect::RepairHere { cell },
+                    Some(Request::Digest(Digest { bucket, epoch, key, .. })),
+                ) => {
+                    // Without this repair, fewer replicas than required hold the answer.
+                    if let Err(refusal) = self.repair_here(Store { bucket, epoch, key, cell })
+                        && !Mutant::DecideOnStaleCopy.is_planted()
+                        && let Some(Entry::Read(read)) = settled.take().or_else(|| self.in_flight.remove(id))
+                    {
+                        return match refusal {
+                            Refusal::Stale => {
+                                self.submit_again(read.batch, self.local.view().epoch_to_wait_for())
+                            }
+                            Refusal::Failed(error) => self.pass_on(read.batch, &error),
+                        };
+                    }
+                    continue;
+                }
+                (ReadEffect::Settle(outcome), _) => {
+                    if let Some(Entry::Read(read)) = settled.take() {
+                        self.settle_read(read, outcome, digests);
+                    }
+                    continue;
+                }
+                _ => unreachable!("the machine of a shared batch gets no cell and no digest"),
+            };
+            if let Err(refusal) = self.local.peering.try_send(to, Message::Request { id, request, trace }) {
+                failures.push((to, refusal));
+            }
+        }
+        while let Some((from, refusal)) = failures.pop() {
+            self.read_failed(id, from, refusal == SendError::Overloaded);
         }
     }
 
@@ -187,26 +252,54 @@ impl Requests {
         merged
     }
 
-    /// Completes a read that ran under the layout `epoch`.
-    fn settle_read(self: &Arc<Self>, mut work: Work, outcome: ReadOutcome, epoch: u64) {
-        let view = self.local.view();
-        let Ok(target) = Target::of(&view, work.params.bucket, work.position) else {
-            let error = Error::unavailable("the bucket was deleted during the request");
-            return self.answer(work.operation, Err(error));
+    fn settle_read(
+        self: &Arc<Self>,
+        read: Box<ReadEntry>,
+        outcome: ReadOutcome,
+        theirs: Option<&[CellDigest]>,
+    ) {
+        let mut batch = read.batch;
+        let is_change = batch.params.access != Access::Read;
+        let view = self.local.routing.load();
+        let Ok(target) = Target::of(&view, batch.params.bucket, batch.position()) else {
+            return self.answer(batch, Err(Error::unavailable("the bucket was deleted during the request")));
         };
-        if epoch < target.place.since && !Mutant::IgnoreFence.is_planted() {
-            return self.submit_again(work, view.epoch());
+        if batch.is_shared {
+            let is_malformed = theirs.is_some_and(|theirs| theirs.len() != batch.len());
+            let may_retry =
+                matches!(outcome, ReadOutcome::TooFew { .. }) && self.local.now() < batch.params.deadline;
+            // Under another layout, the writes may no longer have the same replicas.
+            if is_malformed || may_retry || is_change && view.epoch() != read.epoch {
+                return self.submit(batch, &[], None);
+            }
+        } else if read.epoch < target.place.since && !Mutant::IgnoreFence.is_planted() {
+            return self.submit_again(batch, view.epoch());
         }
-        match (outcome, work.params.access) {
-            (ReadOutcome::TooFew { answered }, _) => {
-                let error = if work.is_overloaded { overloaded(answered) } else { too_few(answered) };
-                self.answer(work.operation, Err(error));
+        match outcome {
+            ReadOutcome::TooFew { answered } => {
+                let error = if read.is_overloaded { overloaded(answered) } else { too_few(answered) };
+                self.answer(batch, Err(error));
             }
-            (ReadOutcome::Answered(cell), Access::Read) => {
-                let result = self.execute_on(target, cell.as_deref(), work.operation.as_mut());
-                self.answer(work.operation, result);
+            ReadOutcome::Answered(_) if is_change => {
+                digests::keep_equal(self, &mut batch, &read.own_digests, theirs.unwrap_or_default());
+                self.write(target, batch);
             }
-            (ReadOutcome::Answered(_), _) => self.write(target, work),
+            ReadOutcome::Answered(_) if batch.is_shared => {
+                digests::answer(self, target, batch, read.epoch, theirs)
+            }
+            ReadOutcome::Answered(cell) => self.answer_from(target, cell, batch),
         }
     }
+
+    fn answer_from(&self, target: Target<'_>, cell: Option<Bytes>, mut batch: Batch) {
+        let result = self.execute_on(target, cell.as_deref(), batch.only());
+        self.answer(batch, result);
+    }
+}
+
+/// This node's copy of some records, with its digest.
+fn own_copy(target: Target<'_>, key: &Bytes, more: &Scope) -> Result<Option<(Bytes, u64)>, Error> {
+    let copy = transaction::copy(&target.bucket.bucket, target.position, key, more)?;
+    let digest = copy.as_deref().map(digest_of).transpose().map_err(damaged)?;
+    Ok(copy.zip(digest))
 }

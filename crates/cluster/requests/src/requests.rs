@@ -9,19 +9,18 @@ pub(crate) mod strong;
 use std::sync::{Arc, OnceLock, Weak};
 
 use crate::absences::Absences;
-use crate::batching::batch::Batch;
-use crate::batching::members::Members;
+use crate::batch::Batch;
 use crate::batching::shared::SharedBatches;
 use crate::call::CallOptions;
-use crate::failure::unsent;
 use crate::hot_keys::HotKeys;
+use crate::in_flight::Entry;
 use crate::in_flight::table::Table;
-use crate::in_flight::{Entry, Forward, Forwarded, InFlight, Nodes, Origin, RequestParams, Work};
 use crate::local_node::LocalNode;
 use crate::metrics::RequestMetrics;
+use crate::operation::Operation;
 use crate::operation::events::Events;
 use crate::operation::services::Services;
-use crate::operation::{Operation, encoded};
+use crate::params::{Origin, RequestParams};
 use crate::target::Target;
 use crate::tenures::Tenures;
 use bytes::Bytes;
@@ -30,11 +29,9 @@ use slipring_clients::Quotas;
 use slipring_clients::{ClientLimits, Clients, Held};
 use slipring_clients::{Load, Waiting};
 use slipring_model::bucket::{Durability, EngineKind};
-use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind, Moment, Mutant, NodeId, limits};
-use slipring_replica::{BucketView, Place, too_late};
+use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind, Moment, NodeId, limits};
+use slipring_replica::too_late;
 use slipring_service::Access;
-use slipring_wire::{Execute, Message, Request};
-use smallvec::SmallVec;
 
 /// Stores hints: notes of replicas that lack the newest value of a key.
 pub trait HintSink: Send + Sync {
@@ -58,8 +55,7 @@ pub struct Requests {
     pub(crate) services: Services,
     pub(crate) hints: Arc<dyn HintSink>,
     pub(crate) shards: OnceLock<Weak<dyn ShardRouter>>,
-    pub(crate) in_flight: InFlight,
-    pub(crate) batches: Table<Batch>,
+    pub(crate) in_flight: Table<Entry>,
     pub(crate) shared_batches: SharedBatches,
     pub(crate) load: Load,
     pub(crate) tenures: Tenures,
@@ -91,8 +87,7 @@ impl Requests {
             services,
             hints,
             shards: OnceLock::new(),
-            in_flight: Table::new(0, incarnation),
-            batches: Table::new(1, incarnation),
+            in_flight: Table::new(incarnation),
             shared_batches: SharedBatches::default(),
             load: Load::default(),
             summarizing: tokio::sync::Mutex::default(),
@@ -112,7 +107,8 @@ impl Requests {
         let (peering, spec) = (&self.local.peering, &target.bucket.bucket.spec);
         let waits_for_disk = access != Access::Read && spec.durability() == Durability::Fsync;
         // The only copy in memory is as good as ever while the disk hangs.
-        let may_serve = || peering.may_serve() || spec.engine() == EngineKind::Memory && peering.is_agreed();
+        let may_serve =
+            || if spec.engine() == EngineKind::Memory { peering.is_agreed() } else { peering.may_serve() };
         let is_alone = match access {
             Access::Read => target.place.alone().is_some(),
             _ => self.tenures.is_uncontested(target.place),
@@ -146,6 +142,8 @@ impl Requests {
             access,
             is_read,
             is_transaction: false,
+            read_acks: options.read_acks,
+            write_acks: options.write_acks,
             began,
             deadline,
             stays_here,
@@ -154,74 +152,44 @@ impl Requests {
         }
     }
 
-    /// Wraps a request as work. Its time limit counts from `began`.
-    pub(crate) fn work(
-        &self,
-        target: Target<'_>,
-        mut operation: Box<dyn Operation>,
-        options: CallOptions,
-        began: Moment,
-    ) -> Work {
-        let mut params = self.params(target.bucket.bucket.id, operation.access(), &options, began);
-        if let Some(transaction) = operation.as_transaction() {
-            params = params.for_transaction(transaction);
+    /// Sends each request of a batch to a replica that was not tried yet, in order. `refusal` is the error of the last replica.
+    pub(crate) fn submit(self: &Arc<Self>, batch: Batch, tried: &[NodeId], refusal: Option<Error>) {
+        // The layout may have changed since the batch was formed, and its keys may no longer have the same replicas.
+        if batch.is_shared {
+            return batch.split().for_each(|own| self.submit(own, tried, refusal.clone()));
         }
-        params.work(target.position, operation).with(&options)
-    }
-
-    /// Starts the requests of a batch as single ones, in order.
-    pub(crate) fn submit_each(self: &Arc<Self>, members: Members) {
-        members.into_works().for_each(|work| self.submit(work, Nodes::new(), None));
-    }
-
-    /// Removes a request from its batch, and starts it as a single one.
-    pub(crate) fn submit_member(self: &Arc<Self>, members: &mut Members, index: usize) {
-        members.take(index).into_iter().for_each(|work| self.submit(work, Nodes::new(), None));
-    }
-
-    /// Sends a request to a replica that was not tried yet. `refusal` is the error of the last replica.
-    pub(crate) fn submit(self: &Arc<Self>, work: Work, tried: Nodes, refusal: Option<Error>) {
-        if work.params.access != Access::Read && self.local.now() >= work.params.deadline {
-            return self.answer(work.operation, Err(refusal.unwrap_or_else(too_late)));
+        if batch.params.access != Access::Read && self.local.now() >= batch.params.deadline {
+            return self.answer(batch, Err(refusal.unwrap_or_else(too_late)));
         }
-        let view = self.local.view();
-        match Target::of(&view, work.params.bucket, work.position) {
-            Ok(target) => self.begin(target, work, tried, refusal),
-            Err(error) => self.answer(work.operation, Err(error)),
-        }
-    }
-
-    pub(crate) fn begin(
-        self: &Arc<Self>,
-        target: Target<'_>,
-        work: Work,
-        tried: Nodes,
-        refusal: Option<Error>,
-    ) {
+        let view = self.local.routing.load();
+        let target = match Target::of(&view, batch.params.bucket, batch.position()) {
+            Ok(target) => target,
+            Err(error) => return self.answer(batch, Err(error)),
+        };
         self.local.stores.budget.serves();
         if self.is_full() {
             let message = "too many requests are under way on this node; back off";
-            return self.answer(work.operation, Err(Error::new(ErrorKind::Overloaded, message)));
+            return self.answer(batch, Err(Error::new(ErrorKind::Overloaded, message)));
         }
-        match self.coordinator(target.place, &work.params, (target.bucket, &tried)) {
-            Some(node) if node == self.local.me => self.coordinate(target, work),
-            Some(node) => self.forward(work, node, tried, target.view.epoch()),
+        match self.coordinator(target, &batch.params, tried) {
+            Some(node) if node == self.local.me => self.coordinate(target, batch),
+            Some(node) => self.forward(batch, node, tried, view.epoch()),
             None => {
                 let peering = &self.local.peering;
                 let refusal =
                     refusal.or_else(|| peering.check_undisputed().and_then(|()| peering.check_disk()).err());
                 let error =
                     refusal.unwrap_or_else(|| Error::unavailable("no replica of the key can be reached"));
-                self.answer(work.operation, Err(error));
+                self.answer(batch, Err(error));
             }
         }
     }
 
     pub(crate) fn coordinator(
         &self,
-        place: &Place,
+        Target { bucket, place, .. }: Target<'_>,
         params: &RequestParams,
-        (bucket, tried): (&BucketView, &[NodeId]),
+        tried: &[NodeId],
     ) -> Option<NodeId> {
         let LocalNode { me, peering, .. } = &self.local;
         let spec = &bucket.bucket.spec;
@@ -243,121 +211,49 @@ impl Requests {
             .filter(|node| node == me || !params.stays_here)
     }
 
-    pub(crate) fn forward(self: &Arc<Self>, mut work: Work, to: NodeId, mut tried: Nodes, epoch: u64) {
-        // The claim of the other coordinator would wait for this request.
-        work.tenure = None;
-        let now = self.local.now();
-        let Some(deadline) = work.params.deadline_for(&self.local.peering, to, now) else {
-            return self.forward_when_timed(work, to, tried);
-        };
-        tried.push(to);
-        let request = match encoded(|bytes| work.operation.encode(bytes)) {
-            Ok(request) => request,
-            Err(error) => return self.answer(work.operation, Err(error)),
-        };
-        if request.len() > limits::TRANSACTION_BYTES_MAX {
-            let message =
-                "the request does not fit into one message between nodes; nothing was done, split it";
-            return self.answer(work.operation, Err(Error::new(ErrorKind::Invalid, message)));
-        }
-        let execute = Execute {
-            bucket: work.params.bucket,
-            epoch,
-            read_acks: work.read_acks.unwrap_or(0),
-            write_acks: work.write_acks.unwrap_or(0),
-            deadline_ms: work.params.time_left_ms(now),
-            deadline,
-            key: work.operation.key().clone(),
-            request,
-            is_transaction: work.params.is_transaction,
-        };
-        let forward = Forward { requests: Forwarded::Single(work), to, tried };
-        self.send_forward(forward, Request::Execute(execute));
-    }
-
-    /// Starts a write again once a peer has reported its clock. If the peer does not, the write goes to another replica.
-    fn forward_when_timed(self: &Arc<Self>, work: Work, to: NodeId, mut tried: Nodes) {
-        let requests = Arc::clone(self);
-        self.local.peering.tasks.spawn("write for a peer with an unknown clock", async move {
-            let refusal = requests.local.peering.deadline_for(to, work.params.deadline).await.err();
-            tried.extend(refusal.is_some().then_some(to));
-            requests.submit(work, tried, refusal);
-        });
-    }
-
-    /// Sends the message of forwarded requests. If it cannot leave, they go to another node.
-    pub(crate) fn send_forward(self: &Arc<Self>, forward: Forward, request: Request) {
-        let (to, deadline) = (forward.to, forward.params().deadline);
-        let (count, trace) = match &forward.requests {
-            Forwarded::Single(work) => (1, work.trace.as_ref().map(|trace| trace.context())),
-            Forwarded::Batch(members) => (members.len(), None),
-        };
-        let id = self.in_flight.insert_for(count, Entry::Forward(forward), deadline);
-        self.metrics.forwarded.inc_by(count as u64);
-        if let Err(refusal) = self.local.peering.try_send(to, Message::Request { id, request, trace })
-            && let Some(Entry::Forward(forward)) = self.in_flight.remove(id)
-        {
-            forward.each(|work, tried| self.submit(work, tried, unsent(refusal)));
-        }
-    }
-
-    /// Handles a forwarded request without an answer: its peer was lost, or its deadline has passed.
-    pub(crate) fn forward_failed(self: &Arc<Self>, work: Work, tried: Nodes, is_late: bool) {
-        // A transaction runs where a write would, also if it only reads.
-        match if work.operation.is_read() { Access::Read } else { work.params.access } {
-            Access::Read if !is_late => self.submit(work, tried, None),
-            Access::Read => {
-                self.answer(work.operation, Err(Error::unavailable("no replica answered in time")));
-            }
-            _ if Mutant::RetryUnknownWrite.is_planted() && !is_late => self.submit(work, tried, None),
-            Access::BlindWrite | Access::ReadModifyWrite => {
-                let message = "the node that coordinated the write did not answer; it may have happened";
-                self.answer(work.operation, Err(Error::new(ErrorKind::OutcomeUnknown, message)));
-            }
-        }
-    }
-
     /// Passes a request to another replica. It could not run on this node's copy, and it had no effect.
-    pub(crate) fn pass_on(self: &Arc<Self>, work: Work, reason: &Error) {
+    pub(crate) fn pass_on(self: &Arc<Self>, batch: Batch, reason: &Error) {
         let error = match reason.kind {
             ErrorKind::Overloaded => reason.clone(),
             _ => Error::unavailable(reason.message.clone()),
         };
-        if work.params.stays_here {
-            return self.answer(work.operation, Err(error));
+        if batch.params.stays_here {
+            return self.answer(batch, Err(error));
         }
-        self.submit(work, SmallVec::from_slice(&[self.local.me]), Some(error));
+        self.submit(batch, &[self.local.me], Some(error));
     }
 
-    /// Starts a request again once this node uses the layout `epoch`. The request has had no effect so far.
-    pub(crate) fn submit_again(self: &Arc<Self>, work: Work, epoch: u64) {
+    /// Starts requests again once this node uses the layout `epoch`. They have had no effect so far.
+    pub(crate) fn submit_again(self: &Arc<Self>, batch: Batch, epoch: u64) {
         let requests = Arc::clone(self);
-        self.metrics.restarted.inc();
+        self.metrics.restarted.inc_by(batch.len() as u64);
         self.local.peering.tasks.spawn("request of an older layout", async move {
-            let patience = work.params.deadline.since(requests.local.now());
+            let patience = batch.params.deadline.since(requests.local.now());
             if requests.local.routing.at_least(epoch, patience).await {
-                return requests.submit(work, Nodes::new(), None);
+                return requests.submit(batch, &[], None);
             }
             let error = Error::unavailable("the layout is changing; nothing was done, try again");
-            requests.answer(work.operation, Err(error));
+            requests.answer(batch, Err(error));
         });
     }
 
-    /// Answers the client of a request.
-    pub(crate) fn answer(&self, mut operation: Box<dyn Operation>, result: Result<(), Error>) {
-        self.answer_in_place(operation.as_mut(), result);
+    /// Answers the clients of all requests that have not left a batch.
+    pub(crate) fn answer(&self, mut batch: Batch, result: Result<(), Error>) {
+        for index in 0..batch.len() {
+            self.answer_member(&mut batch, index, result.clone());
+        }
     }
 
     /// Answers the client of a request in a batch, unless the request has left it.
     #[inline]
-    pub(crate) fn answer_member(&self, members: &mut Members, index: usize, result: Result<(), Error>) {
-        if let Some(operation) = members.operations.get(index) {
+    pub(crate) fn answer_member(&self, batch: &mut Batch, index: usize, result: Result<(), Error>) {
+        if let Some(operation) = batch.operations.get(index) {
             self.answer_in_place(operation, result);
-            members.operations.remove(index);
+            batch.operations.remove(index);
         }
     }
 
-    fn answer_in_place(&self, operation: &mut dyn Operation, result: Result<(), Error>) {
+    pub(crate) fn answer_in_place(&self, operation: &mut dyn Operation, result: Result<(), Error>) {
         match &result {
             Ok(()) => self.publish(&operation.take_events()),
             Err(error) => self.metrics.count_error(error),
@@ -375,7 +271,7 @@ impl Requests {
     /// The number of requests in flight.
     #[must_use]
     pub fn in_flight(&self) -> usize {
-        self.in_flight.len() + self.batches.len()
+        self.in_flight.len()
     }
 
     /// Whether the limit on requests in flight is reached.

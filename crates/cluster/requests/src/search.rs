@@ -19,11 +19,11 @@ use slipring_wire::{First, Places};
 use tokio::sync::oneshot;
 
 use crate::call::{CallOptions, dropped};
-use crate::copies::wait_for_copy;
-use crate::failure::{too_few, unknown_bucket, unreachable};
-use crate::in_flight::RequestParams;
+use crate::copies::{held, wait_for_copy};
+use crate::failure::{moving, too_few, unreachable};
 use crate::operation::transaction::{Owner, QuorumTransaction};
 use crate::operation::{Operation, Steps};
+use crate::params::RequestParams;
 use crate::requests::Requests;
 use crate::target::Target;
 
@@ -73,12 +73,12 @@ async fn run(
             QuorumTransaction::new(std::mem::take(steps), false, Some(Owner::Search(owner)));
         transaction._waiting =
             Some(requests.accept(requests.can_answer_now(target, Access::ReadModifyWrite)));
-        let mut work = requests.work(target, Box::new(transaction), options, requests.local.now());
         // The time of the search counts for a write, or it could begin long after its client has given up.
+        let mut own = requests.params(params.bucket, Access::ReadModifyWrite, &options, requests.local.now());
         if !params.is_read {
-            work.params.deadline = params.deadline;
+            own.deadline = params.deadline;
         }
-        requests.start_transaction(target, work);
+        requests.start_transaction(target, own.for_transaction(&transaction), transaction);
         drop(view);
         let (returned, result) = outcome.await.map_err(|_| dropped())?;
         *steps = returned;
@@ -156,10 +156,7 @@ pub fn first_here<'a>(requests: &'a Requests, first: &'a First) -> Boxed<'a, Res
         let deadline = local.now().after(local.timeouts.request);
         while local.now() < deadline {
             if let Some((places, is_whole)) = look(requests, first, position)? {
-                let now = local.routing.load();
-                let is_valid = now
-                    .place(first.bucket, position)
-                    .is_some_and(|(_, place)| place.still_counts(first.epoch));
+                let is_valid = requests.still_holds(first.epoch, (first.bucket, position));
                 return if is_valid { Ok(Places { places, is_whole }) } else { Err(moving()) };
             }
             tokio::task::yield_now().await;
@@ -173,15 +170,8 @@ pub fn first_here<'a>(requests: &'a Requests, first: &'a First) -> Boxed<'a, Res
 /// Reads on in this node's copy. Returns the places, and whether no other cells follow, once all cells were read.
 fn look(requests: &Requests, first: &First, position: Position) -> Result<Option<(Vec<Place>, bool)>, Error> {
     let view = requests.local.view();
-    let (bucket, place) = view.place(first.bucket, position).ok_or_else(unknown_bucket)?;
-    if place.mine.is_none() || bucket.bucket.is_closed(position.partition(view.bits)) {
-        return Err(moving());
-    }
+    let bucket = held(&view, first.bucket, position).map_err(|_| moving())?;
     let rules = requests.services.rules(bucket.bucket.spec.service())?;
     let limit = first.search.limit.min(2 * limits::SEARCH_CELLS_MAX);
     first_of(&bucket.bucket, &first.key, &Search { limit, ..first.search.clone() }, rules)
-}
-
-fn moving() -> Error {
-    Error::unavailable("the partition is moving; nothing was done, try again")
 }

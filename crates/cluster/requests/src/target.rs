@@ -17,11 +17,11 @@ impl<'v> Target<'v> {
     ///
     /// # Errors
     /// `Invalid`: there is no such bucket.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn of(view: &'v View, bucket: BucketId, position: Position) -> Result<Self, Error> {
-        let (bucket, place) = view
-            .place(bucket, position)
-            .ok_or_else(|| Error::new(ErrorKind::Invalid, "there is no such bucket; create it first"))?;
+        let Some((bucket, place)) = view.place(bucket, position) else {
+            return Err(Error::new(ErrorKind::Invalid, "there is no such bucket; create it first"));
+        };
         Ok(Self { view, bucket, place, position })
     }
 

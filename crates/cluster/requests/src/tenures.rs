@@ -152,7 +152,7 @@ impl Tenures {
     }
 
     /// Whether no other node can have a write to this place in flight, so that a write needs no tenure.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn is_uncontested(&self, place: &Place) -> bool {
         place.alone().is_some() && !self.has_former_replicas.load(Ordering::Acquire)
     }

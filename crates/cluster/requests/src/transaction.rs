@@ -16,6 +16,7 @@ use crate::commit::{Admitted, Committers, TransactionBody};
 use crate::entrance::{ReplyTo, ToFuture};
 use crate::operation::{Client, Typed};
 use crate::permission::check_caller;
+use crate::protocol::Protocol;
 use crate::requests::Requests;
 use crate::requests::strong::TtlStart;
 use crate::target::Target;
@@ -117,7 +118,15 @@ impl Transaction {
         let name = name_of(key);
         let view = self.requests.local.routing.load();
         let target = Target::of(&view, self.bucket, Position::of(&name))?;
-        match admit(&self.requests, target, service, &name, request, &self.options)? {
+        match admit(
+            &self.requests,
+            target,
+            Protocol::of(target.bucket),
+            service,
+            &name,
+            request,
+            &self.options,
+        )? {
             Lookup::Search | Lookup::Query => {
                 Err(Error::new(ErrorKind::Invalid, "a transaction cannot contain a search; nothing was done"))
             }
@@ -133,32 +142,11 @@ impl Transaction {
         committers.start(&requests);
     }
 
-    /// Adds a last request whose TTL [counts from](Transaction::last_counts_from) `start_ms`, and runs the transaction.
-    #[inline(never)]
-    pub fn run_with_ttl<S: Service>(
-        mut self,
-        service: &'static S,
-        key: Bytes,
-        request: S::Request,
-        start_ms: u64,
-    ) -> Call<S::Response> {
-        let call = self.add(service, key, request);
-        self.last_counts_from(start_ms);
-        self.run();
-        call
-    }
-
     /// As [`Transaction::run`], with one more call for the outcome of the whole. Only strong buckets can do this.
     pub fn commit(mut self) -> Call<()> {
-        let outcome = self.outcome();
-        self.run();
-        outcome
-    }
-
-    /// The outcome of the whole, once it has run. Only strong buckets report it, and only to the last caller.
-    pub fn outcome(&mut self) -> Call<()> {
         let (client, call) = ToFuture.later();
         self.body.client = Some(client);
+        self.run();
         call
     }
 
@@ -170,7 +158,7 @@ impl Transaction {
             Ok(target) => {
                 let admitted =
                     Admitted { requests: &requests, target, options: &options, began: requests.local.now() };
-                committers.of(target).committer().add_transaction(admitted, body);
+                committers.of(Protocol::of(target.bucket)).committer().add_transaction(admitted, body);
             }
             Err(error) => body.answer(&requests, Err(error)),
         }

@@ -3,11 +3,11 @@
 use std::any::TypeId;
 
 use slipring_model::{NodeId, Position};
-use smallvec::SmallVec;
 
+use crate::batch::Batch;
 use crate::batching::list::{Kind, List};
-use crate::batching::members::Members;
-use crate::in_flight::RequestParams;
+use crate::params::RequestParams;
+use crate::target::Target;
 
 /// A new batch has room for at least so many requests.
 const ROOM_MIN: usize = 2;
@@ -23,24 +23,14 @@ pub(crate) struct Forming {
 
 /// Requests with the same parameters, type, coordinator and replicas.
 pub(crate) struct Formed {
-    pub(crate) members: Members,
+    pub(crate) batch: Batch,
     pub(crate) coordinator: NodeId,
     /// The epoch of the layout that has these replicas.
     pub(crate) epoch: u64,
-    /// The parameters of the first request. The deadline of the members falls as others join, and this one stays.
+    /// The parameters of the first request. The deadline of the batch falls as others join, and this one stays.
     first: RequestParams,
     replica_set: usize,
     kind: TypeId,
-}
-
-/// A request that looks for a batch.
-#[derive(Clone, Copy)]
-pub(crate) struct Candidate {
-    pub(crate) params: RequestParams,
-    pub(crate) kind: Kind,
-    pub(crate) position: Position,
-    pub(crate) replica_set: usize,
-    pub(crate) epoch: u64,
 }
 
 impl Forming {
@@ -57,43 +47,57 @@ impl Forming {
 
     /// Whether a request with other parameters has this position.
     pub(crate) fn conflicts(&self, position: Position, params: &RequestParams) -> bool {
-        let mut others = self.batches.iter().filter(|batch| !batch.first.admit(params));
-        others.any(|batch| batch.members.positions.contains(&position))
+        let mut others = self.batches.iter().filter(|formed| !formed.first.admit(params));
+        others.any(|formed| formed.batch.positions.contains(&position))
     }
 
-    /// The number of the batch with this coordinator that a request fits into.
+    /// Makes a request a member of a batch. The caller must add its operation to the list. Returns `None` if `choose` finds no
+    /// coordinator.
     #[inline]
-    pub(crate) fn find(&self, candidate: &Candidate, coordinator: &NodeId) -> Option<usize> {
-        self.batches.iter().rposition(|batch| {
-            batch.coordinator == *coordinator
-                && (batch.replica_set, batch.epoch, batch.kind)
-                    == (candidate.replica_set, candidate.epoch, candidate.kind.id)
-                && batch.first.admit(&candidate.params)
-        })
-    }
-
-    /// Adds an empty batch for a request. Returns its number.
-    pub(crate) fn open(&mut self, candidate: &Candidate, coordinator: NodeId) -> usize {
-        let Candidate { params, kind, replica_set, epoch, .. } = *candidate;
-        let room = self.usual.max(ROOM_MIN);
-        let members = Members {
-            params,
-            positions: SmallVec::with_capacity(room),
-            operations: (kind.list)(room),
-            tenures: SmallVec::new(),
+    pub(crate) fn join(
+        &mut self,
+        target: Target<'_>,
+        params: RequestParams,
+        kind: Kind,
+        first_choice: &NodeId,
+        choose: impl FnOnce() -> Option<NodeId>,
+    ) -> Option<&mut dyn List> {
+        let epoch = target.view.epoch();
+        let replica_set = target.place.replica_set;
+        let find = |coordinator: &NodeId| {
+            self.batches.iter().rposition(|formed| {
+                formed.coordinator == *coordinator
+                    && (formed.replica_set, formed.epoch, formed.kind) == (replica_set, epoch, kind.id)
+                    && formed.first.admit(&params)
+            })
         };
-        self.batches.push(Formed { members, coordinator, epoch, first: params, replica_set, kind: kind.id });
-        self.batches.len() - 1
-    }
-
-    /// Counts a request as a member of a batch. The caller must add its operation to the list.
-    #[inline]
-    pub(crate) fn join(&mut self, number: usize, candidate: &Candidate) -> &mut dyn List {
-        let members = &mut self.batches.get_mut(number).expect("the batch was found or opened").members;
-        members.params.deadline = members.params.deadline.min(candidate.params.deadline);
-        members.positions.push(candidate.position);
+        // If that node coordinates a batch already, its health was checked a moment ago.
+        let mut number = find(first_choice);
+        if number.is_none() {
+            let coordinator = choose()?;
+            number = find(&coordinator);
+            if number.is_none() {
+                let room = self.usual.max(ROOM_MIN);
+                let mut batch = Batch::new(params, target.position, (kind.list)(room));
+                batch.is_shared = true;
+                batch.positions.reserve(room - 1);
+                self.batches.push(Formed {
+                    batch,
+                    coordinator,
+                    epoch,
+                    first: params,
+                    replica_set,
+                    kind: kind.id,
+                });
+                self.requests += 1;
+                return Some(self.batches.last_mut()?.batch.operations.as_mut());
+            }
+        }
+        let batch = &mut self.batches.get_mut(number?)?.batch;
+        batch.params.deadline = batch.params.deadline.min(params.deadline);
+        batch.positions.push(target.position);
         self.requests += 1;
-        members.operations.as_mut()
+        Some(batch.operations.as_mut())
     }
 
     /// Moves all batches of `other` behind these ones.
@@ -104,7 +108,7 @@ impl Forming {
 
     /// Removes all batches, in the order of `rank`. Batches of equal rank keep their order.
     pub(crate) fn drain(&mut self, rank: impl Fn(&Formed) -> bool) -> impl Iterator<Item = Formed> {
-        self.usual = self.batches.iter().map(|batch| batch.members.len()).max().unwrap_or(self.usual);
+        self.usual = self.batches.iter().map(|formed| formed.batch.len()).max().unwrap_or(self.usual);
         self.requests = 0;
         self.batches.sort_by_key(rank);
         self.batches.drain(..)

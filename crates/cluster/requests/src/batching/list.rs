@@ -11,8 +11,8 @@ use crate::operation::Operation;
 pub(crate) trait List: Any + Send + Sync {
     fn key(&self, index: usize) -> Option<&Bytes>;
     fn get(&mut self, index: usize) -> Option<&mut dyn Operation>;
-    /// Moves an operation into a box, so that it can go on alone.
-    fn take(&mut self, index: usize) -> Option<Box<dyn Operation>>;
+    /// Moves an operation into a list of its own.
+    fn take(&mut self, index: usize) -> Option<Box<dyn List>>;
     fn remove(&mut self, index: usize);
 }
 
@@ -26,8 +26,8 @@ pub(crate) struct Kind {
 
 /// Chooses the list for one operation.
 pub(crate) trait Lists {
-    /// The caller must add the operation to the list. Returns `None` if the operation must run alone.
-    fn choose(&mut self, access: Access, kind: Kind) -> Option<&mut dyn List>;
+    /// The caller must add the operation to the list.
+    fn choose(&mut self, access: Access, kind: Kind) -> &mut dyn List;
 }
 
 impl Kind {
@@ -55,8 +55,8 @@ impl<T: Operation + 'static> List for Vec<Option<T>> {
         Some(self.get_mut(index)?.as_mut()?)
     }
 
-    fn take(&mut self, index: usize) -> Option<Box<dyn Operation>> {
-        Some(Box::new(self.get_mut(index)?.take()?))
+    fn take(&mut self, index: usize) -> Option<Box<dyn List>> {
+        Some(Box::new(vec![Some(self.get_mut(index)?.take()?)]))
     }
 
     fn remove(&mut self, index: usize) {

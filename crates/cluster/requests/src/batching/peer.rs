@@ -6,21 +6,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use slipring_model::{Error, ErrorKind, Moment, NodeId, Position, TraceContext, limits};
+use slipring_model::{BucketId, Error, ErrorKind, Moment, NodeId, Position, TraceContext, limits};
 use slipring_replica::too_late;
 use slipring_service::Access;
 use slipring_tasks::warn_limited;
 use slipring_wire::{Execute, ExecuteMany, Reply};
 
+use crate::batch::Batch;
 use crate::batching::forming::Forming;
 use crate::batching::list::{Kind, List, Lists};
 use crate::batching::start::{self, can_share};
 use crate::call::CallOptions;
 use crate::failure::unknown_bucket;
-use crate::in_flight::{Nodes, Origin, RequestParams};
 use crate::operation::forwarder::Forwarder;
-use crate::operation::services::Reader;
 use crate::operation::transaction::QuorumTransaction;
+use crate::params::{Origin, RequestParams};
 use crate::requests::Requests;
 use crate::target::Target;
 use slipring_traces::Trace;
@@ -31,21 +31,27 @@ pub struct PeerBatch {
     batches: Forming,
 }
 
+/// The fields of a message that apply to all its requests.
+struct Envelope {
+    bucket: BucketId,
+    /// The time that the requests had left when they were sent.
+    deadline_ms: u32,
+    /// This one counts the time on their way too.
+    deadline: Option<Moment>,
+    options: CallOptions,
+    is_transaction: bool,
+    trace: Option<TraceContext>,
+}
+
 /// One forwarded request on its way into a batch.
 struct Joining<'a> {
-    batch: &'a mut PeerBatch,
+    peer: &'a mut PeerBatch,
     target: Target<'a>,
     options: &'a CallOptions,
     began: Moment,
-    trace: Option<TraceContext>,
-    bytes: usize,
-}
-
-/// The content of a forwarded request.
-#[derive(Clone, Copy)]
-enum Payload {
-    Request,
-    Transaction,
+    may_share: bool,
+    /// Its batch, if it shares none.
+    own: Option<Batch>,
 }
 
 impl PeerBatch {
@@ -57,22 +63,34 @@ impl PeerBatch {
 
     /// Coordinates a request that a peer has forwarded with the id `id`.
     pub fn coordinate(&mut self, from: NodeId, id: u64, execute: Execute, trace: Option<TraceContext>) {
-        let forwarder = Forwarder::Single { node: from, id };
-        if let Err(refusal) = self.accept_one(&forwarder, execute, trace) {
+        let Execute { bucket, deadline_ms, deadline, key, request, is_transaction, .. } = execute;
+        let read_acks = Some(execute.read_acks).filter(|acks| *acks != 0);
+        let write_acks = Some(execute.write_acks).filter(|acks| *acks != 0);
+        let options = CallOptions { read_acks, write_acks, ..CallOptions::default() };
+        let envelope = Envelope { bucket, deadline_ms, deadline, options, is_transaction, trace };
+        if let Err(refusal) = self.accept(envelope, [(Forwarder::Single { node: from, id }, [key, request])])
+        {
             self.requests.local.peering.answer(from, id, refusal);
         }
     }
 
-    /// Coordinates the requests that a peer has forwarded together with the id `id`.
-    pub fn coordinate_many(&mut self, from: NodeId, id: u64, many: &ExecuteMany) {
-        if let Err(refusal) = self.accept_many(from, id, many, Payload::Request) {
-            self.requests.local.peering.answer(from, id, refusal);
-        }
-    }
-
-    /// As [`PeerBatch::coordinate_many`], where each request is a transaction.
-    pub fn coordinate_transactions(&mut self, from: NodeId, id: u64, many: &ExecuteMany) {
-        if let Err(refusal) = self.accept_many(from, id, many, Payload::Transaction) {
+    /// Coordinates the requests, or the transactions, that a peer has forwarded together with the id `id`.
+    pub fn coordinate_many(&mut self, from: NodeId, id: u64, many: &ExecuteMany, is_transaction: bool) {
+        let Some(rows) = many.requests.rows().filter(|rows| !rows.is_empty()) else {
+            let message = "a peer sent an invalid list of requests; nothing was done";
+            return self.requests.local.peering.answer(
+                from,
+                id,
+                Error::new(ErrorKind::Invalid, message).into(),
+            );
+        };
+        let ExecuteMany { bucket, deadline_ms, deadline, .. } = *many;
+        let options = CallOptions::default();
+        let envelope = Envelope { bucket, deadline_ms, deadline, options, is_transaction, trace: None };
+        self.batches.expect(rows.len());
+        let shared =
+            rows.iter().map(|[key, request]| [many.requests.share(key), many.requests.share(request)]);
+        if let Err(refusal) = self.accept(envelope, Forwarder::of_batch(from, id, rows.len()).zip(shared)) {
             self.requests.local.peering.answer(from, id, refusal);
         }
     }
@@ -84,56 +102,41 @@ impl PeerBatch {
         }
     }
 
-    fn accept_one(
+    /// Decodes rows of a key and a request. An error applies to all of them, and none has started.
+    fn accept(
         &mut self,
-        forwarder: &Forwarder,
-        execute: Execute,
-        trace: Option<TraceContext>,
-    ) -> Result<(), Reply> {
-        let (requests, wish) = (Arc::clone(&self.requests), |acks: u8| (acks != 0).then_some(acks));
-        requests.local.peering.check_may_serve()?;
-        let (view, began) = (requests.local.view(), requests.local.now());
-        let bucket = view.bucket(execute.bucket).ok_or_else(unknown_bucket)?;
-        let reader = requests.services.reader(bucket.bucket.spec.service()).map_err(no_service)?;
-        let target = Target::of(&view, execute.bucket, Position::of(&execute.key))?;
-        let (read_acks, write_acks) = (wish(execute.read_acks), wish(execute.write_acks));
-        let options = CallOptions {
-            read_acks,
-            write_acks,
-            ..options(&requests, execute.deadline_ms, execute.deadline, began)?
-        };
-        let payload = if execute.is_transaction { Payload::Transaction } else { Payload::Request };
-        let joining =
-            Joining { batch: self, target, options: &options, began, trace, bytes: execute.request.len() };
-        Ok(joining.accept(reader, payload, execute.key, execute.request, forwarder)?)
-    }
-
-    /// An error applies to all requests, and none of them has started.
-    fn accept_many(
-        &mut self,
-        from: NodeId,
-        id: u64,
-        many: &ExecuteMany,
-        payload: Payload,
+        envelope: Envelope,
+        rows: impl IntoIterator<Item = (Forwarder, [Bytes; 2])>,
     ) -> Result<(), Reply> {
         let requests = Arc::clone(&self.requests);
-        let invalid =
-            || Error::new(ErrorKind::Invalid, "a peer sent an invalid list of requests; nothing was done");
-        let rows = many.requests.rows().filter(|rows| !rows.is_empty()).ok_or_else(invalid)?;
         requests.local.peering.check_may_serve()?;
-        let (view, began) = (requests.local.view(), requests.local.now());
-        let options = options(&requests, many.deadline_ms, many.deadline, began)?;
-        let bucket = view.bucket(many.bucket).ok_or_else(unknown_bucket)?;
+        let view = requests.local.routing.load();
+        let began = requests.local.now();
+        if envelope.deadline.is_some_and(|deadline| !requests.is_in_time(deadline)) {
+            warn_limited!("a forwarded write has arrived after its deadline, and is refused");
+            return Err(too_late().into());
+        }
+        let sent = Duration::from_millis(envelope.deadline_ms.into());
+        let left = envelope.deadline.map_or(sent, |deadline| deadline.since(began).min(sent));
+        let options = &CallOptions { deadline: Some(left), stays_here: true, ..envelope.options };
+        let bucket = view.bucket(envelope.bucket).ok_or_else(unknown_bucket)?;
         let reader = requests.services.reader(bucket.bucket.spec.service()).map_err(no_service)?;
-        self.batches.expect(rows.len());
-        for (forwarder, [key, request]) in Forwarder::of_batch(from, id, rows.len()).zip(rows) {
-            let target = Target::within(&view, bucket, Position::of(key));
-            let joining =
-                Joining { batch: self, target, options: &options, began, trace: None, bytes: request.len() };
-            let key = many.requests.share(key);
-            if let Err(error) = joining.accept(reader, payload, key, many.requests.share(request), &forwarder)
-            {
+        for (forwarder, [key, request]) in rows {
+            let target = Target::within(&view, bucket, Position::of(&key));
+            let may_share = request.len() <= limits::TURN_ITEM_BYTES_MAX && envelope.trace.is_none();
+            let mut joining = Joining { peer: self, target, options, began, may_share, own: None };
+            let decoded = if envelope.is_transaction {
+                let transaction = requests.services.read_transaction(reader, &request, &forwarder);
+                transaction.map(|transaction| joining.add_transaction(transaction))
+            } else {
+                reader.read_into(&mut joining, key, request, forwarder.clone())
+            };
+            if let Err(error) = decoded {
                 forwarder.refuse(error, &requests.local.peering);
+            } else if let Some(mut own) = joining.own {
+                own.trace = Trace::new(envelope.trace);
+                self.run();
+                requests.submit(own, &[], None);
             }
         }
         Ok(())
@@ -141,85 +144,39 @@ impl PeerBatch {
 }
 
 impl Joining<'_> {
-    /// Decodes the request into a batch, or starts it after the earlier requests.
-    #[inline]
-    fn accept(
-        mut self,
-        reader: &dyn Reader,
-        payload: Payload,
-        key: Bytes,
-        request: Bytes,
-        forwarder: &Forwarder,
-    ) -> Result<(), Error> {
-        let operation = match payload {
-            Payload::Request => reader.read_into(&mut self, (key, request), forwarder.clone())?,
-            Payload::Transaction => {
-                let transaction =
-                    self.batch.requests.services.read_transaction(reader, &request, forwarder)?;
-                let params = self.params(Access::ReadModifyWrite).for_transaction(&transaction);
-                if transaction.fits_batch()
-                    && let Some(list) = self.join(params, Kind::of::<QuorumTransaction>())
-                {
-                    list.push(|| transaction);
-                    return Ok(());
-                }
-                Some(Box::new(transaction) as _)
-            }
-        };
-        if let Some(operation) = operation {
-            let mut work = self.batch.requests.work(self.target, operation, *self.options, self.began);
-            work.params.origin = Origin::Peer;
-            work.trace = Trace::new(self.trace);
-            self.batch.run();
-            self.batch.requests.submit(work, Nodes::new(), None);
-        }
-        Ok(())
+    fn add_transaction(&mut self, transaction: QuorumTransaction) {
+        self.may_share &= transaction.fits_batch();
+        let params = self.params(Access::ReadModifyWrite).for_transaction(&transaction);
+        self.join(params, Kind::of::<QuorumTransaction>()).push(|| transaction);
     }
 
     fn params(&self, access: Access) -> RequestParams {
         let params =
-            self.batch.requests.params(self.target.bucket.bucket.id, access, self.options, self.began);
+            self.peer.requests.params(self.target.bucket.bucket.id, access, self.options, self.began);
         RequestParams { origin: Origin::Peer, ..params }
     }
 
     #[inline]
-    fn join(&mut self, params: RequestParams, kind: Kind) -> Option<&mut dyn List> {
-        let Self { batch, target, options, .. } = self;
-        let is_usual = self.bytes <= limits::TURN_ITEM_BYTES_MAX
-            && options.read_acks.or(options.write_acks).is_none()
-            && self.trace.is_none();
-        if !is_usual || !can_share(*target, &params) {
-            return None;
+    fn join(&mut self, params: RequestParams, kind: Kind) -> &mut dyn List {
+        let Self { peer, target, may_share, own, .. } = self;
+        if *may_share && can_share(*target, &params) {
+            if peer.batches.len() >= limits::TURN_REQUESTS_MAX
+                || peer.batches.conflicts(target.position, &params)
+            {
+                peer.run();
+            }
+            if let Some(list) = start::join(&peer.requests, &mut peer.batches, *target, params, kind) {
+                return list;
+            }
         }
-        if batch.batches.len() >= limits::TURN_REQUESTS_MAX
-            || batch.batches.conflicts(target.position, &params)
-        {
-            batch.run();
-        }
-        start::join(&batch.requests, &mut batch.batches, *target, params, kind)
+        own.insert(Batch::new(params, target.position, (kind.list)(1))).operations.as_mut()
     }
 }
 
 impl Lists for Joining<'_> {
-    fn choose(&mut self, access: Access, kind: Kind) -> Option<&mut dyn List> {
+    fn choose(&mut self, access: Access, kind: Kind) -> &mut dyn List {
         self.join(self.params(access), kind)
     }
-}
-
-/// The options of a forwarded request. It had `sent_ms` left when it was sent, and its `deadline` counts the time on its way too.
-fn options(
-    requests: &Requests,
-    sent_ms: u32,
-    deadline: Option<Moment>,
-    now: Moment,
-) -> Result<CallOptions, Error> {
-    if deadline.is_some_and(|deadline| !requests.is_in_time(deadline)) {
-        warn_limited!("a forwarded write has arrived after its deadline, and is refused");
-        return Err(too_late());
-    }
-    let sent = Duration::from_millis(sent_ms.into());
-    let left = deadline.map_or(sent, |deadline| deadline.since(now).min(sent));
-    Ok(CallOptions { deadline: Some(left), stays_here: true, ..CallOptions::default() })
 }
 
 fn no_service(error: Error) -> Reply {

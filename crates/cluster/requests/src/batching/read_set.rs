@@ -14,9 +14,9 @@ use crate::operation::Operation;
 use crate::operation::transaction::QuorumTransaction;
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct ReadSet {
+pub(crate) struct ReadSet {
     /// The header of the first key.
-    pub(super) key: Bytes,
+    pub(crate) key: Bytes,
     /// The named records. Absent if all of them belong to the whole keys.
     named: Option<Scope>,
     /// The keys of which it needs all members, each with its digest on the coordinator.
@@ -25,7 +25,7 @@ pub(super) struct ReadSet {
 
 impl ReadSet {
     /// Returns `None` if the row would be large, or if this node has not summarized a key yet.
-    pub(super) fn of(transaction: &mut QuorumTransaction, bucket: &Bucket, now_ms: u64) -> Option<Self> {
+    pub(crate) fn of(transaction: &mut QuorumTransaction, bucket: &Bucket, now_ms: u64) -> Option<Self> {
         let keys = WholeKeys::of(transaction, bucket, now_ms);
         let scope = transaction.scope();
         if scope.weight() > limits::TURN_ITEM_BYTES_MAX {
@@ -43,13 +43,13 @@ impl ReadSet {
     }
 
     /// The digest of the named records. Returns `None` if they cannot be read.
-    pub(super) fn digest(&self, bucket: &Bucket, position: Position) -> Option<u64> {
+    pub(crate) fn digest(&self, bucket: &Bucket, position: Position) -> Option<u64> {
         let Some(named) = &self.named else { return Some(0) };
         Some(transaction::digest(bucket, position, &self.key, named).ok()?.unwrap_or(0))
     }
 
     /// Whether this replica has the same whole keys as the coordinator.
-    pub(super) fn has_equal_keys(&self, bucket: &Bucket, position: Position) -> bool {
+    pub(crate) fn has_equal_keys(&self, bucket: &Bucket, position: Position) -> bool {
         // The caller checks the fence of only one slot.
         let is_equal = |(header, digest): &(Bytes, u64)| {
             Position::of(header).slot() == position.slot()

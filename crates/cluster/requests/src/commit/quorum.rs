@@ -17,11 +17,11 @@ use crate::batching::forming::Forming;
 use crate::batching::list::{Kind, List};
 use crate::batching::shared::{Duty, SharedBatch};
 use crate::batching::start::{self, can_share};
-use crate::in_flight::{Nodes, RequestParams};
 use crate::operation::transaction::QuorumTransaction;
 use crate::operation::{Operation, Steps};
+use crate::params::RequestParams;
+use crate::protocol::needs_strong;
 use crate::requests::Requests;
-use crate::requests::strong::needs_strong;
 use crate::search;
 use crate::target::Target;
 
@@ -65,7 +65,6 @@ impl QuorumCommitter {
         let is_only_copy = target.place.alone().is_some();
         let may_join = (!is_only_copy || self.previous_write.is_some() || shared_writes.try_next())
             && can_share(target, &params)
-            && options.read_acks.or(options.write_acks).is_none()
             && options.deadline.is_none_or(|timeout| timeout >= TIMEOUT_MIN)
             && slipring_traces::current().is_none();
         let previous = std::mem::replace(&mut self.previous_write, is_only_copy.then_some(kind.id));
@@ -99,17 +98,19 @@ impl QuorumCommitter {
     }
 
     /// Starts all batches.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn start(&mut self, requests: &Arc<Requests>) {
         self.previous_write = None;
         self.start_earlier(requests);
     }
 
     /// Starts all batches before a request that has joined none.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn start_earlier(&mut self, requests: &Arc<Requests>) {
-        for batches in self.batches.iter_mut().filter(|batches| batches.len() > 0) {
-            start::start(requests, batches);
+        for batches in &mut self.batches {
+            if batches.len() > 0 {
+                start::start(requests, batches);
+            }
         }
     }
 
@@ -155,7 +156,7 @@ impl QuorumCommitter {
             return list.push(|| transaction);
         }
         self.start_earlier(requests);
-        requests.start_transaction(target, params.work(target.position, Box::new(transaction)).with(options));
+        requests.start_transaction(target, params, transaction);
     }
 }
 
@@ -171,23 +172,13 @@ impl Committer for QuorumCommitter {
         let Admitted { requests, target, options, began } = admitted;
         let mut access = operation.access();
         match lookup {
-            Lookup::Header => {
-                self.start_earlier(requests);
-                operation.count_in_load(requests.accept(requests.can_answer_now(target, access)));
-                return requests.begin(
-                    target,
-                    requests.work(target, operation, *options, began),
-                    Nodes::new(),
-                    None,
-                );
-            }
             Lookup::Search => {
                 self.start(requests);
                 let params = requests.params(target.bucket.bucket.id, access, options, began);
                 return search::start(requests, operation, params, *options);
             }
             Lookup::Query => operation.set_found(Found::default()),
-            Lookup::Named | Lookup::OnDemand => {}
+            Lookup::Header | Lookup::Named | Lookup::OnDemand => {}
         }
         if !operation.is_on_demand() {
             access = Access::ReadModifyWrite;

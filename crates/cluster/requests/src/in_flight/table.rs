@@ -14,8 +14,8 @@ use slipring_model::Moment;
 use tokio::sync::Notify;
 
 const SHARDS: usize = 16;
-/// The distance between the ids of one table. Questions have the odd ids, and two tables share the even ones.
-const ID_STEP: u64 = 4;
+/// The distance between ids. Questions have the odd ones.
+const ID_STEP: u64 = 2;
 /// A shard keeps the memory for so many entries after a burst.
 const SLOTS_KEPT: usize = 256;
 const NEVER: Moment = Moment(u64::MAX);
@@ -40,7 +40,7 @@ pub(crate) struct Table<E> {
 
 struct Shard<E> {
     /// This node chooses the ids, so a fixed hash is safe. It also repeats the order in simulations.
-    slots: HashMap<u64, Box<Slot<E>>, FixedState>,
+    slots: HashMap<u64, Slot<E>, FixedState>,
     /// No timer is due before this time.
     earliest: Moment,
 }
@@ -53,21 +53,15 @@ struct Slot<E> {
 }
 
 impl<E> Table<E> {
-    /// The table with this number, 0 or 1. The ids of each start begin beyond those of the previous start, so a late reply to
-    /// that one finds no entry.
-    pub(crate) fn new(number: u64, incarnation: u64) -> Self {
+    /// The ids of each start begin beyond those of the previous start, so a late reply to that one finds no entry.
+    pub(crate) fn new(incarnation: u64) -> Self {
         Self {
             shards: std::array::from_fn(|_| Mutex::new(Shard { slots: HashMap::default(), earliest: NEVER })),
-            first_id: (incarnation << 40) + ID_STEP + 2 * number,
+            first_id: (incarnation << 40) + ID_STEP,
             inserted: AtomicU64::new(0),
             requests: AtomicUsize::new(0),
             first_entry: Notify::new(),
         }
-    }
-
-    /// Whether an id is of the kind that this table issues.
-    pub(crate) fn issues(&self, id: u64) -> bool {
-        id % ID_STEP == self.first_id % ID_STEP
     }
 
     /// The number of requests in all entries.
@@ -82,29 +76,41 @@ impl<E> Table<E> {
         }
     }
 
-    /// Adds the entry of one request with its deadline. Returns the id of the entry.
-    pub(crate) fn insert(&self, entry: E, deadline: Moment) -> u64 {
-        self.insert_for(1, entry, deadline)
-    }
-
-    /// Adds an entry that so many requests share, at least one.
-    pub(crate) fn insert_for(&self, requests: usize, entry: E, deadline: Moment) -> u64 {
+    /// Adds an entry that so many requests share, at least one. Returns its id.
+    pub(crate) fn insert(&self, requests: usize, entry: E, deadline: Moment) -> u64 {
         let id = self.first_id + ID_STEP * self.inserted.fetch_add(1, Ordering::Relaxed);
         if self.requests.fetch_add(requests, Ordering::Relaxed) == 0 {
             self.first_entry.notify_one();
         }
-        let slot = Box::new(Slot { entry, requests, hedge: NEVER, deadline });
-        let mut shard = self.shard(id);
-        shard.slots.insert(id, slot);
-        shard.earliest = shard.earliest.min(deadline);
+        self.shard(id).insert(id, Slot { entry, requests, hedge: NEVER, deadline });
         id
     }
 
-    /// Counts a shared entry as one request from now on, because its requests count in another table.
-    pub(crate) fn count_once(&self, id: u64) {
-        if let Some(slot) = self.shard(id).slots.get_mut(&id) {
-            self.requests.fetch_sub(std::mem::replace(&mut slot.requests, 1) - 1, Ordering::Relaxed);
-        }
+    /// Lets `split` move the requests of an entry to new entries, with a function that adds one and returns its id.
+    ///
+    /// All these entries share one lock. So no reply can find the old entry changed and a new one missing.
+    pub(crate) fn split<R>(
+        &self,
+        id: u64,
+        split: impl FnOnce(&mut E, &mut dyn FnMut(E, Moment) -> u64) -> R,
+    ) -> Option<R> {
+        let mut shard = self.shard(id);
+        let mut slot = shard.slots.remove(&id)?;
+        let result = split(&mut slot.entry, &mut |entry, deadline| {
+            let first = self.inserted.fetch_add(SHARDS as u64, Ordering::Relaxed);
+            let mut ids = (first..).map(|number| self.first_id + ID_STEP * number);
+            let new =
+                ids.find(|new| shard_of(*new) == shard_of(id)).expect("the reserved ids cover all shards");
+            // The old entry goes on counting as one request.
+            match slot.requests {
+                1 => _ = self.requests.fetch_add(1, Ordering::Relaxed),
+                _ => slot.requests -= 1,
+            }
+            shard.insert(new, Slot { entry, requests: 1, hedge: NEVER, deadline });
+            new
+        });
+        shard.insert(id, slot);
+        Some(result)
     }
 
     /// Arms the timer for a late replica. If the entry is gone, this does nothing.
@@ -156,14 +162,20 @@ impl<E> Table<E> {
     }
 
     fn shard(&self, id: u64) -> MutexGuard<'_, Shard<E>> {
-        self.shards
-            .get((id / ID_STEP) as usize % SHARDS)
-            .expect("an index modulo the length is in range")
-            .lock()
+        self.shards.get(shard_of(id)).expect("an index modulo the length is in range").lock()
     }
 }
 
+fn shard_of(id: u64) -> usize {
+    (id / ID_STEP) as usize % SHARDS
+}
+
 impl<E> Shard<E> {
+    fn insert(&mut self, id: u64, slot: Slot<E>) {
+        self.earliest = self.earliest.min(slot.deadline);
+        self.slots.insert(id, slot);
+    }
+
     fn take_due(&mut self, now: Moment, due: &mut Vec<(Moment, u64, Timer)>) {
         if now < self.earliest {
             return;
@@ -190,8 +202,8 @@ mod tests {
 
     #[test]
     fn timers_are_removed_with_their_request() {
-        let requests = Table::new(0, 1);
-        let ids: Vec<u64> = (0..40).map(|_| requests.insert((), Moment(100))).collect();
+        let requests = Table::new(1);
+        let ids: Vec<u64> = (0..40).map(|_| requests.insert(1, (), Moment(100))).collect();
         ids.iter().for_each(|id| requests.arm_hedge(*id, Moment(50)));
         for id in ids.iter().take(30) {
             assert!(requests.remove(*id).is_some() && requests.remove(*id).is_none());
@@ -205,11 +217,11 @@ mod tests {
 
     #[test]
     fn table_is_in_use_from_its_first_entry_to_its_last() {
-        let (table, context) = (Table::new(0, 1), &mut Context::from_waker(Waker::noop()));
+        let (table, context) = (Table::new(1), &mut Context::from_waker(Waker::noop()));
         for _ in 0..2 {
             let mut in_use = pin!(table.in_use());
             assert!(in_use.as_mut().poll(context).is_pending());
-            let id = table.insert((), Moment(1));
+            let id = table.insert(1, (), Moment(1));
             assert!(in_use.poll(context).is_ready() && pin!(table.in_use()).poll(context).is_ready());
             table.remove(id);
         }
@@ -217,12 +229,15 @@ mod tests {
 
     #[test]
     fn shared_entries_count_all_their_requests() {
-        let (singles, batches) = (Table::<()>::new(0, 1), Table::new(1, 1));
-        let id = batches.insert_for(7, (), Moment(1));
-        assert_eq!((batches.len(), batches.issues(id), singles.issues(id)), (7, true, false));
-        batches.count_once(id);
-        assert_eq!(batches.len(), 1);
-        batches.remove(id);
-        assert_eq!(batches.len(), 0);
+        let table = Table::new(1);
+        let id = table.insert(7, (), Moment(1));
+        assert_eq!(table.len(), 7);
+        let parts =
+            table.split(id, |(), add| [(); 7].map(|()| add((), Moment(2)))).expect("the entry exists");
+        assert_eq!(table.len(), 8);
+        table.remove(id);
+        assert_eq!(table.due(Moment(2)), parts.map(|part| (part, Timer::Deadline)));
+        assert!(parts.iter().all(|part| table.remove(*part).is_some()));
+        assert_eq!(table.len(), 0);
     }
 }

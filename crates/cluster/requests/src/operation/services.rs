@@ -14,13 +14,14 @@ use crate::operation::{Client, Operation, Steps, Typed};
 
 /// Decodes the requests of one service that peers forward.
 pub(crate) trait Reader: Send + Sync {
-    /// Adds a request to the list that `lists` chooses. Returns the request if there is none.
+    /// Adds a request to the list that `lists` chooses.
     fn read_into(
         &self,
         lists: &mut dyn Lists,
-        request: (Bytes, Bytes),
+        key: Bytes,
+        request: Bytes,
         client: Forwarder,
-    ) -> Result<Option<Box<dyn Operation>>, Error>;
+    ) -> Result<(), Error>;
 
     /// Decodes a request that has no client.
     fn read_step(&self, key: Bytes, request: Bytes) -> Result<Box<dyn Operation>, Error>;
@@ -63,15 +64,14 @@ impl<S: Service> Reader for Of<S> {
     fn read_into(
         &self,
         lists: &mut dyn Lists,
-        (key, request): (Bytes, Bytes),
+        key: Bytes,
+        request: Bytes,
         client: Forwarder,
-    ) -> Result<Option<Box<dyn Operation>>, Error> {
+    ) -> Result<(), Error> {
         let request = self.0.decode_request(request)?;
         let list = lists.choose(self.0.access(&request), Kind::of::<Typed<S>>());
-        let operation = || Typed::<S>::new(self.0, key, request, Some(Client::Peer(client)), None);
-        let Some(list) = list else { return Ok(Some(Box::new(operation()))) };
-        list.push(operation);
-        Ok(None)
+        list.push(|| Typed::<S>::new(self.0, key, request, Some(Client::Peer(client)), None));
+        Ok(())
     }
 
     fn read_step(&self, key: Bytes, request: Bytes) -> Result<Box<dyn Operation>, Error> {

@@ -1,7 +1,7 @@
 //! Clearing a bucket: every key that was acknowledged before is deleted. One replica of each partition does the work.
 //!
 //! The replica goes page by page. It writes tombstones for the keys that it has, and sends them to the other replicas
-//! in one message. Each of these replies with the keys of the range that still have a value. QuorumTransaction, a quorum of
+//! in one message. Each of these replies with the keys of the range that still have a value. Together, a quorum of
 //! replies contains every acknowledged key. The replica deletes the reported keys with a second message. A page is
 //! complete when a quorum has stored all of it. A failed page is repeated, perhaps by another replica.
 //!
@@ -23,7 +23,7 @@ use slipring_tasks::Boxed;
 use slipring_wire::{Clear, Cleared, MergeCleared, Page, Reply, Unanswered};
 
 use super::{Ranges, Region, place_of, within_partition};
-use crate::copies::{must_wait, refused, unknown_layout};
+use crate::copies::{refused, wait_for_copy};
 use crate::failure::unreachable;
 
 /// The maximum number of partitions that are cleared at the same time. More would only delay the clients.
@@ -259,10 +259,8 @@ impl Ranges {
             if let Err(error) = local.peering.check_may_serve() {
                 return error.into();
             }
-            if must_wait(local, bucket, epoch, from)
-                && !local.routing.at_least(epoch, local.timeouts.request).await
-            {
-                return unknown_layout().into();
+            if let Err(error) = wait_for_copy(local, bucket, epoch, from).await {
+                return error.into();
             }
             local.stores.budget.serves();
             let view = local.view();

@@ -26,26 +26,23 @@ use slipring_replication::{WriteCoordinator, WriteInput};
 use slipring_service::Cell;
 
 use crate::execution::Demands;
-use crate::in_flight::{Entry, Nodes, Overwrite, WriteEntry};
+use crate::in_flight::{Overwrite, WriteEntry, WrittenCell, WrittenCells};
 use crate::requests::Requests;
 use crate::target::Target;
 
 impl Requests {
     /// Merges a value that a replica holds and that wins over a write of this node.
     pub(crate) fn overtaken(self: &Arc<Self>, id: u64, from: NodeId, cell: &Bytes) {
-        let awaited = self.in_flight.with(id, |entry| match entry {
-            Entry::Write(write) if write.overwrite.is_some() && write.machine.awaits(from) => {
-                let is_skewed = |overwrite: Overwrite| {
-                    Cell::decode(cell).is_ok_and(|cell| self.is_winner_ahead(&cell, overwrite.deadline))
-                };
-                if !write.overwrite.is_some_and(is_skewed) {
+        let awaited = self.with_write(id, |write, _| match &write.cells {
+            WrittenCells::One(written) if written.overwrite.is_some() && write.machine.awaits(from) => {
+                if !Cell::decode(cell).is_ok_and(|cell| self.is_winner_ahead(&cell, write.deadline)) {
                     write.machine.wait_for_late_answers();
                 }
-                (Some((write.bucket, write.key.clone(), write.epoch)), false)
+                Some((write.bucket, written.key.clone(), write.epoch))
             }
-            _ => (None, false),
+            _ => None,
         });
-        let Some((Some((bucket, key, epoch)), _)) = awaited else {
+        let Some((bucket, key, epoch)) = awaited.flatten() else {
             self.local.peering.metrics.replies_late.inc();
             return;
         };
@@ -66,38 +63,40 @@ impl Requests {
     }
 
     /// Runs a write again if its client has no answer yet.
-    pub(crate) fn repeat(self: &Arc<Self>, mut entry: Box<WriteEntry>) {
+    pub(super) fn repeat(self: &Arc<Self>, mut written: WrittenCell, mut entry: Box<WriteEntry>) {
         let view = self.local.view();
-        let target = Target::of(&view, entry.bucket, Position::of(&entry.key));
-        let (Ok(target), Some(mut overwrite)) = (target, entry.overwrite) else {
-            return self.give_up_overwrite(entry, "the bucket was deleted during the write");
+        let key = written.key.clone();
+        let give_up = |entry, why: &str| self.give_up_overwrite(entry, &key, why);
+        let target = Target::of(&view, entry.bucket, Position::of(&key));
+        let (Ok(target), Some(previous)) = (target, written.overwrite) else {
+            return give_up(entry, "the bucket was deleted during the write");
         };
-        if overwrite.runs >= limits::WRITE_RUNS_MAX {
-            return self.give_up_overwrite(entry, "other writes to the key won again and again");
+        if previous.runs >= limits::WRITE_RUNS_MAX {
+            return give_up(entry, "other writes to the key won again and again");
         }
-        overwrite.runs += 1;
+        let runs = previous.runs + 1;
         self.metrics.writes_repeated.inc();
-        let previous_dot = overwrite.dot;
-        (entry.cell, overwrite.dot) = match self.run_again(target, &mut entry, overwrite) {
+        let (cell, dot) = match self.run_again(target, &mut entry, &written, previous.dot) {
             Ok(again) => again,
             Err(Refusal::Stale) => {
-                entry.overwrite = Some(overwrite);
-                return self.repeat_when_adopted(entry, view.epoch_to_wait_for());
+                written.overwrite = Some(Overwrite { runs, ..previous });
+                return self.repeat_when_adopted(written, entry, view.epoch_to_wait_for());
             }
-            Err(Refusal::Failed(_)) if self.local.now() >= overwrite.deadline => {
-                return self
-                    .give_up_overwrite(entry, "the time limit ended while another write to the key won");
+            Err(Refusal::Failed(_)) if self.local.now() >= entry.deadline => {
+                return give_up(entry, "the time limit ended while another write to the key won");
             }
-            Err(Refusal::Failed(error)) => return self.give_up_overwrite(entry, &error.message),
+            Err(Refusal::Failed(error)) => return give_up(entry, &error.message),
         };
         let quorums = target.place.write_quorums(entry.write_acks);
-        entry.machine = if overwrite.dot == previous_dot {
+        entry.machine = if dot == previous.dot {
             entry.machine.retry(quorums)
         } else {
             WriteCoordinator::new(self.local.me, quorums)
         };
-        (entry.asked, entry.epoch, entry.overwrite) = (Nodes::new(), view.epoch(), Some(overwrite));
-        self.launch(target.bucket, entry, overwrite.deadline);
+        entry.asked.clear();
+        entry.epoch = view.epoch();
+        entry.cells = WrittenCells::One(WrittenCell { key, cell, overwrite: Some(Overwrite { dot, runs }) });
+        self.launch(target.bucket, entry);
     }
 
     /// Returns the cell to send now, and the dot of the write in that cell. If no older write can win over this node's
@@ -106,15 +105,17 @@ impl Requests {
         &self,
         target: Target<'_>,
         entry: &mut WriteEntry,
-        Overwrite { dot, deadline, .. }: Overwrite,
+        written: &WrittenCell,
+        dot: Dot,
     ) -> Result<(Bytes, Dot), Refusal> {
+        let deadline = entry.deadline;
         let is_outdated = target.place.floors.epoch > entry.epoch;
         let gone = || Refusal::from(Error::unavailable("this node no longer has the write"));
         // If this node no longer holds a copy, its data proves nothing. The other replicas are asked again.
         if target.place.mine.is_none() {
-            return if is_outdated { Err(gone()) } else { Ok((entry.cell.clone(), dot)) };
+            return if is_outdated { Err(gone()) } else { Ok((written.cell.clone(), dot)) };
         }
-        let own = target.bucket.bucket.cell(target.position, &entry.key)?.ok_or_else(gone)?;
+        let own = target.bucket.bucket.cell(target.position, &written.key)?.ok_or_else(gone)?;
         let cell = Cell::decode(&own).map_err(damaged)?;
         if is_outdated && !cell.context.covers(dot) {
             return Err(gone());
@@ -125,9 +126,9 @@ impl Requests {
         if has_lost && entry.machine.may_have_been_read() && !self.is_winner_ahead(&cell, deadline) {
             return Err(Error::unavailable("another write to the key won, and their order is unknown").into());
         }
-        let Some(operation) = entry.operation.as_mut() else { return Ok((own, dot)) };
+        let Some(batch) = &mut entry.batch else { return Ok((own, dot)) };
         let demands = Demands { is_alone: false, write_acks: entry.write_acks, deadline };
-        let executed = self.execute_operation(target, demands, operation.as_mut())?;
+        let executed = self.execute_operation(target, demands, batch.only())?;
         executed.response?;
         Ok(match (executed.cell, executed.overwrite) {
             (Some(cell), Some(dot)) => (cell, dot),
@@ -147,26 +148,25 @@ impl Requests {
             .is_some_and(|winner| Duration::from_millis(winner.stamp.unix_ms().saturating_sub(wall_ms)) > age)
     }
 
-    fn repeat_when_adopted(self: &Arc<Self>, entry: Box<WriteEntry>, epoch: u64) {
+    fn repeat_when_adopted(self: &Arc<Self>, written: WrittenCell, entry: Box<WriteEntry>, epoch: u64) {
         let requests = Arc::clone(self);
         self.local.peering.tasks.spawn("overwrite of an older layout", async move {
-            let deadline = entry.overwrite.map(|overwrite| overwrite.deadline).unwrap_or_default();
-            match requests.local.routing.at_least(epoch, deadline.since(requests.local.now())).await {
-                true => requests.repeat(entry),
-                false => requests.give_up_overwrite(entry, "the layout is changing"),
+            match requests.local.routing.at_least(epoch, entry.deadline.since(requests.local.now())).await {
+                true => requests.repeat(written, entry),
+                false => requests.give_up_overwrite(entry, &written.key, "the layout is changing"),
             }
         });
     }
 
     /// Answers with an unknown outcome: some replicas hold the write, but none can confirm that it wins.
-    fn give_up_overwrite(&self, entry: Box<WriteEntry>, why: &str) {
+    fn give_up_overwrite(&self, entry: Box<WriteEntry>, key: &Bytes, why: &str) {
         let view = self.local.view();
-        if let Some((_, place)) = view.place(entry.bucket, Position::of(&entry.key)) {
-            place.others(self.local.me).for_each(|other| self.hints.keep(other, entry.bucket, &entry.key));
+        if let Some((_, place)) = view.place(entry.bucket, Position::of(key)) {
+            place.others(self.local.me).for_each(|other| self.hints.keep(other, entry.bucket, key));
         }
-        if let Some(operation) = entry.operation {
+        if let Some(batch) = entry.batch {
             let message = format!("{why}; the write may have happened");
-            self.answer(operation, Err(Error::new(ErrorKind::OutcomeUnknown, message)));
+            self.answer(batch, Err(Error::new(ErrorKind::OutcomeUnknown, message)));
         }
     }
 }

@@ -1,0 +1,112 @@
+//! The replication protocol of a bucket, and the rules for requests that differ between the two protocols.
+//!
+//! A request asks for the protocol once. Its admission and the choice of its committer then use that answer.
+
+use slipring_model::{BucketName, Error, ErrorKind, NodeId, Position};
+use slipring_replica::{BucketView, Place, View};
+use slipring_service::{Consistency, Service};
+
+use crate::local_node::LocalNode;
+
+/// The protocol level from which every leader counts TTLs on the clock of its shard, so that the nodes' clocks may disagree.
+const SHARD_CLOCK_LEVEL: u8 = 13;
+
+#[derive(Clone, Copy)]
+pub(crate) enum Protocol {
+    Quorum,
+    Raft { shards: u8 },
+}
+
+impl Protocol {
+    #[inline(always)]
+    pub(crate) fn of(bucket: &BucketView) -> Self {
+        match bucket.bucket.spec.shards() {
+            Some(shards) => Self::Raft { shards },
+            None => Self::Quorum,
+        }
+    }
+
+    /// Checks that a service can run on the bucket: as its owner, or as the guest of its owner.
+    #[inline(always)]
+    pub(crate) fn check_service<S: Service>(self, bucket: &BucketView) -> Result<(), Error> {
+        let takes_guest = match self {
+            Self::Quorum if runs_only_in_shards::<S>() => {
+                return Err(needs_strong(&bucket.bucket.name, &format!("the service \"{}\"", S::NAME)));
+            }
+            Self::Quorum => S::INDEXER.is_some(),
+            Self::Raft { .. } => true,
+        };
+        let owner = bucket.bucket.spec.service();
+        if owner == S::NAME || takes_guest && S::SHARES == Some(owner) {
+            return Ok(());
+        }
+        Err(other_service(owner, S::NAME))
+    }
+
+    /// Whether values expire by a clock that needs no agreement between the nodes.
+    pub(crate) fn has_own_clock(self, view: &View) -> bool {
+        matches!(self, Self::Raft { .. }) && view.level >= SHARD_CLOCK_LEVEL
+    }
+
+    /// Checks that one transaction can use all these keys.
+    pub(crate) fn check_places(self, positions: impl IntoIterator<Item = Position>) -> Result<(), Error> {
+        let mut positions = positions.into_iter();
+        let first = positions.next().unwrap_or_default();
+        let message = match self {
+            Self::Quorum if positions.any(|other| other.slot() != first.slot()) => {
+                "the keys of a transaction must have the same hash tag, such as {user}; nothing was done"
+            }
+            Self::Raft { shards } if positions.any(|other| other.shard(shards) != first.shard(shards)) => {
+                "the keys of the transaction are in different shards; nothing was done: give them the same hash tag, such \
+                 as {user}, or use a bucket with one shard"
+            }
+            _ => return Ok(()),
+        };
+        Err(Error::new(ErrorKind::Invalid, message))
+    }
+
+    /// The node that answers scans and counts for a place: a healthy replica, or the leader of the shard.
+    pub(crate) fn source(
+        self,
+        LocalNode { me, peering, .. }: &LocalNode,
+        place: &Place,
+        leader: impl FnOnce() -> Option<NodeId>,
+    ) -> Result<NodeId, Error> {
+        match self {
+            Self::Raft { .. } => {
+                leader().ok_or_else(|| Error::unavailable("a shard has no leader; try again"))
+            }
+            Self::Quorum if place.is_held_by(*me) && peering.may_serve() => Ok(*me),
+            Self::Quorum => {
+                let healthy =
+                    place.replicas.iter().copied().find(|node| node != me && peering.is_reachable(*node));
+                healthy
+                    .ok_or_else(|| Error::unavailable("no replica of a partition can be reached; try again"))
+            }
+        }
+    }
+}
+
+/// Whether a service needs a strong bucket. Its requests then need no code for quorums.
+pub(crate) const fn runs_only_in_shards<S: Service>() -> bool {
+    matches!(S::NEEDS, Consistency::Linearizable) && S::INDEXER.is_none()
+}
+
+/// The error for work that only a strong bucket can do.
+#[cold]
+#[must_use]
+pub fn needs_strong(bucket: &BucketName, work: &str) -> Error {
+    let message = format!(
+        "{work} needs a strong bucket, and \"{bucket}\" is a quorum bucket; nothing was done: create one with \
+         `slipring bucket create NAME --preset strong`, and name it in the request"
+    );
+    Error::new(ErrorKind::Invalid, message)
+}
+
+#[cold]
+fn other_service(owner: &str, asked: &str) -> Error {
+    let message = format!(
+        "the bucket belongs to the service \"{owner}\" and not to \"{asked}\"; select a bucket of \"{asked}\""
+    );
+    Error::new(ErrorKind::Invalid, message)
+}

@@ -15,8 +15,8 @@ from command_effects import FORMS, Server
 from conftest import Cluster
 from wire import Wire
 
-# These concern the node of the client, and a script may run on another node.
-NOT_IN_SCRIPTS = {"COMMAND", "FLUSHALL", "INFO", "LASTSAVE", "LOLWUT", "MEMORY", "PUBSUB", "SELECT", "SLOWLOG"}
+# FLUSHALL spans buckets. The others concern the node of the client, and a script may run on another node.
+NOT_IN_SCRIPTS = {"FLUSHALL", "MEMORY", "SLOWLOG"}
 
 
 @pytest.fixture(scope="module")
@@ -50,8 +50,9 @@ def rejection(words, form, kind):
     """A part of the error, if a node rejects a case that Redis runs."""
     name = words[0]
     if form == "script":
-        is_for_server = (name in NOT_IN_SCRIPTS and words[1:2] != ("USAGE",)) or words[1:] == ("HELP",)
-        if is_for_server or words in WITHOUT_PEER or (name == "FLUSHDB" and kind != "strong"):
+        is_for_server = name in NOT_IN_SCRIPTS and words[1:2] not in [("USAGE",), ("HELP",)]
+        leaves_bucket = name == "SELECT" and kind != "quorum"
+        if is_for_server or leaves_bucket or words in WITHOUT_PEER or (name == "FLUSHDB" and kind != "strong"):
             return "from script"
         if kind != "strong" and name in ("KEYS", "SCAN", "RANDOMKEY", "DBSIZE"):
             return "only the keys that it declares"
@@ -63,18 +64,20 @@ def rejection(words, form, kind):
     return "strong" if kind != "strong" and words in STRONG_ONLY else None
 
 
-def without_known_differences(words, kind, effects):
+def without_known_differences(words, kind, effects, in_redis):
     """A node invalidates a key whenever it stores a change, even one that Redis does not regard as a change."""
     if "invalidated" not in effects:
         return effects
     invalidated = effects["invalidated"]
-    if words[0] in ("FLUSHDB", "FLUSHALL") and invalidated == {"all"}:
-        invalidated = {"@str"}
+    if words[0] in ("FLUSHDB", "FLUSHALL") and invalidated == {"@str"}:
+        invalidated = {"all"}
+    extra = set()
     if words[0] in ("XSETID", "XREADGROUP", "XACK", "XCLAIM", "XAUTOCLAIM", "XGROUP"):
-        invalidated = invalidated - {"@stream"}
+        extra = {"@stream"}
     if words == ("SADD", "@set", "a") and kind != "strong":
-        invalidated = invalidated - {"@set"}
-    return effects | {"invalidated": invalidated}
+        extra = {"@set"}
+    # An invalidation that Redis sends is never optional.
+    return effects | {"invalidated": invalidated - (extra - in_redis["invalidated"])}
 
 
 def differences(server, words, form, kind, in_redis):
@@ -90,8 +93,8 @@ def differences(server, words, form, kind, in_redis):
     elif words in WITHOUT_PEER:
         expected = {"reply": server.run(words, "direct")["reply"]}
     else:
-        found = without_known_differences(words, kind, found)
-        expected = without_known_differences(words, kind, in_redis)
+        found = without_known_differences(words, kind, found, in_redis)
+        expected = in_redis
     # The reply contains the error, where its text must be equal.
     aspects = expected.keys() - {"error"}
     return {aspect: (found[aspect], expected[aspect]) for aspect in aspects if found.get(aspect) != expected[aspect]}

@@ -140,6 +140,37 @@ def test_publish_in_a_script_counts_the_subscribers_of_all_nodes(ring, wires):
     assert error_of(in_script) == error_of(wires[0].ask("PUBLISH", long_name, "m"))
 
 
+def call_in_script(wire, *words):
+    return wire.ask("EVAL", "return redis.pcall(unpack(ARGV))", 0, *words)
+
+
+def test_script_describes_the_server_on_any_node(wires, number):
+    for wire in wires:
+        for words in (["SELECT", number], ["COMMAND", "COUNT"], ["COMMAND", "LIST"], ["INFO", "cluster"], ["LOLWUT"]):
+            assert call_in_script(wire, *words) == wire.ask(*words), words
+        lines = set(call_in_script(wire, "INFO").split())
+        assert any(line.startswith(b"redis_version:") for line in lines)
+        assert lines <= set(wire.ask("INFO").split())
+        assert "send it directly" in error_of(call_in_script(wire, "INFO", "memory"))
+        assert "send it before the script" in error_of(call_in_script(wire, "SELECT", 0))
+    assert "more than 1 MiB" in error_of(call_in_script(wires[0], "COMMAND", "DOCS", *["client"] * 1000))
+
+
+def test_pubsub_in_a_script_lists_the_subscribers_of_all_nodes(ring, wires):
+    listeners = [Wire(node.redis_port) for node in ring.nodes]
+    for index, listener in enumerate(listeners):
+        listener.ask("SUBSCRIBE", f"listed{index}")
+        listener.ask("SUBSCRIBE", "listed")
+    counts = [b"listed", 3, b"listed", 3, b"listed1", 1, b"none", 0]
+    names = [b"listed", b"listed0", b"listed1", b"listed2"]
+    wait_until("all subscribers count", lambda: call_in_script(wires[0], "PUBSUB", "NUMSUB", *counts[::2]) == counts)
+    for wire in wires:
+        assert call_in_script(wire, "PUBSUB", "CHANNELS", "listed*") == names
+        assert call_in_script(wire, "PUBSUB", "SHARDCHANNELS", "listed*") == []
+    for listener in listeners:
+        listener.close()
+
+
 def test_script_flushes_no_part_of_a_bucket(ring):
     for number in (0, strong.create(ring, "flushed-shards", "shards=2")):
         wire = Wire(ring.nodes[0].redis_port, number)

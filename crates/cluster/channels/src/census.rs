@@ -1,4 +1,4 @@
-//! The subscriber counts of all nodes, so that `PUBLISH` in a script can reply without waiting for peers.
+//! The subscriber counts of all nodes, so that `PUBLISH` and `PUBSUB` in a script can reply without waiting for peers.
 //!
 //! A node reports all its topics to a peer, and then each change. It starts over after a failed report or a new connection. Delivery
 //! of messages never depends on these counts.
@@ -7,8 +7,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use slipring_model::{NodeId, Pattern};
-use slipring_wire::{SubscriberCounts, Topic, TopicKind};
+use slipring_wire::{Subscribed, SubscriberCounts, Topic, TopicKind};
 
 /// The memory for the topics of one peer. Further topics are not counted.
 const PEER_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -93,6 +94,20 @@ impl Census {
         }
         for (topic, count) in report.counts {
             topics.set(topic, count);
+        }
+    }
+
+    /// Adds the subscribers on these peers to `all`. Without names, it adds every topic of the kind.
+    pub(crate) fn add_counts(&self, which: &Subscribed, peers: &[NodeId], all: &mut BTreeMap<Bytes, u64>) {
+        let named: BTreeSet<Topic> =
+            which.names.iter().map(|name| Topic { kind: which.kind, name: name.clone() }).collect();
+        for PeerTopics { counts, .. } in peers.iter().filter_map(|peer| self.received.get(peer)) {
+            let every =
+                counts.iter().take_while(|_| named.is_empty()).filter(|(topic, _)| topic.kind == which.kind);
+            for (topic, count) in named.iter().filter_map(|topic| counts.get_key_value(topic)).chain(every) {
+                let sum = all.entry(topic.name.clone()).or_default();
+                *sum = sum.saturating_add(*count);
+            }
         }
     }
 

@@ -43,6 +43,32 @@ pub struct SubscriberCounter {
 }
 
 impl SubscriberCounter {
+    /// The counter of a node.
+    #[must_use]
+    pub fn of(channels: &Channels) -> Self {
+        Self { hub: Arc::downgrade(&channels.hub), peering: Arc::downgrade(&channels.peering) }
+    }
+
+    /// Stores the counts that a peer reports.
+    pub fn record(&self, peer: NodeId, report: SubscriberCounts) {
+        if let Some(hub) = self.hub.upgrade() {
+            hub.with_census(|census| census.record(peer, report));
+        }
+    }
+
+    /// As [`Channels::subscribed`]. The subscribers of peers count as they were last reported.
+    #[must_use]
+    pub fn subscribed(&self, kind: TopicKind, names: Vec<Bytes>) -> BTreeMap<Bytes, u64> {
+        let Some((hub, peering)) = self.hub.upgrade().zip(self.peering.upgrade()) else {
+            return BTreeMap::new();
+        };
+        let (reachable, _) = peers::reachable_and_away(&peering);
+        let which = Subscribed { kind, names };
+        let mut all = hub.list(&which).into_iter().collect();
+        hub.with_census(|census| census.add_counts(&which, &reachable, &mut all));
+        all
+    }
+
     /// The subscribers that would receive a message. Those of peers count as they were last reported.
     ///
     /// # Errors
@@ -116,19 +142,6 @@ impl Channels {
             self.hub.with_census(|census| census.start_over(peer));
             tokio::time::sleep(demand::INTERVAL).await;
         }
-    }
-
-    /// Stores the subscriber counts that a peer reports.
-    #[doc(hidden)]
-    pub fn record_subscribers(&self, peer: NodeId, report: SubscriberCounts) {
-        self.hub.with_census(|census| census.record(peer, report));
-    }
-
-    /// A counter for `PUBLISH` in scripts.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn subscriber_counter(&self) -> SubscriberCounter {
-        SubscriberCounter { hub: Arc::downgrade(&self.hub), peering: Arc::downgrade(&self.peering) }
     }
 
     /// Notes that a peer needs no events of keys for a while.

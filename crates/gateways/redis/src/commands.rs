@@ -8,6 +8,7 @@ mod cluster;
 mod collections;
 mod config;
 mod connection;
+mod context;
 mod describe;
 mod functions;
 mod info;
@@ -31,10 +32,10 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use slipring_node::{Builder, ServiceCommand};
-use slipring_resp::{Command, Sink, decimal};
+use slipring_resp::{Command, decimal};
 
 use super::executor;
-use super::executor::keyless::Keyless;
+use super::executor::keyless::{Context, Keyless};
 use super::session::{Handler, Session};
 use super::spec::catalogue::Catalogue;
 use super::spec::flags::ANY_TIME;
@@ -46,6 +47,7 @@ pub use services::InvalidCommand;
 const WORD_BYTES_MAX: usize = 128;
 
 const SYNTAX: &str = "ERR syntax error";
+const NO_SUCH_BUCKET: &str = "ERR DB index is out of range";
 const NOT_INTEGER: &str = "ERR value is not an integer or out of range";
 
 const FILES: &[(CommandGroup, &[Row])] = &[
@@ -118,8 +120,7 @@ pub(crate) fn catalogue(services: &[ServiceCommand]) -> Result<&'static Catalogu
 /// Redis port.
 #[must_use]
 pub fn install(builder: Builder) -> Builder {
-    let strings: Vec<ServiceCommand> = ServiceCommand::all_of(&slipring_kv::KV).collect();
-    executor::install(builder, || catalogue(&strings).expect("the built-in commands are valid"))
+    executor::install(builder, |services| catalogue(services).ok(), keyless_of)
 }
 
 /// The handler of a row that belongs to no service.
@@ -127,23 +128,22 @@ pub(crate) fn handler(spec: &Spec) -> Handler {
     *HANDLERS.get(spec.id).expect("each row has a handler")
 }
 
-/// Runs a command that scripts have too.
-fn run_keyless(session: &mut Session, command: &Command, run: Keyless) {
-    let mut out = std::mem::take(&mut session.writer.out);
-    let result = run(command, session, &mut Sink { out: &mut out, is_resp3: session.writer.is_resp3 });
-    session.writer.out = out;
-    if let Err(text) = result {
-        session.writer.error(text);
+/// The function of a row without keys, if scripts can call it.
+fn keyless_of(spec: &Spec) -> Option<Keyless> {
+    match *HANDLERS.get(spec.id)? {
+        Handler::Anywhere(run) => Some(Keyless::Now(run)),
+        Handler::WaitAnywhere(run) => Some(Keyless::Wait(run)),
+        _ => None,
     }
 }
 
 /// An argument by its index. Handlers run only if the number of arguments matches the arity.
-fn argument(command: &Command, at: usize) -> Bytes {
+fn argument(command: &[Bytes], at: usize) -> Bytes {
     command.get(at).cloned().unwrap_or_default()
 }
 
 /// An argument in lower case, for comparisons. Empty if it is absent.
-fn word(command: &Command, at: usize) -> String {
+fn word(command: &[Bytes], at: usize) -> String {
     String::from_utf8_lossy(shown(command.get(at).map(AsRef::as_ref).unwrap_or_default()))
         .to_ascii_lowercase()
 }
@@ -164,7 +164,7 @@ fn number(session: &mut Session, command: &Command, at: usize) -> Option<i64> {
 }
 
 /// Refuses a subcommand with too many arguments, with the error of Redis.
-fn too_many(session: &mut Session, command: &Command) {
+fn too_many(context: &mut dyn Context, command: &[Bytes]) {
     let (family, sub) = (argument(command, 0).to_ascii_uppercase(), argument(command, 1));
     let parts = [
         b"ERR unknown subcommand or wrong number of arguments for '",
@@ -173,15 +173,12 @@ fn too_many(session: &mut Session, command: &Command) {
         shown(&family),
         b" HELP.",
     ];
-    session.writer.error(parts.concat());
+    context.writer().error(parts.concat());
 }
 
 /// Replies with the subcommands of a command, for its HELP.
-fn help(session: &mut Session, command: &Command) {
-    let family = session.server.catalogue.named(&argument(command, 0));
-    if family.is_some_and(|family| family.group == CommandGroup::Cluster) && cluster::refuses(session) {
-        return;
-    }
+fn help(context: &mut dyn Context, command: &[Bytes]) {
+    let family = context.catalogue().named(&argument(command, 0));
     let title = format!(
         "{} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
         word(command, 0).to_uppercase()
@@ -191,12 +188,12 @@ fn help(session: &mut Session, command: &Command) {
         lines.push(format!("{} {}", sub.word().to_uppercase(), sub.grammar).trim_end().to_owned());
         lines.push(format!("    {}", sub.summary));
     }
-    session.writer.simples(&lines);
+    context.writer().simples(&lines);
 }
 
 /// The row of a HELP subcommand.
 const fn help_row(flags: u64, since: &'static str) -> Row {
-    row("help", "", flags | ANY_TIME, Handler::Now(help), (since, "Lists the subcommands."))
+    row("help", "", flags | ANY_TIME, Handler::Anywhere(help), (since, "Lists the subcommands."))
 }
 
 #[cfg(test)]

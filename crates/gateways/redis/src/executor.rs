@@ -15,14 +15,15 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use slipring_model::{Error, ErrorKind};
-use slipring_node::{Builder, SubscriberCounter};
+use slipring_node::{Builder, ServiceCommand, SubscriberCounter};
 use slipring_service::keyspace::{Indexer, KeyUse, Keyspace, Members};
 use slipring_service::{Access, Cells, Consistency, Context, Service};
 use slipring_types::{Client, Effects};
 use smallvec::SmallVec;
 
+use crate::spec::Spec;
 use crate::spec::catalogue::Catalogue;
-use message::{Request, Response, Task};
+use message::{Request, Response, ScriptNode, Task};
 use table::Table;
 
 /// The interval of the attempts of a blocked command without a wake-up, which an election or a lost message may have swallowed.
@@ -37,22 +38,32 @@ const BATCH_BYTES_MAX: usize = 64 * 1024;
 const REPLY_BYTES: usize = 32;
 
 /// The service for the requests of a node's own clients.
-pub(crate) static EXECUTOR: Executor = Executor { subscribers: OnceLock::new() };
+pub(crate) static EXECUTOR: Executor = Executor { node: OnceLock::new() };
 /// The built-in commands. Set before a node has the service.
 static TABLE: OnceLock<Table> = OnceLock::new();
 
 pub(crate) struct Executor {
-    /// The counter for the scripts that peers send.
-    subscribers: OnceLock<SubscriberCounter>,
+    /// For the scripts that peers send.
+    node: OnceLock<ScriptNode>,
 }
 
 /// Lets a node run the requests that its peers send.
-pub(crate) fn install(builder: Builder, built_in: impl FnOnce() -> &'static Catalogue) -> Builder {
-    TABLE.get_or_init(|| Table::new(built_in()));
+pub(crate) fn install(
+    builder: Builder,
+    catalogue_of: fn(&[ServiceCommand]) -> Option<&'static Catalogue>,
+    keyless_of: fn(&Spec) -> Option<keyless::Keyless>,
+) -> Builder {
+    TABLE.get_or_init(|| {
+        let strings: Vec<ServiceCommand> = ServiceCommand::all_of(&slipring_kv::KV).collect();
+        Table::new(catalogue_of(&strings).expect("the built-in commands are valid"), keyless_of)
+    });
     // A service must be static, and a process may have several nodes. Only weak references outlive a node here.
-    let executor: &Executor = Box::leak(Box::new(Executor { subscribers: OnceLock::new() }));
+    let executor: &Executor = Box::leak(Box::new(Executor { node: OnceLock::new() }));
     builder.internal(executor).on_start(move |node| {
-        executor.subscribers.get_or_init(|| node.channels().subscriber_counter());
+        let subscribers = SubscriberCounter::of(node.channels());
+        executor
+            .node
+            .get_or_init(|| ScriptNode { subscribers, catalogue: catalogue_of(node.redis_commands()) });
     })
 }
 
@@ -140,7 +151,7 @@ impl Service for Executor {
     }
 
     fn decode_request(&self, bytes: Bytes) -> Result<Vec<Request>, Error> {
-        codec::decode_requests(&bytes, self.subscribers.get())
+        codec::decode_requests(&bytes, self.node.get())
     }
 
     fn encode_response(&self, responses: &Vec<Response>, bytes: &mut Vec<u8>) -> Result<(), Error> {

@@ -9,6 +9,7 @@ mod executing;
 mod fan_out;
 mod handler;
 pub(crate) mod login;
+mod long_reply;
 mod meter;
 mod pipeline;
 mod pushes;

@@ -10,9 +10,9 @@ use slipring_resp::Command;
 
 use super::row::{Row, family, row};
 use super::{argument, help_row, too_many};
-use crate::executor::keyless;
+use crate::executor::keyless::{self, Context};
 use crate::reply::error_text;
-use crate::session::Handler::{Now, Wait};
+use crate::session::Handler::{Now, Wait, WaitAnywhere};
 use crate::session::{self, Session, View};
 use crate::spec::flags::{ANY_TIME, FAST, NOSCRIPT, NOT_KEY, PUBLISHES, PUBSUB, WHILE_SUBSCRIBED};
 
@@ -81,30 +81,36 @@ const LISTS: &[Row] = &[
         "channels",
         "[pattern]",
         PUBSUB | ANY_TIME,
-        Wait(|session, command| list(session, command, TopicKind::Channel)),
+        WaitAnywhere(|context, command| list(context, command, TopicKind::Channel)),
         ("2.8.0", "Returns the channels with subscribers."),
     ),
     help_row(0, "6.2.0"),
-    row("numpat", "", PUBSUB | ANY_TIME, Wait(patterns), ("2.8.0", "Returns the number of patterns.")),
+    row(
+        "numpat",
+        "",
+        PUBSUB | ANY_TIME,
+        WaitAnywhere(patterns),
+        ("2.8.0", "Returns the number of patterns."),
+    ),
     row(
         "numsub",
         "[channel...]",
         PUBSUB | ANY_TIME,
-        Wait(|session, command| count(session, command, TopicKind::Channel)),
+        WaitAnywhere(|context, command| count(context, command, TopicKind::Channel)),
         ("2.8.0", "Returns the number of subscribers of each channel."),
     ),
     row(
         "shardchannels",
         "[pattern]",
         PUBSUB | ANY_TIME,
-        Wait(|session, command| list(session, command, TopicKind::Sharded)),
+        WaitAnywhere(|context, command| list(context, command, TopicKind::Sharded)),
         ("7.0.0", "Returns the sharded channels with subscribers."),
     ),
     row(
         "shardnumsub",
         "[channel...]",
         PUBSUB | ANY_TIME,
-        Wait(|session, command| count(session, command, TopicKind::Sharded)),
+        WaitAnywhere(|context, command| count(context, command, TopicKind::Sharded)),
         ("7.0.0", "Returns the number of subscribers of each sharded channel."),
     ),
 ];
@@ -155,48 +161,52 @@ fn publish(session: &mut Session, command: &Command, kind: TopicKind) {
     }
 }
 
-fn list<'s>(session: &'s mut Session, command: &'s Command, kind: TopicKind) -> BoxFuture<'s, ()> {
+fn list<'s>(context: &'s mut dyn Context, command: &'s [Bytes], kind: TopicKind) -> BoxFuture<'s, ()> {
     Box::pin(async move {
         if command.len() > 3 {
-            return too_many(session, command);
+            return too_many(context, command);
         }
         let pattern = command.get(2).map_or(Ok(None), |pattern| Pattern::read(pattern).map(Some));
         let mut pattern = match pattern {
             Ok(pattern) => pattern,
-            Err(error) => return session.writer.error(format!("ERR {error}")),
+            Err(error) => return context.writer().error(format!("ERR {error}")),
         };
-        let mut names: Vec<Bytes> = subscribed(session, kind, Vec::new()).await.into_keys().collect();
+        let mut names: Vec<Bytes> = context.subscribed(kind, Vec::new()).await.into_keys().collect();
         names.retain(|name| pattern.as_mut().is_none_or(|pattern| pattern.matches(name)));
-        session.writer.bulks(&names);
+        context.writer().bulks(&names);
     })
 }
 
-fn count<'s>(session: &'s mut Session, command: &'s Command, kind: TopicKind) -> BoxFuture<'s, ()> {
+fn count<'s>(context: &'s mut dyn Context, command: &'s [Bytes], kind: TopicKind) -> BoxFuture<'s, ()> {
     Box::pin(async move {
         let names: Vec<Bytes> = command.iter().skip(2).cloned().collect();
         if names.iter().any(|name| name.len() > limits::KEY_BYTES_MAX) {
-            return session.writer.error(LONG_NAME);
+            return context.writer().error(LONG_NAME);
         }
-        session.writer.array(names.len() * 2);
+        context.writer().array(names.len() * 2);
         for names in names.chunks(NAMES_MAX) {
-            let counts = subscribed(session, kind, names.to_vec()).await;
+            let counts = context.subscribed(kind, names.to_vec()).await;
             for name in names {
-                session.writer.bulk(name);
-                session.writer.integer(counts.get(name).copied().unwrap_or_default() as i64);
+                context.writer().bulk(name);
+                context.writer().integer(counts.get(name).copied().unwrap_or_default() as i64);
             }
         }
     })
 }
 
-fn patterns<'s>(session: &'s mut Session, _command: &'s Command) -> BoxFuture<'s, ()> {
+fn patterns<'s>(context: &'s mut dyn Context, _command: &'s [Bytes]) -> BoxFuture<'s, ()> {
     Box::pin(async move {
-        let patterns = subscribed(session, TopicKind::Pattern, Vec::new()).await;
-        session.writer.integer(patterns.len() as i64);
+        let patterns = context.subscribed(TopicKind::Pattern, Vec::new()).await;
+        context.writer().integer(patterns.len() as i64);
     })
 }
 
 /// The number of subscribers of each topic. Clients of a Redis Cluster add up the numbers of all masters.
-async fn subscribed(session: &mut Session, kind: TopicKind, names: Vec<Bytes>) -> BTreeMap<Bytes, u64> {
+pub(super) async fn subscribed(
+    session: &mut Session,
+    kind: TopicKind,
+    names: Vec<Bytes>,
+) -> BTreeMap<Bytes, u64> {
     match (session.view, kind) {
         (View::Plain, _) => session.node.channels().subscribed(kind, names).await,
         // Some clients ask only the master of the slot. Its subscribers may be on any node.

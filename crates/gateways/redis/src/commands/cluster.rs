@@ -77,7 +77,7 @@ const CLUSTER: &[Row] = &[
         Wait(get_keys),
         ("3.0.0", "Returns keys in a slot of this node."),
     ),
-    help_row(0, "5.0.0"),
+    help_row(0, "5.0.0").handled_by(Now(help)),
     row("info", "", TELLS, Now(info), ("3.0.0", "Returns the state of the cluster.")),
     row("keyslot", "name", STALE, Now(slot_of), ("3.0.0", "Returns the slot of a key.")),
     row(
@@ -134,6 +134,12 @@ fn id(node: NodeId) -> String {
 /// Whether a client library uses any server as a cluster if the server answers `CLUSTER`.
 fn detects_clusters(library: &[u8]) -> bool {
     library.starts_with(b"SE.Redis") || library.starts_with(b"rueidis") || library == b"valkey"
+}
+
+fn help(session: &mut Session, command: &Command) {
+    if !refuses(session) {
+        super::help(session, command);
+    }
 }
 
 /// Refuses a command of Redis Cluster if the answer would mislead an ordinary client. Returns whether it did.

@@ -7,12 +7,12 @@ use slipring_node::accounts::DEFAULT_USER;
 use slipring_resp::{Command, decimal};
 
 use super::row::{Row, row};
-use super::{NOT_INTEGER, SYNTAX, argument, client, shown, word};
+use super::{NO_SUCH_BUCKET, NOT_INTEGER, SYNTAX, argument, client, shown, word};
 use crate::REDIS_VERSION;
-use crate::executor::keyless;
+use crate::executor::keyless::Context;
 use crate::server::clients::Label;
-use crate::session::Handler::{Now, Wait};
-use crate::session::{Choices, Session, Transaction, View, login};
+use crate::session::Handler::{Anywhere, Now, Wait};
+use crate::session::{Choices, Session, Transaction, login, wrong_arity};
 use crate::spec::flags::{
     ALL_SHARDS, ALL_SUCCEEDED, ALLOW_BUSY, ANY_TIME, DIFFERS, FAST, NEVER_QUEUED, NO_AUTH, PLAIN, SECRET,
     WHILE_SUBSCRIBED,
@@ -26,7 +26,7 @@ pub(super) const ROWS: &[Row] = &[
         Wait(auth),
         ("1.0.0", "Authenticates the connection."),
     ),
-    row("echo", "message", ANY_TIME | FAST, Now(echo), ("1.0.0", "Returns the message.")),
+    row("echo", "message", ANY_TIME | FAST, Anywhere(echo), ("1.0.0", "Returns the message.")),
     row(
         "hello",
         "[protover [AUTH (username password)] [SETNAME clientname]]",
@@ -38,7 +38,7 @@ pub(super) const ROWS: &[Row] = &[
         "ping",
         "[message]",
         FAST | ALL_SHARDS | ALL_SUCCEEDED | WHILE_SUBSCRIBED,
-        Now(ping),
+        Anywhere(ping),
         ("1.0.0", "Returns PONG, or the message."),
     ),
     row(
@@ -59,7 +59,7 @@ pub(super) const ROWS: &[Row] = &[
         "select",
         "index",
         DIFFERS | ANY_TIME | FAST,
-        Now(select),
+        Anywhere(select),
         ("1.0.0", "Selects the bucket with this number."),
     ),
 ];
@@ -69,15 +69,19 @@ const NO_LOGIN: &str = "NOAUTH HELLO must be called with the client already auth
                         <user> <pass> option can be used to authenticate the client and select the RESP protocol version at \
                         the same time";
 
-fn ping(session: &mut Session, command: &Command) {
-    match command.len() {
-        1 | 2 if session.only_subscribes() => session.writer.bulks(&[&b"pong"[..], &argument(command, 1)]),
-        _ => echo(session, command),
+fn ping(context: &mut dyn Context, command: &[Bytes]) {
+    match command {
+        [_] | [_, _] if context.is_subscriber() => {
+            context.writer().bulks(&[&b"pong"[..], &argument(command, 1)])
+        }
+        [_] => context.writer().simple("PONG"),
+        [_, message] => context.writer().bulk(message),
+        _ => context.writer().error(wrong_arity("ping")),
     }
 }
 
-fn echo(session: &mut Session, command: &Command) {
-    super::run_keyless(session, command, keyless::ping);
+fn echo(context: &mut dyn Context, command: &[Bytes]) {
+    context.writer().bulk(&argument(command, 1));
 }
 
 fn quit(session: &mut Session, _command: &Command) {
@@ -99,22 +103,21 @@ fn reset(session: &mut Session, _command: &Command) {
     session.writer.simple("RESET");
 }
 
-fn select(session: &mut Session, command: &Command) {
+fn select(context: &mut dyn Context, command: &[Bytes]) {
     const RANGE: &str = "ERR value is out of range, value must between -2147483648 and 2147483647";
     match decimal(&argument(command, 1)) {
-        None => session.writer.error(NOT_INTEGER),
-        Some(number) if i32::try_from(number).is_err() => session.writer.error(RANGE),
-        Some(1..) if session.view == View::Cluster => {
-            session.writer.error("ERR SELECT is not allowed in cluster mode");
+        None => context.writer().error(NOT_INTEGER),
+        Some(number) if i32::try_from(number).is_err() => context.writer().error(RANGE),
+        Some(1..) if context.is_cluster() => {
+            context.writer().error("ERR SELECT is not allowed in cluster mode");
         }
-        Some(number) => match u32::try_from(number).map(BucketId) {
-            Ok(bucket) if session.node.has_bucket(bucket) => {
-                session.bucket = bucket;
-                session.registration.client.relabel(|label| label.bucket = bucket.0);
-                session.writer.ok();
+        Some(number) => {
+            let bucket = u32::try_from(number).map(BucketId).map_err(|_| NO_SUCH_BUCKET);
+            match bucket.and_then(|bucket| context.select(bucket)) {
+                Ok(()) => context.writer().ok(),
+                Err(error) => context.writer().error(error),
             }
-            _ => session.writer.error("ERR DB index is out of range"),
-        },
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use slipring_model::Room;
 use slipring_model::bucket::OnFull;
 
 use crate::REDIS_VERSION;
+use crate::executor::keyless::{Context, Fields};
 use crate::session::{Session, View};
 use crate::spec::Spec;
 
@@ -26,10 +27,8 @@ const SECTIONS: [(&str, bool); 13] = [
     ("keyspace", true),
 ];
 
-type Fields = Vec<(String, String)>;
-
-/// The requested sections.
-pub(super) async fn text(session: &Session, asked: &[String]) -> String {
+/// The requested sections, or the error reply.
+pub(super) async fn text(context: &mut dyn Context, asked: &[String]) -> Result<String, String> {
     let has = |name: &str| asked.iter().any(|asked| asked == name);
     let (is_default, is_all) = (asked.is_empty() || has("default"), has("all") || has("everything"));
     let mut text = String::new();
@@ -38,19 +37,46 @@ pub(super) async fn text(session: &Session, asked: &[String]) -> String {
         if !is_included {
             continue;
         }
+        let common = on_every_node(context, name);
+        let own = context.node_info(name).await;
+        if common.is_empty() && own.is_none() {
+            if has(name) {
+                return Err(format!(
+                    "ERR INFO {name} is not allowed from script, which may run on another node; send it directly"
+                ));
+            }
+            continue;
+        }
         if !text.is_empty() {
             text.push_str("\r\n");
         }
         let (head, tail) = name.split_at(1);
         let _ = write!(text, "# {}{tail}\r\n", head.to_uppercase());
-        for (key, value) in section(session, name).await {
+        let common = common.into_iter().map(|(key, value)| (key.to_owned(), value));
+        for (key, value) in common.chain(own.unwrap_or_default()) {
             let _ = write!(text, "{key}:{value}\r\n");
         }
     }
-    text
+    Ok(text)
 }
 
-async fn section(session: &Session, name: &str) -> Fields {
+/// The fields of a section that a script gets too.
+fn on_every_node(context: &dyn Context, section: &str) -> Vec<(&'static str, String)> {
+    let view = if context.is_cluster() { View::Cluster } else { View::Plain };
+    match section {
+        "server" => vec![
+            ("redis_version", REDIS_VERSION.to_owned()),
+            ("slipring_version", env!("CARGO_PKG_VERSION").to_owned()),
+            ("redis_mode", view.mode().to_owned()),
+        ],
+        "replication" => vec![("role", "master".to_owned()), ("connected_slaves", "0".to_owned())],
+        "cluster" => vec![("cluster_enabled", u8::from(context.is_cluster()).to_string())],
+        _ => Vec::new(),
+    }
+}
+
+/// The other fields of a section.
+pub(super) async fn section(session: &Session, name: &str) -> Fields {
     let fields = match name {
         "server" => server(session),
         "clients" => clients(session),
@@ -58,13 +84,10 @@ async fn section(session: &Session, name: &str) -> Fields {
         "persistence" => persistence(session),
         "stats" => stats(session),
         "replication" => vec![
-            ("role", "master".to_owned()),
-            ("connected_slaves", "0".to_owned()),
             ("master_replid", session.node.cluster().to_string()),
             ("master_repl_offset", "0".to_owned()),
         ],
         "cpu" => cpu(),
-        "cluster" => vec![("cluster_enabled", u8::from(session.view == View::Cluster).to_string())],
         "commandstats" => return command_stats(session),
         "latencystats" => return latency_stats(session),
         "errorstats" => return error_stats(session),
@@ -77,9 +100,6 @@ async fn section(session: &Session, name: &str) -> Fields {
 fn server(session: &Session) -> Vec<(&'static str, String)> {
     let (node, uptime) = (&session.node, session.server.since.elapsed().as_secs());
     vec![
-        ("redis_version", REDIS_VERSION.to_owned()),
-        ("slipring_version", env!("CARGO_PKG_VERSION").to_owned()),
-        ("redis_mode", session.view.mode().to_owned()),
         ("os", format!("{} {}", std::env::consts::OS, std::env::consts::ARCH)),
         ("arch_bits", usize::BITS.to_string()),
         ("process_id", std::process::id().to_string()),

@@ -1,15 +1,15 @@
 //! Commands for keys of any type. A service brings most of them.
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
-use slipring_model::bucket::Durability;
-use slipring_resp::Command;
+use slipring_resp::{Command, decimal};
 
 use super::row::{Row, family, row};
-use super::{argument, help_row, run_keyless};
-use crate::executor::keyless;
+use super::{NOT_INTEGER, argument, help_row};
+use crate::executor::keyless::Context;
 use crate::executor::message::WriteAcks;
 use crate::reply::error_text;
-use crate::session::Handler::{Now, Wait};
+use crate::session::Handler::{Anywhere, Wait};
 use crate::session::Session;
 use crate::spec::flags::{
     ALL_SHARDS, CONNECTION, DIFFERS, KEYSPACE, MINIMUM, NO_MULTI, NOSCRIPT, READONLY, VARYING,
@@ -28,14 +28,14 @@ pub(super) const ROWS: &[Row] = &[
         "wait",
         "numreplicas timeout",
         DIFFERS | CONNECTION | ALL_SHARDS | MINIMUM,
-        Now(|session, command| run_keyless(session, command, keyless::wait)),
+        Anywhere(wait),
         ("3.0.0", "Returns at once the number of replicas, without the coordinator, that have every write."),
     ),
     row(
         "waitaof",
         "numlocal numreplicas timeout",
         DIFFERS | CONNECTION | ALL_SHARDS | MINIMUM,
-        Now(|session, command| run_keyless(session, command, keyless::wait_for_disks)),
+        Anywhere(wait_for_disks),
         (
             "7.2.0",
             "Returns at once 1 and the number of WAIT if the bucket syncs each write, and otherwise two zeros.",
@@ -52,20 +52,42 @@ fn explain<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, 
     })
 }
 
-impl keyless::Context for Session {
-    fn now_ms(&self) -> u64 {
-        self.node.wall_ms()
+/// The reply to a write comes after its acknowledgements, so `WAIT` has nothing to wait for.
+fn wait(context: &mut dyn Context, command: &[Bytes]) {
+    let acks = context.write_acks();
+    match decimal(&argument(command, 1)).ok_or(NOT_INTEGER).and_then(|_| check_timeout(&argument(command, 2)))
+    {
+        Ok(()) => context.writer().integer(acks.other_replicas.into()),
+        Err(error) => context.writer().error(error),
     }
+}
 
-    fn write_acks(&self) -> WriteAcks {
-        let layout = self.node.layout();
-        let Some(entry) = layout.buckets().get(&self.bucket) else { return WriteAcks::default() };
-        let replicas = layout.replicas(self.bucket, slipring_model::PartitionId(0)).len() as u8;
-        let usual = entry.policy.quorum(replicas).w;
-        let acks = self.choices.fewest_write_acks.map_or(usual, |fewest| fewest.min(usual));
-        WriteAcks {
-            other_replicas: acks.saturating_sub(1),
-            are_synced: entry.policy.durability == Durability::Fsync,
-        }
+/// The policy of the bucket decides whether an acknowledged write is on the disks, so `WAITAOF` does not wait either.
+fn wait_for_disks(context: &mut dyn Context, command: &[Bytes]) {
+    let WriteAcks { other_replicas, are_synced } = context.write_acks();
+    let writer = context.writer();
+    let Some(local) = decimal(&argument(command, 1)) else { return writer.error(NOT_INTEGER) };
+    if !(0..=1).contains(&local) {
+        return writer.error("ERR value is out of range, value must between 0 and 1");
+    }
+    if decimal(&argument(command, 2)).is_none_or(|replicas| replicas < 0) {
+        return writer.error("ERR value is out of range, must be positive");
+    }
+    if let Err(error) = check_timeout(&argument(command, 3)) {
+        return writer.error(error);
+    }
+    if local == 1 && !are_synced {
+        return writer.error("ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.");
+    }
+    writer.array(2);
+    writer.integer(are_synced.into());
+    writer.integer(if are_synced { other_replicas.into() } else { 0 });
+}
+
+fn check_timeout(word: &[u8]) -> Result<(), &'static str> {
+    match decimal(word) {
+        None => Err("ERR timeout is not an integer or out of range"),
+        Some(..0) => Err("ERR timeout is negative"),
+        Some(_) => Ok(()),
     }
 }

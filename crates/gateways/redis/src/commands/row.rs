@@ -46,6 +46,10 @@ impl Row {
         Self { subcommands, ..self }
     }
 
+    pub(super) const fn handled_by(self, handler: Handler) -> Self {
+        Self { handler, ..self }
+    }
+
     pub(super) const fn with_keys(self, key_specs: &'static [KeySpec]) -> Self {
         Self { key_specs, ..self }
     }

@@ -1,6 +1,7 @@
 //! Commands that run scripts, and that manage those of this node.
 
 use bytes::Bytes;
+use slipring_node::SubscriberCounter;
 use slipring_resp::{Command, decimal};
 use slipring_scripts::Flags as ScriptFlags;
 use slipring_tasks::run_for;
@@ -9,7 +10,7 @@ use slipring_types::{Find, KeySpec};
 use super::row::{Row, family, row};
 use super::{NOT_INTEGER, argument, help_row, word};
 use crate::executor::keyless::Context;
-use crate::executor::message::{Request, Script, Task};
+use crate::executor::message::{Request, Script, ScriptNode, Task};
 use crate::server::scripts::is_valid_flush;
 use crate::session::Handler::{self, Now};
 use crate::session::Session;
@@ -118,7 +119,12 @@ pub(super) fn run(
         is_observed: session.observes_scripts(),
         may_flush: permissions.is_none() && session.bucket_kind().shards == Some(1),
         write_acks: session.write_acks(),
-        subscribers: session.node.channels().subscriber_counter(),
+        bucket: Some(session.bucket),
+        is_cluster: session.is_cluster(),
+        node: ScriptNode {
+            subscribers: SubscriberCounter::of(session.node.channels()),
+            catalogue: Some(session.server.catalogue),
+        },
         permissions,
         ..script
     };

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
-use slipring_resp::{Command, decimal};
+use slipring_resp::{Command, Digits, decimal};
 
 use super::row::{Row, family, row};
 use super::{NOT_INTEGER, SYNTAX, argument, help_row, info, word};
 use crate::REDIS_VERSION;
-use crate::executor::keyless;
-use crate::session::Handler::{Now, Wait};
+use crate::executor::keyless::Context;
+use crate::session::Handler::{Anywhere, Now, Wait, WaitAnywhere};
 use crate::session::Session;
 use crate::spec::flags::{
     ADMIN, ADMINISTRATION, ALL_SHARDS, ALLOW_BUSY, ANY_TIME, DANGEROUS, DIFFERS, FAST, MANAGES,
@@ -28,21 +29,21 @@ pub(super) const ROWS: &[Row] = &[
         "info",
         "[section...]",
         ANY_TIME | DANGEROUS | TELLS,
-        Wait(info),
+        WaitAnywhere(info),
         ("1.0.0", "Returns statistics and properties of the node."),
     ),
     row(
         "lastsave",
         "",
         DIFFERS | ANY_TIME | FAST | ADMINISTRATION | VARYING,
-        Now(time_in_seconds),
+        Anywhere(time_in_seconds),
         ("1.0.0", "Returns the current time: the node saves continuously."),
     ),
     row(
         "lolwut",
         "[VERSION version]",
         READONLY | FAST,
-        Now(lolwut),
+        Anywhere(lolwut),
         ("5.0.0", "Returns the version, with a smile."),
     ),
     family("module", MODULE, ("4.0.0", "Manages modules. The node has none.")),
@@ -65,7 +66,7 @@ pub(super) const ROWS: &[Row] = &[
         "time",
         "",
         ANY_TIME | FAST | VARYING,
-        Now(time),
+        Anywhere(time),
         ("2.6.0", "Returns the time in seconds and microseconds."),
     ),
 ];
@@ -108,13 +109,14 @@ const LOADS: u64 = ADMIN | NOSCRIPT | NO_ASYNC_LOADING;
 /// The longest DEBUG SLEEP.
 const SLEEP_SECONDS_MAX: f64 = 60.0;
 
-fn time(session: &mut Session, command: &Command) {
-    super::run_keyless(session, command, keyless::time);
+fn time(context: &mut dyn Context, _command: &[Bytes]) {
+    let now_ms = context.now_ms();
+    context.writer().bulks(&[&*Digits::unsigned(now_ms / 1000), &*Digits::unsigned(now_ms % 1000 * 1000)]);
 }
 
-fn time_in_seconds(session: &mut Session, _command: &Command) {
-    let now = session.node.wall_ms() / 1000;
-    session.writer.integer(now as i64);
+fn time_in_seconds(context: &mut dyn Context, _command: &[Bytes]) {
+    let now = context.now_ms() / 1000;
+    context.writer().integer(now as i64);
 }
 
 fn role(session: &mut Session, _command: &Command) {
@@ -151,11 +153,11 @@ fn refuse_module(session: &mut Session, _command: &Command) {
     session.writer.error("ERR this node does not support modules");
 }
 
-fn lolwut(session: &mut Session, command: &Command) {
+fn lolwut(context: &mut dyn Context, command: &[Bytes]) {
     if word(command, 1) == "version" && decimal(&argument(command, 2)).is_none() {
-        return session.writer.error(NOT_INTEGER);
+        return context.writer().error(NOT_INTEGER);
     }
-    session.writer.verbatim(&format!("Slipring keeps turning. Redis ver. {REDIS_VERSION}\n"));
+    context.writer().verbatim(&format!("Slipring keeps turning. Redis ver. {REDIS_VERSION}\n"));
 }
 
 fn debug<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()> {
@@ -173,10 +175,12 @@ fn debug<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()
     })
 }
 
-fn info<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()> {
+fn info<'s>(context: &'s mut dyn Context, command: &'s [Bytes]) -> BoxFuture<'s, ()> {
     Box::pin(async move {
         let sections: Vec<String> = (1..command.len()).map(|at| word(command, at)).collect();
-        let text = info::text(session, &sections).await;
-        session.writer.verbatim(&text);
+        match info::text(context, &sections).await {
+            Ok(text) => context.writer().verbatim(&text),
+            Err(error) => context.writer().error(error),
+        }
     })
 }

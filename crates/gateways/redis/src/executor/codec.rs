@@ -7,9 +7,8 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use slipring_model::{Error, ErrorKind};
-use slipring_node::SubscriberCounter;
 
-use super::message::{Request, Response, Task};
+use super::message::{Request, Response, ScriptNode, Task};
 
 const VERSION: u8 = 1;
 
@@ -21,24 +20,25 @@ pub(super) fn encode_requests(requests: &[Request], out: &mut Vec<u8>) {
             put(&script.is_observed, out);
             put(&script.may_flush, out);
             put(&script.write_acks, out);
+            put(&script.bucket, out);
+            put(&script.is_cluster, out);
         }
     }
 }
 
-/// `subscribers` belongs to the node that will run the requests.
-pub(super) fn decode_requests(
-    bytes: &Bytes,
-    subscribers: Option<&SubscriberCounter>,
-) -> Result<Vec<Request>, Error> {
+/// `node` will run the requests.
+pub(super) fn decode_requests(bytes: &Bytes, node: Option<&ScriptNode>) -> Result<Vec<Request>, Error> {
     let mut rest = bytes.strip_prefix(&[VERSION]).ok_or_else(malformed)?;
     let mut requests: Vec<Request> = take(&mut rest)?;
     for request in &mut requests {
         if let Task::Script(script) = &mut request.task {
-            script.subscribers = subscribers.cloned().unwrap_or_default();
+            script.node = node.cloned().unwrap_or_default();
             if !rest.is_empty() {
                 script.is_observed = take(&mut rest)?;
                 script.may_flush = take(&mut rest)?;
                 script.write_acks = take(&mut rest)?;
+                script.bucket = take(&mut rest)?;
+                script.is_cluster = take(&mut rest)?;
             }
         }
     }

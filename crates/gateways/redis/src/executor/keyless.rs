@@ -1,82 +1,159 @@
-//! Commands that need neither keys nor a connection. Sessions and scripts call the same functions.
+//! Commands without keys that both clients and scripts can call. Each has one function, which knows its caller as a [`Context`].
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::{BoxFuture, ready};
+use slipring_model::BucketId;
 use slipring_node::{Topic, TopicKind};
-use slipring_resp::{Digits, Sink, decimal};
+use slipring_resp::Sink;
 
-use super::message::WriteAcks;
-use crate::admit::wrong_arity;
+use super::message::{Script, WriteAcks};
+use crate::spec::catalogue::Catalogue;
+use crate::write::Writer;
 
-const NOT_INTEGER: &str = "ERR value is not an integer or out of range";
+/// The longest description of commands for a script. The sandbox counts a reply only once it is whole.
+const SCRIPT_REPLY_BYTES_MAX: usize = 1024 * 1024;
 
-/// What these commands know of their caller.
-pub(crate) trait Context {
+/// The fields of a section of `INFO`.
+pub(crate) type Fields = Vec<(String, String)>;
+
+/// The caller of a command.
+pub(crate) trait Context: Send {
+    fn writer(&mut self) -> &mut Writer;
+
+    /// Whether the reply from `start` on may grow. If not, an error has replaced it.
+    fn check_reply(&mut self, start: usize) -> bool;
+
     /// The Unix time in milliseconds.
     fn now_ms(&self) -> u64;
 
     fn write_acks(&self) -> WriteAcks;
+
+    fn catalogue(&self) -> &'static Catalogue;
+
+    /// Whether the client uses the port for Redis Cluster.
+    fn is_cluster(&self) -> bool;
+
+    /// Whether the client cannot tell messages from replies.
+    fn is_subscriber(&self) -> bool;
+
+    fn select(&mut self, bucket: BucketId) -> Result<(), &'static str>;
+
+    /// The number of subscribers of each named topic, or of all topics of a kind.
+    fn subscribed(&mut self, kind: TopicKind, names: Vec<Bytes>) -> BoxFuture<'_, BTreeMap<Bytes, u64>>;
+
+    /// The fields of a section of `INFO` that describe the client's node. A script has none, because it may run on another node.
+    fn node_info(&mut self, section: &'static str) -> BoxFuture<'_, Option<Fields>>;
 }
 
-/// Writes the reply to a command, or returns its error.
-pub(crate) type Keyless = fn(&[Bytes], &dyn Context, &mut Sink<'_>) -> Result<(), String>;
+/// Writes the reply to a command.
+pub(crate) type NowFunction = fn(&mut dyn Context, &[Bytes]);
+/// The same, and it may wait for its context, but for nothing else.
+pub(crate) type WaitFunction = for<'c> fn(&'c mut dyn Context, &'c [Bytes]) -> BoxFuture<'c, ()>;
 
-/// `PING`, and `ECHO`, which always has a message.
-pub(crate) fn ping(words: &[Bytes], _: &dyn Context, sink: &mut Sink<'_>) -> Result<(), String> {
-    match words {
-        [_] => sink.simple("PONG"),
-        [_, message] => sink.bulk(message),
-        _ => return Err(wrong_arity("ping")),
+#[derive(Clone, Copy)]
+pub(crate) enum Keyless {
+    Now(NowFunction),
+    Wait(WaitFunction),
+}
+
+/// A script as the caller of one command. It never waits.
+struct InScript<'s> {
+    script: &'s Script,
+    /// The commands until the node has started.
+    built_in: &'static Catalogue,
+    now_ms: u64,
+    writer: Writer,
+}
+
+impl Keyless {
+    pub(super) fn run_in_script(
+        self,
+        script: &Script,
+        built_in: &'static Catalogue,
+        now_ms: u64,
+        words: &[Bytes],
+        sink: &mut Sink<'_>,
+    ) {
+        let writer = Writer { out: std::mem::take(sink.out), is_resp3: sink.is_resp3, ..Writer::default() };
+        let mut context = InScript { script, built_in, now_ms, writer };
+        match self {
+            Self::Now(run) => run(&mut context, words),
+            Self::Wait(run) => {
+                run(&mut context, words).now_or_never().expect("a script's context never waits")
+            }
+        }
+        *sink.out = context.writer.out;
     }
-    Ok(())
 }
 
-pub(crate) fn time(_: &[Bytes], context: &dyn Context, sink: &mut Sink<'_>) -> Result<(), String> {
-    let now_ms = context.now_ms();
-    sink.array(2);
-    sink.bulk(&Digits::unsigned(now_ms / 1000));
-    sink.bulk(&Digits::unsigned(now_ms % 1000 * 1000));
-    Ok(())
-}
-
-/// The reply to a write comes after its acknowledgements, so `WAIT` has nothing to wait for.
-pub(crate) fn wait(words: &[Bytes], context: &dyn Context, sink: &mut Sink<'_>) -> Result<(), String> {
-    let [_, replicas, timeout] = words else { return Err(wrong_arity("wait")) };
-    decimal(replicas).ok_or(NOT_INTEGER)?;
-    check_timeout(timeout)?;
-    sink.integer(context.write_acks().other_replicas.into());
-    Ok(())
-}
-
-/// The policy of the bucket decides whether an acknowledged write is on the disks, so `WAITAOF` does not wait either.
-pub(crate) fn wait_for_disks(
-    words: &[Bytes],
-    context: &dyn Context,
-    sink: &mut Sink<'_>,
-) -> Result<(), String> {
-    let [_, local, replicas, timeout] = words else { return Err(wrong_arity("waitaof")) };
-    let local = decimal(local).ok_or(NOT_INTEGER)?;
-    if !(0..=1).contains(&local) {
-        return Err("ERR value is out of range, value must between 0 and 1".into());
+impl Context for InScript<'_> {
+    fn writer(&mut self) -> &mut Writer {
+        &mut self.writer
     }
-    if decimal(replicas).is_none_or(|replicas| replicas < 0) {
-        return Err("ERR value is out of range, must be positive".into());
+
+    fn check_reply(&mut self, start: usize) -> bool {
+        let fits = self.writer.out.len() - start <= SCRIPT_REPLY_BYTES_MAX;
+        if !fits {
+            self.writer.out.truncate(start);
+            self.writer.error("ERR the reply has more than 1 MiB; name less in one command of a script");
+        }
+        fits
     }
-    check_timeout(timeout)?;
-    let WriteAcks { other_replicas, are_synced } = context.write_acks();
-    if local == 1 && !are_synced {
-        return Err("ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.".into());
+
+    fn now_ms(&self) -> u64 {
+        self.now_ms
     }
-    sink.array(2);
-    sink.integer(are_synced.into());
-    sink.integer(if are_synced { other_replicas.into() } else { 0 });
-    Ok(())
+
+    fn write_acks(&self) -> WriteAcks {
+        self.script.write_acks
+    }
+
+    fn catalogue(&self) -> &'static Catalogue {
+        self.script.node.catalogue.unwrap_or(self.built_in)
+    }
+
+    fn is_cluster(&self) -> bool {
+        self.script.is_cluster
+    }
+
+    fn is_subscriber(&self) -> bool {
+        false
+    }
+
+    /// A transaction has one bucket.
+    fn select(&mut self, bucket: BucketId) -> Result<(), &'static str> {
+        if self.script.bucket == Some(bucket) {
+            return Ok(());
+        }
+        Err("ERR SELECT of another bucket is not allowed from script; send it before the script")
+    }
+
+    fn subscribed(&mut self, kind: TopicKind, names: Vec<Bytes>) -> BoxFuture<'_, BTreeMap<Bytes, u64>> {
+        Box::pin(ready(self.script.node.subscribers.subscribed(kind, names)))
+    }
+
+    fn node_info(&mut self, _: &'static str) -> BoxFuture<'_, Option<Fields>> {
+        Box::pin(ready(None))
+    }
 }
 
-fn check_timeout(word: &[u8]) -> Result<(), &'static str> {
-    match decimal(word) {
-        None => Err("ERR timeout is not an integer or out of range"),
-        Some(..0) => Err("ERR timeout is negative"),
-        Some(_) => Ok(()),
+/// Writes an array or a map, which `begin` starts. An error replaces it as soon as it outgrows the memory of its caller.
+pub(crate) fn write_each<T>(
+    context: &mut dyn Context,
+    begin: fn(&mut Writer, usize),
+    items: impl ExactSizeIterator<Item = T>,
+    mut write: impl FnMut(T, &mut Writer),
+) {
+    let start = context.writer().out.len();
+    begin(context.writer(), items.len());
+    for item in items {
+        write(item, context.writer());
+        if !context.check_reply(start) {
+            return;
+        }
     }
 }
 

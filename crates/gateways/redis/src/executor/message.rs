@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use slipring_model::{Error, ErrorKind};
+use slipring_model::{BucketId, Error, ErrorKind};
 use slipring_node::{SubscriberCounter, Topic};
 use slipring_service::keyspace::Waiter;
+
+use crate::spec::catalogue::Catalogue;
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Request {
@@ -57,9 +59,21 @@ pub(crate) struct Script {
     pub(crate) may_flush: bool,
     #[serde(skip)]
     pub(crate) write_acks: WriteAcks,
-    /// The counter of the node that holds the request. It does not travel.
+    /// The selected bucket, unless a node of release 0.1.2 has sent the script.
     #[serde(skip)]
+    pub(crate) bucket: Option<BucketId>,
+    /// Whether its client uses the port for Redis Cluster.
+    #[serde(skip)]
+    pub(crate) is_cluster: bool,
+    #[serde(skip)]
+    pub(crate) node: ScriptNode,
+}
+
+/// The node that holds a script. It does not travel.
+#[derive(Clone, Default)]
+pub(crate) struct ScriptNode {
     pub(crate) subscribers: SubscriberCounter,
+    pub(crate) catalogue: Option<&'static Catalogue>,
 }
 
 #[derive(Default, Serialize, Deserialize)]

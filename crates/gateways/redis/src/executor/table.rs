@@ -6,7 +6,7 @@ use slipring_node::TopicKind;
 use slipring_service::keyspace::Keyspace;
 use slipring_types::{Client, Effects, Handler};
 
-use super::keyless::{self, Keyless};
+use super::keyless::Keyless;
 use crate::spec::Spec;
 use crate::spec::catalogue::Catalogue;
 
@@ -31,15 +31,13 @@ pub(super) struct OnKeys {
 }
 
 impl Table {
-    pub(super) fn new(catalogue: &'static Catalogue) -> Self {
+    pub(super) fn new(catalogue: &'static Catalogue, keyless_of: fn(&Spec) -> Option<Keyless>) -> Self {
         let mut bodies = Vec::new();
         for spec in catalogue.all().iter().flat_map(Spec::with_subcommands) {
             bodies.resize(bodies.len().max(spec.id + 1), None);
+            let keyless = keyless_of(spec);
             *bodies.get_mut(spec.id).expect("the table has grown") = match spec.name.as_str() {
-                "ping" | "echo" => Some(Body::Keyless(keyless::ping)),
-                "time" => Some(Body::Keyless(keyless::time)),
-                "wait" => Some(Body::Keyless(keyless::wait)),
-                "waitaof" => Some(Body::Keyless(keyless::wait_for_disks)),
+                _ if keyless.is_some() => keyless.map(Body::Keyless),
                 "publish" => Some(Body::Publish(TopicKind::Channel)),
                 "spublish" => Some(Body::Publish(TopicKind::Sharded)),
                 name => Handler::named(name).map(|handler| Body::OnKeys(OnKeys { spec, handler })),

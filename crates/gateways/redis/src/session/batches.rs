@@ -9,7 +9,7 @@ use std::mem::take;
 
 use bytes::Bytes;
 use slipring_model::{Error, ErrorKind};
-use slipring_node::{Address, Mailbox, RequestDelivery as Delivery};
+use slipring_node::{Address, Mailbox, RequestDelivery as Delivery, submit_to_turn};
 
 use super::Session;
 use super::route::KeyGroup;
@@ -217,7 +217,8 @@ impl Session {
                 let options = &self.choices.options;
                 let address =
                     Address { arrival, bucket: self.bucket, key: &batch.key, position: None, options };
-                pipeline.turn.submit(&pipeline.batches.mailbox, &EXECUTOR, address, requests, Ok)
+                let mailbox = &pipeline.batches.mailbox;
+                submit_to_turn(&mut pipeline.turn, mailbox, &EXECUTOR, address, requests, Ok)
             }
             Err(error) => Delivery::Ready(Err(error)),
         };

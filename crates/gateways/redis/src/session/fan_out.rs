@@ -7,7 +7,7 @@ use std::slice::ChunksExact;
 
 use bytes::Bytes;
 use slipring_model::{BucketId, Error, ErrorKind, Parts, limits};
-use slipring_node::{RedisAnswer, RedisOutcome, RedisTarget, ServiceCommand};
+use slipring_node::{RedisAnswer, RedisOutcome, RedisTarget, ServiceCommand, add_to_turn};
 use slipring_service::RedisReply;
 
 use super::pipeline::Source;
@@ -80,7 +80,7 @@ impl Session {
         }
         self.request_each(spec, service, requests).await;
         if let Some(transaction) = self.transaction.collected.take_if(|_| is_atomic) {
-            self.pipeline.turn.add_transaction(transaction);
+            add_to_turn(&mut self.pipeline.turn, transaction);
         }
     }
 
@@ -185,7 +185,7 @@ impl Session {
             }
         }
         if let Some(own) = own {
-            self.pipeline.turn.add_transaction(own);
+            add_to_turn(&mut self.pipeline.turn, own);
         } else if let Some(outer) = &mut self.transaction.collected {
             outer.group_last(answers.len());
         }

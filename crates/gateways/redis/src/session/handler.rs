@@ -5,12 +5,16 @@ use slipring_node::ServiceCommand;
 use slipring_resp::Command;
 
 use super::Session;
+use crate::executor::keyless::{NowFunction, WaitFunction};
 use crate::spec::Spec;
 
 #[derive(Clone, Copy)]
 pub(crate) enum Handler {
     /// Replies at once.
     Now(fn(&mut Session, &Command)),
+    /// As `Now` and `Wait`, and scripts can call it too.
+    Anywhere(NowFunction),
+    WaitAnywhere(WaitFunction),
     /// Calls a service for each key, and replies at once or when other nodes have answered.
     Service(&'static ServiceCommand),
     /// Sends the command to the executor of its shard.

@@ -163,8 +163,11 @@ impl Session {
             }
             Handler::Executor if !self.may_block(command) => self.execute(command),
             Handler::Now(run) => run(self, &command.words),
+            Handler::Anywhere(run) => run(self, &command.words),
             Handler::Script(run) => run(self, spec, &command.words),
-            Handler::Service(_) | Handler::Executor | Handler::Wait(_) => return false,
+            Handler::Service(_) | Handler::Executor | Handler::Wait(_) | Handler::WaitAnywhere(_) => {
+                return false;
+            }
         }
         true
     }
@@ -177,6 +180,7 @@ impl Session {
                 match handler {
                     Handler::Service(service) => self.fan_out(command.spec, service, &command.words).await,
                     Handler::Wait(run) => run(self, &command.words).await,
+                    Handler::WaitAnywhere(run) => run(self, &command.words).await,
                     _ => self.begin_to_block(command.spec, &command.words).await,
                 }
             }

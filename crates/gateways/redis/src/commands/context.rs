@@ -1,0 +1,72 @@
+//! A session as the caller of the commands that scripts have too.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use slipring_model::BucketId;
+use slipring_model::bucket::Durability;
+use slipring_node::TopicKind;
+
+use super::{NO_SUCH_BUCKET, channels, info};
+use crate::executor::keyless::{Context, Fields};
+use crate::executor::message::WriteAcks;
+use crate::session::{Session, View};
+use crate::spec::catalogue::Catalogue;
+use crate::write::Writer;
+
+impl Context for Session {
+    fn now_ms(&self) -> u64 {
+        self.node.wall_ms()
+    }
+
+    fn write_acks(&self) -> WriteAcks {
+        let layout = self.node.layout();
+        let Some(entry) = layout.buckets().get(&self.bucket) else { return WriteAcks::default() };
+        let replicas = layout.replicas(self.bucket, slipring_model::PartitionId(0)).len() as u8;
+        let usual = entry.policy.quorum(replicas).w;
+        let acks = self.choices.fewest_write_acks.map_or(usual, |fewest| fewest.min(usual));
+        WriteAcks {
+            other_replicas: acks.saturating_sub(1),
+            are_synced: entry.policy.durability == Durability::Fsync,
+        }
+    }
+
+    fn writer(&mut self) -> &mut Writer {
+        &mut self.writer
+    }
+
+    fn check_reply(&mut self, start: usize) -> bool {
+        self.check_long_reply(start)
+    }
+
+    fn catalogue(&self) -> &'static Catalogue {
+        self.server.catalogue
+    }
+
+    fn is_cluster(&self) -> bool {
+        self.view == View::Cluster
+    }
+
+    fn is_subscriber(&self) -> bool {
+        self.only_subscribes()
+    }
+
+    fn select(&mut self, bucket: BucketId) -> Result<(), &'static str> {
+        if !self.node.has_bucket(bucket) {
+            return Err(NO_SUCH_BUCKET);
+        }
+        self.bucket = bucket;
+        self.registration.client.relabel(|label| label.bucket = bucket.0);
+        Ok(())
+    }
+
+    fn subscribed(&mut self, kind: TopicKind, names: Vec<Bytes>) -> BoxFuture<'_, BTreeMap<Bytes, u64>> {
+        Box::pin(channels::subscribed(self, kind, names))
+    }
+
+    fn node_info(&mut self, section: &'static str) -> BoxFuture<'_, Option<Fields>> {
+        Box::pin(info::section(self, section).map(Some))
+    }
+}

@@ -15,17 +15,22 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use slipring_model::{BucketId, Position, Room, Space};
+use smallvec::SmallVec;
 
 use crate::{Engine, Error, RecordKey, Write};
+use blocks::Growth;
 use buckets::{Buckets, SHARD_BITS};
 pub use hint::hint_all;
 use key::{Key, KeyBuffer};
+pub(crate) use shard::PREFETCH_RECORDS;
 use shard::Shard;
 
 /// The memory of a record besides key and bytes: its table entry, its lengths, and unused space around it.
 const RECORD_BYTES: u64 = 72;
 /// An engine with fewer bytes stays in the processor's cache, so it needs no prefetch.
 const CACHED_BYTES: u64 = 4 * 1024 * 1024;
+/// A batch of up to so many writes needs no allocation.
+pub(crate) const USUAL_WRITES: usize = 32;
 /// The allocator rounds sizes up, by at most the size divided by this.
 const ROUNDING_SHARE: u64 = 8;
 /// Counters in a full store sometimes grow by a byte. Such growth may exceed the limit, by at most the limit
@@ -42,6 +47,7 @@ pub struct MemoryEngine {
     used: AtomicU64,
     /// The limit in bytes; 0 for none.
     limit: AtomicU64,
+    growth: Growth,
 }
 
 /// The bytes that a record counts for, if it has this length together with its key.
@@ -55,6 +61,11 @@ impl MemoryEngine {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// An empty engine that is filled once and then dropped. It spends some memory on faster inserts.
+    pub(crate) fn short_lived() -> Self {
+        Self { growth: Growth::Doubling, ..Self::default() }
     }
 
     /// Refuses writes that would grow the store beyond so many bytes; 0 for no limit.
@@ -72,10 +83,29 @@ impl MemoryEngine {
         }
     }
 
-    fn count(&self, (more, less): (u64, u64)) {
-        if more != less {
-            self.used.fetch_add(more.wrapping_sub(less), Ordering::Relaxed);
+    /// Applies a write to its shard. Returns the length of the record before.
+    fn change(&self, shard: &mut Shard, Write { at, record }: &Write<'_>) -> Option<usize> {
+        let before = match record {
+            Some(record) => shard.set((at.position, at.key), record, self.growth),
+            None => shard.remove((at.position, at.key)),
+        };
+        let after = record.map(<[u8]>::len);
+        if after != before {
+            let cost = |bytes: Option<usize>| bytes.map_or(0, |bytes| cost(at.key.len() + bytes));
+            self.used.fetch_add(cost(after).wrapping_sub(cost(before)), Ordering::Relaxed);
         }
+        before
+    }
+
+    /// Applies one write. Returns the length of the record before.
+    pub(crate) fn replace(&self, write: &Write<'_>) -> Option<usize> {
+        self.change(&mut self.shard_for(write)?.lock(), write)
+    }
+
+    /// As [`Engine::prefetch`]. Passes `found` the indices of positions that are known to have a record.
+    pub(crate) fn prefetch_with(&self, bucket: BucketId, positions: &[Position], found: impl FnMut(usize)) {
+        let Some(shards) = self.buckets.get(bucket).filter(|_| self.used() >= CACHED_BYTES) else { return };
+        shard::prefetch(positions, |position| shards.get(shard_index(position)), found);
     }
 
     /// The shard for a write. A shard that does not exist has no record to remove.
@@ -91,16 +121,25 @@ impl MemoryEngine {
 
     /// Locks all shards in a fixed order, so that batches cannot deadlock.
     fn apply_together(&self, writes: &[Write<'_>]) {
-        let place = |write: &Write<'_>| (write.at.bucket, shard_index(write.at.position));
-        // The sort is stable, so writes to one record keep their order.
-        let mut writes: Vec<_> = writes.iter().collect();
-        writes.sort_by_key(|write| place(write));
-        let mut locked = Vec::with_capacity(writes.len());
-        locked.extend(writes.chunk_by(|one, other| place(one) == place(other)).filter_map(|writes| {
-            Some((writes.iter().find_map(|write| self.shard_for(write))?.lock(), writes))
-        }));
-        for (shard, writes) in &mut locked {
-            writes.iter().for_each(|write| self.count(change(shard, write)));
+        // Each number has the bucket, the shard and the index of a write. So writes to one record keep their order.
+        let number = |(index, write): (usize, &Write<'_>)| {
+            u128::from(write.at.bucket.0) << 96
+                | (shard_index(write.at.position) as u128) << 64
+                | index as u128
+        };
+        let write_of = |number: &u128| writes.get(*number as usize);
+        let mut order: SmallVec<[_; USUAL_WRITES]> = writes.iter().enumerate().map(number).collect();
+        order.sort_unstable();
+        let mut locked = SmallVec::<[_; USUAL_WRITES]>::with_capacity(writes.len());
+        for numbers in order.chunk_by(|one, other| one >> 64 == other >> 64) {
+            if let Some(shard) = numbers.iter().find_map(|number| self.shard_for(write_of(number)?)) {
+                locked.push((shard.lock(), numbers));
+            }
+        }
+        for (shard, numbers) in &mut locked {
+            for write in numbers.iter().filter_map(write_of) {
+                self.change(shard, write);
+            }
         }
     }
 
@@ -125,16 +164,6 @@ fn shard_index(position: Position) -> usize {
     position.partition(SHARD_BITS).index()
 }
 
-/// Applies a write. Returns the bytes that it adds and those that it frees.
-fn change(shard: &mut Shard, Write { at, record }: &Write<'_>) -> (u64, u64) {
-    let before = match record {
-        Some(record) => shard.set((at.position, at.key), record),
-        None => shard.remove((at.position, at.key)),
-    };
-    let cost = |bytes: Option<usize>| bytes.map_or(0, |bytes| cost(at.key.len() + bytes));
-    (cost(record.map(<[u8]>::len)), cost(before))
-}
-
 impl Engine for MemoryEngine {
     fn read(&self, at: RecordKey<'_>, with: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Error> {
         match self.shard_of(&at) {
@@ -145,16 +174,12 @@ impl Engine for MemoryEngine {
     }
 
     fn prefetch(&self, bucket: BucketId, positions: &[Position]) {
-        let Some(shards) = self.buckets.get(bucket).filter(|_| self.used() >= CACHED_BYTES) else { return };
-        shard::prefetch(positions, |position| shards.get(shard_index(position)));
+        self.prefetch_with(bucket, positions, drop);
     }
 
     fn apply(&self, writes: &[Write<'_>]) -> Result<(), Error> {
         match writes {
-            [write] => self
-                .shard_for(write)
-                .into_iter()
-                .for_each(|shard| self.count(change(&mut shard.lock(), write))),
+            [write] => _ = self.replace(write),
             _ => self.apply_together(writes),
         }
         Ok(())

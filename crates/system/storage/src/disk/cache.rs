@@ -1,4 +1,4 @@
-//! Copies of records that the store has, so that reads of hot records do not ask it.
+//! The record cache: copies of records in tables, so that reads of hot records decode no block.
 //!
 //! The copies are in a memory engine, so a hit costs as much as a read from a memory bucket. An index has their sizes, and
 //! chooses the copies to drop. It learns of hits only once the cache has been full.
@@ -34,7 +34,7 @@ const RECORD_BYTES_MAX: usize = 64 * 1024;
 type Place = (BucketId, Position);
 type Index = QuickCache<Place, u32, Weights, RandomState, Dropped>;
 
-/// The cache. A record in a table is newer than the one here.
+/// The cache. A record in a memtable is newer than the one here.
 pub(super) struct Cache {
     copies: MemoryEngine,
     index: ArcSwap<Index>,
@@ -92,7 +92,9 @@ impl Cache {
         let empty = new_index(self.first_bytes, &self.dropped);
         empty.set_capacity(self.index.load().capacity());
         self.has_been_full.store(false, Ordering::Relaxed);
-        self.index.swap(Arc::new(empty)).drain().for_each(|(place, _)| self.store(place, None));
+        for (place, _) in self.index.swap(Arc::new(empty)).drain() {
+            self.store(place, None);
+        }
     }
 
     /// Calls `with` and returns `true` if the cache has the record.
@@ -116,17 +118,19 @@ impl Cache {
 
     /// Replaces the record of a key; `None` removes it.
     pub(super) fn set(&self, at: RecordKey<'_>, record: Option<&[u8]>) {
-        let (place, index) = ((at.bucket, at.position), self.index.load());
+        let place = (at.bucket, at.position);
         let Some(record) = record.filter(|record| record.len() <= RECORD_BYTES_MAX) else {
-            index.remove(&place);
-            return self.store(place, None);
+            self.index.load().remove(&place);
+            self.store(place, None);
+            return;
         };
         let mut copy = SmallVec::<[u8; USUAL_BYTES]>::new();
-        [&length_of(at.key), at.key, record].into_iter().for_each(|part| copy.extend_from_slice(part));
-        self.store(place, Some(&copy));
-        let bytes = copy.len() as u32;
-        if index.peek(&place) != Some(bytes) {
-            index.insert(place, bytes);
+        for part in [&length_of(at.key), at.key, record] {
+            copy.extend_from_slice(part);
+        }
+        // The index already knows a copy of the same size, or has dropped it and is about to remove it.
+        if self.store(place, Some(&copy)) != Some(copy.len()) {
+            self.index.load().insert(place, copy.len() as u32);
             self.remove_dropped();
         }
     }
@@ -139,9 +143,10 @@ impl Cache {
         }
     }
 
-    fn store(&self, (bucket, position): Place, record: Option<&[u8]>) {
+    /// Returns the length of the copy before.
+    fn store(&self, (bucket, position): Place, record: Option<&[u8]>) -> Option<usize> {
         let at = RecordKey { bucket, position, key: &[] };
-        self.copies.apply(&[Write { at, record }]).expect("memory takes every write");
+        self.copies.replace(&Write { at, record })
     }
 }
 

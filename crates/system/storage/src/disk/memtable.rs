@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 
 use super::record::{push_key, record_key, seal};
 use super::values::LARGE_VALUE_BYTES;
+use crate::memory::{PREFETCH_RECORDS, USUAL_WRITES};
 use crate::{Engine, MemoryEngine, RecordKey, Write};
 
 pub(super) const ALL_POSITIONS: RangeInclusive<Position> = Position(0)..=Position(u64::MAX);
@@ -20,7 +21,6 @@ const CHUNK_BYTES: usize = 256 * 1024;
 const WRITE_OVERHEAD_BYTES: usize = 64;
 
 /// Records in memory, and the amount of the WAL that they stand for.
-#[derive(Default)]
 pub(super) struct Memtable {
     records: MemoryEngine,
     /// The bytes of all writes, also of overwritten ones.
@@ -45,13 +45,24 @@ struct Lengths {
     record: usize,
 }
 
+impl Default for Memtable {
+    fn default() -> Self {
+        Self {
+            records: MemoryEngine::short_lived(),
+            inserted_bytes: AtomicU64::new(0),
+            large_bytes: AtomicU64::new(0),
+            logged_bytes: AtomicU64::new(0),
+        }
+    }
+}
+
 impl Memtable {
     /// Applies all writes at once.
     pub(super) fn insert(&self, writes: &[Write<'_>]) {
         let values = writes.iter().filter_map(|write| write.record);
         let longest_zeros = values.filter(|value| is_zeros(value)).map(|value| value.len() + 1).max();
         let zeros = vec![0; longest_zeros.unwrap_or(0)];
-        let mut encoded = SmallVec::<[Write<'_>; 32]>::with_capacity(writes.len());
+        let mut encoded = SmallVec::<[Write<'_>; USUAL_WRITES]>::with_capacity(writes.len());
         let mut bytes = 0;
         for write in writes {
             let record = match write.record {
@@ -89,8 +100,13 @@ impl Memtable {
         self.records.get(at, |stored| with(decode(stored))).is_some()
     }
 
-    pub(super) fn prefetch(&self, bucket: BucketId, positions: &[Position]) {
-        self.records.prefetch(bucket, positions);
+    /// Prefetches the records at some positions, and removes the positions that it has found.
+    pub(super) fn prefetch(&self, bucket: BucketId, positions: &mut SmallVec<[Position; PREFETCH_RECORDS]>) {
+        let mut found = SmallVec::<[usize; PREFETCH_RECORDS]>::new();
+        self.records.prefetch_with(bucket, positions, |index| found.push(index));
+        for index in found.iter().rev() {
+            positions.swap_remove(*index);
+        }
     }
 
     /// The first records of a bucket within a range, strictly after the stored key `after` unless that is empty.

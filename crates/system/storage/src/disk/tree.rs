@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
 use slipring_model::{BucketId, Position};
+use smallvec::SmallVec;
 
 use super::cache::Cache;
 use super::health::Health;
@@ -175,10 +176,11 @@ impl Tree {
 
     /// As [`crate::Engine::prefetch`].
     pub(super) fn prefetch(&self, bucket: BucketId, positions: &[Position]) {
+        let mut missing = SmallVec::from_slice(positions);
         for memtable in self.view.load().memtables() {
-            memtable.prefetch(bucket, positions);
+            memtable.prefetch(bucket, &mut missing);
         }
-        self.cache.prefetch(bucket, positions);
+        self.cache.prefetch(bucket, &missing);
     }
 
     /// Caches a record that was read from the tables of `view`. If the view has changed, a flush may have replaced the record.

@@ -27,6 +27,16 @@ const GAP_BYTES_FREE: u32 = 128;
 /// The bytes of a block in the list of blocks.
 const SLOT_BYTES: u32 = size_of::<Vec<u8>>() as u32;
 
+/// How the buffers of records grow.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Growth {
+    /// In small steps, which leaves little memory unused.
+    #[default]
+    Tight,
+    /// By doubling, which copies little.
+    Doubling,
+}
+
 /// The place of one record.
 #[derive(Clone, Copy)]
 pub(super) struct Place {
@@ -94,8 +104,12 @@ impl Blocks {
     }
 
     /// Stores a record.
-    pub(super) fn add(&mut self, key: &[u8], record: &[u8]) -> Place {
-        self.add_with(key, record, (self.used as usize / GROWTH_SHARE).min(GROWTH_BYTES_MAX))
+    pub(super) fn add(&mut self, key: &[u8], record: &[u8], growth: Growth) -> Place {
+        let bytes = match growth {
+            Growth::Tight => (self.used as usize / GROWTH_SHARE).min(GROWTH_BYTES_MAX),
+            Growth::Doubling => self.used as usize,
+        };
+        self.add_with(key, record, bytes)
     }
 
     /// Stores a record. If the open block is too small, it grows by `growth` bytes.
@@ -146,7 +160,7 @@ impl Blocks {
             return place;
         }
         self.remove(place);
-        self.add(key, record)
+        self.add(key, record, Growth::Tight)
     }
 
     /// Removes a record. Its place must not be used again.

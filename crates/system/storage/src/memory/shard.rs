@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use slipring_model::Position;
 use smallvec::SmallVec;
 
-use super::blocks::{Blocks, Place};
+use super::blocks::{Blocks, Growth, Place};
 use super::hint::{hint, hint_all};
 use super::key::Key;
 
@@ -27,7 +27,7 @@ const WINDOWS_MAX: usize = 3;
 const GROWTH_SHARE: usize = 8;
 
 /// The records that are prefetched together.
-const PREFETCH_RECORDS: usize = 32;
+pub(crate) const PREFETCH_RECORDS: usize = 32;
 
 /// A position and a key.
 type At<'k> = (Position, &'k [u8]);
@@ -55,12 +55,16 @@ struct Entry {
     place: Place,
 }
 
-/// Loads records into the processor's cache. Skips shards that are locked.
+/// Loads records into the processor's cache. Skips shards that are locked. Passes `found` the index of each position with a record.
 ///
 /// A lookup waits for memory five times. Here, each of these steps runs for many records before the next one, so their waits
 /// overlap. Source: group prefetching (Chen et al. 2004).
-pub(super) fn prefetch<'s>(positions: &[Position], shard_of: impl Fn(Position) -> Option<&'s Mutex<Shard>>) {
-    for positions in positions.chunks(PREFETCH_RECORDS) {
+pub(super) fn prefetch<'s>(
+    positions: &[Position],
+    shard_of: impl Fn(Position) -> Option<&'s Mutex<Shard>>,
+    mut found: impl FnMut(usize),
+) {
+    for (chunk, positions) in positions.chunks(PREFETCH_RECORDS).enumerate() {
         positions.iter().filter_map(|at| shard_of(*at)).for_each(hint_all);
         let mut locked = [const { None }; PREFETCH_RECORDS];
         locked
@@ -68,15 +72,18 @@ pub(super) fn prefetch<'s>(positions: &[Position], shard_of: impl Fn(Position) -
             .zip(positions)
             .for_each(|(locked, at)| *locked = shard_of(*at).and_then(Mutex::try_lock));
         let mut lookups = SmallVec::<[_; PREFETCH_RECORDS]>::new();
-        for (shard, at) in locked.iter().zip(positions) {
+        for (number, (shard, at)) in locked.iter().zip(positions).enumerate() {
             if let Some(run) = shard.as_ref().and_then(|shard| shard.0.get(shard.run_of((*at, &[])))) {
-                lookups.push(Lookup::begin(run, *at, positions.len() == 1));
+                lookups.push(Lookup::begin(run, *at, number, positions.len() == 1));
             }
         }
         lookups.iter_mut().for_each(Lookup::improve);
         lookups.iter_mut().for_each(Lookup::find);
-        for Lookup { run, place, .. } in &lookups {
-            place.iter().for_each(|place| run.blocks.hint_record(*place));
+        for lookup in &lookups {
+            if let Some(place) = lookup.place {
+                lookup.run.blocks.hint_record(place);
+                found(chunk * PREFETCH_RECORDS + lookup.number);
+            }
         }
     }
 }
@@ -85,20 +92,22 @@ pub(super) fn prefetch<'s>(positions: &[Position], shard_of: impl Fn(Position) -
 struct Lookup<'r> {
     run: &'r Run,
     at: Position,
+    /// The index of `at` among the positions.
+    number: usize,
     index: usize,
     place: Option<Place>,
 }
 
 impl<'r> Lookup<'r> {
     /// A single lookup has no other one to share its waits with. So it loads more memory at once.
-    fn begin(run: &'r Run, at: Position, is_single: bool) -> Self {
+    fn begin(run: &'r Run, at: Position, number: usize, is_single: bool) -> Self {
         let index = run.estimate(at, (0, run.first));
         let (from, lines) = if is_single { (index.saturating_sub(2 * WINDOW), 7) } else { (index, 1) };
         hint(run.entries.get(from..).unwrap_or_default(), lines);
         if is_single {
             run.blocks.hint_list(None);
         }
-        Self { run, at, index, place: None }
+        Self { run, at, number, index, place: None }
     }
 
     fn improve(&mut self) {
@@ -131,17 +140,17 @@ impl Shard {
     }
 
     /// Stores a record. Returns the length of the one that it replaces.
-    pub(super) fn set(&mut self, at: At<'_>, record: &[u8]) -> Option<usize> {
+    pub(super) fn set(&mut self, at: At<'_>, record: &[u8], growth: Growth) -> Option<usize> {
         let number = self.run_of(at);
         let Some(run) = self.0.get_mut(number) else {
             let mut blocks = Blocks::default();
-            let entries = vec![Entry { position: at.0, place: blocks.add(at.1, record) }];
+            let entries = vec![Entry { position: at.0, place: blocks.add(at.1, record, growth) }];
             self.0.push(Run::new(entries, blocks));
             return None;
         };
         match run.find(at) {
             Ok(index) => return run.replace(index, at.1, record),
-            Err(index) => run.insert(index, at, record),
+            Err(index) => run.insert(index, at, record, growth),
         }
         if run.entries.len() > RUN_RECORDS_MAX {
             let upper = Run::packed(run.entries.split_off(RUN_RECORDS_MAX / 2), &mut run.blocks);
@@ -165,9 +174,11 @@ impl Shard {
     /// The positions, keys and records from `at` on, in order.
     pub(super) fn from(&self, at: At<'_>) -> impl Iterator<Item = (Position, Key<'_>, &[u8])> {
         let runs = self.0.get(self.run_of(at)..).unwrap_or_default();
-        let before = runs.first().map_or(0, |run| run.find(at).unwrap_or_else(|index| index));
-        let entries = runs.iter().flat_map(|run| run.entries.iter().map(move |entry| (run, entry)));
-        entries.skip(before).map(|(run, entry)| {
+        let mut before = runs.first().map_or(0, |run| run.find(at).unwrap_or_else(|index| index));
+        let entries = runs.iter().flat_map(move |run| {
+            run.entries.split_at(std::mem::take(&mut before)).1.iter().map(move |entry| (run, entry))
+        });
+        entries.map(|(run, entry)| {
             let (key, record) = run.blocks.get(entry.place);
             (entry.position, key, record)
         })
@@ -197,10 +208,17 @@ impl Run {
 
     /// Must follow each change of the positions.
     fn measure(&mut self) {
-        let Some((first, last)) = self.entries.first().zip(self.entries.last()) else { return };
+        if let Some(first) = self.entries.first() {
+            self.measure_from(first.position);
+        }
+    }
+
+    /// As [`Self::measure`], without the cache miss for the first entry.
+    fn measure_from(&mut self, first: Position) {
+        let Some(last) = self.entries.last() else { return };
         self.last.take();
-        self.first = first.position;
-        self.density = self.entries.len() as f32 / (distance(first.position, last.position).abs() + 1.0);
+        self.first = first;
+        self.density = self.entries.len() as f32 / (distance(first, last.position).abs() + 1.0);
     }
 
     /// A run without gaps. It takes the records of these entries from `source`.
@@ -278,12 +296,13 @@ impl Run {
         self.entries.binary_search_by(|entry| self.compare(*entry, at))
     }
 
-    fn insert(&mut self, index: usize, (position, key): At<'_>, record: &[u8]) {
-        if self.entries.len() == self.entries.capacity() {
+    fn insert(&mut self, index: usize, (position, key): At<'_>, record: &[u8], growth: Growth) {
+        if growth == Growth::Tight && self.entries.len() == self.entries.capacity() {
             self.entries.reserve_exact(self.entries.len() / GROWTH_SHARE + 3);
         }
-        self.entries.insert(index, Entry { position, place: self.blocks.add(key, record) });
-        self.measure();
+        let place = self.blocks.add(key, record, growth);
+        self.entries.insert(index, Entry { position, place });
+        self.measure_from(self.first.min(position));
     }
 
     /// Replaces a record. Returns the length of the old one.
@@ -325,13 +344,13 @@ mod tests {
     fn prefetch_waits_for_no_lock_and_keeps_none() {
         let [full, busy, empty] = &<[Mutex<Shard>; 3]>::default();
         for number in 0..1_000 {
-            full.lock().set((Position(number * number), b""), b"");
+            full.lock().set((Position(number * number), b""), b"", Growth::Tight);
         }
         let _held = busy.lock();
         for at in [0, 2, 400 * 400, 999 * 999, u64::MAX] {
             for shard in [full, busy, empty] {
-                prefetch(&[Position(at)], |_| Some(shard));
-                prefetch(&[Position(at); 40], |_| Some(shard));
+                prefetch(&[Position(at)], |_| Some(shard), drop);
+                prefetch(&[Position(at); 40], |_| Some(shard), drop);
             }
             assert!(!full.is_locked() && !empty.is_locked());
         }
@@ -345,7 +364,7 @@ mod tests {
             shard.from((Position(0), b"")).map(|(.., record)| 2 + record.len()).sum::<usize>()
         };
         for _ in 0..100_000 {
-            shard.set((Position(random.u64(..1_000)), b""), &vec![0; random.usize(..300)]);
+            shard.set((Position(random.u64(..1_000)), b""), &vec![0; random.usize(..300)], Growth::Tight);
         }
         assert!(bytes(&shard) < used(&shard) * 3 / 2, "{} for {}", bytes(&shard), used(&shard));
         for number in (0..1_000).filter(|number| number % 10 != 0) {
@@ -359,7 +378,7 @@ mod tests {
         let bytes = |key: fn(u64) -> String| {
             let mut shard = Shard::default();
             for number in 0..1_000 {
-                shard.set((Position(number), key(number).as_bytes()), b"");
+                shard.set((Position(number), key(number).as_bytes()), b"", Growth::Tight);
             }
             shard.0.iter().map(|run| run.blocks.bytes()).sum::<usize>()
         };
@@ -399,7 +418,10 @@ mod tests {
                 assert!(got.take(3).eq(expected.take(3).map(|(at, record)| (at.clone(), &record[..]))));
                 // The shard grows first, and is emptied then.
                 let (got, expected) = match step < 10_000 && random.u8(..4) > 0 {
-                    true => (shard.set(at, &record), map.insert((position, key), record)),
+                    true => (
+                        shard.set(at, &record, [Growth::Tight, Growth::Doubling][seed as usize % 2]),
+                        map.insert((position, key), record),
+                    ),
                     false => (shard.remove(at), map.remove(&(position, key))),
                 };
                 assert_eq!(got, expected.map(|record| record.len()));

@@ -113,7 +113,8 @@ impl Scheduler {
             return self.continue_purge(tree, now);
         } else if tree.is_full() {
             records.flush(is_over)?;
-        } else if !tree.writer().compact()? {
+        } else if self.purge.is_some() && !space.has_room(0) || !tree.writer().compact()? {
+            // While room is scarce, the purge precedes a compaction, which may take long to free any.
             return self.continue_purge(tree, now);
         }
         Ok(true)

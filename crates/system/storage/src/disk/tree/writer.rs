@@ -24,8 +24,6 @@ use crate::disk::version::Version;
 
 /// The WAL may grow by so many memtables during a step.
 const WAL_MEMTABLES: u64 = 2;
-/// The disk is tight if it has no room for so many more memtables. Compactions then finish before the next flush.
-const TIGHT_MEMTABLES: u64 = 8;
 /// After a change, the writer waits briefly for the readers of the previous view, so that its files can be removed.
 const READER_BACKOFF: Backoff = Backoff::new(Duration::from_micros(100), Duration::from_millis(8));
 const READER_WAITS: u32 = 8;
@@ -97,7 +95,6 @@ impl<'t> TreeWriter<'t> {
     /// Whether compactions must advance before the next flush.
     pub(in crate::disk) fn is_compaction_urgent(&self) -> bool {
         self.state.compactions.is_behind(&self.state.store.version)
-            || !self.tree.health.space.has_room(TIGHT_MEMTABLES * self.tree.sizes.memtable_at(0))
     }
 
     /// Makes the next compaction steps merge all runs.

@@ -115,7 +115,7 @@ impl View {
     }
 
     /// The bucket with this number.
-    #[inline]
+    #[inline(always)]
     pub fn bucket(&self, id: BucketId) -> Option<&BucketView> {
         self.buckets.get(id.0 as usize)?.as_ref()
     }
@@ -173,7 +173,7 @@ impl View {
     }
 
     /// The bucket with this number, and the place of a position in it.
-    #[inline]
+    #[inline(always)]
     pub fn place(&self, bucket: BucketId, position: Position) -> Option<(&BucketView, &Place)> {
         let view = self.bucket(bucket)?;
         Some((view, view.places.get(position.partition(self.bits).index())?))
@@ -182,7 +182,7 @@ impl View {
 
 impl Place {
     /// This node's assignment, if this node has the only copy.
-    #[inline]
+    #[inline(always)]
     pub fn alone(&self) -> Option<u64> {
         if self.replicas.len() == 1 && self.next.is_none() && !self.is_global { self.mine } else { None }
     }

@@ -16,12 +16,12 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use slipring_model::bucket::OnFull;
 use slipring_model::{BucketSpec, Error, Position, Room, record_name};
-use slipring_storage::{Engine, PackCache, PackedEngine, Write};
+use slipring_storage::{Engine, PackedEngine, Write};
 use slipring_tasks::warn_limited;
 use smallvec::SmallVec;
 
 use super::live::Counts;
-use super::write_set::WriteSet;
+use super::write_set::{NO_PACKS, WriteSet};
 use super::{Bucket, Partition};
 use crate::failure::stored;
 use index::Index;
@@ -324,7 +324,7 @@ impl Evictor {
 
     /// Applies writes to the engine, and notes the sizes of their records. A pack counts as one record.
     ///
-    /// `replaced_bytes` is the length of the record that a single write replaces, if the caller has read it. 0: there is none.
+    /// `replaced_bytes` is the length of the record that a single write replaces, if the caller has read it.
     pub(super) fn write(
         &self,
         bucket: &Bucket,
@@ -332,7 +332,7 @@ impl Evictor {
         replaced_bytes: Option<usize>,
     ) -> Result<(), Error> {
         let packed = packed(bucket);
-        let applied = packed.apply_with(writes, &PackCache::default(), |stored| {
+        let applied = packed.apply_with(writes, &NO_PACKS, |stored| {
             // If a pack takes the write, the engine gets other records than the caller has read.
             self.apply(packed.inner(), stored, replaced_bytes.filter(|_| std::ptr::eq(stored, writes)))
         });
@@ -349,9 +349,9 @@ impl Evictor {
         let mut before = SmallVec::<[u64; 4]>::new();
         for Write { at, .. } in writes {
             match replaced_bytes {
-                Some(0) => before.push(0),
-                Some(bytes) => before.push(size(at.key.len() + bytes)),
-                None => engine.read(*at, &mut |record| before.push(size_of(at.key, record)))?,
+                Some(bytes @ 1..) => before.push(size(at.key.len() + bytes)),
+                // The repair of a damaged record reports 0 as well.
+                _ => engine.read(*at, &mut |record| before.push(size_of(at.key, record)))?,
             }
         }
         engine.apply(writes)?;

@@ -101,9 +101,12 @@ impl Bucket {
     }
 
     /// Evicts some keys that a cache has given up.
-    #[inline]
+    #[inline(always)]
     pub fn evict_some(&self) -> Result<(), Error> {
-        self.evictor.as_ref().map_or(Ok(()), |evictor| evictor.evict_some(self))
+        match &self.evictor {
+            Some(evictor) if evictor.has_chosen() => evictor.evict_some(self),
+            _ => Ok(()),
+        }
     }
 
     /// Checks that a new write to a global bucket can ever reach the other clusters.

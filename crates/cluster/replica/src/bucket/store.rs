@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 
 use super::live::Difference;
 use super::room::Demand;
-use super::write_set::{Effect, WriteSet};
+use super::write_set::{Effect, NO_PACKS, WriteSet};
 use super::{Bucket, Locked, Merged, Notes, Partition, decode};
 use crate::failure::stored;
 
@@ -81,14 +81,8 @@ impl Bucket {
         let scratch = take(&mut partition.scratch);
         let write = Write { at, record: difference.is_kept.then_some(&scratch) };
         let effect = Effect { was: difference.was, is: difference.is };
-        let result = self.store(
-            Logging::Logged,
-            partition,
-            &[write],
-            &[effect],
-            &PackCache::default(),
-            Some(difference.before),
-        );
+        let result =
+            self.store(Logging::Logged, partition, &[write], &[effect], &NO_PACKS, Some(difference.before));
         partition.scratch = scratch;
         result.inspect_err(|_| partition.trim_scratch())
     }

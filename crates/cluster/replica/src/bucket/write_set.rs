@@ -5,6 +5,7 @@
 
 use std::collections::HashMap;
 use std::ops::Range;
+use std::sync::LazyLock;
 
 use foldhash::fast::RandomState;
 use slipring_model::Position;
@@ -19,6 +20,9 @@ pub(super) struct Effect {
     pub(super) was: Counts,
     pub(super) is: Counts,
 }
+
+/// The cache of a write that has read no pack. All such writes share it, so that none builds and drops its own.
+pub(super) static NO_PACKS: LazyLock<PackCache> = LazyLock::new(PackCache::default);
 
 /// The changes. One buffer contains all names and records.
 #[derive(Default)]

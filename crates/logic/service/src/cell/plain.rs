@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use slipring_model::{Dot, Timestamp, VersionVector};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::codec::{FORMAT, HAS_EXPIRY, REGISTER, SKELETON_BYTES, take, take_count, take_dot, take_number};
+use super::codec::{FORMAT, HAS_EXPIRY, REGISTER, SKELETON_BYTES, take_count, take_dot, take_number};
 use super::{Cell, Content, InvalidCell, Sibling, Siblings};
 
 /// A valid encoded cell with one value.
@@ -42,9 +42,9 @@ impl<'a> PlainCell<'a> {
             HAS_EXPIRY => Some(take_number(&mut input).ok()?),
             _ => return None,
         };
-        let head = bytes.get(..bytes.len() - input.len())?;
+        let (head, _) = bytes.split_at(bytes.len() - input.len());
         let length = take_count(&mut input).ok()?;
-        let value = take(&mut input, length).ok()?;
+        let (value, input) = input.split_at(length);
         let is_valid = matches!(input, [0]) || context(dot, input).is_some();
         is_valid.then_some(Self { dot, stamp, expires_at, head, value, others: input })
     }
@@ -95,7 +95,7 @@ impl<'a> PlainCell<'a> {
 pub fn with_cell(record: Option<&[u8]>, mut with: impl FnMut(&Cell<'_>)) -> Result<(), InvalidCell> {
     // Each cell is built in a place of its own. A common one would cost a copy.
     let (plain, other);
-    let cell = match record.and_then(PlainCell::of) {
+    let cell = match PlainCell::of(record.unwrap_or_default()) {
         Some(found) => {
             plain = found.cell();
             &plain

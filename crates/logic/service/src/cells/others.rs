@@ -38,10 +38,13 @@ impl<'c> Cells<'c> {
     /// Whether this key or another one in the footprint is a collection of Redis.
     #[must_use]
     #[doc(hidden)]
+    #[inline]
     pub fn has_collection(&self) -> bool {
-        let mut all =
-            std::iter::once(self).chain(self.beside.iter().flat_map(|beside| beside.others.values()));
-        all.any(|cells| cells.kind() != Kind::String)
+        if self.kind() != Kind::String {
+            return true;
+        }
+        let Some(beside) = &self.beside else { return false };
+        beside.others.values().any(|other| other.kind() != Kind::String)
     }
 
     /// Takes the changes of other keys, by the names of their headers.

@@ -186,6 +186,7 @@ impl Index {
         self.clock.wrapping_sub(entry.used).into()
     }
 
+    #[inline(always)]
     fn find(&self, position: Position) -> Option<(u32, Entry)> {
         self.places.get(&position).map(|place| (*place, *self.entry(*place)))
     }

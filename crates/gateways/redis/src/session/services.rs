@@ -123,7 +123,7 @@ impl Session {
     /// Counts a large reply and its copy in the buffer, before the copy exists. The connection holds this memory until it next
     /// counts its buffers.
     #[inline(always)]
-    pub(super) fn has_room_to_copy(&mut self, bytes: usize, is_write: bool) -> bool {
+    pub(crate) fn has_room_to_copy(&mut self, bytes: usize, is_write: bool) -> bool {
         if bytes <= SMALL_BYTES {
             return true;
         }
@@ -134,7 +134,7 @@ impl Session {
     }
 
     #[cold]
-    pub(super) fn write_no_room(&mut self, is_write: bool) {
+    pub(crate) fn write_no_room(&mut self, is_write: bool) {
         self.writer.error(reply::error_text(&self.no_room(is_write)));
     }
 }

@@ -150,7 +150,7 @@ impl Syncer {
                 Waiter::Request { from, id } => requests.push((from, id)),
                 // The task may have ended, so a failed send is fine.
                 Waiter::Client(done) | Waiter::Marked(done) | Waiter::Background(done) if result.is_ok() => {
-                    drop(done.send(()))
+                    _ = done.send(());
                 }
                 Waiter::Client(_) | Waiter::Marked(_) | Waiter::Background(_) => {}
             }

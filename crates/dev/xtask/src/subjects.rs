@@ -34,7 +34,7 @@ const SUBJECTS: &[(&str, &str)] = &[
     ),
     (
         "strong",
-        "conditional_transactions failover leases strong strong_degraded strong_disks strong_operation watch watched_keys",
+        "conditional_transactions failover leases splices strong strong_degraded strong_disks strong_operation strong_replay watch watched_keys",
     ),
     ("federation", "federation global regional_apps names"),
     ("storage", "bounds churn draining formats memory_budget room sealed storage"),

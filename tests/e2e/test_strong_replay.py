@@ -1,0 +1,106 @@
+"""Strong buckets after a kill: the changes that were only in memory come back from the log."""
+
+import contextlib
+
+from test_strong_disks import HangingDisks
+
+from conftest import Cluster, answered, wait_until
+from strong import client, create, leader, wait_until_whole
+
+KEYS = 200
+
+
+def fill(db):
+    for number in range(KEYS):
+        db.set(f"key{number}", number)
+        db.zadd("scores", {f"member{number}": number})
+        db.incr("steps")
+    db.delete("key0")
+
+
+def check(db, fills):
+    assert answered(lambda: db.get("steps")) == str(fills * KEYS).encode()
+    assert db.zrange("scores", 0, -1) == [f"member{number}".encode() for number in range(KEYS)]
+    assert db.mget("key0", "key1") == [None, b"1"]
+
+
+def local_reader(node, number):
+    db = client(node, number, single_connection_client=True)
+    db.execute_command("SLIPRING.ACKS", 1, 2)
+    return db
+
+
+def test_only_node_keeps_values_and_counts_through_kills_and_stops():
+    with contextlib.closing(Cluster(1)) as cluster:
+        node = cluster.nodes[0]
+        number = create(cluster, "strong")
+        for fills, stop in enumerate([node.kill, node.terminate, node.kill], start=1):
+            fill(client(node, number))
+            stop()
+            db = client(node.start(), number)
+            check(db, fills)
+            assert answered(db.dbsize) == KEYS + 1
+
+
+def test_local_reads_lose_nothing_in_a_kill_of_all_nodes():
+    with contextlib.closing(Cluster(3)) as cluster:
+        number = create(cluster, "strong")
+        fill(client(cluster.nodes[0], number))
+        for node in cluster.nodes:
+            db = local_reader(node, number)
+            wait_until("the last entry is applied", lambda db=db: db.mget("key0", "key1") == [None, b"1"])
+        for node in cluster.nodes:
+            node.kill()
+        for node in cluster.nodes:
+            node.launch()
+        for node in cluster.nodes:
+            node.wait()
+            check(local_reader(node, number), 1)
+
+
+def damage_from(directory, value):
+    """Overwrites the end of the WAL, from a value on."""
+    [segment] = [path for path in directory.rglob("*") if path.is_file() and value in path.read_bytes()]
+    with segment.open("r+b") as file:
+        file.seek(segment.read_bytes().index(value))
+        file.write(bytes(4096))
+
+
+def test_replica_with_a_damaged_last_batch_waits_for_the_other_copy():
+    with contextlib.closing(Cluster(3)) as cluster:
+        cluster.wait_until_three_vote()
+        number = create(cluster, "strong")
+        first = leader(cluster, "strong")
+        damaged, behind = (node for node in cluster.nodes if node is not first)
+        behind.kill()
+        answered(lambda: client(first, number).set("key", "old"))
+        [mark] = damaged.data.glob("*/mark")
+        earlier_mark = mark.read_bytes()
+        client(first, number).set("key", "acknowledged by two")
+        damaged.kill()
+        first.kill()
+        mark.write_bytes(earlier_mark)
+        damage_from(damaged.data, b"acknowledged by two")
+        damaged.launch()
+        behind.launch()
+        wait_until("the replica has waited for long", lambda: "ends at a torn write" in damaged.log.read_text())
+        first.start()
+        damaged.wait()
+        behind.wait()
+        wait_until_whole(cluster)
+        assert answered(lambda: client(behind, number).get("key")) == b"acknowledged by two"
+
+
+def test_sync_that_hangs_blocks_no_other_request():
+    with contextlib.closing(HangingDisks(1)) as cluster:
+        node = cluster.nodes[0]
+        db = client(node, create(cluster, "strong"))
+        # After many fast syncs, the worker runs the next one itself.
+        fill(db)
+        node.delay.write_text("60000 syncs")
+        connection = db.connection_pool.make_connection()
+        connection.send_command("SET", "waits", 1)
+        other = client(node, 0, socket_timeout=30)
+        assert all(other.ping() for _ in range(1000))
+        node.delay.unlink()
+        wait_until("the write is committed", lambda: db.get("waits"))

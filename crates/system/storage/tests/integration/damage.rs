@@ -4,7 +4,6 @@ use std::io::Write as _;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
 use slipring_model::{BucketId, Position};
 use slipring_storage::faults::FaultyFile;
@@ -12,16 +11,14 @@ use slipring_storage::{DataDir, DiskEngine, Engine, Error, MetaStore, RecordKey,
 use tempfile::TempDir;
 
 const RECORDS: u64 = 5_000;
-/// Large records after the small ones: more than the engine keeps in memory.
-const LARGE: u64 = 300;
+/// Large records after the small ones. They are in a table, and the small ones in the WAL.
+const LARGE: u64 = 30;
 const LARGE_BYTES: usize = 256 * 1024;
 /// Changed bytes per file, evenly distributed; `SLIPRING_TEST_FLIPS` sets another number.
 const FLIPS_PER_FILE: usize = 10;
 /// The end of each file, where the store keeps lengths, gets more changes.
 const TAIL_BYTES: usize = 160;
-const TABLE_TIMEOUT: Duration = Duration::from_secs(60);
 const FOLDER: &str = "SLIPRING_TEST_FOLDER";
-const FIRST_LOG: &str = "log/0000000000000001.log";
 
 fn record(number: u64) -> Vec<u8> {
     let mut bytes = format!("record {number} as it was written").into_bytes();
@@ -36,19 +33,17 @@ fn with_key<R>(number: u64, run: impl FnOnce(RecordKey<'_>) -> R) -> R {
     run(RecordKey { bucket: BucketId(1), position: Position(number << 40), key: &key })
 }
 
-fn fill(folder: &Path) {
+fn fill(folder: &Path, format: u32) {
     let engine = DiskEngine::open(folder).expect("opened");
+    if format == 2 {
+        engine.allow_packs().expect("raised");
+    }
     let write = |number| {
         let bytes = record(number);
         with_key(number, |at| engine.apply(&[Write { at, record: Some(&bytes) }]).expect("applied"));
     };
     (RECORDS..RECORDS + LARGE).for_each(write);
-    // The store has taken over the large records once their file of the log is gone.
-    let began = Instant::now();
-    while folder.join(FIRST_LOG).exists() {
-        assert!(began.elapsed() < TABLE_TIMEOUT, "the store has no table: are there enough large records?");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    engine.flush().expect("flushed");
     (0..RECORDS).for_each(write);
     engine.sync().expect("synced");
 }
@@ -111,8 +106,13 @@ fn places(length: usize) -> Vec<usize> {
 
 #[test]
 fn changed_byte_is_reported_or_harmless_and_never_fatal() {
+    change_bytes(1);
+    change_bytes(2);
+}
+
+fn change_bytes(format: u32) {
     let original = folder();
-    fill(original.path());
+    fill(original.path(), format);
     let all = numbers().count() as u64;
     assert_eq!(readable(original.path()), Ok(all));
     assert_eq!(readable(original.path()), Ok(all));
@@ -134,8 +134,13 @@ fn changed_byte_is_reported_or_harmless_and_never_fatal() {
 
 #[test]
 fn missing_file_is_reported_or_harmless() {
+    assert!(missed_files(1) >= 6, "manifests, tables, the mark, the version and the journal are missed");
+    assert!(missed_files(2) >= 4, "the manifest, tables, the mark and segments are missed");
+}
+
+fn missed_files(format: u32) -> usize {
     let original = folder();
-    fill(original.path());
+    fill(original.path(), format);
     let all = numbers().count() as u64;
     assert_eq!(readable(original.path()), Ok(all));
     let mut named = 0;
@@ -150,20 +155,20 @@ fn missing_file_is_reported_or_harmless() {
                 named += 1;
                 let name = gone.display().to_string();
                 // Without the newest file of a log, the number of the last batch is too low.
-                let is_log = name.ends_with(".log") || name.ends_with(".jnl");
+                let is_log = [".log", ".seg", ".jnl"].iter().any(|suffix| name.ends_with(suffix));
                 assert!(place == name || is_log, "{name} was gone, and {place}: {detail}");
                 assert!(detail.contains("gone") || is_log && detail.contains("lost"), "{detail}");
             }
             Err(other) => panic!("{} was gone: {other}", gone.display()),
         }
     }
-    assert!(named >= 6, "{named}: manifests, tables, the mark, the version and the journal are missed");
+    named
 }
 
 #[test]
 fn missing_folder_is_reported() {
     let original = folder();
-    fill(original.path());
+    fill(original.path(), 1);
     for gone in [
         "log",
         "records/keyspaces",

@@ -10,7 +10,7 @@
  *
  * SLIPRING_POWER_ROOM is how many bytes may be written before the disk is full; SLIPRING_POWER_SYNCS is how many
  * syncs succeed before they fail; SLIPRING_POWER_LIES makes the syncs of files report success and do nothing, and
- * SLIPRING_POWER_FORGETS those of folders; SLIPRING_POWER_STEPS is how many syncs, new files and removed ones the
+ * SLIPRING_POWER_FORGETS those of folders; SLIPRING_POWER_STEPS is how many syncs, renames, new files and removed ones the
  * process lives to see, of paths that end in SLIPRING_POWER_NEAR only. With SLIPRING_POWER_GOES_ON the power has not failed since the process before: the boot is the
  * same, and what that one had not synced is not synced yet. While the file SLIPRING_POWER_HANGS exists, reads, writes
  * and syncs wait. */
@@ -222,6 +222,13 @@ int open64(const char *path, int flags, ...) {
 int unlink(const char *path) {
     step(path);
     return real_unlink(path);
+}
+
+/* The step is after the change: the new name is visible, and not synced. */
+int rename(const char *from, const char *to) {
+    int result = renameat(AT_FDCWD, from, AT_FDCWD, to);
+    step(to);
+    return result;
 }
 
 /* Takes room for a write; how many of its bytes fit, or -1 with ENOSPC. */

@@ -64,6 +64,7 @@ impl Store {
         let manifest = path.join(MANIFEST);
         let is_format_2 = has_format_2(&path)?;
         if !is_format_2 {
+            remove_value_files(dir)?;
             fjall_store::open_keyspace(dir, mark, 0)?;
         }
         let lock = lock(dir)?;
@@ -202,6 +203,19 @@ fn has_format_2(store: &Path) -> Result<bool, Error> {
     let exists = |path: PathBuf| path.try_exists().map_err(|error| Error::io(&path, &error));
     let has_fjall_files = exists(store.join(VERSION))? || exists(store.join(KEYSPACES).join(NAMES_TREE))?;
     Ok(exists(store.join(MANIFEST))? || !has_fjall_files && exists(lsm_files::records_keyspace(store)?)?)
+}
+
+/// Removes the value files of a first flush in format 2 that has stored no manifest. fjall takes their names for damage.
+fn remove_value_files(dir: &Path) -> Result<(), Error> {
+    let keyspaces = names_in(&dir.join(RECORDS).join(KEYSPACES));
+    for path in keyspaces.iter().flat_map(|keyspace| names_in(&keyspace.join(TABLES))) {
+        if path.extension().is_some_and(|extension| extension == VALUES) {
+            // That flush may still run in another process.
+            let _lock = lock(dir)?;
+            std::fs::remove_file(&path).map_err(|error| Error::io(&path, &error))?;
+        }
+    }
+    Ok(())
 }
 
 /// Takes the lock that earlier releases also take.

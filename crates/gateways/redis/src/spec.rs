@@ -104,6 +104,8 @@ pub(crate) struct Facts {
     /// Whether it uses a part of a string. In a strong bucket, the executor runs it: a change needs only the pages of
     /// that part, and no reply waits with the whole value.
     pub(crate) uses_string_part: bool,
+    /// Whether it only counts those of its keys that exist.
+    pub(crate) counts_keys: bool,
     needs_executor: bool,
     needs_order: bool,
     has_movable_keys: bool,
@@ -127,6 +129,7 @@ impl Spec {
             is_exec: self.name == "exec",
             upper_name: has_one_word.then(|| self.name.to_ascii_uppercase()),
             is_of_strings,
+            counts_keys: is_of_strings && matches!(self.name.as_str(), "exists" | "touch"),
             uses_string_part: is_of_strings
                 && matches!(
                     self.name.as_str(),

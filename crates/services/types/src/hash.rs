@@ -77,6 +77,18 @@ impl<'k> Hash<'k> {
     }
 
     pub(crate) fn get(&self, name: &[u8]) -> Result<Option<Field>, Error> {
+        /// A copy of so many bytes takes longer than the steps between two checks of the time.
+        const LARGE_BYTES: usize = 64 * 1024;
+        let field = self.find(name)?;
+        // A command can name one field thousands of times, and copy it each time.
+        if field.as_ref().is_some_and(|field| field.value.len() > LARGE_BYTES) {
+            self.pages.keys.check_time()?;
+        }
+        Ok(field)
+    }
+
+    #[inline]
+    fn find(&self, name: &[u8]) -> Result<Option<Field>, Error> {
         if self.pages.is_partial() {
             return Ok(self.pages.named(name)?.map(|(value, expires_at)| Field { value, expires_at }));
         }

@@ -31,9 +31,29 @@ pub(super) struct FanOut {
     answers: Vec<RedisAnswer>,
     /// The first answers, up to this number, are ready.
     ready: usize,
+    /// The index of each answer for a repeated key, with the index of the answer that it copies.
+    repeats: Vec<(usize, usize)>,
 }
 
 impl FanOut {
+    fn of(answers: Vec<RedisAnswer>) -> Self {
+        Self { answers, ready: 0, repeats: Vec::new() }
+    }
+
+    /// Gives repeated keys their answers, once all others are ready.
+    fn copy_repeats(&mut self) {
+        for &(index, first) in &self.repeats {
+            if let Ok([answer, RedisAnswer::Ready(Ok(outcome))]) =
+                self.answers.get_disjoint_mut([index, first])
+            {
+                *answer = RedisAnswer::Ready(Ok(RedisOutcome {
+                    reply: outcome.reply.clone(),
+                    lookup: outcome.lookup,
+                }));
+            }
+        }
+    }
+
     /// The number of keys to read next, judged by the last `count` answers. `None` if the read has failed.
     fn next_window(&self, count: usize) -> Option<usize> {
         let mut bytes = 1;
@@ -100,14 +120,25 @@ impl Session {
         service: &ServiceCommand,
         requests: ChunksExact<'_, Bytes>,
     ) {
-        let mut fan_out = FanOut { answers: Vec::with_capacity(requests.len()), ready: 0 };
+        let mut fan_out = FanOut::of(Vec::with_capacity(requests.len()));
         let is_write = spec.has(WRITE);
         // The requests of a transaction run only after the last one was added.
         let may_wait = self.transaction.collected.is_none();
         let mut is_pending = false;
         let is_sampled = !is_write && requests.len() > UNSAMPLED_KEYS_MAX;
         let mut window = if is_sampled { SAMPLE_KEYS } else { REQUESTS_AT_ONCE };
-        for arguments in requests {
+        let mut first_indexes = BTreeMap::new();
+        for (index, arguments) in requests.enumerate() {
+            // Each request reads a whole value, and no growing reply would stop a count that repeats a large key.
+            if is_sampled && spec.facts.counts_keys {
+                let first = *first_indexes.entry(arguments).or_insert(index);
+                if first < index {
+                    fan_out.repeats.push((index, first));
+                    fan_out.answers.push(placeholder());
+                    self.time_slice.step().await;
+                    continue;
+                }
+            }
             if is_pending && may_wait {
                 let running = fan_out.answers.len() - fan_out.ready;
                 let is_full =
@@ -192,7 +223,7 @@ impl Session {
         for arguments in in_order.values() {
             self.note_request(spec, arguments);
         }
-        self.pipeline.defer(Source::FanOut(FanOut { answers, ready: 0 }));
+        self.pipeline.defer(Source::FanOut(FanOut::of(answers)));
     }
 
     /// Counts the memory of an answer, if there is enough for it.
@@ -210,8 +241,8 @@ impl Session {
     async fn collect_answers(&mut self, fan_out: &mut FanOut, is_write: bool) {
         for answer in fan_out.answers.iter_mut().skip(fan_out.ready) {
             if !matches!(answer, RedisAnswer::Ready(_)) {
-                let nothing = RedisAnswer::Ready(Ok(RedisOutcome { reply: RedisReply::Null, lookup: None }));
-                let result = std::mem::replace(answer, nothing).wait(self.pipeline.turn.mailbox()).await;
+                let result =
+                    std::mem::replace(answer, placeholder()).wait(self.pipeline.turn.mailbox()).await;
                 *answer = RedisAnswer::Ready(result.and_then(|outcome| self.counted(outcome, is_write)));
             }
             self.time_slice.step().await;
@@ -222,6 +253,7 @@ impl Session {
     /// Waits for all answers, and writes the reply in short time slices. Returns the elements of a large array instead of writing them.
     pub(super) async fn write_fan_out(&mut self, spec: &Spec, mut fan_out: FanOut) -> Option<Source> {
         self.collect_answers(&mut fan_out, spec.has(WRITE)).await;
+        fan_out.copy_repeats();
         let ready = |answer| if let RedisAnswer::Ready(result) = answer { Some(result) } else { None };
         let results: Vec<_> = fan_out.answers.into_iter().filter_map(ready).collect();
         let bytes: usize = results.iter().flatten().map(|outcome| outcome.reply.held_bytes()).sum();
@@ -247,6 +279,10 @@ impl Session {
         self.pipeline.release(bytes);
         None
     }
+}
+
+fn placeholder() -> RedisAnswer {
+    RedisAnswer::Ready(Ok(RedisOutcome { reply: RedisReply::Null, lookup: None }))
 }
 
 /// Fails with an unknown outcome if some requests of a write have failed, and others may have had an effect.

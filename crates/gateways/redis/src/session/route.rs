@@ -201,10 +201,20 @@ impl Session {
         let prefers_executor = command.is_hot
             || self.transaction.uses_executor && spec.is_of_strings()
             || spec.is_of_any_kind() && self.expects_collection(spec)
+            || spec.facts.counts_keys && self.is_for_one_shard(command)
             || spec.facts.uses_string_part
                 && self.transaction.collected.is_none()
                 && self.bucket_kind().has_paged_strings();
         if prefers_executor { Handler::Executor } else { Handler::Service(service) }
+    }
+
+    /// Whether a command can go to the executor of one shard, which needs no memory for all values at once.
+    fn is_for_one_shard(&mut self, command: &Parsed) -> bool {
+        let kind = self.bucket_kind();
+        kind.has_executor
+            && kind.shards.is_some()
+            && self.transaction.collected.is_none()
+            && KeyGroup::of(kind.shards, keys(command.spec, &command.words)).is_ok()
     }
 
     /// Whether a command for keys of any type goes straight to the executor.

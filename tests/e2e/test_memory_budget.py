@@ -17,10 +17,13 @@ import grpc
 import pytest
 import redis
 
+import greedy_forms
 from confined import control_group
 from conftest import Cluster, Node, http, wait_until
+from greedy_forms import CONSUMING, ENDLESS, FIXTURES, FORMS, RETAINED, bulk
 from operated import metric
 from strong import bucket, client
+from wire import Wire, error_of
 
 MIB = 1 << 20
 CLIENTS = 50
@@ -37,9 +40,9 @@ REPEATS = "local t, s = {}, ('x'):rep(1e6) for i = 1, ARGV[1] do t[i] = s end re
 
 
 @contextlib.contextmanager
-def small_cluster(size, mib):
+def small_cluster(size, mib, flags=PATIENT):
     with contextlib.ExitStack() as stack:
-        cluster = stack.enter_context(contextlib.closing(Cluster(size, PATIENT)))
+        cluster = stack.enter_context(contextlib.closing(Cluster(size, flags)))
         for node in cluster.nodes:
             assert node.terminate() == 0
             stack.enter_context(control_group(node))(mib)
@@ -51,10 +54,6 @@ def small_cluster(size, mib):
 def create(node, name, preset):
     status, body, _ = http(node, "POST", "/v1/buckets", data=json.dumps({"name": name, "preset": preset}).encode())
     assert status == 201, body
-
-
-def bulk(value):
-    return b"$%d\r\n%b\r\n" % (len(value), value)
 
 
 def packed(*words):
@@ -138,7 +137,7 @@ def greedy_requests(preset):
         "doubling script": lambda to, n: to.redis(packed("EVAL", DOUBLES, 1, n, 25), [b":33554432\r\n"]),
         "hoarding script": lambda to, n: to.redis(packed("EVAL", HOARDS, 1, n, 1000), [b":1000\r\n"]),
         "script reply": lambda to, n: to.redis(packed("EVAL_RO", REPEATS, 1, n, 8), array(b"x" * 10**6, 8)),
-        "growing write": lambda to, n: to.redis(packed("SETRANGE", n, 299_999, "x"), [b":300000\r\n"]),
+        "growing write": lambda to, n: to.redis(packed("SETRANGE", n, 3_999_999, "x"), [b":4000000\r\n"]),
         "HTTP": lambda to, _: to.http("GET", f"/v1/kv/{to.name}/page", None, PAGE),
         "gRPC": lambda to, _: to.grpc(),
     }
@@ -183,6 +182,107 @@ def test_greedy_clients_get_their_reply_or_a_rejection(size, mib, preset):
         for name in ("MGET", "transaction", "collection", "growing write", "HTTP", "gRPC"):
             assert requests[name](targets[0], 0) == "answered", f"{name} fits while it runs alone"
             wait_until("the budget is free again", lambda: all(map(is_idle, cluster.nodes)))
+
+
+def test_each_command_has_a_greedy_form(tmp_path):
+    node = Node(tmp_path, 0).start()
+    try:
+        rows = {name.decode() for name in Wire(node.redis_port).ask("COMMAND", "LIST")}
+    finally:
+        node.kill()
+    assert len(rows) > 300
+    assert rows.difference(*map(greedy_forms.rows_of, FORMS + ENDLESS)) == set(), "add these to greedy_forms.py"
+
+
+class Tenant:
+    """A bucket for greedy forms, with the fixtures that it contains."""
+
+    def __init__(self, node, name, preset):
+        if name != "default":
+            create(node, name, preset)
+        self.node = node
+        self.number = bucket(node, name)["number"]
+        self.wire = self.connect()
+        self.filled = set()
+
+    def connect(self, form=()):
+        if form[:1] == ("CLUSTER",):
+            return Wire(self.node.cluster_port, timeout=120)
+        return Wire(self.node.redis_port, self.number, timeout=120)
+
+    def run(self, *words):
+        error = error_of(self.wire.ask(*map(greedy_forms.argument, words)))
+        assert not error or "strong bucket" in error, f"{words[:2]}: {error}"
+
+    def fill(self, form):
+        for key in FIXTURES.keys() & set(form) - self.filled:
+            for words in FIXTURES[key]():
+                self.run(*words)
+            self.filled.add(key)
+
+    def clean(self, form):
+        keys = [f"@new{number}" for number in range(CLIENTS) if "@new" in form]
+        if form in CONSUMING:
+            keys += self.filled & set(form)
+            self.filled -= set(form)
+        for key in keys:
+            self.run("DEL", key)
+
+
+def outcome_of(wire, pieces):
+    """Sends a request and reads all its replies. Returns the first error, or `answered`."""
+    # A node without room for the command itself says so, and closes the connection.
+    with contextlib.suppress(ConnectionError):
+        for piece in pieces:
+            wire.socket.sendall(piece)
+        wire.send("PING", "the end")
+    head = tail = b""
+    with contextlib.suppress(ConnectionError):
+        while b"\nthe end\r\n" not in tail and (received := wire.socket.recv(MIB)):
+            head += received[: 1000 - len(head)]
+            tail = tail[-20:] + received
+    if error := re.match(rb"(?:[+*].*\n)*-([^\r]*)", head):
+        return error[1].decode(errors="replace")
+    return "answered" if b"the end" in tail or pieces[-1] == bulk(b"QUIT") else "the connection was closed"
+
+
+def send_from_all_clients(node, form, tenants, threads):
+    """Counts the outcomes of a form."""
+    if form in CONSUMING:
+        tenants = tenants[:1]
+    for tenant in tenants:
+        tenant.fill(form)
+    requests = [greedy_forms.request(form, number) for number in range(CLIENTS)]
+    with contextlib.ExitStack() as stack:
+        wires = [tenants[number % len(tenants)].connect(form) for number in range(CLIENTS)]
+        for wire in wires:
+            stack.callback(wire.close)
+        outcomes = collections.Counter((map if form in RETAINED else threads.map)(outcome_of, wires, requests))
+    assert node.process.poll() is None, f"{form} has ended the node: {node.tail()}"
+    wait_until(f"the budget is free after {form}", lambda: is_idle(node))
+    if all(outcome.startswith("OVERLOADED") for outcome in outcomes):
+        # The clients may have left each other no room to reach the command.
+        with contextlib.closing(tenants[0].connect(form)) as wire:
+            outcomes[outcome_of(wire, requests[0])] += 1
+    for tenant in tenants:
+        tenant.clean(form)
+    return outcomes
+
+
+@needs_root
+@pytest.mark.parametrize("preset", ["strong", "durable"])
+@pytest.mark.parametrize(("forms", "flags"), [(FORMS, PATIENT), (ENDLESS, ())], ids=["large", "endless"])
+def test_greedy_form_of_each_command_gets_its_reply_or_a_rejection(forms, flags, preset):
+    unclear = []
+    with small_cluster(1, 256, (*flags, "--default-preset", preset)) as cluster, ThreadPoolExecutor(CLIENTS) as threads:
+        [node] = cluster.nodes
+        tenants = [Tenant(node, f"tenant{index}" if index else "default", preset) for index in range(8)]
+        for form in forms:
+            began = time.monotonic()
+            outcomes = send_from_all_clients(node, form, tenants, threads)
+            print(*form, dict(outcomes), f"in {time.monotonic() - began:.1f} s; heap: {heap_bytes(node) // MIB} MiB")
+            unclear += [(form, outcome) for outcome in outcomes if not greedy_forms.is_clear(form, outcome)]
+    assert unclear == []
 
 
 @needs_root
@@ -263,3 +363,57 @@ def test_idle_small_node_reads_many_short_keys_at_once(preset):
         to = client(node, bucket(node, "short")["number"])
         to.set("key:29999", "last")
         assert to.mget(f"key:{number}" for number in range(30_000)) == [None] * 29_999 + [b"last"]
+
+
+@needs_root
+@pytest.mark.parametrize(("size", "preset"), [(1, "strong"), (1, "durable"), (3, "durable")])
+def test_short_replies_about_large_values_need_little_memory(size, preset):
+    keys = [f"key:{number}" for number in range(64)]
+    with small_cluster(size, 256) as cluster:
+        node = cluster.nodes[0]
+        create(node, "large", preset)
+        to = client(node, bucket(node, "large")["number"], socket_timeout=120)
+        for key in keys:
+            to.set(key, PAGE)
+        wait_until("all replicas have the values", lambda: all(map(is_idle, cluster.nodes)))
+        assert len(keys) * MIB > metric(node, "memory_budget_bytes")
+        assert to.exists(*keys) == to.touch(*keys) == len(keys)
+        assert to.exists(*["key:0", "absent", "key:1"] * 5000) == 10_000
+        replies = {("STRLEN",): MIB, ("TTL",): -1, ("TYPE",): b"string", ("GETRANGE", 1, 2): PAGE[1:3]}
+        for (name, *arguments), reply in replies.items():
+            pipeline = to.pipeline(transaction=False)
+            for key in keys:
+                pipeline.execute_command(name, key, *arguments)
+            assert pipeline.execute() == [reply] * len(keys)
+
+
+@needs_root
+def test_small_values_of_a_large_strong_mget_count_while_it_runs():
+    with small_cluster(1, 256) as cluster:
+        node = cluster.nodes[0]
+        create(node, "small", "strong")
+        to = client(node, bucket(node, "small")["number"], socket_timeout=120)
+        to.set("k", PAGE[:1000])
+        assert to.mget(["k"] * 10_000) == [PAGE[:1000]] * 10_000
+        # The write shows whether the shard has rejected the reads, or only the port after their commit.
+        with pytest.raises(redis.ResponseError, match=r"OVERLOADED .* nothing was done"):
+            to.pipeline().incr("runs").mget(["k"] * 28_000).execute()
+        assert to.get("runs") is None
+
+
+@needs_root
+def test_mget_reads_large_values_in_windows():
+    with small_cluster(3, 256) as cluster:
+        node = cluster.nodes[0]
+        to = client(node, 0, socket_timeout=120)
+        values = {f"key:{number}": PAGE[number : number + 30_000] for number in range(400)}
+        for key, value in values.items():
+            to.set(key, value)
+        to.set("page", PAGE)
+        assert to.mget(["absent", *values]) == [None, *values.values()]
+
+        before = metric(node, "clients_memory_refused_total")
+        with pytest.raises(redis.ResponseError, match=r"OVERLOADED .* nothing was done"):
+            to.mget(["page"] * 2000)
+        # Each value that is read in vain counts. Only those of the last window may be.
+        assert 0 < metric(node, "clients_memory_refused_total") - before <= 16

@@ -4,6 +4,7 @@ import contextlib
 import hashlib
 import json
 import os
+import re
 import shutil
 import subprocess
 import time
@@ -154,6 +155,66 @@ def test_kills_during_a_migration_lose_nothing(unpack):
     assert not any(node.data.glob("data-*"))
 
 
+class Killer:
+    """Kills each node whenever its directory reaches a stage of the migration for the first time."""
+
+    def __init__(self, nodes):
+        self.nodes = nodes
+        self.stages = {node: {self.stage(node)} for node in nodes}
+        self.kills = 0
+        self.deadline = time.monotonic() + 3 * COMMAND_TIMEOUT
+
+    @staticmethod
+    def stage(node):
+        """The format, and the kinds of files."""
+        paths = [f"{folder}/{name}" for folder, _, names in os.walk(node.data) for name in names]
+        kinds = frozenset(re.sub(r"[0-9a-f]*\d[0-9a-f]*", "", path) for path in paths if "/data/" in path)
+        number = node.data / "format"
+        return number.exists() and int(number.read_text()), kinds
+
+    def kill_at_new_stage(self, node, *more):
+        assert time.monotonic() < self.deadline, node.tail()
+        stage = (*self.stage(node), *more)
+        if stage in self.stages[node]:
+            time.sleep(0.001)
+            return False
+        node.kill()
+        self.stages[node].add(stage)
+        self.kills += 1
+        return True
+
+    def start(self):
+        """Starts the nodes again and again, until all serve with a WAL of segments."""
+        for node in self.nodes:
+            node.launch()
+        while not all(node.ready.exists() and any(node.data.glob("data/*log/*.seg")) for node in self.nodes):
+            for node in self.nodes:
+                assert node.process.poll() is None, node.tail()
+                if self.kill_at_new_stage(node):
+                    node.launch()
+        for node in self.nodes:
+            node.kill()
+        start(self.nodes)
+
+    def stop(self, node):
+        """Stops a node, which flushes its memtable. The first new table also counts as a stage."""
+        tables = set(node.data.glob(TABLES))
+        self.stages[node].add((*self.stage(node), False))
+        node.process.terminate()
+        while node.process.poll() is None:
+            self.kill_at_new_stage(node, not tables.issuperset(node.data.glob(TABLES)))
+
+
+@pytest.mark.parametrize(("number", "case"), [(number, case) for number, case in STORED if "stopped" not in case])
+def test_kills_on_the_way_to_the_newest_format_lose_nothing(unpack, number, case):
+    nodes = unpack(number, case)
+    killer = Killer(nodes)
+    killer.start()
+    assert killer.kills >= len(nodes)
+    for node in nodes:
+        check(node, case)
+
+
 def test_newer_format_is_refused_as_newer(unpack):
     [node] = unpack(FORMATS[-1], "stopped")
     (node.data / "format").write_text(f"{NEWEST_FORMAT + 1}\n")
@@ -276,6 +337,29 @@ def test_regions_of_a_release_keep_every_kind_of_data(open_case):
             wait_until_absent(first, key, bucket)
     case.check(second)
     case.converge()
+
+
+@pytest.mark.parametrize("name", ["stopped", "sealed", "regions"])
+def test_kills_until_the_old_wal_is_gone_keep_every_kind_of_data(open_case, name):
+    case = open_case(name)
+    first = case.nodes[0]
+    killer = Killer(case.nodes)
+    killer.start()
+    assert killer.kills >= len(case.nodes)
+    case.converge()
+    case.check(first)
+    # The Raft logs now begin in the tables, and continue in segments.
+    case.change(first)
+    for node in case.nodes:
+        while any(node.data.glob(WAL)):
+            # Only a change in a strong bucket makes a stop flush.
+            wait_until("it is written", partial(stored_keys.connect(node, "strong").set, "passing", 1, px=1))
+            killer.stop(node)
+            start([node])
+    case.kill()
+    start(case.nodes)
+    case.converge()
+    case.check(first)
 
 
 def restore(case, *options):

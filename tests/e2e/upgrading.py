@@ -4,16 +4,20 @@ Run by `cargo xtask upgrade`, which builds both.
 """
 
 import contextlib
+import itertools
 import json
 import os
 import pathlib
+import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis
 
 import stored_keys
 import strong
-from conftest import PATIENCE, Cluster, Node, answered, http, slipring, wait_until
+from backups import backup
+from conftest import BINARY, PATIENCE, Cluster, Node, answered, http, is_passing, slipring, wait_until
 from test_history import History
 
 BEFORE = pathlib.Path(os.environ["SLIPRING_BINARY_BEFORE"])
@@ -138,3 +142,74 @@ def test_both_builds_read_and_change_all_types_during_an_upgrade():
                 stored_keys.change(stored_keys.Keys(connections[1], model), f"after node {upgraded.index}")
                 for connection in connections:
                     assert answered(lambda: stored_keys.read(connection)) == model
+
+
+# Notes a number in three types at once. The string is long, so that a build may log only its change.
+NOTE = """redis.call('RPUSH', KEYS[1], ARGV[1]) redis.call('ZADD', KEYS[2], ARGV[1], ARGV[1])
+return redis.call('SETBIT', KEYS[3], 80000 + ARGV[1], 1)"""
+
+
+def write_numbers(clients, acknowledged, done):
+    """Notes rising numbers, each with one attempt on the next node."""
+    for number, client in enumerate(itertools.cycle(clients)):
+        if done.wait(0.01):
+            return
+        try:
+            client.eval(NOTE, 3, "list", "scores", "bits", number)
+            acknowledged.append(number)
+        except redis.RedisError as error:
+            assert is_passing(error), error
+
+
+def assert_noted_once(client, acknowledged):
+    noted = [int(number) for number in answered(lambda: client.lrange("list", 0, -1))]
+    wanted = set(acknowledged)
+    assert [number for number in noted if number in wanted] == acknowledged
+    assert [int(number) for number in client.zrange("scores", 0, -1)] == sorted(noted)
+    bits = "".join(f"{byte:08b}" for byte in client.get("bits"))[80_000:]
+    assert [number for number, bit in enumerate(bits) if bit == "1"] == sorted(noted)
+
+
+def test_strong_bucket_and_its_backup_survive_an_upgrade_by_kills(earlier, tmp_path):
+    first, second, last = earlier.nodes
+    number = strong.create(earlier, "strong")
+    clients = [strong.client(node, number, socket_timeout=PATIENCE) for node in earlier.nodes]
+    acknowledged = []
+    done = threading.Event()
+
+    def wait_for_writes():
+        wanted = len(acknowledged) + 100
+        wait_until("the writes go on", lambda: len(acknowledged) >= wanted or writer.done())
+
+    def replace(nodes, binary):
+        for node in nodes:
+            node.kill()
+            node.binary = binary
+        for node in [node.launch() for node in nodes]:
+            node.wait()
+        slipring(*WHOLE, node=nodes[0])
+        wait_for_writes()
+
+    with ThreadPoolExecutor() as threads:
+        writer = threads.submit(write_numbers, clients, acknowledged, done)
+        try:
+            wait_for_writes()
+            backup("create", tmp_path, node=first)
+            replace([first], BINARY)
+            replace([second], BINARY)
+            # The earlier build must read the WAL and the Raft log that this one has left.
+            replace([first, second], BEFORE)
+            for node in (first, second, last):
+                replace([node], BINARY)
+            for node in earlier.nodes:
+                wait_until("it writes segments", lambda node=node: any(node.data.glob("data/log/*.seg")))
+            wait_for_writes()
+            replace(earlier.nodes, BINARY)
+        finally:
+            done.set()
+        writer.result()
+    for client in clients:
+        assert_noted_once(client, acknowledged)
+    backup("create", tmp_path, node=last)
+    backup("restore", tmp_path, "--bucket", "strong", "--as", "copy", node=last)
+    assert_noted_once(strong.client(last, strong.bucket(last, "copy")["number"]), acknowledged)

@@ -260,6 +260,7 @@ impl Engine for DiskEngine {
             self.wait_for_store(&open)?;
         }
         open.records.log.apply_unlogged(writes, &open.records.tree);
+        open.records.tree.count_unlogged(writes.len());
         open.flush_if_due();
         Ok(())
     }

@@ -398,7 +398,7 @@ impl Log {
         let mut unused = std::mem::take(&mut supply.spares);
         unused.extend(self.tail.lock().next.take().map(|next| next.file.name));
         supply.recycle(unused, 0)?;
-        self.tail.lock().shrink()
+        self.options.health.accesses.run(|| self.tail.lock().shrink())
     }
 
     fn has_room(&self) -> bool {

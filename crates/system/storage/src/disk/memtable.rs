@@ -29,6 +29,8 @@ pub(super) struct Memtable {
     large_bytes: AtomicU64,
     /// The bytes of Raft entries that the WAL got while this memtable was active.
     logged_bytes: AtomicU64,
+    /// The work of a replay apart from its bytes. One step is the insert of one record.
+    pub(super) replay_steps: AtomicU64,
 }
 
 /// Copies of some consecutive records, in the form that a table stores.
@@ -52,6 +54,7 @@ impl Default for Memtable {
             inserted_bytes: AtomicU64::new(0),
             large_bytes: AtomicU64::new(0),
             logged_bytes: AtomicU64::new(0),
+            replay_steps: AtomicU64::new(0),
         }
     }
 }
@@ -76,6 +79,7 @@ impl Memtable {
             bytes += WRITE_OVERHEAD_BYTES + write.at.key.len() + record.len();
             encoded.push(Write { at: write.at, record: Some(record) });
         }
+        self.replay_steps.fetch_add(writes.len() as u64, Ordering::Relaxed);
         self.inserted_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         self.records.apply(&encoded).expect("memory takes every write");
     }

@@ -37,6 +37,10 @@ const THROTTLED_FROM: f64 = 1.4;
 const THROTTLE_TIME: Duration = Duration::from_secs(30);
 /// Large values gain nothing from a large memtable, so this many bytes of them trigger a flush.
 const LARGE_BYTES_MAX: u64 = 32 * 1024 * 1024;
+/// Small writes reach this limit before any limit of bytes. It keeps the replay after a crash short.
+const REPLAY_STEPS_MAX: u64 = 1_000_000;
+/// The steps for reading a Raft entry and applying it, without those for its writes.
+const ENTRY_REPLAY_STEPS: u64 = 6;
 
 /// The records of the disk engine.
 pub(super) struct Tree {
@@ -129,6 +133,11 @@ impl Tree {
     /// Counts bytes of the WAL that no insert stands for.
     pub(super) fn count_logged(&self, bytes: u64) {
         self.view.load().active.count_logged(bytes);
+    }
+
+    /// Counts the work of repeating an unlogged batch. Its shard reads each record before the insert.
+    pub(super) fn count_unlogged(&self, writes: usize) {
+        self.view.load().active.replay_steps.fetch_add(ENTRY_REPLAY_STEPS + writes as u64, Ordering::Relaxed);
     }
 
     /// During a replay: flushes a memtable of twice its size, because a process with more memory may have written the WAL.
@@ -237,7 +246,8 @@ impl Tree {
     fn fill_ratio(&self, memtable: &Memtable) -> f64 {
         let memory = memtable.memory_bytes() as f64 / self.memory_bytes_max.load(Ordering::Relaxed) as f64;
         let replay = memtable.replay_bytes() as f64 / self.replay_bytes_max.load(Ordering::Relaxed) as f64;
-        memory.max(replay)
+        let steps = memtable.replay_steps.load(Ordering::Relaxed) as f64 / REPLAY_STEPS_MAX as f64;
+        memory.max(replay).max(steps)
     }
 }
 

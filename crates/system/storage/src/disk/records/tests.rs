@@ -164,3 +164,17 @@ fn simulated_disk_loses_the_same_batches() {
         assert_eq!(engine.torn_tails(), u64::from(seed % 3 == 2));
     }
 }
+
+#[test]
+fn many_small_entries_make_a_flush_due() {
+    let folder = folder();
+    let engine = DiskEngine::open(folder.path()).unwrap();
+    engine.allow_packs().unwrap();
+    let open = engine.opened().unwrap();
+    let _no_flush = open.records.tree.writer();
+    let at = RecordKey { bucket: BUCKET, position: Position(0), key: b"hot" };
+    while !open.records.tree.is_full() {
+        engine.apply_unlogged(&[Write { at, record: None }]).unwrap();
+        assert!(engine.batches() <= Some(125_000));
+    }
+}

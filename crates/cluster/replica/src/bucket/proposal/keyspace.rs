@@ -4,12 +4,13 @@ use std::cell::RefCell;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use slipring_model::{Actor, Error, ErrorKind, Mutant, Position, Timestamp, limits, record_name};
+use slipring_model::{
+    Actor, Error, ErrorKind, Mutant, Position, Timestamp, VersionVector, limits, record_name,
+};
 use slipring_service::Kind;
 use slipring_service::keyspace::{Header, KeyChange, Keyspace, Outcome, ShardRecord, Source};
 
 use super::super::live::{Counts, Difference};
-use super::super::partition::Edit;
 use super::super::{Bucket, decode};
 use super::entry::SPLICED_BYTES_MIN;
 use super::open_keys::{KeyNumber, OpenKeys, Rewrite, StoredHeader, Subject, read_shared};
@@ -34,6 +35,32 @@ struct PageChange {
     index: usize,
     revision: u64,
     value: Option<Bytes>,
+}
+
+/// What a new header needs to know about the record that it replaces.
+#[derive(Default)]
+struct OldHeader {
+    revision: u64,
+    kind: Kind,
+    cleared: Option<u64>,
+    counts: Counts,
+}
+
+impl OldHeader {
+    fn of(bucket: &Bucket, name: &[u8], record: Option<&[u8]>) -> Result<Self, Error> {
+        let Some(record) = record else { return Ok(Self::default()) };
+        if let Some(ShardRecord { revision, kind, cleared, expires_at, .. }) = ShardRecord::decode(record) {
+            return Ok(Self { revision, kind, cleared, counts: Counts::of_value(expires_at) });
+        }
+        let cell = bucket.decode_named(name, Some(record))?;
+        let latest = |writes: &VersionVector| writes.iter().map(|dot| dot.counter).max().unwrap_or(0);
+        Ok(Self {
+            revision: latest(&cell.context),
+            kind: cell.kind(),
+            cleared: cell.cleared().as_deref().map(latest),
+            counts: Counts::without_digest(&cell),
+        })
+    }
 }
 
 impl Proposal<'_> {
@@ -170,38 +197,32 @@ impl OutcomeWriter<'_> {
                 read_again.as_deref()
             }
         };
-        let old = record.and_then(ShardRecord::decode);
-        let was_collection = old.is_some_and(|old| !old.kind.is_string());
+        let old = OldHeader::of(self.bucket, &change.name, record)?;
         let kind = change.header.as_ref().map_or(Kind::String, |header| header.kind);
-        // The pages of a string may come with a later change of the outcome.
-        let has_cells = has_written_pages || kind == Kind::PagedString;
         let partition = &mut *transaction.partition;
-        let difference = match &change.header {
-            Some(header) if !change.is_cleared && old.is_some() == record.is_some() => {
-                partition.counter += 1;
-                partition.scratch.clear();
-                let cleared = old.and_then(|old| old.cleared).or(has_cells.then_some(0));
-                let Header { value, expires_at, .. } = header;
-                let revision = partition.counter;
-                ShardRecord { revision, stamp: self.stamp, expires_at: *expires_at, kind, cleared, value }
-                    .encode(&mut partition.scratch);
-                let was = old.map(|old| Counts::of_value(old.expires_at)).unwrap_or_default();
-                Difference::to_value(record, was, *expires_at)
-            }
-            // A deletion, or a value in place of a tombstone or a counter.
-            _ => {
-                let cell = self.bucket.decode_named(&change.name, record)?;
-                let Some(change) = change.of_header(&cell) else { return Ok(()) };
-                partition.change(
-                    record,
-                    &cell,
-                    &Edit { has_cells, kind, ..ADDRESS.edit(&change, self.stamp) },
-                )
-            }
+        let difference = if let Some(Header { value, expires_at, .. }) = &change.header {
+            let clears_pages = change.is_cleared && old.cleared.is_some();
+            // The pages of a string may come with a later change of the outcome.
+            let has_pages = has_written_pages || kind == Kind::PagedString;
+            let cleared =
+                if clears_pages { Some(old.revision) } else { old.cleared.or(has_pages.then_some(0)) };
+            partition.has_dead_cells |= clears_pages;
+            partition.counter += 1;
+            partition.scratch.clear();
+            // No replica merges this record, so it needs no baseline of a counter that the key once was.
+            let revision = partition.counter;
+            let next =
+                ShardRecord { revision, stamp: self.stamp, expires_at: *expires_at, kind, cleared, value };
+            next.encode(&mut partition.scratch);
+            Difference::to_value(record, old.counts, *expires_at)
+        } else {
+            let cell = decode(record)?;
+            let Some(deletion) = change.of_header(&cell) else { return Ok(()) };
+            partition.change(record, &cell, &ADDRESS.edit(&deletion, self.stamp))
         };
         transaction.put_scratch(position, &change.name, &difference)?;
         // A watch reports each value of a string, so the entry must contain its headers as they are.
-        if let Some(offset) = earlier.filter(|_| was_collection) {
+        if let Some(offset) = earlier.filter(|_| !old.kind.is_string()) {
             self.open.rewrites.push(Rewrite { offset, subject: Subject::Replaced });
         }
         if !kind.is_string()

@@ -300,6 +300,7 @@ impl OpenKeys {
             // A service has left a dead cell under this name, or the record is damaged.
             let cell = bucket.noting(position, &page.name, Cell::decode(&record).map_err(damaged))?;
             page.was = Counts::without_digest(&cell);
+            page.value = cell.value(0).map(|value| Bytes::copy_from_slice(&value.bytes));
         }
         Ok(page)
     }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use slipring_model::{Error, Position, Room, limits};
 use slipring_service::Kind;
 use slipring_service::keyspace::{PagedString, ShardRecord, damaged, page_name, page_position};
+use slipring_tasks::run_for;
 
 use super::super::transaction::records::cells_of;
 use super::super::write_set::Mark;
@@ -37,7 +38,8 @@ impl Bucket {
             return Ok(Some(value.bytes.into_owned()));
         }
         let page = &mut |number| self.stored_page(name, position, number);
-        PagedString::decode(&value.bytes)?.assemble(page).map(Some)
+        let string = PagedString::decode(&value.bytes)?;
+        run_for(string.length, || string.assemble(page)).map(Some)
     }
 
     /// The stored value of a page. `position` is that of its header.
@@ -53,7 +55,9 @@ impl Bucket {
         self.read(position, &name, &mut |record| {
             page = match record.and_then(ShardRecord::decode) {
                 Some(stored) => Ok(Some(Bytes::copy_from_slice(stored.value))),
-                None => decode(record).map(|_| None),
+                None => {
+                    decode(record).map(|cell| cell.value(0).map(|value| Bytes::copy_from_slice(&value.bytes)))
+                }
             };
         })?;
         self.noting(position, &name, page)
@@ -66,8 +70,8 @@ impl Proposal<'_> {
     /// It declares the pages dead. So whichever change the service makes on top of it, they are swept afterwards.
     pub(super) fn assemble(&mut self, name: &Bytes, record: &[u8]) -> Result<Vec<u8>, Error> {
         let header = ShardRecord::decode(record).ok_or_else(damaged)?;
-        let value =
-            PagedString::decode(header.value)?.assemble(&mut |number| self.read_page(name, number))?;
+        let string = PagedString::decode(header.value)?;
+        let value = run_for(string.length, || string.assemble(&mut |number| self.read_page(name, number)))?;
         Ok(ShardRecord { kind: Kind::String, cleared: Some(header.revision), value: &value, ..header }
             .to_vec())
     }

@@ -164,6 +164,15 @@ pub(crate) fn height(node: &[u8]) -> u8 {
     node.first().copied().unwrap_or(0)
 }
 
+/// The separator of the entry at an offset in an inner node, and the offset of the next entry. Each length there has one byte.
+#[inline(always)]
+pub(crate) fn separator_at(node: &[u8], offset: usize) -> Option<(&[u8], usize)> {
+    const { assert!(SEPARATOR_BYTES < 0x80) };
+    let value_at = offset.wrapping_add(1 + usize::from(*node.get(offset)?));
+    let next = value_at.wrapping_add(1 + usize::from(*node.get(value_at)?));
+    Some((node.get(offset.wrapping_add(1)..value_at)?, next))
+}
+
 /// The children of a node. A leaf has none.
 pub(crate) fn children(node: &[u8]) -> Result<Vec<Child<'_>>, Error> {
     if height(node) == 0 { Ok(Vec::new()) } else { Entries::of(node).map(Child::of).collect() }

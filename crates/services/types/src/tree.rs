@@ -19,7 +19,7 @@ use slipring_service::keyspace::damaged;
 use crate::encoding::{Gap, put_bytes, put_number, take_bytes, take_number};
 use crate::node::{
     self, Child, Entries, Entry, HEIGHT_BYTES, NODE_BYTES, Node, SEPARATOR_BYTES, children, compare, height,
-    string_bytes,
+    separator_at, string_bytes,
 };
 use crate::pages::{Pages, SPARE_BYTES};
 
@@ -509,14 +509,11 @@ impl Cursor {
 
 /// The offset of the child that would have a key.
 fn child_with(pages: &Pages<'_>, node: &[u8], key: &[u8]) -> Result<usize, Error> {
-    let mut entries = Entries::of(node);
-    let mut found = entries.offset();
+    let mut found = HEIGHT_BYTES;
     let mut ambiguous = Vec::new();
     // The first child also takes the keys before its separator.
-    entries.next();
-    loop {
-        let start = entries.offset();
-        let Some((separator, _)) = entries.next() else { break };
+    let Some((_, mut start)) = separator_at(node, found) else { return Err(damaged()) };
+    while let Some((separator, next)) = separator_at(node, start) {
         if compare(separator, key).is_gt() {
             break;
         }
@@ -525,6 +522,7 @@ fn child_with(pages: &Pages<'_>, node: &[u8], key: &[u8]) -> Result<usize, Error
         } else {
             found = start;
         }
+        start = next;
     }
     // Only their whole first keys tell these children apart.
     let mut ambiguous = ambiguous.as_slice();
@@ -554,13 +552,13 @@ fn child_at(node: &[u8], rank: &mut usize) -> Result<usize, Error> {
 
 /// The offset of the last child.
 fn last_child(node: &[u8]) -> usize {
-    let mut entries = Entries::of(node);
-    loop {
-        let start = entries.offset();
-        if entries.next().is_none() || entries.are_done() {
-            return start;
-        }
+    let mut start = HEIGHT_BYTES;
+    while let Some((_, next)) = separator_at(node, start)
+        && next < node.len()
+    {
+        start = next;
     }
+    start
 }
 
 fn first_leaf<'p>(pages: &'p Pages<'_>, mut node: Node<'p>) -> Result<Node<'p>, Error> {

@@ -21,7 +21,7 @@ use slipring_clients::Reservation;
 use slipring_model::{Actor, Error, ErrorKind, Position, Room, Timestamp, record_name};
 use slipring_service::keyspace::Wait;
 use slipring_service::{
-    Cell, Cells, Change, Context, Found, KeyEvent, Kind, Queried, Query, Rules, Scope, Search,
+    Cell, Cells, Change, Context, Found, KeyEvent, Kind, PlainCell, Queried, Query, Rules, Scope, Search,
 };
 use slipring_storage::Write;
 
@@ -229,7 +229,10 @@ impl<'b> Proposal<'b> {
         run: impl FnOnce(&Context, &mut Cells<'_>) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let ServiceRecord { record, surplus } = self.load_for_service(position, name)?;
-        let cell = decode(record.as_deref())?;
+        let cell = match record.as_deref().and_then(PlainCell::of) {
+            Some(plain) => plain.cell(),
+            None => decode(record.as_deref())?,
+        };
         self.context.random = self.partition.draw(Actor::OF_SHARDS);
         let mut cells =
             Cells::new(&cell, self.context.now_ms).before(self.partition.next_dot(Actor::OF_SHARDS));

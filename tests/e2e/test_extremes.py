@@ -220,15 +220,12 @@ def test_million_commands_without_a_reader_are_bounded(tmp_path, key_bytes):
         node.kill()
 
 
-@pytest.fixture
-def empty():
-    """A cluster without huge values. On a busy machine, the load after them can stall a link beyond its limit of silence."""
-    with contextlib.closing(Cluster(3, ("--request-timeout-ms", "30000"))) as cluster:
-        yield cluster
-
-
-def test_keys_of_one_partition_leave_the_others_their_time(empty):
-    nodes = empty.nodes
+def test_keys_of_one_partition_leave_the_others_their_time(cluster):
+    """The load begins right after values of 16 MiB, which must not slow it or stall a connection between nodes."""
+    nodes = cluster.nodes
+    with redis.Redis(port=nodes[0].redis_port) as client:
+        for key in ("huge:a", "huge:b", "{hot}:huge") * 2:
+            assert client.set(key, b"h" * VALUE_BYTES_MAX)
     hot = [f"{{hot}}:{number}" for number in range(50)]
     writers = [Writer(nodes[index % 3], hot) for index in range(12)]
     other = Writer(nodes[0], [f"cold:{number}" for number in range(50)])

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -84,6 +85,8 @@ pub enum AnswerError {
 pub struct Group<M: Machine> {
     pub(crate) raft: Raft<Types<M>, State<M>>,
     pub(crate) peers: Peers,
+    /// The only member of a group sends none, so that its timer rests.
+    pub(crate) sends_heartbeats: AtomicBool,
     pub(crate) seed: u64,
     /// Taken to append a command. A guarded command is appended alone.
     pub(crate) appending: RwLock<()>,
@@ -125,6 +128,7 @@ impl<M: Machine> Group<M> {
         Ok(Self {
             raft,
             peers,
+            sends_heartbeats: AtomicBool::new(true),
             seed: settings.seed,
             appending: RwLock::default(),
             landmark: Mutex::new(Landmark::default()),

@@ -1,6 +1,7 @@
 //! Changing the members of a group, one safe step at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::ChangeMembers;
@@ -55,6 +56,10 @@ impl<M: Machine> Group<M> {
     /// A step did not succeed yet.
     pub async fn change_members(&self, wanted: &Members) -> Result<(), Error> {
         let (members, voters) = self.members();
+        let has_others = members.len() > 1 || !wanted.nodes.keys().eq(&members);
+        if self.sends_heartbeats.swap(has_others, Ordering::Relaxed) != has_others {
+            self.raft.runtime_config().heartbeat(has_others);
+        }
         let votes = |id: &u64| voters.contains(id) || wanted.voters.contains(id);
         let without_vote = wanted.nodes.iter().filter(|(id, _)| !votes(id)).map(|(_, node)| *node).collect();
         *self.peers.without_vote.lock() = without_vote;

@@ -23,6 +23,10 @@ const CREDIT_WINDOW: u32 = 16 * 1024;
 pub(crate) const PIECE_BYTES: usize = 128 * 1024;
 /// The most urgent messages that wait for one peer.
 const URGENT_MESSAGES_MAX: usize = 16 * limits::SHARDS_MAX;
+/// A queue that is full of large values still takes so many messages of this size. A write with a dropped acknowledgement would
+/// wait for its timeout.
+const RESERVE_MESSAGES: usize = 2048;
+const RESERVE_MESSAGE_BYTES: usize = 1024;
 /// With so many messages held behind a large one, no more overtake it. This bounds the search.
 const HELD_MESSAGES_MAX: usize = 1024;
 
@@ -129,12 +133,14 @@ impl Link {
         if self.is_closed() {
             return Err(SendError::NotConnected);
         }
-        if queue.is_full() {
+        let weight = message.weight();
+        let fits_reserve = weight <= RESERVE_MESSAGE_BYTES && queue.messages.len() < RESERVE_MESSAGES;
+        if queue.is_full() && !fits_reserve {
             drop(queue);
             PeerIncident::QueueFull.note(format_args!("node {}", self.peer.node.short()));
             return Err(SendError::Overloaded);
         }
-        queue.bytes += message.weight();
+        queue.bytes += weight;
         queue.messages.push_back(message);
         // With earlier messages in the queue, the writer is awake or waits for credit.
         let is_first = queue.messages.len() == 1;
@@ -441,6 +447,15 @@ mod tests {
                 assert!(arrived.iter().filter(is_about).eq(sent.keys().filter(is_about)), "seed {seed}");
             }
         }
+    }
+
+    #[test]
+    fn large_values_leave_room_for_some_small_messages() {
+        let link = Link::new(link().peer, true, PROTOCOL_VERSION, PIECE_BYTES);
+        link.push(about(3, 0, PIECE_BYTES)).expect("room");
+        assert_eq!(link.push(about(4, 2, RESERVE_MESSAGE_BYTES)), Err(SendError::Overloaded));
+        while link.push(message(0)).is_ok() {}
+        assert_eq!(link.queue.lock().messages.len(), RESERVE_MESSAGES);
     }
 
     #[test]

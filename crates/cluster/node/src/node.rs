@@ -523,8 +523,9 @@ impl Node {
         // Peers have forwarded requests until they received the goodbye.
         finished().await;
         self.running.requests.resign(deadline.since(local.now())).await;
-        // Closing a connection drops the replies that wait in it. A peer that answers this request has received them.
-        tell_peers(Request::Clock).await;
+        // Closing a connection drops the replies that wait in it. A goodbye overtakes no message, so a peer that answers it
+        // has received them.
+        tell_peers(Request::Goodbye).await;
         leaving.await;
         local.routing.group().shutdown().await;
         peering.tasks.stop();

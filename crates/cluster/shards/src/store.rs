@@ -91,9 +91,9 @@ impl Store {
     }
 
     /// The first index that the records may lack, if a damaged log can still tell.
-    pub(crate) fn first_unapplied(self, engine: &dyn Engine) -> Option<u64> {
+    pub(crate) fn first_unapplied(self, engine: &dyn Engine) -> Result<Option<u64>, Error> {
         if let Ok(Some(applied)) = self.read::<Applied>(engine, 0, APPLIED) {
-            return Some(applied.id.index + 1);
+            return Ok(Some(applied.id.index + 1));
         }
         // Entries may be applied twice, if all later ones follow. So this is the start of the last run without a gap.
         let (bucket, positions) = self.places();
@@ -105,8 +105,8 @@ impl Store {
             next = index + 1;
             true
         };
-        engine.scan(bucket, self.at(1, &[]).position..=*positions.end(), None, visit).ok()?;
-        first
+        engine.scan(bucket, self.at(1, &[]).position..=*positions.end(), None, visit).map_err(stored)?;
+        Ok(first)
     }
 
     pub(crate) fn entry(self, engine: &dyn Engine, index: u64) -> Result<Option<Entry>, Error> {

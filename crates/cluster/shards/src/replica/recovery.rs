@@ -4,8 +4,8 @@
 //! replica opens with all that it had applied, without a leader.
 
 use slipring_model::{Error, ErrorKind};
-use slipring_replica::{Fetching, stored};
-use slipring_shard::{Body, Entry};
+use slipring_replica::{Fetching, is_damage, stored};
+use slipring_shard::Body;
 
 use super::{Replica, ReplicaContext};
 use crate::store::{Applied, Batch, Recovery, Store};
@@ -85,20 +85,27 @@ impl Replica {
 /// Applies the readable entries of a log that is lost, because the records may be the last copy of their shard.
 ///
 /// The records then count as missing, so only an unsafe recovery serves them. That commits all entries too.
-pub(crate) fn salvage_entries(ctx: &ReplicaContext<'_>) {
-    let store = Store(ctx.shard.id);
-    let Some(first) = store.first_unapplied(ctx.disk()) else { return };
-    let apply = |changes: &[u8]| {
-        let fetching = Fetching { missing: Some(ctx.range()), is_ahead: true };
-        ctx.bucket.apply(changes, &ctx.bucket.resolve_splices(changes, &fetching)?, &[])
-    };
-    for Entry { body, .. } in (first..).map_while(|index| store.entry(ctx.disk(), index).ok().flatten()) {
-        if let Body::Changes { changes, .. } = body
-            && apply(&changes).is_err()
-        {
-            return;
-        }
+///
+/// # Errors
+/// Any error but damage. The log must then stay for another attempt.
+pub(crate) fn salvage_entries(ctx: &ReplicaContext<'_>) -> Result<(), Error> {
+    match apply_unflushed(ctx) {
+        Err(error) if is_damage(&error) => Ok(()),
+        applied => applied,
     }
+}
+
+fn apply_unflushed(ctx: &ReplicaContext<'_>) -> Result<(), Error> {
+    let store = Store(ctx.shard.id);
+    let Some(mut index) = store.first_unapplied(ctx.disk())? else { return Ok(()) };
+    let fetching = Fetching { missing: Some(ctx.range()), is_ahead: true };
+    while let Some(entry) = store.entry(ctx.disk(), index)? {
+        if let Body::Changes { changes, .. } = entry.body {
+            ctx.bucket.apply(&changes, &ctx.bucket.resolve_splices(&changes, &fetching)?, &[])?;
+        }
+        index += 1;
+    }
+    Ok(())
 }
 
 fn missing_entry() -> Error {

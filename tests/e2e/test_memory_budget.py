@@ -240,7 +240,10 @@ def outcome_of(wire, pieces):
     with contextlib.suppress(ConnectionError):
         while b"\nthe end\r\n" not in tail and (received := wire.socket.recv(MIB)):
             head += received[: 1000 - len(head)]
-            tail = tail[-20:] + received
+            tail = tail[-300:] + received
+            if re.search(rb"\n-OVERLOADED .*\n\Z", tail[-300:]):
+                # Behind a large reply, the node may have rejected the PING itself.
+                wire.send("PING", "the end")
     if error := re.match(rb"(?:[+*].*\n)*-([^\r]*)", head):
         return error[1].decode(errors="replace")
     return "answered" if b"the end" in tail or pieces[-1] == bulk(b"QUIT") else "the connection was closed"

@@ -9,27 +9,27 @@
 
 mod accesses;
 mod cache;
+mod compaction;
+mod fjall_store;
 mod flusher;
 mod format_0;
 mod health;
 mod log;
+mod memtable;
 mod purge;
 mod record;
 mod records;
 mod reopen;
 mod salvage;
 mod scan;
+mod scheduler;
 mod sealed;
 mod sizes;
-mod store;
-mod version;
-mod values;
-mod tree;
 mod sstable;
-mod scheduler;
-mod memtable;
-mod fjall_store;
-mod compaction;
+mod store;
+mod tree;
+mod values;
+mod version;
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -152,16 +152,19 @@ impl DiskEngine {
         };
         let cache = Arc::new(Cache::new(sizes_of(&health).cache));
         let mark = Arc::new(Mutex::new(mark));
-let records = Records::open(dir, &mark, &health, &cache, seal.as_ref(), sizes_of(&health), None)?;
-let torn_tails = mark.lock().torn_tails();
+        let records = Records::open(dir, &mark, &health, &cache, seal.as_ref(), sizes_of(&health), None)?;
+        let torn_tails = mark.lock().torn_tails();
         let engine = Self {
             dir: dir.to_owned(),
             open: ArcSwapOption::from_pointee(Open::start(records)?),
-            unflushed: Mutex::default(), mark, torn_tails,
+            unflushed: Mutex::default(),
+            mark,
+            torn_tails,
             health,
             cache,
             ballast: data_directory.map(Ballast::of),
-            data_directory: data_directory.map(Path::to_owned), has_format_2: Mutex::new(false),
+            data_directory: data_directory.map(Path::to_owned),
+            has_format_2: Mutex::new(false),
             retry: Mutex::default(),
             unreadable: Mutex::default(),
             seal,
@@ -256,8 +259,12 @@ impl Engine for DiskEngine {
         if !open.records.log.is_segmented() {
             return self.apply(writes);
         }
-        if open.records.tree.is_behind() {
-            self.wait_for_store(&open)?;
+        // Memtables are smaller on a full disk. A start must still replay a large one, or its shards could serve no reads.
+        if open.records.tree.is_behind()
+            && let Err(error) = self.wait_for_store(&open)
+            && !open.records.tree.has_memory()
+        {
+            return Err(error);
         }
         open.records.log.apply_unlogged(writes, &open.records.tree);
         open.records.tree.count_unlogged(writes.len());

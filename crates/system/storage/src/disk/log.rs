@@ -263,6 +263,10 @@ impl Log {
         let _only = self.syncing.lock();
         self.options.health.change(|| {
             let mut tail = lock(&self.tail);
+            // A log that was opened on a full disk takes no batch, but a replay may rely on those that are marked.
+            if tail.failure.is_some() && tail.last <= self.synced.load(Ordering::Acquire) {
+                return Ok(());
+            }
             let earlier = tail.begin_sync()?;
             let newest = Arc::clone(&tail.file);
             let last = tail.last;

@@ -103,6 +103,19 @@ fn full_table_grows_at_a_pace_up_to_twice_its_size() {
 }
 
 #[test]
+fn replay_without_room_for_a_flush_is_bounded_by_memory_alone() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let engine = DiskEngine::open(folder.path()).expect("opened");
+    engine.allow_packs().expect("raised");
+    let records = Arc::clone(&engine.opened().expect("it is open").records);
+    records.health.stop(&crate::Error::Full { place: "the disk".to_owned() });
+    records.tree.count_logged(8 * records.tree.sizes.memtable);
+    assert!(records.tree.is_behind());
+    assert_eq!(engine.apply_unlogged(&[Write { at: AT, record: Some(b"replayed") }]), Ok(()));
+    engine.read(AT, &mut |record| assert_eq!(record, Some(&b"replayed"[..]))).expect("read");
+}
+
+#[test]
 fn hanging_store_leaves_threads_for_other_requests() {
     // The limit of blocked threads is that of the process, so tests beside this one would be refused too.
     if !std::env::args().any(|argument| argument == "--exact") {

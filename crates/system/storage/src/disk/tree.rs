@@ -243,6 +243,11 @@ impl Tree {
                 + (2.0 - THROTTLED_FROM) * waited.div_duration_f64(THROTTLE_TIME).min(1.0).sqrt()
     }
 
+    /// Whether the active memtable is within its share of the memory, whatever the disk allows.
+    pub(super) fn has_memory(&self) -> bool {
+        self.view.load().active.memory_bytes() < 2 * self.sizes.memtable
+    }
+
     fn fill_ratio(&self, memtable: &Memtable) -> f64 {
         let memory = memtable.memory_bytes() as f64 / self.memory_bytes_max.load(Ordering::Relaxed) as f64;
         let replay = memtable.replay_bytes() as f64 / self.replay_bytes_max.load(Ordering::Relaxed) as f64;

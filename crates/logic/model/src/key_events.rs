@@ -78,6 +78,12 @@ impl KeyEvents {
         self.contains(BY_EVENT)
     }
 
+    /// The events of both selections.
+    #[must_use]
+    pub fn union(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+
     fn contains(self, at: u16) -> bool {
         self.0 & (1 << at) != 0
     }

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context, bail};
+use slipring_client::output::note;
 use slipring_discovery::Sources;
 use slipring_node::{ClusterSecret, StartError};
 use slipring_storage::DataDir;
@@ -21,6 +22,9 @@ pub(crate) struct Inputs {
 impl Inputs {
     /// Reads the files that a node needs before it touches its data directory.
     pub(crate) fn read(settings: &Settings) -> anyhow::Result<Self> {
+        for text in settings.redis_conf.notes() {
+            note!("slipring: {text}");
+        }
         if settings.data.is_file() {
             bail!("the data directory {} is a file; set a directory with --data", settings.data.display());
         }
@@ -36,7 +40,10 @@ impl Inputs {
 
     /// Whether the node may only join a cluster that has users, and so founds none.
     pub(crate) fn needs_users(&self, settings: &Settings) -> bool {
-        settings.is_reachable() && !settings.insecure && self.password.is_none()
+        settings.is_reachable()
+            && !settings.insecure
+            && self.password.is_none()
+            && !settings.redis_conf.users.need_login
     }
 }
 

@@ -12,6 +12,7 @@ mod certificate;
 mod cli;
 mod client;
 mod data_dir;
+mod declared;
 mod demo;
 mod disk_key;
 mod give_back;

@@ -124,8 +124,13 @@ impl Reload {
         log.follow(&settings)?;
         resize(&settings);
         let changed = origins.iter().zip(before).filter(|(now, before)| now.value != before.value);
-        let waiting: Vec<&str> =
+        let mut waiting: Vec<&str> =
             changed.map(|(now, _)| now.name).filter(|name| !LIVE.contains(name)).collect();
+        let started = &self.started.settings.redis_conf;
+        waiting.extend((settings.redis_conf.users != started.users).then_some("users"));
+        waiting.extend(
+            (settings.redis_conf.key_events != started.key_events).then_some("notify-keyspace-events"),
+        );
         self.need_restart.set(waiting.len().try_into()?);
         if !waiting.is_empty() {
             tracing::warn!(

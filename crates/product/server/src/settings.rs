@@ -1,7 +1,8 @@
-//! Settings, and their sources in order of priority: flags, environment variables, a TOML file, defaults.
+//! Settings, and their sources in order of priority: flags, environment variables, a file, defaults.
 
 mod file;
 mod list;
+mod redis_conf;
 mod sources;
 mod telemetry;
 mod values;
@@ -24,10 +25,13 @@ use crate::machine_memory;
 use crate::open_files::{self, Connections};
 
 pub(crate) use list::Settings;
+pub(crate) use redis_conf::RedisConf;
 pub(crate) use sources::{Place, Sources};
 pub(crate) use values::Origin;
 pub(crate) use variables::{counts_if_empty, suggestion};
 
+/// The name of the data directory, unless it is set.
+const DATA_FOLDER: &str = "slipring-data";
 /// The environment variable for the cluster key itself.
 const KEY_VARIABLE: &str = "SLIPRING_CLUSTER_KEY";
 /// The largest file with cluster keys.
@@ -325,6 +329,7 @@ impl Settings {
         self.s3_domains()?;
         self.http_origins()?;
         self.collector()?;
+        self.redis_conf.check(self)?;
         if !["text", "json"].contains(&self.log_format.as_str()) {
             bail!("log_format = \"{}\" must be text or json", self.log_format);
         }

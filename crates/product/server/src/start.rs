@@ -196,6 +196,11 @@ async fn join_and_wait(
     if let Some(password) = password {
         initial_password::set(&node, &password).await;
     }
+    if let Err(error) = crate::declared::apply(&node, &settings.redis_conf).await {
+        // The error of the file matters more than one of the stop.
+        let _ = node.shutdown().await;
+        return Err(error);
+    }
     await_share(&node).await;
     Ok(node)
 }

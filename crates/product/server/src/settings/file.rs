@@ -1,4 +1,4 @@
-//! The configuration file. Its values have the grammars of the flags.
+//! The configuration file: TOML with the grammars of the flags, or else a `redis.conf`.
 //!
 //! Invariant: an error quotes no line of the file, because a line may have a token.
 
@@ -10,18 +10,31 @@ use slipring_security::read_small_text;
 use toml::{Spanned, Value};
 
 use super::list::{Layer, NAMES};
+use super::redis_conf::{self, RedisConf};
 use super::variables::{counts_if_empty, suggestion};
 
 /// The largest configuration file. The parser refuses more than 80 levels.
 const BYTES_MAX: usize = 256 * 1024;
 
-/// The settings in a file, and the line of each, for errors.
-pub(super) fn read(path: &Path) -> anyhow::Result<(Layer, BTreeMap<String, String>)> {
+/// The settings in a file.
+#[derive(Default)]
+pub(super) struct Content {
+    pub(super) layer: Layer,
+    /// The line of each setting, for errors.
+    pub(super) places: BTreeMap<String, String>,
+    pub(super) redis_conf: RedisConf,
+}
+
+pub(super) fn read(path: &Path) -> anyhow::Result<Content> {
     let file = path.display();
     let text = read_small_text(path, BYTES_MAX)
         .with_context(|| format!("cannot read the configuration file {file}"))?;
     let line = |offset| text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1;
-    let entries: BTreeMap<Spanned<String>, Value> = toml::from_str(&text).map_err(|error| {
+    let parsed = toml::from_str(&text);
+    if parsed.is_err() && redis_conf::is_meant(path, &text) {
+        return redis_conf::read(path, &text);
+    }
+    let entries: BTreeMap<Spanned<String>, Value> = parsed.map_err(|error| {
         let line = line(error.span().map_or(0, |span| span.start));
         anyhow!("the configuration file {file} is not valid TOML in line {line}: {}", error.message().trim())
     })?;
@@ -34,7 +47,7 @@ pub(super) fn read(path: &Path) -> anyhow::Result<(Layer, BTreeMap<String, Strin
         }
         set(&mut layer, &name, value).map_err(|problem| anyhow!("{place}: {} {problem}", key.get_ref()))?;
     }
-    Ok((layer, places))
+    Ok(Content { layer, places, redis_conf: RedisConf::default() })
 }
 
 fn set(layer: &mut Layer, name: &str, value: Value) -> Result<(), String> {

@@ -15,6 +15,7 @@ use slipring_model::limits;
 use super::values::{
     EXPECTED, Expected, OPTIONAL_PORT, OptionalPort, Origin, TOKEN, TokenText, gather, with_default,
 };
+use super::{DATA_FOLDER, RedisConf};
 
 macro_rules! settings {
     ($($group:literal { $(
@@ -40,6 +41,8 @@ macro_rules! settings {
         #[derive(Clone, Debug, Serialize)]
         pub(crate) struct Settings {
             $($(pub(crate) $name: $type,)+)+
+            #[serde(skip)]
+            pub(crate) redis_conf: RedisConf,
         }
 
         impl Layer {
@@ -71,6 +74,7 @@ macro_rules! settings {
                         origins.push(Origin::new([stringify!($name), $env, $group, concat!($($doc),+)], &value, layers));
                         value
                     },)+)+
+                    redis_conf: RedisConf::default(),
                 };
                 (settings, origins)
             }
@@ -81,7 +85,7 @@ macro_rules! settings {
 settings! {
     "Node" {
         /// The node's data directory. It contains the node's identity: never copy it, and never use it for two nodes.
-        data: PathBuf = PathBuf::from("slipring-data"), FOLDER, "SLIPRING_DATA";
+        data: PathBuf = PathBuf::from(DATA_FOLDER), FOLDER, "SLIPRING_DATA";
         /// A name for the node. Commands accept it in place of the node's id, if no other node has the same name. Also read
         /// from NODE_NAME.
         name: String = String::new(), TEXT, "SLIPRING_NAME";

@@ -12,7 +12,7 @@ use super::{Origin, Settings, file, variables};
 /// The flags of a command that needs all settings.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct Sources {
-    /// A TOML file with settings. Names are those of the flags.
+    /// A TOML file with settings, whose names are those of the flags. Or a redis.conf.
     #[arg(long, env = "SLIPRING_CONFIG", value_name = "FILE", value_parser = FILE, hide_short_help = true)]
     pub(crate) config: Option<PathBuf>,
     #[command(flatten)]
@@ -60,7 +60,11 @@ impl Sources {
     }
 
     fn resolved(self, matches: &ArgMatches) -> anyhow::Result<(Settings, Vec<Origin>)> {
-        let (mut file, mut lines) = self.config.as_deref().map(file::read).transpose()?.unwrap_or_default();
+        let file::Content { layer: mut file, places: mut lines, mut redis_conf } =
+            self.config.as_deref().map(file::read).transpose()?.unwrap_or_default();
+        if self.layer.has("redis_port") {
+            redis_conf.override_port();
+        }
         let others = variables::add_others(&self.layer, &mut file);
         let (mut settings, mut origins) = self.layer.resolve(file, matches);
         for origin in origins.iter_mut().filter(|origin| origin.source == "file") {
@@ -69,6 +73,7 @@ impl Sources {
                 None => origin.place = lines.remove(origin.name).unwrap_or_default(),
             }
         }
+        settings.redis_conf = redis_conf;
         if let Some(filter) = self.verbosity.filter() {
             settings.log = filter.to_owned();
             let log = origins.iter_mut().filter(|origin| origin.name == "log");
@@ -87,7 +92,7 @@ pub(crate) struct Place {
     /// The file with the key of an encrypted data directory.
     #[arg(long, env = "SLIPRING_DISK_KEY_FILE", value_name = "FILE", value_parser = FILE)]
     disk_key_file: Option<PathBuf>,
-    /// The TOML file with the node's settings, which may contain the data directory.
+    /// The file with the node's settings, which may contain the data directory.
     #[arg(long, env = "SLIPRING_CONFIG", value_name = "FILE", value_parser = FILE)]
     config: Option<PathBuf>,
 }

@@ -30,12 +30,16 @@ pub(crate) fn counts_if_empty(setting: &str) -> bool {
 
 /// The next step for a name that does not exist.
 pub(crate) fn suggestion(wrong: &str, known: &[impl Borrow<str>]) -> String {
-    let distances =
-        known.iter().map(|name| (strsim::damerau_levenshtein(wrong, name.borrow()), name.borrow()));
-    match distances.min().filter(|(distance, _)| *distance <= TYPING_ERRORS_MAX) {
-        Some((_, name)) => format!("did you mean {name}?"),
+    match nearest(wrong, known.iter().map(Borrow::borrow)) {
+        Some(name) => format!("did you mean {name}?"),
         None => "`slipring start --help` lists all".to_owned(),
     }
+}
+
+/// The known name of which `wrong` may be a misspelling.
+pub(super) fn nearest<'k>(wrong: &str, known: impl Iterator<Item = &'k str>) -> Option<&'k str> {
+    let (distance, name) = known.map(|name| (strsim::damerau_levenshtein(wrong, name), name)).min()?;
+    (distance <= TYPING_ERRORS_MAX).then_some(name)
 }
 
 /// Adds the variables of other tools to `file`, for settings that no layer has. Returns these settings and their variables.

@@ -146,15 +146,11 @@ impl Hosts {
     }
 
     fn has(&self, host: &Host<&str>, arrived: IpAddr) -> bool {
-        let is_loopback_heard = self.bound.is_unspecified() || self.bound.is_loopback();
+        // Clients of a sidecar or a tunnel name their own loopback address. No DNS rebinding can give a page such a name.
         let is_own = match host {
-            Host::Name(name) => {
-                is_loopback_heard && name.eq_ignore_ascii_case("localhost") || self.is_in_domain(name)
-            }
+            Host::Name(name) => name.eq_ignore_ascii_case("localhost") || self.is_in_domain(name),
             Host::Address(address) => {
-                is_loopback_heard && address.is_loopback()
-                    || *address == self.bound
-                    || *address == arrived.to_canonical()
+                address.is_loopback() || *address == self.bound || *address == arrived.to_canonical()
             }
         };
         is_own || self.advertised.iter().chain(&self.named).any(|known| known.is(host))
@@ -335,10 +331,10 @@ mod tests {
         }
         let far = hosts("10.0.0.7", &[]);
         assert_eq!(judged(&far, &[("host", "10.0.0.7:7379")]), Ok(()));
+        assert_eq!(judged(&far, &[("host", "localhost:7379")]), Ok(()), "through a sidecar");
         assert_eq!(
-            judged(&far, &[("host", "localhost:7379")]),
-            Err(Foreign::Host),
-            "the node does not listen on loopback"
+            judged(&far, &[("host", "localhost:7379"), ("origin", "http://localhost:3000")]),
+            Err(Foreign::Page)
         );
     }
 

@@ -28,7 +28,7 @@ use crate::disk_key::KeyCommand;
 use crate::recover;
 use crate::reload::Configuration;
 use crate::settings::{Origin, Place, Sources};
-use crate::{http, inputs, shell, start, top, transfer};
+use crate::{http, inputs, shell, sidecar, start, top, transfer};
 
 /// A peer-to-peer data store: replicated keys without a master, for Redis, HTTP and gRPC clients.
 #[derive(Parser)]
@@ -90,6 +90,11 @@ enum Command {
         #[command(flatten)]
         supervision: start::Supervision,
     },
+    /// Give a program one local address that follows the cluster.
+    ///
+    /// The sidecar learns the members from the HTTP addresses in --node, with commas between them. It passes Redis, HTTP and gRPC
+    /// connections to the nearest ready node, with TLS if the addresses begin with https://. Its own login only reads the members.
+    Sidecar(sidecar::Options),
     /// Show how three nodes survive the crash of one.
     Demo(demo::Options),
     /// Send Redis commands: one, or those of a prompt or a pipe.
@@ -411,6 +416,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<bool> {
         Command::Join { address, sources, supervision } => {
             start_node(sources.joining(address, own), &supervision, own)?;
         }
+        Command::Sidecar(options) => sidecar::run(&options, node)?,
         Command::Demo(options) => return demo::run(&options),
         Command::Cli(options) if options.target.asks_for_help() => print_help("cli")?,
         Command::Cli(options) => return shell::run(options, (&client, &cli.tls), limit, cli.json),

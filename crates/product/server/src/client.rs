@@ -54,6 +54,7 @@ pub(crate) use health::Health;
 pub(crate) use limits::Limit;
 pub(crate) use locks::Locking;
 pub(crate) use logs::LogCommand;
+pub(crate) use members::member_url;
 pub(crate) use moves::{Changes, Override};
 pub(crate) use names::NamesCommand;
 pub(crate) use queues::QueueCommand;

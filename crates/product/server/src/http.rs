@@ -135,8 +135,15 @@ impl HttpPort {
     }
 
     async fn open_url(&self, asking: &Asking<'_>, limit: Duration) -> anyhow::Result<Opened> {
+        let (stream, host) = self.connect(limit).await?;
+        let prefix = address::url(&self.url).map_or("", |url| url.path);
+        Ok(Opened { stream, host, request: asking.request(prefix, credentials::authorization())? })
+    }
+
+    /// Opens a stream to the URL, with TLS for `https://`. Also returns its `host:port`.
+    pub(crate) async fn connect(&self, limit: Duration) -> anyhow::Result<(Box<dyn Duplex>, String)> {
         let invalid = |problem| anyhow!("--node {problem}");
-        let Url { scheme, address, path, .. } = address::url(&self.url).map_err(invalid)?;
+        let Url { scheme, address, .. } = address::url(&self.url).map_err(invalid)?;
         // Without a port, the address may be that of a node or that of a proxy before it.
         let [first, second] = match scheme.as_str() {
             "" => [HTTP_PORT, 80],
@@ -149,15 +156,15 @@ impl HttpPort {
             Err(error) if first != second => (&second, connect(&second, limit).await.or(Err(error))),
             stream => (&first, stream),
         };
-        let (stream, request) =
-            (stream.with_context(|| self.not_found())?, asking.request(path, credentials::authorization())?);
+        let stream = stream.with_context(|| self.not_found())?;
+        stream.set_nodelay(true)?;
         let stream: Box<dyn Duplex> = match (scheme == "https", tls::of_clients()) {
             (true, Some(config)) => Box::new(self.shake_hands(config, (host, stream), limit).await?),
             // Without TLS, the request would show the password.
             (true, None) => bail!("{}: TLS is not set up", self.not_found()),
             (false, _) => Box::new(stream),
         };
-        Ok(Opened { stream, host: host.clone(), request })
+        Ok((stream, host.clone()))
     }
 
     async fn shake_hands(

@@ -9,10 +9,13 @@ const HEAP_BYTES_MIN: usize = 32 << 20;
 
 static ARE_DEFERRED: AtomicBool = AtomicBool::new(false);
 
-/// Turns huge pages off for now, if this process becomes a node. If they are off already, they stay so.
+/// Turns huge pages off for now, if this process becomes a node or a sidecar. If they are off already, they stay so.
 pub(crate) fn defer() {
     // The parser of the command line would already touch several huge pages.
-    if !std::env::args_os().nth(1).is_some_and(|command| command == "start" || command == "join") {
+    if !std::env::args_os()
+        .nth(1)
+        .is_some_and(|command| command == "start" || command == "join" || command == "sidecar")
+    {
         return;
     }
     ARE_DEFERRED.store(get_thp_disable() == Ok(false) && set_thp_disable(true).is_ok(), Ordering::Relaxed);

@@ -38,6 +38,7 @@ mod reload;
 mod s3_port;
 mod settings;
 mod shell;
+mod sidecar;
 mod start;
 mod table;
 mod threads;

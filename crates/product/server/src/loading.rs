@@ -49,14 +49,19 @@ impl Loading {
     }
 }
 
-async fn refuse_all([redis, redis_cluster, http]: &[TcpListener; 3], tls: &PortTls) {
-    sleep(SILENCE).await;
-    let body = serde_json::json!({ "error": { "kind": "unavailable", "message": REASON } }).to_string();
-    let for_http = format!(
+/// A whole HTTP response that rejects a request, and closes its connection.
+pub(crate) fn unavailable(reason: &str) -> String {
+    let body = serde_json::json!({ "error": { "kind": "unavailable", "message": reason } }).to_string();
+    format!(
         "HTTP/1.1 503 Service Unavailable\r\nContent-Type: application/json\r\nContent-Length: {}\r\nRetry-After: 1\r\n\
          Connection: close\r\n\r\n{body}",
         body.len()
-    );
+    )
+}
+
+async fn refuse_all([redis, redis_cluster, http]: &[TcpListener; 3], tls: &PortTls) {
+    sleep(SILENCE).await;
+    let for_http = unavailable(REASON);
     let (for_redis, mut connections) = (format!("-LOADING {REASON}\r\n"), JoinSet::new());
     loop {
         let has_room = connections.len() < CONNECTIONS_MAX;

@@ -58,7 +58,7 @@ impl<'c> Members<'c> {
     /// Adds new addresses at the end, so that the turns keep their order.
     fn learn(&mut self, layout: &Layout) {
         for entry in layout.nodes().values() {
-            let url = url_of(self.named.url(), &entry.addresses.http, credentials::has_login());
+            let url = member_url(self.named.url(), &entry.addresses.http, credentials::has_login());
             if let Some(url) = url.filter(|url| self.others.iter().all(|known| known.url() != url)) {
                 self.others.push(HttpPort::new(Some(&url), LAYOUT_TIME));
             }
@@ -67,7 +67,7 @@ impl<'c> Members<'c> {
 }
 
 /// The URL for the address of a member, if it exposes the login no more than the named URL does.
-fn url_of(named: &str, address: &str, has_login: bool) -> Option<String> {
+pub(crate) fn member_url(named: &str, address: &str, has_login: bool) -> Option<String> {
     if is_secure(named) {
         return (!address.is_empty()).then(|| format!("https://{address}"));
     }
@@ -92,7 +92,7 @@ mod tests {
             ("localhost", far, true, None),
             ("localhost", "", false, None),
         ] {
-            assert_eq!(url_of(named, address, has_login).as_deref(), url, "{named} {address}");
+            assert_eq!(member_url(named, address, has_login).as_deref(), url, "{named} {address}");
         }
     }
 }

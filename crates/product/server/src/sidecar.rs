@@ -1,0 +1,104 @@
+//! `slipring sidecar`: local ports that pass each connection to a ready node.
+//!
+//! `probes` finds the members and checks their health, `pool` selects a node, and `relay` copies the bytes.
+//!
+//! Invariant: a client connection reaches at most one node, and ends with it. So the sidecar never repeats a command.
+
+mod pool;
+mod probes;
+mod relay;
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use anyhow::{Context, anyhow, ensure};
+use slipring_client::grammar::{HOST, PORT};
+use slipring_client::output::say;
+use slipring_input::address::{self, HTTP_PORT, REDIS_PORT};
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::http::is_secure;
+use probes::Probes;
+use relay::Protocol;
+
+#[derive(clap::Args)]
+#[group(id = "sidecar")]
+pub(crate) struct Options {
+    /// The address to listen on. Any address but loopback needs --insecure.
+    #[arg(long, value_name = "HOST", value_parser = HOST, default_value_t = Ipv4Addr::LOCALHOST.into())]
+    bind: IpAddr,
+    /// The local port for Redis clients. 0 selects a free port.
+    #[arg(long, value_name = "PORT", value_parser = PORT, default_value_t = REDIS_PORT)]
+    redis_port: u16,
+    /// The local port for HTTP and gRPC clients. 0 selects a free port.
+    #[arg(long, value_name = "PORT", value_parser = PORT, default_value_t = HTTP_PORT)]
+    http_port: u16,
+    /// Accept connections from other machines, although the local ports have no TLS.
+    #[arg(long)]
+    insecure: bool,
+}
+
+/// Runs the sidecar until a signal stops it. `nodes` is the value of `--node`.
+pub(crate) fn run(options: &Options, nodes: Option<&str>) -> anyhow::Result<()> {
+    ensure!(
+        options.bind.is_loopback() || options.insecure,
+        "--bind {} would serve other machines without TLS; listen on loopback, or add --insecure",
+        options.bind
+    );
+    let seeds = parse_seeds(nodes.unwrap_or_default())?;
+    crate::open_files::raise()?;
+    tokio::runtime::Builder::new_current_thread().enable_all().build().map(|runtime| {
+        let result = runtime.block_on(serve(options, seeds));
+        // A DNS lookup that hangs must not delay the exit.
+        runtime.shutdown_background();
+        result
+    })?
+}
+
+fn parse_seeds(nodes: &str) -> anyhow::Result<Vec<String>> {
+    let seeds: Vec<&str> = nodes.split(',').map(str::trim).filter(|seed| !seed.is_empty()).collect();
+    ensure!(
+        !seeds.is_empty(),
+        "a sidecar needs a node; give the HTTP addresses of one or more with --node A,B"
+    );
+    for seed in &seeds {
+        let url = address::url(seed).map_err(|problem| anyhow!("--node {problem}"))?;
+        ensure!(url.login.is_empty(), "--node must not contain a login; use --user and --password-file");
+        ensure!(
+            matches!(url.scheme.as_str(), "" | "http" | "https") && url.path.is_empty(),
+            "--node {seed} is not the HTTP address of a node; write HOST:PORT or https://HOST:PORT"
+        );
+    }
+    let secure = seeds.iter().filter(|seed| is_secure(seed)).count();
+    ensure!(
+        secure == 0 || secure == seeds.len(),
+        "--node mixes addresses with and without TLS; begin each address with https://"
+    );
+    Ok(seeds.into_iter().map(str::to_owned).collect())
+}
+
+async fn serve(options: &Options, seeds: Vec<String>) -> anyhow::Result<()> {
+    let redis = listen(options.bind, options.redis_port, "--redis-port").await?;
+    let http = listen(options.bind, options.http_port, "--http-port").await?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let probes = Probes::start(seeds, http.local_addr()?)?;
+    say!("slipring {} serves as a sidecar", env!("CARGO_PKG_VERSION"));
+    say!("  redis    {}", redis.local_addr()?);
+    say!("  http     http://{}", http.local_addr()?);
+    tokio::select! {
+        () = relay::serve(redis, Protocol::Redis, Arc::clone(&probes)) => {}
+        () = relay::serve(http, Protocol::Http, probes) => {}
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
+    }
+    Ok(())
+}
+
+async fn listen(host: IpAddr, port: u16, flag: &str) -> anyhow::Result<TcpListener> {
+    let address = SocketAddr::new(host, port);
+    TcpListener::bind(address).await.with_context(|| {
+        format!("cannot listen on {address}; if another process uses the port, set another one with {flag}")
+    })
+}

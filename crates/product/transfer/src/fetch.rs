@@ -74,7 +74,9 @@ impl Measured<'_> {
 
 /// A pass over all keys of a database.
 pub(crate) struct Scan {
-    /// `None` after the last page.
+    /// The index of the current shard.
+    shard: usize,
+    /// `None` after the last page of that shard.
     cursor: Option<Bytes>,
     asks_quorum: bool,
     /// Whether the scan should have asked a quorum, and may have missed keys because the node or the user cannot do that.
@@ -83,7 +85,7 @@ pub(crate) struct Scan {
 
 impl Scan {
     pub(crate) fn new() -> Self {
-        Self { cursor: Some("0".into()), asks_quorum: false, is_partial: false }
+        Self { shard: 0, cursor: Some("0".into()), asks_quorum: false, is_partial: false }
     }
 
     /// A scan that finds every acknowledged key, even if the server is a node that has missed writes.
@@ -98,6 +100,17 @@ impl Scan {
 
     /// The next page of keys.
     pub(crate) fn next(&mut self, server: &mut Server, database: u32) -> anyhow::Result<Option<Vec<Bytes>>> {
+        while let Some(shard) = server.shards().get_mut(self.shard) {
+            if let Some(keys) = self.next_of_shard(shard, database)? {
+                return Ok(Some(keys));
+            }
+            self.shard += 1;
+            self.cursor = Some("0".into());
+        }
+        Ok(None)
+    }
+
+    fn next_of_shard(&mut self, server: &mut Server, database: u32) -> anyhow::Result<Option<Vec<Bytes>>> {
         let Some(cursor) = &self.cursor else { return Ok(None) };
         let mut question = command([&"SCAN", cursor, &"COUNT", &PAGE_KEYS.to_string()]);
         if self.asks_quorum {
@@ -108,13 +121,13 @@ impl Scan {
             reply if self.asks_quorum && reply.is_error("ERR") => {
                 self.asks_quorum = false;
                 self.is_partial = may_miss_keys(server, database)?;
-                return self.next(server, database);
+                return self.next_of_shard(server, database);
             }
             // The user may see only some keys, which a plain scan still lists.
             reply if self.asks_quorum && reply.is_error("NOPERM") => {
                 self.asks_quorum = false;
                 self.is_partial = true;
-                return self.next(server, database);
+                return self.next_of_shard(server, database);
             }
             reply @ Reply::Error(_) => anyhow::bail!("{} refuses SCAN: {}", server.address(), reply.text()),
             reply => reply,
@@ -204,12 +217,16 @@ impl Fetcher {
     pub(crate) fn libraries(&mut self, databases: impl Iterator<Item = u32>) -> anyhow::Result<Vec<Bytes>> {
         let mut all = BTreeMap::new();
         for database in databases {
-            for code in self.libraries_of(database)? {
+            let mut codes = Vec::new();
+            for shard in self.server.shards() {
+                codes.extend(Self::libraries_of(shard, database)?);
+            }
+            for code in codes {
                 let header = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
                 let is_same = all.insert(header.to_vec(), code.clone()).is_none_or(|other| other == code);
                 ensure!(
                     is_same,
-                    "two buckets differ in the library {}; copy each bucket alone",
+                    "two buckets differ in the library {}; copy each bucket alone, or load one version on all masters of a Redis Cluster",
                     quoted(header)
                 );
             }
@@ -218,10 +235,10 @@ impl Fetcher {
     }
 
     /// A server or a bucket without functions has none.
-    fn libraries_of(&mut self, database: u32) -> anyhow::Result<Vec<Bytes>> {
-        let reply = match self.server.try_ask(database, command([&"FUNCTION", &"LIST", &"WITHCODE"]))? {
+    fn libraries_of(server: &mut Server, database: u32) -> anyhow::Result<Vec<Bytes>> {
+        let reply = match server.try_ask(database, command([&"FUNCTION", &"LIST", &"WITHCODE"]))? {
             reply if reply.is_error("NOPERM") => {
-                anyhow::bail!("{} refuses FUNCTION LIST: {}", self.server.address(), reply.text())
+                anyhow::bail!("{} refuses FUNCTION LIST: {}", server.address(), reply.text())
             }
             reply => reply,
         };

@@ -57,6 +57,10 @@ impl Files {
         Ok(Self(vec![Part { name, length: file.metadata()?.len(), file }]))
     }
 
+    pub(crate) fn joined(all: Vec<Self>) -> Self {
+        Self(all.into_iter().flat_map(|files| files.0).collect())
+    }
+
     /// Gives each item to `each`.
     pub(crate) fn read(
         &self,

@@ -2,7 +2,10 @@
 //!
 //! The feed names the changed keys, and the follower copies the present state of each. Without a feed, or after a gap in it, the
 //! follower compares all keys and copies those that differ. So no write is applied twice, whichever connection breaks.
+//!
+//! A Redis Cluster has a feed for each master. A key that migrates is named by two feeds, whose order does not matter.
 
+use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Write};
 use std::time::{Duration, Instant};
 
@@ -18,13 +21,15 @@ use crate::fetch::{Fetcher, PAGE_KEYS};
 use crate::file::{BUFFER_BYTES, Files, temporary};
 use crate::interrupts::{Interrupts, Phase};
 use crate::loader::Loader;
-use crate::loss::{self, Incarnation};
+use crate::loss::{self, Incarnation, Incarnations};
 use crate::report::{Report, counted};
-use crate::server::Lost;
+use crate::server::{Lost, Server};
 
 /// The pause while nothing has changed, and that after a failure or a comparison of all keys.
 const IDLE_PAUSE: Duration = Duration::from_millis(20);
 const LONG_PAUSE: Duration = Duration::from_secs(1);
+/// The interval of the checks whether a Redis Cluster has other masters.
+const MASTERS_INTERVAL: Duration = Duration::from_secs(1);
 /// The indexes of large keys may take so many times as long as the first copy, up to a limit.
 const INDEX_COPY_TIMES: u32 = 4;
 const INDEX_TIME_MAX: Duration = Duration::from_secs(600);
@@ -36,14 +41,15 @@ pub(crate) struct Follower<'f> {
     is_json: bool,
     /// The source's snapshot, until it is loaded.
     snapshot: Option<Files>,
-    /// `None` if the follower uses scans.
-    feed: Option<Feed>,
+    /// The feed of each shard, by its address. Empty if the follower uses scans.
+    feeds: BTreeMap<String, Feed>,
+    masters_checked: Instant,
     /// The changes that were taken from a feed and are not copied yet.
     pending: Changes,
     /// The time since which the source has failed.
     lost_since: Option<Instant>,
     /// The incarnation of the source whose data the buckets contain.
-    incarnation: Incarnation,
+    incarnation: Incarnations,
     has_unfit: bool,
 }
 
@@ -56,14 +62,15 @@ impl<'f> Follower<'f> {
         is_json: bool,
     ) -> anyhow::Result<Self> {
         let pending = Changes::default();
-        let incarnation = Incarnation::of(&mut mirror.source.server)?;
+        let incarnation = Incarnation::of_shards(&mut mirror.source.server)?;
         let mut follower = Self {
             incarnation,
             mirror,
             interrupts,
             is_json,
             snapshot: None,
-            feed: None,
+            feeds: BTreeMap::new(),
+            masters_checked: Instant::now(),
             pending,
             lost_since: None,
             has_unfit: false,
@@ -98,7 +105,7 @@ impl<'f> Follower<'f> {
         }
         self.persist(Self::catch_up)?;
         let libraries = self.persist(|follower| follower.mirror.copy_libraries())?;
-        self.feed = None;
+        self.feeds.clear();
         self.interrupts.enter(Phase::Comparing);
         self.announce("comparing", "the cluster has all changes; comparing it with the source")?;
         let mut found = self.persist(|follower| follower.mirror.compare(Remedy::Report))?;
@@ -144,14 +151,11 @@ impl<'f> Follower<'f> {
         if self.lost_since.is_none() {
             return Ok(());
         }
+        self.mirror.source.server.refresh_masters()?;
         // This fails while the source is still loading.
         self.mirror.source_key_count()?;
-        if let Some(position) = self.ended_feed() {
-            self.mirror.progress.waiting("waiting for the source");
-            // A comparison of all keys replaces a new snapshot, because it also finds the deleted keys.
-            self.open_feed(Some(&position), &mut io::sink())?;
-        }
-        if self.feed.is_none() {
+        self.replace_feeds()?;
+        if self.feeds.is_empty() {
             self.pending.note_everything();
         }
         self.check_for_loss()?;
@@ -159,8 +163,9 @@ impl<'f> Follower<'f> {
     }
 
     fn check_for_loss(&mut self) -> anyhow::Result<()> {
-        let current = Incarnation::of(&mut self.mirror.source.server)?;
-        let may_have_lost = current != self.incarnation || !current.is_known() && self.lost_since.is_some();
+        let current = Incarnation::of_shards(&mut self.mirror.source.server)?;
+        let is_known = current.values().all(Incarnation::is_known);
+        let may_have_lost = current != self.incarnation || !is_known && self.lost_since.is_some();
         if may_have_lost && self.interrupts.phase() != Phase::Checking {
             loss::check(&mut self.mirror, &self.incarnation, &current)?;
         }
@@ -168,39 +173,85 @@ impl<'f> Follower<'f> {
         Ok(())
     }
 
+    fn shards(&mut self) -> Vec<Server> {
+        self.mirror.source.server.shards().iter().map(Server::another).collect()
+    }
+
+    /// Gives each shard a running feed, unless the follower uses scans.
+    fn replace_feeds(&mut self) -> anyhow::Result<()> {
+        let shards = self.shards();
+        if self.feeds.keys().map(String::as_str).ne(shards.iter().map(Server::address)) {
+            // A new master may have had writes, or may lack some of the former one.
+            self.pending.note_everything();
+        }
+        for shard in &shards {
+            let ended_at = self.ended_feed(shard.address());
+            let is_running = ended_at.is_none() && self.feeds.contains_key(shard.address());
+            if !is_running && !self.feeds.is_empty() {
+                self.mirror.progress.waiting("waiting for the source");
+                // A comparison of all keys replaces a new snapshot, because it also finds the deleted keys.
+                self.open_feed(shard, ended_at.as_ref(), &mut io::sink())?;
+            }
+        }
+        self.feeds.retain(|address, _| shards.iter().any(|shard| shard.address() == address));
+        Ok(())
+    }
+
     /// Takes the last changes and the position of a feed that has failed.
-    fn ended_feed(&mut self) -> Option<Position> {
-        let mut received = self.feed.as_ref()?.received.lock();
+    fn ended_feed(&mut self, address: &str) -> Option<Position> {
+        let mut received = self.feeds.get(address)?.received.lock();
         received.failure.as_ref()?;
         self.pending.merge(&std::mem::take(&mut received.changes));
         Some(received.position.clone())
     }
 
     fn receive_snapshot(&mut self) -> anyhow::Result<()> {
-        self.mirror.progress.waiting("waiting for the snapshot");
-        let mut spool = BufWriter::with_capacity(BUFFER_BYTES, temporary()?);
-        self.open_feed(None, &mut spool)?;
+        let mut snapshots = Vec::new();
+        for shard in self.shards() {
+            self.mirror.progress.waiting("waiting for the snapshot");
+            let mut spool = BufWriter::with_capacity(BUFFER_BYTES, temporary()?);
+            self.open_feed(&shard, None, &mut spool)?;
+            if self.feeds.is_empty() {
+                break;
+            }
+            let file = spool.into_inner().map_err(io::IntoInnerError::into_error);
+            let file = file.context("cannot write the snapshot to a temporary file in TMPDIR")?;
+            snapshots.push(Files::of("the snapshot of the source".to_owned(), file)?);
+        }
         // A source begins a new history for its first replica.
-        self.incarnation = Incarnation::of(&mut self.mirror.source.server)?;
-        let file = spool.into_inner().map_err(io::IntoInnerError::into_error);
-        let file = file.context("cannot write the snapshot to a temporary file in TMPDIR")?;
-        self.snapshot = self
-            .feed
-            .is_some()
-            .then(|| Files::of("the snapshot of the source".to_owned(), file))
-            .transpose()?;
+        self.incarnation = Incarnation::of_shards(&mut self.mirror.source.server)?;
+        self.snapshot = (!self.feeds.is_empty()).then(|| Files::joined(snapshots));
         Ok(())
     }
 
-    fn open_feed(&mut self, earlier: Option<&Position>, snapshot: &mut dyn Write) -> anyhow::Result<()> {
-        let opened = Feed::open(&self.mirror.source.server, earlier, snapshot, self.mirror.progress)?;
-        if let Err(refusal) = &opened {
-            self.announce(
-                "scanning",
-                &format!("the source refuses PSYNC, so the import uses SCAN: {refusal}"),
-            )?;
+    /// If the shard refuses, the follower uses scans for all shards.
+    fn open_feed(
+        &mut self,
+        shard: &Server,
+        earlier: Option<&Position>,
+        snapshot: &mut dyn Write,
+    ) -> anyhow::Result<()> {
+        match Feed::open(shard, earlier, snapshot, self.mirror.progress)? {
+            Ok(feed) => {
+                self.feeds.insert(shard.address().to_owned(), feed);
+                Ok(())
+            }
+            Err(refusal) => {
+                self.feeds.clear();
+                self.announce(
+                    "scanning",
+                    &format!("the source refuses PSYNC, so the import uses SCAN: {refusal}"),
+                )
+            }
         }
-        self.feed = opened.ok();
+    }
+
+    /// A new master breaks no connection, but no feed has its writes.
+    fn check_masters(&mut self) -> anyhow::Result<()> {
+        self.masters_checked = Instant::now();
+        if self.mirror.source.server.refresh_masters()? {
+            return Err(Lost("the masters have changed".to_owned()).into());
+        }
         Ok(())
     }
 
@@ -215,6 +266,9 @@ impl<'f> Follower<'f> {
     /// Copies the changes so far, and pauses if there are no more.
     fn round(&mut self) -> anyhow::Result<()> {
         let began = Instant::now();
+        if self.masters_checked.elapsed() >= MASTERS_INTERVAL {
+            self.check_masters()?;
+        }
         let copied = self.copy_changes()?;
         let text = format!(
             "following: the last round copied {} in {} ms",
@@ -222,10 +276,10 @@ impl<'f> Follower<'f> {
             began.elapsed().as_millis()
         );
         self.mirror.progress.waiting(text);
-        match &self.feed {
-            None => std::thread::sleep(LONG_PAUSE),
-            Some(_) if copied == 0 => std::thread::sleep(IDLE_PAUSE),
-            Some(_) => {}
+        if self.feeds.is_empty() {
+            std::thread::sleep(LONG_PAUSE);
+        } else if copied == 0 {
+            std::thread::sleep(IDLE_PAUSE);
         }
         Ok(())
     }
@@ -233,8 +287,10 @@ impl<'f> Follower<'f> {
     /// Copies each write that the source has acknowledged before this call.
     fn catch_up(&mut self) -> anyhow::Result<()> {
         self.mirror.progress.waiting("copying the last changes");
-        if let Some(feed) = &self.feed {
-            let info = self.mirror.source.server.info("replication")?;
+        self.check_masters()?;
+        for shard in self.mirror.source.server.shards() {
+            let Some(feed) = self.feeds.get(shard.address()) else { continue };
+            let info = shard.info("replication")?;
             match info
                 .iter()
                 .find(|(name, _)| name == "master_repl_offset")
@@ -255,7 +311,7 @@ impl<'f> Follower<'f> {
 
     /// Returns the number of copied keys. After a failure, the changes are still pending.
     fn copy_changes(&mut self) -> anyhow::Result<u64> {
-        let offset = self.take_changes()?;
+        let offsets = self.take_changes()?;
         let mut copied = self.pending.keys.len() as u64;
         if self.pending.is_everything {
             // A source that is a replica loses its keys with its primary, and closes no connection of a scan.
@@ -286,24 +342,29 @@ impl<'f> Follower<'f> {
             self.mirror.copy_libraries()?;
         }
         self.pending = Changes::default();
-        self.feed.iter().for_each(|feed| feed.received.lock().copied_offset = offset);
+        for (feed, offset) in self.feeds.values().zip(offsets) {
+            feed.received.lock().copied_offset = offset;
+        }
         Ok(copied)
     }
 
-    /// Moves the changes of the feed to `pending`, and returns their offset. A later write names its key again.
-    fn take_changes(&mut self) -> anyhow::Result<u64> {
-        let Some(feed) = &self.feed else {
+    /// Moves the changes of the feeds to `pending`, and returns their offsets. A later write names its key again.
+    fn take_changes(&mut self) -> anyhow::Result<Vec<u64>> {
+        if self.feeds.is_empty() {
             self.pending.note_everything();
-            return Ok(0);
-        };
-        let mut received = feed.received.lock();
-        if let Some(failure) = &received.failure {
-            return Err(Lost(failure.clone()).into());
         }
-        let (changes, offset) = (std::mem::take(&mut received.changes), received.position.offset);
-        drop(received);
-        self.pending.merge(&changes);
-        Ok(offset)
+        let mut offsets = Vec::new();
+        for feed in self.feeds.values() {
+            let mut received = feed.received.lock();
+            if let Some(failure) = &received.failure {
+                return Err(Lost(failure.clone()).into());
+            }
+            let changes = std::mem::take(&mut received.changes);
+            offsets.push(received.position.offset);
+            drop(received);
+            self.pending.merge(&changes);
+        }
+        Ok(offsets)
     }
 
     fn announce(&self, event: &str, text: &str) -> anyhow::Result<()> {

@@ -34,7 +34,7 @@ const PARALLEL_KEYS_MIN: u64 = 5000;
 #[derive(clap::Args)]
 pub struct Import {
     /// An RDB file, an append-only file or its folder, a file of JSON lines, or - for the input. Or a running server, as
-    /// redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], with rediss:// for TLS.
+    /// redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], with rediss:// for TLS. A node of a Redis Cluster stands for all of it.
     #[arg(value_name = "SOURCE")]
     source: PathBuf,
     /// The bucket for database 0, or DATABASE=NAME for another database. May be repeated.
@@ -254,16 +254,25 @@ impl Run<'_> {
         follower.run(self.options.once).map(|found| (found.report, Some(found.differences)))
     }
 
-    /// Refuses a source that has only a part of its keys, or that is the bucket itself.
+    /// Finds the masters of a Redis Cluster. Refuses a source that is the bucket itself.
     fn examine(&mut self, source: &mut Server) -> anyhow::Result<()> {
         source.key_count(0)?;
         let run_id = |info: Vec<(String, String)>| info.into_iter().find(|(name, _)| name == "run_id");
         let is_cluster =
             source.info("cluster")?.iter().any(|(name, value)| name == "cluster_enabled" && value == "1");
-        ensure!(
-            !is_cluster,
-            "it is a node of a Redis Cluster; import the RDB file of each master with --merge"
-        );
+        if is_cluster {
+            ensure!(
+                !source.is_node()?,
+                "it is a port for Redis Cluster clients; use the node's plain Redis port"
+            );
+            source.find_masters()?;
+            for master in source.shards() {
+                master
+                    .key_count(0)
+                    .with_context(|| format!("cannot reach its master {}", master.address()))?;
+            }
+            return Ok(());
+        }
         let Some(own) = run_id(source.info("server")?) else { return Ok(()) };
         if self.buckets.all().any(|(database, bucket)| database == bucket.number) {
             for mut node in self.cluster.each_node() {

@@ -24,6 +24,8 @@ pub(crate) struct Incarnation {
     began_empty: bool,
 }
 
+pub(crate) type Incarnations = BTreeMap<String, Incarnation>;
+
 /// The keys or the elements of a bucket, and those among them that the source lacks.
 #[derive(Default)]
 struct Share {
@@ -32,7 +34,12 @@ struct Share {
 }
 
 impl Incarnation {
-    pub(crate) fn of(source: &mut Server) -> anyhow::Result<Self> {
+    /// The incarnation of each shard, by its address.
+    pub(crate) fn of_shards(source: &mut Server) -> anyhow::Result<Incarnations> {
+        source.shards().iter_mut().map(|shard| Ok((shard.address().to_owned(), Self::of(shard)?))).collect()
+    }
+
+    fn of(source: &mut Server) -> anyhow::Result<Self> {
         let mut info = BTreeMap::from_iter(source.info("default")?);
         let is = |name: &str, value: &str| info.get(name).is_some_and(|own| own == value);
         let began_empty = is("rdb_last_load_keys_loaded", "0")
@@ -50,9 +57,16 @@ impl Incarnation {
 }
 
 /// Fails if the source, which has turned from `earlier` into `current`, lacks much of the data in the buckets.
-pub(crate) fn check(mirror: &mut Mirror, earlier: &Incarnation, current: &Incarnation) -> anyhow::Result<()> {
+pub(crate) fn check(
+    mirror: &mut Mirror,
+    earlier: &Incarnations,
+    current: &Incarnations,
+) -> anyhow::Result<()> {
     // Its clients may already have written the same keys again, so their number proves nothing.
-    let has_restarted_empty = current.began_empty && current.run_id != earlier.run_id;
+    let has_restarted_empty = current.iter().any(|(address, shard)| {
+        shard.began_empty && earlier.get(address).is_some_and(|earlier| earlier.run_id != shard.run_id)
+    });
+    let subject = if current.len() > 1 { "a master of the source" } else { "the source" };
     for (database, bucket) in mirror.buckets.all() {
         let mut keys = Share::default();
         let mut elements = Share::default();
@@ -60,7 +74,7 @@ pub(crate) fn check(mirror: &mut Mirror, earlier: &Incarnation, current: &Incarn
         while let Some(page) = scan.next(&mut mirror.target.server, bucket.number)? {
             ensure!(
                 page.is_empty() || !has_restarted_empty,
-                "the source has returned without any key, {ADVICE}"
+                "{subject} has returned without any key, {ADVICE}"
             );
             // The source comes first, so that a key which expires between the two reads does not count as lost.
             let kept = mirror.source.measure(database, &page)?;

@@ -3,6 +3,8 @@
 //! A failure of the cluster is retried here, on the next node. A failure of the source is [`Lost`], because the source may return
 //! with other data.
 
+mod masters;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,14 +18,15 @@ use slipring_client::{credentials, tls};
 use slipring_interchange::{Command, command};
 
 use crate::cluster::Cluster;
+use masters::Masters;
 
 /// The pause before another attempt.
 const PAUSE: Duration = Duration::from_millis(200);
 /// The most bytes of commands with long replies that are sent at once. With more, both sides could wait in a write.
 pub(crate) const UNREAD_BYTES_MAX: usize = 48 << 10;
 /// The errors after which a command has had no effect, and may succeed later.
-const REFUSALS: [&str; 7] =
-    ["NOREPLICAS", "OVERLOADED", "LOADING", "BUSY", "MASTERDOWN", "NOMASTERLINK", "TRYAGAIN"];
+const REFUSALS: [&str; 8] =
+    ["NOREPLICAS", "OVERLOADED", "LOADING", "BUSY", "MASTERDOWN", "NOMASTERLINK", "TRYAGAIN", "CLUSTERDOWN"];
 
 /// A failure that may pass.
 #[derive(Debug)]
@@ -40,6 +43,8 @@ pub(crate) struct Server {
     /// The connection, and its database.
     open: Option<(Connection, u32)>,
     failing_since: Option<Instant>,
+    /// Present if the source is a Redis Cluster.
+    masters: Option<Masters>,
 }
 
 impl Server {
@@ -53,7 +58,16 @@ impl Server {
         anyhow::ensure!(!addresses.is_empty(), "no node of this cluster has a Redis port");
         let login = credentials::auth_command().map(|words| words.map(Bytes::from).into());
         let (addresses, tls) = (addresses.into(), tls::of_clients());
-        Ok(Self { addresses, tls, login, limit, is_source: false, open: None, failing_since: None })
+        Ok(Self {
+            addresses,
+            tls,
+            login,
+            limit,
+            is_source: false,
+            open: None,
+            failing_since: None,
+            masters: None,
+        })
     }
 
     pub(crate) fn source(
@@ -70,13 +84,15 @@ impl Server {
             is_source: true,
             open: None,
             failing_since: None,
+            masters: None,
         }
     }
 
     /// The same server with a connection of its own.
     pub(crate) fn another(&self) -> Self {
+        assert!(self.masters.is_none(), "the copy would reach only one node");
         let (addresses, tls, login) = (self.addresses.clone(), self.tls.clone(), self.login.clone());
-        Self { addresses, tls, login, open: None, failing_since: None, ..*self }
+        Self { addresses, tls, login, open: None, failing_since: None, masters: None, ..*self }
     }
 
     /// As [`Self::another`], unless the node is down, or has reached a limit of connections.
@@ -88,9 +104,34 @@ impl Server {
 
     /// Each node alone, without attempts after a failure.
     pub(crate) fn each_node(&self) -> impl Iterator<Item = Self> {
-        self.addresses
-            .iter()
-            .map(|address| Self::source(address.clone(), self.tls.clone(), self.login.clone(), self.limit))
+        self.addresses.iter().map(|address| self.at(address))
+    }
+
+    /// One node with the same login.
+    fn at(&self, address: &str) -> Self {
+        Self::source(address.to_owned(), self.tls.clone(), self.login.clone(), self.limit)
+    }
+
+    /// Lets this node of a Redis Cluster stand for the whole cluster.
+    pub(crate) fn find_masters(&mut self) -> anyhow::Result<()> {
+        let mut masters = Masters::default();
+        masters.refresh(self)?;
+        self.masters = Some(masters);
+        Ok(())
+    }
+
+    /// Returns whether the source is a Redis Cluster whose masters have changed.
+    pub(crate) fn refresh_masters(&mut self) -> anyhow::Result<bool> {
+        let seed = self.at(self.address());
+        self.masters.as_mut().map_or(Ok(false), |masters| masters.refresh(&seed))
+    }
+
+    /// The servers that have all keys between them: the masters of a Redis Cluster, or else this server.
+    pub(crate) fn shards(&mut self) -> &mut [Self] {
+        match self.masters {
+            Some(ref mut masters) => &mut masters.servers,
+            None => std::slice::from_mut(self),
+        }
     }
 
     pub(crate) fn address(&self) -> &str {
@@ -127,6 +168,9 @@ impl Server {
         mut commands: &[Command],
         each: &mut dyn FnMut(Reply) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
+        if let Some(masters) = &mut self.masters {
+            return masters.ask_each(database, commands, each);
+        }
         let mut unread = 0;
         while !commands.is_empty() {
             match self.next_reply(database, commands, &mut unread) {
@@ -174,7 +218,8 @@ impl Server {
     }
 
     pub(crate) fn key_count(&mut self, database: u32) -> anyhow::Result<u64> {
-        Ok(self.ask(database, command([&"DBSIZE"]))?.count().unwrap_or(0))
+        let count = |shard: &mut Self| Ok(shard.ask(database, command([&"DBSIZE"]))?.count().unwrap_or(0));
+        self.shards().iter_mut().map(count).sum()
     }
 
     /// The lines of a section of INFO, as names and values. There are none if the server refuses the command.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use slipring_model::Versions;
 use slipring_raft::Machine;
-use slipring_ring::{Applied, Command, Layout, Proposal, Refused};
+use slipring_ring::{Amendment, Applied, Command, LabelChange, Layout, Proposal, Refused};
 use tokio::sync::watch;
 
 /// The result of a layout command.
@@ -71,10 +71,11 @@ impl Machine for LayoutMachine {
         });
     }
 
-    /// A second deletion would find nothing to delete.
+    /// A second deletion would find nothing to delete, and a second swap would undo the first.
     fn is_repeatable(proposal: &Proposal) -> bool {
         match proposal {
             Proposal::Command(command) => !matches!(command.bare(), Command::DeleteBucket { .. }),
+            Proposal::Amendment(Amendment::Relabel { change: LabelChange::Swap(_), .. }) => false,
             Proposal::Amendment(_) => true,
         }
     }

@@ -54,6 +54,7 @@ pub(crate) fn prepare(
         let known = before.and_then(|view| view.bucket(*id)).map(|known| Arc::clone(&known.bucket));
         let open = || stores.open(*id, entry, layout.bits()).map(Arc::new);
         let bucket = known.map_or_else(open, Ok).map_err(|error| format!("cannot open a bucket: {error}"))?;
+        bucket.name.set(&entry.name);
         bucket.resize(entry.policy.cache_bytes());
         // Until then, the node may return to a release that cannot read packs.
         if layout.requires_intents()

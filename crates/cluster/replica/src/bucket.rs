@@ -19,6 +19,7 @@ mod live;
 mod load;
 mod memory;
 mod moves;
+mod name;
 mod notes;
 mod partition;
 mod proposal;
@@ -89,10 +90,10 @@ const DAMAGED_KEYS_MAX: usize = 100_000;
 
 /// A bucket and its partitions.
 pub struct Bucket {
-    /// Its number.
+    /// Its id.
     pub id: BucketId,
     /// Its name.
-    pub name: BucketName,
+    pub name: name::CurrentName,
     /// The settings at the time when the bucket was opened. The layout has the current number of copies and memory.
     pub spec: BucketSpec,
     /// The engine that stores its records.
@@ -168,7 +169,7 @@ impl Bucket {
         let engine = packed.clone().map_or(engine, |packed| packed as Arc<dyn Engine>);
         let bucket = Self {
             id,
-            name,
+            name: name::CurrentName::new(name),
             spec,
             engine,
             written,

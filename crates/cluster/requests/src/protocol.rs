@@ -2,7 +2,7 @@
 //!
 //! A request asks for the protocol once. Its admission and the choice of its committer then use that answer.
 
-use slipring_model::{BucketName, Error, ErrorKind, NodeId, Position};
+use slipring_model::{Error, ErrorKind, NodeId, Position};
 use slipring_replica::{BucketView, Place, View};
 use slipring_service::{Consistency, Service};
 
@@ -95,7 +95,7 @@ pub(crate) const fn runs_only_in_shards<S: Service>() -> bool {
 /// The error for work that only a strong bucket can do.
 #[cold]
 #[must_use]
-pub fn needs_strong(bucket: &BucketName, work: &str) -> Error {
+pub fn needs_strong(bucket: &dyn std::fmt::Display, work: &str) -> Error {
     let message = format!(
         "{work} needs a strong bucket, and \"{bucket}\" is a quorum bucket; nothing was done: create one with \
          `slipring bucket create NAME --preset strong`, and name it in the request"

@@ -13,7 +13,8 @@ use crate::limits;
 pub use policy::BucketPolicy;
 pub use spec::{BucketScope, BucketSpec, ConflictResolution, ReplicaCount, Replication};
 
-/// A bucket's number, given once and never used again. `SELECT n` on the Redis port means bucket `n`.
+/// A bucket's id, given once and never used again. It is also its number for `SELECT`, unless the cluster has reserved, chosen or
+/// swapped database numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct BucketId(pub u32);
 

@@ -4,12 +4,13 @@
 //! deterministic, so nodes that have applied the same commands have the same document.
 //!
 //! Invariant: each change raises the epoch by one. An assignment id is the index of the command that made the
-//! assignment; neither it nor a bucket's number is ever reused.
+//! assignment; neither it nor a bucket's id is ever reused.
 
 mod backups;
 mod buckets;
 mod change;
 mod command;
+mod databases;
 mod global;
 mod history;
 mod keepers;
@@ -36,6 +37,7 @@ use slipring_model::{
 pub use backups::{BackupChange, BackupSchedule, Backups, FailedBackup, Restoring, TakenBackup};
 pub use change::{Change, Changes, Exposure, NodeChange, Plan, PlannedMove};
 pub use command::{Applied, Command, Keeper, Refused};
+pub use databases::{DATABASES_MAX, Databases, LabelChange, Labels};
 pub use global::{GlobalChange, Kinship, Lineage, Seat};
 pub use history::{Author, Record};
 pub use losses::giving_up;
@@ -140,6 +142,9 @@ pub struct Layout {
     /// The members that keep files of applications.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     keepers: BTreeSet<NodeId>,
+    /// The numbers by which Redis clients select buckets. Absent while each number is the id of its bucket.
+    #[serde(default, skip_serializing_if = "Databases::is_empty")]
+    databases: Databases,
 }
 
 impl Layout {
@@ -176,6 +181,7 @@ impl Layout {
             globals: Globals::default(),
             backups: Backups::default(),
             keepers: BTreeSet::new(),
+            databases: Databases::default(),
         };
         layout.place(1, 1, &StandIns::new()).expect("one node can hold everything");
         layout

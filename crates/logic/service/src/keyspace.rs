@@ -381,6 +381,14 @@ impl<'s> Keyspace<'s> {
         }
     }
 
+    /// Renames the noted events with one name, for a command that is made of another one.
+    #[doc(hidden)]
+    pub fn rename_events(&self, from: &str, to: &'static str) {
+        for event in self.state.borrow_mut().outcome.events.iter_mut().filter(|event| event.name == from) {
+            event.name = to;
+        }
+    }
+
     /// Notes that a part of a key gets an expiry. The request is refused if the clocks of the nodes disagree.
     pub fn note_expiry(&self, at_ms: u64) {
         let outcome = &mut self.state.borrow_mut().outcome;

@@ -92,11 +92,13 @@ impl Global {
         let view = self.local.view();
         neighbour.follow(&view, self.local.now(), false);
         for BucketView { bucket, .. } in globals(&view) {
-            let offer = catalogue.buckets.iter().find(|offer| offer.bucket.0 == bucket.name);
+            let offer = catalogue.buckets.iter().find(|offer| offer.bucket.0 == bucket.name.get());
             let kinship =
                 offer.zip(view.layout.lineage(bucket.id)).map(|(offer, own)| own.to(offer.bucket.1));
-            let problem =
-                problems.extract_if(.., |(name, _)| *name == bucket.name).map(|(_, problem)| problem).next();
+            let problem = problems
+                .extract_if(.., |(name, _)| *name == bucket.name.get())
+                .map(|(_, problem)| problem)
+                .next();
             let absent =
                 "it does not have the bucket yet; if that lasts, see `slipring federation status` there";
             neighbour.with_outbox(bucket.id, |outbox| {
@@ -198,7 +200,7 @@ impl Global {
 
 /// A global bucket, as other clusters know it.
 pub(super) fn named(view: &View, BucketView { bucket, .. }: &BucketView) -> Option<Named> {
-    Some((bucket.name.clone(), view.layout.lineage(bucket.id)?))
+    Some((bucket.name.get(), view.layout.lineage(bucket.id)?))
 }
 
 fn conflict(name: &BucketName, reason: &str) -> Error {

@@ -79,7 +79,7 @@ impl Neighbour {
                 }
                 let (is_open, problem, comparison_problem, progress, holds_up_purge) = Default::default();
                 Outbox {
-                    name: bucket.name.clone(),
+                    name: bucket.name.get(),
                     unsent,
                     is_open,
                     problem,

@@ -96,7 +96,7 @@ pub enum BackupChange {
         name: BucketName,
         /// The policy of a new bucket.
         policy: BucketPolicy,
-        /// The number of a new bucket, unless the cluster has used it. Redis clients select buckets by number.
+        /// The id of a new bucket, unless the cluster has used it. Before protocol version 13, Redis clients select buckets by id.
         number: u32,
         /// The restore.
         restoring: Restoring,

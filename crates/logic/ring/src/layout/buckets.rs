@@ -33,6 +33,7 @@ impl Layout {
         let id = BucketId(self.next_bucket);
         self.next_bucket += 1;
         self.buckets.insert(id, BucketEntry::new(name.clone(), policy.clone()));
+        self.databases.add(id);
         self.refit(index)?;
         self.note_founders(id);
         if policy.is_global() {
@@ -66,9 +67,15 @@ impl Layout {
     pub(super) fn delete_bucket(&mut self, index: u64, name: &BucketName) -> Result<Applied, Refused> {
         let found = self.buckets.iter().find(|(_, entry)| entry.name == *name).map(|(id, _)| *id);
         let id = found.ok_or_else(|| Refused::NoSuchBucket { name: name.clone() })?;
-        if id == BucketId(0) {
+        if name.to_string() == "default" {
             return Err(Refused::DefaultBucket);
         }
+        if self.databases.number_of(id) == 0 {
+            return Err(Refused::Impossible(format!(
+                "the bucket \"{name}\" is database 0, in which Redis clients begin; give it another number with SWAPDB first"
+            )));
+        }
+        self.databases.remove(id);
         self.note_deletion(id, name);
         self.buckets.remove(&id);
         self.copies_before.remove(&id);

@@ -258,7 +258,7 @@ pub enum Refused {
         /// The newest version that the node supports.
         newest: u8,
     },
-    /// Bucket 0 cannot be deleted.
+    /// The bucket `default` cannot be deleted.
     #[error("the bucket \"default\" cannot be deleted: Redis clients begin in it")]
     DefaultBucket,
     /// The policy, or the resulting cluster, is impossible.

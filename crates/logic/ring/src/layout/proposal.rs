@@ -9,7 +9,7 @@ use serde::de::{DeserializeSeed, EnumAccess, VariantAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use slipring_model::BucketId;
 
-use super::{Applied, Command, Layout, Refused};
+use super::{Applied, Author, Command, LabelChange, Layout, Refused, history};
 
 /// The first protocol version whose cells merge by intent. Earlier releases cannot read these cells.
 pub const INTENTS_LEVEL: u8 = 13;
@@ -24,10 +24,9 @@ pub enum Proposal {
     Command(Command),
 }
 
-/// The successor of [`Command`]. A repeated amendment is harmless.
+/// The successor of [`Command`]. A repeated amendment is harmless, unless it swaps two databases.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-#[expect(clippy::large_enum_variant, reason = "a proposal has the size of a command anyway")]
 pub enum Amendment {
     /// Makes [`INTENTS_LEVEL`] the cluster's minimum, so that its local buckets merge by intent.
     RequireIntents,
@@ -42,6 +41,24 @@ pub enum Amendment {
     CreateWithIntents(Command),
     /// Records whether this cluster was removed from its federation, or has lost its votes there.
     SetExcluded(bool),
+    /// Applies a command that creates a bucket, and chooses its database number.
+    #[doc(hidden)]
+    CreateNumbered {
+        /// The command.
+        command: Command,
+        /// The number.
+        number: u32,
+        /// Whether it also acts as [`Amendment::CreateWithIntents`].
+        uses_intents: bool,
+    },
+    /// Changes names or database numbers of buckets.
+    #[doc(hidden)]
+    Relabel {
+        /// The change.
+        change: LabelChange,
+        /// The client that has asked for it.
+        author: Option<Author>,
+    },
 }
 
 impl Proposal {
@@ -109,6 +126,20 @@ impl Layout {
                 let applied = self.run(index, command)?;
                 if let Some((&created, _)) = self.buckets.range(first_new..).next() {
                     self.use_intents(created);
+                }
+                return Ok(applied);
+            }
+            Amendment::CreateNumbered { command, number, uses_intents } => {
+                return self.create_numbered(*number, |layout| match uses_intents {
+                    true => layout.amend(index, &Amendment::CreateWithIntents(command.clone())),
+                    false => layout.run(index, command),
+                });
+            }
+            Amendment::Relabel { change, author } => {
+                let before = self.epoch;
+                let applied = self.change_labels(index, change)?;
+                if let Some(author) = author {
+                    history::note(self, author, before);
                 }
                 return Ok(applied);
             }

@@ -15,7 +15,7 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         "source destination [DB destination-db] [REPLACE]",
         DIFFERS | GENERIC | WRITE | RO | ACCESS | DENYOOM | REPLACES_OTHER,
         copy,
-        ("6.2.0", "Copies a value to another key with the same hash tag or shard. Refuses DB."),
+        ("6.2.0", "Copies a value to another key with the same hash tag or shard, or to another database."),
     ),
     command(
         "rename",
@@ -59,9 +59,10 @@ fn copy(call: &RedisCall<'_>) -> Made {
         if option.eq_ignore_ascii_case(b"replace") {
             condition = Condition::Always;
         } else if option.eq_ignore_ascii_case(b"db") && at + 1 < call.arguments.len() {
+            // The gateway copies between databases, and removes the option if it names the selected one.
             call.integer(at + 1)?;
             return Err(error(
-                "ERR each database is a bucket with its own settings; write the value there with DUMP, SELECT and RESTORE",
+                "ERR COPY to another database is not allowed from script; send it after the script",
             ));
         } else {
             return Err(SYNTAX);

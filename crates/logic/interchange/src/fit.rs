@@ -26,6 +26,8 @@ pub struct Bucket {
     pub name: String,
     /// The number for SELECT.
     pub number: u32,
+    /// The id in the layout.
+    pub id: u32,
     /// The number of shards, if the bucket is strong.
     pub shards: Option<u8>,
     /// Whether it keeps concurrent values, which rules out collections.
@@ -36,7 +38,7 @@ pub struct Bucket {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Misfit {
     /// The database with this number has no bucket.
-    #[error("database {0} has no bucket; add --bucket {0}=NAME")]
+    #[error("database {0} has no bucket; add --bucket {0}=NAME, or choose databases with --databases")]
     NoBucket(u32),
     /// This type or command needs a strong bucket.
     #[error("{0} needs a strong bucket; create one with `slipring bucket create NAME --preset strong`")]

@@ -24,6 +24,11 @@ impl Cluster for Client {
         Client::bucket_list(self)
     }
 
+    fn reserved_databases(&self) -> anyhow::Result<u32> {
+        let list = self.ask_json("GET", "/v1/buckets", None)?;
+        Ok(list.get("databases").and_then(Value::as_u64).unwrap_or(0).try_into()?)
+    }
+
     fn redis_addresses(&self, given: Vec<String>) -> anyhow::Result<Vec<String>> {
         shell::addresses(given, self)
     }

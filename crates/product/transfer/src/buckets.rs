@@ -1,12 +1,74 @@
-//! The bucket of each database, from the option `--bucket`.
+//! The bucket of each database, from the options `--bucket` and `--databases`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::str::FromStr;
 
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
+use slipring_client::output::note;
 use slipring_interchange::{Bucket, Misfit};
 
 use crate::cluster::Cluster;
+use crate::server::Server;
+
+/// The databases that keep their numbers in a transfer.
+#[derive(Clone)]
+pub(crate) enum Databases {
+    /// The reserved ones, or all buckets of keys if the cluster reserves none.
+    All,
+    These(BTreeSet<u32>),
+}
+
+impl FromStr for Databases {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if text.trim().eq_ignore_ascii_case("all") {
+            return Ok(Self::All);
+        }
+        let numbers: Result<_, _> = text.split(',').map(|number| number.trim().parse()).collect();
+        numbers.map(Self::These).map_err(|_| "must be all, or numbers such as 0,1,2")
+    }
+}
+
+impl Databases {
+    /// Uses each reserved database once, so that it has a bucket.
+    pub(crate) fn open(&self, client: &dyn Cluster, cluster: &mut Server) -> anyhow::Result<()> {
+        for number in 0..client.reserved_databases()? {
+            if !matches!(self, Self::These(numbers) if !numbers.contains(&number)) {
+                cluster.key_count(number)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The same choice as values of `--bucket`. A reserved database without a bucket is empty, and is left out.
+    pub(crate) fn as_options(&self, client: &dyn Cluster) -> anyhow::Result<Vec<String>> {
+        let reserved = client.reserved_databases()?;
+        let mut names = names_by_number(client)?;
+        match self {
+            Self::All => names.retain(|number, _| reserved == 0 || *number < reserved),
+            Self::These(numbers) => {
+                if let Some(missing) = numbers.range(reserved..).find(|number| !names.contains_key(number)) {
+                    bail!(
+                        "no bucket of keys has the number {missing}; see `slipring bucket list`, and `slipring bucket create --number`"
+                    );
+                }
+                names.retain(|number, _| numbers.contains(number));
+            }
+        }
+        Ok(names.iter().map(|(number, name)| format!("{number}={name}")).collect())
+    }
+}
+
+/// The buckets of the service kv.
+fn names_by_number(client: &dyn Cluster) -> anyhow::Result<BTreeMap<u32, String>> {
+    let labels = |bucket: &Value| {
+        bucket.pointer("/policy/service").filter(|service| *service == "kv")?;
+        Some((bucket.get("number")?.as_u64()?.try_into().ok()?, bucket.get("name")?.as_str()?.to_owned()))
+    };
+    Ok(client.bucket_list()?.iter().filter_map(labels).collect())
+}
 
 /// The buckets by the numbers of their databases.
 pub(crate) struct Buckets {
@@ -44,6 +106,12 @@ impl Buckets {
             let found = found
                 .with_context(|| format!("no bucket is named \"{name}\"; see `slipring bucket list`"))?;
             buckets.add(database, name, found)?;
+            let number = buckets.of(database)?.number;
+            if option == "default" && number != 0 {
+                note!(
+                    "slipring: since a SWAPDB, the bucket \"default\" is database {number}; --databases 0 chooses database 0"
+                );
+            }
         }
         Ok(buckets)
     }
@@ -80,6 +148,7 @@ impl Buckets {
         let bucket = Bucket {
             name: name.to_owned(),
             number: number.try_into()?,
+            id: found.get("id").and_then(Value::as_u64).unwrap_or(number).try_into()?,
             shards: (policy("consistency") == "strong").then(|| policy("shards").as_u64().unwrap_or(1) as u8),
             has_siblings: policy("on_conflict") == "siblings",
         };

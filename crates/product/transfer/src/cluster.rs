@@ -19,6 +19,9 @@ pub trait Cluster {
     /// The buckets, as `GET /v1/buckets` describes them.
     fn bucket_list(&self) -> anyhow::Result<Vec<Value>>;
 
+    /// The number of databases that get a bucket at their first use.
+    fn reserved_databases(&self) -> anyhow::Result<u32>;
+
     /// The Redis addresses of the nodes, beginning with those that the user has given.
     fn redis_addresses(&self, given: Vec<String>) -> anyhow::Result<Vec<String>>;
 
@@ -52,7 +55,7 @@ impl dyn Nodes + '_ {
         let page = match self.step(&postcard::to_stdvec(&(&bucket.name, NodeRequest::Read(from)))?) {
             Ok(answer) => postcard::from_bytes(&answer).context(UNREADABLE),
             Err(error) if error.is::<Unsupported>() && bucket.shards.is_none() => {
-                self.backup_page(BucketId(bucket.number), from).and_then(|answer| {
+                self.backup_page(BucketId(bucket.id), from).and_then(|answer| {
                     let (records, next) = postcard::from_bytes(&answer).context(UNREADABLE)?;
                     Ok(Page { records, next, forbidden_keys: 0, now_ms: now_ms() })
                 })

@@ -16,7 +16,7 @@ use slipring_formats::rdb::Record;
 use slipring_interchange::StateKind;
 use slipring_model::Position;
 
-use crate::buckets::Buckets;
+use crate::buckets::{Buckets, Databases};
 use crate::cluster::{Cluster, Unsupported};
 use crate::fetch::{Fetcher, Scan};
 use crate::progress::Progress;
@@ -34,6 +34,9 @@ pub struct Export {
     /// The bucket, which becomes database 0, or DATABASE=NAME for another database. May be repeated.
     #[arg(long, value_name = "NAME", default_value = "default")]
     bucket: Vec<String>,
+    /// Export these databases under their own numbers: all, or a list such as 0,1,2.
+    #[arg(long, value_name = "NUMBERS", conflicts_with = "bucket")]
+    databases: Option<Databases>,
     /// The format. By default, rdb if the name of the file ends in .rdb, and otherwise json.
     #[arg(long)]
     format: Option<Format>,
@@ -56,7 +59,19 @@ impl Export {
     /// Writes the buckets to the file. `limit` is the timeout of each reply. Returns `false` if data is left out.
     pub fn run(&self, client: &dyn Cluster, limit: Duration, is_json: bool) -> anyhow::Result<bool> {
         let began = Instant::now();
-        let buckets = Buckets::find(client, &self.bucket, None)?;
+        let options = match &self.databases {
+            Some(databases) => databases.as_options(client)?,
+            None => self.bucket.clone(),
+        };
+        let buckets = Buckets::find(client, &options, None)?;
+        if options == ["default"]
+            && client.reserved_databases()? > 1
+            && Databases::All.as_options(client)?.len() > 1
+        {
+            note!(
+                "slipring: this exports only the bucket \"default\"; --databases all exports every database"
+            );
+        }
         let mut fetcher = Fetcher::new(Server::cluster(client, &self.redis, limit)?)?;
         let mut write = |file: &File| {
             let mut sink = Sink::new(file, self.format())?;

@@ -14,7 +14,7 @@ use slipring_input::address::{self, REDIS_PORT, Url};
 use slipring_interchange::command;
 use slipring_security::{system_authorities, trusting};
 
-use crate::buckets::Buckets;
+use crate::buckets::{Buckets, Databases};
 use crate::cluster::Cluster;
 use crate::compare::Mirror;
 use crate::fetch::Fetcher;
@@ -40,6 +40,9 @@ pub struct Import {
     /// The bucket for database 0, or DATABASE=NAME for another database. May be repeated.
     #[arg(long, value_name = "NAME", default_value = "default")]
     bucket: Vec<String>,
+    /// Import these databases into those with the same numbers: all, or a list such as 0,1,2.
+    #[arg(long, value_name = "NUMBERS", conflicts_with = "bucket")]
+    databases: Option<Databases>,
     /// Report the data that would not fit, and write nothing. The exit code is 1 if the import would fail.
     #[arg(long)]
     check: bool,
@@ -88,7 +91,14 @@ impl Import {
         let (began, url) = (Instant::now(), self.url()?);
         let database = url.as_ref().and_then(|url| url.path.strip_prefix('/')).map(str::parse).transpose();
         let database = database.ok().context("the path of the source must be the number of a database")?;
-        let buckets = Buckets::find(client, &self.bucket, database)?;
+        let buckets = match &self.databases {
+            Some(databases) => {
+                ensure!(database.is_none(), "the source names a database; remove that, or --databases");
+                databases.open(client, &mut Server::cluster(client, &self.redis, limit)?)?;
+                Buckets::find(client, &databases.as_options(client)?, None)?
+            }
+            None => Buckets::find(client, &self.bucket, database)?,
+        };
         buckets.warnings.iter().for_each(|warning| note!("slipring: {warning}"));
         let (cluster, interrupts) = (Server::cluster(client, &self.redis, limit)?, Interrupts::listen()?);
         let progress = Progress::new(is_json);

@@ -15,8 +15,8 @@ from command_effects import FORMS, Server
 from conftest import Cluster
 from wire import Wire
 
-# FLUSHALL spans buckets. The others concern the node of the client, and a script may run on another node.
-NOT_IN_SCRIPTS = {"FLUSHALL", "MEMORY", "SLOWLOG"}
+# These concern the node of the client, and a script may run on another node.
+NOT_IN_SCRIPTS = {"MEMORY", "SLOWLOG"}
 
 
 @pytest.fixture(scope="module")
@@ -52,7 +52,8 @@ def rejection(words, form, kind):
     if form == "script":
         is_for_server = name in NOT_IN_SCRIPTS and words[1:2] not in [("USAGE",), ("HELP",)]
         leaves_bucket = name == "SELECT" and kind != "quorum"
-        if is_for_server or leaves_bucket or words in WITHOUT_PEER or (name == "FLUSHDB" and kind != "strong"):
+        needs_one_shard = name in ("FLUSHDB", "FLUSHALL") and kind != "strong"
+        if is_for_server or leaves_bucket or needs_one_shard or words in WITHOUT_PEER:
             return "from script"
         if kind != "strong" and name in ("KEYS", "SCAN", "RANDOMKEY", "DBSIZE"):
             return "only the keys that it declares"

@@ -51,6 +51,16 @@ def test_pipeline_keeps_its_order_on_keys_that_a_script_does_not_declare(connect
     assert connect().pipeline(*steps * 50) == expected
 
 
+@pytest.mark.parametrize("form", ["{}", "MULTI; {}; EXEC"])
+def test_flushall_in_a_script_clears_all_buckets_and_spares_later_writes(connect, form):
+    client = connect()
+    client.pipeline(*commands("SELECT 1; SET other 1; SELECT 0; SET before 1"))
+    for arguments, own, others in [("'FLUSHALL', 'x'", 2, 1), ("'FLUSHALL'", 1, 0)]:
+        script = f"""EVAL "redis.pcall({arguments}) return redis.call('SET', 'after', 1)" 0"""
+        steps = commands(form.format(script) + "; GET after; DBSIZE; SELECT 1; EXISTS other; SELECT 0")
+        assert client.pipeline(*steps)[-5:] == [b"1", own, OK, others, OK]
+
+
 def test_revisions_follow_the_order_of_a_pipeline(cluster):
     writes = commands("APPEND a x;" * 10 + "SET b 1; SET c 1 EX 1000; MSET d 1 e 1; INCR f; INCR f; SET g 1")
     body = json.dumps({"then": [{"op": "get", "key": key} for key in "abcdefg"]}).encode()

@@ -13,7 +13,7 @@ mod describe;
 mod functions;
 mod info;
 mod keys;
-mod keyspace;
+pub(crate) mod keyspace;
 mod latency;
 mod memory;
 pub(crate) mod missing;

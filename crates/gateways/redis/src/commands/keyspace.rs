@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use slipring_model::Parts;
-use slipring_model::{Cursor, Mutant, Pattern, Position, limits};
+use slipring_model::{BucketId, Cursor, Error, Mutant, Parts, Pattern, Position, limits};
 use slipring_resp::{Command, decimal};
 
 use super::row::{Row, row};
@@ -71,22 +70,30 @@ fn flush<'s>(session: &'s mut Session, command: &'s Command, takes_all: bool) ->
         if !matches!((command.len(), word(command, 1).as_str()), (1, _) | (2, "async" | "sync")) {
             return session.writer.error(SYNTAX);
         }
-        let region = session.region();
         let mut buckets = if takes_all { session.buckets() } else { vec![session.bucket] };
         buckets.retain(|bucket| !takes_all || !session.node.is_application_bucket(*bucket));
-        let mut parts = Parts::default();
-        for bucket in buckets {
-            if let Err(error) = session.node.clear_region(bucket, &region).await {
-                parts.note_error(error);
-                break;
-            }
-            parts.note_done();
-        }
-        match parts.outcome("buckets") {
+        match clear_buckets(session, buckets, Parts::default()).await {
             Ok(()) => session.writer.ok(),
             Err(error) => session.writer.error(error_text(&error)),
         }
     })
+}
+
+/// Clears buckets until one of them fails. `parts` counts those that the command has already cleared.
+pub(crate) async fn clear_buckets(
+    session: &mut Session,
+    buckets: Vec<BucketId>,
+    mut parts: Parts,
+) -> Result<(), Error> {
+    let region = session.region();
+    for bucket in buckets {
+        if let Err(error) = session.node.clear_region(bucket, &region).await {
+            parts.note_error(error);
+            break;
+        }
+        parts.note_done();
+    }
+    parts.outcome("buckets")
 }
 
 /// The options of SCAN.

@@ -116,7 +116,7 @@ pub(super) fn run_script(
 impl Host<'_> {
     fn admit(&self, spec: &Spec, words: &[Bytes]) -> Result<&'static Body, Rejection> {
         admit::in_script(spec, words, self.caller.as_ref(), self.is_read)?;
-        let is_allowed = self.script.may_flush || spec.name != "flushdb";
+        let is_allowed = self.script.may_flush || !spec.name.starts_with("flush");
         self.table.body(spec).filter(|_| is_allowed).ok_or(Rejection::NotInScript)
     }
 

@@ -54,7 +54,7 @@ pub(crate) struct Script {
     /// Whether the response needs a trace.
     #[serde(skip)]
     pub(crate) is_observed: bool,
-    /// Whether it may call `FLUSHDB`: its shard has all keys of the bucket, and its user may delete them.
+    /// Whether it may call `FLUSHDB` and `FLUSHALL`: its shard has all keys of the bucket, and its user may delete them.
     #[serde(skip)]
     pub(crate) may_flush: bool,
     #[serde(skip)]
@@ -135,6 +135,11 @@ impl Response {
     /// The error for a batch with a wrong number of responses.
     pub(crate) fn missing() -> Error {
         Error::new(ErrorKind::OutcomeUnknown, "a peer ran the command, but sent an invalid response")
+    }
+
+    /// Whether its script has run `FLUSHALL`, which has so far cleared only the script's own bucket.
+    pub(crate) fn flushes_all(&self) -> bool {
+        self.calls.iter().any(|call| call.name == "flushall" && call.count > call.failed)
     }
 
     /// The bytes of its reply, its messages and its trace.

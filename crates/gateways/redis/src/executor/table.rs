@@ -36,11 +36,14 @@ impl Table {
         for spec in catalogue.all().iter().flat_map(Spec::with_subcommands) {
             bodies.resize(bodies.len().max(spec.id + 1), None);
             let keyless = keyless_of(spec);
+            let on_keys = |handler| Body::OnKeys(OnKeys { spec, handler });
             *bodies.get_mut(spec.id).expect("the table has grown") = match spec.name.as_str() {
                 _ if keyless.is_some() => keyless.map(Body::Keyless),
                 "publish" => Some(Body::Publish(TopicKind::Channel)),
                 "spublish" => Some(Body::Publish(TopicKind::Sharded)),
-                name => Handler::named(name).map(|handler| Body::OnKeys(OnKeys { spec, handler })),
+                // The node of the script's client clears the other buckets after the commit.
+                "flushall" => Handler::named("flushdb").map(on_keys),
+                name => Handler::named(name).map(on_keys),
             };
         }
         Self { catalogue, bodies }

@@ -1,15 +1,16 @@
 //! Commands that the executor runs: those for collections, and scripts.
 
 use bytes::Bytes;
-use slipring_model::Error;
+use slipring_model::{Error, Parts};
 use slipring_node::{Call, WakeUp};
-use slipring_resp::Command;
+use slipring_resp::{Command, Sink};
 use smallvec::SmallVec;
 
 use super::pipeline::Source;
 use super::pushes::ScriptTrace;
 use super::route::KeyGroup;
 use super::{Session, copy, login};
+use crate::commands::keyspace::clear_buckets;
 use crate::executor::EXECUTOR;
 use crate::executor::message::{Request, Response, Task};
 use crate::reader::Parsed;
@@ -168,6 +169,24 @@ impl Session {
         Ok(())
     }
 
+    /// Clears the other buckets if a script has run `FLUSHALL`, and then writes the reply.
+    pub(super) async fn finish_response(&mut self, mut result: Result<Response, Error>, is_write: bool) {
+        if let Ok(response) = &mut result
+            && response.flushes_all()
+        {
+            let mut others = self.buckets();
+            others.retain(|bucket| *bucket != self.bucket && !self.node.is_application_bucket(*bucket));
+            let mut parts = Parts::default();
+            parts.note_done();
+            if let Err(error) = Box::pin(clear_buckets(self, others, parts)).await {
+                let mut reply = Vec::new();
+                Sink { out: &mut reply, is_resp3: false }.error(error_text(&error).as_bytes());
+                response.reply = reply.into();
+            }
+        }
+        self.write_response(result, is_write);
+    }
+
     /// Writes the reply of the executor, and publishes the messages of its script.
     pub(crate) fn write_response(&mut self, result: Result<Response, Error>, is_write: bool) {
         let response = match result {
@@ -186,7 +205,7 @@ impl Session {
             script_calls += call.count as usize;
             if let Some(spec) = self.server.catalogue.named(&call.name) {
                 self.server.stats.add_from_script(spec.id, call.count, call.failed, call.rejected);
-                if call.count > 0 && spec.name == "flushdb" {
+                if call.count > 0 && spec.name.starts_with("flush") {
                     self.server.tracking.cleared();
                 }
             }

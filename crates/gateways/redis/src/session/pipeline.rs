@@ -303,6 +303,11 @@ impl Session {
             }
             Source::Batch { id, is_write } => {
                 let Some(result) = self.try_next_of_batch(*id) else { return false };
+                if result.as_ref().is_ok_and(Response::flushes_all) {
+                    let call = Call::Ready(result.map(|response| vec![response]));
+                    reply.source = Source::Step { call, is_write: *is_write };
+                    return false;
+                }
                 self.write_response(result, *is_write);
             }
             Source::Written { reply, .. } => {
@@ -336,9 +341,11 @@ impl Session {
             }
             Source::Batch { id, is_write } => {
                 let result = self.next_of_batch(id).await;
-                self.write_response(result, is_write);
+                self.finish_response(result, is_write).await;
             }
-            Source::Step { call, is_write } => self.write_response(Response::only(call.await), is_write),
+            Source::Step { call, is_write } => {
+                self.finish_response(Response::only(call.await), is_write).await
+            }
             Source::Receivers { count, bytes } => {
                 let count = count.await;
                 self.pipeline.release(bytes);

@@ -53,7 +53,7 @@ struct Savepoint {
 }
 
 impl<'t> Transaction<'t> {
-    /// Unless `writes` is a log entry, it must contain no change of this partition, because reads and scans go to the engine.
+    /// Unless `writes` is a log entry, it must contain no change of the slots that the transaction uses, because reads and scans go to the engine.
     #[inline]
     pub(super) fn begin(bucket: &'t Bucket, partition: &'t mut Partition, writes: &'t mut WriteSet) -> Self {
         let demand = Demand::default();

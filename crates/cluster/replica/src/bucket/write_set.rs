@@ -189,6 +189,11 @@ impl WriteSet {
         self.entries.iter().any(|entry| entry.position == position)
     }
 
+    /// Whether a record in the slot of this position changes.
+    pub(super) fn has_slot_of(&self, position: Position) -> bool {
+        self.entries.iter().any(|entry| entry.position.slot() == position.slot())
+    }
+
     /// The length of the buffer.
     pub(super) fn bytes(&self) -> usize {
         self.bytes.len()

@@ -48,6 +48,8 @@ pub struct Writer<'b> {
 #[derive(Clone, Copy)]
 enum Reach {
     Record,
+    /// The header and the members of one key, which all lie in its slot.
+    Slot,
     Partition,
 }
 
@@ -112,7 +114,7 @@ impl<'b> Writer<'b> {
         is_all_or_none: bool,
     ) -> Ran {
         let mode = if is_all_or_none { Mode::AllOrNone } else { Mode::Plain };
-        self.begin(address.position, epoch)?.execute_steps(address, context, steps, mode)
+        self.begin(address.position, Reach::Partition, epoch)?.execute_steps(address, context, steps, mode)
     }
 
     /// As [`Writer::execute_steps`], for one request with a query. `step` makes the request from answers of the same instant.
@@ -129,7 +131,7 @@ impl<'b> Writer<'b> {
         step: impl FnOnce(Queried) -> Step<'s>,
     ) -> Ran {
         let bucket = self.bucket;
-        let transaction = self.begin(address.position, epoch)?;
+        let transaction = self.begin(address.position, Reach::Partition, epoch)?;
         transaction.partition.summaries.release(address.key);
         let order = bucket.order(transaction.partition, address.key, rules)?.ok_or(Refusal::Stale)?;
         let steps = vec![step(order.answer(query))];
@@ -150,7 +152,8 @@ impl<'b> Writer<'b> {
         mut run: impl FnMut(&dyn Source, Context) -> Result<Outcome, Error>,
     ) -> Ran {
         self.bucket.make_room_for_summaries();
-        self.begin(address.position, epoch)?.execute_declared(address, context, uses, runner, &mut run)
+        let reach = if uses.has_one_key() { Reach::Slot } else { Reach::Partition };
+        self.begin(address.position, reach, epoch)?.execute_declared(address, context, uses, runner, &mut run)
     }
 
     /// As [`Bucket::merge_and_look`].
@@ -162,7 +165,7 @@ impl<'b> Writer<'b> {
         epoch: u64,
     ) -> Result<Option<Bytes>, Refusal> {
         if Bundle::is(cell) {
-            self.begin(position, epoch)?.merge(position, cell)?;
+            self.begin(position, Reach::Partition, epoch)?.merge(position, cell)?;
             return Ok(None);
         }
         self.bucket.merge_in(self.admit(position, epoch)?, position, key, cell)
@@ -184,8 +187,8 @@ impl<'b> Writer<'b> {
         }
     }
 
-    fn begin(&mut self, position: Position, epoch: u64) -> Result<Transaction<'_>, Refusal> {
-        self.lock(position, Reach::Partition)?;
+    fn begin(&mut self, position: Position, reach: Reach, epoch: u64) -> Result<Transaction<'_>, Refusal> {
+        self.lock(position, reach)?;
         let partition = self.locked.partition(position.partition(self.bucket.bits));
         partition.admit(epoch)?;
         if self.writes.is_empty() {
@@ -210,7 +213,12 @@ impl<'b> Writer<'b> {
         let id = position.partition(self.bucket.bits);
         if !self.locked.is_empty() {
             if self.locked.iter().any(|(locked, _)| *locked == id) {
-                if matches!(reach, Reach::Record) && !self.writes.has(position) {
+                let is_independent = match reach {
+                    Reach::Record => !self.writes.has(position),
+                    Reach::Slot => !self.writes.has_slot_of(position),
+                    Reach::Partition => false,
+                };
+                if is_independent {
                     return Ok(());
                 }
             } else if let Some(partition) = self.bucket.mutex(position).try_lock() {
@@ -310,7 +318,7 @@ mod tests {
     /// Runs the write that a seed selects, on few keys. Returns its key, and the copy for other replicas.
     fn write(writer: &mut Writer<'_>, seed: u64) -> Result<(Bytes, Option<Bytes>), Refusal> {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let tag = rng.u8(..9);
+        let tag = rng.u8(..20);
         let keys = [(); 2].map(|()| Bytes::from(format!("{{{tag}}}{}", rng.u8(..3))));
         let address = CellAddress {
             position: Position::of(&keys[0]),

@@ -104,6 +104,10 @@ impl Uses {
         self.keys.iter().filter(|key| key.is_whole).map(|key| &key.name)
     }
 
+    pub(in crate::bucket) fn has_one_key(&self) -> bool {
+        self.keys.len() == 1
+    }
+
     /// Whether it needs only some members of a key.
     #[must_use]
     pub fn has_partial_key(&self) -> bool {

@@ -172,6 +172,24 @@ def test_scripts_on_the_only_copy_do_not_share_a_timeout(tmp_path):
         node.kill()
 
 
+def test_scripts_on_the_only_copy_share_batches_and_keep_their_order(tmp_path):
+    script = "local stop = os.clock() + ARGV[1] while os.clock() < stop do end return redis.call('INCR', KEYS[1])"
+    # Each key is new, so no script waits for a reply. Every seventh one outlasts the time slice of its batch.
+    keys = [b"{%d}%d" % (number % 40, number) for number in range(70)]
+    commands = [["EVAL", script, 1, key, "0.01" if number % 7 == 6 else "0"] for number, key in enumerate(keys)]
+    node = Node(tmp_path, 0).start()
+    try:
+        wire = Wire(node.redis_port)
+        listener = Wire(node.redis_port)
+        assert wire.ask("CONFIG", "SET", "notify-keyspace-events", "E$") == OK
+        listener.ask("SUBSCRIBE", "__keyevent@0__:incrby")
+        assert pipeline(wire, [*commands, ["INCR", "last"]]) == [1] * 71
+        assert [listener.read()[2] for _ in range(71)] == [*keys, b"last"]
+        assert metric(node, "requests_grouped_total") > 35
+    finally:
+        node.kill()
+
+
 def test_pipeline_that_needs_several_jobs_keeps_its_order(cluster, numbers):
     values = [bytes([letter]) * 300_000 for letter in b"abcdef"]
     commands = [words for value in values for words in (["SET", "jobs", value, "EX", 100], ["GET", "jobs"])]

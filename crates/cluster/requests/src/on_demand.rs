@@ -23,7 +23,7 @@ use crate::requests::Requests;
 use crate::target::Target;
 
 /// The time of the first attempt. A transaction that needs more begins again on a thread without other tasks.
-const MOMENT: Duration = Duration::from_millis(5);
+pub(crate) const MOMENT: Duration = Duration::from_millis(5);
 /// The longest run. Other requests on the partition wait for two seconds at most.
 const RUN_MAX: Duration = Duration::from_secs(1);
 

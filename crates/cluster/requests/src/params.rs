@@ -31,6 +31,8 @@ pub(crate) struct RequestParams {
     /// Whether any replica may coordinate the request, and not only the first healthy one.
     pub(crate) is_free: bool,
     pub(crate) origin: Origin,
+    /// Whether the batch has only requests of one caller for the only copy, and each timeout begins when the previous request ends.
+    pub(crate) is_sequence: bool,
 }
 
 /// The sender of a request.
@@ -68,7 +70,8 @@ impl RequestParams {
             && self.is_transaction == other.is_transaction
             && self.stays_here == other.stays_here
             && self.is_free == other.is_free
-            && self.deadline.0.abs_diff(other.deadline.0) <= DEADLINE_SPREAD_US
+            && self.is_sequence == other.is_sequence
+            && (self.is_sequence || self.deadline.0.abs_diff(other.deadline.0) <= DEADLINE_SPREAD_US)
     }
 
     /// The time for a coordinator on another node. It knows the outcome best, so it must give up before this node does.

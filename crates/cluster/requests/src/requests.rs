@@ -149,6 +149,7 @@ impl Requests {
             stays_here,
             is_free: stays_here || is_read,
             origin: Origin::Client,
+            is_sequence: false,
         }
     }
 

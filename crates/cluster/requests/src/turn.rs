@@ -156,6 +156,12 @@ where
     enter(requests, committers, service, address, Cow::Owned(request), None, ToMailbox { mailbox, convert })
 }
 
+/// Announces writes that may each run for long, such as scripts. Until the turn runs, those on the only copy share their batches with
+/// no other caller, and none uses up the timeouts of the later ones. The owner must run the turn before any other kind of request.
+pub fn begin_sequence<T>(turn: &mut Turn<T>) {
+    turn.batch.committers.quorum.begin_sequence(&turn.batch.requests);
+}
+
 /// As [`Transaction::run`], but the transaction may wait until the turn runs, and has its place among the other requests.
 pub fn add_to_turn<T>(turn: &mut Turn<T>, transaction: Transaction) {
     transaction.add_to(&mut turn.batch.committers);

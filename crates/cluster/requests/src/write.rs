@@ -13,13 +13,14 @@ use slipring_model::{BucketSpec, Error, ErrorKind, Mutant, limits};
 use slipring_replica::{Executed, Refusal, Writer, is_damage, transaction};
 use slipring_replication::{Quorums, WriteCoordinator};
 use slipring_service::Access;
+use slipring_tasks::block_in_place;
 use slipring_wire::{Packed, Packer};
 
 use crate::batch::Batch;
 use crate::execution::Demands;
 use crate::in_flight::{Nodes, Overwrite, Row, WriteEntry, WrittenCell, WrittenCells};
 use crate::local_node::arrival::Arrival;
-use crate::on_demand::TimeSlice;
+use crate::on_demand::{MOMENT, TimeSlice};
 use crate::operation::Operation;
 use crate::operation::transaction::QuorumTransaction;
 use crate::params::RequestParams;
@@ -126,7 +127,23 @@ impl Requests {
             self.replicate(target, batch, WrittenCells::Many { cells, rows, waits_for_sync }, quorums);
         }
         // These may run for long, so the other writes are answered or sent first.
-        for mut own in postponed {
+        if params.is_sequence && !postponed.is_empty() {
+            block_in_place(|| self.write_singly(target, params, postponed));
+        } else {
+            self.write_singly(target, params, postponed);
+        }
+    }
+
+    /// Runs the transactions that have left a batch, in order.
+    fn write_singly(self: &Arc<Self>, target: Target<'_>, mut params: RequestParams, batches: Vec<Batch>) {
+        for mut own in batches {
+            // A stall of the node outlasts a timeout. The deadline then stays, so no write that has waited through it begins.
+            let now = self.local.now();
+            if params.is_sequence && now < params.deadline {
+                params.deadline = now.after(params.deadline.since(params.began));
+                params.began = now;
+                own.params = params;
+            }
             if !self.try_on_only_copy(target.at(own.position()), &params, own.only()) {
                 self.submit(own, &[], None);
             }
@@ -174,6 +191,8 @@ impl Requests {
                 pack,
             );
             has_postponed = is_alone && params.is_transaction && matches!(executed, Err(Refusal::Stale));
+            // Many scripts that each fit their time slice would together keep the partitions locked for too long.
+            has_postponed |= params.is_sequence && self.local.now().since(arrival.now) >= MOMENT;
             executed.map(Some)
         });
         (results, rows, cells.finish())

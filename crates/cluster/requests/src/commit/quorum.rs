@@ -38,11 +38,20 @@ pub(crate) struct QuorumCommitter {
     is_batching: bool,
     /// The type of the previous request, if that was a write to the only copy on disk.
     previous_write: Option<TypeId>,
+    /// See [`begin_sequence`](crate::begin_sequence).
+    is_sequence: bool,
 }
 
 impl QuorumCommitter {
     pub(super) fn batching() -> Self {
         Self { is_batching: true, ..Self::default() }
+    }
+
+    pub(crate) fn begin_sequence(&mut self, requests: &Arc<Requests>) {
+        if !self.is_sequence {
+            self.start(requests);
+            self.is_sequence = true;
+        }
     }
 
     /// Whether a batch saves anything. For the only copy it can save only writes to the disk.
@@ -63,7 +72,10 @@ impl QuorumCommitter {
         let Admitted { requests, target, options, .. } = admitted;
         let [shared_reads, shared_writes] = requests.shared_batches.here();
         let is_only_copy = target.place.alone().is_some();
-        let may_join = (!is_only_copy || self.previous_write.is_some() || shared_writes.try_next())
+        let may_join = (!is_only_copy
+            || self.previous_write.is_some()
+            || params.is_sequence
+            || shared_writes.try_next())
             && can_share(target, &params)
             && options.deadline.is_none_or(|timeout| timeout >= TIMEOUT_MIN)
             && slipring_traces::current().is_none();
@@ -76,16 +88,11 @@ impl QuorumCommitter {
             self.start_earlier(requests);
         }
         let batches = self.batches_for(&params);
-        if batches.len() == 0 {
+        if batches.len() == 0 && !params.is_sequence {
             if params.is_read { shared_reads } else { shared_writes }.lend(batches);
         }
-        let most = if is_only_copy && params.is_transaction {
-            LOCAL_TRANSACTIONS_MAX
-        } else {
-            limits::TURN_REQUESTS_MAX
-        };
         // Writes can wait for the disk. So the reads start as well, because some may be those of other callers.
-        if batches.len() >= most {
+        if batches.len() >= limits::TURN_REQUESTS_MAX {
             self.start_earlier(requests);
         }
         start::join(requests, self.batches_for(&params), target, params, kind)
@@ -101,6 +108,7 @@ impl QuorumCommitter {
     #[inline(always)]
     pub(crate) fn start(&mut self, requests: &Arc<Requests>) {
         self.previous_write = None;
+        self.is_sequence = false;
         self.start_earlier(requests);
     }
 
@@ -120,6 +128,7 @@ impl QuorumCommitter {
         let mut queues = self.batches.iter_mut().zip(requests.shared_batches.here());
         // A caller with reads and writes would have to lead two shared batches.
         if let Some((batches, shared)) = queues.find(|(batches, _)| count == 1 && batches.len() > 0)
+            && !self.is_sequence
             && shared.offer(batches) == Duty::Lead
         {
             let guard = StartOnDrop(requests, shared);
@@ -147,13 +156,20 @@ impl QuorumCommitter {
         access: Access,
     ) {
         let Admitted { requests, target, options, began } = admitted;
-        let params =
+        let mut params =
             requests.params(target.bucket.bucket.id, access, options, began).for_transaction(&transaction);
+        let is_only_copy = target.place.alone().is_some();
+        params.is_sequence = self.is_sequence && is_only_copy;
         transaction._waiting = Some(requests.accept(requests.can_answer_now(target, params.access)));
         if !self.gains_from_batch(target, !params.is_read) || !transaction.fits_batch() {
             self.start(requests);
         } else if let Some(list) = self.join(admitted, params, Kind::of::<QuorumTransaction>()) {
-            return list.push(|| transaction);
+            list.push(|| transaction);
+            // A full batch starts at once, so that it takes no time from the timeout of the next request.
+            if is_only_copy && self.batches_for(&params).len() >= LOCAL_TRANSACTIONS_MAX {
+                self.start_earlier(requests);
+            }
+            return;
         }
         self.start_earlier(requests);
         requests.start_transaction(target, params, transaction);

@@ -9,7 +9,7 @@ use std::mem::take;
 
 use bytes::Bytes;
 use slipring_model::{Error, ErrorKind};
-use slipring_node::{Address, Mailbox, RequestDelivery as Delivery, submit_to_turn};
+use slipring_node::{Address, Mailbox, RequestDelivery as Delivery, begin_sequence, submit_to_turn};
 
 use super::Session;
 use super::route::KeyGroup;
@@ -30,6 +30,13 @@ const BATCHES_KEPT: usize = 32;
 /// The index of a batch in its pipeline.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct BatchId(u32);
+
+/// The request that follows a batch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Next {
+    WritingScript,
+    Other,
+}
 
 /// The batches of one pipeline.
 #[derive(Default)]
@@ -156,7 +163,8 @@ impl Session {
             batch.requests.push(request);
             return id;
         }
-        self.submit_open(|batch| !batch.is_for_shard || batch.group == group);
+        let next = if is_script(&request) && !request.is_read { Next::WritingScript } else { Next::Other };
+        self.submit_open(next, |batch| !batch.is_for_shard || batch.group == group);
         let id = BatchId(self.pipeline.batches.all.len() as u32);
         let is_for_shard = self.bucket_kind().shards.is_some();
         self.pipeline.batches.open.push(id);
@@ -179,38 +187,44 @@ impl Session {
 
     /// Submits all open batches.
     pub(super) fn submit_batches(&mut self) {
-        self.submit_open(|_| true);
+        self.submit_open(Next::Other, |_| true);
     }
 
     /// Submits the batches that must precede a request to a service. The route has found the others to be independent of it.
     #[inline(always)]
     pub(super) fn submit_earlier_batches(&mut self) {
         if self.pipeline.batches.has_open() {
-            self.submit_open(
-                |batch| if batch.is_for_shard { !batch.may_run_in_parts() } else { !batch.is_hot },
-            );
+            self.submit_open(Next::Other, |batch| {
+                if batch.is_for_shard { !batch.may_run_in_parts() } else { !batch.is_hot }
+            });
         }
     }
 
-    fn submit_open(&mut self, is_due: impl Fn(&Batch) -> bool) {
+    fn submit_open(&mut self, next: Next, is_due: impl Fn(&Batch) -> bool) {
         let mut at = 0;
         while let Some(&id) = self.pipeline.batches.open.get(at) {
             if is_due(self.pipeline.batches.get(id)) {
                 self.pipeline.batches.open.remove(at);
-                self.submit_batch(id);
+                self.submit_batch(id, next);
             } else {
                 at += 1;
             }
         }
     }
 
-    fn submit_batch(&mut self, id: BatchId) {
+    fn submit_batch(&mut self, id: BatchId, next: Next) {
         let pipeline = &mut self.pipeline;
         let batch = pipeline.batches.all.get_mut(id.0 as usize).expect("the batch was open");
         pipeline.in_flight.has_submitted = true;
         pipeline.in_flight.is_sealed |= batch.is_for_shard && batch.may_run_in_parts();
         let requests = batch.next_attempt();
-        let has_script = requests.iter().any(|request| matches!(request.task, Task::Script(_)));
+        // The only copy runs its requests one after another, so its scripts would use up the timeouts of other requests.
+        let delays_others = !batch.is_for_shard
+            && requests.iter().any(is_script)
+            && !self.node.gains_from_batch(self.bucket, &batch.key);
+        if delays_others && next == Next::WritingScript {
+            begin_sequence(&mut pipeline.turn);
+        }
         let answer = match self.staleness.check_requests(&self.node, &requests) {
             Ok(()) => {
                 let arrival = &pipeline.turn.arrival();
@@ -223,16 +237,20 @@ impl Session {
             Err(error) => Delivery::Ready(Err(error)),
         };
         batch.answer = Some(answer);
-        // The only copy runs its requests one after another. If a script waited for later ones to join it, it would use up
-        // their timeouts.
-        if has_script && !batch.is_for_shard && !self.node.gains_from_batch(self.bucket, &batch.key) {
+        if delays_others && next == Next::Other {
             pipeline.turn.run();
         }
     }
 
     /// The response to the oldest command of a batch, if it has arrived.
     pub(super) fn try_next_of_batch(&mut self, id: BatchId) -> Option<Result<Response, Error>> {
-        let batch = self.pipeline.batches.get(id);
+        let Batches { all, mailbox, .. } = &mut self.pipeline.batches;
+        let batch = all.get_mut(id.0 as usize)?;
+        if let Some(Delivery::Posted(ticket)) = &mut batch.answer {
+            let result = mailbox.try_take(ticket)?;
+            batch.answer = None;
+            self.pipeline.value_bytes += batch.receive(result);
+        }
         if let Some(response) = batch.responses.next() {
             self.pipeline.release(response.bytes());
             return Some(Ok(response));
@@ -262,6 +280,10 @@ impl Session {
             }
         }
     }
+}
+
+fn is_script(request: &Request) -> bool {
+    matches!(request.task, Task::Script(_))
 }
 
 /// Whether the failure of a batch holds for each of its commands: they may have run, or the bucket does not answer.

@@ -1,7 +1,7 @@
 //! Events of keys as messages, on the channels that Redis uses for them.
 
 use bytes::Bytes;
-use slipring_model::{BucketId, KeyEvents};
+use slipring_model::KeyEvents;
 use slipring_requests::EventSink;
 use slipring_service::KeyEvent;
 use slipring_wire::{Publish, Topic, TopicKind};
@@ -10,19 +10,14 @@ use crate::channels::{Channels, Receivers};
 use crate::peers;
 
 impl EventSink for Channels {
-    fn happened(
-        &self,
-        selected: KeyEvents,
-        BucketId(bucket): BucketId,
-        KeyEvent { key, class, name }: &KeyEvent,
-    ) {
+    fn happened(&self, selected: KeyEvents, database: u32, KeyEvent { key, class, name }: &KeyEvent) {
         if !selected.has(*class) {
             return;
         }
         let name = Bytes::from_static(name.as_bytes());
         let forms = [(selected.by_key(), "space", key, &name), (selected.by_event(), "event", &name, key)];
         for (_, form, channel, message) in forms.into_iter().filter(|(is_selected, ..)| *is_selected) {
-            let channel = [format!("__key{form}@{bucket}__:").as_bytes(), channel].concat();
+            let channel = [format!("__key{form}@{database}__:").as_bytes(), channel].concat();
             let topic = Topic { kind: TopicKind::Channel, name: channel.into() };
             let (mut reachable, away) = peers::reachable_and_away(&self.peering);
             self.demand.keep_wanting(&mut reachable);

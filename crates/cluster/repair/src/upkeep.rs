@@ -190,10 +190,11 @@ async fn publish(
     (class, name): (EventClass, &'static str),
 ) {
     let selected = view.layout.key_events();
+    let database = view.layout.databases().number_of(bucket.bucket.id);
     for piece in names.chunks(EVENTS_AT_ONCE) {
         for header in piece.iter().filter(|header| is_first_up(local, view, bucket.bucket.id, header)) {
             let key = Bytes::copy_from_slice(&record_name::key_of(header));
-            local.events.happened(selected, bucket.bucket.id, &KeyEvent { key, class, name });
+            local.events.happened(selected, database, &KeyEvent { key, class, name });
         }
         if piece.len() == EVENTS_AT_ONCE {
             tokio::time::sleep(EVENTS_PAUSE).await;

@@ -120,8 +120,12 @@ impl Requests {
         if events.is_empty() {
             return;
         }
-        let selected = self.local.routing.load().layout.key_events();
-        events.iter().for_each(|(bucket, event)| self.local.events.happened(selected, *bucket, event));
+        let view = self.local.routing.load();
+        let layout = &view.layout;
+        // The number of a deleted bucket is forgotten, and its id may be the number of another.
+        for (bucket, event) in events.iter().filter(|(bucket, _)| view.bucket(*bucket).is_some()) {
+            self.local.events.happened(layout.key_events(), layout.databases().number_of(*bucket), event);
+        }
     }
 
     /// The parameters of a request. Its time limit counts from `began`.

@@ -9,7 +9,7 @@ use slipring_service::{Cells, KeyEvent, Service};
 /// Publishes events to the clients of the cluster.
 pub trait EventSink: Send + Sync {
     /// Publishes an event if it is among the selected ones, without waiting. Nothing is stored.
-    fn happened(&self, selected: KeyEvents, bucket: BucketId, event: &KeyEvent);
+    fn happened(&self, selected: KeyEvents, database: u32, event: &KeyEvent);
 }
 
 /// Events with their buckets.

@@ -223,13 +223,14 @@ impl Leading {
     /// Publishes the events of the keys and fields that the applied entry has removed.
     pub(super) fn publish_expired(&mut self, ctx: &ReplicaContext<'_>) {
         let selected = ctx.view.layout.key_events();
+        let database = ctx.view.layout.databases().number_of(ctx.bucket.id);
         for name in self.expired.drain(..).filter(|_| selected.has(EventClass::Expired)) {
             let key = Bytes::copy_from_slice(&record_name::key_of(&name));
             let event = KeyEvent { key, class: EventClass::Expired, name: "expired" };
-            ctx.local.events.happened(selected, ctx.bucket.id, &event);
+            ctx.local.events.happened(selected, database, &event);
         }
         for event in self.events.drain(..).filter(|event| selected.has(event.class)) {
-            ctx.local.events.happened(selected, ctx.bucket.id, &event);
+            ctx.local.events.happened(selected, database, &event);
         }
     }
 }

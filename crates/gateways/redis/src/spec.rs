@@ -37,7 +37,7 @@ pub(crate) enum CommandGroup {
 impl CommandGroup {
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Self::Strings => "string",
+            Self::Strings | Self::Typed(Group::String) => "string",
             Self::Bitmaps => "bitmap",
             Self::Generic => "generic",
             Self::Connection => "connection",

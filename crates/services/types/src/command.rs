@@ -30,6 +30,7 @@ pub struct Command {
 #[expect(missing_docs, reason = "the names say it")]
 pub enum Group {
     Generic,
+    String,
     Hash,
     List,
     Set,

@@ -2,6 +2,7 @@
 
 mod dump;
 mod field_expiry;
+mod field_updates;
 mod geo;
 mod geo_search;
 mod hashes;
@@ -20,6 +21,7 @@ mod sorted_algebra;
 mod sorted_pops;
 mod sorted_ranges;
 mod sorted_sets;
+mod stream_deletion;
 mod stream_groups;
 mod stream_info;
 mod stream_pending;
@@ -41,8 +43,10 @@ use strings::KvCommand;
 /// The commands for collections, with their groups.
 pub static COMMANDS: &[(Group, &[Command])] = &[
     (Group::Generic, sort::COMMANDS),
+    (Group::String, strings::COMMANDS),
     (Group::Hash, hashes::COMMANDS),
     (Group::Hash, field_expiry::COMMANDS),
+    (Group::Hash, field_updates::COMMANDS),
     (Group::List, lists::COMMANDS),
     (Group::List, list_pops::COMMANDS),
     (Group::Set, sets::COMMANDS),
@@ -55,6 +59,7 @@ pub static COMMANDS: &[(Group, &[Command])] = &[
     (Group::Stream, stream_reads::COMMANDS),
     (Group::Stream, stream_groups::COMMANDS),
     (Group::Stream, stream_pending::COMMANDS),
+    (Group::Stream, stream_deletion::COMMANDS),
     (Group::Stream, stream_info::COMMANDS),
     (Group::Geo, geo::COMMANDS),
     (Group::Geo, geo_search::COMMANDS),

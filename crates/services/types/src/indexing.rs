@@ -77,6 +77,10 @@ pub(crate) fn add_key_uses(command: &Command, words: &[Bytes], uses: &mut Vec<Ke
     let rest = words.get(2..).unwrap_or_default();
     let each = |kind, step| rest.iter().step_by(step).map(|member| subkey(kind, member)).collect::<Vec<_>>();
     let each_last = |kind, step| rest.iter().rev().step_by(step).map(|member| subkey(kind, member)).collect();
+    let after_fields = |step| {
+        let names = rest.iter().skip_while(|word| !word.eq_ignore_ascii_case(b"fields")).skip(2);
+        names.step_by(step).map(|name| subkey(Kind::Hash, name)).collect()
+    };
     // An option that is taken for a member costs only a read.
     let members = |at: usize, flags| match (command.name, at) {
         ("hget" | "hmget" | "hexists" | "hstrlen", _)
@@ -87,6 +91,8 @@ pub(crate) fn add_key_uses(command: &Command, words: &[Bytes], uses: &mut Vec<Ke
         ("hdel" | "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat", _) => {
             Members::Removed(each(Kind::Hash, 1))
         }
+        ("hgetdel" | "hgetex", _) => Members::Removed(after_fields(1)),
+        ("hsetex", _) => Members::Removed(after_fields(2)),
         ("sadd" | "sismember" | "smismember", _) => Members::Named(each(Kind::Set, 1)),
         ("srem", _) => Members::Removed(each(Kind::Set, 1)),
         ("smove", 1) => Members::Removed(each_last(Kind::Set, 2)),
@@ -97,7 +103,7 @@ pub(crate) fn add_key_uses(command: &Command, words: &[Bytes], uses: &mut Vec<Ke
         ("zadd" | "zincrby", _) => Members::Named(each_last(Kind::SortedSet, 2)),
         ("geoadd", _) => Members::Named(each_last(Kind::SortedSet, 3)),
         ("zrem", _) => Members::Removed(each(Kind::SortedSet, 1)),
-        ("pfadd" | "pfcount" | "pfmerge", _) => Members::Named(Vec::new()),
+        ("delifeq" | "pfadd" | "pfcount" | "pfmerge", _) => Members::Named(Vec::new()),
         _ if flags & OW != 0 => Members::Replaced,
         _ => Members::All,
     };

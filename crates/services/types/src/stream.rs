@@ -57,6 +57,15 @@ impl<'k> Stream<'k> {
         self.entries.splice(&mut self.pages, self.entries.len()..self.entries.len(), &[(&id.key(), &value)])
     }
 
+    /// Deletes an entry. Returns whether it existed.
+    pub(crate) fn remove(&mut self, id: Id) -> Result<bool, Error> {
+        let has_existed = self.entries.remove(&mut self.pages, &id.key())?.is_some();
+        if has_existed {
+            self.max_deleted_id = self.max_deleted_id.max(id);
+        }
+        Ok(has_existed)
+    }
+
     /// The ranks of the entries from one id to another, both included.
     pub(crate) fn between(&self, first: Id, last: Id) -> Result<Range<usize>, Error> {
         let start = self.entries.rank(&self.pages, &first.key())?;

@@ -65,6 +65,7 @@ const TYPES: [(&str, &[&str]); 5] = [
             "milliseconds",
             "limit",
             "numfields",
+            "numids",
             "numkeys",
             "numreplicas",
             "offset",

@@ -76,23 +76,29 @@ const TIME_MS_MAX: u64 = (1 << 46) - 1;
 /// The replies for a field that is absent, and for one without an expiry.
 const ABSENT: i64 = -2;
 const LASTING: i64 = -1;
-const NOT_POSITIVE: &str = "ERR Number of fields must be a positive integer";
+pub(super) const NOT_POSITIVE: &str = "ERR Number of fields must be a positive integer";
 
 /// The fields after the word `FIELDS` at an index.
-fn names<'c>(call: &Call<'c>, at: usize, not_positive: &'static str) -> Done<&'c [Bytes]> {
+pub(super) fn names<'c>(call: &Call<'c>, at: usize, not_positive: &'static str) -> Done<&'c [Bytes]> {
     ensure(call.is(at, "fields"), "ERR Mandatory argument FIELDS is missing or not at the right position")?;
     let (count, names) = (call.count(at + 1, 1, not_positive)?, call.rest(at + 2));
     ensure(count == names.len(), "ERR The `numfields` parameter must match the number of arguments")
         .map(|()| names)
 }
 
-fn expire(call: &mut Call<'_>, unit_ms: u64, is_relative: bool) -> Done {
-    let (mut hash, now_ms) = (open(call)?, call.now_ms());
-    let time = u64::try_from(call.integer(2)?).map_err(|_| "ERR invalid expire time, must be >= 0")?;
-    let at = time.saturating_mul(unit_ms).saturating_add(if is_relative { now_ms } else { 0 });
+/// The expiry that the word at an index names, in Unix milliseconds.
+pub(super) fn deadline(call: &Call<'_>, index: usize, unit_ms: u64, is_relative: bool) -> Done<u64> {
+    let time = u64::try_from(call.integer(index)?).map_err(|_| "ERR invalid expire time, must be >= 0")?;
+    let at = time.saturating_mul(unit_ms).saturating_add(if is_relative { call.now_ms() } else { 0 });
     if at > TIME_MS_MAX {
         return Err(format!("ERR invalid expire time in '{}' command", call.name()).into());
     }
+    Ok(at)
+}
+
+fn expire(call: &mut Call<'_>, unit_ms: u64, is_relative: bool) -> Done {
+    let (mut hash, now_ms) = (open(call)?, call.now_ms());
+    let at = deadline(call, 2, unit_ms, is_relative)?;
     let condition = call.option(3);
     let has_condition = matches!(condition.as_str(), "nx" | "xx" | "gt" | "lt");
     let names =

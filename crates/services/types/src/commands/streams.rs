@@ -228,10 +228,7 @@ fn trim_command(call: &mut Call<'_>) -> Done {
 fn delete(call: &mut Call<'_>) -> Done {
     let (mut stream, mut count) = (open(call)?, 0);
     for word in call.rest(if stream.pages.exists { 2 } else { call.len() }) {
-        let id = Id::parse(word)?;
-        if stream.entries.remove(&mut stream.pages, &id.key())?.is_some() {
-            (count, stream.max_deleted_id) = (count + 1, stream.max_deleted_id.max(id));
-        }
+        count += usize::from(stream.remove(Id::parse(word)?)?);
     }
     call.out.count(count);
     if count > 0 { Ok(stream.save("xdel")?) } else { Ok(()) }

@@ -3,15 +3,26 @@
 //! That service parses them, executes them, and words their replies and events.
 
 use bytes::Bytes;
-use slipring_kv::{KV, Kv, Request};
+use slipring_kv::{KV, Kv, Request, WRONG_TYPE};
+use slipring_model::EventClass;
 use slipring_service::keyspace::{KeyUse, Members};
 use slipring_service::redis_flags::*;
-use slipring_service::{Footprint, Lookup, RedisCall, RedisCommand, RedisReply, RedisRequest, Service};
+use slipring_service::{Footprint, Kind, Lookup, RedisCall, RedisCommand, RedisReply, RedisRequest, Service};
 
 use super::keys::{self, Describe};
 use super::open_key::OpenKey;
 use crate::call::{Call, Effects};
-use crate::fault::{Done, SYNTAX};
+use crate::command::{Command, command};
+use crate::fault::{Done, SYNTAX, ensure};
+
+/// The key-value service has no request for these, and programs match on its list of requests.
+pub(super) const COMMANDS: &[Command] = &[command(
+    "delifeq",
+    "key value",
+    WRITE | RM | DELETE | FAST,
+    delete_if_equal,
+    ("9.0.0", "Deletes a string if it has this value. Returns 1 if it had."),
+)];
 
 const COPIES: Flags = REPLACES_OTHER | INSERTS_OTHER;
 
@@ -165,6 +176,19 @@ impl KvCommand {
         }
         Ok(reply)
     }
+}
+
+fn delete_if_equal(call: &mut Call<'_>) -> Done {
+    let key = call.word(1);
+    let header = call.keys.get_whole(key)?;
+    ensure(header.as_ref().is_none_or(|header| header.kind == Kind::String), WRONG_TYPE)?;
+    let is_equal = header.is_some_and(|header| header.value == call.word(2));
+    if is_equal {
+        call.keys.remove(key)?;
+        call.keys.note(key, EventClass::Generic, "del");
+    }
+    call.out.count(is_equal.into());
+    Ok(())
 }
 
 /// Writes pairs of keys and values if none of the keys exists.

@@ -195,7 +195,17 @@ fn run(
     let channels = Arc::new(Channels::new(Arc::clone(&peering), timeouts.request));
     let events = Arc::clone(&channels) as Arc<dyn EventSink>;
     let traces = Traces::new(Arc::clone(&peering), &mut registry);
-    let local = LocalNode { me, peering, stores, routing, timeouts, events, traces };
+    let local = LocalNode {
+        me,
+        peering,
+        stores,
+        routing,
+        timeouts,
+        events,
+        traces,
+        expired_keys: Default::default(),
+    };
+    registry.register("expired_keys", "Values dropped because they had expired", local.expired_keys.clone());
     let shards = Shards::new(&local, log_entries, &mut registry)?;
     let repair =
         Arc::new(Repair::new(&local, Arc::clone(&shards), Arc::clone(&held), leaf_records, &mut registry)?);

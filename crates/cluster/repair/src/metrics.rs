@@ -19,7 +19,6 @@ pub(crate) struct RepairMetrics {
     pub(crate) exchanged: Counter,
     pub(crate) exchanges: Counter,
     pub(crate) exchange_reads: Counter,
-    pub(crate) expired: Counter,
     pub(crate) tombstones_waiting: Gauge,
     pub(crate) purged: Counter,
     pub(crate) purge_rounds: Counter,
@@ -72,7 +71,6 @@ impl RepairMetrics {
                 "exchange_reads",
                 "Records that this node has read in exchanges that it has begun",
             ),
-            expired: counter("expired_keys", "Values dropped because they had expired"),
             tombstones_waiting,
             purged: counter(
                 "tombstones_purged",

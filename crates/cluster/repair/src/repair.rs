@@ -120,7 +120,7 @@ impl Repair {
         tasks.run("watch of the disk", watchdog::disk(local()));
         tasks.run("watch of services", watchdog::services(local(), Arc::clone(&self.shards)));
         tasks.run("scrub", upkeep::scrub(local(), intervals.scrub));
-        let (in_sync, expired) = (Arc::clone(&self.in_sync), self.metrics.expired.clone());
+        let (in_sync, expired) = (Arc::clone(&self.in_sync), self.local.expired_keys.clone());
         let global = Arc::clone(&self.global);
         tasks.run(
             "expiry",

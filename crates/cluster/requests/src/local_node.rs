@@ -6,6 +6,7 @@ pub(crate) mod routing;
 use std::sync::Arc;
 use std::time::Duration;
 
+use prometheus_client::metrics::counter::Counter;
 use slipring_model::bucket::OnFull;
 use slipring_model::{Actor, BucketSpec, Bug, Error, ErrorKind, Moment, Mutant, NodeId, Room};
 use slipring_peering::Peering;
@@ -50,6 +51,8 @@ pub struct LocalNode {
     pub events: Arc<dyn EventSink>,
     /// The recorder of traces.
     pub traces: Traces,
+    /// The expired keys that this node has dropped: as a replica of a quorum bucket, or as the leader of a shard.
+    pub expired_keys: Counter,
 }
 
 impl LocalNode {

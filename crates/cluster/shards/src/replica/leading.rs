@@ -224,6 +224,7 @@ impl Leading {
     pub(super) fn publish_expired(&mut self, ctx: &ReplicaContext<'_>) {
         let selected = ctx.view.layout.key_events();
         let database = ctx.view.layout.databases().number_of(ctx.bucket.id);
+        ctx.local.expired_keys.inc_by(self.expired.len() as u64);
         for name in self.expired.drain(..).filter(|_| selected.has(EventClass::Expired)) {
             let key = Bytes::copy_from_slice(&record_name::key_of(&name));
             let event = KeyEvent { key, class: EventClass::Expired, name: "expired" };

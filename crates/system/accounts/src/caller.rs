@@ -10,6 +10,7 @@ use std::sync::{Arc, LazyLock};
 use slipring_model::{BucketId, Error, ErrorKind};
 
 use crate::rights::{Command, Demand, Denied, KeyUse, Right};
+use crate::selector::Selector;
 use crate::tokens::Token;
 use crate::users::User;
 
@@ -150,6 +151,12 @@ impl Caller {
     #[must_use]
     pub fn sees(&self, bucket: BucketId, key: &[u8]) -> bool {
         self.token().is_none_or(|token| token.limits.sees(bucket, key)) && self.user.sees(bucket, key)
+    }
+
+    /// Whether the user may receive the events of a key. For a user without any key, only its channels count.
+    #[must_use]
+    pub fn sees_events(&self, bucket: BucketId, key: &[u8]) -> bool {
+        self.sees(bucket, key) || !self.user.selectors().any(Selector::has_keys)
     }
 
     /// Whether the user may see all keys that begin like this.

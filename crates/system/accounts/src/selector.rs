@@ -77,6 +77,10 @@ impl Selector {
         has_keys && may(Right::Write) || [Right::Clear, Right::Manage, Right::Govern].into_iter().any(may)
     }
 
+    pub(crate) fn has_keys(&self) -> bool {
+        !self.keys.is_empty()
+    }
+
     fn has_all_keys(&self) -> bool {
         self.keys.iter().any(|rule| rule.glob.is_any() && rule.allows == KeyUse::BOTH)
     }

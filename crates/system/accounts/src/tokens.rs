@@ -194,7 +194,9 @@ impl Limits {
             return Ok(());
         }
         // A token for some keys is for these alone.
-        if is_in("admin") || is_in("dangerous") || !demand.channels.is_empty() {
+        // Functions run for all clients of their bucket.
+        let changes_functions = is_in("scripting") && is_in("write") && !self.prefix.is_empty();
+        if is_in("admin") || is_in("dangerous") || changes_functions || !demand.channels.is_empty() {
             return Err(Denied::Command);
         }
         if self.bucket.is_some() && demand.bucket.is_some() && demand.bucket != self.bucket_id {

@@ -140,11 +140,24 @@ impl Permissions {
                 "+cluster|slots",
                 "+cluster|shards",
                 "+cluster|nodes",
+                "+function|list",
             ],
             false => &["+@all", "-@admin", "-@dangerous"],
         };
         let buckets = self.bucket.iter().map(|name| format!("bucket={name}"));
-        let commands = commands.iter().map(|rule| (*rule).to_owned());
+        // Functions and cached scripts serve all users of a bucket.
+        let shared: &[&str] = match self.read_only || self.prefix.is_empty() {
+            true => &[],
+            false => &[
+                "-function|load",
+                "-function|restore",
+                "-function|delete",
+                "-function|flush",
+                "-script|flush",
+            ],
+        };
+        // Redis counts INFO as dangerous, but many libraries begin with it.
+        let commands = commands.iter().chain(&["+info"]).chain(shared).map(|rule| (*rule).to_owned());
         keys.into_iter().chain(["allchannels".to_owned()]).chain(buckets).chain(commands).collect()
     }
 }

@@ -67,7 +67,7 @@ fn seal(mut writer: Writer, version: u16) -> Vec<u8> {
 }
 
 /// The content of a payload, after a check of its version and its checksum.
-fn unseal(payload: &[u8]) -> Result<(&[u8], Dialect), Invalid> {
+pub(super) fn unseal(payload: &[u8]) -> Result<(&[u8], Dialect), Invalid> {
     let (checked, checksum) = payload.split_last_chunk().ok_or(Invalid::Checksum)?;
     let (content, version) = checked.split_last_chunk().ok_or(Invalid::Checksum)?;
     let dialect = match u16::from_le_bytes(*version) {

@@ -5,7 +5,7 @@
 use std::io::{self, Read, Seek, Write};
 
 use super::code;
-use super::payload::{dump, restore};
+use super::payload::{dump, restore, unseal};
 use super::record::Piece;
 use super::source::{CHECKSUM, Checksum};
 use super::value::Value;
@@ -56,13 +56,36 @@ impl<W: Write, S: Read + Write + Seek> FileWriter<W, S> {
             self.spooled.push(payload.len());
             return self.spool.write_all(&payload);
         }
-        self.head(piece);
+        self.begin_key(piece.database, &piece.key, piece.expires_at, self.outline.kind(&piece.value));
+        write_value::head(&mut self.writer, &self.outline, &piece.value);
         if !self.spooled.is_empty() {
             self.empty_spool()?;
         }
         self.body(&piece.value)?;
         write_value::tail(&mut self.writer, &self.outline, &piece.value);
         self.pass_on()
+    }
+
+    /// Adds a whole key from its payload, which [`dump`] has made.
+    pub fn dumped(
+        &mut self,
+        database: u32,
+        key: &[u8],
+        expires_at: Option<u64>,
+        payload: &[u8],
+    ) -> io::Result<()> {
+        let Ok(([kind, value @ ..], _)) = unseal(payload) else {
+            return Err(io::Error::other("the payload of a key is invalid"));
+        };
+        self.begin_key(database, key, expires_at, *kind);
+        self.pass_on()?;
+        self.checksum.update(value);
+        self.output.write_all(value)
+    }
+
+    /// The output so far.
+    pub fn output(&mut self) -> &mut W {
+        &mut self.output
     }
 
     /// Ends the file, and returns its output.
@@ -73,19 +96,18 @@ impl<W: Write, S: Read + Write + Seek> FileWriter<W, S> {
         Ok(self.output)
     }
 
-    fn head(&mut self, piece: &Piece) {
+    fn begin_key(&mut self, database: u32, key: &[u8], expires_at: Option<u64>, kind: u8) {
         let writer = &mut self.writer;
-        if self.database.replace(piece.database) != Some(piece.database) {
+        if self.database.replace(database) != Some(database) {
             writer.raw(&[code::DATABASE]);
-            writer.number(piece.database.into());
+            writer.number(database.into());
         }
-        if let Some(ms) = piece.expires_at {
+        if let Some(ms) = expires_at {
             writer.raw(&[code::EXPIRY_MS]);
             writer.time(ms);
         }
-        writer.raw(&[self.outline.kind(&piece.value)]);
-        writer.string(&piece.key);
-        write_value::head(writer, &self.outline, &piece.value);
+        writer.raw(&[kind]);
+        writer.string(key);
     }
 
     fn empty_spool(&mut self) -> io::Result<()> {

@@ -136,7 +136,22 @@ WITHOUT_PEER = commands("""
     CLUSTER GETKEYSINSLOT 1 1; CLUSTER HELP; CLUSTER INFO; CLUSTER KEYSLOT k; CLUSTER LINKS; CLUSTER MEET '' x
     CLUSTER MYID; CLUSTER MYSHARDID; CLUSTER NODES; CLUSTER REPLICAS x; CLUSTER REPLICATE x; CLUSTER RESET
     CLUSTER SAVECONFIG; CLUSTER SET-CONFIG-EPOCH 1; CLUSTER SETSLOT 1 STABLE; CLUSTER SHARDS; CLUSTER SLAVES x
-    CLUSTER SLOTS
+    CLUSTER SLOTS; SYNC; REPLCONF capa eof
 """)
 
-CASES = list(dict.fromkeys(EXACT + STRONG_ONLY + SAME_TYPE + WITHOUT_PEER))
+# Redis 7.4 lacks these, so each is compared with a later server.
+LATER = {
+    "redis-8.8": commands(f"""
+        HGETDEL @hash FIELDS 2 a c; HGETDEL @hash FIELDS 2 a b; HGETEX @hash FIELDS 1 a; HGETEX @hash EX {LONG} FIELDS 1 a
+        HGETEX @hash PERSIST FIELDS 2 a b; HGETEX @hash PXAT 1 FIELDS 2 a b; HSETEX @new EX {LONG} FIELDS 1 a 1
+        HSETEX @hash FXX KEEPTTL FIELDS 1 b 3; HSETEX @hash FNX FIELDS 2 c 3 a 3; HSETEX @hash EX 0 FIELDS 2 a 1 b 2
+        HSETEX @str FIELDS 1 a 1; XACKDEL @stream g ACKED IDS 2 1 2; XDELEX @stream DELREF IDS 2 1 9
+    """),
+    "valkey-9.1": commands("""
+        DELIFEQ @str hello; DELIFEQ @str other; DELIFEQ @new x; DELIFEQ @hash x; HSETEX @hash NX FIELDS 1 c 3
+        HSETEX @hash XX FIELDS 1 c 3
+    """),
+}
+STRONG_ONLY += [words for words in LATER["redis-8.8"] if "@stream" in words]
+
+CASES = list(dict.fromkeys(EXACT + LATER["redis-8.8"] + LATER["valkey-9.1"] + STRONG_ONLY + SAME_TYPE + WITHOUT_PEER))

@@ -31,6 +31,13 @@ def untagged(reply):
     return TAG.sub(b"@", reply) if isinstance(reply, bytes) else reply
 
 
+def without_fields(reply, prefixes):
+    if not isinstance(reply, list):
+        return reply
+    names = {at for at, item in enumerate(reply) if isinstance(item, bytes) and item.startswith(prefixes)}
+    return [without_fields(item, prefixes) for at, item in enumerate(reply) if not {at, at - 1} & names]
+
+
 def rounded(reply, unit):
     if isinstance(reply, list):
         return [rounded(item, unit) for item in reply]
@@ -196,6 +203,9 @@ class Server:
         else:
             read = [READS[kind][0], key, *READS[kind][1:]]
         [value] = self.admin.pipeline(read)
+        if kind == "stream":
+            # Redis 8.6 and later also describe idempotent producers and released entries.
+            value = without_fields(value, (b"idmp-", b"pids-", b"iids-", b"nacked-"))
         if kind == "hash":
             fields = [field.decode() for field in value[::2]]
             [times] = self.admin.pipeline(["HPEXPIRETIME", key, "FIELDS", len(fields), *fields])

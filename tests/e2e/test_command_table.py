@@ -10,9 +10,10 @@ from contextlib import closing
 import pytest
 
 import strong
-from command_cases import CASES, STRONG_ONLY, WITHOUT_PEER
+from command_cases import CASES, LATER, STRONG_ONLY, WITHOUT_PEER
 from command_effects import FORMS, Server
 from conftest import Cluster
+from sources import servers
 from wire import Wire
 
 # These concern the node of the client, and a script may run on another node.
@@ -32,6 +33,14 @@ def databases(cluster):
     return {"quorum": 0, "cache": 1, "strong": strong.create(cluster, "strong")}
 
 
+@pytest.fixture(scope="module")
+def peers(redis_7_4, tmp_path_factory):
+    """The cases for each real server, by its port."""
+    for start in servers(tmp_path_factory.mktemp("peers")):
+        later = {start(name).port: tuple(cases) for name, cases in LATER.items()}
+        yield later | {redis_7_4: tuple(words for words in CASES if all(words not in own for own in later.values()))}
+
+
 def test_each_row_has_a_case(cluster):
     with closing(Wire(cluster.nodes[0].redis_port)) as wire:
         rows = {name.decode() for name in wire.ask("COMMAND", "LIST")}
@@ -41,9 +50,9 @@ def test_each_row_has_a_case(cluster):
 
 
 @functools.cache
-def effects_in_redis(port, form, is_observed):
+def effects_in_redis(port, cases, form, is_observed):
     with closing(Server(port, 0, is_observed)) as server:
-        return {words: server.run(words, form) for words in CASES if words not in WITHOUT_PEER}
+        return {words: server.run(words, form) for words in cases if words not in WITHOUT_PEER}
 
 
 def rejection(words, form, kind):
@@ -60,7 +69,7 @@ def rejection(words, form, kind):
         # These never block in a script, so they need no strong bucket.
         if name.startswith("BZ"):
             return None
-    if form == "multi" and name.startswith("SLIPRING."):
+    if form == "multi" and name.startswith(("SLIPRING.", "SYNC")):
         return "not allowed inside a transaction"
     return "strong" if kind != "strong" and words in STRONG_ONLY else None
 
@@ -104,8 +113,10 @@ def differences(server, words, form, kind, in_redis):
 @pytest.mark.parametrize("kind", ["quorum", "cache", "strong"])
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize("is_observed", [True, False], ids=["observed", "plain"])
-def test_each_case_has_the_effects_of_redis(cluster, databases, redis_7_4, is_observed, form, kind):
-    in_redis = effects_in_redis(redis_7_4, form, is_observed)
+def test_each_case_has_the_effects_of_redis(cluster, databases, peers, is_observed, form, kind):
+    in_redis = {}
+    for port, cases in peers.items():
+        in_redis |= effects_in_redis(port, cases, form, is_observed)
     lines = []
     with closing(Server(cluster.nodes[0].redis_port, databases[kind], is_observed)) as server:
         for words in CASES:

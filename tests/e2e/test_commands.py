@@ -12,6 +12,8 @@ from conftest import wait_until
 
 # Only here, or with arguments that redis-server 7.0 does not have.
 NEWER = {"cl.throttle", "client|capa", "client|no-touch", "client|setinfo", "cluster|myshardid", "slipring.acks", "slipring.explain", "waitaof"}
+# test_later_commands.py compares these with the servers that have them.
+NEWER |= {"delifeq", "hgetdel", "hgetex", "hsetex", "xackdel", "xdelex"}
 # Commands of these groups follow Redis 7.4.
 TYPED = {"hash", "list", "set", "sorted-set", "stream", "geo", "hyperloglog", "scripting"}
 
@@ -163,7 +165,7 @@ def test_managing_commands_reply_as_redis_does(raw, protocol):
 
 
 # Their replies tell of the server, stop it, keep it waiting, or are refused here for a reason of our own.
-APART = {"acl|deluser", "bitop", "acl|load", "acl|save", "acl|setuser", "client|caching", "client|kill", "client|pause", "client|reply", "client|tracking",
+APART = {"sync", "replconf", "acl|deluser", "bitop", "acl|load", "acl|save", "acl|setuser", "client|caching", "client|kill", "client|pause", "client|reply", "client|tracking",
          "client|unpause", "config|resetstat", "config|rewrite", "config|set", "debug", "exec", "flushall", "lolwut", "module|load", "module|loadex",
          "module|unload", "monitor", "multi", "quit", "reset", "shutdown", "sync", "watch", "hello", "discard", "unwatch", "scan",
          # These have several replies, or change the connection. test_channels.py compares them.

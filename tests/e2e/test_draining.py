@@ -327,12 +327,14 @@ def leave_free(cluster, mib):
 
 CONSUMERS = """
     HDEL hash 1; SREM set 1; SPOP set; ZREM sorted 50; ZPOPMIN sorted; ZPOPMAX sorted; ZREMRANGEBYSCORE sorted 0 9;
-    ZREMRANGEBYRANK sorted 0 0; HEXPIRE hash 1000 FIELDS 1 2; EXPIRE hash 1000; EXPIRE string 1000; GETEX string EX 500
+    ZREMRANGEBYRANK sorted 0 0; HEXPIRE hash 1000 FIELDS 1 2; EXPIRE hash 1000; EXPIRE string 1000; GETEX string EX 500;
+    HGETDEL hash FIELDS 1 3; HGETEX hash EX 1000 FIELDS 1 4
 """
 STRONG_CONSUMERS = """
     LPOP list; RPOP list 2; BRPOP list 1; LMPOP 1 list LEFT; LTRIM list 1 -1; RPOPLPUSH list taken; BZPOPMIN sorted 1;
     XGROUP CREATE stream group 0; XREADGROUP GROUP group one COUNT 50 STREAMS stream >; XCLAIM stream group two 0 1-0;
-    XAUTOCLAIM stream group three 0 0; XACK stream group 2-0; XTRIM stream MAXLEN 90; XGROUP DESTROY stream group;
+    XAUTOCLAIM stream group three 0 0; XACK stream group 2-0; XACKDEL stream group IDS 1 3; XDELEX stream IDS 1 4;
+    XTRIM stream MAXLEN 90; XGROUP DESTROY stream group;
     RENAME list renamed; DEL renamed stream
 """
 

@@ -89,6 +89,13 @@ TEMPLATES = {
         GEORADIUS|GEORADIUS_RO geo lon lat r unit {WITH}; GEORADIUSBYMEMBER|GEORADIUSBYMEMBER_RO geo m r unit {WITH}
         GEORADIUS geo lon lat r unit STORE|STOREDIST zset; GEOSEARCH geo FROMMEMBER m BYRADIUS r unit {WITH} [ANY]
         GEOSEARCH geo FROMLONLAT lon lat BYBOX r r unit {WITH}; GEOSEARCHSTORE zset geo FROMLONLAT lon lat BYRADIUS r unit [STOREDIST]""",
+    # These need Redis 8.2, so `KINDS` leaves them out.
+    "later hash": """HGETDEL hash FIELDS 2 m m; HGETEX hash [EXAT at] [PERSIST] FIELDS 2 m m; HGETEX hash FIELDS 1 m PXAT atms
+        HSETEX hash [FNX|FXX] [EXAT at] [KEEPTTL] FIELDS 2 m m m m; HSETEX hash [PXAT atms] FIELDS 1 m m [FNX|FXX]
+        HGETALL|EXISTS hash; HPEXPIRETIME hash FIELDS 2 m m""",
+    "later stream": """XADD stream 1-*|1-*|2-*|3-* m m; XGROUP CREATE stream g 0 MKSTREAM; XREADGROUP GROUP g c COUNT 2 STREAMS stream >
+        XDELEX stream [KEEPREF|DELREF|ACKED] IDS 2 id id [ACKED]; XACKDEL stream g [KEEPREF|DELREF|ACKED] IDS 3 id id id
+        XPENDING stream g; XRANGE stream - +""",
     "hll": "PFADD hll [m] [m] [i]; PFCOUNT hll [hll]; PFMERGE hll [hll] [hll]",
     "str": """SET str|key m [NX|XX] [GET] [KEEPTTL]; GET|STRLEN|INCR|GETDEL key; APPEND|GETSET|SETNX key m; MGET key key; MSET|MSETNX str m str m
         GETRANGE key 0 n; SETBIT str n 1; BITCOUNT key; BITOP OR str str key; LCS str key; INCRBYFLOAT key d; DEL|UNLINK key; EXISTS|TOUCH key key

@@ -14,7 +14,7 @@ const DEFAULT: &str = "http";
 const SUBJECTS: &[(&str, &str)] = &[
     (
         "redis",
-        "batches blocking channels collection_events command_table commands differential entrances event_delivery \
+        "batches blocking channels collection_events command_table later_commands redis_conf redis_tools commands differential entrances event_delivery \
          key_events many_keys merging random_scripts redis_reports scan scripts server_state tracking \
          transactions turns types",
     ),
@@ -42,7 +42,7 @@ const SUBJECTS: &[(&str, &str)] = &[
     ("security", "browsers forged_gossip join_tokens logins origins reloading tls users"),
     (
         "backups",
-        "backup backup_changes backup_gaps backup_moments backup_s3 backup_credentials drill export import live_import",
+        "backup backup_changes backup_gaps backup_moments backup_s3 backup_credentials drill export import live_import cluster_import",
     ),
     (
         "blobs",

@@ -20,6 +20,8 @@ TRANSACTION = [
 REQUESTS = [
     ("POST /v1/buckets", {"name": "strong", "preset": "strong"}, 201),
     ("POST /v1/buckets", {"name": "all", "preset": "everywhere", "policy": {"on_conflict": "merge"}}, 201),
+    ("POST /v1/buckets", {"name": "old", "number": 40}, 201),
+    ("POST /v1/buckets/{old}/rename", {"name": "new"}, 200),
     ("GET /v1/buckets/{strong}", None, 200),
     ("GET /v1/buckets/{missing}", None, 404),
     ("PATCH /v1/buckets/{cache}", {"max_bytes": "64MB"}, 200),

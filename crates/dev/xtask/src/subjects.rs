@@ -16,7 +16,7 @@ const SUBJECTS: &[(&str, &str)] = &[
         "redis",
         "batches blocking channels collection_events command_table later_commands redis_conf redis_tools commands differential entrances event_delivery \
          key_events many_keys merging random_scripts redis_reports scan scripts server_state tracking \
-         transactions turns types",
+         databases transactions turns types",
     ),
     ("clients", "announced cli clients cluster_clients command_line matrix programs progress_bars views"),
     (

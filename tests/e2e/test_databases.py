@@ -1,0 +1,320 @@
+"""Database numbers: the profile for Redis, SELECT, SWAPDB, MOVE, COPY, and chosen numbers and names.
+
+Each test with `connect` also runs on Redis 7.4, which proves its expectations.
+"""
+
+import contextlib
+import json
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import strong
+from backups import backup, contents, running
+from conftest import http, slipring, wait_until
+from test_backup_moments import quiet_moment, schedule, wait_until_covered
+from wire import NO_ARRAY, NO_STRING, OK, Wire, error_of
+
+PROFILE = ("--profile", "redis")
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with running(2, *PROFILE) as cluster:
+        strong.wait_until_whole(cluster)
+        yield cluster
+
+
+@pytest.fixture
+def dial():
+    """Opens connections that end with the test."""
+    with contextlib.ExitStack() as stack:
+        yield lambda *arguments: stack.enter_context(contextlib.closing(Wire(*arguments)))
+
+
+@pytest.fixture(params=["redis", "slipring"])
+def connect(request, cluster, redis_7_4, dial):
+    """Connects to a database of an empty server, through each node in turn."""
+    ports = [redis_7_4] if request.param == "redis" else [node.redis_port for node in cluster.nodes]
+
+    def connect(database=0, protocol=2):
+        ports.reverse()
+        return dial(ports[0], database, protocol)
+
+    assert connect().ask("FLUSHALL") == OK
+    return connect
+
+
+@pytest.fixture
+def plain():
+    with running(1) as cluster:
+        yield cluster.nodes[0]
+
+
+def ask(client, lines):
+    """The replies to a pipeline, whose commands are separated by bars."""
+    for line in lines.split("|"):
+        client.send(*line.split())
+    return [client.read() for _ in lines.split("|")]
+
+
+def numbers(node):
+    return {one["name"]: one["number"] for one in json.loads(http(node, "GET", "/v1/buckets")[1])["buckets"]}
+
+
+def refused(node, line):
+    done = slipring(*line.split(), node=node, check=False)
+    assert done.returncode != 0, line
+    return done.stderr
+
+
+def test_first_uses_of_a_database_meet_in_one_bucket(connect):
+    clients = [connect(15) for _ in range(6)]
+    for client in clients:
+        client.send("RPUSH", "jobs", "a")
+    assert sorted(client.read() for client in clients) == [1, 2, 3, 4, 5, 6]
+    assert ask(connect(), "LLEN jobs|CONFIG GET databases") == [0, [b"databases", b"16"]]
+    assert b"db15:keys=1," in clients[0].ask("INFO", "keyspace")
+    assert b" db=15 " in clients[0].ask("CLIENT", "INFO")
+    assert clients[0].ask("EVAL", "redis.call('SELECT', 15) return redis.call('LLEN', 'jobs')", 0) == 6
+
+
+def test_bad_arguments_get_the_replies_of_redis(cluster, redis_7_4, dial):
+    lines = (
+        "FLUSHDB|SET a 1|SELECT 99|SWAPDB x 1|SWAPDB 99 x|SWAPDB -1 0|SWAPDB 0 99|SWAPDB 0 99999999999|SWAPDB 3 3"
+        "|SWAPDB 0|MOVE a 0|MOVE a x|MOVE a -1|MOVE a 99|MOVE none 1|MOVE a|COPY a a DB 0|COPY a b DB 99"
+        "|COPY a b DB -1|COPY a b DB 1 x|COPY a b DB x|COPY none b DB 1|COPY a b DB 1 DB 0|GET b|COPY a"
+    )
+    assert ask(dial(cluster.nodes[0].redis_port), lines) == ask(dial(redis_7_4), lines)
+    for reply in ask(dial(cluster.nodes[0].cluster_port), "SWAPDB 0 1|MOVE a 1|COPY a a DB 1"):
+        assert "not allowed in cluster mode" in error_of(reply)
+
+
+@pytest.mark.parametrize(
+    "write, read",
+    [
+        ("SET k v", "GET k"),
+        ("RPUSH k a b", "LRANGE k 0 -1"),
+        ("HSET k f v|HPEXPIREAT k 9000000000000 FIELDS 1 f", "HGETALL k|HPEXPIRETIME k FIELDS 1 f"),
+        ("ZADD k 1.5 a", "ZRANGE k 0 -1 WITHSCORES"),
+        ("XADD k 1 f v|XGROUP CREATE k g 0|XREADGROUP GROUP g c STREAMS k >", "XRANGE k - +|XPENDING k g"),
+    ],
+)
+def test_move_and_copy_keep_value_and_expiry(connect, write, read):
+    source, moved, copied = connect(), connect(1), connect(2)
+    ask(source, f"{write}|PEXPIREAT k 9999999999999")
+    read += "|PEXPIRETIME k"
+    expected = ask(source, read)
+    assert ask(source, "COPY k k DB 2|COPY k k DB 2|MOVE k 2|MOVE k 1|EXISTS k") == [1, 0, 0, 1, 0]
+    assert ask(moved, read) == ask(copied, read) == expected
+    assert ask(source, "SET new 1|COPY new k DB 2 REPLACE|SELECT 2|GET k|TTL k") == [OK, 1, OK, b"1", -1]
+
+
+def test_copy_may_name_its_own_database_anywhere(connect):
+    client = connect(1)
+    assert ask(client, "MULTI|SET a 1|COPY a b DB 1|INCR b|COPY b b DB 2|EXEC")[-1] == [OK, 1, 2, 1]
+    assert client.ask("EVAL", "return redis.call('COPY', 'b', 'a', 'DB', 1, 'REPLACE')", 0) == 1
+    assert client.ask("GET", "a") == connect(2).ask("GET", "b") == b"2"
+
+
+def test_connections_watches_and_waiters_follow_a_swap(connect):
+    zero, one, waiter = connect(), connect(1), connect()
+    assert ask(zero, "SET k zero|WATCH k") == [OK, OK]
+    waiter.send("BLPOP", "jobs", 0)
+    assert ask(one, "SET k one|RPUSH jobs a|SWAPDB 0 1|GET k") == [OK, 1, OK, b"zero"]
+    assert ask(zero, "MULTI|SET k lost|EXEC|GET k")[2:] == [NO_ARRAY, b"one"]
+    assert ask(one, "RESET|GET k")[1] == connect().ask("GET", "k") == b"one"
+    assert waiter.read() == [b"jobs", b"a"]
+
+
+def test_key_events_name_the_present_number(connect):
+    client, listener = connect(), connect()
+    assert ask(client, "SET k v|CONFIG SET notify-keyspace-events Eg|SWAPDB 0 1|SELECT 1") == [OK] * 4
+    listener.ask("PSUBSCRIBE", "__keyevent@*")
+    assert ask(client, "COPY k k DB 2|MOVE k 0") == [1, 1]
+    events = sorted(listener.read()[2] for _ in range(3))
+    assert client.ask("CONFIG", "SET", "notify-keyspace-events", "") == OK
+    assert events == [b"__keyevent@0__:move_to", b"__keyevent@1__:move_from", b"__keyevent@2__:copy_to"]
+
+
+def test_swap_clears_the_caches_of_clients(cluster, dial):
+    first, second = (node.redis_port for node in cluster.nodes)
+    reader, broadcast = dial(first, 1, 3), dial(first, 1, 3)
+    assert ask(reader, "CLIENT TRACKING ON|GET cached")[0] == broadcast.ask("CLIENT", "TRACKING", "ON", "BCAST") == OK
+    assert dial(second).ask("SWAPDB", 1, 2) == OK
+    assert reader.read() == (">", [b"invalidate", ("_", "")])
+    with pytest.raises(ConnectionError):
+        while True:
+            broadcast.read()
+
+
+def test_failed_select_guards_the_database_before(plain, dial):
+    client = dial(plain.redis_port)
+    assert client.ask("SET", "order", "paid") == OK
+    assert "--number 2" in error_of(client.ask("SELECT", 2))
+    wait_until("the log has it", lambda: "SELECT 2 has failed" in plain.log.read_text())
+    for lines in ("FLUSHDB", "SELECT 0|SELECT x|FLUSHDB ASYNC", "SELECT 0|MULTI|SELECT 2|FLUSHDB|EXEC"):
+        assert "the last SELECT has failed" in str(ask(client, lines)[-1])
+    assert ask(client, "GET order|SELECT 0|FLUSHDB|DBSIZE") == [b"paid", OK, OK, 0]
+
+    slipring("bucket", "create", "jobs", "--preset", "strong", "--number", "7", node=plain)
+    ask(client, "SELECT 7|SET job 1|SELECT 2")
+    assert error_of(client.ask("EVAL", "return redis.call('FLUSHDB')", 0)) and client.ask("DBSIZE") == 1
+
+
+def test_numbers_and_names_can_be_chosen(plain, dial):
+    slipring("bucket", "create", "jobs", "--preset", "strong", "--number", "7", node=plain)
+    slipring("bucket", "create", "logins", "--set", "scope=global", "--number", "4", node=plain)
+    client = dial(plain.redis_port, 7)
+    ask(client, "SET k v|CL.THROTTLE a 1 1 1|ACL SETUSER ada bucket=jobs")
+    assert '"ada"' in slipring("bucket", "rename", "jobs", "work", node=plain).stderr
+    assert numbers(plain) == {"default": 0, "cache": 1, "work": 7, "logins": 4, "limits": 8}
+    assert strong.bucket(plain, "work")["number"] == 7
+    assert client.ask("GET", "k") == b"v" and slipring("get", "--bucket", "work", "k", node=plain).stdout.strip() == "v"
+    assert "no bucket of the service kv" in error_of(client.ask("SWAPDB", 0, 8))
+    slipring("log", "enable", "work", node=plain)
+    for line, reason in {
+        "create other --number 7": '"work" has the number 7',
+        "create other --number 4000000000": "at most",
+        "rename cache work": "exists",
+        "rename cache A/b": "a-z",
+        "rename jobs other": "no bucket",
+        "rename default other": "name no bucket",
+        "rename logins other": "global",
+        "rename limits other": "its service",
+        "rename work other": "audit log",
+    }.items():
+        assert reason in refused(plain, f"bucket {line}")
+
+
+def test_keys_move_between_kinds_of_bucket_within_the_rights(plain, dial):
+    slipring("bucket", "create", "jobs", "--preset", "strong", node=plain)
+    client = dial(plain.redis_port, 2)
+    members = [b"m%d" % number for number in range(1000)]
+    client.ask("SADD", "set", *members)
+    assert ask(client, "MOVE set 0|SELECT 0|MOVE set 1|SELECT 1|MOVE set 2|SELECT 2") == [1, OK] * 3
+    assert set(client.ask("SMEMBERS", "set")) == set(members)
+    _, move, length = ask(client, "RPUSH list a|MOVE list 0|LLEN list")
+    assert "strong" in error_of(move) and length == 1
+    for line in ("MOVE set 0", "COPY set set DB 0", "SWAPDB 0 2"):
+        assert "EXECABORT" in error_of(ask(client, f"MULTI|{line}|DEL set|EXEC")[-1])
+        assert error_of(client.ask("EVAL", "return redis.call(unpack(ARGV))", 0, *line.split()))
+    assert ask(client, "ACL SETUSER ada on nopass +@all ~* bucket=jobs|AUTH ada any") == [OK, OK]
+    for reply in ask(client, "MOVE set 0|COPY set set DB 0|SWAPDB 0 2|SWAPDB 0 1"):
+        assert "NOPERM" in error_of(reply)
+    assert ask(dial(plain.redis_port), "DBSIZE|SELECT 1|DBSIZE|SELECT 2|DBSIZE")[::2] == [0, 0, 2]
+
+
+def test_profile_is_a_set_of_settings():
+    shown = slipring("config", *PROFILE, "--databases", "4").stdout
+    rows = {words[0]: " ".join(words[1:]) for line in shown.splitlines() if (words := line.split())}
+    assert "strong" in rows["default_preset"] and "profile" in rows["default_preset"] and "4" in rows["databases"]
+    assert "must be redis" in refused(None, "config --profile reddis")
+    assert "at most 128" in refused(None, "config --databases 129")
+
+
+def test_databases_may_be_caches(dial):
+    with running(1, *PROFILE, "--default-preset", "cache") as cluster:
+        (node,) = cluster.nodes
+        client = dial(node.redis_port, 3)
+        assert client.ask("SET", "k", "v") == OK and strong.bucket(node, "db3")["policy"]["on_full"] == "evict"
+        slipring("bucket", "delete", "db3", node=node)
+        assert ask(client, "GET k|SET k w") == [NO_STRING, OK]
+
+
+def test_numbers_outlast_restart_restore_and_export(tmp_path, dial):
+    def databases(node):
+        return [contents(strong.client(node, number)) for number in range(16)]
+
+    folder, file = tmp_path / "backups", str(tmp_path / "all.rdb")
+    folder.mkdir()
+    with running(1, *PROFILE) as cluster:
+        (node,) = cluster.nodes
+        for number in reversed(range(16)):
+            assert dial(node.redis_port, number).ask("RPUSH", "jobs", number) == 1
+        assert dial(node.redis_port).ask("SWAPDB", 0, 5) == OK
+        slipring("bucket", "rename", "db2", "jobs", node=node)
+        expected, table = databases(node), numbers(node)
+        node.kill()
+        node.start()
+        backup("create", folder, node=node)
+        slipring("bucket", "delete", "jobs", node=node)
+        backup("restore", folder, "--bucket", "jobs", node=node)
+        assert databases(node) == expected
+        slipring("export", file, "--databases", "all", node=node)
+    for flags in (PROFILE, ("--default-preset", "strong")):
+        with running(1, *flags) as cluster:
+            (node,) = cluster.nodes
+            backup("restore", folder, node=node)
+            assert numbers(node) == table and databases(node) == expected
+            assert dial(node.redis_port).ask("CONFIG", "GET", "databases")[1] == b"16"
+    with running(1, *PROFILE) as cluster:
+        (node,) = cluster.nodes
+        assert "the number 40" in refused(node, f"import {file} --databases 0,40")
+        slipring("import", file, "--databases", "all", node=node)
+        assert databases(node) == expected
+
+
+def test_restore_to_a_moment_has_its_numbers(tmp_path, dial):
+    with running(1, *PROFILE) as cluster:
+        (node,) = cluster.nodes
+        client = dial(node.redis_port)
+        ask(client, "SET k old|SELECT 1|SET k new")
+        schedule(node, tmp_path)
+        before = quiet_moment()
+        assert client.ask("SWAPDB", 0, 1) == OK
+        wait_until_covered(quiet_moment() + 1000, tmp_path)
+    for moment, value in ((before, b"old"), ("latest", b"new")):
+        with running(1, *PROFILE) as cluster:
+            backup("restore", tmp_path, "--at", moment, node=cluster.nodes[0])
+            assert dial(cluster.nodes[0].redis_port).ask("GET", "k") == value
+
+
+def test_move_loses_no_concurrent_write(cluster, dial):
+    mover, writer = (dial(node.redis_port, 1) for node in cluster.nodes)
+    taken = []
+    with ThreadPoolExecutor(1) as threads:
+        writing = threads.submit(lambda: [writer.ask("RPUSH", "raced", number) for number in range(500)])
+        while not writing.done() or mover.ask("EXISTS", "raced"):
+            moved, _, elements, *_ = ask(mover, "MOVE raced 2|SELECT 2|LRANGE raced 0 -1|DEL raced|SELECT 1")
+            assert moved in (0, 1) or "TRYAGAIN" in error_of(moved)
+            assert bool(elements) == (moved == 1)
+            taken += map(int, elements)
+    assert taken == list(range(500))
+
+
+def test_kill_during_moves_loses_no_key(dial):
+    def shuttle(port, key):
+        with contextlib.suppress(OSError), contextlib.closing(Wire(port)) as client:
+            while True:
+                if ask(client, f"MOVE {key} 1|SELECT 1|MOVE {key} 0|SELECT 0") == [1, OK] * 2:
+                    trips.release()
+
+    with running(1, *PROFILE) as cluster:
+        (node,) = cluster.nodes
+        for kill in range(5):
+            keys, trips = [f"key:{kill}:{number}" for number in range(16)], threading.Semaphore(0)
+            assert ask(dial(node.redis_port), "|".join(f"SET {key} v" for key in keys)) == [OK] * 16
+            with ThreadPoolExecutor(len(keys)) as threads:
+                for key in keys:
+                    threads.submit(shuttle, node.redis_port, key)
+                has_moved = all(trips.acquire(timeout=30) for _ in range(50))
+                node.kill()
+            node.start()
+            found = zip(*(dial(node.redis_port, number).ask("MGET", *keys) for number in (0, 1)), strict=True)
+            assert has_moved and all(b"v" in copies for copies in found)
+
+
+def test_first_use_without_a_majority_has_no_effect(dial):
+    with running(3, *PROFILE) as cluster:
+        cluster.wait_until_three_vote()
+        strong.wait_until_whole(cluster)
+        node, *others = cluster.nodes
+        for other in others:
+            other.kill()
+        client = dial(node.redis_port, 4)
+        for reply in ask(client, "SET k v|FLUSHDB|GET k"):
+            assert "database 4 has no bucket yet" in error_of(reply)
+        others[0].start()
+        wait_until("the database opens", lambda: client.ask("GET", "k") == NO_STRING)

@@ -176,7 +176,7 @@ fn run(
 ) -> Result<(), Error> {
     let mut effects = Effects::default();
     match &request.task {
-        &Task::Command { waiter, is_retry, is_limited } => {
+        &Task::Command { waiter, is_retry, is_limited, is_reported } => {
             let command = table().on_keys(&request.words).ok_or_else(|| {
                 Error::new(
                     ErrorKind::Invalid,
@@ -186,6 +186,9 @@ fn run(
             let client =
                 Client { is_resp3: request.is_resp3, waiter, is_retry, is_limited, is_visible: None };
             command.run(keys, &request.words, &client, &mut effects, reply)?;
+            if is_reported {
+                keys.separate_strings();
+            }
         }
         Task::Script(script) => effects = host::run_script(table(), keys, request, script, response, reply)?,
         Task::ReadFunctions { unless } => {

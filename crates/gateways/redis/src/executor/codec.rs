@@ -22,6 +22,8 @@ pub(super) fn encode_requests(requests: &[Request], out: &mut Vec<u8>) {
             put(&script.write_acks, out);
             put(&script.bucket, out);
             put(&script.is_cluster, out);
+        } else if let Task::Command { is_reported, .. } = &request.task {
+            put(is_reported, out);
         }
     }
 }
@@ -40,6 +42,8 @@ pub(super) fn decode_requests(bytes: &Bytes, node: Option<&ScriptNode>) -> Resul
                 script.bucket = take(&mut rest)?;
                 script.is_cluster = take(&mut rest)?;
             }
+        } else if let Task::Command { is_reported, .. } = &mut request.task {
+            *is_reported = !rest.is_empty() && take(&mut rest)?;
         }
     }
     Ok(requests)

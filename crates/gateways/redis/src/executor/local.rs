@@ -40,6 +40,7 @@ pub async fn run_command(
             waiter: wake_up.as_ref().map(|wake_up| wake_up.waiter),
             is_retry,
             is_limited: false,
+            is_reported: false,
         };
         let request =
             Request { task, words: Arc::clone(&words), is_resp3: false, is_read: spec.has(READONLY) };

@@ -23,11 +23,14 @@ pub(crate) struct Request {
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Task {
-    /// The fields are those of `slipring_types::Client`.
+    /// The first fields are those of `slipring_types::Client`.
     Command {
         waiter: Option<Waiter>,
         is_retry: bool,
         is_limited: bool,
+        /// Whether a watch reports its strings, even if later commands of its transaction change them again.
+        #[serde(skip)]
+        is_reported: bool,
     },
     Script(Script),
     /// The reply is the payload with all libraries of the bucket, unless they have this version.

@@ -18,13 +18,15 @@ use super::watch::Watched;
 use super::{Session, View};
 use crate::reader::Parsed;
 use crate::reply::error_text;
-use crate::spec::flags::{ALL_OR_NONE, READONLY, WRITE};
+use crate::spec::flags::{ALL_OR_NONE, MULTI_SHARD, READONLY, WRITE};
 use crate::spec::{Spec, keys, requests};
 
 /// The commands on all keys that the executor can run within a transaction.
 const ON_ALL_KEYS: [&str; 5] = ["dbsize", "flushdb", "keys", "randomkey", "scan"];
 /// The protocol level from which every leader can.
 const ON_ALL_KEYS_LEVEL: u8 = 13;
+/// The protocol level from which the executor changes only the affected pages of a long string.
+const PAGED_STRINGS_LEVEL: u8 = 13;
 
 /// One command of a transaction, after its commit.
 pub(crate) enum Part {
@@ -79,6 +81,7 @@ impl Session {
 
     fn end_collecting(&mut self) -> Transaction {
         self.transaction.uses_executor = false;
+        self.transaction.reports_each_value = false;
         self.transaction.scripts = Default::default();
         self.transaction.collected.take().expect("only commands on keys run while a transaction is collected")
     }
@@ -137,13 +140,14 @@ impl Session {
         watched: Watched,
         parts: &mut Vec<Part>,
     ) -> Result<(), Error> {
-        let steps = || {
-            commands.iter().zip(&are_steps).filter(|(_, is_step)| **is_step).map(|(command, _)| command.spec)
-        };
-        // The executor cannot run the commands of other services.
-        let prefers_executor =
-            steps().any(|spec| spec.facts.uses_string_part) && steps().all(Spec::is_of_strings);
-        self.begin_collecting(prefers_executor || steps().any(uses_executor));
+        let steps = commands.iter().zip(&are_steps).filter(|(_, is_step)| **is_step).map(|(step, _)| step);
+        let needs_executor = steps.clone().any(|step| uses_executor(step.spec));
+        let prefers_executor = !needs_executor
+            && steps.clone().any(|step| step.spec.facts.uses_string_part)
+            && steps.clone().all(is_same_in_executor)
+            && self.node.layout().level() >= PAGED_STRINGS_LEVEL;
+        self.begin_collecting(needs_executor || prefers_executor);
+        self.transaction.reports_each_value = prefers_executor;
         for (mut command, is_step) in commands.into_iter().zip(are_steps) {
             if is_step {
                 self.run(std::slice::from_mut(&mut command)).await;
@@ -212,6 +216,12 @@ impl Session {
 /// Whether a step needs the executor. Then the string commands of its transaction go there too.
 fn uses_executor(spec: &Spec) -> bool {
     spec.service.is_none() || spec.is_of_any_kind()
+}
+
+/// Whether the executor can run a step, and a watch sees no difference. It would sort the keys of an `MSET`.
+fn is_same_in_executor(Parsed { spec, words, .. }: &Parsed) -> bool {
+    let writes_several = spec.has(WRITE) && spec.has(MULTI_SHARD) && keys(spec, words).count() > 1;
+    spec.is_of_strings() && !writes_several
 }
 
 fn is_search(Parsed { spec, words, .. }: &Parsed) -> bool {

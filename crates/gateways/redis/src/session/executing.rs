@@ -152,8 +152,10 @@ impl Session {
             keys.retain(|_| kind == "string");
             return Ok(());
         }
-        let (wanted, task) =
-            (format!("+{kind}\r\n"), Task::Command { waiter: None, is_retry: false, is_limited: false });
+        let (wanted, task) = (
+            format!("+{kind}\r\n"),
+            Task::Command { waiter: None, is_retry: false, is_limited: false, is_reported: false },
+        );
         for some in std::mem::take(keys).chunks(slipring_model::limits::PAGE_RECORDS_MAX) {
             let request = |key: &Bytes| Request {
                 task: task.clone(),
@@ -268,7 +270,12 @@ impl Session {
         let waiter = waiting.map(|waiting| waiting.wake_up.waiter);
         let is_retry = waiting.is_some_and(|waiting| waiting.is_retry);
         Request {
-            task: Task::Command { waiter, is_retry, is_limited },
+            task: Task::Command {
+                waiter,
+                is_retry,
+                is_limited,
+                is_reported: self.transaction.reports_each_value,
+            },
             words: words.as_slice().into(),
             is_resp3: self.writer.is_resp3,
             // A waiter must run in the order of the writes, or it could miss the wake-up of one that is not committed yet.

@@ -39,6 +39,8 @@ pub(crate) struct Transaction {
     pub(super) watched: Watched,
     /// Whether those requests all go to the executor, because some of them must.
     pub(super) uses_executor: bool,
+    /// Whether a watch reports the value after each of those requests, as it does without the executor.
+    pub(super) reports_each_value: bool,
     pub(crate) scripts: QueuedScripts,
 }
 

@@ -44,10 +44,15 @@ pub struct KeyChange {
 }
 
 impl Keyspace<'_> {
-    /// Separates the changes of strings so far from later ones, so that a watch reports each of them.
+    /// Ends a command that only shares its batch with the next one.
     pub fn end_command(&self) {
-        let State { keys, changed_strings, outcome, has_changed, .. } = &mut *self.state.borrow_mut();
-        *has_changed = false;
+        self.state.borrow_mut().has_changed = false;
+        self.separate_strings();
+    }
+
+    /// Separates the changes of strings so far from later ones, so that a watch reports each of them.
+    pub fn separate_strings(&self) {
+        let State { keys, changed_strings, outcome, .. } = &mut *self.state.borrow_mut();
         if changed_strings.is_empty() {
             return;
         }

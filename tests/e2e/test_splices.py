@@ -248,6 +248,82 @@ def test_watch_of_a_very_long_string_comes_in_pages(alone: Cluster) -> None:
         assert all(value == "a" * LONG + "0123456789"[:count] for count, value in enumerate(values, start=1))
 
 
+@pytest.mark.parametrize("length", [3, 10_000])
+def test_watch_reports_each_value_of_a_transaction(alone: Cluster, length: int) -> None:
+    check_each_value(alone.nodes[0], bucket(alone, f"each{length}"), f"each{length}", "a" * length)
+
+
+def test_watch_reports_each_value_of_a_forwarded_transaction() -> None:
+    with running(2) as cluster:
+        number = create(cluster, "each", "shards=1")
+        for node in cluster.nodes:
+            check_each_value(node, client(node, number), "each", "a" * 10_000)
+
+
+def check_each_value(node: Node, db: Any, name: str, text: str) -> None:
+    commands = [("APPEND", "z", 1), ("SET", "y", 1), ("SETBIT", "z", 6, 1), ("INCR", "y"), ("SET", "z", "end")]
+    expected = [("z", text + "1"), ("y", "1"), ("z", "c" + text[1:] + "1"), ("y", "2"), ("z", "end")]
+    for last, values in [(("APPEND", "x", "!"), [("x", "!")]), (("MSET", "x", 1, "w", 2), [("x", "1"), ("w", "2")])]:
+        db.mset({"z": text, "x": ""})
+        with events(node, name) as stream:
+            send(db, [*commands, last], is_transaction=True)
+            send(db, [("SET", "later", 1)] * len(commands))
+            found = changes(stream, len(expected + values))
+        assert [(event["key"], event.get("value")) for event in found] == expected + values
+
+
+@pytest.mark.parametrize(("shards", "count", "end"), [(1, 4, "DEL"), (1, 1, "SET"), (16, 1, "DEL")])
+def test_late_watch_reports_the_edits_of_huge_strings_that_are_gone(
+    alone: Cluster, shards: int, count: int, end: str
+) -> None:
+    name = f"huge{shards}{count}"
+    db = client(alone.nodes[0], create(alone, name, f"shards={shards}"))
+    text = "a" * 12_000_000
+    keys = [f"{{tag}}{number}" for number in range(count)]
+    for key in keys:
+        db.set(key, text)
+        db.append(key, "1")
+    with events(alone.nodes[0], f"{name}?prefix=%7Btag%7D") as stream:
+        db.set("{tag}start", 1)
+        after = changes(stream, 1)[0]["revision"]
+    for key in keys:
+        db.append(key, "2")
+    db.execute_command(end, *keys, *[text] * (end == "SET"))
+    for _ in range(3):
+        db.incr("{tag}later")
+    with events(alone.nodes[0], f"{name}?prefix=%7Btag%7D&after={after}") as stream:
+        found = [(event["type"], event.get("value") == text + "12") for event in changes(stream, count)]
+    assert found == [("put", True)] * count
+
+
+def test_recovery_from_an_incomplete_replica_serves_no_mixed_string() -> None:
+    with running(3) as cluster:
+        cluster.wait_until_three_vote()
+        number = create(cluster, "ledger", "shards=1", "replicas=1")
+        lost = leader(cluster, "ledger")
+        left = [node for node in cluster.nodes if node is not lost]
+        db = client(lost, number)
+        text = b"a" * 100_000
+        keys = [f"text{number}" for number in range(500)]
+        for key in keys:
+            db.set(key, text)
+            db.setrange(key, 0, "a")
+        with busy(db):
+            slipring("bucket", "set", "ledger", "--replicas", "3", node=lost)
+            for node in left:
+                wait_until("the fetch has begun", lambda node=node: metric(node, "shard_pages_fetched_total") > 0)
+            send(db, [("SETRANGE", key, 0, "b") for key in keys])
+        lost.kill()
+        remove = ("remove", "--lost", "--force", lost.peer)
+        wait_until("the node is given up", lambda: slipring(*remove, node=left[0], check=False).returncode == 0)
+        db = client(left[0], number)
+        values = [answered(lambda key=key: db.get(key)) for key in keys]
+        whole = values.count(text) + values.count(b"b" + text[1:])
+        assert 0 < whole < len(keys), "the fetch must be unfinished"
+        assert values.count(None) == len(keys) - whole
+        assert any("the last copy of a long string is incomplete" in node.log.read_text() for node in left)
+
+
 def test_backup_of_a_busy_bucket_restores_each_moment(tmp_path: Path) -> None:
     with running(1) as cluster:
         (node,) = cluster.nodes

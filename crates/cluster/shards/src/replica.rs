@@ -66,6 +66,8 @@ pub(crate) struct Replica {
     missing: Option<RangeInclusive<Position>>,
     whole_at: u64,
     kept_from: u64,
+    /// The index of the last applied entry with before-images, or 0.
+    last_images: u64,
     is_state_changed: bool,
     /// As it was last stored.
     recovery: Recovery,
@@ -369,6 +371,7 @@ impl Replica {
             self.kept_from = self.raft.log().base().index;
             // Earlier pages may belong to another history, with higher indices. All of them are fetched again.
             self.whole_at = 0;
+            self.last_images = 0;
             self.lose(ctx, ctx.range());
             self.checkpointed = self.applied();
             batch.applied(&self.checkpointed);

@@ -93,7 +93,7 @@ async fn begin(shard: &Shard, view: &View, last: Option<Note>) -> Result<(), Err
     });
     if last.is_some() {
         if let Some(ctx) = ReplicaContext::of(shard, view) {
-            block_in_place(|| salvage_entries(&ctx))?;
+            block_in_place(|| salvage_entries(store, local.stores.disk.as_ref(), ctx.bucket))?;
         }
         // Without its log, the changes of the last generation must be on disk.
         local.stores.checkpoint().await?;

@@ -21,7 +21,7 @@ pub(super) fn join(
 ) -> Result<SavedRecord, Error> {
     let invalid = || Error::Damaged {
         place: "the backup".to_owned(),
-        problem: "has an invalid header of a string".to_owned(),
+        problem: "has a string whose header is invalid, or does not match its pages".to_owned(),
     };
     let [write] = header.writes.as_mut_slice() else { return Err(invalid()) };
     let stored = write.value.take().unwrap_or_default();

@@ -9,7 +9,8 @@
 //! From protocol version 13 on:
 //! - The record of a page or of a collection's header may contain a [splice](slipring_service::keyspace::splice) in place of its value.
 //!   The lengths of such a change are LEB128. The name of a page omits its key if the preceding splice has the same key.
-//! - Before-images may follow the last change. Each is the name and the value of a string whose pages the entry abandons.
+//! - An entry may contain before-images in place of changes. Each is the name and the value of a string whose pages
+//!   the next changes abandon.
 
 use std::ops::Range;
 
@@ -178,9 +179,8 @@ pub fn with_revisions(bytes: &[u8], last: u64) -> impl Iterator<Item = (Changed<
     each(bytes).zip(first..)
 }
 
-/// The names of the strings whose pages an entry abandons, with their values before the entry.
+/// The names of the strings whose pages the next changes abandon, with their values at this entry.
 pub fn before_images(mut bytes: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
-    while Changed::take(&mut bytes).is_some() {}
     std::iter::from_fn(move || {
         bytes = bytes.strip_prefix(&[BEFORE_IMAGE])?;
         take_sized(&mut bytes).zip(take_sized(&mut bytes))
@@ -240,10 +240,13 @@ mod tests {
         for change in all {
             change.encode(&mut bytes);
         }
-        add_before_image(&mut bytes, b"s", b"old");
-        assert_eq!(bytes, b"\x55\x01k\x04cell\xd5\x05\xff\0\x01\x01p\x04cell\x30\x01s\x03old");
+        let mut images = Vec::new();
+        add_before_image(&mut images, b"s", b"old");
+        assert_eq!(bytes, b"\x55\x01k\x04cell\xd5\x05\xff\0\x01\x01p\x04cell");
+        assert_eq!(images, b"\x30\x01s\x03old");
+        assert_eq!((each(&images).count(), before_images(&bytes).count()), (0, 0));
         assert!(each(&bytes).eq(all));
-        assert!(before_images(&bytes).eq([(&b"s"[..], &b"old"[..])]));
+        assert!(before_images(&images).eq([(&b"s"[..], &b"old"[..])]));
         let mut names = SpliceNames::default();
         assert_eq!(
             all.map(|splice| names.complete(&splice)),

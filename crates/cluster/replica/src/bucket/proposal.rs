@@ -57,6 +57,8 @@ pub struct Proposal<'b> {
     open: Option<Box<OpenKeys>>,
     /// The revision after which the leader's log begins. Present if all replicas read splices and strings with pages.
     log_start: Option<u64>,
+    /// The most bytes of its before-images.
+    image_bytes_max: usize,
     /// The headers that belong or have belonged to strings with pages.
     paged_strings: BTreeSet<Bytes>,
     /// All results besides the changes, and the growth that the write set does not count.
@@ -88,6 +90,8 @@ pub struct Proposed {
     pub waits: Vec<Wait>,
     /// The result of each splice among the changes.
     pub spliced: Vec<SplicedRecord>,
+    /// The contents of the entries that must precede this one, for [`changes::before_images`].
+    pub before_images: Vec<Vec<u8>>,
 }
 
 /// A record as a service sees it.
@@ -136,6 +140,7 @@ impl<'b> Proposal<'b> {
             writes: WriteSet::for_log(),
             open: None,
             log_start: None,
+            image_bytes_max: 0,
             paged_strings: BTreeSet::new(),
             bytes_read: 0,
             memory: bucket.reservation(),
@@ -153,8 +158,8 @@ impl<'b> Proposal<'b> {
 
     /// The same proposal for replicas that all read splices and strings with pages. The leader's log begins after the revision `log_start`.
     #[must_use]
-    pub fn splicing(self, log_start: u64) -> Self {
-        Self { log_start: Some(log_start), ..self }
+    pub fn splicing(self, log_start: u64, image_bytes_max: usize) -> Self {
+        Self { log_start: Some(log_start), image_bytes_max, ..self }
     }
 
     /// The revision of the last change.
@@ -211,7 +216,7 @@ impl<'b> Proposal<'b> {
             changes = encoded.changes;
             self.made.spliced = encoded.spliced;
         }
-        self.add_before_images(&mut changes);
+        self.made.before_images = self.before_images(&changes);
         // The entry stays in memory for a while, and the budget counts only its length.
         if changes.capacity() > 2 * changes.len() {
             changes = changes.as_slice().to_vec();

@@ -8,6 +8,7 @@ use slipring_shard::{Body, Entry, EntryId};
 use slipring_tasks::block_in_place;
 
 use super::memory::{INDEX_ENTRY_BYTES, history_bytes_max};
+use super::splices::has_before_images;
 use super::{Replica, ReplicaContext};
 use crate::job::{Answers, Job};
 use crate::queues::Proof;
@@ -37,6 +38,16 @@ pub(super) fn ticks_for(entry: &Entry) -> u32 {
         }
         _ => 0,
     }
+}
+
+/// The bytes of changes that the log of a shard keeps for watches and followers.
+fn log_bytes(ctx: &ReplicaContext<'_>) -> u64 {
+    (limits::SHARD_LOG_BYTES / u64::from(ctx.shard.id.of)).max(LOG_BYTES_MIN)
+}
+
+/// The room of a log for before-images. It covers all edits that would still be there if each contained its whole string.
+pub(super) fn image_bytes_max(ctx: &ReplicaContext<'_>) -> u64 {
+    log_bytes(ctx) + limits::TRANSACTION_BYTES_MAX as u64
 }
 
 impl Replica {
@@ -97,6 +108,9 @@ impl Replica {
         // The followers hear of the commit only after this step.
         self.raft.excuse_silence(ticks);
         self.kept_from = kept_from;
+        if has_before_images(entry) {
+            self.last_images = index;
+        }
         // A restore skips revisions. The index must see that gap, so that even the watchers of quiet keys get their error.
         let before = match changes::each(changes).next() {
             Some(first) if first.is_blank() => entry.totals.revision - changes::each(changes).count() as u64,
@@ -135,10 +149,12 @@ impl Replica {
 
     fn compact(&mut self, ctx: &ReplicaContext<'_>) {
         let (log, shards) = (self.raft.log(), u64::from(ctx.shard.id.of));
-        let (entries, bytes) =
-            (ctx.shard.host.log_entries / shards, (limits::SHARD_LOG_BYTES / shards).max(LOG_BYTES_MIN));
+        let entries = ctx.shard.host.log_entries / shards;
+        let bytes = log_bytes(ctx);
         // Each pop adds an entry. So on a full disk, a log that may still grow would use up the room of the consumers.
         let bytes = match ctx.disk().room(0) {
+            // A before-image must not push the edits that need it out of the log.
+            Room::Ample if self.last_images > log.base().index => bytes + image_bytes_max(ctx),
             Room::Ample => bytes,
             Room::Scarce | Room::Spent => {
                 bytes.min((ctx.disk().space().reserve / RESERVE_SHARE / shards).max(TAIL_BYTES))
@@ -170,7 +186,9 @@ impl Replica {
         let due = queues.take_ran(|proof| matches!(proof, Proof::Entry(id) if id.index == applied.index));
         drop(queues);
         // A job may have written one of these keys again, and its events must come later.
-        self.leading.iter_mut().for_each(|leading| leading.publish_expired(ctx));
+        if let Some(leading) = self.leading.as_mut().filter(|_| applied.index != self.last_images) {
+            leading.publish_expired(ctx);
+        }
         for (proof, jobs) in due {
             if proof == Proof::Entry(applied) {
                 jobs.into_iter().for_each(|job| answers.give(job, Ok(())));

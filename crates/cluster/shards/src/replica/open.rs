@@ -20,8 +20,13 @@ impl Replica {
         let mut log = Log::new(Base { id: applied.id, totals: applied.totals, voters: state.voters });
         // Applied entries only serve watchers and slow followers, so damage merely shortens the log.
         let older = (applied.kept_from..=applied.id.index).rev();
-        let mut older =
-            older.map_while(|index| store.entry(disk, index).ok().flatten().filter(|_| index > 0));
+        let mut last_images = 0;
+        let older = older.map_while(|index| store.entry(disk, index).ok().flatten().filter(|_| index > 0));
+        let mut older = older.inspect(|entry| {
+            if super::splices::has_before_images(entry) {
+                last_images = last_images.max(entry.id.index);
+            }
+        });
         let mut size = older.next().map_or(0, |entry| entry.size());
         for entry in older {
             log.extend_back(&entry, std::mem::replace(&mut size, entry.size()));
@@ -55,6 +60,7 @@ impl Replica {
             missing: state.missing,
             whole_at: state.whole_at,
             kept_from: applied.kept_from,
+            last_images,
             is_state_changed: false,
             recovery,
             checkpointed: Applied::default(),

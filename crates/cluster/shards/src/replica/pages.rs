@@ -8,10 +8,11 @@
 
 use std::ops::RangeInclusive;
 
-use slipring_model::{Error, NodeId, Position};
+use slipring_model::{Error, NodeId, Position, record_name};
 use slipring_replica::{Refusal, ShardPage, is_damage};
 use slipring_shard::EntryId;
 use slipring_storage::Unreadable;
+use slipring_tasks::block_in_place;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::{Replica, ReplicaContext};
@@ -146,6 +147,10 @@ impl Replica {
         beyond: EntryId,
         revision: u64,
     ) -> Result<(), Error> {
+        if !self.is_readable() {
+            self.uncounted = Some(ctx.range());
+            block_in_place(|| remove_torn_strings(ctx))?;
+        }
         self.raft.take_over_alone(beyond, revision, &mut self.effects);
         let mut batch = self.take_effects(ctx);
         // In the same batch: after a crash, the only voter could never fetch the records that a new log lacks.
@@ -188,6 +193,16 @@ impl Replica {
             self.differing = Some(from..=to);
         }
     }
+}
+
+fn remove_torn_strings(ctx: &ReplicaContext<'_>) -> Result<(), Refusal> {
+    ctx.bucket.remove_torn_strings(&ctx.range(), &mut |name| {
+        tracing::error!(
+            bucket = %ctx.bucket.name,
+            key = %record_name::key_of(name).escape_ascii(),
+            "the last copy of a long string is incomplete, so the key is deleted; restore it from a backup"
+        );
+    })
 }
 
 pub(super) fn sum_of(page: &ShardPage) -> u64 {

@@ -11,8 +11,9 @@ use std::time::Duration;
 use slipring_model::{Error, Moment, Mutant};
 use slipring_replica::{Proposal, is_damage, too_late};
 use slipring_requests::{EncodedOutcomes, Pipeline, Progress, ShardRequest};
-use slipring_shard::Totals;
+use slipring_shard::{EntryId, Totals};
 
+use super::apply::image_bytes_max;
 use super::receipts::{self, Earlier};
 use super::splices::OwnSplices;
 use super::watched_keys::{self, ExpiredFields};
@@ -110,8 +111,8 @@ impl Replica {
             // Until then, a node of 0.1.2 may still join, and get this entry.
             if ctx.view.layout.requires_intents() {
                 let log = self.raft.log();
-                proposal =
-                    proposal.splicing(log.at(log.base().index).map_or(0, |(_, totals)| totals.revision));
+                let log_start = log.at(log.base().index).map_or(0, |(_, totals)| totals.revision);
+                proposal = proposal.splicing(log_start, image_bytes_max(ctx) as usize);
             }
             let leading = self.leading.as_mut().filter(|leading| leading.upkeep.is_due());
             leading.into_iter().for_each(|leading| leading.upkeep(ctx, &mut proposal, context.now_ms));
@@ -138,16 +139,20 @@ impl Replica {
         let proof = if proposed.changes.is_empty() && !must_log_lag {
             (!batch.done.is_empty()).then(|| Proof::ReadIndex { round: self.raft.begin_round(), is_of_reads })
         } else {
+            let mut lag = Vec::new();
             if let Some(leading) = &mut self.leading {
                 leading.note(ctx, &mut proposed, context.now_ms);
-                leading.time.note(&proposed, &mut batch.receipts);
+                leading.time.note(&proposed, &mut lag);
             }
-            ctx.shard.host.metrics.entries.inc();
-            ctx.shard.host.metrics.entry_bytes.inc_by((proposed.changes.len() + batch.receipts.len()) as u64);
+            let totals = Totals { time_ms: context.now_ms, ..totals };
+            // They change nothing, so a later leader may keep them without the entry that follows.
+            for images in proposed.before_images {
+                self.append(ctx, totals, images, lag.clone());
+            }
+            batch.receipts.extend(lag);
             let bytes = totals.bytes.saturating_add_signed(proposed.growth);
-            let totals = Totals { revision: proposed.revision, time_ms: context.now_ms, bytes };
-            let body = (proposed.changes.into(), batch.receipts.into());
-            let entry = self.raft.propose(totals, body, &mut self.effects);
+            let totals = Totals { revision: proposed.revision, bytes, ..totals };
+            let entry = self.append(ctx, totals, proposed.changes, batch.receipts);
             self.own_splices = Some(OwnSplices { entry, records: proposed.spliced });
             Some(Proof::Entry(entry))
         };
@@ -156,6 +161,18 @@ impl Replica {
         queues.parked.extend(batch.parked);
         queues.put_back(jobs.into_iter());
         batch.later.into_iter().rev().for_each(|job| queues.writes.push_front(job));
+    }
+
+    fn append(
+        &mut self,
+        ctx: &ReplicaContext<'_>,
+        totals: Totals,
+        changes: Vec<u8>,
+        receipts: Vec<u8>,
+    ) -> EntryId {
+        ctx.shard.host.metrics.entries.inc();
+        ctx.shard.host.metrics.entry_bytes.inc_by((changes.len() + receipts.len()) as u64);
+        self.raft.propose(totals, (changes.into(), receipts.into()), &mut self.effects)
     }
 
     /// Returns the job if it must run. Otherwise answers it.

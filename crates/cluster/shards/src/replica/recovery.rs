@@ -4,8 +4,9 @@
 //! replica opens with all that it had applied, without a leader.
 
 use slipring_model::{Error, ErrorKind};
-use slipring_replica::{Fetching, is_damage, stored};
+use slipring_replica::{Bucket, Fetching, is_damage, stored};
 use slipring_shard::Body;
+use slipring_storage::Engine;
 
 use super::{Replica, ReplicaContext};
 use crate::store::{Applied, Batch, Recovery, Store};
@@ -88,20 +89,19 @@ impl Replica {
 ///
 /// # Errors
 /// Any error but damage. The log must then stay for another attempt.
-pub(crate) fn salvage_entries(ctx: &ReplicaContext<'_>) -> Result<(), Error> {
-    match apply_unflushed(ctx) {
+pub(crate) fn salvage_entries(store: Store, disk: &dyn Engine, bucket: &Bucket) -> Result<(), Error> {
+    match apply_unflushed(store, disk, bucket) {
         Err(error) if is_damage(&error) => Ok(()),
         applied => applied,
     }
 }
 
-fn apply_unflushed(ctx: &ReplicaContext<'_>) -> Result<(), Error> {
-    let store = Store(ctx.shard.id);
-    let Some(mut index) = store.first_unapplied(ctx.disk())? else { return Ok(()) };
-    let fetching = Fetching { missing: Some(ctx.range()), is_ahead: true };
-    while let Some(entry) = store.entry(ctx.disk(), index)? {
+fn apply_unflushed(store: Store, disk: &dyn Engine, bucket: &Bucket) -> Result<(), Error> {
+    let Some(mut index) = store.first_unapplied(disk)? else { return Ok(()) };
+    let fetching = Fetching { missing: Some(store.0.range()), is_ahead: true };
+    while let Some(entry) = store.entry(disk, index)? {
         if let Body::Changes { changes, .. } = entry.body {
-            ctx.bucket.apply(&changes, &ctx.bucket.resolve_splices(&changes, &fetching)?, &[])?;
+            bucket.apply(&changes, &bucket.resolve_splices(&changes, &fetching)?, &[])?;
         }
         index += 1;
     }
@@ -111,3 +111,6 @@ fn apply_unflushed(ctx: &ReplicaContext<'_>) -> Result<(), Error> {
 fn missing_entry() -> Error {
     Error::new(ErrorKind::Corrupt, "a committed entry of the log is missing")
 }
+
+#[cfg(test)]
+mod tests;

@@ -28,8 +28,13 @@ pub(super) fn entries_after(
         );
         return Err(Error::new(ErrorKind::Conflict, message));
     };
-    let indices = last + 1..=log.run_end(last + 1, PIECE_BYTES).min(replica.raft.applied().0.index);
-    Ok(indices.map_while(|index| replica.entry(ctx, index)).collect())
+    Ok(entries_from(replica, ctx, last + 1))
+}
+
+/// The first applied entries from an index on.
+pub(super) fn entries_from(replica: &mut Replica, ctx: &ReplicaContext<'_>, first: u64) -> Vec<Entry> {
+    let last = replica.raft.log().run_end(first, PIECE_BYTES).min(replica.raft.applied().0.index);
+    (first..=last).map_while(|index| replica.entry(ctx, index)).collect()
 }
 
 pub(super) fn changes_of(entry: &Entry) -> &[u8] {

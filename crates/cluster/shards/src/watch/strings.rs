@@ -1,7 +1,7 @@
 //! Rebuilds the values that strings with pages had at earlier revisions.
 //!
 //! The log contains only the edits of such a string. Edits are XORs, so their order does not matter: an old value is the XOR of all later
-//! edits with the stored string, or with the before-image in the entry that has deleted or replaced it.
+//! edits with the stored string, or with the before-image that precedes its deletion or replacement.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,10 +10,10 @@ use slipring_model::{Error, ErrorKind};
 use slipring_replica::changes::{self, Changed};
 use slipring_service::Cell;
 use slipring_service::keyspace::xor_into;
-use slipring_shard::Entry;
+use slipring_shard::{Entry, Log};
 use tokio::time::sleep;
 
-use super::entries::{REST, changes_of, entries_after, no_leader};
+use super::entries::{REST, changes_of, entries_from, no_leader};
 use crate::shard::Shard;
 
 /// Values by the names of their headers.
@@ -25,8 +25,8 @@ struct Rewind<'e> {
     /// The XOR of the edits that the search has passed.
     open: Strings<'e>,
     found: Strings<'e>,
-    /// The revision of the last entry that it has passed.
-    revision: u64,
+    /// The index of the next entry.
+    next: u64,
 }
 
 /// The values that some changes among consecutive entries give to strings with pages, by their revisions.
@@ -79,7 +79,8 @@ impl<'e> Rewind<'e> {
 
     /// Returns the values before the first of `entries`.
     async fn run(mut self, shard: &Shard, entries: &[Entry]) -> Result<Strings<'e>, Error> {
-        self.pass(shard, entries)?;
+        let first = entries.first().map_or(0, |entry| entry.id.index);
+        self.next = shard.with(|replica, _| Ok(start_of_images(replica.raft.log(), first)))?;
         while !self.open.is_empty() {
             self.pass_next_entries(shard)?;
             if !self.open.is_empty() {
@@ -92,10 +93,13 @@ impl<'e> Rewind<'e> {
     fn pass_next_entries(&mut self, shard: &Shard) -> Result<(), Error> {
         // The records belong to the last applied entry only while the replica stays locked.
         shard.with(|replica, ctx| {
-            let before = self.revision;
-            self.pass(shard, &entries_after(replica, ctx, before)?)?;
-            let is_at_end = self.revision == replica.raft.applied().1.revision;
-            if !replica.is_readable() || !is_at_end && self.revision == before {
+            let first = self.next;
+            if first <= replica.raft.log().base().index {
+                return Err(gone(shard));
+            }
+            self.pass(shard, &entries_from(replica, ctx, first))?;
+            let is_at_end = self.next == replica.raft.applied().0.index + 1;
+            if !replica.is_readable() || !is_at_end && self.next == first {
                 return Err(no_leader());
             }
             while is_at_end && let Some(name) = self.open.keys().next().copied() {
@@ -121,7 +125,7 @@ impl<'e> Rewind<'e> {
                     change.continued_string().ok_or_else(|| gone(shard))?.toggle_edits(edits);
                 }
             }
-            self.revision = entry.totals.revision;
+            self.next = entry.id.index + 1;
         }
         Ok(())
     }
@@ -133,6 +137,15 @@ impl<'e> Rewind<'e> {
             self.found.insert(name, string);
         }
     }
+}
+
+/// The first index that may contain before-images for an entry. They take no revisions.
+fn start_of_images(log: &Log, mut index: u64) -> u64 {
+    let revision = |index| log.at(index).map(|(_, totals)| totals.revision);
+    while index > log.base().index + 1 && revision(index - 1) == revision(index - 2) {
+        index -= 1;
+    }
+    index
 }
 
 fn gone(shard: &Shard) -> Error {

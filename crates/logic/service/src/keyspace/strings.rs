@@ -124,7 +124,7 @@ impl Keyspace<'_> {
     /// Returns the new value of the header. [`Entry::seal_string`] adds the edits.
     fn write_in_pages(&self, key: &Bytes, length: usize, parts: &[(usize, Bytes)]) -> Result<Bytes, Error> {
         let header = self.get(key)?.unwrap_or_default();
-        let string = match header.kind {
+        let mut string = match header.kind {
             Kind::PagedString => PagedString::decode(&header.value)?,
             _ => self.move_into_pages(key, &header.value)?,
         };
@@ -133,7 +133,7 @@ impl Keyspace<'_> {
             put_varint(&mut edits, *offset as u64);
             put_sized(&mut edits, part);
             let start = edits.len() - part.len();
-            self.write_part(key, &string, *offset, edits.split_at_mut(start).1)?;
+            self.write_part(key, &mut string, *offset, edits.split_at_mut(start).1)?;
         }
         self.count_change(0, edits.len())?;
         let outdated = self.with_string(key, |state| {
@@ -149,19 +149,21 @@ impl Keyspace<'_> {
     fn write_part(
         &self,
         key: &Bytes,
-        string: &PagedString<'_>,
+        string: &mut PagedString<'_>,
         mut offset: usize,
         mut part: &mut [u8],
     ) -> Result<(), Error> {
         while !part.is_empty() {
             let within = offset % PAGE_BYTES;
             let (piece, rest) = part.split_at_mut(part.len().min(PAGE_BYTES - within));
-            let old = self.find_page(key, string.page_at(offset))?.unwrap_or_default();
+            let number = string.page_at(offset);
+            let old = self.find_page(key, number)?.unwrap_or_default();
             let mut page = vec![0; old.len().max(within + piece.len())];
             overwrite(&mut page, 0, &old);
             overwrite(&mut page, within, piece);
             xor_into(piece, old.get(within..).unwrap_or_default());
-            self.put_page(key, string.page_at(offset), Some(page.into()))?;
+            string.checksum ^= string.page_checksum(number, &old) ^ string.page_checksum(number, &page);
+            self.put_page(key, number, Some(page.into()))?;
             offset += piece.len();
             part = rest;
         }
@@ -171,10 +173,13 @@ impl Keyspace<'_> {
     fn move_into_pages(&self, key: &Bytes, value: &Bytes) -> Result<PagedString<'static>, Error> {
         // Two strings of one key can share a revision only within this keyspace, which then stores no page of the first.
         let generation = self.revision();
-        let string = PagedString { generation, length: value.len(), previous_length: 0, edits: &[] };
+        let mut string =
+            PagedString { generation, length: value.len(), previous_length: 0, checksum: 0, edits: &[] };
         for (index, page) in value.chunks(PAGE_BYTES).enumerate() {
             if page.iter().any(|byte| *byte != 0) {
-                self.put_page(key, string.page_at(index * PAGE_BYTES), Some(value.slice_ref(page)))?;
+                let number = string.page_at(index * PAGE_BYTES);
+                string.checksum ^= string.page_checksum(number, page);
+                self.put_page(key, number, Some(value.slice_ref(page)))?;
             }
         }
         Ok(string)

@@ -1,8 +1,9 @@
 //! Strings with pages, for those who need them whole: services, and watches.
 //!
 //! A watch derives the old values of such a string from the stored one, by the edits in the log. So an entry that deletes or replaces the
-//! string carries a before-image, as long as the log contains one of its edits.
+//! string follows a before-image, as long as the log contains one of its edits.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -15,6 +16,17 @@ use super::super::transaction::records::cells_of;
 use super::super::write_set::Mark;
 use super::super::{Bucket, changes, decode};
 use super::Proposal;
+
+/// Before-images share an entry up to so many bytes.
+const IMAGE_ENTRY_BYTES: usize = 1024 * 1024;
+
+/// A string that needs a before-image.
+struct Abandoned<'n> {
+    name: &'n [u8],
+    /// The revision of its last edit.
+    edited_at: u64,
+    bytes: usize,
+}
 
 /// What an entry does to a string.
 struct StringChanges {
@@ -100,12 +112,33 @@ impl Proposal<'_> {
         Ok(!may_have_cells || !self.has_changed(name) && cells_of(self.bucket, name, &mut bytes).is_ok())
     }
 
-    /// Appends the before-images that watches may need. A watch that lacks one ends as if its revision had left the log.
-    pub(super) fn add_before_images(&self, entry: &mut Vec<u8>) {
+    /// The before-images that watches may need. A watch that lacks one ends as if its revision had left the log.
+    pub(super) fn before_images(&self, entry: &[u8]) -> Vec<Vec<u8>> {
+        let mut entries = Vec::<Vec<u8>>::new();
         // A deletion must work on a full disk.
         if self.paged_strings.is_empty() || self.others != Some(Room::Ample) {
-            return;
+            return entries;
         }
+        let mut image_bytes = 0;
+        for Abandoned { name, bytes, .. } in self.abandoned_strings(entry) {
+            image_bytes += bytes;
+            if image_bytes > self.image_bytes_max
+                || self.bucket.engine.room((entry.len() + image_bytes) as u64) != Room::Ample
+                || self.memory.resize(entry.len() + 2 * image_bytes).is_err()
+            {
+                image_bytes -= bytes;
+                continue;
+            }
+            let Ok(Some(image)) = self.bucket.whole_string(name) else { continue };
+            let mut last = entries.pop_if(|last| last.len() + bytes <= IMAGE_ENTRY_BYTES).unwrap_or_default();
+            changes::add_before_image(&mut last, name, &image);
+            entries.push(last);
+        }
+        entries
+    }
+
+    /// The latest edits come first, because the most watches have yet to report them.
+    fn abandoned_strings(&self, entry: &[u8]) -> Vec<Abandoned<'_>> {
         let mut strings = BTreeMap::new();
         for change in changes::each(entry).filter(changes::Changed::is_visible) {
             if let Some(name) = self.paged_strings.get(change.name) {
@@ -114,27 +147,20 @@ impl Proposal<'_> {
                 strings.entry(name).or_insert(first).is_replaced |= !is_edit;
             }
         }
-        for (name, changes) in strings.into_iter().filter(|(_, changes)| changes.is_replaced) {
-            if let Some(image) = self.before_image(name, &changes, entry.len()) {
-                changes::add_before_image(entry, name, &image);
-            }
-        }
+        let replaced = strings.into_iter().filter(|(_, changes)| changes.is_replaced);
+        let mut all: Vec<_> = replaced.filter_map(|(name, changes)| self.abandoned(name, &changes)).collect();
+        all.sort_by_key(|string| Reverse(string.edited_at));
+        all
     }
 
-    fn before_image(&self, name: &[u8], changes: &StringChanges, entry_bytes: usize) -> Option<Vec<u8>> {
+    fn abandoned<'n>(&self, name: &'n [u8], changes: &StringChanges) -> Option<Abandoned<'n>> {
         let record = self.bucket.cell(Position::of(name), name).ok()??;
         let paged = ShardRecord::decode(&record).filter(|header| header.kind == Kind::PagedString);
-        let is_needed = changes.edits_stored || paged?.revision > self.log_start?;
+        let edited_at = if changes.edits_stored { self.revision() } else { paged?.revision };
         let length = match paged {
             Some(header) => PagedString::decode(header.value).ok()?.length,
             None => record.len(),
         };
-        let bytes = entry_bytes + name.len() + length;
-        let fits =
-            bytes <= limits::TRANSACTION_BYTES_MAX && self.bucket.engine.room(bytes as u64) == Room::Ample;
-        if !is_needed || !fits || self.memory.resize(bytes + length).is_err() {
-            return None;
-        }
-        self.bucket.whole_string(name).ok()?
+        (edited_at > self.log_start?).then_some(Abandoned { name, edited_at, bytes: name.len() + length })
     }
 }

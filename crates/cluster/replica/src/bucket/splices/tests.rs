@@ -55,7 +55,7 @@ impl Leader {
         let context = Context { now_ms: 1, random: 0, default_ttl_ms: None, keeps_siblings: false };
         let mut proposal = Proposal::new(&self.bucket, self.revision, context).writing(Room::Ample);
         if may_splice {
-            proposal = proposal.splicing(0);
+            proposal = proposal.splicing(0, usize::MAX);
         }
         requests(&mut proposal);
         let proposed = proposal.finish();
@@ -228,6 +228,40 @@ fn splice_on_the_wrong_version_is_caught() {
     let is_caught = !(0..20).all(filling_replica_converges);
     Bug::plant(None);
     assert!(is_caught);
+}
+
+#[test]
+fn unfinished_fetch_leaves_only_strings_that_the_leader_had() {
+    let mut removed = 0;
+    let mut kept = 0;
+    for seed in 0..100 {
+        let rng = &mut Rng::with_seed(seed);
+        let leader = Leader::random(rng, true);
+        leader.bucket.remove_torn_strings(&ALL, &mut |_| panic!("seed {seed}")).expect("it scans");
+        let copy_of = |state: &Records| {
+            let copy = bucket();
+            copy.replace_range(ALL, state, &[]).expect("it is stored");
+            copy
+        };
+        let replica = copy_of(&leader.states[rng.usize(15..20)]);
+        for entry in &leader.entries[20..22] {
+            follow(&replica, entry, &Fetching { missing: Some(ALL), is_ahead: false });
+        }
+        let ahead = &leader.states[rng.usize(21..25)];
+        let last = rng.choice(ahead).map_or(Position(0), |(name, _)| Position::of(name));
+        replica.replace_range(Position(0)..=last, ahead, &[]).expect("it is stored");
+        replica.remove_torn_strings(&ALL, &mut |_| removed += 1).expect("it scans");
+        for key in KEYS.map(str::as_bytes) {
+            let Some(string) = replica.whole_string(key).expect("no string is torn") else { continue };
+            let had = |state| copy_of(state).whole_string(key).expect("no damage").as_ref() == Some(&string);
+            // The roots of collections are shorter.
+            if string.len() > 1_000 {
+                assert!(leader.states[15..25].iter().any(had), "seed {seed}");
+                kept += 1;
+            }
+        }
+    }
+    assert!(removed > 0 && kept > 0, "{removed}, {kept}");
 }
 
 #[test]

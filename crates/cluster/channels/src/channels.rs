@@ -82,6 +82,29 @@ impl SubscriberCounter {
     }
 }
 
+/// Channels whose messages stay on this node. The default value shares no subscriber with the channels of the cluster.
+#[derive(Default)]
+#[doc(hidden)]
+pub struct LocalChannels(Arc<Hub>);
+
+impl LocalChannels {
+    /// This node's part of the channels of the cluster.
+    #[must_use]
+    pub fn of(channels: &Channels) -> Self {
+        Self(Arc::clone(&channels.hub))
+    }
+
+    /// Subscriptions of a new subscriber, without topics.
+    pub fn subscriptions(&self, subscriber: Arc<dyn Subscriber>) -> Subscriptions {
+        Subscriptions::new(&self.0, subscriber)
+    }
+
+    /// Sends a message to the subscribers of a channel.
+    pub fn publish(&self, name: Bytes, message: Bytes) {
+        self.0.publish(&Publish { topic: Topic { kind: TopicKind::Channel, name }, message }, true);
+    }
+}
+
 impl Receivers {
     /// Waits for the answers of the other nodes. A node that does not answer counts as 0.
     pub async fn count(self) -> u64 {

@@ -12,7 +12,7 @@ mod inbox;
 mod key_events;
 mod peers;
 
-pub use channels::{Channels, Receivers, SubscriberCounter};
+pub use channels::{Channels, LocalChannels, Receivers, SubscriberCounter};
 pub use hub::{Delivery, Subscriber, Subscriptions};
 pub use inbox::{Inbox, Received};
 pub use slipring_wire::{Topic, TopicKind};

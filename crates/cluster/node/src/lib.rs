@@ -56,11 +56,11 @@ pub use settings::Settings;
 pub use shard_status::{ReplicaStatus, ShardStatus};
 pub use slipring_accounts as accounts;
 pub use slipring_bootstrap::{Losses, RecoverError, Remains, Rival, StartError, recover};
-#[doc(hidden)]
-pub use slipring_channels::SubscriberCounter;
 pub use slipring_channels::{
     Channels, Delivery, Inbox, Received, Receivers, Subscriber, Subscriptions, Topic, TopicKind,
 };
+#[doc(hidden)]
+pub use slipring_channels::{LocalChannels, SubscriberCounter};
 pub use slipring_clients::{
     ClientLimits, ClientMemory, ConnectionRate, Held, MemoryBudget, Quotas, REQUEST_BYTES, Seat, UserLimits,
 };

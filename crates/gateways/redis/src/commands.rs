@@ -17,8 +17,10 @@ pub(crate) mod keyspace;
 mod latency;
 mod memory;
 pub(crate) mod missing;
+pub(crate) mod responder;
 mod row;
 mod scripts;
+mod sentinel;
 mod server;
 mod services;
 mod slow_log;
@@ -65,6 +67,7 @@ const FILES: &[(CommandGroup, &[Row])] = &[
     (CommandGroup::Server, latency::ROWS),
     (CommandGroup::Server, memory::ROWS),
     (CommandGroup::Server, slow_log::ROWS),
+    (CommandGroup::Server, sentinel::ROWS),
     (CommandGroup::Cluster, cluster::ROWS),
     (CommandGroup::Transactions, transactions::ROWS),
     (CommandGroup::Scripting, scripts::ROWS),
@@ -116,6 +119,18 @@ pub(crate) fn catalogue(services: &[ServiceCommand]) -> Result<&'static Catalogu
     Ok(catalogue)
 }
 
+/// The commands of the Sentinel port. They have the same ids as on the other ports.
+pub(crate) fn sentinel_catalogue(is_anonymous: bool) -> &'static Catalogue {
+    fn build(is_anonymous: bool) -> Catalogue {
+        let (mut specs, refusing) = read_rows(&mut Vec::new());
+        sentinel::restrict(&mut specs, is_anonymous);
+        Catalogue::new(specs, refusing)
+    }
+    static WITH_LOGIN: LazyLock<Catalogue> = LazyLock::new(|| build(false));
+    static ANONYMOUS: LazyLock<Catalogue> = LazyLock::new(|| build(true));
+    if is_anonymous { &ANONYMOUS } else { &WITH_LOGIN }
+}
+
 /// Lets a node run the commands for collections and the scripts of its shards. Every node of a cluster needs this, also one without a
 /// Redis port.
 #[must_use]
@@ -124,8 +139,11 @@ pub fn install(builder: Builder) -> Builder {
 }
 
 /// The handler of a row that belongs to no service.
-pub(crate) fn handler(spec: &Spec) -> Handler {
-    *HANDLERS.get(spec.id).expect("each row has a handler")
+pub(crate) fn handler(session: &Session, spec: &Spec, words: &[Bytes]) -> Handler {
+    match *HANDLERS.get(spec.id).expect("each row has a handler") {
+        Handler::Script(_) if scripts::must_fetch(session, spec, words) => scripts::FETCH_AND_EVAL,
+        handler => handler,
+    }
 }
 
 /// The function of a row without keys, if scripts can call it.

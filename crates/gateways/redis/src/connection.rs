@@ -42,7 +42,7 @@ pub(super) async fn serve(
     mut session: Session,
     mut stopping: watch::Receiver<bool>,
 ) -> std::io::Result<()> {
-    let mut reader = Reader::new(session.server.catalogue);
+    let mut reader = Reader::new(session.commands());
     let mut input = Input::new(session.node.client_memory().bytes_max(), stopping.clone());
     let mut room = READ_BYTES.0;
     let mut stranger_since = None;
@@ -50,7 +50,8 @@ pub(super) async fn serve(
     let mut stopped = pin!(stopping.wait_for(|is_stopping| *is_stopping));
     while !session.is_closing && !input.has_ended {
         let missing = reader.parser.missing(&input.buffer);
-        stranger_since = login::is_missing(&mut session).then(|| stranger_since.unwrap_or_else(Instant::now));
+        let must_log_in = login::is_missing(&mut session) && !session.is_login_optional();
+        stranger_since = must_log_in.then(|| stranger_since.unwrap_or_else(Instant::now));
         if session.is_closing {
             break;
         }

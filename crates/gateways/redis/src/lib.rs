@@ -26,6 +26,7 @@ pub use port::{Port, serve};
 pub use reference::command_reference;
 pub use server::Changes;
 pub use server::clients::Ends;
+pub use server::sentinel::SentinelSettings;
 pub use session::View;
 
 /// The version of Redis that the commands follow.

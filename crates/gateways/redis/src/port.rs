@@ -13,11 +13,13 @@ use tokio::sync::watch;
 
 use slipring_transport::keep_alive;
 
+use super::commands::responder::Responder;
 use super::commands::{self, InvalidCommand};
 use super::connection;
 use super::server::clients::Ends;
 use super::server::reports::{Closing, Reports};
-use super::server::{Changes, Server};
+use super::server::sentinel::SentinelSettings;
+use super::server::{Changes, Server, shares_clients};
 use super::session::login::end_revoked;
 use super::session::{Session, View};
 
@@ -35,6 +37,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub struct Port {
     node: Node,
     server: Arc<Server>,
+    _responder: Arc<Responder>,
     view: View,
     stopping: watch::Receiver<bool>,
 }
@@ -52,7 +55,23 @@ impl Port {
             catalogue,
             None,
         ));
-        Ok(Self { node, server, view: View::Plain, stopping })
+        Ok(Self::of_server(node, server, View::Plain, stopping))
+    }
+
+    fn of_server(node: Node, server: Arc<Server>, view: View, stopping: watch::Receiver<bool>) -> Self {
+        if shares_clients(&node)
+            && let Some(entry) = node.layout().nodes().get(&node.id())
+        {
+            server.clients.set_node_number(entry.raft_id);
+        }
+        Self { _responder: Responder::register(&node, &server), node, server, view, stopping }
+    }
+
+    /// Sets how all ports of this node answer Sentinel clients. Only the first call has an effect.
+    #[must_use]
+    pub fn with_sentinel(self, settings: SentinelSettings) -> Self {
+        self.server.sentinel.settings.get_or_init(|| settings);
+        self
     }
 
     /// Allows client-side caching on this port. `changes` must report every change of the node's records.
@@ -61,8 +80,9 @@ impl Port {
         let tracking = changes.clone();
         self.node.observe_writes(move |bucket, key| tracking.report_write(bucket, key));
         let of = (self.node.client_limits(), self.node.durations(), Reports::of(&self.node));
-        let server = Arc::new(Server::new(of, self.server.catalogue, Some(changes)));
-        Self { server, ..self }
+        let mut server = Server::new(of, self.server.catalogue, Some(changes));
+        server.sentinel = Arc::clone(&self.server.sentinel);
+        Self::of_server(self.node, Arc::new(server), self.view, self.stopping)
     }
 
     /// A port with another view of the same node. Both share the limit for connections.

@@ -1,5 +1,5 @@
 //! The state of a Redis server apart from its data: clients, statistics, the slow log, and settings that clients may
-//! change. Both Redis ports of a node share one instance.
+//! change. All Redis ports of a node share one instance.
 
 pub(crate) mod clients;
 pub(crate) mod denials;
@@ -7,8 +7,10 @@ pub(crate) mod latency;
 pub(crate) mod listeners;
 pub(crate) mod monitors;
 pub(crate) mod pause;
+pub(crate) mod peers;
 pub(crate) mod reports;
 pub(crate) mod scripts;
+pub(crate) mod sentinel;
 pub(crate) mod settings;
 pub(crate) mod slow_log;
 pub(crate) mod stats;
@@ -34,6 +36,7 @@ use monitors::Monitors;
 use pause::Pause;
 use reports::Reports;
 use scripts::Scripts;
+use sentinel::Sentinel;
 use settings::Settings;
 use slow_log::SlowLog;
 use stats::Stats;
@@ -51,6 +54,7 @@ pub(crate) struct Server {
     pub(crate) pause: Pause,
     pub(crate) denials: Denials,
     pub(crate) scripts: Scripts,
+    pub(crate) sentinel: Arc<Sentinel>,
     pub(crate) tracking: Arc<Tracking>,
     /// Whether `tracking` receives changes of records.
     pub(crate) has_changes: bool,
@@ -99,6 +103,7 @@ impl Server {
             pause: Pause::default(),
             denials: Denials::default(),
             scripts: Scripts::new(limits.memory_bytes),
+            sentinel: Arc::default(),
             finished_batches: AtomicU64::new(0),
             has_changes: changes.is_some(),
             tracking: changes.unwrap_or_default().0,
@@ -122,6 +127,11 @@ impl Server {
             self.events.add(event, wall_ms() / 1000, took);
         }
     }
+}
+
+/// Whether the plain ports of all nodes show their clients together. That is so in a cluster with the Redis profile.
+pub(crate) fn shares_clients(node: &Node) -> bool {
+    node.layout().databases().count() > 0
 }
 
 /// Whether this node holds a copy of every key of a bucket.

@@ -1,15 +1,15 @@
 //! The masters of slots, as Redis Cluster clients see them.
 //!
 //! Every replica accepts every write. So if the first replica of a slot is absent, the next one is listed as master,
-//! and no data moves. No node is listed as a replica: a Redis node has only one role, and each node here is a master of
-//! some slots.
+//! and no data moves. A Redis node has only one role, so only a node without slots is listed as a replica. Most clients learn
+//! their nodes from the slots, and would otherwise know only the leader of a bucket with one shard.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use slipring_model::{BucketId, NodeId, PartitionId, SLOT_COUNT, Slot};
 use slipring_node::{Node, Presence};
-use slipring_ring::Layout;
+use slipring_ring::{Layout, NodeState};
 
 /// Slots with the same master.
 pub(crate) struct Range {
@@ -28,6 +28,8 @@ impl Range {
 pub(crate) struct SlotTable {
     pub(crate) ranges: Vec<Range>,
     members: BTreeMap<NodeId, Member>,
+    /// The master of each node that is listed as a replica.
+    replicas: BTreeMap<NodeId, NodeId>,
 }
 
 /// The state of a member.
@@ -47,13 +49,36 @@ impl Member {
 impl SlotTable {
     pub(crate) fn new(node: &Node, layout: &Layout, bucket: BucketId) -> Self {
         let members = layout.nodes().keys().map(|member| (*member, Member::new(node, *member))).collect();
-        let mut table = Self { ranges: Vec::new(), members };
+        let mut table = Self { ranges: Vec::new(), members, replicas: BTreeMap::new() };
         let partitions = (0..layout.partition_count()).map(PartitionId);
         let masters = partitions.map(|partition| {
             table.master(layout.replicas(bucket, partition).iter().map(|replica| replica.node))
         });
         table.ranges = join(SLOT_COUNT >> layout.bits(), masters);
+        table.add_replicas(|id| {
+            layout.nodes().get(&id).is_some_and(|entry| entry.role.state == NodeState::Active)
+        });
         table
+    }
+
+    /// Spreads the usable nodes without slots over the masters.
+    fn add_replicas(&mut self, is_active: impl Fn(NodeId) -> bool) {
+        let masters: BTreeSet<NodeId> = self.ranges.iter().map(|range| range.master).collect();
+        let usable = self
+            .members
+            .iter()
+            .filter(|(_, member)| member.presence == Presence::Present && member.has_address);
+        let replicas = usable.map(|(id, _)| *id).filter(|id| !masters.contains(id) && is_active(*id));
+        self.replicas = replicas.zip(masters.iter().copied().cycle()).collect();
+    }
+
+    /// The master of a replica. Any other node is its own shard.
+    pub(crate) fn shard_of(&self, node: NodeId) -> NodeId {
+        self.replicas.get(&node).copied().unwrap_or(node)
+    }
+
+    pub(crate) fn replicas_of(&self, master: NodeId) -> Vec<NodeId> {
+        self.replicas.iter().filter(|(_, of)| **of == master).map(|(replica, _)| *replica).collect()
     }
 
     pub(crate) fn presence(&self, node: NodeId) -> Presence {
@@ -82,8 +107,12 @@ pub(crate) fn address(node: &Node, layout: &Layout, member: NodeId) -> (String, 
     let advertised = node.redis_cluster_address(member);
     let listed =
         || layout.nodes().get(&member).map(|entry| entry.addresses.redis.clone()).unwrap_or_default();
-    let address = if advertised.is_empty() { listed() } else { advertised };
-    let (host, port) = address.rsplit_once(':').unwrap_or((&address, "0"));
+    split_address(&if advertised.is_empty() { listed() } else { advertised })
+}
+
+/// The host of an address, without brackets, and its port.
+pub(crate) fn split_address(address: &str) -> (String, i64) {
+    let (host, port) = address.rsplit_once(':').unwrap_or((address, "0"));
     (host.trim_matches(['[', ']']).to_owned(), port.parse().unwrap_or(0))
 }
 
@@ -129,7 +158,7 @@ mod tests {
     /// Four partitions of 4096 slots; A is first in two of them.
     fn table_of(members: [Member; 3]) -> SlotTable {
         let members = [A, B, C].into_iter().zip(members).collect();
-        let mut table = SlotTable { ranges: Vec::new(), members };
+        let mut table = SlotTable { ranges: Vec::new(), members, replicas: BTreeMap::new() };
         let lists = [vec![A, B, C], vec![B, A, C], vec![B, A, C], vec![A, B]];
         let masters: Vec<_> = lists.into_iter().map(|list| table.master(list.into_iter())).collect();
         table.ranges = join(4096, masters.into_iter());
@@ -158,6 +187,14 @@ mod tests {
         for away in [Presence::Suspected, Presence::Absent] {
             assert_eq!(masters(&table(away, Presence::Present)), [(0, 16383, B)]);
         }
+    }
+
+    #[test]
+    fn only_present_node_without_slots_is_a_replica() {
+        let mut table = table(Presence::Absent, Presence::Present);
+        table.add_replicas(|_| true);
+        assert_eq!([A, B, C].map(|node| table.shard_of(node)), [A, B, B]);
+        assert_eq!(table.replicas_of(B), [C]);
     }
 
     #[test]

@@ -5,14 +5,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use slipring_security::{ClientStream, ClientTls};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
 use crate::port_tls::PortTls;
+use crate::ports::ClientPorts;
 
 /// Clients do not notice a shorter start: their connections wait in the queue of the system.
 const SILENCE: Duration = Duration::from_secs(1);
@@ -23,14 +25,14 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const HANDSHAKE: u8 = 22;
 const REASON: &str = "the node is starting, or waits for other nodes; its log has the details";
 
-/// The ports for Redis, Redis Cluster and HTTP clients, during the start.
+/// The ports for clients, during the start.
 pub(crate) struct Loading {
     end: oneshot::Sender<()>,
-    task: JoinHandle<[TcpListener; 3]>,
+    task: JoinHandle<ClientPorts>,
 }
 
 impl Loading {
-    pub(crate) fn begin(ports: [TcpListener; 3], tls: PortTls) -> Self {
+    pub(crate) fn begin(ports: ClientPorts, tls: PortTls) -> Self {
         let (end, ended) = oneshot::channel();
         let task = tokio::spawn(async move {
             tokio::select! {
@@ -43,7 +45,7 @@ impl Loading {
     }
 
     /// Returns the ports.
-    pub(crate) async fn end(self) -> anyhow::Result<[TcpListener; 3]> {
+    pub(crate) async fn end(self) -> anyhow::Result<ClientPorts> {
         drop(self.end);
         Ok(self.task.await?)
     }
@@ -59,16 +61,18 @@ pub(crate) fn unavailable(reason: &str) -> String {
     )
 }
 
-async fn refuse_all([redis, redis_cluster, http]: &[TcpListener; 3], tls: &PortTls) {
+async fn refuse_all(ClientPorts { redis, redis_cluster, http, sentinel }: &ClientPorts, tls: &PortTls) {
     sleep(SILENCE).await;
     let for_http = unavailable(REASON);
     let (for_redis, mut connections) = (format!("-LOADING {REASON}\r\n"), JoinSet::new());
     loop {
         let has_room = connections.len() < CONNECTIONS_MAX;
+        let from_sentinel = OptionFuture::from(sentinel.as_ref().map(|port| port.accept()));
         let (accepted, tls, refusal) = tokio::select! {
             Some(_) = connections.join_next() => continue,
             accepted = redis.accept(), if has_room => (accepted, &tls.redis, &for_redis),
             accepted = redis_cluster.accept(), if has_room => (accepted, &tls.redis, &for_redis),
+            Some(accepted) = from_sentinel, if has_room => (accepted, &tls.redis, &for_redis),
             accepted = http.accept(), if has_room => (accepted, &tls.http, &for_http),
         };
         match accepted {

@@ -11,11 +11,17 @@ use crate::settings::Settings;
 /// The number of attempts to find a port that is free for both TCP and UDP.
 const FREE_PORT_TRIES: u32 = 16;
 
-/// The ports, which are bound first.
-pub(crate) struct Ports {
+/// The ports that answer clients from the start on.
+pub(crate) struct ClientPorts {
     pub(crate) redis: TcpListener,
     pub(crate) redis_cluster: TcpListener,
     pub(crate) http: TcpListener,
+    pub(crate) sentinel: Option<TcpListener>,
+}
+
+/// The ports, which are bound first.
+pub(crate) struct Ports {
+    pub(crate) clients: ClientPorts,
     pub(crate) s3: Option<TcpListener>,
     pub(crate) peer: TcpListener,
     /// UDP, with the same number as `peer`.
@@ -26,9 +32,9 @@ impl Ports {
     pub(crate) fn listens(&self) -> std::io::Result<Listens> {
         Ok(Listens {
             peer: self.peer.local_addr()?,
-            redis: self.redis.local_addr()?,
-            http: self.http.local_addr()?,
-            redis_cluster: self.redis_cluster.local_addr()?,
+            redis: self.clients.redis.local_addr()?,
+            http: self.clients.http.local_addr()?,
+            redis_cluster: self.clients.redis_cluster.local_addr()?,
         })
     }
 }
@@ -61,11 +67,18 @@ pub(crate) async fn bind(settings: &Settings) -> anyhow::Result<Ports> {
     let gossip = gossip.with_context(|| {
         format!("cannot listen on {address} for UDP; if another process uses the port, set another one with --peer-port")
     })?;
-    Ok(Ports {
+    let clients = ClientPorts {
         redis: listen("Redis clients", "redis-port", settings.redis_port).await?,
         redis_cluster: listen("Redis Cluster clients", "redis-cluster-port", settings.redis_cluster_port()?)
             .await?,
         http: listen("HTTP clients", "http-port", settings.http_port).await?,
+        sentinel: match settings.sentinel_port.0 {
+            Some(port) => Some(listen("Sentinel clients", "sentinel-port", port).await?),
+            None => None,
+        },
+    };
+    Ok(Ports {
+        clients,
         s3: match settings.s3_port.0 {
             Some(port) => Some(listen("S3 clients", "s3-port", port).await?),
             None => None,

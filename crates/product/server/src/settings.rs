@@ -265,6 +265,23 @@ impl Settings {
         }
     }
 
+    /// How the node answers Sentinel clients. `port` is the bound Sentinel port.
+    pub(crate) fn sentinel(&self, port: Option<u16>) -> anyhow::Result<slipring_redis::SentinelSettings> {
+        let name = &self.sentinel_master;
+        // Spaces and commas separate the name from other fields, in events and in INFO.
+        if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',') {
+            bail!("sentinel_master = {name:?} must be one word of ASCII without commas, such as mymaster");
+        }
+        if self.sentinel_anonymous && port.is_none() {
+            bail!("sentinel_anonymous applies only to the Sentinel port; set sentinel_port too");
+        }
+        let mut sentinel = slipring_redis::SentinelSettings::default();
+        sentinel.master_name.clone_from(name);
+        sentinel.port = port;
+        sentinel.is_anonymous = self.sentinel_anonymous;
+        Ok(sentinel)
+    }
+
     fn validate(&self) -> anyhow::Result<()> {
         let cluster_port = self.redis_cluster_port()?;
         if cluster_port == self.redis_port && cluster_port != 0 {
@@ -327,6 +344,7 @@ impl Settings {
         self.tls_files()?;
         self.http_hosts()?;
         self.s3_domains()?;
+        self.sentinel(self.sentinel_port.0)?;
         self.http_origins()?;
         self.collector()?;
         self.redis_conf.check(self)?;

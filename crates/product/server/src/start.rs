@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::Args;
+use futures::future::OptionFuture;
 use slipring_apps::blobs;
 use slipring_apps::envoy::Domains;
 use slipring_apps::federation::Federation;
@@ -37,7 +38,7 @@ use crate::open_files::{self, Connections};
 use crate::owner::Owner;
 use crate::panics;
 use crate::port_tls::{self, PortTls};
-use crate::ports;
+use crate::ports::{self, ClientPorts};
 use crate::reachable::{self, GuardedSources};
 use crate::reload::{Configuration, Reload, Resize};
 use crate::s3_port::S3Port;
@@ -105,7 +106,9 @@ async fn serve(
     let ports = ports::bind(settings).await?;
     let (addresses, listens) = (announced::addresses(settings, &ports.listens()?)?, ports.peer.local_addr()?);
     let s3 = S3Port::new(ports.s3, &addresses, &mut connections)?;
-    let loading = Loading::begin([ports.redis, ports.redis_cluster, ports.http], reload.tls());
+    let optional =
+        OptionalAddresses { s3: s3.address(), sentinel: sentinel_address(&ports.clients, &addresses)? };
+    let loading = Loading::begin(ports.clients, reload.tls());
     let (seeds, boards) = inputs::sources(settings, Some(directory.path()))?;
     let Stores { disk, memory, meta, changes, resize } = Stores::open(settings, &directory)?;
     let is_member = Node::cluster_in(&meta)?.is_some();
@@ -143,7 +146,7 @@ async fn serve(
     let tls = if settings.is_tls_automatic() { of_cluster(&node, settings, &mut helpers)? } else { tls };
     let exporter = export(&node, settings, origins)?;
     let (stopping, is_stopping) = watch::channel(false);
-    let (s3_address, listeners) = (s3.address(), (loading.end().await?, s3));
+    let listeners = (loading.end().await?, s3);
     let options = (settings, inputs.limits.domains.clone(), tls);
     let [http, ports @ ..] = &mut serve_clients(&node, listeners, options, changes, &is_stopping)?;
     helpers.push(tokio::spawn(inputs.limits.watch(node.clone())));
@@ -151,7 +154,7 @@ async fn serve(
     seeds.announce(&node.addresses().peer);
     boards.announce(&node.addresses().peer);
     note_ignored(settings, origins, &node);
-    report_started(&node, settings, supervision, listens, s3_address.as_deref())?;
+    report_started(&node, settings, supervision, listens, &optional)?;
     let mut failed = node.stopped();
     let reason = tokio::select! {
         () = stop.next() => None,
@@ -266,16 +269,19 @@ async fn remind(node: Node, lacks_tls: bool) {
     }
 }
 
-/// Serves clients on the two Redis ports, on the ports for HTTP and S3 and on the local sockets, until `stopping` holds `true`.
+/// Serves clients on the Redis ports, on the ports for HTTP and S3 and on the local sockets, until `stopping` holds `true`.
 /// Returns the tasks, that of HTTP and S3 first.
 fn serve_clients(
     node: &Node,
-    ([redis, redis_cluster, http], s3): ([TcpListener; 3], S3Port),
+    (ClientPorts { redis, redis_cluster, http, sentinel }, s3): (ClientPorts, S3Port),
     (settings, domains, tls): (&Settings, Domains, PortTls),
     changes: slipring_redis::Changes,
     stopping: &watch::Receiver<bool>,
-) -> anyhow::Result<[JoinHandle<()>; 4]> {
+) -> anyhow::Result<[JoinHandle<()>; 5]> {
     let plain = slipring_redis::Port::new(node.clone(), stopping.clone())?.with_changes(changes);
+    let sentinel_port =
+        sentinel.as_ref().map(TcpListener::local_addr).transpose()?.map(|address| address.port());
+    let plain = plain.with_sentinel(settings.sentinel(sentinel_port)?);
     let cluster = plain.with_view(slipring_redis::View::Cluster);
     let announced = [node.addresses().peer.as_str(), &node.addresses().http];
     let hosts = Hosts::new(http.local_addr()?.ip(), &announced, settings.http_hosts()?)
@@ -287,6 +293,9 @@ fn serve_clients(
     let (http, (to_http, local)) = (listen(http, &tls.http), mpsc::channel(1));
     let s3 = s3.serve(node, &tls, hosts.clone(), settings.s3_domains()?, stopping.clone());
     let http = slipring_http::serve_with_local(http, local, node.clone(), routes, hosts, stopping.clone());
+    let sentinel = sentinel.map(|tcp| {
+        slipring_redis::serve(listen(tcp, &tls.redis), plain.with_view(slipring_redis::View::Sentinel))
+    });
     Ok([
         tokio::spawn(async { _ = tokio::join!(http, s3) }),
         tokio::spawn(local_socket::serve(
@@ -296,6 +305,7 @@ fn serve_clients(
         )),
         tokio::spawn(slipring_redis::serve(listen(redis, &tls.redis), plain)),
         tokio::spawn(slipring_redis::serve(listen(redis_cluster, &tls.redis), cluster)),
+        tokio::spawn(async { _ = OptionFuture::from(sentinel).await }),
     ])
 }
 
@@ -479,24 +489,36 @@ async fn await_share(node: &Node) {
     }
 }
 
+/// The advertised addresses of the ports that are off by default.
+struct OptionalAddresses {
+    s3: Option<String>,
+    sentinel: Option<String>,
+}
+
+fn sentinel_address(ports: &ClientPorts, addresses: &Addresses) -> std::io::Result<Option<String>> {
+    let Some(listener) = &ports.sentinel else { return Ok(None) };
+    let (host, _) = addresses.redis.rsplit_once(':').unwrap_or_default();
+    Ok(Some(format!("{host}:{}", listener.local_addr()?.port())))
+}
+
 fn report_started(
     node: &Node,
     settings: &Settings,
     supervision: &Supervision,
     listens: SocketAddr,
-    s3: Option<&str>,
+    optional: &OptionalAddresses,
 ) -> anyhow::Result<()> {
     // The node serves, even if standard output is closed.
-    if let Err(error) = print_started(node, settings, s3) {
+    if let Err(error) = print_started(node, settings, optional) {
         tracing::warn!("{error:#}");
     }
     match &supervision.ready_file {
-        Some(path) => write_ready_file(node, listens, s3, path),
+        Some(path) => write_ready_file(node, listens, optional, path),
         None => Ok(()),
     }
 }
 
-fn print_started(node: &Node, settings: &Settings, s3: Option<&str>) -> anyhow::Result<()> {
+fn print_started(node: &Node, settings: &Settings, optional: &OptionalAddresses) -> anyhow::Result<()> {
     let addresses = node.addresses();
     if node.has_founded() {
         say!("slipring founded a new cluster {}", node.cluster());
@@ -506,9 +528,12 @@ fn print_started(node: &Node, settings: &Settings, s3: Option<&str>) -> anyhow::
     say!("  cluster  {} of {} nodes", node.cluster().short(), node.layout().nodes().len());
     say!("  data     {}", settings.data.display());
     say!("  redis    {}; cluster clients: {}", addresses.redis, addresses.redis_cluster);
+    if let Some(address) = &optional.sentinel {
+        say!("  sentinel {address}; master name: {}", settings.sentinel_master);
+    }
     let scheme = if settings.requires_tls()? { "https" } else { "http" };
     say!("  http     {scheme}://{}", addresses.http);
-    if let Some(address) = s3 {
+    if let Some(address) = &optional.s3 {
         say!("  s3       {scheme}://{address}");
     }
     say!("  peers    {}", addresses.peer);
@@ -516,13 +541,19 @@ fn print_started(node: &Node, settings: &Settings, s3: Option<&str>) -> anyhow::
 }
 
 /// Writes the file atomically, so that a waiting process never reads a part of it.
-fn write_ready_file(node: &Node, listens: SocketAddr, s3: Option<&str>, path: &Path) -> anyhow::Result<()> {
+fn write_ready_file(
+    node: &Node,
+    listens: SocketAddr,
+    optional: &OptionalAddresses,
+    path: &Path,
+) -> anyhow::Result<()> {
     let addresses = node.addresses();
     let ready = serde_json::json!({
         "redis": addresses.redis,
         "redis_cluster": addresses.redis_cluster,
         "http": addresses.http,
-        "s3": s3,
+        "s3": optional.s3,
+        "sentinel": optional.sentinel,
         "peer": addresses.peer,
         "peer_listens": listens,
         "node": node.id(),

@@ -34,7 +34,7 @@
 {{- $node := dict "data" "/data" "redis_port" "6379" "http_port" "7379" "peer_port" "7946" "tls" "" "tls_cert" "" "insecure" (toString .Values.insecure) -}}
 {{- range $name, $texts := $given }}{{ $_ := set $node $name (first $texts) }}{{ end -}}
 {{- $_ := set $node "redis_cluster_port" ($node.redis_cluster_port | default (add (atoi $node.redis_port) 100 | toString)) -}}
-{{- range concat (list "redis_port" "redis_cluster_port" "http_port" "peer_port") (keys (pick $node "s3_port")) -}}
+{{- range concat (list "redis_port" "redis_cluster_port" "http_port" "peer_port") (keys (pick $node "s3_port" "sentinel_port")) -}}
   {{- if lt (atoi (get $node .)) 1 }}{{ fail (printf "settings.%s must be a fixed port, because services and probes name it" .) }}{{ end -}}
 {{- end -}}
 {{- $isInsecure := eq $node.insecure "true" -}}

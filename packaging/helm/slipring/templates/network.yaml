@@ -24,6 +24,9 @@ spec:
         - { port: redis }
         - { port: redis-cluster }
         - { port: http }
+        {{- if (include "slipring.node" . | fromJson).sentinel_port }}
+        - { port: sentinel }
+        {{- end }}
         {{- if (include "slipring.node" . | fromJson).s3_port }}
         - { port: s3 }
         {{- end }}

@@ -15,6 +15,9 @@ spec:
     - { name: redis, port: {{ $node.redis_port }}, targetPort: redis }
     - { name: redis-cluster, port: {{ $node.redis_cluster_port }}, targetPort: redis-cluster }
     - { name: http, port: {{ $node.http_port }}, targetPort: http }
+    {{- with $node.sentinel_port }}
+    - { name: sentinel, port: {{ . }}, targetPort: sentinel }
+    {{- end }}
     {{- with $node.s3_port }}
     - { name: s3, port: {{ . }}, targetPort: s3 }
     {{- end }}

@@ -69,6 +69,9 @@ spec:
             - { name: redis, containerPort: {{ $node.redis_port }} }
             - { name: redis-cluster, containerPort: {{ $node.redis_cluster_port }} }
             - { name: http, containerPort: {{ $node.http_port }} }
+            {{- with $node.sentinel_port }}
+            - { name: sentinel, containerPort: {{ . }} }
+            {{- end }}
             {{- with $node.s3_port }}
             - { name: s3, containerPort: {{ . }} }
             {{- end }}

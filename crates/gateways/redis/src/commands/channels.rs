@@ -208,7 +208,7 @@ pub(super) async fn subscribed(
     names: Vec<Bytes>,
 ) -> BTreeMap<Bytes, u64> {
     match (session.view, kind) {
-        (View::Plain, _) => session.node.channels().subscribed(kind, names).await,
+        (View::Plain | View::Sentinel, _) => session.node.channels().subscribed(kind, names).await,
         // Some clients ask only the master of the slot. Its subscribers may be on any node.
         (View::Cluster, TopicKind::Sharded) => {
             let (region, mut all) = (session.region(), session.node.channels().subscribed(kind, names).await);

@@ -1,8 +1,11 @@
 //! CLIENT: manages the connections of clients.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::StreamExt;
+use slipring_model::NodeId;
 use slipring_node::Held;
 use slipring_resp::{Command, decimal};
 use tokio::time::Instant;
@@ -12,9 +15,11 @@ use super::{SYNTAX, argument, help_row, number, shown, too_many, tracking, word}
 use crate::reply::error_text;
 use crate::server::clients::{Client, SHORT_NAME_BYTES};
 use crate::server::pause::Span;
+use crate::server::peers::{self, Question};
 use crate::server::reports::Closing;
-use crate::session::Handler::Now;
-use crate::session::{ReplyMode, Session};
+use crate::server::{Server, shares_clients};
+use crate::session::Handler::{Now, Wait};
+use crate::session::{ReplyMode, Session, View};
 use crate::spec::flags::{DIFFERS, MANAGES, PLAIN, VARYING};
 
 pub(super) const ROWS: &[Row] = &[family("client", CLIENT, ("2.4.0", "Manages the connections of clients."))];
@@ -50,15 +55,15 @@ const CLIENT: &[Row] = &[
         "(address | (ID client-id | TYPE (NORMAL | MASTER | REPLICA | PUBSUB) | USER username | ADDR address | \
          LADDR address | SKIPME (YES | NO) | MAXAGE maxage)...)",
         MANAGES,
-        Now(kill),
+        Wait(|session, command| Box::pin(kill(session, command))),
         ("2.4.0", "Closes connections."),
     ),
     row(
         "list",
         "[TYPE (NORMAL | MASTER | REPLICA | PUBSUB)] [ID client-id...]",
         MANAGES | VARYING,
-        Now(list),
-        ("2.4.0", "Describes the connections of this node."),
+        Wait(|session, command| Box::pin(list(session, command))),
+        ("2.4.0", "Describes the connections of this node, or with the Redis profile those of all nodes."),
     ),
     row(
         "no-evict",
@@ -111,11 +116,14 @@ const CLIENT: &[Row] = &[
         "unblock",
         "client-id [TIMEOUT | ERROR]",
         MANAGES,
-        Now(unblock),
+        Wait(|session, command| Box::pin(unblock(session, command))),
         ("5.0.0", "Ends the wait of a client in a blocking command."),
     ),
     row("unpause", "", MANAGES, Now(unpause), ("6.2.0", "Ends a pause.")),
 ];
+
+/// The most bytes that one peer adds to CLIENT LIST.
+const PEER_LIST_BYTES_MAX: usize = 16 << 20;
 
 fn accept(session: &mut Session, _command: &Command) {
     session.writer.ok();
@@ -209,24 +217,59 @@ fn of_type(command: &Command, at: usize) -> Result<OfType, Vec<u8>> {
     }
 }
 
-fn list(session: &mut Session, command: &Command) {
-    session.show(session.server.catalogue.find(command));
-    let open = session.server.clients.open();
-    let wanted: Vec<_> = match (word(command, 2).as_str(), command.len()) {
-        ("", 2) => open,
-        ("type", 4) => match of_type(command, 3) {
-            Ok(is_wanted) => open.into_iter().filter(|client| is_wanted(client)).collect(),
-            Err(error) => return session.writer.error(error),
-        },
-        ("id", 4..) => {
-            let ids: Vec<_> = command.iter().skip(3).filter_map(|id| decimal(id)).collect();
-            if ids.len() + 3 < command.len() {
-                return session.writer.error("ERR Invalid client ID");
-            }
-            open.into_iter().filter(|client| ids.contains(&(client.id as i64))).collect()
+/// The peers whose clients the session sees.
+fn sharing_peers(session: &Session) -> Vec<NodeId> {
+    if session.view == View::Plain && shares_clients(&session.node) {
+        peers::reachable(&session.node)
+    } else {
+        Vec::new()
+    }
+}
+
+/// The clients of this node that a CLIENT LIST command selects.
+fn listed(server: &Server, command: &Command) -> Result<Vec<Arc<Client>>, Vec<u8>> {
+    let mut open = server.clients.open();
+    match (word(command, 2).as_str(), command.len()) {
+        ("", 2) => {}
+        ("type", 4) => {
+            let is_wanted = of_type(command, 3)?;
+            open.retain(|client| is_wanted(client));
         }
-        _ => return session.writer.error(SYNTAX),
+        ("id", 4..) => {
+            let ids: Option<Vec<_>> = command.iter().skip(3).map(|id| decimal(id)).collect();
+            let ids = ids.ok_or("ERR Invalid client ID")?;
+            open.retain(|client| ids.contains(&(client.id as i64)));
+        }
+        _ => return Err(SYNTAX.into()),
+    }
+    Ok(open)
+}
+
+pub(super) fn list_for_peer(server: &Server, command: &Command) -> Option<String> {
+    let mut text = String::new();
+    for client in listed(server, command).ok()? {
+        if text.len() + client.label().bytes() < PEER_LIST_BYTES_MAX {
+            text += &client.line(|id| server.catalogue.name_of(id));
+        }
+    }
+    Some(text)
+}
+
+async fn list(session: &mut Session, command: &Command) {
+    session.show(session.server.catalogue.find(command));
+    let wanted = match listed(&session.server, command) {
+        Ok(wanted) => wanted,
+        Err(error) => return session.writer.error(error),
     };
+    let mut of_peers = String::new();
+    let mut answers =
+        peers::ask::<String>(&session.node, sharing_peers(session), &Question::ListClients(command.to_vec()));
+    while let Some((_, lines)) = answers.next().await {
+        of_peers += &lines.unwrap_or_default();
+        if !session.has_room_to_copy(of_peers.len(), false) {
+            return session.write_no_room(false);
+        }
+    }
     // Usual lines always get their reply, because an operator needs them most when the memory is full.
     let long_names = wanted.iter().map(|client| client.label().bytes().saturating_sub(SHORT_NAME_BYTES));
     if !session.has_room_to_copy(long_names.sum(), false) {
@@ -234,7 +277,7 @@ fn list(session: &mut Session, command: &Command) {
     }
     let text: String =
         wanted.iter().map(|client| client.line(|id| session.server.catalogue.name_of(id))).collect();
-    session.writer.verbatim(&text);
+    session.writer.verbatim(&(text + &of_peers));
 }
 
 /// The filters of CLIENT KILL.
@@ -251,6 +294,9 @@ struct Filter {
 
 impl Filter {
     fn read(command: &Command) -> Result<Self, Vec<u8>> {
+        if command.len() == 3 {
+            return Ok(Self { peer: Some(word(command, 2)), takes_own: true, ..Self::default() });
+        }
         let mut filter = Self::default();
         for at in (2..command.len()).step_by(2) {
             let value = command.get(at + 1).ok_or(SYNTAX)?;
@@ -291,13 +337,9 @@ impl Filter {
 
 /// CLIENT KILL with an address replies with OK or an error. With filters it replies with the number of closed
 /// connections.
-fn kill(session: &mut Session, command: &Command) {
+async fn kill(session: &mut Session, command: &Command) {
     let is_old_form = command.len() == 3;
-    let filter = match is_old_form {
-        true => Ok(Filter { peer: Some(word(command, 2)), takes_own: true, ..Filter::default() }),
-        false => Filter::read(command),
-    };
-    let filter = match filter {
+    let filter = match Filter::read(command) {
         Ok(filter) => filter,
         Err(error) => return session.writer.error(error),
     };
@@ -318,11 +360,38 @@ fn kill(session: &mut Session, command: &Command) {
             false => count += i64::from(client.end(Closing::Killed)),
         }
     }
+    // An address or an id names one connection. Loopback addresses may repeat on other machines.
+    let is_done = count > 0 && (filter.id.is_some() || filter.peer.is_some());
+    if !is_done {
+        let Some(others) = count_on_peers(session, &Question::KillClients(command.to_vec())).await else {
+            return;
+        };
+        count += others;
+    }
     match (is_old_form, count) {
         (true, 0) => session.writer.error("ERR No such client"),
         (true, _) => session.writer.ok(),
         (false, count) => session.writer.integer(count),
     }
+}
+
+pub(super) fn kill_for_peer(server: &Server, command: &Command) -> Option<i64> {
+    let filter = Filter::read(command).ok()?;
+    let mut count = 0;
+    for client in server.clients.open().iter().filter(|client| filter.takes(client)) {
+        count += i64::from(client.end(Closing::Killed));
+    }
+    Some(count)
+}
+
+/// Adds up the clients that a command has affected on other nodes. Replies with an error if a node does not answer.
+async fn count_on_peers(session: &mut Session, question: &Question) -> Option<i64> {
+    let answers: Vec<_> = peers::ask::<i64>(&session.node, sharing_peers(session), question).collect().await;
+    let sum = answers.into_iter().try_fold(0, |sum: i64, (_, count)| sum.checked_add(count.ok()?));
+    if sum.is_none() {
+        session.writer.error("UNKNOWN a node has not answered for its clients; repeat the command");
+    }
+    sum
 }
 
 fn switch(session: &mut Session, command: &Command) {
@@ -372,16 +441,24 @@ fn unpause(session: &mut Session, _command: &Command) {
     session.writer.ok();
 }
 
-fn unblock(session: &mut Session, command: &Command) {
+async fn unblock(session: &mut Session, command: &Command) {
     if command.len() > 4 {
         return too_many(session, command);
     }
     if command.len() == 4 && !matches!(word(command, 3).as_str(), "timeout" | "error") {
         return session.writer.error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR");
     }
-    if let Some(id) = number(session, command, 2) {
-        let (client, is_error) = (session.server.clients.find(id as u64), word(command, 3) == "error");
-        let blocked = client.and_then(|client| client.activity.blocked.lock().take());
-        session.writer.integer(blocked.is_some_and(|blocked| blocked.send(is_error).is_ok()).into());
+    let Some(id) = number(session, command, 2).map(|id| id as u64) else { return };
+    let is_error = word(command, 3) == "error";
+    if session.server.clients.find(id).is_some() {
+        session.writer.integer(unblock_here(&session.server, id, is_error));
+    } else if let Some(count) = count_on_peers(session, &Question::UnblockClient { id, is_error }).await {
+        session.writer.integer(count);
     }
+}
+
+/// Ends the wait of a client of this node. Returns 1 if it was blocked.
+pub(super) fn unblock_here(server: &Server, id: u64, is_error: bool) -> i64 {
+    let blocked = server.clients.find(id).and_then(|client| client.activity.blocked.lock().take());
+    blocked.is_some_and(|blocked| blocked.send(is_error).is_ok()).into()
 }

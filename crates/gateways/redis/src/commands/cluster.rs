@@ -1,6 +1,6 @@
 //! CLUSTER: shows the cluster to Redis Cluster clients.
 //!
-//! The master of a slot is its first replica that is present. Every node is shown as a master, never as a replica.
+//! The master of a slot is its first replica that is present. An active node without slots is shown as a replica.
 //! Still, every node serves every key; `redirect` explains when a client is redirected.
 
 use std::fmt::Write as _;
@@ -89,20 +89,14 @@ const CLUSTER: &[Row] = &[
     ),
     row("meet", "ip port [cluster-bus-port]", CHANGES, REFUSED, ("3.0.0", IS_REFUSED)),
     row("myid", "", STALE, Now(own_id), ("3.0.0", "Returns the id of this node.")),
-    row(
-        "myshardid",
-        "",
-        STALE,
-        Now(own_id),
-        ("7.2.0", "Returns the id of this node, which is its own shard."),
-    ),
+    row("myshardid", "", STALE, Now(own_shard), ("7.2.0", "Returns the id of this node, or of its master.")),
     row("nodes", "", TELLS, Now(nodes), ("3.0.0", "Returns a line for each node, with its slots.")),
     row(
         "replicas",
         "node-id",
         DIFFERS | ADMIN | TELLS,
         Now(replicas),
-        ("5.0.0", "Returns nothing: every node is shown as a master."),
+        ("5.0.0", "Lists only nodes that are the master of no slot."),
     ),
     row("replicate", "node-id", CHANGES, REFUSED, ("3.0.0", IS_REFUSED)),
     row("reset", "[HARD | SOFT]", ADMIN | STALE | NOSCRIPT, REFUSED, ("3.0.0", IS_REFUSED)),
@@ -121,13 +115,13 @@ const CLUSTER: &[Row] = &[
         "node-id",
         DIFFERS | ADMIN | TELLS,
         Now(replicas),
-        ("3.0.0", "Returns nothing, as REPLICAS does."),
+        ("3.0.0", "Lists only nodes that are the master of no slot."),
     ),
     row("slots", "", TELLS, Now(slots), ("3.0.0", "Returns the node of each range of slots.")),
 ];
 
 /// The first forty digits of an id, the length of ids in Redis Cluster.
-fn id(node: NodeId) -> String {
+pub(super) fn id(node: NodeId) -> String {
     node.to_string().chars().take(40).collect()
 }
 
@@ -188,6 +182,12 @@ fn own_id(session: &mut Session, _command: &Command) {
     }
 }
 
+fn own_shard(session: &mut Session, _command: &Command) {
+    let Some(layout) = layout(session) else { return };
+    let master = SlotTable::new(&session.node, &layout, session.bucket).shard_of(session.node.id());
+    session.writer.bulk(id(master).as_bytes());
+}
+
 fn slot_of(session: &mut Session, command: &Command) {
     if !refuses(session) {
         session.writer.integer(i64::from(Slot::of(&argument(command, 2)).0));
@@ -200,58 +200,62 @@ fn links(session: &mut Session, _command: &Command) {
     }
 }
 
-/// Whether a node is in the layout. Replies with an error if it is not.
-fn knows(session: &mut Session, layout: &Layout, asked: &[u8]) -> bool {
-    let is_known = layout.nodes().keys().any(|node| id(*node).as_bytes().eq_ignore_ascii_case(asked));
-    if !is_known {
+/// The member with an id. Replies with an error if there is none.
+fn member(session: &mut Session, layout: &Layout, asked: &[u8]) -> Option<NodeId> {
+    let found = layout.nodes().keys().find(|node| id(**node).as_bytes().eq_ignore_ascii_case(asked));
+    if found.is_none() {
         session.writer.error([b"ERR Unknown node ", shown(asked)].concat());
     }
-    is_known
+    found.copied()
 }
 
 fn failure_reports(session: &mut Session, command: &Command) {
     if let Some(layout) = layout(session)
-        && knows(session, &layout, &argument(command, 2))
+        && member(session, &layout, &argument(command, 2)).is_some()
     {
         session.writer.integer(0);
     }
 }
 
-/// Every node is a master, so the list is empty.
 fn replicas(session: &mut Session, command: &Command) {
-    if let Some(layout) = layout(session)
-        && knows(session, &layout, &argument(command, 2))
-    {
-        session.writer.array(0);
-    }
+    let Some(layout) = layout(session) else { return };
+    let Some(master) = member(session, &layout, &argument(command, 2)) else { return };
+    let table = SlotTable::new(&session.node, &layout, session.bucket);
+    let lines: Vec<_> =
+        table.replicas_of(master).into_iter().map(|node| node_line(session, &layout, &table, node)).collect();
+    session.writer.bulks(&lines);
 }
 
 fn slots(session: &mut Session, _command: &Command) {
     let Some(layout) = layout(session) else { return };
     let table = SlotTable::new(&session.node, &layout, session.bucket);
-    session.writer.array(table.ranges.len());
+    let writer = &mut session.writer;
+    writer.array(table.ranges.len());
     for range in &table.ranges {
-        let (host, port) = address(&session.node, &layout, range.master);
-        let writer = &mut session.writer;
-        writer.array(3);
+        let replicas = table.replicas_of(range.master);
+        writer.array(3 + replicas.len());
         writer.integer(i64::from(range.first));
         writer.integer(i64::from(range.last));
-        writer.array(4);
-        writer.bulk(host.as_bytes());
-        writer.integer(port);
-        writer.bulk(id(range.master).as_bytes());
-        writer.array(0);
+        for node in std::iter::once(range.master).chain(replicas) {
+            let (host, port) = address(&session.node, &layout, node);
+            writer.array(4);
+            writer.bulk(host.as_bytes());
+            writer.integer(port);
+            writer.bulk(id(node).as_bytes());
+            writer.array(0);
+        }
     }
 }
 
-/// Lists one shard per node. Omits dead nodes without slots, because clients connect to the master of every shard.
+/// Lists one shard per master. Omits dead nodes without slots, because clients connect to the master of every shard.
 fn shards(session: &mut Session, _command: &Command) {
     let Some(layout) = layout(session) else { return };
     let table = SlotTable::new(&session.node, &layout, session.bucket);
     let is_listed = |node: &&NodeId| {
         table.presence(**node) == Presence::Present || table.slots_of(**node).next().is_some()
     };
-    let listed: Vec<_> = layout.nodes().keys().filter(is_listed).collect();
+    let listed: Vec<_> =
+        layout.nodes().keys().filter(|node| table.shard_of(**node) == **node).filter(is_listed).collect();
     session.writer.array(listed.len());
     for node in listed {
         let slots: Vec<_> = table.slots_of(*node).collect();
@@ -263,9 +267,13 @@ fn shards(session: &mut Session, _command: &Command) {
             writer.integer(i64::from(*slot));
         }
         writer.bulk(b"nodes");
-        writer.array(1);
+        let replicas = table.replicas_of(*node);
+        writer.array(1 + replicas.len());
         let health = if table.presence(*node) == Presence::Present { "online" } else { "fail" };
         shard_node(session, &layout, *node, [("role", "master"), ("health", health)]);
+        for replica in replicas {
+            shard_node(session, &layout, replica, [("role", "replica"), ("health", "online")]);
+        }
     }
 }
 
@@ -287,35 +295,33 @@ fn shard_node(session: &mut Session, layout: &Layout, node: NodeId, state: [(&st
 
 /// Lists one line per node.
 fn nodes(session: &mut Session, _command: &Command) {
-    if let Some(layout) = layout(session) {
-        let text = node_lines(session, &layout);
-        session.writer.verbatim(&text);
-    }
+    let Some(layout) = layout(session) else { return };
+    let table = SlotTable::new(&session.node, &layout, session.bucket);
+    let text: String =
+        layout.nodes().keys().map(|node| node_line(session, &layout, &table, *node) + "\n").collect();
+    session.writer.verbatim(&text);
 }
 
-fn node_lines(session: &Session, layout: &Layout) -> String {
-    let table = SlotTable::new(&session.node, layout, session.bucket);
-    let mut text = String::new();
-    for node in layout.nodes().keys() {
-        let (host, port) = address(&session.node, layout, *node);
-        let flags = match table.presence(*node) {
-            _ if *node == session.node.id() => "myself,master",
-            Presence::Present => "master",
-            Presence::Suspected => "master,fail?",
-            Presence::Absent => "master,fail",
+fn node_line(session: &Session, layout: &Layout, table: &SlotTable, node: NodeId) -> String {
+    let (host, port) = address(&session.node, layout, node);
+    let myself = if node == session.node.id() { "myself," } else { "" };
+    let master = table.shard_of(node);
+    let role = match table.presence(node) {
+        _ if master != node => &format!("slave {}", id(master)),
+        Presence::Present => "master -",
+        Presence::Suspected => "master,fail? -",
+        Presence::Absent => "master,fail -",
+    };
+    let state = if session.node.is_connected(node) { "connected" } else { "disconnected" };
+    let epoch = layout.changed_at();
+    let mut line = format!("{} {host}:{port}@{port} {myself}{role} 0 0 {epoch} {state}", id(node));
+    for slots in table.slots_of(node) {
+        let _ = match slots.start() == slots.end() {
+            true => write!(line, " {}", slots.start()),
+            false => write!(line, " {}-{}", slots.start(), slots.end()),
         };
-        let state = if session.node.is_connected(*node) { "connected" } else { "disconnected" };
-        let epoch = layout.changed_at();
-        let _ = write!(text, "{} {host}:{port}@{port} {flags} - 0 0 {epoch} {state}", id(*node));
-        for slots in table.slots_of(*node) {
-            let _ = match slots.start() == slots.end() {
-                true => write!(text, " {}", slots.start()),
-                false => write!(text, " {}-{}", slots.start(), slots.end()),
-            };
-        }
-        text.push('\n');
     }
-    text
+    line
 }
 
 fn info(session: &mut Session, _command: &Command) {

@@ -192,7 +192,7 @@ fn hello<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()
             return session.writer.error(error);
         }
         login::renew(session);
-        if session.choices.login.caller().is_none() {
+        if session.choices.login.caller().is_none() && !session.is_login_optional() {
             return session.writer.error(NO_LOGIN);
         }
         if let Some(Err(error)) = name.map(|name| client::rename(session, name)) {
@@ -213,8 +213,9 @@ fn hello<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()
 fn greet(session: &mut Session) {
     let protocol = if session.writer.is_resp3 { 3 } else { 2 };
     let (id, mode) = (session.registration.client.id as i64, session.view.mode());
+    let role = (!session.is_sentinel()).then_some(("role", "master"));
     let writer = &mut session.writer;
-    writer.map(7);
+    writer.map(6 + usize::from(role.is_some()));
     for (name, value) in [("server", "redis"), ("version", REDIS_VERSION)] {
         writer.bulk(name.as_bytes());
         writer.bulk(value.as_bytes());
@@ -223,7 +224,7 @@ fn greet(session: &mut Session) {
         writer.bulk(name.as_bytes());
         writer.integer(value);
     }
-    for (name, value) in [("mode", mode), ("role", "master")] {
+    for (name, value) in [("mode", mode)].into_iter().chain(role) {
         writer.bulk(name.as_bytes());
         writer.bulk(value.as_bytes());
     }

@@ -42,11 +42,15 @@ impl Context for Session {
     }
 
     fn catalogue(&self) -> &'static Catalogue {
-        self.server.catalogue
+        self.commands()
     }
 
     fn is_cluster(&self) -> bool {
         self.view == View::Cluster
+    }
+
+    fn is_sentinel(&self) -> bool {
+        self.view == View::Sentinel
     }
 
     fn is_subscriber(&self) -> bool {

@@ -27,12 +27,17 @@ const SECTIONS: [(&str, bool); 13] = [
     ("keyspace", true),
 ];
 
+/// The sections of the Sentinel port.
+const SENTINEL_SECTIONS: [(&str, bool); 5] =
+    [("server", true), ("clients", true), ("stats", true), ("cpu", true), ("sentinel", true)];
+
 /// The requested sections, or the error reply.
 pub(super) async fn text(context: &mut dyn Context, asked: &[String]) -> Result<String, String> {
     let has = |name: &str| asked.iter().any(|asked| asked == name);
     let (is_default, is_all) = (asked.is_empty() || has("default"), has("all") || has("everything"));
     let mut text = String::new();
-    for (name, is_in_default) in SECTIONS {
+    let sections: &[_] = if context.is_sentinel() { &SENTINEL_SECTIONS } else { &SECTIONS };
+    for &(name, is_in_default) in sections {
         let is_included = is_all || has(name) || is_default && is_in_default;
         if !is_included {
             continue;
@@ -62,7 +67,13 @@ pub(super) async fn text(context: &mut dyn Context, asked: &[String]) -> Result<
 
 /// The fields of a section that a script gets too.
 fn on_every_node(context: &dyn Context, section: &str) -> Vec<(&'static str, String)> {
-    let view = if context.is_cluster() { View::Cluster } else { View::Plain };
+    let view = if context.is_cluster() {
+        View::Cluster
+    } else if context.is_sentinel() {
+        View::Sentinel
+    } else {
+        View::Plain
+    };
     match section {
         "server" => vec![
             ("redis_version", REDIS_VERSION.to_owned()),
@@ -88,6 +99,7 @@ pub(super) async fn section(session: &Session, name: &str) -> Fields {
             ("master_repl_offset", "0".to_owned()),
         ],
         "cpu" => cpu(),
+        "sentinel" => super::sentinel::info(session).await,
         "commandstats" => return command_stats(session),
         "latencystats" => return latency_stats(session),
         "errorstats" => return error_stats(session),
@@ -104,7 +116,7 @@ fn server(session: &Session) -> Vec<(&'static str, String)> {
         ("arch_bits", usize::BITS.to_string()),
         ("process_id", std::process::id().to_string()),
         ("run_id", node.id().to_string().chars().take(40).collect()),
-        ("tcp_port", port(session).to_owned()),
+        ("tcp_port", port(session)),
         ("server_time_usec", (node.wall_ms() * 1000).to_string()),
         ("uptime_in_seconds", uptime.to_string()),
         ("uptime_in_days", (uptime / 86_400).to_string()),
@@ -236,13 +248,14 @@ fn error_stats(session: &Session) -> Fields {
 }
 
 /// The advertised port of this view.
-fn port(session: &Session) -> &str {
+fn port(session: &Session) -> String {
     let addresses = session.node.addresses();
     let address = match session.view {
         View::Plain => &addresses.redis,
         View::Cluster => &addresses.redis_cluster,
+        View::Sentinel => return session.server.sentinel.settings().port.unwrap_or_default().to_string(),
     };
-    address.rsplit(':').next().unwrap_or_default()
+    address.rsplit(':').next().unwrap_or_default().to_owned()
 }
 
 async fn keyspace(session: &Session) -> Fields {

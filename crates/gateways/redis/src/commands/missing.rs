@@ -1,6 +1,6 @@
 //! The commands of Redis 7 that this server does not have. The error of each names the next step.
 //!
-//! Together with the command table, this is the list of all commands of Redis 7, and `SENTINEL`. An end-to-end test
+//! Together with the command table, this is the list of all commands of Redis 7. An end-to-end test
 //! compares it with redis-server.
 
 /// Commands without a row, and the reason.
@@ -32,12 +32,6 @@ pub(crate) const MISSING: &[Missing] = &[
     missing("server", "failover", "every replica accepts writes, so no failover is needed"),
     missing("server", "psync replconf replicaof slaveof sync", JOIN),
     missing("server", "restore-asking", "the cluster moves partitions by itself; use RESTORE"),
-    missing(
-        "server",
-        "sentinel",
-        "every node accepts reads and writes, so there is no master to find; connect to any node without Sentinel, or \
-         use a Redis Cluster client, which changes nodes by itself",
-    ),
     missing(
         "server",
         "swapdb",

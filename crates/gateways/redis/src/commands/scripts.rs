@@ -1,6 +1,9 @@
-//! Commands that run scripts, and that manage those of this node.
+//! Commands that run scripts, and that manage the script cache.
+//!
+//! Each node has a cache. `SCRIPT LOAD` and `SCRIPT FLUSH` go to all reachable nodes, and a node that lacks a script asks them for it.
 
 use bytes::Bytes;
+use futures::StreamExt;
 use slipring_node::SubscriberCounter;
 use slipring_resp::{Command, decimal};
 use slipring_scripts::Flags as ScriptFlags;
@@ -11,8 +14,9 @@ use super::row::{Row, family, row};
 use super::{NOT_INTEGER, argument, help_row, word};
 use crate::executor::keyless::Context;
 use crate::executor::message::{Request, Script, ScriptNode, Task};
+use crate::server::peers::{self, Question};
 use crate::server::scripts::is_valid_flush;
-use crate::session::Handler::{self, Now};
+use crate::session::Handler::{self, Now, Wait};
 use crate::session::Session;
 use crate::spec::Spec;
 use crate::spec::flags::*;
@@ -39,7 +43,7 @@ pub(super) const ROWS: &[Row] = &[
         "sha1 numkeys [key...] [arg...]",
         RUNS | MAY_WRITE,
         EVAL,
-        ("2.6.0", "Runs a script that this node knows."),
+        ("2.6.0", "Runs a script from the cache."),
     )
     .with_keys(WRITTEN),
     row(
@@ -50,7 +54,7 @@ pub(super) const ROWS: &[Row] = &[
         ("7.0.0", "Runs such a script that only reads."),
     )
     .with_keys(READ),
-    family("script", SCRIPT, ("2.6.0", "Manages the scripts of this node.")),
+    family("script", SCRIPT, ("2.6.0", "Manages the script cache.")),
 ];
 
 const SCRIPT: &[Row] = &[
@@ -65,22 +69,33 @@ const SCRIPT: &[Row] = &[
         "exists",
         "sha1...",
         NOSCRIPT | ALL_SHARDS | ALL_OF,
-        Now(exists),
-        ("2.6.0", "Returns for each digest whether this node knows its script."),
+        Wait(|session, command| Box::pin(exists(session, command))),
+        ("2.6.0", "Returns for each digest whether a node knows its script."),
     ),
-    row("flush", "[ASYNC | SYNC]", EVERYWHERE, Now(flush), ("2.6.0", "Forgets all scripts of this node.")),
+    row(
+        "flush",
+        "[ASYNC | SYNC]",
+        EVERYWHERE,
+        Wait(|session, command| Box::pin(flush(session, command))),
+        ("2.6.0", "Forgets all scripts."),
+    ),
     help_row(0, "5.0.0"),
     row("kill", "", KILLS, Now(kill), ("2.6.0", "Replies NOTBUSY: a script is stopped at its time limit.")),
     row(
         "load",
         "script",
         EVERYWHERE | STALE,
-        Now(load),
-        ("2.6.0", "Gives a script to this node. Returns its digest."),
+        Wait(|session, command| Box::pin(load(session, command))),
+        ("2.6.0", "Gives a script to all nodes. Returns its digest."),
     ),
 ];
 
 const EVAL: Handler = Handler::Script(eval);
+pub(super) const FETCH_AND_EVAL: Handler =
+    Wait(|session, command| Box::pin(fetch_and_eval(session, command)));
+const DIGEST_BYTES: usize = 40;
+/// The most digests in one question to other nodes.
+const DIGESTS_MAX: usize = 4_096;
 const EVERYWHERE: Flags = NOSCRIPT | ALL_NODES | ALL_SUCCEEDED;
 pub(super) const RUNS: Flags = NOSCRIPT | STALE | SKIP_MONITOR | NO_MANDATORY_KEYS;
 pub(super) const KILLS: Flags = DIFFERS | NOSCRIPT | ALLOW_BUSY | ALL_SHARDS | ONE_SUCCEEDED;
@@ -154,7 +169,7 @@ fn find(
     const UNKNOWN: &str = "NOSCRIPT No matching script. Please use EVAL.";
     let text = argument(command, 1);
     let is_digest = spec.name.starts_with("evalsha");
-    if is_digest && text.len() != 40 {
+    if is_digest && text.len() != DIGEST_BYTES {
         return Err(UNKNOWN.to_owned());
     }
     let keys = count_keys(command, NOT_INTEGER)?;
@@ -174,27 +189,93 @@ fn find(
     Ok((Script { code: script.body, name, keys, ..Script::default() }, script.flags))
 }
 
-fn load(session: &mut Session, command: &Command) {
+/// Whether a command names a script that only another node may have.
+pub(super) fn must_fetch(session: &Session, spec: &Spec, words: &[Bytes]) -> bool {
+    spec.name.starts_with("evalsha")
+        && words
+            .get(1)
+            .is_some_and(|sha| sha.len() == DIGEST_BYTES && session.server.scripts.get(sha).is_none())
+        && !peers::reachable(&session.node).is_empty()
+}
+
+async fn fetch_and_eval(session: &mut Session, command: &Command) {
+    let sha = argument(command, 1);
+    // Only one peer sends the body, which may be large.
+    let question = Question::HasScripts(vec![sha.clone()]);
+    let mut answers = peers::ask::<Vec<bool>>(&session.node, peers::reachable(&session.node), &question);
+    while let Some((peer, answer)) = answers.next().await {
+        if !answer.is_ok_and(|has| has == [true]) {
+            continue;
+        }
+        let mut bodies =
+            peers::ask::<Option<Bytes>>(&session.node, vec![peer], &Question::GetScript(sha.clone()));
+        if let Some((_, Ok(Some(body)))) = bodies.next().await
+            && run_for(body.len(), || session.server.scripts.add(&body, false)).is_ok()
+        {
+            break;
+        }
+    }
+    eval(session, session.server.catalogue.find(command), command);
+}
+
+/// Waits for the reachable peers. One that misses the message does no harm, because a digest always names the same script.
+async fn tell_peers(session: &mut Session, question: &Question) {
+    peers::ask::<()>(&session.node, peers::reachable(&session.node), question).count().await;
+}
+
+async fn load(session: &mut Session, command: &Command) {
     let body = argument(command, 2);
-    match run_for(body.len(), || session.server.scripts.add(&body, true)) {
-        Ok(script) => session.writer.bulk(&script.sha),
+    let scripts = &session.server.scripts;
+    let was_loaded = run_for(body.len(), || scripts.is_loaded(&body));
+    match run_for(body.len(), || scripts.add(&body, true)) {
+        Ok(script) => {
+            // Some clients load their scripts before each use.
+            if !was_loaded {
+                tell_peers(session, &Question::LoadScript(body)).await;
+            }
+            session.writer.bulk(&script.sha);
+        }
         Err(error) => session.writer.error(error),
     }
 }
 
-fn exists(session: &mut Session, command: &Command) {
-    session.writer.array(command.len() - 2);
-    command
-        .iter()
-        .skip(2)
-        .for_each(|sha| session.writer.integer(session.server.scripts.get(sha).is_some().into()));
+async fn exists(session: &mut Session, command: &Command) {
+    let digests = command.get(2..).unwrap_or_default();
+    let mut are_known: Vec<bool> =
+        digests.iter().map(|sha| session.server.scripts.get(sha).is_some()).collect();
+    for (digests, are_known) in digests.chunks(DIGESTS_MAX).zip(are_known.chunks_mut(DIGESTS_MAX)) {
+        let (missing, mut are_found): (Vec<Bytes>, Vec<&mut bool>) = digests
+            .iter()
+            .cloned()
+            .zip(are_known)
+            .filter(|(sha, is_known)| sha.len() == DIGEST_BYTES && !**is_known)
+            .unzip();
+        if missing.is_empty() {
+            continue;
+        }
+        let mut answers = peers::ask::<Vec<bool>>(
+            &session.node,
+            peers::reachable(&session.node),
+            &Question::HasScripts(missing),
+        );
+        while let Some((_, answer)) = answers.next().await {
+            for (is_found, has) in are_found.iter_mut().zip(answer.unwrap_or_default()) {
+                **is_found |= has;
+            }
+        }
+    }
+    session.writer.array(are_known.len());
+    for is_known in are_known {
+        session.writer.integer(is_known.into());
+    }
 }
 
-fn flush(session: &mut Session, command: &Command) {
+async fn flush(session: &mut Session, command: &Command) {
     if !is_valid_flush(command) {
         return session.writer.error("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
     }
     session.server.scripts.clear();
+    tell_peers(session, &Question::FlushScripts).await;
     session.writer.ok();
 }
 

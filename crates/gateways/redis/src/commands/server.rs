@@ -120,6 +120,11 @@ fn time_in_seconds(context: &mut dyn Context, _command: &[Bytes]) {
 }
 
 fn role(session: &mut Session, _command: &Command) {
+    if session.is_sentinel() {
+        session.writer.array(2);
+        session.writer.bulk(b"sentinel");
+        return session.writer.bulks(&[&session.server.sentinel.settings().master_name]);
+    }
     session.writer.array(3);
     session.writer.bulk(b"master");
     session.writer.integer(0);

@@ -36,6 +36,11 @@ pub(crate) trait Context: Send {
     /// Whether the client uses the port for Redis Cluster.
     fn is_cluster(&self) -> bool;
 
+    /// Whether the client uses the Sentinel port, which runs no scripts.
+    fn is_sentinel(&self) -> bool {
+        false
+    }
+
     /// Whether the client cannot tell messages from replies.
     fn is_subscriber(&self) -> bool;
 

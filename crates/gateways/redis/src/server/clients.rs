@@ -24,6 +24,8 @@ struct Shared {
     limit: AtomicUsize,
     limit_max: usize,
     accepted: AtomicU64,
+    /// The high bits of all ids, or 0 if ids need only be unique on this node.
+    id_prefix: AtomicU64,
     rejected: AtomicU64,
     open: Mutex<BTreeMap<u64, Arc<Client>>>,
     reports: Arc<Reports>,
@@ -141,6 +143,7 @@ impl Clients {
             limit: limit.into(),
             limit_max: limit,
             accepted: 0.into(),
+            id_prefix: 0.into(),
             rejected: 0.into(),
             open: Mutex::default(),
             reports: Arc::new(reports),
@@ -149,6 +152,23 @@ impl Clients {
 
     pub(crate) fn reports(&self) -> &Reports {
         &self.0.reports
+    }
+
+    /// Makes the ids unique in the cluster, with a number that only this node has.
+    pub(crate) fn set_node_number(&self, number: u64) {
+        self.0.id_prefix.store(number << u32::BITS, Relaxed);
+    }
+
+    fn next_id(&self, open: &BTreeMap<u64, Arc<Client>>) -> u64 {
+        let prefix = self.0.id_prefix.load(Relaxed);
+        loop {
+            let count = self.0.accepted.fetch_add(1, Relaxed) + 1;
+            // Behind a prefix, the count wraps around.
+            let id = if prefix == 0 { count } else { prefix | u64::from(count as u32) };
+            if !open.contains_key(&id) {
+                return id;
+            }
+        }
     }
 
     /// Adds a connection to the list. Returns `None` if the limit is reached.
@@ -160,7 +180,7 @@ impl Clients {
             self.0.reports.close(Closing::Full, &ends.peer, "");
             return None;
         }
-        let id = self.0.accepted.fetch_add(1, Relaxed) + 1;
+        let id = self.next_id(&open);
         let (label, task, lines) = (Mutex::default(), OnceLock::new(), Mutex::default());
         let activity = Activity { queued: (-1).into(), ..Activity::default() };
         let (since, reports, is_reported) = (Instant::now(), Arc::clone(&self.0.reports), false.into());

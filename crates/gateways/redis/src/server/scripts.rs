@@ -110,6 +110,12 @@ impl Scripts {
         find(sha).or_else(|| find(&sha.map(|digit| digit.to_ascii_lowercase())))
     }
 
+    /// Whether a script has come with `SCRIPT LOAD`.
+    pub(crate) fn is_loaded(&self, body: &[u8]) -> bool {
+        let sha = slipring_scripts::sha1_hex(body);
+        self.loaded.lock().by_sha.contains_key(&sha)
+    }
+
     /// Compiles and keeps a script, unless it is known.
     pub(crate) fn add(&self, body: &[u8], is_loaded: bool) -> Result<Script, String> {
         let script = match self.get(&slipring_scripts::sha1_hex(body)) {

@@ -196,7 +196,11 @@ impl Session {
         let spec = command.spec;
         let Some(service) = spec.service else {
             let is_collected = self.transaction.uses_executor && !spec.needs_executor();
-            return if is_collected { Handler::Executor } else { commands::handler(spec) };
+            return if is_collected {
+                Handler::Executor
+            } else {
+                commands::handler(self, spec, &command.words)
+            };
         };
         let prefers_executor = command.is_hot
             || self.transaction.uses_executor && spec.is_of_strings()

@@ -9,6 +9,7 @@ use slipring_node::{ClientMemory, Delivery, Subscriber, Subscriptions, Topic, To
 use super::{Session, View};
 use crate::reply::error_text;
 use crate::server::listeners::Listener;
+use crate::server::sentinel::{SWITCH_CHANNEL, Sentinel};
 use crate::write::Writer;
 
 /// The topics of one connection.
@@ -23,11 +24,15 @@ pub(super) struct Subscribed {
 /// The beginnings of the channels for events of keys.
 const EVENTS: [&[u8]; 2] = [b"__keyspace@", b"__keyevent@"];
 
+/// The most bytes for the subscriptions of a client of the Sentinel port, which may have no login.
+const SENTINEL_BYTES_MAX: usize = 16 * 1024;
+
 /// Writes each message to the connection.
 struct Connection {
     view: View,
     listener: Listener,
     memory: ClientMemory,
+    sentinel: Arc<Sentinel>,
 }
 
 impl Subscriber for Connection {
@@ -35,6 +40,9 @@ impl Subscriber for Connection {
         // A client of a Redis Cluster subscribes to the events of keys on each node, and each node sends only its own.
         let is_event = || EVENTS.iter().any(|start| delivery.channel.starts_with(start));
         if !self.takes_remote_events() && !delivery.is_local && is_event() {
+            return false;
+        }
+        if delivery.channel == SWITCH_CHANNEL && !self.sentinel.has_announced(delivery.message) {
             return false;
         }
         let is_resp3 = self.listener.client.is_resp3();
@@ -86,11 +94,25 @@ impl Subscribed {
 
 /// Subscribes to a topic, and confirms it as `word`.
 pub(crate) async fn subscribe(session: &mut Session, word: &[u8], topic: &Topic) {
+    let is_sentinel = session.view == View::Sentinel;
+    if is_sentinel && session.pushes.subscribed.bytes() > SENTINEL_BYTES_MAX {
+        return session
+            .writer
+            .error("ERR too many subscriptions; the Sentinel port publishes only +switch-master");
+    }
+    if is_sentinel || topic.name == SWITCH_CHANNEL {
+        // The node announces changes from the first look at the topology on.
+        session.server.sentinel.topology(&session.node).await;
+    }
     if session.pushes.subscribed.subscriptions.is_none() {
         let (view, memory) = (session.view, session.node.client_memory().clone());
-        let connection = Connection { view, listener: session.listener(), memory };
-        session.pushes.subscribed.subscriptions =
-            Some(session.node.channels().subscriptions(Arc::new(connection)));
+        let sentinel = Arc::clone(&session.server.sentinel);
+        let connection = Arc::new(Connection { view, listener: session.listener(), memory, sentinel });
+        session.pushes.subscribed.subscriptions = Some(if is_sentinel {
+            session.server.sentinel.channels.subscriptions(connection)
+        } else {
+            session.node.channels().subscriptions(connection)
+        });
     }
     let Some(subscriptions) = &mut session.pushes.subscribed.subscriptions else { return };
     let is_new = match subscriptions.add(topic) {

@@ -1,11 +1,14 @@
-//! The view of a port: one server with all keys, or one node of a Redis Cluster with the keys of its slots.
+//! The view of a port: one server with all keys, one node of a Redis Cluster with the keys of its slots, or a Sentinel.
 //!
-//! Invariant: together, the cluster views of all live nodes show every key once, because each slot has one master.
+//! Invariant: together, the cluster views of all masters show every key once, because each slot has one master.
 
 use slipring_model::BucketId;
 use slipring_node::{Node, Region};
 
+use super::Session;
+use crate::commands::sentinel_catalogue;
 use crate::slots::SlotTable;
+use crate::spec::catalogue::Catalogue;
 
 /// The view that a port gives of the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -16,6 +19,8 @@ pub enum View {
     /// One node of a Redis Cluster. DBSIZE, SCAN, FLUSHALL and similar commands concern the slots of this master.
     /// Commands that name keys accept any key.
     Cluster,
+    /// A Sentinel. It names the nodes, and has no commands on keys.
+    Sentinel,
 }
 
 impl View {
@@ -24,15 +29,17 @@ impl View {
         match self {
             Self::Plain => "standalone",
             Self::Cluster => "cluster",
+            Self::Sentinel => "sentinel",
         }
     }
 
     /// The part of the ring for commands on all keys of a bucket.
     pub(crate) fn region(self, node: &Node, bucket: BucketId) -> Region {
         match self {
-            Self::Plain => Region::whole(),
+            Self::Plain | Self::Sentinel => Region::whole(),
             Self::Cluster => {
-                Region::of_slots(SlotTable::new(node, &node.layout(), bucket).slots_of(node.id()))
+                let table = SlotTable::new(node, &node.layout(), bucket);
+                Region::of_slots(table.slots_of(table.shard_of(node.id())))
             }
         }
     }
@@ -42,6 +49,22 @@ impl View {
         match self {
             Self::Plain => node.layout().buckets().keys().copied().collect(),
             Self::Cluster => vec![selected],
+            Self::Sentinel => Vec::new(),
         }
+    }
+}
+
+impl Session {
+    /// The commands of the client's port.
+    pub(crate) fn commands(&self) -> &'static Catalogue {
+        match self.view {
+            View::Plain | View::Cluster => self.server.catalogue,
+            View::Sentinel => sentinel_catalogue(self.is_login_optional()),
+        }
+    }
+
+    /// Whether the client may stay without a login, to find the master.
+    pub(crate) fn is_login_optional(&self) -> bool {
+        self.view == View::Sentinel && self.server.sentinel.settings().is_anonymous
     }
 }

@@ -154,6 +154,14 @@ settings! {
         /// The port for Redis Cluster clients, which see the node as part of a Redis Cluster. 0 selects a free port. By
         /// default the port for Redis clients plus 100.
         redis_cluster_port: OptionalPort = OptionalPort::default(), OPTIONAL_PORT, "SLIPRING_REDIS_CLUSTER_PORT";
+        /// A port that acts as a Redis Sentinel, usually 26379. 0 selects a free port. Without it, Sentinel clients can use the
+        /// port for Redis clients.
+        sentinel_port: OptionalPort = OptionalPort::default(), OPTIONAL_PORT, "SLIPRING_SENTINEL_PORT";
+        /// The name under which Sentinel clients ask for their master. Set the same on all nodes.
+        sentinel_master: String = "mymaster".to_owned(), TEXT, "SLIPRING_SENTINEL_MASTER";
+        /// Let clients of the Sentinel port read the addresses of the nodes without a login.
+        #[arg(num_args = 0..=1, default_missing_value = "true")]
+        sentinel_anonymous: bool = false, SWITCH, "SLIPRING_SENTINEL_ANONYMOUS";
         /// The port for HTTP and gRPC clients. 0 selects a free port. Also read from HTTP_PORT.
         http_port: u16 = 7379, PORT, "SLIPRING_HTTP_PORT";
         /// The port for S3 clients. 0 selects a free port. Without it, the node serves no S3.

@@ -1,0 +1,70 @@
+//! Answers the questions of the Redis ports of other nodes. The asking node has checked the permissions of its client.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, ready};
+use slipring_model::{Error, ErrorKind};
+use slipring_node::{Application, Node};
+use slipring_service::RedisReply;
+use slipring_tasks::run_for;
+
+use super::client;
+use crate::server::Server;
+use crate::server::peers::{APPLICATION, Question, encode};
+
+pub(crate) struct Responder {
+    node: Node,
+    server: Arc<Server>,
+}
+
+impl Responder {
+    /// Answers for a server until the result is dropped.
+    pub(crate) fn register(node: &Node, server: &Arc<Server>) -> Arc<Self> {
+        let responder = Arc::new(Self { node: node.clone(), server: Arc::clone(server) });
+        node.add_application(&responder);
+        responder
+    }
+
+    /// Returns `None` for an invalid question.
+    fn respond(&self, question: &[u8]) -> Option<Bytes> {
+        let server = &*self.server;
+        Some(match postcard::from_bytes(question).ok()? {
+            Question::Health => encode(&server.sentinel.own_report(&self.node)),
+            Question::LoadScript(body) => {
+                run_for(body.len(), || server.scripts.add(&body, true)).ok()?;
+                encode(&())
+            }
+            Question::FlushScripts => {
+                server.scripts.clear();
+                encode(&())
+            }
+            Question::HasScripts(digests) => {
+                encode(&digests.iter().map(|sha| server.scripts.get(sha).is_some()).collect::<Vec<_>>())
+            }
+            Question::GetScript(sha) => encode(&server.scripts.get(&sha).map(|script| script.body)),
+            Question::ListClients(words) => encode(&client::list_for_peer(server, &words.into())?),
+            Question::KillClients(words) => encode(&client::kill_for_peer(server, &words.into())?),
+            Question::UnblockClient { id, is_error } => encode(&client::unblock_here(server, id, is_error)),
+        })
+    }
+}
+
+impl Application for Responder {
+    fn service(&self) -> &'static str {
+        APPLICATION
+    }
+
+    fn redis(
+        self: Arc<Self>,
+        _command: &str,
+        _arguments: &[Bytes],
+    ) -> BoxFuture<'static, Result<RedisReply, Error>> {
+        Box::pin(ready(Err(Error::new(ErrorKind::Invalid, "the Redis port has no bucket of its own"))))
+    }
+
+    fn answer(self: Arc<Self>, question: Bytes, _data: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
+        let invalid = || Error::new(ErrorKind::Invalid, "the Redis port cannot read this question");
+        Box::pin(ready(self.respond(&question).ok_or_else(invalid)))
+    }
+}

@@ -17,6 +17,9 @@ def connect(mode, addresses, database):
         options |= {"ssl": True, "ssl_ca_certs": authority, "username": os.environ["REDIS_USER"], "password": os.environ["REDIS_PASSWORD"]}
     if mode == "cluster":
         return RedisCluster(startup_nodes=[ClusterNode(host, int(port)) for host, port in nodes], **options)
+    if mode == "sentinel":
+        sentinel = redis.Sentinel([(host, int(port)) for host, port in nodes], sentinel_kwargs=options, **options)
+        return sentinel.master_for("mymaster", db=int(database))
     (host, port), *_ = nodes
     return redis.Redis(host=host, port=int(port), db=int(database), client_name="matrix", **options)
 

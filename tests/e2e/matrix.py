@@ -16,6 +16,7 @@ database. It reads one step a line, a JSON array of a name and its arguments, an
     watch KEY                 WATCH
     round PREFIX COUNT VALUE  SET and GET of VALUE under PREFIX:i for each i below COUNT, one after the other
 
+The programs of redis-py, ioredis, go-redis and Redisson also have the mode `sentinel`.
 Programs with `has_tls` use TLS and a login if the variables REDIS_CA, REDIS_USER and REDIS_PASSWORD are set.
 """
 
@@ -69,6 +70,8 @@ CLIENTS = {
     "lettuce-7": java("LettuceSteps", has_tls=False),
     "spring-data-redis-4": java("SpringSteps", not_in_clusters=["multi"], has_tls=False),
 }
+# These have only some of the steps.
+PARTIAL = {"redisson-4": java("RedissonSteps", has_tls=False)}
 # Those that are built in seconds; `SLIPRING_CLIENTS` names others, with commas between, or `all`.
 USUAL = "redis-py-5,go-redis-9.18,ioredis-5,node-redis-5"
 
@@ -86,7 +89,7 @@ class Program:
     """One running client."""
 
     def __init__(self, name, mode, addresses, database=0, variables=None):
-        client = CLIENTS[name]
+        client = (CLIENTS | PARTIAL)[name]
         if name.startswith("go-") and not shutil.which(client.command[0]):
             pytest.skip(f"{name} is not installed; `cargo xtask clients` needs Go 1.21 or later for it")
         command = [*client.command, mode, ",".join(addresses), str(database)]

@@ -41,6 +41,7 @@ CHOSEN = {
     "replace_after_ms": 1_800_000,
     "s3_domain": ["s3.a.example", "s3.b.example"],
     "s3_port": 9000,
+    "sentinel_port": 26379,
     "tls": "optional",
     "tls_cert": "/files/tls.crt",
     "tls_client_ca": "/files/ca.crt",
@@ -85,6 +86,7 @@ def test_every_setting_reaches_the_node():
     }
     assert {name: found[name]["value"] for name in given} == expected
     assert {"name": "s3", "containerPort": 9000} in container["ports"]
+    assert {"name": "sentinel", "containerPort": 26379} in container["ports"]
     assert container["volumeMounts"][0] == {"name": "data", "mountPath": "/other"}
     assert container["livenessProbe"]["exec"]["command"] == ["slipring", "health", "--local", "--live"]
 

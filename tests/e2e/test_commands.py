@@ -14,6 +14,9 @@ from conftest import wait_until
 NEWER = {"cl.throttle", "client|capa", "client|no-touch", "client|setinfo", "cluster|myshardid", "slipring.acks", "slipring.explain", "waitaof"}
 # test_later_commands.py compares these with the servers that have them.
 NEWER |= {"delifeq", "hgetdel", "hgetex", "hsetex", "xackdel", "xdelex"}
+# Redis has these only as a Sentinel.
+SENTINEL = "ckquorum config failover flushconfig get-master-addr-by-name help master masters monitor myid remove replicas reset sentinels set slaves"
+NEWER |= {"sentinel", *(f"sentinel|{word}" for word in SENTINEL.split())}
 # Commands of these groups follow Redis 7.4.
 TYPED = {"hash", "list", "set", "sorted-set", "stream", "geo", "hyperloglog", "scripting"}
 
@@ -81,11 +84,6 @@ def test_missing_commands_name_the_next_step(raw, cluster):
     for name in missing:
         with pytest.raises(redis.ResponseError, match=f"{name.upper()} is not supported: "):
             redis.Redis(port=cluster.nodes[0].redis_port).execute_command(name)
-
-
-def test_sentinel_names_the_clients_to_use(cluster):
-    with pytest.raises(redis.ResponseError, match=r"SENTINEL is not supported: .* any node .* Redis Cluster client"):
-        redis.Redis(port=cluster.nodes[0].redis_port).execute_command("SENTINEL", "get-master-addr-by-name", "x")
 
 
 def tokens(arguments):

@@ -14,14 +14,15 @@ class Wire:
     """A string is `bytes`, a number `int` and an array `list`. All other replies are pairs of their first byte and their content."""
 
     def __init__(
-        self, port: int, database: int = 0, protocol: int = 2, timeout: float = 60, host: str = "127.0.0.1"
+        self, port: int, database: int | None = 0, protocol: int = 2, timeout: float = 60, host: str = "127.0.0.1"
     ) -> None:
         self.socket = socket.create_connection((host, port), timeout=timeout)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.input = self.socket.makefile("rb")
         if protocol != 2:
             self.ask("HELLO", protocol)
-        assert self.ask("SELECT", database) == OK
+        if database is not None:
+            assert self.ask("SELECT", database) == OK
 
     def send(self, *words: Word) -> None:
         parts = [b"$%d\r\n%s\r\n" % (len(word), word) for word in map(encoded, words)]

@@ -37,6 +37,9 @@ func connect(mode, addresses, database string) (redis.UniversalClient, error) {
 		return redis.NewClusterClient(options), nil
 	}
 	number, err := strconv.Atoi(database)
+	if mode == "sentinel" {
+		return redis.NewFailoverClient(&redis.FailoverOptions{MasterName: "mymaster", SentinelAddrs: nodes, DB: number}), err
+	}
 	return redis.NewClient(&redis.Options{Addr: nodes[0], DB: number, ClientName: "matrix",
 		TLSConfig: authority, Username: user, Password: password}), err
 }

@@ -11,9 +11,10 @@ const nodes = addresses.split(",").map((address) => {
 });
 const isCluster = mode === "cluster";
 const login = secure && { tls: { ca: secure.ca }, username: secure.username, password: secure.password };
+const server = mode === "sentinel" ? { sentinels: nodes, name: "mymaster" } : nodes[0];
 const client = isCluster
   ? new Redis.Cluster(nodes, { enableAutoPipelining: true, redisOptions: login })
-  : new Redis({ ...nodes[0], db: Number(database), connectionName: "matrix", ...login });
+  : new Redis({ ...server, db: Number(database), connectionName: "matrix", ...login });
 // Without a listener a lost connection is printed at length.
 client.on("error", () => {});
 

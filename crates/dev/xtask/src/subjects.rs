@@ -18,7 +18,10 @@ const SUBJECTS: &[(&str, &str)] = &[
          key_events many_keys merging random_scripts redis_reports scan scripts server_state tracking \
          databases transactions turns types",
     ),
-    ("clients", "announced cli clients cluster_clients command_line matrix programs progress_bars views"),
+    (
+        "clients",
+        "announced cli clients cluster_clients command_line matrix programs progress_bars sentinel sidecar views",
+    ),
     (
         "http",
         "acks compatibility_routes envoy features grpc http input limiter locks logs partial_writes queues releases",

@@ -23,6 +23,7 @@ const TOOLS: &[(&[&str], &str)] = &[
     (&["ip", "-Version"], "iproute2"),
     (&["faketime", "--version"], "faketime"),
     (&["promtool", "--version"], "prometheus"),
+    (&["test", "-e", "/usr/sbin/haproxy"], "haproxy"),
     (&["shellcheck", "--version"], "shellcheck"),
     (&["cc", "--version"], "gcc"),
     (&["c++", "--version"], "g++"),
@@ -62,6 +63,7 @@ const SERVICES: &[(&str, &str)] = &[
     ("etcd-server", "etcd"),
     ("prometheus", "prometheus"),
     ("prometheus-redis-exporter", "prometheus-redis-exporter"),
+    ("haproxy", "haproxy"),
     ("memcached", "memcached"),
     ("nats-server", "nats-server"),
 ];

@@ -36,7 +36,7 @@ const SENTINEL: &[Row] = &[
         Wait(|session, command| with_topology(session, command, master_address)),
         ("2.8.4", "Returns the address of a ready node."),
     ),
-    help_row(0, "6.2.0"),
+    help_row(PLAIN, "6.2.0"),
     row(
         "master",
         "master-name",

@@ -163,6 +163,7 @@ impl Probes {
         listed.truncate(MEMBERS_MAX);
         learned.insert(cluster, Learned { epoch, asked_at: now });
         for endpoint in self.pool.lock().set_members(now, cluster, listed) {
+            note!("slipring: found a member at {}", endpoint.http);
             slipring_tasks::spawn(Arc::clone(self).follow_member(endpoint));
         }
         Ok(())

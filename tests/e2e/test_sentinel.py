@@ -1,0 +1,253 @@
+"""Sentinel's protocol beside a real Sentinel, failover of clients, and the state that the Redis ports share."""
+
+import hashlib
+import json
+import subprocess
+import time
+from contextlib import ExitStack, closing
+
+import pytest
+import redis
+
+import strong
+from conftest import SOON, Cluster, free_port, slipring, wait_until
+from matrix import BUILT, Program, StepError, chosen
+from wire import OK, Wire, error_of
+
+LIBRARIES = [name for name in chosen() if name.startswith(("redis-py", "ioredis", "go-redis"))]
+NEEDS_REDISSON = pytest.mark.skipif(
+    not (BUILT / "java" / "classes" / "RedissonSteps.class").exists(), reason="the clients for Java are not built"
+)
+
+
+def sentinel_port(node):
+    return int(json.loads(node.ready.read_text())["sentinel"].rsplit(":", 1)[1])
+
+
+def ask(port, *words, protocol=2):
+    with closing(Wire(port, None, protocol)) as wire:
+        return wire.ask(*words)
+
+
+def fields(reply):
+    items = [item.decode() if isinstance(item, bytes) else item for item in reply]
+    return dict(zip(items[::2], items[1::2], strict=True))
+
+
+def master_port(node):
+    reply = ask(node.redis_port, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")
+    return None if error_of(reply) else int(reply[1])
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with closing(Cluster(0)) as cluster:
+        for _ in range(3):
+            cluster.join(("--profile", "redis", "--sentinel-port", str(free_port())))
+        yield cluster
+
+
+@pytest.fixture
+def nodes(cluster):
+    """The nodes, the master first. Starts those that an earlier test has stopped."""
+    for node in [node.launch() for node in cluster.nodes if node.process.poll() is not None]:
+        node.wait()
+    cluster.wait_until_whole()
+    strong.wait_until_whole(cluster)
+
+    def is_settled(node):
+        replicas = ask(node.redis_port, "SENTINEL", "REPLICAS", "mymaster")
+        are_ready = [fields(replica)["master-link-status"] for replica in replicas] == ["ok", "ok"]
+        return are_ready and master_port(node) == strong.leader(cluster, "default").redis_port
+
+    wait_until("all nodes name the leader of database 0", lambda: all(map(is_settled, cluster.nodes)))
+    port = master_port(cluster.nodes[0])
+    return sorted(cluster.nodes, key=lambda node: node.redis_port != port)
+
+
+@pytest.fixture
+def real_sentinel(real_redis, tmp_path):
+    """The port of one of three Sentinels, which watch a primary with two replicas."""
+    with ExitStack() as stack:
+
+        def start(line, *flags):
+            port = free_port()
+            file = tmp_path / f"{port}.conf"
+            file.write_text(f"bind 127.0.0.1\nport {port}\ndir {tmp_path}\n{line}\n")
+            process = stack.enter_context(subprocess.Popen(["redis-server", file, *flags], stdout=subprocess.DEVNULL))
+            stack.callback(process.kill)
+            return port
+
+        for _ in range(2):
+            start(f"replicaof 127.0.0.1 {real_redis}")
+        wait_until("the replicas are known", lambda: b"connected_slaves:2" in ask(real_redis, "INFO"))
+        port, _, _ = (start(f"sentinel monitor mymaster 127.0.0.1 {real_redis} 2", "--sentinel") for _ in range(3))
+        wait_until("the Sentinels have met", lambda: b"slaves=2,sentinels=3" in ask(port, "INFO"))
+        yield port
+
+
+def shape(reply):
+    """A reply without its numbers, addresses and ids."""
+    if isinstance(reply, (list, tuple)):
+        return type(reply)(map(shape, reply))
+    if isinstance(reply, bytes) and reply.lstrip(b"-").isdigit():
+        return "number"
+    if isinstance(reply, bytes) and (len(reply) == 40 or reply[:1].isdigit()):
+        return "id or address"
+    return int if isinstance(reply, int) else reply
+
+
+def test_replies_are_those_of_a_real_sentinel(nodes, real_redis, real_sentinel):
+    ours = sentinel_port(nodes[1])
+    subcommands = """masters; master mymaster; replicas mymaster; slaves mymaster; sentinels mymaster; myid; ; nosuch
+        ; get-master-addr-by-name mymaster; get-master-addr-by-name MYMASTER; ckquorum mymaster; masters x; master"""
+    others = "ROLE; HELLO; PING; GET a; SELECT 0; MULTI; AUTH x; CLIENT SETNAME a; SUBSCRIBE +sdown; PSUBSCRIBE *"
+    cases = [(port, f"SENTINEL {line}") for line in subcommands.split(";") for port in (ours, nodes[1].redis_port)]
+    cases += [(ours, line) for line in others.split(";")]
+    replicas = lambda: map(fields, ask(real_sentinel, "SENTINEL", "REPLICAS", "mymaster"))
+    wait_until("the replicas have synced", lambda: all(one["master-link-status"] == "ok" for one in replicas()))
+    for protocol in (2, 3):
+        for port, line in cases:
+            found, expected = (shape(ask(one, *line.split(), protocol=protocol)) for one in (port, real_sentinel))
+            assert found == expected, line
+    for word in ("master", "replicas", "sentinels", "ckquorum"):
+        found, expected = (error_of(ask(port, "SENTINEL", word, "other")) for port in (ours, real_sentinel))
+        assert found == f"{expected}; use 'mymaster', or start the nodes with --sentinel-master NAME"
+    expected = ask(real_sentinel, "INFO", "sentinel").replace(b":%d," % real_redis, b":%d," % nodes[0].redis_port)
+    assert ask(ours, "INFO", "sentinel") == expected
+
+
+def test_one_node_names_all_others(nodes):
+    master, asked, third = nodes
+    ports = lambda port, word: {int(fields(one)["port"]) for one in ask(port, "SENTINEL", word, "mymaster")}
+    assert ports(sentinel_port(asked), "REPLICAS") == {asked.redis_port, third.redis_port}
+    assert ports(sentinel_port(asked), "SENTINELS") == {sentinel_port(master), sentinel_port(third)}
+    assert ports(asked.redis_port, "SENTINELS") == {master.redis_port, third.redis_port}
+
+    [[_, _, first, *replicas]] = ask(asked.cluster_port, "CLUSTER", "SLOTS")
+    assert first[1] == master.cluster_port
+    assert {replica[1] for replica in replicas} == {asked.cluster_port, third.cluster_port}
+    [shard] = ask(asked.cluster_port, "CLUSTER", "SHARDS")
+    assert [fields(one)["role"] for one in fields(shard)["nodes"]] == ["master", "replica", "replica"]
+    lines = ask(asked.cluster_port, "CLUSTER", "REPLICAS", first[2])
+    assert sorted(line.split()[2:4] for line in lines) == [[b"myself,slave", first[2]], [b"slave", first[2]]]
+    assert set(lines) < set(ask(asked.cluster_port, "CLUSTER", "NODES").splitlines())
+    assert ask(master.cluster_port, "SET", "seen", 1) == OK
+    assert ask(asked.cluster_port, "KEYS", "seen") == [b"seen"], "a replica shows the keys of its master"
+
+
+def test_library_that_probes_for_sentinels_sees_a_plain_server(nodes):
+    for port, is_rejected in ((nodes[0].redis_port, True), (sentinel_port(nodes[0]), False)):
+        with closing(Wire(port, None)) as wire:
+            assert wire.ask("CLIENT", "SETINFO", "LIB-NAME", "SE.Redis") == OK
+            assert ("--sentinel-port" in error_of(wire.ask("SENTINEL", "MASTERS"))) == is_rejected
+
+
+def test_scripts_are_known_on_all_nodes(nodes):
+    first, second, third = (node.redis_port for node in nodes)
+    loaded = ask(first, "SCRIPT", "LOAD", "return 1")
+    assert ask(first, "EVAL", "return redis.call('INCR', KEYS[1])", 1, "n") == 1
+    evaluated = hashlib.sha1(b"return redis.call('INCR', KEYS[1])").hexdigest()
+    assert ask(second, "SCRIPT", "EXISTS", "x", loaded, "0" * 40, evaluated) == [0, 1, 0, 1]
+    for port, is_transaction in ((second, False), (third, True)):
+        pipeline = redis.Redis(port=port).pipeline(transaction=is_transaction)
+        assert pipeline.set("n", 5).evalsha(evaluated, 1, "n").get("n").execute() == [True, 6, b"6"]
+    assert ask(third, "SCRIPT", "FLUSH") == OK
+    assert error_of(ask(second, "EVALSHA", loaded, 0)).startswith("NOSCRIPT")
+
+
+def test_plain_ports_share_their_clients(nodes):
+    admin = redis.Redis(port=nodes[0].redis_port)
+    with closing(Wire(nodes[1].redis_port)) as worker:
+        worker.ask("CLIENT", "SETNAME", "worker")
+        number = worker.ask("CLIENT", "ID")
+        worker.send("BLPOP", "nothing", 0)
+        listed = lambda: [(one["name"], one["flags"]) for one in admin.client_list(client_id=[str(number)])]
+        wait_until("the worker blocks", lambda: listed() == [("worker", "b")])
+        assert b"name=worker" not in ask(nodes[0].cluster_port, "CLIENT", "LIST")
+        assert admin.client_unblock(number, error=True)
+        assert error_of(worker.read()).startswith("UNBLOCKED")
+        assert admin.client_kill_filter(_id=number) == 1
+        with pytest.raises(ConnectionError):
+            worker.read()
+
+
+@pytest.mark.parametrize("is_anonymous", [False, True])
+def test_sentinel_port_needs_a_login_unless_it_is_anonymous(is_anonymous):
+    flags = ("--sentinel-port", "0", "--sentinel-master", "shop", f"--sentinel-anonymous={is_anonymous}".lower())
+    with closing(Cluster(1, flags)) as cluster:
+        [node] = cluster.nodes
+        port = sentinel_port(node)
+        assert ask(node.redis_port, "CONFIG", "SET", "requirepass", "secret") == OK
+        needs_login = lambda port, line: error_of(ask(port, *line.split())).startswith("NOAUTH")
+        wait_until("the password counts", lambda: needs_login(node.redis_port, "SENTINEL MASTERS"))
+        assert all(needs_login(port, line) for line in ("INFO", "CLIENT LIST", "CLIENT KILL ID 1"))
+        for line in ("SENTINEL MASTERS", "HELLO 3", "PSUBSCRIBE *"):
+            assert needs_login(port, line) != is_anonymous
+        login = {} if is_anonymous else {"password": "secret"}
+        sentinel = redis.Sentinel([("127.0.0.1", port)], sentinel_kwargs=login, password="secret")
+        assert sentinel.master_for("shop").set("a", 1)
+
+
+@pytest.mark.parametrize(
+    "flag, advice", [("--sentinel-master=my master", "one word"), ("--sentinel-anonymous", "set sentinel_port")]
+)
+def test_invalid_setting_names_the_next_step(flag, advice):
+    done = slipring("config", flag, check=False)
+    assert done.returncode == 1 and advice in done.stderr
+
+
+def test_subscribers_hear_only_the_true_switch(nodes):
+    master, other, _ = nodes
+    digest = ask(master.redis_port, "SCRIPT", "LOAD", "return 7")
+    with closing(Wire(other.redis_port)) as plain, closing(Wire(sentinel_port(other), None)) as sentinel:
+        plain.ask("SUBSCRIBE", "+switch-master")
+        sentinel.ask("PSUBSCRIBE", "*")
+        for channel in ("+switch-master", "news"):
+            assert ask(other.redis_port, "PUBLISH", channel, "from a client") == 0
+        master.kill()
+        message = plain.read()[-1]
+        assert sentinel.read() == [b"pmessage", b"*", b"+switch-master", message]
+    assert message in [b"mymaster 127.0.0.1 %d 127.0.0.1 %d" % (master.redis_port, n.redis_port) for n in nodes[1:]]
+    dead = fields(ask(other.redis_port, "SENTINEL", "REPLICAS", "mymaster")[-1])
+    assert (int(dead["port"]), dead["flags"]) == (master.redis_port, "s_down,slave,disconnected")
+    assert ask(other.redis_port, "SCRIPT", "EXISTS", digest) == [1], "a loaded script outlives its node"
+
+
+def test_node_without_a_majority_names_no_master(nodes):
+    for node in nodes[1:]:
+        node.kill()
+    wait_until("it names no master", lambda: master_port(nodes[0]) is None)
+    assert "s_down" in fields(ask(nodes[0].redis_port, "SENTINEL", "MASTER", "mymaster"))["flags"]
+    assert error_of(ask(nodes[0].redis_port, "SENTINEL", "CKQUORUM", "mymaster")).startswith("NOQUORUM")
+
+
+def addresses(nodes, mode):
+    return {
+        "plain": [nodes[1].redis],
+        "cluster": [nodes[0].redis_cluster],
+        "sentinel": [f"127.0.0.1:{sentinel_port(node)}" for node in nodes],
+        "sentinel-on-redis-port": [node.redis for node in nodes],
+    }[mode]
+
+
+@pytest.mark.parametrize("mode", ["sentinel", "sentinel-on-redis-port", "cluster"])
+@pytest.mark.parametrize("name", [*LIBRARIES, pytest.param("redisson-4", marks=NEEDS_REDISSON)])
+def test_client_outlives_its_master(nodes, name, mode, record_property):
+    with Program(name, mode.partition("-")[0], addresses(nodes, mode)) as program:
+        program.step("round", name, 20, "before")
+        nodes[0].kill()
+        killed = time.monotonic()
+        is_passing = lambda error: isinstance(error, StepError)
+        wait_until("the client works", lambda: [program.step("round", name, 3, "after")], SOON, is_passing)
+        record_property("figure", f"{name}, {mode}: back after {time.monotonic() - killed:.1f} s")
+    assert ask(nodes[1].redis_port, "MGET", f"{name}:0", f"{name}:19") == [b"after", b"before"]
+
+
+@NEEDS_REDISSON
+@pytest.mark.parametrize("mode", ["plain", "sentinel", "cluster"])
+def test_objects_of_redisson_work(nodes, mode):
+    with Program("redisson-4", mode, addresses(nodes, mode)) as program:
+        assert program.step("lock", f"lock:{mode}") == [False, True]
+        assert program.step("semaphore", f"semaphore:{mode}") == [False, True]
+        assert program.step("expiring-map", f"map:{mode}") == ["short", ["long"]]

@@ -85,4 +85,4 @@ pub use slipring_transport::{ClusterLink, LinkListener, LinkSession};
 pub use slipring_wire::{GroupPlace, HotKey, LargeKey, OwnLag, OwnLoad, OwnShard, OwnStatus, Winner};
 pub use status::{BucketStatus, LayoutGroupStatus, NodeStatus, Status, StopAdvice};
 pub use tokens::{AuthorityStatus, TokenStatus};
-pub use users::Users;
+pub use users::{Users, may_receive, next_permitted};

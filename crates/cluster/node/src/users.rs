@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use slipring_accounts::{
-    DEFAULT_USER, LastAdministrator, Right, TokenLimits, User, check, is_redis_command, is_user_name, keeper,
+    Caller, DEFAULT_USER, LastAdministrator, Right, TokenLimits, User, check, current_caller,
+    is_redis_command, is_user_name, keeper,
 };
+use slipring_channels::{Inbox, Received};
 use slipring_model::{Error, ErrorKind, NodeId};
 use slipring_peering::MemberState;
 use slipring_ring::{Command, INTENTS_LEVEL, Keeper, NodeState, Record};
@@ -55,6 +57,41 @@ impl Node {
         let secret = self.cluster_secret(&format!("access key {seed}"))?;
         Some(hex::encode(secret.0.split_at(KEY_SECRET_BYTES).0))
     }
+}
+
+/// Whether a subscriber may have a message. An event names a key, which may be outside of the user's keys.
+#[must_use]
+pub fn may_receive(node: &Node, caller: &Caller, channel: &[u8], message: &[u8]) -> bool {
+    let Some((database, key)) = key_of_event(channel, message) else { return true };
+    // The user may have changed since it subscribed.
+    node.accounts().renew(caller, node.wall_ms()).is_some_and(|caller| {
+        caller.is_free()
+            || node
+                .layout()
+                .bucket_of_database(database)
+                .is_some_and(|bucket| caller.sees_events(bucket, key))
+    })
+}
+
+/// As [`Inbox::next`], without the messages that the caller of the current request may not have.
+pub async fn next_permitted(node: &Node, inbox: &mut Inbox) -> Option<Received> {
+    loop {
+        let received = inbox.next().await?;
+        if current_caller()
+            .is_none_or(|caller| may_receive(node, &caller, &received.channel, &received.message))
+        {
+            return Some(received);
+        }
+    }
+}
+
+/// The database and the key that a message names, if it is an event.
+fn key_of_event<'m>(channel: &'m [u8], message: &'m [u8]) -> Option<(u32, &'m [u8])> {
+    let by_key = channel.strip_prefix(b"__keyspace@");
+    let rest = by_key.or_else(|| channel.strip_prefix(b"__keyevent@"))?;
+    let (digits, rest) = rest.split_at(rest.iter().take_while(|byte| byte.is_ascii_digit()).count());
+    let key = if by_key.is_some() { rest.strip_prefix(b"__:")? } else { message };
+    Some((str::from_utf8(digits).ok()?.parse().ok()?, key))
 }
 
 impl Users<'_> {

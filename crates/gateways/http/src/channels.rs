@@ -10,7 +10,7 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use futures::Stream;
 use futures::stream::unfold;
 use serde::{Deserialize, Serialize};
-use slipring_node::{Node, Received, Topic, TopicKind};
+use slipring_node::{Node, Received, Topic, TopicKind, next_permitted};
 
 use super::base64;
 use super::bytes_field::BytesField;
@@ -95,8 +95,8 @@ pub(super) async fn subscribe(
     let kind = if pattern { TopicKind::Pattern } else { TopicKind::Channel };
     let topic = Topic { kind, name: path.key };
     let inbox = node.channels().subscribe(&[topic], node.client_memory())?;
-    let events = unfold(inbox, |mut inbox| async {
-        let Some(Received { channel, message }) = inbox.next().await else {
+    let events = unfold((node, inbox), |(node, mut inbox)| async {
+        let Some(Received { channel, message }) = next_permitted(&node, &mut inbox).await else {
             Disconnection::Subscriber.note("HTTP");
             return None;
         };
@@ -105,7 +105,7 @@ pub(super) async fn subscribe(
             message: BytesField::new("message", &message),
         };
         let data = serde_json::to_string(&event).expect("an event is plain data");
-        Some((Ok(Event::default().data(data)), inbox))
+        Some((Ok(Event::default().data(data)), (node, inbox)))
     });
     Ok(Sse::new(events).keep_alive(KeepAlive::default()))
 }

@@ -1,7 +1,7 @@
 //! Publish/subscribe.
 
 use futures::stream::{BoxStream, StreamExt, unfold};
-use slipring_node::{Node, Topic, TopicKind};
+use slipring_node::{Node, Topic, TopicKind, next_permitted};
 use tonic::{Code, Request, Response, Status};
 
 use super::failure::{failed, invalid, refused};
@@ -36,12 +36,12 @@ impl v1::ChannelsService for Channels {
             return Err(invalid("name at least one channel or pattern"));
         }
         let inbox = self.0.channels().subscribe(&topics, self.0.client_memory()).map_err(failed)?;
-        let messages = unfold(Some(inbox), |inbox| async {
-            let mut inbox = inbox?;
-            Some(match inbox.next().await {
+        let messages = unfold(Some((self.0.clone(), inbox)), |state| async {
+            let (node, mut inbox) = state?;
+            Some(match next_permitted(&node, &mut inbox).await {
                 Some(received) => {
                     let message = v1::Message { channel: received.channel, message: received.message };
-                    (Ok(message), Some(inbox))
+                    (Ok(message), Some((node, inbox)))
                 }
                 None => {
                     Disconnection::Subscriber.note("gRPC");

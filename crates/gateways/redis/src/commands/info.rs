@@ -143,9 +143,12 @@ fn human(bytes: u64) -> String {
 fn memory(session: &Session) -> Vec<(&'static str, String)> {
     let ((_, buckets), clients, resident) =
         (session.node.spaces(), session.node.client_memory(), resident_bytes());
+    // Alerts compare this with `maxmemory`, so it leaves out the caches of the disk, which have their own limit.
+    let used = buckets.used + clients.bytes() as u64;
     vec![
-        ("used_memory", buckets.used.to_string()),
-        ("used_memory_human", human(buckets.used)),
+        ("used_memory", used.to_string()),
+        ("used_memory_human", human(used)),
+        ("used_memory_dataset", buckets.used.to_string()),
         ("used_memory_rss", resident.to_string()),
         ("used_memory_rss_human", human(resident)),
         ("mem_clients_normal", clients.bytes().to_string()),

@@ -239,6 +239,11 @@ impl Client {
         self.label.lock().clone()
     }
 
+    /// The user at the time of the last login.
+    pub(crate) fn caller(&self) -> Option<Arc<Caller>> {
+        self.label.lock().caller.clone()
+    }
+
     pub(crate) fn is_resp3(&self) -> bool {
         self.label.lock().is_resp3
     }
@@ -332,10 +337,12 @@ impl Client {
         let [input, unsent, output, queued_bytes] =
             [&activity.input_bytes, &activity.unsent_bytes, &activity.output_bytes, &activity.queued_bytes]
                 .map(bytes);
+        let (lines, line_bytes) = self.lines.lock().as_ref().map_or((0, 0), Lines::backlog);
+        let backlog = unsent + line_bytes;
         format!(
             "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={flags} db={} sub={} psub={} ssub={} \
              multi={queued} watch=0 qbuf={input} qbuf-free=0 argv-mem=0 multi-mem={queued_bytes} rbs={output} \
-             rbp={output} obl={unsent} oll=0 omem=0 tot-mem={} events=r cmd={} user={} redir={} resp={} \
+             rbp={output} obl={unsent} oll={lines} omem={backlog} tot-mem={} events=r cmd={} user={} redir={} resp={} \
              lib-name={} lib-ver={}\n",
             self.id,
             self.ends.peer,
@@ -348,7 +355,7 @@ impl Client {
             channels,
             patterns,
             sharded,
-            input + output + queued_bytes,
+            input + output.max(unsent) + line_bytes + queued_bytes,
             name_of(bytes(&activity.command)),
             label.caller.as_ref().map_or(DEFAULT_USER, |caller| caller.name()),
             activity.tracking.shown_redirect(),

@@ -51,6 +51,14 @@ impl Listener {
 }
 
 impl Lines {
+    /// The number of waiting lines, and their bytes.
+    pub(super) fn backlog(&self) -> (usize, usize) {
+        if self.sender.is_closed() {
+            return (0, 0);
+        }
+        (LINES_MAX - self.sender.capacity(), self.waiting.load(Relaxed))
+    }
+
     /// Sends a line to `client`, as [`Listener::send`] does.
     pub(super) fn send(&self, client: &Client, line: &Bytes, memory: &ClientMemory) -> bool {
         let waiting = self.waiting.fetch_add(line.len(), Relaxed);

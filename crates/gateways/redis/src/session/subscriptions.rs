@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use slipring_node::{ClientMemory, Delivery, Subscriber, Subscriptions, Topic, TopicKind};
+use slipring_node::{Delivery, Node, Subscriber, Subscriptions, Topic, TopicKind, may_receive};
 
 use super::{Session, View};
 use crate::reply::error_text;
@@ -31,7 +31,7 @@ const SENTINEL_BYTES_MAX: usize = 16 * 1024;
 struct Connection {
     view: View,
     listener: Listener,
-    memory: ClientMemory,
+    node: Node,
     sentinel: Arc<Sentinel>,
 }
 
@@ -45,10 +45,16 @@ impl Subscriber for Connection {
         if delivery.channel == SWITCH_CHANNEL && !self.sentinel.has_announced(delivery.message) {
             return false;
         }
+        if is_event()
+            && let Some(caller) = self.listener.client.caller()
+            && !may_receive(&self.node, &caller, delivery.channel, delivery.message)
+        {
+            return false;
+        }
         let is_resp3 = self.listener.client.is_resp3();
         let [resp2, resp3] = delivery.encoded;
         let line = if is_resp3 { resp3 } else { resp2 }.get_or_init(|| line(delivery, is_resp3));
-        self.listener.send(line, &self.memory)
+        self.listener.send(line, self.node.client_memory())
     }
 
     fn takes_remote_events(&self) -> bool {
@@ -105,9 +111,10 @@ pub(crate) async fn subscribe(session: &mut Session, word: &[u8], topic: &Topic)
         session.server.sentinel.topology(&session.node).await;
     }
     if session.pushes.subscribed.subscriptions.is_none() {
-        let (view, memory) = (session.view, session.node.client_memory().clone());
+        let view = session.view;
+        let node = session.node.clone();
         let sentinel = Arc::clone(&session.server.sentinel);
-        let connection = Arc::new(Connection { view, listener: session.listener(), memory, sentinel });
+        let connection = Arc::new(Connection { view, listener: session.listener(), node, sentinel });
         session.pushes.subscribed.subscriptions = Some(if is_sentinel {
             session.server.sentinel.channels.subscriptions(connection)
         } else {

@@ -24,6 +24,7 @@ mod sentinel;
 mod server;
 mod services;
 mod slow_log;
+pub(crate) mod snapshot;
 mod tracking;
 mod transactions;
 mod unknown;
@@ -68,6 +69,7 @@ const FILES: &[(CommandGroup, &[Row])] = &[
     (CommandGroup::Server, memory::ROWS),
     (CommandGroup::Server, slow_log::ROWS),
     (CommandGroup::Server, sentinel::ROWS),
+    (CommandGroup::Server, snapshot::ROWS),
     (CommandGroup::Cluster, cluster::ROWS),
     (CommandGroup::Transactions, transactions::ROWS),
     (CommandGroup::Scripting, scripts::ROWS),

@@ -243,6 +243,11 @@ async fn run_all(
     quota::end_refusals(session);
     if session.is_closing {
         settle(session, input, stream).await?;
+        while let Some(snapshot) = session.choices.replication.snapshot.take() {
+            session.choices.replication.snapshot = Box::pin(snapshot.step(session)).await;
+            session.recount();
+            flush(session, input, stream).await?;
+        }
     }
     if let Some(last) = session.meter.command.filter(|_| count > 0) {
         session.show(last);
@@ -435,6 +440,7 @@ async fn flush(
             sent += bytes;
         }
     }
+    session.registration.client.activity.unsent_bytes.store(0, Relaxed);
     session.writer.out.clear();
     if session.writer.out.capacity() > SMALL_BYTES {
         session.writer.out = Vec::new();

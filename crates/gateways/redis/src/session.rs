@@ -34,6 +34,7 @@ use slipring_node::{CallOptions, ConnectionRate, Held, Node, Region, Seat};
 use slipring_resp::Command;
 
 pub(crate) use super::admit::wrong_arity;
+use super::commands::snapshot::Replication;
 use super::reader::Parsed;
 use super::server::Server;
 use super::server::clients::Registration;
@@ -100,6 +101,7 @@ pub(crate) struct Choices {
     pub(crate) fewest_write_acks: Option<u8>,
     /// Its user.
     pub(crate) login: Login,
+    pub(crate) replication: Replication,
 }
 
 /// The part of the clients' memory that one connection uses, and its limits.

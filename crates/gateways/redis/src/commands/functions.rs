@@ -266,7 +266,7 @@ async fn ask(session: &mut Session, task: Task) -> Result<Response, String> {
 }
 
 /// The libraries of the selected bucket.
-async fn current(session: &mut Session) -> Result<Arc<Functions>, String> {
+pub(super) async fn current(session: &mut Session) -> Result<Arc<Functions>, String> {
     let known = session.server.scripts.functions.lock().get(&session.bucket).cloned().unwrap_or_default();
     let Response { version, reply, .. } = ask(session, Task::ReadFunctions { unless: known.version }).await?;
     if version == known.version {

@@ -30,7 +30,7 @@ pub(crate) const MISSING: &[Missing] = &[
     ),
     missing("server", "bgrewriteaof bgsave save", SAVED),
     missing("server", "failover", "every replica accepts writes, so no failover is needed"),
-    missing("server", "psync replconf replicaof slaveof sync", JOIN),
+    missing("server", "psync replicaof slaveof", JOIN),
     missing("server", "restore-asking", "the cluster moves partitions by itself; use RESTORE"),
     missing(
         "server",

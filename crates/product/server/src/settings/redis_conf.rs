@@ -13,6 +13,7 @@ use anyhow::{bail, ensure};
 use slipring_client::grammar::HOST;
 use slipring_input::address::REDIS_PORT;
 use slipring_model::{KeyEvents, limits};
+use slipring_ring::DATABASES_MAX;
 use slipring_storage::DataDir;
 
 use super::file::Content;
@@ -23,8 +24,6 @@ use users::DeclaredUsers;
 
 /// The directives of Redis 3 to 8.8 and of Valkey 9.1. Before you add one that restricts access, obey or reject it below.
 const KNOWN: &str = include_str!("redis_conf/directives.txt");
-
-const DATABASES_MAX: u64 = 128;
 
 const REJECTED: [(&str, &str); 2] = [
     (
@@ -346,7 +345,7 @@ impl Reader {
         }
         if let Some(line) = self.directives.take("databases") {
             ensure!(line.number()? > 0, line.error("must be at least 1"));
-            self.set_at_most("databases", DATABASES_MAX, &line)?;
+            self.set_at_most("databases", DATABASES_MAX.into(), &line)?;
         }
         let whole_file = Directive {
             name: "profile".to_owned(),

@@ -78,7 +78,9 @@ impl Masters {
                 *owners.get_mut(*slot).expect("the parser has checked the slot") = Some(index);
             }
         }
-        let uncovered = || Lost("some slots have no master; see `redis-cli --cluster check`".to_owned());
+        let uncovered = || {
+            Lost("some slots of the Redis Cluster have no master; see `redis-cli --cluster check`".to_owned())
+        };
         self.owners = owners.into_iter().collect::<Option<_>>().ok_or_else(uncovered)?;
         let has_changed =
             masters().map(|master| master.address.as_str()).ne(self.servers.iter().map(Server::address));

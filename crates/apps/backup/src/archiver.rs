@@ -188,6 +188,7 @@ impl<'a> Archiver<'a> {
         let numbers = self.segment.content.buckets.iter().map(|saved| BucketId(saved.number));
         let is_over = !broken.is_empty()
             || !has_same_buckets
+            || *layout.databases() != self.segment.content.databases
             || layout.requires_intents() && !self.session.is_current()
             || !numbers.eq(archived_buckets(layout).into_keys())
             || self.segment.files().count() >= SEGMENT_FILES
@@ -311,6 +312,7 @@ impl<'a> Archiver<'a> {
         summary.format = self.session.format();
         summary.started_ms = catalogue.now_ms;
         summary.seen_ms = Some(catalogue.now_ms);
+        self.segment.content.databases = catalogue.databases;
         self.segment.content.existing =
             catalogue.buckets.into_iter().map(|(bucket, entry)| (bucket.0, entry.name)).collect();
         self.began_at = Instant::now();

@@ -229,6 +229,7 @@ fn first_content(catalogue: &Catalogue, base: Option<&Manifest>, scope: &Scope) 
         users: catalogue.users.clone(),
         buckets: catalogue.buckets.iter().map(saved).collect(),
         key_events: catalogue.key_events,
+        databases: catalogue.databases.clone(),
         schedule: catalogue.backups.schedule.clone(),
         ..Content::default()
     }

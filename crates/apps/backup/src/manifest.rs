@@ -9,7 +9,7 @@ use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
 use slipring_model::{BucketId, BucketName, BucketPolicy, KeyEvents};
 use slipring_node::backup::{Catalogue, LogMark};
-use slipring_ring::{BackupSchedule, BucketEntry};
+use slipring_ring::{BackupSchedule, BucketEntry, Databases};
 
 use crate::error::{Error, time};
 use crate::files::FileName;
@@ -75,6 +75,8 @@ pub(crate) struct Content {
     /// `None` if an earlier release has taken the backup.
     pub(crate) key_events: Option<KeyEvents>,
     pub(crate) schedule: Option<BackupSchedule>,
+    #[serde(default, skip_serializing_if = "Databases::is_empty")]
+    pub(crate) databases: Databases,
     /// In a segment: a log has begun anew, and needs a backup that starts at this Unix millisecond or later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) backup_due_ms: Option<u64>,
@@ -85,6 +87,7 @@ pub(crate) struct Content {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SavedBucket {
+    /// Its id. [`Content::database_of`] gives the number for Redis clients.
     pub(crate) number: u32,
     pub(crate) name: BucketName,
     pub(crate) policy: BucketPolicy,
@@ -245,6 +248,13 @@ impl Summary {
             true => Ok((read, [summary, content])),
             false => Err(damaged(place, "has an invalid id")),
         }
+    }
+}
+
+impl Content {
+    /// The number by which Redis clients have selected a bucket.
+    pub(crate) fn database_of(&self, saved: &SavedBucket) -> u32 {
+        self.databases.number_of(BucketId(saved.number))
     }
 }
 

@@ -6,11 +6,11 @@
 mod choose;
 mod fill;
 mod functions;
+mod numbers;
 mod settings;
 mod strings;
 
 use serde::Serialize;
-use slipring_interchange::StateKind;
 use slipring_model::bucket::OnFull;
 use slipring_model::{BucketId, BucketName, BucketPolicy};
 use slipring_node::backup::{Catalogue, Step};
@@ -136,7 +136,7 @@ pub fn restore(
     for planned in &plan {
         check(&mut session, &before, planned)?;
     }
-    check_numbers(&manifest, selection, &before, "nothing was restored")?;
+    let numbers = numbers::plan(&manifest, selection, &before, "nothing was restored")?;
     for Planned { saved, name, restoring, .. } in &plan {
         let number = if selection.name.is_some() { 0 } else { saved.number };
         session.change(&BackupChange::Begin {
@@ -146,16 +146,16 @@ pub fn restore(
             restoring: restoring.clone(),
         })?;
     }
-    let now = session.catalogue()?;
-    // A client may have created a bucket since the check.
-    check_numbers(&manifest, selection, &now, "no key was restored")?;
+    let now = numbers::restore(&mut session, &manifest, selection, &numbers)?;
+    let mut ids = Vec::new();
     let mut buckets = Vec::new();
     for planned in &plan {
         let (bucket, keys) = restore_bucket(&mut session, &now, planned, &mut omissions, progress)?;
+        ids.push(bucket);
         buckets.push(RestoredBucket {
             name: planned.name.to_string(),
-            number: bucket.0,
-            saved_number: planned.saved.number,
+            number: now.databases.number_of(bucket),
+            saved_number: content.database_of(planned.saved),
             keys,
             is_continued: before.backups.restores.contains_key(&bucket),
             at_ms: planned.restoring.at_ms,
@@ -183,10 +183,7 @@ pub fn restore(
     }
     let saved_users = if is_whole { content.users.clone() } else { Default::default() };
     let (kept_users, users) = saved_users.keys().cloned().partition(|name| now.users.contains_key(name));
-    session.ask::<()>(&Step::Finish(
-        buckets.iter().map(|bucket| BucketId(bucket.number)).collect(),
-        saved_users,
-    ))?;
+    session.ask::<()>(&Step::Finish(ids, saved_users))?;
     Ok(Restored { backup: summary.id.clone(), buckets, users, kept_users, omissions })
 }
 
@@ -342,40 +339,6 @@ fn check_files(archive: &Archive, manifest: &Manifest, plan: &[Planned<'_>]) -> 
     Ok(())
 }
 
-/// Checks that each bucket gets its saved number, by which Redis clients select it.
-fn check_numbers(
-    manifest: &Manifest,
-    selection: &Selection,
-    catalogue: &Catalogue,
-    effect: &str,
-) -> Result<(), Error> {
-    // A cluster never uses a number twice, so its own backups cannot lead a client to the wrong bucket.
-    if selection.may_renumber || selection.name.is_some() || manifest.summary.cluster == catalogue.cluster {
-        return Ok(());
-    }
-    let after_last = catalogue.buckets.keys().next_back().map_or(0, |last| last.0 + 1);
-    let mut next = catalogue.next_bucket.unwrap_or(after_last);
-    let mut shifts = Vec::new();
-    for saved in selection.of(manifest) {
-        let number = named(catalogue, &saved.name).map_or(next.max(saved.number), |(bucket, _)| bucket.0);
-        next = next.max(number.saturating_add(1));
-        let kind = StateKind::of_service(&saved.policy.service);
-        let is_used_by_name =
-            matches!(kind, StateKind::Blobs | StateKind::AuditLogs | StateKind::UniqueNames);
-        if number != saved.number && !is_used_by_name {
-            shifts.push(format!("{} from {} to {number}", saved.name, saved.number));
-        }
-    }
-    if shifts.is_empty() {
-        return Ok(());
-    }
-    Err(Error::Refused(format!(
-        "{effect}, because the numbers of Redis databases would change: {}; restore into a cluster that no client has used yet, \
-         or add --renumber and update your clients",
-        shifts.join(", ")
-    )))
-}
-
 /// Checks that a bucket is missing, empty, or has a part of this restore.
 fn check(
     session: &mut Session<'_>,
@@ -400,7 +363,7 @@ fn check(
         ),
         None if kind(policy) != kind(&saved.policy) => {
             let founding = if bucket == BucketId(0) {
-                "found the cluster with the same --default-preset"
+                "found the cluster with the same --profile and --default-preset"
             } else {
                 "delete it"
             };

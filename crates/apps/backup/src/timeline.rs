@@ -129,6 +129,12 @@ impl Timeline {
         buckets
     }
 
+    /// The last segment that began between a backup and a moment. A change of database numbers begins a segment.
+    pub(crate) fn segment_at(&self, backup: &Manifest, at_ms: u64) -> Option<&Manifest> {
+        self.segments_of(backup)
+            .rfind(|segment| began_after(segment, backup) && segment.summary.started_ms <= at_ms)
+    }
+
     /// Whether any segment has a log of a bucket in the cluster of a backup.
     pub(crate) fn has_log(&self, backup: &Manifest, number: u32) -> bool {
         self.segments_of(backup)

@@ -200,7 +200,7 @@ impl Federation {
             epoch: state.epoch(),
             is_changing: state.roster().members.is_joint() && state.place.standing == Standing::Voting,
             is_submitting: state.submitted.is_some(),
-            bucket: self.store.bucket().map(|bucket| bucket.0),
+            bucket: self.store.bucket().map(|bucket| self.node().layout().databases().number_of(bucket)),
             names: None,
             lost_names: None,
             clusters,

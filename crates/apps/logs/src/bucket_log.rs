@@ -346,6 +346,24 @@ fn whole(shard: u8) -> Watched {
     Watched::prefix(Bytes::new()).in_shard(shard)
 }
 
+/// Rejects the renaming of a bucket with a log. The log has the bucket's name, and that name decides who may read it.
+pub(crate) async fn check_unlogged(store: &Store, bucket: BucketId) -> Result<(), Error> {
+    if store.bucket().is_none() {
+        return Ok(());
+    }
+    let orders = read_orders(store).await?;
+    let cluster = store.node.cluster();
+    if orders
+        .value
+        .values()
+        .any(|order| order.cluster == cluster && order.bucket == bucket && order.until.is_none())
+    {
+        let message = "the bucket has an audit log under its name; nothing was changed: end that with `slipring log disable` first";
+        return Err(Error::new(ErrorKind::Conflict, message));
+    }
+    Ok(())
+}
+
 async fn read_orders(store: &Store) -> Result<Note<Orders>, Error> {
     Note::read(store, "orders".to_owned()).await
 }

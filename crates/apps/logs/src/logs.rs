@@ -7,7 +7,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use slipring_federation::Witness;
 use slipring_logstore::{Answer, LogStore, Query, Request, SYSTEM_PREFIX};
-use slipring_model::{ClusterId, Error};
+use slipring_model::{BucketId, ClusterId, Error};
 use slipring_node::accounts::{Right, check, sees};
 use slipring_node::{Application, Node};
 use slipring_service::{RedisReply, Service};
@@ -99,6 +99,10 @@ impl Application for Logs {
     fn redis(self: Arc<Self>, _: &str, _: &[Bytes]) -> BoxFuture<'static, Result<RedisReply, Error>> {
         ready(Err(invalid("this bucket has the audit logs, which `slipring log`, HTTP and gRPC reach")))
             .boxed()
+    }
+
+    fn prepare_rename(self: Arc<Self>, bucket: BucketId) -> BoxFuture<'static, Result<(), Error>> {
+        async move { bucket_log::check_unlogged(&self.store, bucket).await }.boxed()
     }
 }
 

@@ -130,7 +130,7 @@ fn credits_of(ledger: &Ledger) -> Credits {
 /// - 409: A bucket with other data has the name.
 async fn create(State(node): State<Node>, Path(name): Path<String>) -> Result<Json<CreatedBucket>, Failure> {
     let bucket = Blobs::of(&node)?.create_bucket(&name).await.map_err(failure)?;
-    Ok(Json(CreatedBucket { name, number: bucket.id().0 }))
+    Ok(Json(CreatedBucket { name, number: node.layout().databases().number_of(bucket.id()) }))
 }
 
 /// Deletes a bucket without blobs.

@@ -68,6 +68,8 @@ pub struct Wanted {
     pub partition_bits: u8,
     /// The policy of the bucket `default`, if this node founds a cluster and it is not the usual one.
     pub default_policy: Option<slipring_model::BucketPolicy>,
+    /// The number of reserved Redis databases, if this node founds a cluster.
+    pub databases: u32,
     /// Its zone.
     pub zone: String,
     /// Its share of the data, relative to the others.
@@ -278,6 +280,9 @@ impl Bootstrap {
                 |refused| StartError::Settings(format!("the policy of the bucket default: {refused}"));
             layout = layout.with_default(policy).map_err(refused)?;
         }
+        let layout = layout
+            .with_databases(self.wanted.databases)
+            .map_err(|refused| StartError::Settings(refused.to_string()))?;
         let gossip = Some(&founding.key).filter(|_| self.secret.is_none()).cloned();
         let (layout, seal) = match self.first_trust(founding)? {
             Some(trust) => (layout.trusting(trust), Some(founding.seal.clone())),

@@ -40,6 +40,11 @@ pub trait Application: Any + Send + Sync {
         Box::pin(std::future::ready(None))
     }
 
+    /// Runs before this node proposes to rename a bucket of any service. An error rejects the change.
+    fn prepare_rename(self: Arc<Self>, _bucket: BucketId) -> BoxFuture<'static, Result<(), Error>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     /// Runs before this node proposes to delete a bucket of any service. An error rejects the deletion.
     fn prepare_deletion(self: Arc<Self>, _bucket: BucketId) -> BoxFuture<'static, Result<(), Error>> {
         Box::pin(std::future::ready(Ok(())))

@@ -10,12 +10,15 @@ use serde::{Deserialize, Serialize};
 use slipring_accounts::{Right, check, current_caller};
 use slipring_model::{BucketId, Error, ErrorKind, KeyEvents, Position};
 use slipring_requests::Region;
-use slipring_ring::{BackupChange, Backups, BucketEntry, Changes, Command, PURGE_LEVEL, Spread};
+use slipring_ring::{
+    BackupChange, Backups, BucketEntry, Changes, Command, Databases, LabelChange, PURGE_LEVEL, Spread,
+};
 use slipring_service::{Kind, SavedRecord};
 use slipring_shards::{LogHold, LogMark};
 use slipring_tasks::{Boxed, run_for};
 use slipring_wire::ToApplication;
 
+use crate::history::Edit;
 use crate::node::Node;
 
 /// One step.
@@ -51,6 +54,8 @@ pub enum Step {
     ShardPageV2(BucketId, u8, Position, u64),
     /// As `Log`, for a backup of format 2, which may contain splices.
     LogV2(BucketId, u8, LogMark),
+    /// Restores database numbers.
+    Relabel(LabelChange),
 }
 
 impl Step {
@@ -116,10 +121,13 @@ pub struct Catalogue {
     /// The protocol version of the cluster. A node before version 13 sends none of the fields from here on.
     #[serde(default)]
     pub level: u8,
-    /// The number that the next new bucket gets.
+    /// The id that the next new bucket gets.
     pub next_bucket: Option<u32>,
     /// The selected key events.
     pub key_events: Option<KeyEvents>,
+    /// The database numbers.
+    #[serde(default)]
+    pub databases: Databases,
 }
 
 impl Node {
@@ -191,6 +199,7 @@ impl Node {
                     Bytes::new()
                 }
                 Step::Set(setting) => encode(&self.commit(setting.command()).await.map(|_| ())?),
+                Step::Relabel(change) => encode(&self.commit_edit(Edit::Labels(change)).await.map(|_| ())?),
                 Step::Damage(problem) => {
                     tracing::error!(problem, "a backup is damaged; see `slipring backup verify`");
                     self.running.backup_damage().inc();
@@ -246,6 +255,7 @@ impl Node {
             level: layout.level(),
             next_bucket: (last_bucket + 1..=u32::MAX).find(|number| !layout.was_deleted(BucketId(*number))),
             key_events: Some(layout.key_events()),
+            databases: layout.databases().clone(),
         })
     }
 

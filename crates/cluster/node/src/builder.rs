@@ -49,6 +49,7 @@ pub struct Builder {
     pub(crate) clients: ClientLimits,
     pub(crate) versions: Versions,
     pub(crate) default_policy: Option<BucketPolicy>,
+    pub(crate) databases: u32,
     pub(crate) shard_log_entries: u64,
     pub(crate) leaf_records: usize,
     pub(crate) purge_interval: Option<Duration>,
@@ -130,6 +131,7 @@ impl Node {
             clients: ClientLimits::default(),
             versions: PROTOCOL_VERSIONS,
             default_policy: None,
+            databases: 0,
             shard_log_entries: limits::SHARD_LOG_ENTRIES,
             leaf_records: slipring_repair::LEAF_RECORDS,
             purge_interval: None,
@@ -171,6 +173,14 @@ impl Builder {
     #[must_use]
     pub fn default_policy(mut self, policy: BucketPolicy) -> Self {
         self.default_policy = Some(policy);
+        self
+    }
+
+    /// Reserves the Redis databases below `count`, if this node founds the cluster. At its first use, each gets a bucket with the
+    /// policy of `default`.
+    #[must_use]
+    pub fn databases(mut self, count: u32) -> Self {
+        self.databases = count;
         self
     }
 

@@ -4,29 +4,85 @@ use slipring_accounts::{AUDIT, DEFAULT_USER, current_caller};
 use slipring_model::Error;
 use slipring_repair::Global;
 use slipring_requests::Routing;
-use slipring_ring::{Applied, Author, BackupChange, Change, Changes, Command, NodeChange, TrustChange};
+use slipring_ring::{
+    Amendment, Applied, Author, BackupChange, Change, Changes, Command, Databases, LabelChange, Labels,
+    Layout, NodeChange, Proposal, TrustChange,
+};
 use slipring_tasks::Boxed;
 
-/// Proposes a command to the layout group, with its author if a client asks for it.
+/// A change of the layout, before it has its author.
+#[expect(clippy::large_enum_variant, reason = "it becomes a proposal, which has the size of a command")]
+pub(crate) enum Edit {
+    Command {
+        command: Command,
+        /// The chosen database number of the bucket that the command creates.
+        number: Option<u32>,
+    },
+    Labels(LabelChange),
+}
+
+impl Edit {
+    pub(crate) fn command(&self) -> Option<&Command> {
+        if let Self::Command { command, .. } = self { Some(command) } else { None }
+    }
+
+    async fn proposal(self, routing: &Routing, global: &Global, author: Option<Author>) -> Proposal {
+        let (mut command, number) = match self {
+            Self::Labels(change) => return Proposal::Amendment(Amendment::Relabel { change, author }),
+            Self::Command { command, number } => (command, number),
+        };
+        if let Some(author) = author {
+            let signed = Command::By { author, command: Box::new(command.clone()) };
+            // An author must not raise the level that an ordinary change needs: members from format 0 may not have started yet.
+            if signed.level() == command.level() || routing.load().layout.has_used(signed.level()) {
+                command = signed;
+            }
+        }
+        let proposal = global.proposal_for(command.clone()).await;
+        let Some(number) = number else { return proposal };
+        let uses_intents = matches!(proposal, Proposal::Amendment(Amendment::CreateWithIntents(_)));
+        Proposal::Amendment(Amendment::CreateNumbered { command, number, uses_intents })
+    }
+
+    fn describe(&self, layout: &Layout) -> String {
+        match self {
+            Self::Command { command, number: None } => describe(command, layout.databases()),
+            Self::Command { command, number: Some(number) } => {
+                format!("{} as database {number}", describe(command, layout.databases()))
+            }
+            Self::Labels(LabelChange::Swap([(first, _), (second, _)])) => {
+                format!("swap databases {first} and {second}")
+            }
+            Self::Labels(LabelChange::Open(number)) => format!("create the bucket of database {number}"),
+            Self::Labels(LabelChange::Reserve(count)) => format!("reserve {count} databases"),
+            Self::Labels(LabelChange::Set(all)) => {
+                let mut parts = Vec::new();
+                for Labels { bucket, name, number } in all {
+                    let Some(old) = layout.buckets().get(bucket).map(|entry| &entry.name) else { continue };
+                    parts.extend(name.as_ref().map(|name| format!("rename bucket {old} to {name}")));
+                    parts.extend(number.map(|number| format!("number of bucket {old}: {number}")));
+                }
+                parts.join(", ")
+            }
+        }
+    }
+}
+
+/// Proposes a change to the layout group, with its author if a client asks for it.
 pub(crate) fn propose<'a>(
     routing: &'a Routing,
     global: &'a Global,
-    command: Command,
+    edit: Edit,
     at_ms: u64,
 ) -> Boxed<'a, Result<Applied, Error>> {
     Boxed::new(async move {
         let Some(caller) = current_caller() else {
-            return Ok(routing.submit(global.proposal_for(command).await).await?);
+            return Ok(routing.submit(edit.proposal(routing, global, None).await).await?);
         };
         let (user, address) = (caller.name().to_owned(), caller.address().to_owned());
-        let change = describe(&command);
+        let change = edit.describe(&routing.load().layout);
         let author = Author { user: user.clone(), address: address.clone(), at_ms, change: change.clone() };
-        let signed = Command::By { author, command: Box::new(command.clone()) };
-        // An author must not raise the level that an ordinary change needs: members from format 0 may not have started yet.
-        let adds_nothing =
-            signed.level() == command.level() || routing.load().layout.has_used(signed.level());
-        let proposal = global.proposal_for(if adds_nothing { signed } else { command }).await;
-        let proposed = routing.submit(proposal).await;
+        let proposed = routing.submit(edit.proposal(routing, global, Some(author)).await).await;
         match &proposed {
             Ok(_) => tracing::info!(target: AUDIT, user, address, change, result = "done"),
             Err(error) => tracing::warn!(target: AUDIT, user, address, change, result = %error),
@@ -36,17 +92,17 @@ pub(crate) fn propose<'a>(
 }
 
 /// A command in words, without passwords.
-fn describe(command: &Command) -> String {
+fn describe(command: &Command, databases: &Databases) -> String {
     match command {
         Command::CreateBucket { name, .. } => format!("create bucket {name}"),
         Command::DeleteBucket { name } => format!("delete bucket {name}"),
-        Command::Change { changes, .. } => describe_changes(&changes.clone().into()),
-        Command::Reshape { changes, .. } => describe_changes(changes),
+        Command::Change { changes, .. } => describe_changes(&changes.clone().into(), databases),
+        Command::Reshape { changes, .. } => describe_changes(changes, databases),
         Command::ResizeCache { bucket, max_bytes: None, .. } => {
-            format!("memory of bucket {}: no limit", bucket.0)
+            format!("memory of bucket {}: no limit", databases.number_of(*bucket))
         }
         Command::ResizeCache { bucket, max_bytes: Some(bytes), .. } => {
-            format!("memory of bucket {}: {bytes}", bucket.0)
+            format!("memory of bucket {}: {bytes}", databases.number_of(*bucket))
         }
         Command::Revert => "revert the current moves".to_owned(),
         Command::Split { bits, .. } => format!("split the ring into {} partitions", 1_u32 << bits),
@@ -79,7 +135,7 @@ fn describe(command: &Command) -> String {
     }
 }
 
-fn describe_changes(changes: &Changes) -> String {
+fn describe_changes(changes: &Changes, databases: &Databases) -> String {
     let node = |Change { node, change }: &Change| {
         let node = node.short();
         match change {
@@ -90,10 +146,9 @@ fn describe_changes(changes: &Changes) -> String {
         }
     };
     let nodes = changes.nodes.iter().map(node);
-    let buckets = changes
-        .spreads
-        .iter()
-        .map(|spread| format!("copies of bucket {}: {}", spread.bucket.0, spread.replicas));
+    let buckets = changes.spreads.iter().map(|spread| {
+        format!("copies of bucket {}: {}", databases.number_of(spread.bucket), spread.replicas)
+    });
     nodes.chain(buckets).collect::<Vec<_>>().join(", ")
 }
 
@@ -105,6 +160,6 @@ mod tests {
     fn description_has_no_password() {
         let (rules, before) = (Some("on #secret".to_owned()), Some("off".to_owned()));
         let command = Command::SetUser { name: "ada".to_owned(), rules, before, keeper: None };
-        assert_eq!(describe(&command), "change user ada");
+        assert_eq!(describe(&command, &Databases::default()), "change user ada");
     }
 }

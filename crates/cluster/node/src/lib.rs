@@ -11,6 +11,7 @@ mod applications;
 mod backups;
 mod builder;
 mod conflicts;
+mod databases;
 mod explain;
 mod export;
 mod gateways;
@@ -46,6 +47,8 @@ pub mod backup {
 
 pub use builder::{Builder, TransportFactory};
 pub use conflicts::{CONFLICTS_LISTED_MAX, Conflict, ConflictPage};
+#[doc(hidden)]
+pub use databases::BucketLabels;
 pub use explain::{CopyReport, Explanation, Version};
 pub use host::{budget_of, is_waking, stalls_of, status_json};
 pub use key_usage::{HotKeyReport, LargeKeyPage};

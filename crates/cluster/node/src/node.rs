@@ -16,14 +16,16 @@ use slipring_model::{
 use slipring_peering::{MemberStatus, Presence};
 use slipring_replica::View;
 use slipring_requests::{Call, CallOptions, Durations, Transaction};
-use slipring_ring::{Addresses, Applied, Changes, Command, Layout, Spread, objection, objection_to_force};
+use slipring_ring::{
+    Addresses, Applied, Changes, Command, LabelChange, Layout, Spread, objection, objection_to_force,
+};
 use slipring_service::Service;
 use slipring_tasks::{Boxed, Opaque, block_in_place};
 use slipring_traces::Traces;
 use slipring_wire::Request;
 use tokio::sync::watch;
 
-use crate::history;
+use crate::history::{self, Edit};
 use crate::plan::{self, Proposal};
 use crate::running::Running;
 use crate::service_table::ServiceCommand;
@@ -97,7 +99,7 @@ impl Node {
         self.running.local.view().layout.bucket_named(name).map(|(id, _)| id)
     }
 
-    /// Whether a bucket with this number exists.
+    /// Whether a bucket with this id exists.
     #[must_use]
     pub fn has_bucket(&self, bucket: BucketId) -> bool {
         self.running.local.routing.load().bucket(bucket).is_some()
@@ -163,13 +165,17 @@ impl Node {
 
     /// Like [`Node::propose`], for work that needs no permission of the caller.
     pub(crate) fn commit(&self, command: Command) -> Boxed<'_, Result<Applied, Error>> {
+        self.commit_edit(Edit::Command { command, number: None })
+    }
+
+    pub(crate) fn commit_edit(&self, edit: Edit) -> Boxed<'_, Result<Applied, Error>> {
         Boxed::new(async move {
-            if let Command::CreateBucket { policy, .. } = &command {
+            if let Some(Command::CreateBucket { policy, .. }) = edit.command() {
                 self.running.requests.check_policy(policy)?;
                 self.running.requests.check_room_for_bucket()?;
             }
-            let deleted = match &command {
-                Command::DeleteBucket { name } => self.bucket_named(&name.to_string()),
+            let deleted = match edit.command() {
+                Some(Command::DeleteBucket { name }) => self.bucket_named(&name.to_string()),
                 _ => None,
             };
             if let Some(bucket) = deleted {
@@ -178,13 +184,16 @@ impl Node {
                 }
             }
             let routing = &self.running.local.routing;
+            let is_swap = matches!(edit, Edit::Labels(LabelChange::Swap(_)));
             let applied =
-                history::propose(routing, self.running.repair.global(), command, self.wall_ms()).await?;
+                history::propose(routing, self.running.repair.global(), edit, self.wall_ms()).await?;
             let mut epochs = routing.epochs();
             let is_known = epochs.wait_for(|_| is_known(&routing.load(), applied, deleted));
             if tokio::time::timeout(PROPOSAL_PATIENCE, is_known).await.is_err() {
-                let message = "the change is made, but this node does not work with it yet: try again, or see \
-                           `slipring status`";
+                let advice = if is_swap { "do not repeat it, and" } else { "try again, or" };
+                let message = format!(
+                    "the change is made, but this node does not work with it yet: {advice} see `slipring status`"
+                );
                 return Err(Error::new(ErrorKind::OutcomeUnknown, message));
             }
             Ok(applied)
@@ -550,7 +559,7 @@ impl Node {
 fn is_known(view: &View, applied: Applied, deleted: Option<BucketId>) -> bool {
     match applied {
         Applied::Changed { epoch } => view.epoch() >= epoch,
-        // Numbers of buckets only rise. If a later bucket exists, this one was deleted again.
+        // Ids of buckets only rise. If a later bucket exists, this one was deleted again.
         Applied::Bucket(bucket) => view.layout.buckets().range(bucket..).next().is_some(),
         Applied::Node { .. } | Applied::Done => deleted.is_none_or(|bucket| view.bucket(bucket).is_none()),
     }

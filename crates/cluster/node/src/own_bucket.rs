@@ -92,18 +92,21 @@ impl Node {
     /// Waits a short time until all members that answer have the layout of this node.
     #[doc(hidden)]
     pub async fn await_members(&self) {
-        self.poll_members().await
+        self.poll_members().await;
     }
 
-    fn poll_members(&self) -> Boxed<'_, ()> {
+    /// As [`Node::await_members`]. Returns whether they have.
+    pub(crate) fn poll_members(&self) -> Boxed<'_, bool> {
         Boxed::new(async move {
+            let epoch = self.layout().epoch();
             for _ in 0..CHECKS_MAX {
                 let status = self.status().await;
-                if status.nodes.iter().flat_map(|node| &node.own).all(|own| own.epoch >= status.epoch) {
-                    break;
+                if status.nodes.iter().flat_map(|node| &node.own).all(|own| own.epoch >= epoch) {
+                    return true;
                 }
                 tokio::time::sleep(CHECK_INTERVAL).await;
             }
+            false
         })
     }
 

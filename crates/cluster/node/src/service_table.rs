@@ -141,6 +141,11 @@ impl ServiceTable {
         self.own_buckets.get(service).map(|(name, _)| *name)
     }
 
+    /// Whether some service finds its own bucket by this name.
+    pub(crate) fn is_own_bucket(&self, name: &str) -> bool {
+        self.own_buckets.values().any(|(own, _)| *own == name)
+    }
+
     /// The policy for the own bucket of a service.
     pub(crate) fn own_policy(&self, service: &str) -> BucketPolicy {
         let needs_strong =

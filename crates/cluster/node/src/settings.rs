@@ -140,10 +140,12 @@ impl Settings {
         needs_users: bool,
         replace_self: bool,
         default_policy: Option<BucketPolicy>,
+        databases: u32,
     ) -> Wanted {
         Wanted {
             partition_bits: self.partition_bits,
             default_policy,
+            databases,
             zone: self.zone.clone(),
             weight: self.weight,
             spare: self.spare,

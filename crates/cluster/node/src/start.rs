@@ -109,7 +109,8 @@ pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
     let peering = Arc::new(Peering::new((own, time), transport, tasks, settings.follow, &mut registry));
     let Storage { meta, disk, memory, waits } = storage;
     let way = (meta.clone(), identity.membership);
-    let wanted = settings.wanted(protection, needs_users, replace_self, builder.default_policy);
+    let wanted =
+        settings.wanted(protection, needs_users, replace_self, builder.default_policy, builder.databases);
     let starting = Arc::new(Starting {
         bootstrap: Arc::new(Bootstrap::new(Arc::clone(&peering), way, wanted, builder.secret)),
         stores: Arc::new(Stores::new((disk, memory), meta, waits, settings.background_share)),

@@ -209,7 +209,7 @@ impl Running {
             });
             let buckets =
                 view.layout.buckets().values().zip(view.buckets()).map(|(entry, bucket)| BucketStatus {
-                    number: bucket.bucket.id.0,
+                    number: view.layout.databases().number_of(bucket.bucket.id),
                     name: bucket.bucket.name.to_string(),
                     policy: entry.policy.clone(),
                     copies: bucket.places.iter().map(|place| place.quorum.n).min().unwrap_or(0),

@@ -1,4 +1,4 @@
-//! Routes for buckets: list, create, change, delete.
+//! Routes for buckets: list, create, change, rename, delete.
 
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
@@ -6,8 +6,8 @@ use axum::response::{IntoResponse, Json};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use slipring_model::{BucketId, BucketName, BucketPolicy};
-use slipring_node::{Force, Node};
-use slipring_ring::{Changes, Command, Spread};
+use slipring_node::{BucketLabels, Force, Node};
+use slipring_ring::{BucketEntry, Changes, Command, Layout, Spread};
 
 use super::failure::Failure;
 use super::json::JsonBody;
@@ -23,6 +23,9 @@ struct Creation {
     /// `{ enum = ["durable", "cache", "everywhere", "strong"] }`
     #[serde(default)]
     preset: Option<String>,
+    /// The argument of `SELECT` on the Redis port. By default, it exceeds all earlier numbers.
+    #[serde(default)]
+    number: Option<u32>,
     /// Fields that differ from the preset: service (an application that the node runs), replicas, read_acks,
     /// write_acks, on_conflict, engine, durability, ttl_ms, on_full (refuse or evict), max_bytes, consistency, shards,
     /// scope. With on_conflict = merge, the service resolves concurrent writes. All clusters of a federation have a
@@ -51,8 +54,26 @@ struct Modification {
     policy: serde_json::Map<String, Value>,
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Renaming {
+    /// The new name. `{ pattern = "^[a-z0-9_-]{1,64}$" }`
+    name: String,
+}
+
+#[derive(Serialize)]
+pub(super) struct RenamedBucket {
+    #[serde(flatten)]
+    bucket: BucketReply,
+    /// The users whose rules or tokens contain the old name. Those no longer apply to this bucket.
+    users_of_old_name: Vec<String>,
+}
+
 #[derive(Serialize)]
 pub(super) struct BucketList {
+    /// The number of reserved Redis databases, if any. Each gets a bucket at its first use.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    databases: Option<u32>,
     buckets: Vec<BucketReply>,
 }
 
@@ -61,6 +82,9 @@ pub(super) struct BucketReply {
     name: String,
     /// The argument of `SELECT` on the Redis port.
     number: u32,
+    /// Its id in the layout and in logs, if that is not its number.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<u32>,
     policy: BucketPolicy,
 }
 
@@ -87,9 +111,9 @@ pub(super) struct ChangedBucket {
 /// - 200: The buckets.
 pub(super) async fn list(State(node): State<Node>) -> Json<BucketList> {
     let layout = node.layout();
-    let buckets =
-        layout.buckets().iter().map(|(id, entry)| describe(id.0, &entry.name.to_string(), &entry.policy));
-    Json(BucketList { buckets: buckets.collect() })
+    let buckets = layout.buckets().iter().map(|(id, entry)| describe(&layout, *id, entry));
+    let databases = Some(layout.databases().count()).filter(|count| *count > 0);
+    Json(BucketList { databases, buckets: buckets.collect() })
 }
 
 /// One bucket.
@@ -107,7 +131,7 @@ pub(super) async fn show(
 ) -> Result<Json<BucketReply>, Failure> {
     let layout = node.layout();
     let (id, entry) = layout.bucket_named(&name).ok_or_else(|| no_such(&name))?;
-    Ok(Json(describe(id.0, &name, &entry.policy)))
+    Ok(Json(describe(&layout, id, entry)))
 }
 
 /// Creates a bucket.
@@ -117,7 +141,7 @@ pub(super) async fn show(
 /// - Body [`Creation`]
 /// - 201: The bucket exists.
 /// - 400: The policy is invalid.
-/// - 409: A bucket with this name has another policy.
+/// - 409: A bucket with this name has another policy or number, or the number is not available.
 pub(super) async fn create(
     State(node): State<Node>,
     JsonBody(body): JsonBody,
@@ -133,8 +157,13 @@ pub(super) async fn create(
         ))
     })?;
     let policy = policy::changed(&base, creation.policy)?;
-    node.propose(Command::CreateBucket { name: name.clone(), policy: policy.clone() }).await?;
-    let number = node.bucket_named(&creation.name).map(|id| id.0);
+    if let Some(number) = creation.number {
+        BucketLabels(&node).create(name.clone(), policy.clone(), number).await?;
+    } else {
+        node.propose(Command::CreateBucket { name: name.clone(), policy: policy.clone() }).await?;
+    }
+    let layout = node.layout();
+    let number = layout.bucket_named(&creation.name).map(|(id, _)| layout.databases().number_of(id));
     Ok((StatusCode::CREATED, Json(CreatedBucket { name, number, policy })))
 }
 
@@ -186,7 +215,37 @@ pub(super) async fn change(
     }
     let layout = node.layout();
     let (id, entry) = layout.bucket_named(&name).ok_or_else(|| no_such(&name))?;
-    Ok(Json(ChangedBucket { bucket: describe(id.0, &name, &entry.policy), progress: progress(&layout) }))
+    Ok(Json(ChangedBucket { bucket: describe(&layout, id, entry), progress: progress(&layout) }))
+}
+
+/// Renames a bucket. Its data and its number stay, and the rules of users do not change.
+///
+/// # Operation
+/// - Tag: Buckets
+/// - Path `bucket`
+/// - Body [`Renaming`]
+/// - 200: The bucket has the new name.
+/// - 400: The name is invalid.
+/// - 404: No such bucket.
+/// - 409: The name is taken, or this bucket must keep its name.
+pub(super) async fn rename(
+    State(node): State<Node>,
+    Path(old): Path<String>,
+    JsonBody(body): JsonBody,
+) -> Result<Json<RenamedBucket>, Failure> {
+    let renaming: Renaming = serde_json::from_slice(&body)
+        .map_err(|error| Failure::invalid(format!("the body must contain the new name: {error}")))?;
+    let name = renaming.name.parse().map_err(|error| Failure::invalid(format!("name: {error}")))?;
+    let id = bucket_of(&node, &old)?;
+    BucketLabels(&node).rename(id, name).await?;
+    let layout = node.layout();
+    let entry = layout.buckets().get(&id).ok_or_else(|| no_such(&renaming.name))?;
+    let rule = format!("bucket={old}");
+    let users = layout.users().iter().filter(|(_, rules)| {
+        old != renaming.name && rules.split([' ', ',', '(', ')']).any(|word| word == rule)
+    });
+    let users_of_old_name = users.map(|(user, _)| user.clone()).collect();
+    Ok(Json(RenamedBucket { bucket: describe(&layout, id, entry), users_of_old_name }))
 }
 
 /// Deletes a bucket and all its data.
@@ -240,6 +299,8 @@ fn force(is_forced: bool) -> Force {
     if is_forced { Force::On { named: Vec::new() } } else { Force::Off }
 }
 
-fn describe(number: u32, name: &str, policy: &BucketPolicy) -> BucketReply {
-    BucketReply { name: name.to_owned(), number, policy: policy.clone() }
+fn describe(layout: &Layout, bucket: BucketId, entry: &BucketEntry) -> BucketReply {
+    let number = layout.databases().number_of(bucket);
+    let id = (bucket.0 != number).then_some(bucket.0);
+    BucketReply { name: entry.name.to_string(), number, id, policy: entry.policy.clone() }
 }

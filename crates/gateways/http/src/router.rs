@@ -61,6 +61,7 @@ fn http_router(
     let cluster = Router::new()
         .route("/v1/authority", get(erased(tokens::authority)))
         .route("/v1/authority/replace", post(erased(tokens::replace_authority)))
+        .route("/v1/buckets/{bucket}/rename", post(erased(buckets::rename)))
         .route("/v1/buckets", get(erased(buckets::list)).post(erased(buckets::create)))
         .route(
             "/v1/buckets/{bucket}",

@@ -64,7 +64,8 @@ pub(super) fn choose(
     Ok(newest.expect("a cluster has at least one backup"))
 }
 
-/// For a restore of all buckets to a moment: removes those that were deleted by then, and names those that the backup lacks.
+/// For a restore of all buckets to a moment: removes those that were deleted by then, gives the others their numbers of that
+/// moment, and names those that the backup lacks.
 pub(super) fn keep_buckets_of_moment(
     manifest: &mut Manifest,
     timeline: &Timeline,
@@ -86,6 +87,9 @@ pub(super) fn keep_buckets_of_moment(
             true => omissions.missing.push(text),
             false => omissions.skipped.push(text),
         }
+    }
+    if let Some(segment) = timeline.segment_at(manifest, at_ms) {
+        manifest.content.databases = segment.content.databases.clone();
     }
     let id = &manifest.summary.id;
     for saved in std::mem::take(&mut manifest.content.buckets) {

@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 use slipring_model::bucket::{
     BucketScope, ConflictResolution, Durability, EngineKind, OnConflict, OnFull, ReplicaCount, Replication,
 };
-use slipring_model::{BucketId, BucketName, BucketPolicy, limits};
+use slipring_model::{BucketName, BucketPolicy, limits};
 use slipring_node::{Force, Node};
 use slipring_ring::{Applied, Changes, Command, Spread};
 use tonic::{Request, Response, Status};
@@ -39,7 +39,8 @@ impl v1::BucketsService for Buckets {
         let applied = deadline.within(self.0.propose(command), UNKNOWN, LATE).await?;
         match applied.map_err(proposal_failed)? {
             Applied::Bucket(id) => {
-                let bucket = Some(described(id, name.to_string(), &policy));
+                let bucket =
+                    Some(described(self.0.layout().databases().number_of(id), name.to_string(), &policy));
                 Ok(Response::new(v1::CreateBucketResponse { bucket }))
             }
             _ => Err(wrong_response()),
@@ -52,8 +53,9 @@ impl v1::BucketsService for Buckets {
     ) -> Result<Response<v1::ListBucketsResponse>, Status> {
         check_observer()?;
         let layout = self.0.layout();
-        let buckets =
-            layout.buckets().iter().map(|(id, entry)| described(*id, entry.name.to_string(), &entry.policy));
+        let buckets = layout.buckets().iter().map(|(id, entry)| {
+            described(layout.databases().number_of(*id), entry.name.to_string(), &entry.policy)
+        });
         Ok(Response::new(v1::ListBucketsResponse { buckets: buckets.collect() }))
     }
 
@@ -75,7 +77,7 @@ impl v1::BucketsService for Buckets {
         else {
             return Err(wrong_response());
         };
-        let bucket = Some(described(id, name, &policy));
+        let bucket = Some(described(layout.databases().number_of(id), name, &policy));
         Ok(Response::new(v1::ChangeBucketResponse { bucket, epoch }))
     }
 
@@ -94,7 +96,7 @@ impl v1::BucketsService for Buckets {
 }
 
 /// The description of a bucket for clients.
-pub(super) fn described(id: BucketId, name: String, policy: &BucketPolicy) -> v1::Bucket {
+pub(super) fn described(number: u32, name: String, policy: &BucketPolicy) -> v1::Bucket {
     let on_conflict = match policy.on_conflict {
         OnConflict::Latest if policy.merges() => v1::OnConflict::Merge,
         OnConflict::Latest => v1::OnConflict::Latest,
@@ -130,7 +132,7 @@ pub(super) fn described(id: BucketId, name: String, policy: &BucketPolicy) -> v1
         shards: policy.shards().map(u32::from),
         scope: if policy.is_global() { v1::Scope::Global } else { v1::Scope::Local }.into(),
     };
-    v1::Bucket { number: id.0, name, policy: Some(policy) }
+    v1::Bucket { number, name, policy: Some(policy) }
 }
 
 fn name_of(text: &str) -> Result<BucketName, Status> {
@@ -257,7 +259,7 @@ mod tests {
             ..v1::BucketPolicy::default()
         };
         let policy = policy_of(BucketPolicy::durable(), request).expect("valid");
-        let converted = described(BucketId(7), "x".to_owned(), &policy).policy.expect("a policy");
+        let converted = described(7, "x".to_owned(), &policy).policy.expect("a policy");
         assert_eq!(
             (converted.replicas, converted.read_acks, converted.ttl_ms),
             (Some(5), Some(4), Some(1000))
@@ -268,7 +270,7 @@ mod tests {
     #[test]
     fn consistency_and_shards_survive_a_round_trip() {
         for policy in [BucketPolicy::strong().with_shards(8), BucketPolicy::durable()] {
-            let converted = described(BucketId(7), "x".to_owned(), &policy).policy.expect("a policy");
+            let converted = described(7, "x".to_owned(), &policy).policy.expect("a policy");
             for preset in [BucketPolicy::durable(), BucketPolicy::strong()] {
                 assert_eq!(policy_of(preset, converted.clone()).expect("valid"), policy);
             }

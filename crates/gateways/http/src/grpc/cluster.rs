@@ -116,7 +116,7 @@ fn space(space: Space) -> v1::Space {
 }
 
 fn bucket(bucket: BucketStatus) -> v1::BucketStatus {
-    let described = described(BucketId(bucket.number), bucket.name, &bucket.policy);
+    let described = described(bucket.number, bucket.name, &bucket.policy);
     let shards = bucket.shards.into_iter().map(shard).collect();
     v1::BucketStatus { bucket: Some(described), copies: bucket.copies.into(), shards }
 }
@@ -151,8 +151,9 @@ fn layout(layout: &Layout) -> v1::LayoutResponse {
         zone: entry.role.zone.clone(),
         weight: entry.role.weight,
     });
-    let buckets =
-        layout.buckets().iter().map(|(id, entry)| described(*id, entry.name.to_string(), &entry.policy));
+    let buckets = layout.buckets().iter().map(|(id, entry)| {
+        described(layout.databases().number_of(*id), entry.name.to_string(), &entry.policy)
+    });
     let mut tables: BTreeMap<TableId, Vec<BucketId>> = BTreeMap::new();
     for (id, entry) in layout.buckets() {
         tables.entry(entry.table(*id)).or_default().push(*id);
@@ -176,7 +177,7 @@ fn table(layout: &Layout, places: &BTreeMap<NodeId, u32>, buckets: &[BucketId]) 
         let nodes = replicas.filter_map(|replica| places.get(&replica.node).copied());
         v1::LayoutPartition { nodes: nodes.collect() }
     });
-    let buckets = buckets.iter().map(|id| id.0).collect();
+    let buckets = buckets.iter().map(|id| layout.databases().number_of(*id)).collect();
     Some(v1::LayoutTable { replicas: copies.into(), partitions: partitions.collect(), buckets })
 }
 

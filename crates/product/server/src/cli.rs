@@ -312,7 +312,12 @@ enum BucketCommand {
         /// max_bytes, consistency (quorum or strong), shards, scope (local, or global for all clusters of a federation).
         #[arg(long = "set", value_name = "FIELD=VALUE")]
         policy: Vec<String>,
+        /// The number by which Redis clients select it. By default, one above all earlier numbers.
+        #[arg(long, value_parser = slipring_client::grammar::number::<u32>())]
+        number: Option<u32>,
     },
+    /// Rename a bucket. Its data and its number stay, and the rules of users do not change.
+    Rename { name: String, new_name: String },
     /// List the buckets.
     List,
     /// Change the number of copies of a bucket, so that data begins to move, or the memory of a cache.
@@ -497,7 +502,10 @@ impl Cli {
 impl BucketCommand {
     fn run(self, client: &Client) -> anyhow::Result<()> {
         match self {
-            Self::Create { name, preset, policy } => client.create_bucket(&name, &preset, &policy),
+            Self::Create { name, preset, policy, number } => {
+                client.create_bucket(&name, &preset, &policy, number)
+            }
+            Self::Rename { name, new_name } => client.rename_bucket(&name, &new_name),
             Self::Set { name, replicas, policy, force, waiting } => {
                 client.change_bucket(&name, (replicas, &policy), &force, &waiting)
             }

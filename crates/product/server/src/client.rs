@@ -148,7 +148,9 @@ impl Client {
         ])
         .optional(&["on conflict", "durability", "when full", "shards", "scope"]);
         let (quorum, local) = (Value::from("quorum"), Value::from("local"));
-        for bucket in at(&answer, "/buckets").as_array().into_iter().flatten() {
+        let mut buckets: Vec<&Value> = at(&answer, "/buckets").as_array().into_iter().flatten().collect();
+        buckets.sort_by_key(|bucket| at(bucket, "/number").as_u64());
+        for bucket in buckets {
             let cells = [
                 at(bucket, "/number"),
                 at(bucket, "/name"),
@@ -165,11 +167,29 @@ impl Client {
             ];
             table.add_row(cells.map(plain));
         }
-        self.show(&answer, &table)
+        self.show(&answer, &table)?;
+        if let Some(count @ 2..) = at(&answer, "/databases").as_u64().filter(|_| !self.is_json) {
+            explain!(
+                "the Redis databases 0 to {} are reserved; each gets a bucket at its first use",
+                count - 1
+            );
+        }
+        Ok(())
     }
 
-    pub(crate) fn create_bucket(&self, name: &str, preset: &str, policy: &[String]) -> anyhow::Result<()> {
-        let request = json!({ "name": name, "preset": preset, "policy": fields(policy)? });
+    pub(crate) fn create_bucket(
+        &self,
+        name: &str,
+        preset: &str,
+        policy: &[String],
+        number: Option<u32>,
+    ) -> anyhow::Result<()> {
+        let policy = fields(policy)?;
+        // A node of 0.1.2 rejects the field `number`, even if it is null.
+        let request = match number {
+            Some(number) => json!({ "name": name, "preset": preset, "policy": policy, "number": number }),
+            None => json!({ "name": name, "preset": preset, "policy": policy }),
+        };
         let made = self.ask_json("POST", "/v1/buckets", Some(request.to_string().as_bytes()))?;
         if self.is_json {
             say!("{made}");
@@ -182,6 +202,23 @@ impl Client {
             if at(&made, "/policy/scope") == "global" {
                 explain!("the other clusters of a federation create it too, each with a number of its own");
             }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn rename_bucket(&self, name: &str, new_name: &str) -> anyhow::Result<()> {
+        let path = format!("/v1/buckets/{}/rename", escape(name));
+        let renamed =
+            self.ask_json("POST", &path, Some(json!({ "name": new_name }).to_string().as_bytes()))?;
+        if self.is_json {
+            say!("{renamed}");
+            return Ok(());
+        }
+        say!("renamed bucket \"{name}\" to \"{new_name}\"; it keeps the number {}", at(&renamed, "/number"));
+        for user in at(&renamed, "/users_of_old_name").as_array().into_iter().flatten() {
+            note!(
+                "slipring: rules or tokens of the user {user} name \"{name}\", and no longer apply to this bucket; add the rule bucket={new_name}, or issue new tokens"
+            );
         }
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 mod file;
 mod list;
+mod profiles;
 mod redis_conf;
 mod sources;
 mod telemetry;
@@ -17,6 +18,7 @@ use slipring_http::HostName;
 use slipring_model::{BucketPolicy, NodeId, limits};
 use slipring_node::security::{TlsFiles, read_small_text};
 use slipring_node::{ClientLimits, ClusterSecret, MembershipSettings, UserLimits};
+use slipring_ring::DATABASES_MAX;
 use slipring_storage::DataDir;
 use slipring_telemetry::{Collector, INTERVALS_MS, SHARES};
 
@@ -78,7 +80,8 @@ impl Settings {
         match self.default_preset.as_str() {
             "durable" => Ok(BucketPolicy::durable()),
             "strong" => Ok(BucketPolicy::strong()),
-            other => bail!("default_preset = \"{other}\" must be durable or strong"),
+            "cache" => Ok(BucketPolicy::cache()),
+            other => bail!("default_preset = \"{other}\" must be durable, strong or cache"),
         }
     }
 
@@ -341,6 +344,10 @@ impl Settings {
         }
         announced::check(self, address)?;
         self.default_policy()?;
+        profiles::check(&self.profile)?;
+        if self.databases > DATABASES_MAX {
+            bail!("databases = {} must be at most {DATABASES_MAX}", self.databases);
+        }
         self.tls_files()?;
         self.http_hosts()?;
         self.s3_domains()?;

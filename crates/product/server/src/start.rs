@@ -123,6 +123,7 @@ async fn serve(
             .protect(join_token::of(settings, is_member)?)
             .need_users(inputs.needs_users(settings))
             .default_policy(settings.default_policy()?)
+            .databases(settings.databases)
             .replace_self(settings.replace_self)
             .secret(inputs.secret);
     let started = tokio::select! {
@@ -445,14 +446,28 @@ fn note_ignored_role(settings: &Settings, origins: &[Origin], node: &Node) {
     }
 }
 
-/// Warns if the bucket `default` is not as the setting asks, because applications may rely on its consistency.
+/// Warns if the bucket `default` or the databases are not as the settings ask, because applications may rely on them.
 fn note_ignored_preset(settings: &Settings, origins: &[Origin], node: &Node) {
     let is_set = origins.iter().any(|origin| origin.name == "default_preset" && origin.source != "default");
-    let is_strong = node.layout().bucket_named("default").is_some_and(|(_, entry)| entry.policy.is_strong());
-    let (set, own) = (&settings.default_preset, if is_strong { "strong" } else { "not strong" });
-    if is_set && (set == "strong") != is_strong {
+    let layout = node.layout();
+    let reserved = layout.databases().count();
+    if settings.databases > reserved {
         tracing::warn!(
-            "default_preset = {set} has no effect, because the cluster exists, and its bucket default is {own}; create \
+            "databases = {} has no effect, because the cluster exists, and reserves {reserved}; add a database: slipring \
+             bucket create NAME --preset {} --number N",
+            settings.databases,
+            settings.default_preset
+        );
+    }
+    let set = &settings.default_preset;
+    let own = match layout.bucket_named("default") {
+        Some((_, entry)) if entry.policy.is_strong() => "strong",
+        Some((_, entry)) if entry.policy.on_full == slipring_model::bucket::OnFull::Evict => "cache",
+        _ => "durable",
+    };
+    if is_set && set != own {
+        tracing::warn!(
+            "default_preset = {set} has no effect, because the cluster exists, and its bucket default has the preset {own}; create \
              another bucket: slipring bucket create NAME --preset {set}"
         );
     }

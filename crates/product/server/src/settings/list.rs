@@ -138,8 +138,14 @@ settings! {
         announce: Vec<String> = Vec::new(), ADDRESS, "SLIPRING_ANNOUNCE";
         /// The number of partitions of a new cluster, as a power of two: 8 means 256 partitions. 1 to 14.
         partition_bits: u8 = 8, number::<u8>(), "SLIPRING_PARTITION_BITS";
-        /// The preset of the bucket default in a new cluster: durable, or strong for linearizable requests. Counts only on the
-        /// node that founds the cluster.
+        /// A set of settings for a new cluster, which any other source overrides. redis gives 16 strong databases, in place of a
+        /// Redis server: default_preset = strong and databases = 16.
+        profile: String = String::new(), WORD, "SLIPRING_PROFILE";
+        /// The number of Redis databases that a new cluster reserves, up to 128. At its first use, each gets a bucket like
+        /// default. With 0, database 1 is the bucket cache. Counts only on the node that founds the cluster.
+        databases: u32 = 0, number::<u32>(), "SLIPRING_DATABASES";
+        /// The preset of the bucket default in a new cluster: durable, strong for linearizable requests, or cache. Counts only on
+        /// the node that founds the cluster.
         default_preset: String = "durable".to_owned(), WORD, "SLIPRING_DEFAULT_PRESET";
         /// The time in milliseconds until a dead node counts as lost, and other nodes take over its share. 0 disables this.
         /// Must be the same on all nodes, at least 1,000, and longer than a restart.

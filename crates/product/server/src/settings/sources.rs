@@ -7,7 +7,7 @@ use clap::{ArgAction, ArgMatches, Args};
 use slipring_client::grammar::{FILE, FOLDER};
 
 use super::list::Layer;
-use super::{Origin, Settings, file, variables};
+use super::{Origin, Settings, file, profiles, variables};
 
 /// The flags of a command that needs all settings.
 #[derive(Args, Clone, Debug, Default)]
@@ -66,10 +66,15 @@ impl Sources {
             redis_conf.override_port();
         }
         let others = variables::add_others(&self.layer, &mut file);
+        let of_profile = profiles::add(&self.layer, &mut file);
         let (mut settings, mut origins) = self.layer.resolve(file, matches);
         for origin in origins.iter_mut().filter(|origin| origin.source == "file") {
             match others.iter().find(|(setting, _)| *setting == origin.name) {
                 Some((_, variable)) => (origin.source, origin.place) = (variable, (*variable).to_owned()),
+                None if of_profile.contains(&origin.name) => {
+                    origin.source = "profile";
+                    origin.place = format!("the profile {}", settings.profile);
+                }
                 None => origin.place = lines.remove(origin.name).unwrap_or_default(),
             }
         }

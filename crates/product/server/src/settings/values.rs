@@ -42,7 +42,7 @@ pub(crate) struct OptionalPort(pub(crate) Option<u16>);
 pub(crate) struct Origin {
     pub(crate) name: &'static str,
     pub(crate) value: Value,
-    /// `default`, `flag`, `file`, or the name of a variable.
+    /// `default`, `flag`, `file`, `profile`, or the name of a variable.
     pub(crate) source: &'static str,
     pub(crate) help: &'static str,
     group: &'static str,

@@ -80,6 +80,13 @@ impl Wait {
     /// Returns whether the command has found nothing.
     async fn try_again(&mut self, session: &mut Session) -> bool {
         self.retry_at = Instant::now() + RETRY_INTERVAL;
+        let before = session.bucket;
+        session.follow_database();
+        if session.bucket != before
+            && let Err(error) = session.check_bucket(self.blocked.spec)
+        {
+            return self.end(session, Some(&error));
+        }
         if let Some(denial) = login::denial(session, self.blocked.spec, &self.blocked.command) {
             return self.end(session, Some(&denial));
         }

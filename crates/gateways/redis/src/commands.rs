@@ -9,6 +9,7 @@ mod collections;
 mod config;
 mod connection;
 mod context;
+pub(crate) mod databases;
 mod describe;
 mod functions;
 mod info;
@@ -50,7 +51,6 @@ pub use services::InvalidCommand;
 const WORD_BYTES_MAX: usize = 128;
 
 const SYNTAX: &str = "ERR syntax error";
-const NO_SUCH_BUCKET: &str = "ERR DB index is out of range";
 const NOT_INTEGER: &str = "ERR value is not an integer or out of range";
 
 const FILES: &[(CommandGroup, &[Row])] = &[
@@ -61,6 +61,8 @@ const FILES: &[(CommandGroup, &[Row])] = &[
     (CommandGroup::Connection, acks::ROWS),
     (CommandGroup::Server, keyspace::SERVER_ROWS),
     (CommandGroup::Generic, keyspace::GENERIC_ROWS),
+    (CommandGroup::Server, databases::SERVER_ROWS),
+    (CommandGroup::Generic, databases::GENERIC_ROWS),
     (CommandGroup::Server, server::ROWS),
     (CommandGroup::Server, acl::ROWS),
     (CommandGroup::Server, config::ROWS),

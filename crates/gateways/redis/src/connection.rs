@@ -276,6 +276,10 @@ async fn overcome(
             settle(session, input, stream).await?;
             session.server.pause.pass(spec).await;
         }
+        Obstacle::UnopenedDatabase => {
+            finish_replies(session, input, stream).await?;
+            Box::pin(session.open_database()).await;
+        }
         Obstacle::Stale => {
             // The further commands of the pipeline may rely on this one.
             let error = error_text(&stalls_of(&session.node).refuse());

@@ -9,6 +9,7 @@ pub(crate) mod keyless;
 pub(crate) mod local;
 pub(crate) mod message;
 mod table;
+pub(crate) mod transfer;
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -131,6 +132,9 @@ impl Service for Executor {
                         uses.push(KeyUse { key: key.clone(), members: Members::All });
                     }
                 }
+                Task::Transfer(_) => {
+                    uses.extend(words.first().map(|key| KeyUse { key: key.clone(), members: Members::All }));
+                }
                 Task::ReadFunctions { .. } | Task::WriteFunctions { .. } => {}
             }
         }
@@ -191,6 +195,7 @@ fn run(
             }
         }
         Task::Script(script) => effects = host::run_script(table(), keys, request, script, response, reply)?,
+        Task::Transfer(step) => effects.expires_at = step.run(table(), keys, &request.words, reply)?,
         Task::ReadFunctions { unless } => {
             let mut record = keys.own_record()?;
             response.version = record.try_get_u64().unwrap_or(0);

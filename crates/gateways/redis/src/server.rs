@@ -149,9 +149,13 @@ pub(crate) async fn watch_changes(server: Weak<Server>, node: Node) {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let Some(server) = server.upgrade() else { return };
         let layout = node.layout();
-        let is_same = std::mem::replace(&mut epoch, layout.changed_at()) == layout.changed_at();
+        let before = std::mem::replace(&mut epoch, layout.changed_at());
+        let is_same = before == epoch;
         if !is_same {
-            server.tracking.end_broadcasts(|bucket| holds_every_key(&node, bucket));
+            // A prefix stays with its bucket, while its client reads the bucket that has the number now.
+            server.tracking.end_broadcasts(|bucket| {
+                holds_every_key(&node, bucket) && !layout.databases().is_renumbered_since(bucket, before)
+            });
         }
         let mut members = layout.nodes().iter().filter(|(_, entry)| entry.role.state != NodeState::Lost);
         let reaches_all = members.all(|(member, _)| node.is_connected(*member));

@@ -4,6 +4,7 @@
 //! `executing` make its requests. Its reply waits in the `pipeline`, and `meter` completes it.
 
 mod batches;
+pub(crate) mod database;
 mod exec;
 mod executing;
 mod fan_out;
@@ -42,6 +43,7 @@ use super::server::reports::Closing;
 use super::spec::flags::WRITE;
 use super::time_slice::TimeSlice;
 use super::write::Writer;
+use database::Database;
 pub(crate) use exec::Part;
 pub(crate) use executing::Blocked;
 pub(crate) use handler::Handler;
@@ -70,6 +72,8 @@ pub(crate) struct Session {
     pub(crate) server: Arc<Server>,
     pub(crate) registration: Registration,
     pub(crate) view: View,
+    pub(crate) database: Database,
+    /// The bucket that has the number of `database`.
     pub(crate) bucket: BucketId,
     pub(crate) writer: Writer,
     pub(crate) is_closing: bool,
@@ -128,7 +132,7 @@ struct Mark {
 impl Session {
     pub(crate) fn new(node: Node, server: Arc<Server>, registration: Registration, view: View) -> Self {
         let rate = node.client_limits().connection_rate.map(ConnectionRate::new);
-        Self {
+        let mut session = Self {
             memory: Memory {
                 input_bytes: 0,
                 held: node.client_memory().held(),
@@ -146,7 +150,8 @@ impl Session {
             server,
             registration,
             view,
-            bucket: BucketId(0),
+            database: Database::default(),
+            bucket: database::NO_BUCKET,
             writer: Writer::default(),
             is_closing: false,
             blocked: None,
@@ -155,7 +160,9 @@ impl Session {
             pushes: Pushes::default(),
             time_slice: TimeSlice::begin(),
             meter: Meter::begin(),
-        }
+        };
+        session.follow_database();
+        session
     }
 
     /// The part of the ring for commands on all keys.

@@ -97,6 +97,8 @@ pub(crate) struct Facts {
     pub(crate) is_brief: bool,
     /// Whether it is `EXEC`.
     pub(crate) is_exec: bool,
+    /// Whether it is `COPY`, which may name another database.
+    pub(crate) is_copy: bool,
     /// The name in upper case. Absent if a second word belongs to the name.
     upper_name: Option<String>,
     is_of_strings: bool,
@@ -127,6 +129,7 @@ impl Spec {
             is_pipelined,
             is_brief: has_one_key && (self.has(FAST) || self.has(WRITE) && !needs_executor),
             is_exec: self.name == "exec",
+            is_copy: self.name == "copy",
             upper_name: has_one_word.then(|| self.name.to_ascii_uppercase()),
             is_of_strings,
             counts_keys: is_of_strings && matches!(self.name.as_str(), "exists" | "touch"),

@@ -93,7 +93,7 @@ fn no_file(session: &mut Session, _command: &Command) {
 }
 
 /// Runs a change of users with the user of the session as its author.
-async fn authored<R>(
+pub(super) async fn authored<R>(
     caller: Option<Arc<Caller>>,
     change: impl Future<Output = Result<R, Error>>,
 ) -> Result<R, Error> {

@@ -2,16 +2,16 @@
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use slipring_model::BucketId;
 use slipring_node::accounts::DEFAULT_USER;
 use slipring_resp::{Command, decimal};
 
 use super::row::{Row, row};
-use super::{NO_SUCH_BUCKET, NOT_INTEGER, SYNTAX, argument, client, shown, word};
+use super::{SYNTAX, argument, client, databases, shown, word};
 use crate::REDIS_VERSION;
 use crate::executor::keyless::Context;
 use crate::server::clients::Label;
 use crate::session::Handler::{Anywhere, Now, Wait};
+use crate::session::database::Database;
 use crate::session::{Choices, Session, Transaction, login, wrong_arity};
 use crate::spec::flags::{
     ALL_SHARDS, ALL_SUCCEEDED, ALLOW_BUSY, ANY_TIME, DIFFERS, FAST, NEVER_QUEUED, NO_AUTH, PLAIN, SECRET,
@@ -91,7 +91,8 @@ fn quit(session: &mut Session, _command: &Command) {
 
 /// As in Redis, the name and version of the client library remain.
 fn reset(session: &mut Session, _command: &Command) {
-    session.bucket = BucketId(0);
+    session.database = Database::default();
+    session.follow_database();
     session.transaction = Transaction::default();
     session.choices = Choices::default();
     session.writer.is_resp3 = false;
@@ -104,20 +105,13 @@ fn reset(session: &mut Session, _command: &Command) {
 }
 
 fn select(context: &mut dyn Context, command: &[Bytes]) {
-    const RANGE: &str = "ERR value is out of range, value must between -2147483648 and 2147483647";
-    match decimal(&argument(command, 1)) {
-        None => context.writer().error(NOT_INTEGER),
-        Some(number) if i32::try_from(number).is_err() => context.writer().error(RANGE),
-        Some(1..) if context.is_cluster() => {
-            context.writer().error("ERR SELECT is not allowed in cluster mode");
-        }
-        Some(number) => {
-            let bucket = u32::try_from(number).map(BucketId).map_err(|_| NO_SUCH_BUCKET);
-            match bucket.and_then(|bucket| context.select(bucket)) {
-                Ok(()) => context.writer().ok(),
-                Err(error) => context.writer().error(error),
-            }
-        }
+    let number = match databases::number(&argument(command, 1)) {
+        Ok(1..) if context.is_cluster() => Err("ERR SELECT is not allowed in cluster mode"),
+        number => number,
+    };
+    match context.select(number) {
+        Ok(()) => context.writer().ok(),
+        Err(error) => context.writer().error(error),
     }
 }
 

@@ -5,11 +5,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use slipring_model::BucketId;
 use slipring_model::bucket::Durability;
 use slipring_node::TopicKind;
 
-use super::{NO_SUCH_BUCKET, channels, info};
+use super::{channels, info};
 use crate::executor::keyless::{Context, Fields};
 use crate::executor::message::WriteAcks;
 use crate::session::{Session, View};
@@ -57,13 +56,8 @@ impl Context for Session {
         self.only_subscribes()
     }
 
-    fn select(&mut self, bucket: BucketId) -> Result<(), &'static str> {
-        if !self.node.has_bucket(bucket) {
-            return Err(NO_SUCH_BUCKET);
-        }
-        self.bucket = bucket;
-        self.registration.client.relabel(|label| label.bucket = bucket.0);
-        Ok(())
+    fn select(&mut self, number: Result<u32, &'static str>) -> Result<(), String> {
+        self.select_database(number)
     }
 
     fn subscribed(&mut self, kind: TopicKind, names: Vec<Bytes>) -> BoxFuture<'_, BTreeMap<Bytes, u64>> {

@@ -23,20 +23,10 @@ const SAVED: &str = "the policy of each bucket defines when writes reach the dis
 pub(crate) const MISSING: &[Missing] = &[
     missing("hyperloglog", "pfdebug pfselftest", "it tests the code of Redis itself; use PFADD and PFCOUNT"),
     missing("generic", "migrate", "the cluster moves partitions by itself; see `slipring layout show`"),
-    missing(
-        "generic",
-        "move",
-        "each database is a bucket with its own settings; write the value there with DUMP, SELECT and RESTORE, then delete it here",
-    ),
     missing("server", "bgrewriteaof bgsave save", SAVED),
     missing("server", "failover", "every replica accepts writes, so no failover is needed"),
     missing("server", "psync replicaof slaveof", JOIN),
     missing("server", "restore-asking", "the cluster moves partitions by itself; use RESTORE"),
-    missing(
-        "server",
-        "swapdb",
-        "databases are buckets, which keep their numbers; let the clients SELECT the other number",
-    ),
 ];
 
 /// The reason why this server does not have a command of Redis.

@@ -132,9 +132,11 @@ pub(super) fn run(
     let permissions = session.choices.login.limited().map(|caller| caller.permissions(session.bucket));
     let script = Script {
         is_observed: session.observes_scripts(),
-        may_flush: permissions.is_none() && session.bucket_kind().shards == Some(1),
+        may_flush: session.database.may_flush()
+            && permissions.is_none()
+            && session.bucket_kind().shards == Some(1),
         write_acks: session.write_acks(),
-        bucket: Some(session.bucket),
+        database: Some(session.database.number()),
         is_cluster: session.is_cluster(),
         node: ScriptNode {
             subscribers: SubscriberCounter::of(session.node.channels()),

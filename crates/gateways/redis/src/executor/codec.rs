@@ -20,7 +20,7 @@ pub(super) fn encode_requests(requests: &[Request], out: &mut Vec<u8>) {
             put(&script.is_observed, out);
             put(&script.may_flush, out);
             put(&script.write_acks, out);
-            put(&script.bucket, out);
+            put(&script.database, out);
             put(&script.is_cluster, out);
         } else if let Task::Command { is_reported, .. } = &request.task {
             put(is_reported, out);
@@ -39,7 +39,7 @@ pub(super) fn decode_requests(bytes: &Bytes, node: Option<&ScriptNode>) -> Resul
                 script.is_observed = take(&mut rest)?;
                 script.may_flush = take(&mut rest)?;
                 script.write_acks = take(&mut rest)?;
-                script.bucket = take(&mut rest)?;
+                script.database = take(&mut rest)?;
                 script.is_cluster = take(&mut rest)?;
             }
         } else if let Task::Command { is_reported, .. } = &mut request.task {

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::keyless;
 use super::message::{Request, Response, Script, ScriptCall, traced_bytes};
 use super::table::{Body, Table};
+use super::transfer::CopyOptions;
 use crate::admit::{self, Rejection};
 use crate::reply::error_text;
 use crate::spec::{Spec, keys};
@@ -136,6 +137,16 @@ impl Host<'_> {
                     is_visible: Some(&|key| caller.is_none_or(|caller| caller.sees(OWN_BUCKET, key))),
                     ..Client::default()
                 };
+                let is_local =
+                    |options: &CopyOptions| self.script.database.is_some_and(|own| options.stays_in(own));
+                let local_copy;
+                let mut words = words;
+                if spec.facts.is_copy
+                    && let Some(options) = CopyOptions::with_database(words).filter(is_local)
+                {
+                    local_copy = options.without_database(words);
+                    words = &local_copy;
+                }
                 command.run(self.keys, words, &client, &mut self.effects, sink.out)?;
             }
             Ok(Body::Keyless(run)) => {

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
-use slipring_model::BucketId;
 use slipring_node::{Topic, TopicKind};
 use slipring_resp::Sink;
 
@@ -44,7 +43,8 @@ pub(crate) trait Context: Send {
     /// Whether the client cannot tell messages from replies.
     fn is_subscriber(&self) -> bool;
 
-    fn select(&mut self, bucket: BucketId) -> Result<(), &'static str>;
+    /// Selects a database. It also gets the error of an invalid argument, because a session remembers each failure.
+    fn select(&mut self, number: Result<u32, &'static str>) -> Result<(), String>;
 
     /// The number of subscribers of each named topic, or of all topics of a kind.
     fn subscribed(&mut self, kind: TopicKind, names: Vec<Bytes>) -> BoxFuture<'_, BTreeMap<Bytes, u64>>;
@@ -129,11 +129,11 @@ impl Context for InScript<'_> {
     }
 
     /// A transaction has one bucket.
-    fn select(&mut self, bucket: BucketId) -> Result<(), &'static str> {
-        if self.script.bucket == Some(bucket) {
+    fn select(&mut self, number: Result<u32, &'static str>) -> Result<(), String> {
+        if self.script.database == Some(number?) {
             return Ok(());
         }
-        Err("ERR SELECT of another bucket is not allowed from script; send it before the script")
+        Err("ERR SELECT of another bucket is not allowed from script; send it before the script".to_owned())
     }
 
     fn subscribed(&mut self, kind: TopicKind, names: Vec<Bytes>) -> BoxFuture<'_, BTreeMap<Bytes, u64>> {

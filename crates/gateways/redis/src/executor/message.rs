@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use slipring_model::{BucketId, Error, ErrorKind};
+use slipring_model::{Error, ErrorKind};
 use slipring_node::{SubscriberCounter, Topic};
 use slipring_service::keyspace::Waiter;
 
+use super::transfer::Step;
 use crate::spec::catalogue::Catalogue;
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -42,6 +43,8 @@ pub(crate) enum Task {
         instead_of: u64,
         payload: Bytes,
     },
+    /// A step of `MOVE` or `COPY` between databases. The first word is its key. It needs protocol version 13.
+    Transfer(Step),
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -62,9 +65,9 @@ pub(crate) struct Script {
     pub(crate) may_flush: bool,
     #[serde(skip)]
     pub(crate) write_acks: WriteAcks,
-    /// The selected bucket, unless a node of release 0.1.2 has sent the script.
+    /// The selected database, unless a node of release 0.1.2 has sent the script.
     #[serde(skip)]
-    pub(crate) bucket: Option<BucketId>,
+    pub(crate) database: Option<u32>,
     /// Whether its client uses the port for Redis Cluster.
     #[serde(skip)]
     pub(crate) is_cluster: bool,

@@ -16,6 +16,7 @@ use super::pipeline::PendingReply;
 use super::route::KeyGroup;
 use super::watch::Watched;
 use super::{Session, View};
+use crate::executor::transfer::CopyOptions;
 use crate::reader::Parsed;
 use crate::reply::error_text;
 use crate::spec::flags::{ALL_OR_NONE, MULTI_SHARD, READONLY, WRITE};
@@ -89,7 +90,7 @@ impl Session {
     /// Whether a quorum bucket can run the commands together.
     fn fits_one_slot(&self, commands: &[Parsed]) -> bool {
         let fits = |command: &Parsed| {
-            self.is_in_bucket(command.spec)
+            self.is_in_bucket(command)
                 && !command.spec.has(ALL_OR_NONE)
                 && keys(command.spec, &command.words).next().is_some()
                 && !is_search(command)
@@ -174,8 +175,7 @@ impl Session {
             return abort("keys of another bucket are watched; send WATCH after SELECT");
         }
         let mut all_keys: Vec<&Bytes> = watched.keys.keys().map(|(_, key)| key).collect();
-        let mut are_steps: Vec<bool> =
-            commands.iter().map(|command| self.is_in_bucket(command.spec)).collect();
+        let mut are_steps: Vec<bool> = commands.iter().map(|command| self.is_in_bucket(command)).collect();
         // A command on all keys that follows the last step runs after the commit, where no limit of a transaction applies.
         let end = are_steps.iter().rposition(|is_step| *is_step).map_or(0, |last| last + 1);
         for (command, is_step) in commands.iter().zip(&mut are_steps).take(end) {
@@ -187,7 +187,9 @@ impl Session {
                 all_keys.extend(keys(spec, &command.words));
             } else if ON_ALL_KEYS.contains(&name) && self.executor_sees_all_keys() {
                 *is_step = true;
-            } else if spec.service.is_none() && (spec.has(READONLY | WRITE) || name == "select") {
+            } else if spec.facts.is_copy
+                || spec.service.is_none() && (spec.has(READONLY | WRITE) || name == "select")
+            {
                 return abort(&format!(
                     "'{name}' runs after the transaction; send it after all commands with keys"
                 ));
@@ -207,7 +209,12 @@ impl Session {
             && self.node.layout().level() >= ON_ALL_KEYS_LEVEL
     }
 
-    fn is_in_bucket(&self, spec: &Spec) -> bool {
+    fn is_in_bucket(&self, Parsed { spec, words, .. }: &Parsed) -> bool {
+        if spec.facts.is_copy
+            && let Some(options) = CopyOptions::with_database(words)
+        {
+            return options.stays_in(self.database.number());
+        }
         spec.needs_executor()
             || spec.service.is_some_and(|service| self.node.bucket_instead(service, self.bucket).is_none())
     }

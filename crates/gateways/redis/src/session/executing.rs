@@ -49,16 +49,16 @@ impl Session {
         let bucket = layout
             .buckets()
             .get(&self.bucket)
-            .map_or_else(|| self.bucket.0.to_string(), |entry| entry.name.to_string());
+            .map_or_else(|| self.database.number().to_string(), |entry| entry.name.to_string());
         format!(
             "ERR {} needs a strong bucket of the service kv, and \"{bucket}\" is none; nothing was done: create one with `slipring \
-             bucket create NAME --preset strong` and SELECT its number, or found the cluster with `--default-preset strong`",
+             bucket create NAME --preset strong` and SELECT its number, or found the cluster with `--profile redis`",
             name.to_uppercase().replace('|', " ")
         )
     }
 
     /// Checks that the selected bucket has a command of the executor.
-    pub(super) fn check_bucket(&mut self, spec: &Spec) -> Result<(), String> {
+    pub(crate) fn check_bucket(&mut self, spec: &Spec) -> Result<(), String> {
         let kind = self.bucket_kind();
         if kind.has_executor && (kind.shards.is_some() || !spec.needs_order()) {
             return Ok(());

@@ -161,6 +161,17 @@ pub(crate) fn denial(session: &mut Session, spec: &Spec, words: &[Bytes]) -> Opt
     Some(report(session, spec, rejection))
 }
 
+/// Checks a command in a further bucket that it uses. Reports a rejection, and returns its error reply.
+pub(crate) fn check_in(session: &Session, bucket: BucketId, words: &[Bytes]) -> Result<(), String> {
+    let Some(caller) = session.choices.login.limited() else { return Ok(()) };
+    let spec = session.server.catalogue.find(words);
+    let checked = match spec.name == "swapdb" && !caller.sees_all(bucket, b"") {
+        true => Err(Denied::Bucket),
+        false => spec.check(&caller, Some(bucket), words),
+    };
+    checked.map_err(|denied| report(session, spec, Rejection::Denied(denied)))
+}
+
 /// Whether the user of the session may run a command.
 pub(crate) fn may_run(session: &mut Session, spec: &Spec, command: &[Bytes]) -> bool {
     renew(session);

@@ -133,7 +133,7 @@ impl Session {
     }
 
     fn send_to_monitors(&self, client: &str, words: &[Bytes]) {
-        let line = monitors::line(self.node.wall_ms(), self.bucket.0, client, words);
+        let line = monitors::line(self.node.wall_ms(), self.database.number(), client, words);
         self.server.monitors.send(&line, self.node.client_memory());
     }
 

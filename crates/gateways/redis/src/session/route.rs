@@ -16,6 +16,7 @@ use slipring_node::CallOptions;
 use super::batches::BatchId;
 use super::{Handler, Session};
 use crate::commands;
+use crate::executor::transfer::CopyOptions;
 use crate::reader::Parsed;
 use crate::spec::flags::{PUBLISHES, WRITE};
 use crate::spec::{Spec, keys};
@@ -38,6 +39,8 @@ pub(crate) enum Obstacle {
     Pause(&'static Spec),
     /// It has waited through a stall of the node, and must not run.
     Stale,
+    /// It is the first use of a reserved database, which needs a bucket.
+    UnopenedDatabase,
 }
 
 /// What the selected bucket offers.
@@ -165,6 +168,16 @@ impl Session {
     pub(super) fn route(&mut self, command: &mut Parsed, later: &[Parsed]) -> Result<Handler, Obstacle> {
         if self.staleness.is_stale() || self.server.pause.is_set() {
             self.check_holds(command.spec)?;
+        }
+        if command.spec.facts.is_copy && !self.transaction.is_open() {
+            match CopyOptions::with_database(&command.words) {
+                Some(options) if options.stays_in(self.database.number()) => {
+                    command.words = options.without_database(&command.words)
+                }
+                Some(_) if self.pipeline.is_empty() => return Ok(Handler::Wait(commands::databases::copy)),
+                Some(_) => return Err(Obstacle::PendingReplies),
+                None => {}
+            }
         }
         let handler = self.usual_handler(command);
         if self.pipeline.is_empty() || self.transaction.collected.is_some() {

@@ -53,6 +53,10 @@ impl Session {
     fn run_burst(&mut self, mut commands: &mut [Parsed], progress: &mut Progress) -> Option<Suspended> {
         login::renew(self);
         self.bucket_kind = None;
+        progress.obstacle = self.prepare_database(commands.first()?.spec);
+        if progress.obstacle.is_some() {
+            return None;
+        }
         let is_traced = self.node.traces().is_open();
         let output_max = self.writer.out.len() + SMALL_BYTES;
         let mut arrival = None;
@@ -113,7 +117,14 @@ impl Session {
         } else {
             Origin::Client
         };
+        if self.database.may_refuse()
+            && !login::is_missing(self)
+            && let Some(error) = self.database_refusal(spec)
+        {
+            return self.reject(spec, &error);
+        }
         if let Err(rejection) = admit(spec, words, origin, || login::authorize(self, spec, words)) {
+            self.note_rejected_select(spec, words);
             let error = login::report(self, spec, rejection);
             return self.reject(spec, &error);
         }

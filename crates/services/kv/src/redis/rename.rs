@@ -55,19 +55,24 @@ fn rename(
 
 fn copy(call: &RedisCall<'_>) -> Made {
     let (key, mut condition, mut at) = (call.bytes(0), Condition::IfAbsent, 1);
+    let mut names_database = false;
     while let Some(option) = call.arguments.get(at) {
         if option.eq_ignore_ascii_case(b"replace") {
             condition = Condition::Always;
         } else if option.eq_ignore_ascii_case(b"db") && at + 1 < call.arguments.len() {
-            // The gateway copies between databases, and removes the option if it names the selected one.
-            call.integer(at + 1)?;
-            return Err(error(
-                "ERR COPY to another database is not allowed from script; send it after the script",
-            ));
+            at += 1;
+            call.integer(at)?;
+            names_database = true;
         } else {
             return Err(SYNTAX);
         }
         at += 1;
+    }
+    // The gateway copies between databases, and removes the option if it names the selected one.
+    if names_database {
+        return Err(error(
+            "ERR COPY to another database is not allowed from script; send it after the script",
+        ));
     }
     if key == *call.key {
         return Err(error("ERR source and destination objects are the same"));

@@ -1,0 +1,270 @@
+//! Commands on two databases: `SWAPDB`, `MOVE`, and `COPY` with `DB`.
+//!
+//! No transaction spans two buckets. Invariant of `MOVE`: it first adds a copy where the key is absent, and then removes at most one
+//! copy, and only an unchanged one. So neither a crash nor a concurrent command loses the key or a write to it.
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use slipring_model::{BucketId, Error, ErrorKind};
+use slipring_node::BucketLabels;
+use slipring_resp::{Command, Element, Elements, decimal};
+use slipring_tasks::run_for;
+
+use super::row::{Row, row};
+use super::{NOT_INTEGER, SYNTAX, acl, argument};
+use crate::executor::EXECUTOR;
+use crate::executor::message::{Request, Response, Task};
+use crate::executor::transfer::{CopyOptions, LEVEL, REMOVED, Step, fingerprint};
+use crate::reply::error_text;
+use crate::session::Handler::Wait;
+use crate::session::database::{self, OUT_OF_RANGE};
+use crate::session::{Session, View, login};
+use crate::spec::flags::{ACCESS, DANGEROUS, DIFFERS, FAST, KEYSPACE, RW, UPDATE, WRITE};
+
+pub(super) const SERVER_ROWS: &[Row] = &[row(
+    "swapdb",
+    "index1 index2",
+    DIFFERS | WRITE | FAST | KEYSPACE | DANGEROUS,
+    Wait(swapdb),
+    ("4.0.0", "Exchanges the numbers of two buckets. Names, rights and functions stay with the data."),
+)];
+
+pub(super) const GENERIC_ROWS: &[Row] = &[row(
+    "move",
+    "key db",
+    DIFFERS | WRITE | FAST | RW | ACCESS | UPDATE,
+    Wait(move_key),
+    ("1.0.0", "Copies a key to another database, and then deletes it here. A failure may leave it in both."),
+)];
+
+/// `MOVE` gives up if the key has changed during so many attempts.
+const MOVE_ATTEMPTS_MAX: usize = 4;
+
+/// Parses the number of a database.
+pub(super) fn number(word: &[u8]) -> Result<u32, &'static str> {
+    const RANGE: &str = "ERR value is out of range, value must between -2147483648 and 2147483647";
+    let number = i32::try_from(decimal(word).ok_or(NOT_INTEGER)?).map_err(|_| RANGE)?;
+    u32::try_from(number).map_err(|_| OUT_OF_RANGE)
+}
+
+fn swapdb<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()> {
+    Box::pin(async move {
+        match swap(session, command).await {
+            Ok(()) => session.writer.ok(),
+            Err(error) => session.writer.error(error),
+        }
+    })
+}
+
+async fn swap(session: &mut Session, command: &Command) -> Result<(), String> {
+    check_view(session, "SWAPDB")?;
+    let [first, second] = [1, 2].map(|at| number(&argument(command, at)));
+    for (parsed, place) in [(first, "first"), (second, "second")] {
+        if parsed.is_err_and(|error| error != OUT_OF_RANGE) {
+            return Err(format!("ERR invalid {place} DB index"));
+        }
+    }
+    let (first, second) = (first?, second?);
+    for number in [first, second] {
+        database::check(&session.node.layout(), number)?;
+    }
+    if first == second {
+        return Ok(());
+    }
+    check_level(session)?;
+    for number in [first, second] {
+        database::open(&session.node, number).await?;
+    }
+    // Both buckets must come from one layout, or a concurrent swap could give the same bucket twice.
+    let layout = session.node.layout();
+    let checked = |number| -> Result<(u32, BucketId), String> {
+        let bucket = layout.bucket_of_database(number).ok_or(OUT_OF_RANGE)?;
+        login::check_in(session, bucket, command)?;
+        if layout.buckets().get(&bucket).is_none_or(|entry| entry.policy.service != "kv") {
+            return Err(format!(
+                "ERR database {number} is no bucket of the service kv; nothing was done: see `slipring bucket list`"
+            ));
+        }
+        Ok((number, bucket))
+    };
+    let pair = [checked(first)?, checked(second)?];
+    let swapped =
+        acl::authored(session.choices.login.caller().cloned(), BucketLabels(&session.node).swap(pair)).await;
+    session.follow_database();
+    session.server.tracking.cleared();
+    swapped.map_err(|error| error_text(&error))
+}
+
+fn move_key<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()> {
+    Box::pin(async move {
+        let moved = try_to_move(session, command).await;
+        reply(session, moved);
+    })
+}
+
+async fn try_to_move(session: &mut Session, command: &Command) -> Result<bool, String> {
+    check_view(session, "MOVE")?;
+    let key = argument(command, 1);
+    let source = session.bucket;
+    let target = find_target(session, command, &argument(command, 2)).await?;
+    let in_both = |cause: &str| {
+        let message = format!(
+            "the key was copied, and may be in both databases, so compare them; its removal has failed: {cause}"
+        );
+        error_text(&Error::new(ErrorKind::OutcomeUnknown, message))
+    };
+    for _ in 0..MOVE_ATTEMPTS_MAX {
+        let Some(dump) = Dump::read(session, &key).await? else { return Ok(false) };
+        let Some(copied) = restore(session, target, Step::Move, dump.arguments(&key)).await? else {
+            return Ok(false);
+        };
+        let original = run_for(dump.reply.len(), || fingerprint(&dump.reply, dump.expires_at));
+        let step = Step::Remove { fingerprint: original, is_source: true };
+        if remove(session, source, step, &key).await.map_err(|error| in_both(&error.message))? {
+            return Ok(true);
+        }
+        let step = Step::Remove { fingerprint: copied, is_source: false };
+        let is_undone = remove(session, target, step, &key).await.map_err(|error| in_both(&error.message))?;
+        if !is_undone && dump.expires_at.is_none_or(|at| at > session.node.wall_ms()) {
+            return Err(in_both("the key has changed in both"));
+        }
+    }
+    Err("TRYAGAIN the key keeps changing, and was not moved; pause its writers, and try again".to_owned())
+}
+
+/// Runs a `COPY` that names another database.
+pub(crate) fn copy<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()> {
+    Box::pin(async move {
+        let copied = try_to_copy(session, command).await;
+        reply(session, copied);
+    })
+}
+
+async fn try_to_copy(session: &mut Session, command: &Command) -> Result<bool, String> {
+    check_view(session, "Copying to another database")?;
+    let options = CopyOptions::with_database(command).ok_or(SYNTAX)?;
+    let target = find_target(session, command, &options.database).await?;
+    let Some(dump) = Dump::read(session, &argument(command, 1)).await? else { return Ok(false) };
+    let mut arguments = dump.arguments(&argument(command, 2));
+    arguments.extend(options.replaces.then(|| "replace".into()));
+    Ok(restore(session, target, Step::Copy, arguments).await?.is_some())
+}
+
+fn reply(session: &mut Session, result: Result<bool, String>) {
+    session.count_values(0);
+    match result {
+        Ok(is_done) => session.writer.integer(is_done.into()),
+        Err(error) => session.writer.error(error),
+    }
+}
+
+fn check_view(session: &Session, action: &str) -> Result<(), String> {
+    if session.view == View::Cluster {
+        Err(format!("ERR {action} is not allowed in cluster mode"))
+    } else {
+        Ok(())
+    }
+}
+
+fn check_level(session: &Session) -> Result<(), &'static str> {
+    const OLDER: &str =
+        "ERR some members of the cluster run an older release; nothing was done: upgrade them";
+    if session.node.layout().level() < LEVEL { Err(OLDER) } else { Ok(()) }
+}
+
+/// The bucket into which a command may write its key.
+async fn find_target(session: &mut Session, command: &Command, word: &[u8]) -> Result<BucketId, String> {
+    let number = number(word)?;
+    if number == session.database.number() {
+        return Err("ERR source and destination objects are the same".to_owned());
+    }
+    check_level(session)?;
+    let target = database::open(&session.node, number).await?;
+    if target == session.bucket {
+        return Err("TRYAGAIN the databases were swapped during the command; nothing was done".to_owned());
+    }
+    login::check_in(session, target, command)?;
+    for (number, bucket) in [(session.database.number(), session.bucket), (number, target)] {
+        session
+            .node
+            .check_collections(bucket)
+            .map_err(|problem| format!("ERR the command cannot use database {number}, because {problem}"))?;
+    }
+    Ok(target)
+}
+
+/// A key as it was at one moment.
+struct Dump {
+    reply: Bytes,
+    payload: Bytes,
+    expires_at: Option<u64>,
+}
+
+impl Dump {
+    /// Reads a key of the selected database, and counts its memory.
+    async fn read(session: &mut Session, key: &Bytes) -> Result<Option<Self>, String> {
+        let bucket = session.bucket;
+        let Response { reply, expires_at, .. } =
+            run(session, bucket, Step::Read, vec![key.clone()]).await.map_err(|error| error_text(&error))?;
+        check_reply(&reply)?;
+        let Some(Element::Bulk(payload)) = Elements::of(&reply).next() else { return Ok(None) };
+        let payload = reply.slice_ref(payload);
+        if !session.count_values(reply.len()) {
+            return Err(error_text(&session.no_room(false)));
+        }
+        Ok(Some(Self { reply, payload, expires_at }))
+    }
+
+    /// The arguments of `RESTORE`.
+    fn arguments(&self, key: &Bytes) -> Vec<Bytes> {
+        vec![
+            key.clone(),
+            self.expires_at.unwrap_or(0).to_string().into(),
+            self.payload.clone(),
+            "absttl".into(),
+        ]
+    }
+}
+
+/// Returns the reply, or `None` if the key exists.
+async fn restore(
+    session: &mut Session,
+    bucket: BucketId,
+    step: Step,
+    words: Vec<Bytes>,
+) -> Result<Option<Bytes>, String> {
+    let reply = run(session, bucket, step, words).await.map_err(|error| error_text(&error))?.reply;
+    if reply.starts_with(b"-BUSYKEY") {
+        return Ok(None);
+    }
+    check_reply(&reply).map(|()| Some(reply))
+}
+
+/// Returns whether the key was unchanged.
+async fn remove(session: &mut Session, bucket: BucketId, step: Step, key: &Bytes) -> Result<bool, Error> {
+    Ok(run(session, bucket, step, vec![key.clone()]).await?.reply == REMOVED)
+}
+
+async fn run(
+    session: &mut Session,
+    bucket: BucketId,
+    step: Step,
+    words: Vec<Bytes>,
+) -> Result<Response, Error> {
+    let key = argument(&words, 0);
+    let is_read = matches!(step, Step::Read);
+    let request = Request { task: Task::Transfer(step), words: words.into(), is_resp3: false, is_read };
+    let responses =
+        session.node.call(&EXECUTOR, bucket, key.clone(), vec![request], session.choices.options).await;
+    // The session reports only the keys of the selected bucket.
+    if bucket != session.bucket {
+        session.server.tracking.written(bucket, &key);
+    }
+    Response::only(responses)
+}
+
+fn check_reply(reply: &[u8]) -> Result<(), String> {
+    reply
+        .strip_prefix(b"-")
+        .map_or(Ok(()), |error| Err(String::from_utf8_lossy(error.trim_ascii_end()).into_owned()))
+}

@@ -1,0 +1,125 @@
+//! The steps of `MOVE` and `COPY` between databases. Each is one transaction on one key.
+//!
+//! A step recognizes an unchanged key by the fingerprint of its dump and its expiry, because quorum buckets have no revisions.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use slipring_model::{Error, ErrorKind};
+use slipring_resp::{Command, decimal};
+use slipring_scripts::sha1_hex;
+use slipring_service::keyspace::Keyspace;
+use slipring_types::{Client, Effects};
+
+use super::table::Table;
+
+/// The first protocol version with these steps.
+pub(crate) const LEVEL: u8 = 13;
+/// The reply of [`Step::Remove`] if it has removed the key.
+pub(crate) const REMOVED: &[u8] = b":1\r\n";
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Step {
+    /// Replies as `DUMP`. The response has the expiry.
+    Read,
+    /// `RESTORE` with the words as its arguments, for `COPY`.
+    Copy,
+    /// The same for `MOVE`. A success replies with the fingerprint of the new key.
+    Move,
+    /// Deletes the key if it has this fingerprint.
+    Remove {
+        fingerprint: Bytes,
+        /// If not, the key is the copy of a move that has failed.
+        is_source: bool,
+    },
+}
+
+impl Step {
+    /// Appends the reply. Returns the expiry of a key that it has read.
+    pub(super) fn run(
+        &self,
+        table: &Table,
+        keys: &Keyspace<'_>,
+        words: &[Bytes],
+        reply: &mut Vec<u8>,
+    ) -> Result<Option<u64>, Error> {
+        let malformed = || Error::new(ErrorKind::Invalid, "the request is malformed");
+        let key = words.first().ok_or_else(malformed)?;
+        let call = |name: &'static str, arguments: &[Bytes], reply: &mut Vec<u8>| {
+            let words = [&[Bytes::from(name)], arguments].concat();
+            let command = table.on_keys(&words).ok_or_else(malformed)?;
+            command.run(keys, &words, &Client::default(), &mut Effects::default(), reply)
+        };
+        let read = |reply: &mut Vec<u8>| -> Result<Option<u64>, Error> {
+            call("dump", std::slice::from_ref(key), reply)?;
+            Ok(keys.get(key)?.and_then(|header| header.expires_at))
+        };
+        let present = || {
+            let mut dump = Vec::new();
+            read(&mut dump).map(|expires_at| fingerprint(&dump, expires_at))
+        };
+        match self {
+            Self::Read => return read(reply),
+            Self::Copy => {
+                call("restore", words, reply)?;
+                keys.rename_events("restore", "copy_to");
+            }
+            Self::Move => {
+                let mut restored = Vec::new();
+                call("restore", words, &mut restored)?;
+                keys.rename_events("restore", "move_to");
+                reply.extend_from_slice(&if restored.starts_with(b"-") {
+                    restored.into()
+                } else {
+                    present()?
+                });
+            }
+            Self::Remove { fingerprint, is_source } if *fingerprint == present()? => {
+                call("del", std::slice::from_ref(key), reply)?;
+                if *is_source {
+                    keys.rename_events("del", "move_from");
+                }
+            }
+            Self::Remove { .. } => {}
+        }
+        Ok(None)
+    }
+}
+
+/// Identifies the state of a key by the result of [`Step::Read`].
+pub(crate) fn fingerprint(reply: &[u8], expires_at: Option<u64>) -> Bytes {
+    [&sha1_hex(reply)[..], &expires_at.unwrap_or(0).to_be_bytes()].concat().into()
+}
+
+/// The options of a `COPY` that names a database.
+pub(crate) struct CopyOptions {
+    pub(crate) database: Bytes,
+    pub(crate) replaces: bool,
+}
+
+impl CopyOptions {
+    /// `None` without `DB`, or for options that the key-value service rejects.
+    pub(crate) fn with_database(words: &[Bytes]) -> Option<Self> {
+        let mut database = None;
+        let mut replaces = false;
+        let mut options = words.iter().skip(3);
+        while let Some(option) = options.next() {
+            if option.eq_ignore_ascii_case(b"db") {
+                database = Some(options.next().filter(|number| decimal(number).is_some())?);
+            } else if option.eq_ignore_ascii_case(b"replace") {
+                replaces = true;
+            } else {
+                return None;
+            }
+        }
+        Some(Self { database: database?.clone(), replaces })
+    }
+
+    /// Whether the command names the selected database, as some clients always do.
+    pub(crate) fn stays_in(&self, selected: u32) -> bool {
+        decimal(&self.database) == Some(selected.into())
+    }
+
+    pub(crate) fn without_database(&self, words: &[Bytes]) -> Command {
+        words.iter().take(3).cloned().chain(self.replaces.then(|| "REPLACE".into())).collect()
+    }
+}

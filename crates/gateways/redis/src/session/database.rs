@@ -1,0 +1,194 @@
+//! The selected database. A client selects a number, and its session follows the bucket that has this number.
+//!
+//! Invariant: a session follows a new layout only while it has no pending reply and runs no transaction.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use slipring_model::{BucketId, Error, ErrorKind, limits};
+use slipring_node::{BucketLabels, Node};
+use slipring_resp::decimal;
+use slipring_ring::Layout;
+use slipring_tasks::warn_limited;
+use tokio::time::Instant;
+
+use super::{Obstacle, Session};
+use crate::reply::error_text;
+use crate::spec::flags::{MAY_WRITE, READONLY, WRITE};
+use crate::spec::{CommandGroup, Spec};
+
+pub(crate) const OUT_OF_RANGE: &str = "ERR DB index is out of range";
+/// The bucket of a session whose database has none.
+pub(super) const NO_BUCKET: BucketId = BucketId(u32::MAX);
+/// A failure to create a bucket rejects commands for so long. Otherwise each command of a pipeline would wait for its own timeout.
+const FAILURE_TIME: Duration = Duration::from_secs(1);
+
+/// The database of a session.
+#[derive(Default)]
+pub(crate) struct Database {
+    number: u32,
+    /// The epoch of the layout that has given the session its bucket.
+    epoch: u64,
+    /// Whether it is reserved, and has no bucket yet.
+    is_unopened: bool,
+    /// The last failure to create that bucket.
+    failure: Option<(Instant, String)>,
+    /// Whether the last `SELECT` has failed. Many clients go on as if it had not.
+    is_unintended: bool,
+}
+
+impl Database {
+    pub(crate) fn number(&self) -> u32 {
+        self.number
+    }
+
+    pub(crate) fn may_flush(&self) -> bool {
+        !self.is_unintended
+    }
+
+    /// Whether [`Session::database_refusal`] may reject a command.
+    #[inline(always)]
+    pub(super) fn may_refuse(&self) -> bool {
+        self.is_unopened || self.is_unintended
+    }
+}
+
+/// The number of databases that the server announces.
+pub(crate) fn count(layout: &Layout) -> u32 {
+    match layout.databases().count() {
+        0 => limits::BUCKETS_MAX as u32,
+        reserved => reserved,
+    }
+}
+
+/// Checks that clients can select a database. Beyond the announced ones, the error is that of Redis.
+pub(crate) fn check(layout: &Layout, number: u32) -> Result<(), String> {
+    if number < layout.databases().count() || layout.bucket_of_database(number).is_some() {
+        Ok(())
+    } else if number < count(layout) {
+        Err(format!("{OUT_OF_RANGE}; {}, or found the cluster with `--profile redis`", remedy(number)))
+    } else {
+        Err(OUT_OF_RANGE.to_owned())
+    }
+}
+
+fn remedy(number: u32) -> String {
+    format!("add the database with `slipring bucket create NAME --preset strong --number {number}`")
+}
+
+/// The bucket of a database, or an error reply. Creates the bucket of a reserved database.
+pub(crate) async fn open(node: &Node, number: u32) -> Result<BucketId, String> {
+    check(&node.layout(), number)?;
+    BucketLabels(node).open(number).await.map_err(|error| {
+        // An empty bucket is no effect of the command.
+        let kind = if error.kind == ErrorKind::OutcomeUnknown { ErrorKind::Unavailable } else { error.kind };
+        let message = format!(
+            "the command did not run, because database {number} has no bucket yet: {}",
+            error.message
+        );
+        error_text(&Error::new(kind, message))
+    })
+}
+
+impl Session {
+    /// Selects a database, or returns the error reply.
+    pub(crate) fn select_database(&mut self, number: Result<u32, &'static str>) -> Result<(), String> {
+        self.database.is_unintended = true;
+        let number = number?;
+        let layout = self.node.layout();
+        if let Err(error) = check(&layout, number) {
+            warn_limited!(
+                client = %self.registration.client.ends.peer,
+                "SELECT {number} has failed, and the client may go on in database {}; {}",
+                self.database.number,
+                remedy(number)
+            );
+            return Err(error);
+        }
+        self.database = Database { number, epoch: self.database.epoch, ..Database::default() };
+        self.bind(&layout);
+        self.registration.client.relabel(|label| label.bucket = number);
+        Ok(())
+    }
+
+    /// Notes a command that admission has rejected.
+    pub(super) fn note_rejected_select(&mut self, spec: &Spec, words: &[Bytes]) {
+        let number = || words.get(1).and_then(|word| decimal(word));
+        self.database.is_unintended |= spec.name == "select" && number() != Some(self.database.number.into());
+    }
+
+    /// Prepares the bucket for a burst that begins with this command.
+    #[inline(always)]
+    pub(super) fn prepare_database(&mut self, spec: &Spec) -> Option<Obstacle> {
+        let is_current = self.database.epoch == BucketLabels(&self.node).epoch();
+        if is_current && !self.database.is_unopened { None } else { self.review_database(spec) }
+    }
+
+    #[cold]
+    fn review_database(&mut self, spec: &Spec) -> Option<Obstacle> {
+        if !self.transaction.is_running() {
+            if !self.pipeline.is_empty() && self.database.epoch != BucketLabels(&self.node).epoch() {
+                return Some(Obstacle::PendingReplies);
+            } else if self.pipeline.is_empty() {
+                self.follow_database();
+            }
+        }
+        self.database.failure.take_if(|(at, _)| at.elapsed() > FAILURE_TIME);
+        let must_open = self.database.is_unopened && self.database.failure.is_none() && uses_bucket(spec);
+        must_open.then_some(Obstacle::UnopenedDatabase)
+    }
+
+    /// Takes the bucket that has the selected number now. No reply may be pending.
+    pub(crate) fn follow_database(&mut self) {
+        if self.database.epoch != BucketLabels(&self.node).epoch() {
+            self.bind(&self.node.layout());
+        }
+    }
+
+    /// Creates the bucket of the selected database. No reply may be pending.
+    pub(crate) async fn open_database(&mut self) {
+        let opened = open(&self.node, self.database.number).await;
+        self.database.failure = opened.err().map(|error| (Instant::now(), error));
+        self.follow_database();
+    }
+
+    /// The error for a command that must not run in the selected database.
+    #[cold]
+    pub(super) fn database_refusal(&mut self, spec: &Spec) -> Option<String> {
+        if self.database.is_unintended && spec.name == "flushdb" {
+            return Some(format!(
+                "ERR the last SELECT has failed, so FLUSHDB would empty database {}; nothing was done: SELECT a database first",
+                self.database.number
+            ));
+        }
+        let (_, error) =
+            self.database.failure.as_ref().filter(|_| self.database.is_unopened && uses_bucket(spec))?;
+        self.transaction.watched.has_failed |= spec.name == "watch";
+        Some(error.clone())
+    }
+
+    fn bind(&mut self, layout: &Layout) {
+        let databases = layout.databases();
+        let found = layout.bucket_of_database(self.database.number);
+        let watched = &mut self.transaction.watched;
+        let is_replaced =
+            |bucket| databases.is_renumbered_since(bucket, self.database.epoch) || layout.was_deleted(bucket);
+        if watched.keys.keys().any(|(bucket, _)| is_replaced(*bucket)) {
+            watched.keys.clear();
+            watched.has_failed = true;
+        }
+        self.database.epoch = layout.epoch();
+        self.database.is_unopened = found.is_none() && self.database.number < databases.count();
+        // Requests for a deleted bucket fail with that reason.
+        let deleted = Some(self.bucket).filter(|bucket| layout.was_deleted(*bucket));
+        self.bucket = found.or(deleted).unwrap_or(NO_BUCKET);
+        self.bucket_kind = None;
+    }
+}
+
+/// `MULTI` is not among these commands: after its rejection, a client's queue would run outside of a transaction.
+fn uses_bucket(spec: &Spec) -> bool {
+    spec.has(READONLY | WRITE | MAY_WRITE)
+        || matches!(spec.group, CommandGroup::Generic | CommandGroup::Scripting)
+        || matches!(spec.name.as_str(), "watch" | "exec" | "client|tracking")
+}

@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use slipring_model::{BucketId, Cursor, NodeId, SLOT_COUNT, Slot};
+use slipring_model::{Cursor, NodeId, SLOT_COUNT, Slot};
 use slipring_node::{Presence, Region};
 use slipring_resp::Command;
 use slipring_ring::Layout;
@@ -141,7 +141,7 @@ fn help(session: &mut Session, command: &Command) {
 /// On the plain port, the answers lead a cluster client to the cluster ports. Those have only the first bucket.
 pub(super) fn refuses(session: &mut Session) -> bool {
     let is_welcome = || {
-        session.bucket == BucketId(0)
+        session.database.number() == 0
             && !session.node.addresses().redis_cluster.is_empty()
             && !detects_clusters(&session.registration.client.label().library)
     };

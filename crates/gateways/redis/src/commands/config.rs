@@ -15,7 +15,7 @@ use super::{SYNTAX, acl, argument, help_row, shown, word};
 use crate::reply::error_text;
 use crate::server::Server;
 use crate::session::Handler::{Now, Wait};
-use crate::session::{Session, View};
+use crate::session::{Session, View, database};
 use crate::spec::flags::{ALL_NODES, ALL_SUCCEEDED, DIFFERS, MANAGES};
 
 pub(super) const ROWS: &[Row] = &[family("config", CONFIG, ("2.0.0", "Shows and changes settings."))];
@@ -82,7 +82,9 @@ const ANY_NUMBER: fn(&Server) -> RangeInclusive<i64> = |_| 0..=i64::MAX;
 static SETTINGS: &[Setting] = &[
     fixed("appendonly", |_| "no".to_owned()),
     fixed("cluster-enabled", |session| if session.view == View::Cluster { "yes" } else { "no" }.to_owned()),
-    fixed("databases", |session| if session.view == View::Cluster { "1" } else { "256" }.to_owned()),
+    fixed("databases", |session| {
+        if session.view == View::Cluster { 1 } else { database::count(&session.node.layout()) }.to_string()
+    }),
     open(
         "latency-monitor-threshold",
         |session| session.server.settings.latency_ms.load(Relaxed).to_string(),

@@ -263,11 +263,17 @@ fn port(session: &Session) -> String {
 
 async fn keyspace(session: &Session) -> Fields {
     let (region, mut lines) = (session.region(), Vec::new());
-    for bucket in session.buckets() {
+    let layout = session.node.layout();
+    let mut buckets = session.buckets();
+    buckets.sort_by_key(|bucket| layout.databases().number_of(*bucket));
+    for bucket in buckets {
         if let Ok(count @ 1..) = session.node.count(bucket, &region).await {
             // The second count may include keys written after the first.
             let expires = session.node.count_ending(bucket, &region).await.unwrap_or(0).min(count);
-            lines.push((format!("db{}", bucket.0), format!("keys={count},expires={expires},avg_ttl=0")));
+            lines.push((
+                format!("db{}", layout.databases().number_of(bucket)),
+                format!("keys={count},expires={expires},avg_ttl=0"),
+            ));
         }
     }
     lines

@@ -42,7 +42,10 @@ const CLOSINGS: [(&str, &str); 15] = [
     ("silent", "its client has sent nothing within the time limit"),
     ("unread", "its client reads no replies; send fewer commands before reading, or raise clients_memory"),
     ("slow", "too many messages wait for its client, or there is no memory for them"),
-    ("broadcast", "it tracks keys with BCAST, and this node no longer holds every key"),
+    (
+        "broadcast",
+        "it tracks keys with BCAST, and this node no longer holds every key, or SWAPDB has replaced its bucket",
+    ),
     ("killed", "a client has sent CLIENT KILL"),
     ("broken", "the network has failed, or its client has reset it"),
     ("stalled", "its commands may have waited through a pause of this node, or for a hung disk"),

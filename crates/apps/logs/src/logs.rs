@@ -102,7 +102,7 @@ impl Application for Logs {
     }
 
     fn prepare_rename(self: Arc<Self>, bucket: BucketId) -> BoxFuture<'static, Result<(), Error>> {
-        async move { bucket_log::check_unlogged(&self.store, bucket).await }.boxed()
+        async move { crate::bucket_log::check_unlogged(&self.store, bucket).await }.boxed()
     }
 }
 

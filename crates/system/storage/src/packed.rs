@@ -258,6 +258,12 @@ impl Engine for PackedEngine {
     fn prefetch(&self, bucket: BucketId, positions: &[Position]) {
         self.packs.prefetch(positions);
         self.engine.prefetch(bucket, positions);
+        // A pack does not lie at the position of its header.
+        let packed = positions.iter().filter(|position| self.packs.contains(**position));
+        let packs: Vec<Position> = packed.copied().map(pack_position).collect();
+        if !packs.is_empty() {
+            self.engine.prefetch(bucket, &packs);
+        }
     }
 
     fn apply(&self, writes: &[Write<'_>]) -> Result<(), Error> {

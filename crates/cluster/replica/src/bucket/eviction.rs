@@ -126,11 +126,16 @@ impl Evictor {
             for position in positions {
                 let group = group(*position);
                 if let Some(part) = self.part(group).try_read() {
-                    parts.push((part, group));
+                    parts.push((part, group, None));
                 }
             }
-            for (part, group) in &parts {
-                part.prefetch(*group);
+            for (part, group, place) in &mut parts {
+                *place = part.prefetch(*group);
+            }
+            for (part, _, place) in &parts {
+                if let Some(place) = place {
+                    part.prefetch_neighbours(*place);
+                }
             }
         }
     }

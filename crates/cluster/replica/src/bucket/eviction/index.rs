@@ -87,20 +87,36 @@ impl Index {
         self.find(position).filter(|(_, entry)| entry.list.is_resident()).map(|(_, entry)| entry.bytes)
     }
 
+    /// Prefetches the entry of a key, and returns its place.
     #[inline]
-    pub(super) fn prefetch(&self, position: Position) {
-        if let Some(place) = self.places.get(&position) {
-            hint_all(self.entry(*place));
+    pub(super) fn prefetch(&self, position: Position) -> Option<u32> {
+        let place = *self.places.get(&position)?;
+        hint_all(self.entry(place));
+        Some(place)
+    }
+
+    /// Prefetches the entries that change if a use moves the entry at this place.
+    #[inline]
+    pub(super) fn prefetch_neighbours(&self, place: u32) {
+        let entry = self.entry(place);
+        if self.heeds_use_of(entry) {
+            hint_all(self.entry(entry.older));
+            hint_all(self.entry(entry.newer));
         }
     }
 
     /// Whether [`Self::note_use`] would change anything.
     pub(super) fn heeds_use(&self, position: Position) -> bool {
-        self.find(position).is_some_and(|(_, entry)| match entry.list {
+        self.find(position).is_some_and(|(_, entry)| self.heeds_use_of(&entry))
+    }
+
+    #[inline]
+    fn heeds_use_of(&self, entry: &Entry) -> bool {
+        match entry.list {
             List::New => true,
-            List::Hot => self.age(&entry) > self.keys() / FRESH_SHARE,
+            List::Hot => self.age(entry) > self.keys() / FRESH_SHARE,
             List::NewGhosts | List::HotGhosts => !entry.is_missed,
-        })
+        }
     }
 
     /// Notes a request for a key, whether the cache has it or not.

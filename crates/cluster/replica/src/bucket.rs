@@ -57,7 +57,7 @@ use slipring_replication::PageEntry;
 use slipring_service::keyspace::Intent;
 use slipring_service::{Bundle, Cell, Cells, Context, InvalidCell, with_cell};
 use slipring_storage::{Engine, PackCache, PackLookup, PackedEngine, RecordKey, hint_all};
-use slipring_tasks::{lock, lock_unless_crowded};
+use slipring_tasks::{DiskSeries, lock, lock_unless_crowded};
 
 use crate::failure::{damaged, is_damage, stored, too_late};
 
@@ -227,6 +227,8 @@ impl Bucket {
     ) -> Result<Executed<R>, Refusal> {
         let mut partition = self.enter(address.position)?;
         partition.admit(epoch)?;
+        // The read and the write may both access the disk.
+        let _series = DiskSeries::begin();
         let keep = |cell: &[u8]| Some(Bytes::copy_from_slice(cell));
         self.execute_in(Locked { partition: &mut partition, batch: None }, address, context, (run, keep))
     }

@@ -117,8 +117,11 @@ impl Bucket {
         replaced_bytes: Option<usize>,
     ) -> Result<(), Error> {
         let size = |write: &Write<'_>| write.record.map_or(0, <[u8]>::len);
-        for write in writes.iter().take(effects.len()) {
-            self.note_in_indexes(held.partition(write.at.position.partition(self.bits)), write);
+        // An index is counted under the lock of its partition, so these counts include those of all held partitions.
+        if !self.summaries.is_empty() || !self.orders.is_empty() {
+            for write in writes.iter().take(effects.len()) {
+                self.note_in_indexes(held.partition(write.at.position.partition(self.bits)), write);
+            }
         }
         let result = run_for(writes.iter().map(size).sum(), || match &self.evictor {
             // An eviction may have changed a pack since the batch has read it.

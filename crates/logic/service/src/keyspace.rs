@@ -37,7 +37,7 @@ pub use summary::{HEADER_SLICE, Slice, Summary, slice_name, slice_of_name};
 
 use crate::{Cell, Context, KeyEvent, Kind};
 
-/// Pages that were only read stay in memory up to so many bytes.
+/// A source keeps the pages that were only read in memory, up to about so many bytes.
 const CACHE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The memory of an entry besides its key and its value.
 const ENTRY_BYTES: usize = 64;
@@ -69,7 +69,7 @@ pub trait Source {
         }))
     }
 
-    /// A page of the key with this header.
+    /// A page of the key with this header. A transaction may ask for it many times.
     fn page(&self, header: &Bytes, number: u64) -> Result<Option<Bytes>, Error> {
         Ok(self.header(&page_name(header, number), 0)?.map(|page| page.value))
     }
@@ -189,7 +189,6 @@ struct Entry {
     /// Whether the stored pages are gone.
     is_cleared: bool,
     changed: BTreeMap<u64, Option<Bytes>>,
-    cached: BTreeMap<u64, Bytes>,
     string: Option<Box<strings::StringState>>,
     /// Whether a command has deleted the key itself, and not only its last member.
     is_deleted: bool,
@@ -311,16 +310,15 @@ impl<'s> Keyspace<'s> {
     fn find_page(&self, key: &Bytes, number: u64) -> Result<Option<Bytes>, Error> {
         let known = |entry: &mut Entry| match entry.changed.get(&number) {
             Some(page) => Some(page.clone()),
-            None => entry.cached.get(&number).cloned().map(Some).or(entry.is_cleared.then_some(None)),
+            None => entry.is_cleared.then_some(None),
         };
         if let Some(page) = self.with_entry(key, known)? {
             return Ok(page);
         }
         let Some(page) = self.source.page(&name_of(key), number)? else { return Ok(None) };
         let state = &mut *self.state.borrow_mut();
-        if let Some(entry) = state.keys.get_mut(key).filter(|_| state.cached_bytes < CACHE_BYTES_MAX) {
+        if state.cached_bytes < CACHE_BYTES_MAX {
             state.cached_bytes += page.len() + ENTRY_BYTES;
-            entry.cached.insert(number, page.clone());
         }
         // The command may keep a large page after the cache is full.
         self.cover_with(state, page.len())?;

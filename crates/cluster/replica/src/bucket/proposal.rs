@@ -53,7 +53,7 @@ pub struct Proposal<'b> {
     /// The purpose of the current request.
     purpose: Purpose,
     writes: WriteSet,
-    /// Present once a command has used a keyspace in a proposal that takes changes.
+    /// Present once a command has read a page, or used a keyspace in a proposal that takes changes.
     open: Option<Box<OpenKeys>>,
     /// The revision after which the leader's log begins. Present if all replicas read splices and strings with pages.
     log_start: Option<u64>,

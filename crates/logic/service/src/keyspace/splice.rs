@@ -21,6 +21,8 @@ const BLOCK_BYTES: usize = 16;
 const SLOTS: usize = 256;
 /// So many bytes must differ before the search looks for moved blocks. A counter that changes in place is shorter.
 const IN_PLACE_BYTES: usize = 3;
+/// Equal bytes are skipped in runs of this length, which the compiler compares with vector instructions.
+const RUN_BYTES: usize = 32;
 
 /// A splice that is being read.
 #[derive(Clone, Copy)]
@@ -150,6 +152,13 @@ fn slot_of(block: u128) -> usize {
 
 fn common_prefix(mut one: &[u8], mut other: &[u8]) -> usize {
     let length = one.len();
+    while let Some((left, one_rest)) = one.split_first_chunk::<RUN_BYTES>()
+        && let Some((right, other_rest)) = other.split_first_chunk::<RUN_BYTES>()
+        && left == right
+    {
+        one = one_rest;
+        other = other_rest;
+    }
     while let (Some((left, one_rest)), Some((right, other_rest))) =
         (one.split_first_chunk(), other.split_first_chunk())
     {
@@ -165,6 +174,13 @@ fn common_prefix(mut one: &[u8], mut other: &[u8]) -> usize {
 
 fn common_suffix(mut one: &[u8], mut other: &[u8]) -> usize {
     let length = one.len();
+    while let Some((one_rest, left)) = one.split_last_chunk::<RUN_BYTES>()
+        && let Some((other_rest, right)) = other.split_last_chunk::<RUN_BYTES>()
+        && left == right
+    {
+        one = one_rest;
+        other = other_rest;
+    }
     while let (Some((one_rest, left)), Some((other_rest, right))) =
         (one.split_last_chunk(), other.split_last_chunk())
     {

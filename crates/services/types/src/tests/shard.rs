@@ -1,7 +1,7 @@
 //! A shard in memory, and a client for it.
 
-use std::cell::Cell as Counter;
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use slipring_model::{Actor, Dot, Error, Position, Timestamp, record_name};
@@ -14,14 +14,15 @@ use crate::{Client, Effects, Handler};
 pub(super) struct Shard {
     pub(super) records: BTreeMap<Bytes, Bytes>,
     pub(super) now_ms: u64,
-    pub(super) reads: Counter<usize>,
+    /// The records that were read. A proposal reads each only once.
+    pub(super) reads: RefCell<BTreeSet<Bytes>>,
     pub(super) written_bytes: usize,
     revision: u64,
 }
 
 impl Source for Shard {
     fn read(&self, name: &Bytes) -> Result<Option<Bytes>, Error> {
-        self.reads.set(self.reads.get() + 1);
+        self.reads.borrow_mut().insert(name.clone());
         Ok(self.records.get(name).cloned())
     }
 

@@ -80,7 +80,7 @@ fn one_member_of_a_large_key_costs_a_few_small_records() {
         (shard.reads, shard.written_bytes) = Default::default();
         shard.ask(&command.split(' ').collect::<Vec<_>>());
         assert!(
-            shard.reads.get() <= 12 && shard.written_bytes <= 8 * 1024,
+            shard.reads.borrow().len() <= 12 && shard.written_bytes <= 8 * 1024,
             "{command}: {:?}, {}",
             shard.reads,
             shard.written_bytes

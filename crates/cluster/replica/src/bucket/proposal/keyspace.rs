@@ -132,11 +132,6 @@ impl Proposal<'_> {
 
     /// The current value of a page.
     pub(super) fn read_page(&mut self, header: &Bytes, number: u64) -> Result<Option<Bytes>, Error> {
-        if self.others.is_none() {
-            let page = self.bucket.stored_page(header, Position::of(header), number)?;
-            self.bytes_read += header.len() + page.as_ref().map_or(0, Bytes::len);
-            return Ok(page);
-        }
         let open = self.open.get_or_insert_default();
         let key = open.open(header);
         open.read_page(self.bucket, &self.writes, key, number, &mut self.bytes_read)

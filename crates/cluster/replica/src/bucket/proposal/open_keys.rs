@@ -169,7 +169,8 @@ impl OpenKeys {
         let value = page.value.clone();
         let bytes = page.name.len() + page.record_bytes;
         *bytes_read += bytes;
-        if self.try_keep(bytes, READ_BYTES_MAX) {
+        if self.kept_bytes + bytes <= READ_BYTES_MAX {
+            self.kept_bytes += OPEN_BYTES + bytes;
             self.insert(page);
         }
         Ok(value)
@@ -294,7 +295,8 @@ impl OpenKeys {
             let value = record.slice_ref(stored.value);
             page.was = Counts::of_value(stored.expires_at);
             // Followers look for the base of a page only among their stored records.
-            page.base = logged.is_none().then(|| (stored.revision, value.clone()));
+            let is_base = logged.is_none() && value.len() <= splice::VALUE_BYTES_MAX;
+            page.base = is_base.then(|| (stored.revision, value.clone()));
             page.value = Some(value);
         } else {
             // A service has left a dead cell under this name, or the record is damaged.

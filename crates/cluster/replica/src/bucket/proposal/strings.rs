@@ -55,12 +55,7 @@ impl Bucket {
     }
 
     /// The stored value of a page. `position` is that of its header.
-    pub(super) fn stored_page(
-        &self,
-        header: &[u8],
-        position: Position,
-        number: u64,
-    ) -> Result<Option<Bytes>, Error> {
+    fn stored_page(&self, header: &[u8], position: Position, number: u64) -> Result<Option<Bytes>, Error> {
         let name = page_name(header, number);
         let position = page_position(position, number);
         let mut page = Ok(None);

@@ -161,11 +161,13 @@ impl Replica {
         self.persist(ctx)?;
         let mut answers = ctx.shard.answers();
         answers.commit = self.raft.commit();
+        let applied_before = self.raft.applied().0;
         let mut has_more = self.apply(ctx, &mut answers)?;
         self.follow_role(ctx, &mut answers);
         self.answer_confirmed(ctx, &mut answers);
         answers.send();
-        has_more |= self.run_jobs(ctx, &mut answers);
+        let pauses = self.raft.applied().0 != applied_before && self.gains_from_pause(ctx);
+        has_more |= pauses || self.run_jobs(ctx, &mut answers);
         self.raft.flush(&mut self.effects);
         // The store may block this thread while other shards run their requests.
         self.count_memory();

@@ -31,6 +31,8 @@ const MANY_STEPS: usize = 1000;
 #[derive(Default)]
 pub struct ShardRequest {
     steps: Steps,
+    /// See [`Self::position`].
+    position: Option<Position>,
     /// Absent for a single request on the header of a key.
     transaction: Option<Box<TransactionState>>,
     /// The events of requests that find their own keys.
@@ -243,6 +245,13 @@ impl ShardRequest {
         self.steps.iter_mut().try_for_each(take).map_err(|error| after_run(error, is_read))
     }
 
+    /// The position of its first key. It is computed once.
+    #[inline]
+    pub fn position(&mut self) -> Position {
+        let of_first = || self.steps.first().map_or(Position(0), |step| Position::of(step.key()));
+        *self.position.get_or_insert_with(of_first)
+    }
+
     /// Whether it changes nothing.
     #[must_use]
     pub fn is_read(&self) -> bool {
@@ -325,7 +334,7 @@ impl ShardRequest {
         check_time: &dyn Fn() -> Result<(), Error>,
     ) -> Result<Progress, Error> {
         let shards = bucket.spec.shards().unwrap_or(1);
-        let shard = self.steps.first().map_or(0, |step| Position::of(step.key()).shard(shards));
+        let shard = self.position().shard(shards);
         let (range, wants_events) = (Position::of_shard(shard, shards), view.layout.key_events().are_on());
         let mut outcome = proposal.run_on_demand(range, wants_events, check_time, |keys| {
             run_steps(&mut self.steps, keys, &requests.clients.memory)
@@ -340,6 +349,7 @@ impl ShardRequest {
         (requests, view, bucket): (&Requests, &View, &Bucket),
         proposal: &mut Proposal<'_>,
     ) -> Result<Progress, Error> {
+        let position = self.position();
         let changes = requests.change_memory();
         let run = |step: &mut dyn Operation, context: &Context, cells: &mut Cells<'_>| {
             if !step.knows_kinds() && cells.has_collection() {
@@ -354,7 +364,7 @@ impl ShardRequest {
             (None, steps) => {
                 let step = steps.first_mut().expect("a single request has a step");
                 let (name, service) = (step.key().clone(), step.service());
-                proposal.run_one((Position::of(&name), &name), |context, cells| {
+                proposal.run_one((position, &name), |context, cells| {
                     run(step.as_mut(), context, cells)?;
                     // A service that changes a subkey outside of its footprint must fail here, and not stop the shard.
                     contain(service, || _ = cells.header_change())

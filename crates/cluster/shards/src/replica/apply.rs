@@ -26,6 +26,8 @@ const RESERVE_SHARE: u64 = 16;
 const LOG_BYTES_MAX: u64 = 4 * limits::SHARD_LOG_BYTES;
 /// A replica on a busy machine may apply only so many changes in a tick.
 const CHANGES_PER_TICK: usize = 1000;
+/// From this size on, an entry takes as long as a proposal may. Only then is it worth moving the other tasks to a cold thread.
+const LONG_ENTRY_TICKS: u32 = 4;
 /// The most ticks by which a large entry delays the election after a leader has fallen silent.
 const ENTRY_TICKS_MAX: usize = 100;
 
@@ -34,7 +36,8 @@ pub(super) fn ticks_for(entry: &Entry) -> u32 {
     match &entry.body {
         // A change has at least one byte, so the changes of a short entry need no count.
         Body::Changes { changes, .. } if changes.len() >= CHANGES_PER_TICK => {
-            (changes::each(changes).count() / CHANGES_PER_TICK).min(ENTRY_TICKS_MAX) as u32
+            let count = changes::each(changes).filter(|change| !change.is_blank()).count();
+            (count / CHANGES_PER_TICK).min(ENTRY_TICKS_MAX) as u32
         }
         _ => 0,
     }
@@ -104,7 +107,7 @@ impl Replica {
             let spliced = self.resolve_splices(ctx, entry.id, changes)?;
             ctx.bucket.apply(changes, &spliced, &batch.writes())
         };
-        if ticks > 0 { block_in_place(apply) } else { apply() }?;
+        if ticks >= LONG_ENTRY_TICKS { block_in_place(apply) } else { apply() }?;
         // The followers hear of the commit only after this step.
         self.raft.excuse_silence(ticks);
         self.kept_from = kept_from;

@@ -30,6 +30,8 @@ const CHANGED_BYTES_MAX: usize = 1024 * 1024;
 const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// A proposal with scripts, collections or large requests also ends after this time.
 const TIME_SLICE: Duration = Duration::from_millis(10);
+/// The keys that are prefetched together.
+const PREFETCH_KEYS: usize = 32;
 
 /// The jobs that run on one proposal, sorted by their results.
 #[derive(Default)]
@@ -60,6 +62,15 @@ impl JobBatch {
 }
 
 impl Replica {
+    /// Whether the next proposal should wait until the replies of the last one have left, and the sockets were polled.
+    ///
+    /// A worker that syncs reads no requests meanwhile. So an early sync overlaps with nothing, and serves fewer writes.
+    pub(super) fn gains_from_pause(&self, ctx: &ReplicaContext<'_>) -> bool {
+        self.leading.is_some()
+            && ctx.local.stores.syncer.runs_on_worker()
+            && !ctx.shard.queues.lock().writes.is_empty()
+    }
+
     /// Returns whether more jobs can run at once.
     pub(super) fn run_jobs(&mut self, ctx: &ReplicaContext<'_>, answers: &mut Answers<'_>) -> bool {
         if !self.steer_clock(ctx) {
@@ -122,6 +133,7 @@ impl Replica {
         if is_held && !jobs.is_empty() {
             ctx.shard.host.metrics.write_stalls.inc();
         }
+        prefetch(ctx, &mut jobs);
         let earlier = self.earlier(ctx, &jobs);
         let mut batch = JobBatch { is_of_reads, began: ctx.local.now(), ..JobBatch::default() };
         while !is_held
@@ -323,6 +335,20 @@ impl Replica {
             }
             Err(error) => Ok(Err(error)),
         }
+    }
+}
+
+/// Lets the CPU cache misses of the next requests overlap.
+fn prefetch(ctx: &ReplicaContext<'_>, jobs: &mut VecDeque<Job>) {
+    let pipelines = jobs.iter_mut().filter_map(|job| match &mut job.task {
+        Task::Pipeline(pipeline) => Some(pipeline),
+        Task::Admin { .. } => None,
+    });
+    let requests = pipelines.flat_map(Pipeline::requests_mut).take(REQUESTS_MAX);
+    let mut positions: Vec<_> = requests.map(ShardRequest::position).collect();
+    positions.dedup();
+    for positions in positions.chunks(PREFETCH_KEYS).filter(|positions| positions.len() > 1) {
+        ctx.bucket.prefetch(positions);
     }
 }
 

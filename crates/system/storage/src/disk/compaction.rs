@@ -17,6 +17,8 @@ use super::version::{Merge, Run, Version};
 
 /// Runs of similar size are merged when there are so many.
 const RUNS_MIN: usize = 4;
+/// A store with fewer runs lets them wait for a compaction of all runs that is near.
+const WAITING_RUNS_MAX: usize = 8;
 /// The most inputs of one compaction. Each has an open file.
 const RUNS_MAX: usize = 16;
 /// A run is merged with the newer ones if it has at most this percentage of their size.
@@ -40,7 +42,8 @@ impl Compactions {
     pub(super) fn plan(&mut self, version: &Version, sizes: Sizes) {
         self.0.retain(|compaction| !compaction.is_finished(version));
         let upper_bytes: u64 = version.runs.iter().skip(1).map(Run::bytes).sum();
-        if self.0.is_empty() && upper_bytes > sizes.upper_runs(version.base_bytes()) {
+        let upper_bytes_max = sizes.upper_runs(version.base_bytes());
+        if self.0.is_empty() && upper_bytes > upper_bytes_max {
             return self.begin(&version.runs);
         }
         let idle = self.0.last().map_or(&version.runs[..], |busy| version.newer_than(*busy.run_ids.end()));
@@ -53,8 +56,11 @@ impl Compactions {
             }
             newer_bytes += run.bytes();
         }
-        if count >= RUNS_MIN {
-            self.begin(idle.split_at(idle.len() - count).1);
+        let similar = idle.split_at(idle.len() - count).1;
+        // The compaction of all runs would rewrite the output before as many bytes are flushed again.
+        let is_short_lived = upper_bytes + similar.iter().map(Run::bytes).sum::<u64>() > upper_bytes_max;
+        if count >= RUNS_MIN && (!is_short_lived || version.runs.len() >= WAITING_RUNS_MAX) {
+            self.begin(similar);
         }
     }
 

@@ -16,6 +16,8 @@ use crate::seal::Seal;
 use crate::{RecordKey, Write};
 
 const TABLE_BYTES: u64 = 16 * 1024;
+/// Its multiples are spread evenly over all positions.
+const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 const TINY: Sizes = Sizes {
     memtable: TABLE_BYTES,
     file_max: 2 * TABLE_BYTES,
@@ -74,7 +76,7 @@ impl Store {
 
     fn fill(&mut self, count: u64, bytes: usize) {
         for key in 0..count {
-            self.write(key.wrapping_mul(0x9e37_79b9_7f4a_7c15), Some(bytes));
+            self.write(key.wrapping_mul(SPREAD), Some(bytes));
             while self.records.tree.is_full() {
                 while self.step() {}
             }
@@ -250,14 +252,43 @@ fn compaction_leaves_the_tables_of_unchanged_ranges() {
     store.assert_whole(0..0);
 }
 
+/// The share of the base run is a sawtooth, so a single moment would say little.
 #[test]
 fn growing_store_keeps_most_records_in_its_base_run() {
     let folder = folder();
     let mut store = Store::open(folder.path(), TINY, None, BTreeMap::new());
-    store.fill(4_000, 1_000);
-    let version = Arc::clone(&store.records.tree.view.load().version);
-    assert!(version.base_bytes() * 14 >= version.disk_bytes() * 10 && version.runs.len() <= 10);
-    assert!(version.tables().all(|table| table.disk_bytes() < 3 * TABLE_BYTES));
+    let mut percentages = Vec::new();
+    for key in 0..4_000_u64 {
+        store.write(key.wrapping_mul(SPREAD), Some(1_000));
+        while store.step() {}
+        let version = Arc::clone(&store.records.tree.view.load().version);
+        if key >= 500 {
+            percentages.push(version.base_bytes() * 100 / version.disk_bytes());
+            assert!(version.base_bytes() * 14 >= version.disk_bytes() * 10, "after {key} keys");
+            assert!(version.runs.len() <= 10, "{} runs after {key} keys", version.runs.len());
+        }
+        assert!(version.tables().all(|table| table.disk_bytes() < 3 * TABLE_BYTES));
+    }
+    let average = percentages.iter().sum::<u64>() / percentages.len() as u64;
+    assert!(average > 80, "{average} %");
+    store.assert_whole(0..0);
+}
+
+#[test]
+fn small_compactions_do_not_starve_that_of_all_runs() {
+    let folder = folder();
+    let mut store = Store::open(folder.path(), TINY, None, BTreeMap::new());
+    store.fill(1_000, 1_000);
+    let live = store.records.tree.disk_bytes();
+    for key in (0..1_000_u64).cycle().take(3_000) {
+        store.write(key.wrapping_mul(SPREAD), Some(1_000));
+        // Compactions get no time except for the steps that a flush demands.
+        if store.records.tree.is_full() {
+            store.records.flush(&AtomicBool::new(false)).expect("flushed");
+        }
+        let bytes = store.records.tree.disk_bytes();
+        assert!(bytes <= 2 * live, "{bytes} bytes for {live}");
+    }
     store.assert_whole(0..0);
 }
 

@@ -1,7 +1,7 @@
 //! The budget of background work: while the node serves clients, a rest follows each short piece of work. Together, the
 //! pieces take a set share of the machine's processors, and never more than one processor.
 //!
-//! There are three lanes. Each runs one piece at a time.
+//! There are three queues. Each runs one piece at a time.
 //! - Recovery of missing or stale copies. The limit of its rests falls while the recovery lasts, so it ends even under
 //!   load.
 //! - Routine upkeep. While this node recovers, upkeep takes its longest rests.
@@ -73,18 +73,18 @@ impl Backlog {
     }
 }
 
-/// The three lanes, and the load that determines their rests.
+/// The three queues, and the load that determines their rests.
 pub struct Budget {
     /// The share of one processor for background work, in percent, 1 to 100.
     share: u32,
-    urgent: Lane,
-    upkeep: Lane,
-    expiry: Lane,
+    urgent: WorkQueue,
+    upkeep: WorkQueue,
+    expiry: WorkQueue,
     has_served: AtomicBool,
     seen: Mutex<Seen>,
 }
 
-/// State that all lanes share.
+/// State that all queues share.
 #[derive(Default)]
 struct Seen {
     last_served: Option<Instant>,
@@ -93,12 +93,12 @@ struct Seen {
 }
 
 /// A queue that runs pieces of work one at a time, in the order of their arrival.
-struct Lane {
+struct WorkQueue {
     turn: Semaphore,
     account: Mutex<Account>,
 }
 
-impl Default for Lane {
+impl Default for WorkQueue {
     fn default() -> Self {
         Self { turn: Semaphore::new(1), account: Mutex::default() }
     }
@@ -123,9 +123,9 @@ impl Budget {
         let share = share.saturating_mul(processors).clamp(1, 100);
         Self {
             share,
-            urgent: Lane::default(),
-            upkeep: Lane::default(),
-            expiry: Lane::default(),
+            urgent: WorkQueue::default(),
+            upkeep: WorkQueue::default(),
+            expiry: WorkQueue::default(),
             has_served: AtomicBool::new(false),
             seen: Mutex::default(),
         }
@@ -144,24 +144,24 @@ impl Budget {
         }
     }
 
-    /// Runs one short piece of work when its lane is free. While clients are served, the lane then rests before its
+    /// Runs one short piece of work when its queue is free. While clients are served, the queue then rests before its
     /// next piece.
     pub async fn run<R>(&self, class: Class, piece: impl FnOnce() -> R) -> R {
-        let lane = match class {
+        let queue = match class {
             Class::Recovery | Class::Asked => &self.urgent,
             Class::Upkeep => &self.upkeep,
             Class::Expiry(_) => &self.expiry,
         };
-        let _turn = lane.turn.acquire().await.expect("a lane is never closed");
-        let free_at = lane.account.lock().free_at;
+        let _turn = queue.turn.acquire().await.expect("a queue is never closed");
+        let free_at = queue.account.lock().free_at;
         if let Some(free_at) = free_at {
             tokio::time::sleep_until(free_at).await;
         }
         let began = Instant::now();
         let result = piece();
         let ended = Instant::now();
-        let rest = self.rest(&mut lane.account.lock(), class, (began, ended));
-        lane.account.lock().free_at = rest.map(|rest| ended + rest);
+        let rest = self.rest(&mut queue.account.lock(), class, (began, ended));
+        queue.account.lock().free_at = rest.map(|rest| ended + rest);
         if rest.is_none() {
             tokio::task::yield_now().await;
         }
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn lanes_do_not_rest_while_no_client_is_served() {
+    fn queues_do_not_rest_while_no_client_is_served() {
         let (budget, mut account) = (Budget::new(10, 2), Account::default());
         let now = Instant::now();
         assert_eq!(rests(&budget, &mut account, now), None);

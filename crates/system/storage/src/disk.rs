@@ -259,12 +259,10 @@ impl Engine for DiskEngine {
         if !open.records.log.is_segmented() {
             return self.apply(writes);
         }
-        // Memtables are smaller on a full disk. A start must still replay a large one, or its shards could serve no reads.
-        if open.records.tree.is_behind()
-            && let Err(error) = self.wait_for_store(&open)
-            && !open.records.tree.has_memory()
-        {
-            return Err(error);
+        // The entries of these writes were throttled when they were logged. So only a lack of memory holds them up, and a replay
+        // waits neither for a flush nor for room on the disk.
+        if !open.records.tree.has_memory() {
+            self.wait_for_store(&open)?;
         }
         open.records.log.apply_unlogged(writes, &open.records.tree);
         open.records.tree.count_unlogged(writes.len());

@@ -116,6 +116,23 @@ fn replay_without_room_for_a_flush_is_bounded_by_memory_alone() {
 }
 
 #[test]
+fn replay_of_a_long_log_waits_for_no_flush() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let engine = DiskEngine::open(folder.path()).expect("opened");
+    engine.allow_packs().expect("raised");
+    let records = Arc::clone(&engine.opened().expect("it is open").records);
+    let (done, applied) = channel();
+    std::thread::scope(|threads| {
+        let flushing = records.tree.writer();
+        records.tree.count_logged(8 * records.tree.sizes.memtable);
+        threads.spawn(|| done.send(engine.apply_unlogged(&[Write { at: AT, record: Some(b"replayed") }])));
+        let applied = applied.recv_timeout(Duration::from_secs(10));
+        drop(flushing);
+        assert_eq!(applied, Ok(Ok(())));
+    });
+}
+
+#[test]
 fn hanging_store_leaves_threads_for_other_requests() {
     // The limit of blocked threads is that of the process, so tests beside this one would be refused too.
     if !std::env::args().any(|argument| argument == "--exact") {

@@ -1,6 +1,6 @@
 //! The memory engine: ordered tables in shards.
 //!
-//! A shard holds the positions with the same top twelve bits. A batch locks all its shards before it changes any. So a read,
+//! A shard holds the positions with the same top bits, usually twelve. A batch locks all its shards before it changes any. So a read,
 //! or a scan within one shard, never sees half of a batch. A scan over several shards may see one of them before a batch and
 //! the next one after it.
 
@@ -19,7 +19,7 @@ use smallvec::SmallVec;
 
 use crate::{Engine, Error, RecordKey, Write};
 use blocks::Growth;
-use buckets::{Buckets, SHARD_BITS};
+use buckets::{Buckets, GROUP_SHARDS, SHARD_BITS};
 pub use hint::hint_all;
 use key::{Key, KeyBuffer};
 pub(crate) use shard::PREFETCH_RECORDS;
@@ -31,6 +31,10 @@ const RECORD_BYTES: u64 = 72;
 const CACHED_BYTES: u64 = 4 * 1024 * 1024;
 /// A batch of up to so many writes needs no allocation.
 pub(crate) const USUAL_WRITES: usize = 32;
+/// The writes whose places are prefetched together.
+const PREFETCH_WRITES: usize = 16;
+/// A buffer of the disk engine has one shard in each bucket for so much memory of the process.
+const MEMORY_BYTES_PER_SHARD: u64 = 1024 * 1024;
 /// The allocator rounds sizes up, by at most the size divided by this.
 const ROUNDING_SHARE: u64 = 8;
 /// Counters in a full store sometimes grow by a byte. Such growth may exceed the limit, by at most the limit
@@ -48,6 +52,8 @@ pub struct MemoryEngine {
     /// The limit in bytes; 0 for none.
     limit: AtomicU64,
     growth: Growth,
+    /// The number of shards is halved so many times.
+    halvings: u32,
 }
 
 /// The bytes that a record counts for, if it has this length together with its key.
@@ -63,9 +69,15 @@ impl MemoryEngine {
         Self::default()
     }
 
-    /// An empty engine that is filled once and then dropped. It spends some memory on faster inserts.
-    pub(crate) fn short_lived() -> Self {
-        Self { growth: Growth::Doubling, ..Self::default() }
+    /// An empty engine for a process with so much memory. No limit counts the shards, so a small process gets fewer of them.
+    pub(crate) fn for_memory(memory: Option<u64>) -> Self {
+        let shards = (memory.unwrap_or(u64::MAX) / MEMORY_BYTES_PER_SHARD).max(GROUP_SHARDS as u64);
+        Self { halvings: u32::from(SHARD_BITS).saturating_sub(shards.ilog2()), ..Self::default() }
+    }
+
+    /// Declares that the engine is filled once and then dropped. It spends some memory on faster inserts.
+    pub(crate) fn short_lived(self) -> Self {
+        Self { growth: Growth::Doubling, ..self }
     }
 
     /// Refuses writes that would grow the store beyond so many bytes; 0 for no limit.
@@ -83,48 +95,65 @@ impl MemoryEngine {
         }
     }
 
-    /// Applies a write to its shard. Returns the length of the record before.
-    fn change(&self, shard: &mut Shard, Write { at, record }: &Write<'_>) -> Option<usize> {
+    /// Applies a write to its shard. Returns the change of the bytes in use.
+    fn change(&self, shard: &mut Shard, Write { at, record }: &Write<'_>) -> i64 {
         let before = match record {
             Some(record) => shard.set((at.position, at.key), record, self.growth),
             None => shard.remove((at.position, at.key)),
         };
-        let after = record.map(<[u8]>::len);
-        if after != before {
-            let cost = |bytes: Option<usize>| bytes.map_or(0, |bytes| cost(at.key.len() + bytes));
-            self.used.fetch_add(cost(after).wrapping_sub(cost(before)), Ordering::Relaxed);
-        }
-        before
+        let cost = |bytes: Option<usize>| bytes.map_or(0, |bytes| cost(at.key.len() + bytes).cast_signed());
+        cost(record.map(<[u8]>::len)) - cost(before)
     }
 
-    /// Applies one write. Returns the length of the record before.
-    pub(crate) fn replace(&self, write: &Write<'_>) -> Option<usize> {
-        self.change(&mut self.shard_for(write)?.lock(), write)
+    /// The changed shards must still be locked. Otherwise a later removal could count first, and the sum would wrap.
+    fn count_used(&self, change: i64) {
+        if change != 0 {
+            self.used.fetch_add(change.cast_unsigned(), Ordering::Relaxed);
+        }
+    }
+
+    /// Applies one write.
+    pub(crate) fn replace(&self, write: &Write<'_>) {
+        if let Some(mut shard) = self.shard_for(write).map(Mutex::lock) {
+            self.count_used(self.change(&mut shard, write));
+        }
     }
 
     /// As [`Engine::prefetch`]. Passes `found` the indices of positions that are known to have a record.
     pub(crate) fn prefetch_with(&self, bucket: BucketId, positions: &[Position], found: impl FnMut(usize)) {
         let Some(shards) = self.buckets.get(bucket).filter(|_| self.used() >= CACHED_BYTES) else { return };
-        shard::prefetch(positions, |position| shards.get(shard_index(position)), found);
+        shard::prefetch(positions, |position| shards.get(self.shard_index(position)), found);
     }
 
     /// The shard for a write. A shard that does not exist has no record to remove.
     fn shard_for(&self, Write { at, record }: &Write<'_>) -> Option<&Mutex<Shard>> {
-        let add = |_| self.buckets.get_or_add(at.bucket).get_or_add(shard_index(at.position));
+        let add = |_| self.buckets.get_or_add(at.bucket).get_or_add(self.shard_index(at.position));
         self.shard_of(at).or_else(|| record.map(add))
     }
 
     #[inline]
     fn shard_of(&self, at: &RecordKey<'_>) -> Option<&Mutex<Shard>> {
-        self.buckets.get(at.bucket)?.get(shard_index(at.position))
+        self.buckets.get(at.bucket)?.get(self.shard_index(at.position))
+    }
+
+    #[inline]
+    fn shard_index(&self, position: Position) -> usize {
+        position.partition(SHARD_BITS).index() >> self.halvings
     }
 
     /// Locks all shards in a fixed order, so that batches cannot deadlock.
     fn apply_together(&self, writes: &[Write<'_>]) {
+        // Most writes to a memtable are inserts. On a follower and in a replay, no read has loaded their places either.
+        let prefetches = self.growth == Growth::Doubling && self.used() >= CACHED_BYTES;
+        if prefetches {
+            for shard in writes.iter().filter_map(|write| self.shard_of(&write.at)) {
+                hint_all(shard);
+            }
+        }
         // Each number has the bucket, the shard and the index of a write. So writes to one record keep their order.
         let number = |(index, write): (usize, &Write<'_>)| {
             u128::from(write.at.bucket.0) << 96
-                | (shard_index(write.at.position) as u128) << 64
+                | (self.shard_index(write.at.position) as u128) << 64
                 | index as u128
         };
         let write_of = |number: &u128| writes.get(*number as usize);
@@ -136,17 +165,32 @@ impl MemoryEngine {
                 locked.push((shard.lock(), numbers));
             }
         }
-        for (shard, numbers) in &mut locked {
-            for write in numbers.iter().filter_map(write_of) {
-                self.change(shard, write);
+        let mut change = 0;
+        for group in locked.chunks_mut(PREFETCH_WRITES) {
+            if prefetches {
+                shard::prefetch_writes(group.iter().filter_map(|(shard, numbers)| {
+                    Some((&**shard, write_of(numbers.first()?)?.at.position))
+                }));
+            }
+            for (shard, numbers) in group {
+                for write in numbers.iter().filter_map(write_of) {
+                    change += self.change(shard, write);
+                }
             }
         }
+        self.count_used(change);
     }
 
     /// Calls `with` if the engine has the record.
     #[inline]
     pub(crate) fn get<R>(&self, at: RecordKey<'_>, with: impl FnOnce(&[u8]) -> R) -> Option<R> {
         self.shard_of(&at)?.lock().get((at.position, at.key)).map(with)
+    }
+
+    /// Lets `with` change the record in place, if the engine has it.
+    #[inline]
+    pub(crate) fn get_mut<R>(&self, at: RecordKey<'_>, with: impl FnOnce(&mut [u8]) -> R) -> Option<R> {
+        self.shard_of(&at)?.lock().get_mut((at.position, at.key)).map(with)
     }
 
     /// The bytes in use.
@@ -158,10 +202,6 @@ impl MemoryEngine {
     pub(crate) fn buckets(&self) -> Vec<BucketId> {
         self.buckets.ids()
     }
-}
-
-fn shard_index(position: Position) -> usize {
-    position.partition(SHARD_BITS).index()
 }
 
 impl Engine for MemoryEngine {
@@ -179,7 +219,7 @@ impl Engine for MemoryEngine {
 
     fn apply(&self, writes: &[Write<'_>]) -> Result<(), Error> {
         match writes {
-            [write] => _ = self.replace(write),
+            [write] => self.replace(write),
             _ => self.apply_together(writes),
         }
         Ok(())
@@ -198,7 +238,7 @@ impl Engine for MemoryEngine {
             return Ok(());
         }
         let Some(shards) = self.buckets.get(bucket) else { return Ok(()) };
-        let indices = shard_index(start)..=shard_index(Position(*range.end()));
+        let indices = self.shard_index(start)..=self.shard_index(Position(*range.end()));
         let mut buffer = KeyBuffer::new();
         for shard in shards.range(indices) {
             let shard = shard.lock();
@@ -270,6 +310,36 @@ mod tests {
         assert_eq!(used(), RECORD_BYTES + 3);
         write(&engine, 1, b"c", None);
         assert_eq!(used(), 0);
+    }
+
+    #[test]
+    fn memtable_of_a_small_process_has_few_shards_and_keeps_its_order() {
+        const MEMORY: u64 = 256 << 20;
+        let engine = MemoryEngine::for_memory(Some(MEMORY)).short_lived();
+        let bucket = BucketId(0);
+        let mut model = std::collections::BTreeMap::new();
+        let mut rng = fastrand::Rng::with_seed(1);
+        for round in 0..1_000 {
+            let record = vec![round as u8; rng.usize(..400)];
+            let mut writes = Vec::new();
+            for _ in 0..50 {
+                let position = Position::of(&rng.u16(..).to_le_bytes());
+                writes.push(Write { at: RecordKey { bucket, position, key: b"" }, record: Some(&record) });
+                model.insert(position, record.clone());
+            }
+            engine.apply(&writes).expect("memory takes every write");
+        }
+        assert_eq!(engine.used(), model.values().map(|record| cost(record.len())).sum::<u64>());
+        assert!(engine.used() > CACHED_BYTES, "the last batches were prefetched");
+        let scanned =
+            engine.scan(bucket, Position(0)..=Position(u64::MAX), None, &mut |position, _, record| {
+                assert_eq!(model.pop_first(), record.map(|record| (position, record.to_vec())));
+                true
+            });
+        assert!(scanned.is_ok() && model.is_empty());
+        let shards = engine.buckets.get(bucket).expect("it was written").range(0..=1 << SHARD_BITS);
+        let bytes = shards.map(size_of_val).sum::<usize>() * slipring_model::limits::BUCKETS_MAX;
+        assert!(bytes as u64 <= MEMORY / 24, "the shards of all buckets would take {bytes} bytes");
     }
 
     #[test]

@@ -1,114 +1,77 @@
 //! The record cache: copies of records in tables, so that reads of hot records decode no block.
 //!
-//! The copies are in a memory engine, so a hit costs as much as a read from a memory bucket. An index has their sizes, and
-//! chooses the copies to drop. It learns of hits only once the cache has been full.
+//! The copies are in a memory engine, so a hit costs as much as a read from a memory bucket. A copy has a counter of hits in one
+//! byte, the length of the key in two, the key, and the record. Keys with one position replace each other, which is rare.
 //!
-//! A copy has the length of the key in two bytes, the key, and the record. Keys with one position replace each other, which
-//! is rare. The limit does not count the shards of the engine, up to 500 KB for each bucket.
-//!
-//! Invariant: after each call, the index has the position of every copy.
-//! Source: S3-FIFO (SOSP 2023), in the library `quick_cache`.
+//! In a full cache, a hand moves over the positions. It evicts the copies without hits, and takes one hit from the others. So the
+//! cache needs no index, and both a flush and the hand visit memory in order.
+//! Source: generalized CLOCK (Smith 1978).
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use arc_swap::ArcSwap;
-use foldhash::fast::RandomState;
 use parking_lot::Mutex;
-use quick_cache::sync::Cache as QuickCache;
-use quick_cache::{Lifecycle, OptionsBuilder, Weighter};
 use slipring_model::{BucketId, Position};
 use smallvec::SmallVec;
 
+use crate::machine_memory::memory_of_process;
 use crate::{Engine, MemoryEngine, RecordKey, Write};
 
-/// The memory that a copy takes besides its own bytes.
-const ENTRY_BYTES: u64 = 96;
 /// The expected average size of a copy.
 const USUAL_BYTES: usize = 256;
-/// The parts of the index. They share the limit, so their number must not depend on the machine.
-const SHARDS: usize = 16;
-/// Longer records are not worth their place.
-const RECORD_BYTES_MAX: usize = 64 * 1024;
-
-type Place = (BucketId, Position);
-type Index = QuickCache<Place, u32, Weights, RandomState, Dropped>;
+/// Longer records are not worth their place. Neither are those above the limit divided by `RECORD_SHARE`.
+const RECORD_BYTES_MAX: u64 = 64 * 1024;
+const RECORD_SHARE: u64 = 16;
+/// A copy without further hits survives at most so many turns of the hand.
+const HITS_MAX: u8 = 3;
+/// The copies that the hand passes in one step.
+const STEP_COPIES: usize = 64;
 
 /// The cache. A record in a memtable is newer than the one here.
 pub(super) struct Cache {
     copies: MemoryEngine,
-    index: ArcSwap<Index>,
-    /// The limit for which the index is built.
-    first_bytes: u64,
-    dropped: Dropped,
-    has_been_full: AtomicBool,
+    bytes_max: AtomicU64,
+    hand: Mutex<Hand>,
 }
 
-#[derive(Clone)]
-struct Weights;
-
-impl Weighter<Place, u32> for Weights {
-    fn weight(&self, _: &Place, bytes: &u32) -> u64 {
-        ENTRY_BYTES + u64::from(*bytes)
-    }
-}
-
-/// The places that the index has dropped or replaced.
-#[derive(Clone, Default)]
-struct Dropped(Arc<Mutex<Vec<Place>>>);
-
-impl Lifecycle<Place, u32> for Dropped {
-    type RequestState = ();
-
-    fn begin_request(&self) {}
-
-    fn on_evict(&self, (): &mut (), place: Place, _: u32) {
-        self.0.lock().push(place);
-    }
+/// The place at which eviction continues.
+struct Hand {
+    bucket: BucketId,
+    after: Option<Position>,
 }
 
 impl Cache {
     /// A cache of at most so many bytes.
     pub(super) fn new(bytes: u64) -> Self {
-        let dropped = Dropped::default();
-        let index = ArcSwap::from_pointee(new_index(bytes, &dropped));
         Self {
-            copies: MemoryEngine::new(),
-            index,
-            first_bytes: bytes,
-            dropped,
-            has_been_full: AtomicBool::new(false),
+            copies: MemoryEngine::for_memory(memory_of_process()),
+            bytes_max: AtomicU64::new(bytes),
+            hand: Mutex::new(Hand { bucket: BucketId(0), after: None }),
         }
     }
 
     /// Limits the cache to so many bytes.
     pub(super) fn set_limit(&self, bytes: u64) {
-        self.index.load().set_capacity(bytes);
-        self.remove_dropped();
+        self.bytes_max.store(bytes, Ordering::Relaxed);
+        self.evict_down_to(bytes);
     }
 
-    /// Removes all records, and frees the index, which never shrinks by itself. No call of [`Self::set`] may run at the same time.
+    /// Removes all records. No call of [`Self::set`] may run at the same time.
     pub(super) fn clear(&self) {
-        let empty = new_index(self.first_bytes, &self.dropped);
-        empty.set_capacity(self.index.load().capacity());
-        self.has_been_full.store(false, Ordering::Relaxed);
-        for (place, _) in self.index.swap(Arc::new(empty)).drain() {
-            self.store(place, None);
-        }
+        self.evict_down_to(0);
     }
 
     /// Calls `with` and returns `true` if the cache has the record.
     pub(super) fn read(&self, at: RecordKey<'_>, with: &mut dyn FnMut(Option<&[u8]>)) -> bool {
-        let mut is_found = false;
-        let read = self.copies.read(RecordKey { key: &[], ..at }, &mut |copy| {
-            let record = copy.and_then(|copy| copy.strip_prefix(&length_of(at.key))?.strip_prefix(at.key));
-            is_found = record.inspect(|record| with(Some(record))).is_some();
+        let found = self.copies.get_mut(RecordKey { key: &[], ..at }, |copy| {
+            let (hits, rest) = copy.split_first_mut()?;
+            let record = rest.strip_prefix(&length_of(at.key))?.strip_prefix(at.key)?;
+            if *hits < HITS_MAX {
+                *hits += 1;
+            }
+            with(Some(record));
+            Some(())
         });
-        read.expect("memory returns every record");
-        if is_found && self.has_been_full.load(Ordering::Relaxed) {
-            self.index.load().get(&(at.bucket, at.position));
-        }
-        is_found
+        found.flatten().is_some()
     }
 
     /// As [`Engine::prefetch`].
@@ -118,43 +81,57 @@ impl Cache {
 
     /// Replaces the record of a key; `None` removes it.
     pub(super) fn set(&self, at: RecordKey<'_>, record: Option<&[u8]>) {
-        let place = (at.bucket, at.position);
-        let Some(record) = record.filter(|record| record.len() <= RECORD_BYTES_MAX) else {
-            self.index.load().remove(&place);
-            self.store(place, None);
-            return;
+        let place = RecordKey { key: &[], ..at };
+        let bytes_max = self.bytes_max.load(Ordering::Relaxed);
+        let record_bytes_max = RECORD_BYTES_MAX.min(bytes_max / RECORD_SHARE);
+        let Some(record) = record.filter(|record| record.len() as u64 <= record_bytes_max) else {
+            return self.copies.replace(&Write { at: place, record: None });
         };
+        let [low, high] = length_of(at.key);
         let mut copy = SmallVec::<[u8; USUAL_BYTES]>::new();
-        for part in [&length_of(at.key), at.key, record] {
+        for part in [&[0, low, high], at.key, record] {
             copy.extend_from_slice(part);
         }
-        // The index already knows a copy of the same size, or has dropped it and is about to remove it.
-        if self.store(place, Some(&copy)) != Some(copy.len()) {
-            self.index.load().insert(place, copy.len() as u32);
-            self.remove_dropped();
+        self.copies.replace(&Write { at: place, record: Some(&copy) });
+        self.evict_down_to(bytes_max);
+    }
+
+    fn evict_down_to(&self, bytes: u64) {
+        while self.copies.used() > bytes {
+            let passed = self.advance_hand();
+            // If all of them have hits, the coldest one goes. Otherwise a single read could wait for several whole turns.
+            let least = passed.iter().map(|(_, hits)| *hits).min();
+            for (at, hits) in passed {
+                if hits == 0 || Some(hits) == least && self.copies.used() > bytes {
+                    self.copies.replace(&Write { at, record: None });
+                } else {
+                    self.copies
+                        .get_mut(at, |copy| *copy.first_mut().expect("a copy has a counter") = hits - 1);
+                }
+            }
         }
     }
 
-    fn remove_dropped(&self) {
-        let dropped = std::mem::take(&mut *self.dropped.0.lock());
-        for place in dropped.into_iter().filter(|place| !self.index.load().contains_key(place)) {
-            self.has_been_full.store(true, Ordering::Relaxed);
-            self.store(place, None);
+    /// Returns the copies that the hand has passed, each with its hits.
+    fn advance_hand(&self) -> Vec<(RecordKey<'static>, u8)> {
+        let mut hand = self.hand.lock();
+        let bucket = hand.bucket;
+        let after = hand.after.map(|position| (position, &[][..]));
+        let mut passed = Vec::with_capacity(STEP_COPIES);
+        let all = Position(0)..=Position(u64::MAX);
+        let scanned = self.copies.scan(bucket, all, after, &mut |position, _, copy| {
+            let hits = copy.and_then(<[u8]>::first).expect("a copy has a counter");
+            passed.push((RecordKey { bucket, position, key: &[] }, *hits));
+            passed.len() < STEP_COPIES
+        });
+        scanned.expect("memory returns every record");
+        hand.after = passed.get(STEP_COPIES - 1).map(|(at, _)| at.position);
+        if hand.after.is_none() {
+            let next = self.copies.buckets().into_iter().filter(|other| *other > bucket).min();
+            hand.bucket = next.unwrap_or(BucketId(0));
         }
+        passed
     }
-
-    /// Returns the length of the copy before.
-    fn store(&self, (bucket, position): Place, record: Option<&[u8]>) -> Option<usize> {
-        let at = RecordKey { bucket, position, key: &[] };
-        self.copies.replace(&Write { at, record })
-    }
-}
-
-fn new_index(bytes: u64, dropped: &Dropped) -> Index {
-    let mut options = OptionsBuilder::new();
-    options.shards(SHARDS).estimated_items_capacity(bytes as usize / USUAL_BYTES).weight_capacity(bytes);
-    let options = options.build().expect("both capacities are set");
-    QuickCache::with_options(options, Weights, RandomState::default(), dropped.clone())
 }
 
 fn length_of(key: &[u8]) -> [u8; 2] {
@@ -183,6 +160,45 @@ mod tests {
         assert!(cache.copies.used() < 2 << 10, "{}", cache.copies.used());
         cache.clear();
         assert_eq!(cache.copies.used(), 0);
+    }
+
+    fn scattered(bucket: u32, number: u64) -> RecordKey<'static> {
+        RecordKey { bucket: BucketId(bucket), position: Position::of(&number.to_le_bytes()), key: b"" }
+    }
+
+    #[test]
+    fn unused_bucket_makes_room_and_hot_records_outlast_a_flood() {
+        let cache = Cache::new(1 << 20);
+        let misses = |at| {
+            let is_miss = !cache.read(at, &mut |_| {});
+            if is_miss {
+                cache.set(at, Some(&[0; 200]));
+            }
+            u32::from(is_miss)
+        };
+        let first: u32 = (0..12_000).map(|number| misses(scattered(u32::MAX, number % 3_000))).sum();
+        assert_eq!(first, 3_000, "they all fit");
+        let mut late_misses = 0;
+        for number in 0..40_000 {
+            misses(scattered(3, 1_000 + number));
+            late_misses += misses(scattered(3, number % 500)) * u32::from(number >= 30_000);
+            assert!(cache.copies.used() <= 1 << 20);
+        }
+        assert!(late_misses <= 10, "{late_misses}");
+        assert!(!(0..3_000).any(|number| cache.read(scattered(u32::MAX, number), &mut |_| {})));
+    }
+
+    #[test]
+    fn eviction_among_hot_records_takes_one_step() {
+        let cache = Cache::new(1 << 20);
+        let at = |number| RecordKey { bucket: BucketId(0), position: Position(number), key: b"" };
+        for number in 1..=1_000 {
+            cache.set(at(number), Some(b"hot"));
+            assert!(cache.read(at(number), &mut |_| {}));
+        }
+        cache.set_limit(cache.copies.used() - 1);
+        assert_eq!(cache.hand.lock().after, Some(Position(STEP_COPIES as u64)));
+        assert_eq!((1..=1_000).filter(|number| cache.read(at(*number), &mut |_| {})).count(), 999);
     }
 
     #[test]

@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 
 use super::record::{push_key, record_key, seal};
 use super::values::LARGE_VALUE_BYTES;
+use crate::machine_memory::memory_of_process;
 use crate::memory::{PREFETCH_RECORDS, USUAL_WRITES};
 use crate::{Engine, MemoryEngine, RecordKey, Write};
 
@@ -50,7 +51,7 @@ struct Lengths {
 impl Default for Memtable {
     fn default() -> Self {
         Self {
-            records: MemoryEngine::short_lived(),
+            records: MemoryEngine::for_memory(memory_of_process()).short_lived(),
             inserted_bytes: AtomicU64::new(0),
             large_bytes: AtomicU64::new(0),
             logged_bytes: AtomicU64::new(0),

@@ -17,8 +17,6 @@ const PAUSE: Duration = Duration::from_secs(10);
 const FULL_COMPACTION_BYTES: Range<u64> = 16 * 1024 * 1024..1280 * 1024 * 1024;
 /// A full compaction needs as many writes since the last one as the store has entries, divided by this.
 const CHANGED_SHARE: u64 = 4;
-/// A store that shrinks to one in so many entries empties its cache, whose index never shrinks by itself.
-const EMPTIED_SHARE: u64 = 64;
 /// A purge is due soon if the writes since the last one may have deleted so many bytes.
 const DELETED_BYTES: u64 = 4 * 1024 * 1024;
 /// The time between two purges: on a disk with little room or in a pause, after many writes, and after few.
@@ -40,8 +38,6 @@ pub(super) struct Scheduler {
     was_thorough: bool,
     /// The time from which the interval to the next purge counts.
     interval_start: Instant,
-    /// The most entries that the store had since the cache was last emptied.
-    peak_entries: u64,
 }
 
 struct RunningPurge {
@@ -85,7 +81,6 @@ impl Scheduler {
             purge: None,
             was_thorough: false,
             interval_start: now,
-            peak_entries: 0,
         }
     }
 
@@ -124,12 +119,6 @@ impl Scheduler {
         if tree.writes() != self.writes {
             self.writes = tree.writes();
             self.last_write = now;
-        }
-        let entries = tree.view.load().version.entries();
-        self.peak_entries = self.peak_entries.max(entries);
-        if entries < self.peak_entries / EMPTIED_SHARE {
-            self.peak_entries = entries;
-            tree.writer().clear_cache();
         }
     }
 

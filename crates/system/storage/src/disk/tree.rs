@@ -135,7 +135,7 @@ impl Tree {
         self.view.load().active.count_logged(bytes);
     }
 
-    /// Counts the work of repeating an unlogged batch. Its shard reads each record before the insert.
+    /// Counts the work of repeating an unlogged batch. Its shard decodes and counts each record before the insert.
     pub(super) fn count_unlogged(&self, writes: usize) {
         self.view.load().active.replay_steps.fetch_add(ENTRY_REPLAY_STEPS + writes as u64, Ordering::Relaxed);
     }
@@ -164,6 +164,10 @@ impl Tree {
     pub(super) fn read(&self, at: RecordKey<'_>, with: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Error> {
         let view = self.view.load();
         if view.memtables().any(|memtable| memtable.read(at, with)) || self.cache.read(at, with) {
+            return Ok(());
+        }
+        if view.version.runs.is_empty() {
+            with(None);
             return Ok(());
         }
         let key = store_key(at);

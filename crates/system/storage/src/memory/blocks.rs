@@ -88,6 +88,35 @@ impl Blocks {
         (Key { begin: self.prefix.first((place.bits >> OFFSET_BITS).into()), end }, record)
     }
 
+    #[inline]
+    pub(super) fn record_mut(&mut self, place: Place) -> &mut [u8] {
+        let (key, record) = self.get(place);
+        let start = place.offset().unwrap_or(0) + 2 + key.end.len();
+        let range = start..start + record.len();
+        self.block_mut(place.block).get_mut(range).expect("a place has a record")
+    }
+
+    /// Prefetches the item of the open block in the list of blocks.
+    #[inline]
+    pub(super) fn hint_open_item(&self) {
+        if let Some(block) = self.open_block() {
+            hint_all(block);
+        }
+    }
+
+    /// Prefetches the place of the next short record.
+    #[inline]
+    pub(super) fn hint_open_end(&self) {
+        if let Some(last) = self.open_block().and_then(|block| block.last()) {
+            hint(last, RECORD_LINES);
+        }
+    }
+
+    #[inline]
+    fn open_block(&self) -> Option<&Vec<u8>> {
+        self.blocks.get(usize::from(self.open?))
+    }
+
     /// Prefetches the list of blocks: the item for a record, or all items.
     #[inline]
     pub(super) fn hint_list(&self, place: Option<Place>) {

@@ -14,7 +14,7 @@ use super::shard::Shard;
 pub(super) const SHARD_BITS: u8 = 12;
 
 /// So many shards are allocated together. All shards of a bucket take 500 kB, and the log of a strong bucket needs only one.
-const GROUP_SHARDS: usize = 32;
+pub(super) const GROUP_SHARDS: usize = 32;
 const GROUPS: usize = (1 << SHARD_BITS) / GROUP_SHARDS;
 
 /// The shards of one bucket, by their indices. A shard exists from the first write to its group on.

@@ -43,6 +43,10 @@ impl Prefix {
 impl<'k> Key<'k> {
     #[inline]
     pub(super) fn is(self, key: &[u8]) -> bool {
+        // An empty slice may point to unmapped memory, for which the masked load in `memcmp` takes hundreds of cycles.
+        if key.is_empty() {
+            return self.begin.is_empty() && self.end.is_empty();
+        }
         key.strip_prefix(self.begin) == Some(self.end)
     }
 

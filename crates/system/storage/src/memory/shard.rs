@@ -88,6 +88,27 @@ pub(super) fn prefetch<'s>(
     }
 }
 
+/// As [`prefetch`], for the memory that writes to locked shards will change.
+pub(super) fn prefetch_writes<'s>(writes: impl Iterator<Item = (&'s Shard, Position)>) {
+    let mut lookups = SmallVec::<[_; PREFETCH_RECORDS]>::new();
+    for (number, (shard, at)) in writes.enumerate() {
+        if let Some(run) = shard.0.get(shard.run_of((at, &[]))) {
+            run.blocks.hint_open_item();
+            lookups.push(Lookup::begin(run, at, number, false));
+        }
+    }
+    lookups.iter_mut().for_each(Lookup::improve);
+    lookups.iter_mut().for_each(Lookup::find);
+    for Lookup { run, index, place, .. } in &lookups {
+        if let Some(place) = place {
+            run.blocks.hint_record(*place);
+        } else {
+            run.blocks.hint_open_end();
+            hint_all(run.entries.get(*index..).unwrap_or_default());
+        }
+    }
+}
+
 /// The prefetch of one record. Each step asks for the memory that the next one reads.
 struct Lookup<'r> {
     run: &'r Run,
@@ -137,6 +158,14 @@ impl Shard {
     pub(super) fn get(&self, at: At<'_>) -> Option<&[u8]> {
         let run = self.0.get(self.run_of(at))?;
         Some(run.blocks.get(run.entries.get(run.find(at).ok()?)?.place).1)
+    }
+
+    #[inline(always)]
+    pub(super) fn get_mut(&mut self, at: At<'_>) -> Option<&mut [u8]> {
+        let number = self.run_of(at);
+        let run = self.0.get_mut(number)?;
+        let place = run.entries.get(run.find(at).ok()?)?.place;
+        Some(run.blocks.record_mut(place))
     }
 
     /// Stores a record. Returns the length of the one that it replaces.

@@ -132,13 +132,9 @@ impl<'t> TreeWriter<'t> {
         repair: impl FnOnce(&Version, &TableFolder) -> lsm_tree::Result<Option<Version>>,
     ) -> Result<bool, Error> {
         let is_repaired = self.change(0, |state| repair(&state.store.version, &state.store.tables))?;
-        self.clear_cache();
-        Ok(is_repaired)
-    }
-
-    pub(in crate::disk) fn clear_cache(&mut self) {
         let _gate = self.tree.cache_gate.write();
         self.tree.cache.clear();
+        Ok(is_repaired)
     }
 
     /// Frees the memtables and the files that no reader uses any more.

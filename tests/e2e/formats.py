@@ -5,7 +5,8 @@
 runs the binary of a release, and packs its directories into `tests/formats/FORMAT.tar.xz`. An archive never changes
 afterwards. `test_formats.py` opens them all with the current binary.
 
-These archives contain what every release can write. `releases.py` writes archives with all other kinds of data.
+These archives contain what every release can write, and the files that their format has added. `releases.py` writes
+archives with all other kinds of data.
 """
 
 import json
@@ -19,6 +20,7 @@ import redis
 
 from conftest import ROOT, Node, answered, http, wait_until
 from operated import ask
+from strong import bucket
 
 ARCHIVES = ROOT / "tests" / "formats"
 # The directories of an archive: how many nodes wrote them, and how the nodes ended.
@@ -43,6 +45,9 @@ BUCKETS = {
     "synced": {"durability": "fsync", "replicas": 2},
     "lasting": {"ttl_ms": 10**13},
 }
+# Long enough for a value file, and for pages in a strong bucket.
+LONG = bytes(range(256)) * 400
+SCORES = {b"member %d" % number: number for number in range(500)}
 
 
 def nodes_of(folder, format_number, case):
@@ -52,6 +57,7 @@ def nodes_of(folder, format_number, case):
     nodes = [Node(folder / case, index, extra=("--bind", f"{net}.{index + 1}")) for index in range(size)]
     for node in nodes:
         host = node.extra[1]
+        node.written_format = format_number
         node.redis, node.redis_cluster, node.http, node.peer = (f"{host}:{port}" for port in (6379, 6479, 7379, 7946))
         node.join = nodes[0].peer if node.index > 0 else None
         if case == SEALED:
@@ -75,6 +81,10 @@ def put(node, path, value, *arguments):
 def start(nodes):
     for node in [node.launch() for node in nodes]:
         node.wait()
+    wait_until_whole(nodes)
+
+
+def wait_until_whole(nodes):
     for node in nodes:
         wait_until("the cluster is whole", lambda node=node: ask(node, "GET", "/readyz?whole=true")[0] == 200)
 
@@ -105,6 +115,44 @@ def fill(nodes, case):
     first.delete("deleted")
 
 
+def clients_of_format_2(node):
+    return [client(node, bucket(node, name)["number"]) for name in ("packed", "strong")]
+
+
+def fill_format_2(nodes, binary):
+    """Writes keys, flushes them by a restart, and changes them. In the strong bucket, these changes are splices."""
+    for node in nodes:
+        wait_until("the format is raised", lambda node=node: int((node.data / "format").read_text()) >= 2)
+    for name, preset in {"packed": "durable", "strong": "strong"}.items():
+        assert (
+            http(nodes[0], "POST", "/v1/buckets", data=json.dumps({"name": name, "preset": preset}).encode())[0] == 201
+        )
+    for to in clients_of_format_2(nodes[0]):
+        answered(lambda to=to: to.set("long", LONG))
+        to.set("unchanged", LONG)
+        to.hset("hash", mapping={"flushed": 1, "deleted": 2})
+        to.zadd("scores", SCORES)
+    for node in nodes:
+        assert node.terminate() == 0
+        for pattern in ("records/manifest", "records/**/*.values", "*log/*.seg", "*log/*.index"):
+            assert any(node.data.glob(f"data/{pattern}")), pattern
+        launch(node, binary)
+        wait_until_whole(nodes)
+    for to in clients_of_format_2(nodes[0]):
+        to.setrange("long", 0, "logged")
+        to.hset("hash", "logged", 3)
+        to.hdel("hash", "deleted")
+        to.zadd("scores", {"logged": 250.5})
+
+
+def check_format_2(node):
+    for ours in clients_of_format_2(node):
+        assert answered(lambda ours=ours: ours.get("long")) == b"logged" + LONG[6:]
+        assert ours.get("unchanged") == LONG
+        assert ours.hgetall("hash") == {b"flushed": b"1", b"logged": b"3"}
+        assert dict(ours.zrange("scores", 0, -1, withscores=True)) == SCORES | {b"logged": 250.5}
+
+
 def check(node, case):
     """Checks that a node serves all that `fill` has written, and nothing else."""
     ours, values = client(node), values_of(case)
@@ -120,6 +168,8 @@ def check(node, case):
     assert [get(node, f"/v1/kv/{name}/k") for name in ("synced", "lasting")] == [(200, b"synced"), (200, b"lasting")]
     status, body = get(node, "/v1/kv/shared/k")
     assert status == 300 and sorted(json.loads(body)["siblings_hex"]) == [b"left".hex(), b"right".hex()]
+    if node.written_format >= 2:
+        check_format_2(node)
 
 
 def launch(node, binary):
@@ -132,6 +182,7 @@ def launch(node, binary):
         *node.extra,
         *(["--join", node.join] if node.join else []),
     ]
+    node.ready.unlink(missing_ok=True)
     with node.log.open("ab") as log:
         node.process = subprocess.Popen([binary, "start", *flags], stdout=log, stderr=log)
     return node.wait()
@@ -145,9 +196,10 @@ def write(folder, format_number, case, binary):
     try:
         for node in nodes:
             launch(node, binary)
-        for node in nodes:
-            wait_until("the cluster is whole", lambda node=node: get(node, "/readyz?whole=true")[0] == 200)
+        wait_until_whole(nodes)
         wait_until("nothing moves", lambda: not json.loads(get(nodes[0], "/v1/cluster")[1])["moving"])
+        if format_number >= 2:
+            fill_format_2(nodes, binary)
         fill(nodes, case)
         if case == "cluster-killed":
             nodes[-1].kill()

@@ -205,7 +205,9 @@ class Killer:
             self.kill_at_new_stage(node, not tables.issuperset(node.data.glob(TABLES)))
 
 
-@pytest.mark.parametrize(("number", "case"), [(number, case) for number, case in STORED if "stopped" not in case])
+@pytest.mark.parametrize(
+    ("number", "case"), [(number, case) for number, case in STORED if number < NEWEST_FORMAT and "stopped" not in case]
+)
 def test_kills_on_the_way_to_the_newest_format_lose_nothing(unpack, number, case):
     nodes = unpack(number, case)
     killer = Killer(nodes)

@@ -1,6 +1,6 @@
 //! Upkeep of this node's own copies: it scrubs records, counts keys and drops expired values.
 //!
-//! All of this runs in small pieces, in lanes of the background budget.
+//! All of this runs in small pieces, in queues of the background budget.
 
 use std::sync::Arc;
 use std::time::Duration;

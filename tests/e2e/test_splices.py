@@ -283,7 +283,7 @@ def test_late_watch_reports_the_edits_of_huge_strings_that_are_gone(
     for key in keys:
         db.set(key, text)
         db.append(key, "1")
-    with events(alone.nodes[0], f"{name}?prefix=%7Btag%7D") as stream:
+    with events(alone.nodes[0], f"{name}/%7Btag%7D?prefix=true") as stream:
         db.set("{tag}start", 1)
         after = changes(stream, 1)[0]["revision"]
     for key in keys:
@@ -291,7 +291,7 @@ def test_late_watch_reports_the_edits_of_huge_strings_that_are_gone(
     db.execute_command(end, *keys, *[text] * (end == "SET"))
     for _ in range(3):
         db.incr("{tag}later")
-    with events(alone.nodes[0], f"{name}?prefix=%7Btag%7D&after={after}") as stream:
+    with events(alone.nodes[0], f"{name}/%7Btag%7D?prefix=true&after={after}") as stream:
         found = [(event["type"], event.get("value") == text + "12") for event in changes(stream, count)]
     assert found == [("put", True)] * count
 

@@ -2,10 +2,10 @@
 
 import pytest
 import redis
+from test_live_import import Following
 
 from conftest import free_port, wait_until
 from sources import LIBRARY, PROGRAMS, Bucket, contents, fill, servers
-from test_live_import import Following
 
 
 class RedisCluster:
@@ -24,7 +24,9 @@ class RedisCluster:
             node.do("CLUSTER", "MEET", "127.0.0.1", new.port, new.extra[-1])
         self.nodes.append(new)
         ids = [node.do("CLUSTER", "MYID") for node in self.nodes]
-        wait_until("all have met", lambda: all(one in node.do("CLUSTER", "NODES") for node in self.nodes for one in ids))
+        wait_until(
+            "all have met", lambda: all(one in node.do("CLUSTER", "NODES") for node in self.nodes for one in ids)
+        )
         return new
 
     def wait_for(self, line):

@@ -4,10 +4,10 @@ import random
 
 import pytest
 import redis
+from test_commands import described
 
 import strong
 from sources import servers
-from test_commands import described
 from test_types import comparable
 from typed_commands import command
 from wire import OK, Wire
@@ -51,7 +51,11 @@ def test_conditional_deletion_compares_the_whole_value(ring):
     for database in (0, strong.create(ring, "locks")):
         one, other = (Wire(node.redis_port, database) for node in ring.nodes[:2])
         long = "x" * 200_000
-        assert [one.ask("SET", "long", long), one.ask("APPEND", "long", "y"), one.ask("INCR", "count")] == [OK, 200_001, 1]
+        assert [one.ask("SET", "long", long), one.ask("APPEND", "long", "y"), one.ask("INCR", "count")] == [
+            OK,
+            200_001,
+            1,
+        ]
         assert [other.ask("DELIFEQ", "long", long + end) for end in "zyy"] == [0, 1, 0]
         assert [other.ask("DELIFEQ", "count", value) for value in ("01", "1")] == [0, 1]
         assert one.ask("EXISTS", "long", "count") == 0

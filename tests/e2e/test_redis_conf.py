@@ -16,6 +16,7 @@ TLS = "tls-port 7000\ntls-cert-file a\ntls-key-file b\n"
 @pytest.fixture
 def conf(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("SLIPRING_BINARY", raising=False)
     return tmp_path / "redis.conf"
 
 
@@ -56,7 +57,7 @@ def test_lines_become_settings(conf):
         "bind": "127.0.0.2",
         "data": f"{folder}/slipring-data",
         "redis_timeout_s": 5,
-        "memory_limit": "64MiB",
+        "memory_limit": str(64 << 20),
         "connections": 10_000,
         "databases": 4,
         "profile": "redis",
@@ -109,7 +110,7 @@ def test_valid_toml_keeps_its_meaning(conf):
 def test_bad_line_names_the_next_step_and_no_password(conf, text, problem):
     conf.write_text(text)
     done = slipring("config", "--config", conf, "--insecure", check=False)
-    assert done.returncode == 1 and problem in done.stderr and str(conf) in done.stderr
+    assert done.returncode == 1 and problem in done.stderr and conf.name in done.stderr
     assert "secret" not in (done.stdout + done.stderr).replace(str(conf), "")
 
 

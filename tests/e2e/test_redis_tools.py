@@ -26,14 +26,16 @@ def source(tmp_path):
 
 
 def redis_cli(port, *arguments):
-    return subprocess.run(["redis-cli", "-p", str(port), *arguments], capture_output=True, text=True, check=False, timeout=120)
+    return subprocess.run(
+        ["redis-cli", "-p", str(port), *arguments], capture_output=True, text=True, check=False, timeout=120
+    )
 
 
 def test_redis_loads_the_file_of_redis_cli(ring, source, tmp_path):
     buckets = [Bucket(ring.nodes[0], "strong", "--set", "shards=2"), Bucket(ring.nodes[0], "durable")]
     for bucket in buckets:
-        fill(bucket, 200, bucket is buckets[0])
-        bucket.client.mset({f"key{number}": f"{number:0100}" for number in range(1500)})
+        fill(bucket, 200, bucket is buckets[0], "{a}")
+        bucket.client.mset({f"{{b}}{number}": f"{number:0100}" for number in range(1500)})
     buckets[0].do("FUNCTION", "LOAD", LIBRARY)
     for flag in ("--rdb", "--functions-rdb"):
         done = redis_cli(ring.nodes[1].redis_port, flag, tmp_path / "file")
@@ -86,7 +88,7 @@ def test_new_user_runs_programs_within_its_prefix(node, tmp_path):
         slipring("user", "add", name, *flags, "--new-password-file", password, node=node)
         assert "app:1" in slipring("--user", name, "--password-file", password, "export", node=node).stdout
     token = slipring("user", "token", "plain", "--prefix", "app:", node=node).stdout.strip()
-    for login in [(token,), ("app", "pw")]:
+    for login in [("plain", token), ("app", "pw")]:
         assert app.ask("AUTH", *login) == OK
         for words in [("LOAD", LIBRARY), ("FLUSH",), ("DELETE", "a"), ("RESTORE", "a")]:
             assert error_of(app.ask("FUNCTION", *words)).startswith("NOPERM")

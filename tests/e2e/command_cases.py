@@ -49,6 +49,7 @@ EXACT = commands(f"""
 
     DEL @str; DEL @hash; DEL @str @hash @new; UNLINK @zset; EXISTS @str @hash @new; TOUCH @str @set
     TYPE @str; TYPE @zset; TYPE @new; COPY @str @new; COPY @hash @str REPLACE; RENAME @str @new; RENAME @hash @str
+    MOVE @new 999; SWAPDB 1 1
     RENAME @str @hash; RENAME @new @str; RENAMENX @zset @new; RENAMENX @str @hash; DUMP @new
     RESTORE @new 0 $payload; RESTORE @hash 0 $payload; RESTORE @hash 0 $payload REPLACE
     EXPIRE @str {LONG}; EXPIRE @hash {LONG}; EXPIRE @set 0; EXPIRE @new 1; PEXPIRE @zset {LONG}000

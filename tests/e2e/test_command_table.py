@@ -60,7 +60,7 @@ def rejection(words, form, kind):
     name = words[0]
     if form == "script":
         is_for_server = name in NOT_IN_SCRIPTS and words[1:2] not in [("USAGE",), ("HELP",)]
-        leaves_bucket = name == "SELECT" and kind != "quorum"
+        leaves_bucket = name in ("MOVE", "SWAPDB") or (name == "SELECT" and kind != "quorum")
         needs_one_shard = name in ("FLUSHDB", "FLUSHALL") and kind != "strong"
         if is_for_server or leaves_bucket or needs_one_shard or words in WITHOUT_PEER:
             return "from script"

@@ -173,7 +173,7 @@ def test_numbers_and_names_can_be_chosen(plain, dial):
     assert strong.bucket(plain, "work")["number"] == 7
     assert client.ask("GET", "k") == b"v" and slipring("get", "--bucket", "work", "k", node=plain).stdout.strip() == "v"
     assert "no bucket of the service kv" in error_of(client.ask("SWAPDB", 0, 8))
-    slipring("log", "enable", "work", node=plain)
+    slipring("log", "enable", "--bucket", "work", node=plain)
     for line, reason in {
         "create other --number 7": '"work" has the number 7',
         "create other --number 4000000000": "at most",
@@ -197,6 +197,9 @@ def test_keys_move_between_kinds_of_bucket_within_the_rights(plain, dial):
     assert set(client.ask("SMEMBERS", "set")) == set(members)
     _, move, length = ask(client, "RPUSH list a|MOVE list 0|LLEN list")
     assert "strong" in error_of(move) and length == 1
+    slipring("queue", "send", "--bucket", "jobs", "mail", "hello", node=plain)
+    assert "is a queue" in error_of(client.ask("MOVE", "mail", 0))
+    assert ask(client, "DEL mail|SET mail text|MOVE mail 0|SELECT 0|DEL mail|SELECT 2") == [1, OK, 1, OK, 1, OK]
     for line in ("MOVE set 0", "COPY set set DB 0", "SWAPDB 0 2"):
         assert "EXECABORT" in error_of(ask(client, f"MULTI|{line}|DEL set|EXEC")[-1])
         assert error_of(client.ask("EVAL", "return redis.call(unpack(ARGV))", 0, *line.split()))
@@ -207,9 +210,9 @@ def test_keys_move_between_kinds_of_bucket_within_the_rights(plain, dial):
 
 
 def test_profile_is_a_set_of_settings():
-    shown = slipring("config", *PROFILE, "--databases", "4").stdout
-    rows = {words[0]: " ".join(words[1:]) for line in shown.splitlines() if (words := line.split())}
-    assert "strong" in rows["default_preset"] and "profile" in rows["default_preset"] and "4" in rows["databases"]
+    shown = json.loads(slipring("config", *PROFILE, "--databases", "4", "--json").stdout)
+    rows = {row["name"]: (row["value"], row["source"]) for row in shown}
+    assert rows["default_preset"] == ("strong", "profile") and rows["databases"] == (4, "flag")
     assert "must be redis" in refused(None, "config --profile reddis")
     assert "at most 128" in refused(None, "config --databases 129")
 

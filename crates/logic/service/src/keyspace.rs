@@ -79,6 +79,11 @@ pub trait Source {
         NamedMembers::default()
     }
 
+    /// Whether a service may keep cells under the string with this header.
+    fn has_service_cells(&self, _name: &Bytes) -> Result<bool, Error> {
+        Ok(false)
+    }
+
     /// Whether the string with this header may move into pages.
     fn may_page_string(&self, _name: &Bytes) -> Result<bool, Error> {
         Ok(false)
@@ -377,6 +382,12 @@ impl<'s> Keyspace<'s> {
             state.held_bytes += key.len() + ENTRY_BYTES;
             state.outcome.events.push(KeyEvent { key: key.clone(), class, name });
         }
+    }
+
+    /// Whether a stored key may have cells of a service, such as the messages of a queue. Redis commands see only its header.
+    #[doc(hidden)]
+    pub fn has_service_cells(&self, key: &Bytes) -> Result<bool, Error> {
+        self.source.has_service_cells(&name_of(key))
     }
 
     /// Renames the noted events with one name, for a command that is made of another one.

@@ -16,6 +16,9 @@ use super::table::Table;
 pub(crate) const LEVEL: u8 = 13;
 /// The reply of [`Step::Remove`] if it has removed the key.
 pub(crate) const REMOVED: &[u8] = b":1\r\n";
+/// A dump would lack those cells.
+const HAS_CELLS: &str = "-ERR the key is a queue, or has other data of a service; nothing was done: copy it with `slipring export` \
+                         and `slipring import`\r\n";
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Step {
@@ -51,13 +54,20 @@ impl Step {
         };
         let read = |reply: &mut Vec<u8>| -> Result<Option<u64>, Error> {
             call("dump", std::slice::from_ref(key), reply)?;
-            Ok(keys.get(key)?.and_then(|header| header.expires_at))
+            // The header of a hash may have the expiry of its last field instead of its own.
+            let mut time = Vec::new();
+            call("pexpiretime", std::slice::from_ref(key), &mut time)?;
+            let at = time.trim_ascii_end().strip_prefix(b":").and_then(decimal);
+            Ok(at.and_then(|at| u64::try_from(at).ok()))
         };
         let present = || {
             let mut dump = Vec::new();
             read(&mut dump).map(|expires_at| fingerprint(&dump, expires_at))
         };
         match self {
+            Self::Read if keys.get(key)?.is_some() && keys.has_service_cells(key)? => {
+                reply.extend_from_slice(HAS_CELLS.as_bytes())
+            }
             Self::Read => return read(reply),
             Self::Copy => {
                 call("restore", words, reply)?;
@@ -73,7 +83,9 @@ impl Step {
                     present()?
                 });
             }
-            Self::Remove { fingerprint, is_source } if *fingerprint == present()? => {
+            Self::Remove { fingerprint, is_source }
+                if *fingerprint == present()? && !keys.has_service_cells(key)? =>
+            {
                 call("del", std::slice::from_ref(key), reply)?;
                 if *is_source {
                     keys.rename_events("del", "move_from");

@@ -291,6 +291,10 @@ impl Source for Reader<'_, '_> {
         self.proposal.borrow_mut().read_page(header, number)
     }
 
+    fn has_service_cells(&self, name: &Bytes) -> Result<bool, Error> {
+        self.proposal.borrow_mut().has_service_cells(name)
+    }
+
     fn may_page_string(&self, name: &Bytes) -> Result<bool, Error> {
         self.proposal.borrow_mut().may_page_string(name)
     }

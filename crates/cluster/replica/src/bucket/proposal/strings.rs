@@ -94,9 +94,11 @@ impl Proposal<'_> {
 
     /// Whether a string may move into pages. Cells that a service keeps under its key would later die with those pages.
     pub(super) fn may_page_string(&mut self, name: &Bytes) -> Result<bool, Error> {
-        if self.log_start.is_none() {
-            return Ok(false);
-        }
+        Ok(self.log_start.is_some() && !self.has_service_cells(name)?)
+    }
+
+    /// Whether a service may keep cells under the key of a string.
+    pub(super) fn has_service_cells(&mut self, name: &Bytes) -> Result<bool, Error> {
         let mut may_have_cells = false;
         self.visit(Position::of(name), name, &mut |_, header| {
             may_have_cells =
@@ -104,7 +106,7 @@ impl Proposal<'_> {
         })?;
         // With the limit used up, the search fails at the first living cell.
         let mut bytes = limits::TRANSACTION_BYTES_MAX;
-        Ok(!may_have_cells || !self.has_changed(name) && cells_of(self.bucket, name, &mut bytes).is_ok())
+        Ok(may_have_cells && (self.has_changed(name) || cells_of(self.bucket, name, &mut bytes).is_err()))
     }
 
     /// The before-images that watches may need. A watch that lacks one ends as if its revision had left the log.

@@ -72,7 +72,9 @@ def test_info_counts_expired_keys_and_backlogs(node):
         assert admin.publish("news", bytes(100_000)) == 1
     # The system's buffers take the rest.
     assert 15e6 < int(admin.client_list("pubsub")[0]["omem"]) < 31e6
-    assert admin.info("memory")["used_memory"] > 15e6 > admin.info("memory")["used_memory_dataset"]
+    of_strong, of_cache = (redis.Redis(port=node.redis_port, db=number).info("memory") for number in (0, 1))
+    assert of_strong["used_memory"] == of_strong["used_memory_rss"]
+    assert of_cache["used_memory"] > 15e6 > of_cache["used_memory_dataset"]
     for _ in range(300):
         subscriber.read()
     wait_until("the backlog is gone", lambda: admin.client_list("pubsub")[0]["omem"] == "0")

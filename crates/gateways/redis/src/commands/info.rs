@@ -143,8 +143,9 @@ fn human(bytes: u64) -> String {
 fn memory(session: &Session) -> Vec<(&'static str, String)> {
     let ((_, buckets), clients, resident) =
         (session.node.spaces(), session.node.client_memory(), resident_bytes());
-    // Alerts compare this with `maxmemory`, so it leaves out the caches of the disk, which have their own limit.
-    let used = buckets.used + clients.bytes() as u64;
+    // The memory of a strong bucket is in memtables, caches and logs, which only the size of the process adds up.
+    let is_strong = session.node.shard_count(session.bucket).is_some();
+    let used = if is_strong { resident } else { buckets.used + clients.bytes() as u64 };
     vec![
         ("used_memory", used.to_string()),
         ("used_memory_human", human(used)),

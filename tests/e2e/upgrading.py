@@ -112,6 +112,22 @@ def test_rolling_upgrade_loses_no_write(earlier):
     wait_until("cluster clients see each key once", lambda: are_counted_once(earlier))
 
 
+def test_database_numbers_change_only_after_the_upgrade(earlier):
+    first, *others = earlier.nodes
+    renew(first, earlier)
+    client = strong.client(first, 0)
+    answered(lambda: client.set("key", "value"))
+    for line in ("SWAPDB 0 1", "MOVE key 1", "COPY key key DB 1"):
+        with pytest.raises(redis.ResponseError, match="older release"):
+            client.execute_command(*line.split())
+    for line in ("create jobs --number 5", "rename cache pages"):
+        assert "upgrade it first" in slipring("bucket", *line.split(), node=first, check=False).stderr
+    for node in others:
+        renew(node, earlier)
+    assert client.swapdb(0, 1)
+    assert [strong.client(node, 1).get("key") for node in earlier.nodes] == [b"value"] * 3
+
+
 def test_upgraded_nodes_may_go_back_until_the_last_one_is_upgraded(earlier):
     first, second, last = earlier.nodes
     for node in (first, second):

@@ -41,9 +41,7 @@ def master_port(node):
 
 @pytest.fixture(scope="module")
 def cluster():
-    with closing(Cluster(0)) as cluster:
-        for _ in range(3):
-            cluster.join(("--profile", "redis", "--sentinel-port", str(free_port())))
+    with closing(Cluster(3, ("--profile", "redis", "--sentinel-port", "0"))) as cluster:
         yield cluster
 
 

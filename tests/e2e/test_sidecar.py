@@ -7,13 +7,14 @@ import time
 from contextlib import closing, contextmanager
 from types import SimpleNamespace
 
+import kubernetes_validate
 import pytest
 import redis
 import yaml
 
 from conftest import BINARY, ROOT, SOON, Cluster, Node, free_port, freeze, http, slipring, wait_until
 from test_grpc import Client
-from test_packaging import validate
+from test_packaging import KUBERNETES
 from wire import Wire, error_of
 
 
@@ -75,7 +76,7 @@ def test_invalid_flags_name_the_next_step(flags, advice):
 
 def test_kubernetes_example_serves_all_protocols_over_tls(tmp_path):
     text = (ROOT / "packaging" / "sidecar" / "deployment.yaml").read_text()
-    assert validate(text) == ["Deployment"]
+    kubernetes_validate.validate(yaml.safe_load(text), KUBERNETES[-1], strict=True)
     [container] = yaml.safe_load(text)["spec"]["template"]["spec"]["initContainers"]
     node = Node(tmp_path, 0, extra=("--tls", "auto")).start()
     try:

@@ -94,7 +94,7 @@ def test_kubernetes_example_serves_all_protocols_over_tls(tmp_path):
             assert slipring(*probe.replace("127.0.0.1:7379", proxy.http).split()).stdout == "ready\n"
             client, large = redis.Redis(port=proxy.redis_port), bytes(range(256)) * 8192
             assert client.set("large", large) and client.get("large") == large
-            admin.execute_command("ACL", "SETUSER", "default", "off")
+            admin.config_set("requirepass", "other")
             wait_until("the program lacks a login", lambda: http(proxy, "GET", "/v1/layout")[0] == 401)
             proxy.process.terminate()
             assert proxy.process.wait(SOON) == 0

@@ -8,13 +8,16 @@ use std::io::{self, Empty};
 use bytes::Bytes;
 use futures::future::join_all;
 use slipring_formats::rdb::FileWriter;
-use slipring_model::{BucketId, Cursor, Error, limits};
+use slipring_model::{BucketId, Cursor, Error, ErrorKind, limits};
 use slipring_node::{CallOptions, Node, Region};
-use slipring_resp::{Command, decimal};
+use slipring_resp::Command;
 
 use super::row::{Row, row};
 use super::{SYNTAX, functions, word};
-use crate::executor::local::run_command;
+use crate::executor::EXECUTOR;
+use crate::executor::local::values;
+use crate::executor::message::{Request, Response, Task};
+use crate::executor::transfer::{self, Step};
 use crate::reply::error_text;
 use crate::session::Handler::Now;
 use crate::session::{Session, View, login};
@@ -94,6 +97,11 @@ fn sync(session: &mut Session, _command: &Command) {
         return session.writer.error("ERR use the plain Redis port of any node: its RDB file has all keys");
     }
     let layout = session.node.layout();
+    if layout.level() < transfer::LEVEL {
+        return session
+            .writer
+            .error("ERR some members run an older release; upgrade them, or use `slipring export`");
+    }
     let of_keys = layout
         .buckets()
         .iter()
@@ -210,10 +218,19 @@ impl Snapshot {
 
 /// The payload of a key, and its expiry. `None` if the key is gone.
 async fn dump(node: &Node, bucket: BucketId, key: &Bytes) -> Result<Option<(Bytes, Option<u64>)>, Error> {
-    let ask = |name: &'static str| {
-        run_command(node, bucket, vec![name.into(), key.clone()], CallOptions::default())
+    node.check_collections(bucket).map_err(|problem| {
+        Error::new(ErrorKind::Invalid, format!("the bucket cannot be dumped, because {problem}"))
+    })?;
+    // One transaction reads both, or the file could pair the value of one write with the expiry of another.
+    let request = Request {
+        task: Task::Transfer(Step::Read),
+        words: [key.clone()].into(),
+        is_resp3: false,
+        is_read: true,
     };
-    let (payload, time) = tokio::join!(ask("DUMP"), ask("PEXPIRETIME"));
-    let time = time?.pop().flatten().and_then(|digits| decimal(&digits)).filter(|ms| *ms >= -1);
-    Ok(payload?.pop().flatten().zip(time.map(|ms| u64::try_from(ms).ok())))
+    let response = Response::only(
+        node.call(&EXECUTOR, bucket, key.clone(), vec![request], CallOptions::default()).await,
+    )?;
+    let mut values = values(&response.reply).map_err(|text| Error::new(ErrorKind::Invalid, text))?;
+    Ok(values.pop().flatten().map(|payload| (payload, response.expires_at)))
 }

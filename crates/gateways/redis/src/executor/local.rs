@@ -59,7 +59,7 @@ pub async fn run_command(
 }
 
 /// The values in a reply of RESP2, without the arrays around them.
-fn values(reply: &Bytes) -> Result<Vec<Option<Bytes>>, String> {
+pub(crate) fn values(reply: &Bytes) -> Result<Vec<Option<Bytes>>, String> {
     let mut values = Vec::new();
     for element in Elements::of(reply) {
         match element {

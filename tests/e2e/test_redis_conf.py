@@ -64,8 +64,9 @@ def test_lines_become_settings(conf):
     }
     assert "ignored: replica-priority save\n" in notes and f"{folder}/a.rdb contains data" in notes
     assert read(conf, "maxmemory 64m")[0] == read(conf, "maxmemory 64000000")[0]
-    assert read(conf, "maxmemory-policy allkeys-lfu")[0]["default_preset"] == "cache"
-    assert "default_preset" not in read(conf, "maxmemory-policy volatile-lru")[0]
+    assert read(conf, "maxmemory 1g\nmaxmemory-policy allkeys-lfu")[0]["default_preset"] == "cache"
+    for rest in ("volatile-lru\nmaxmemory 1g", "allkeys-lru", "allkeys-lru\nmaxmemory 1g\nappendonly yes"):
+        assert "default_preset" not in read(conf, f"maxmemory-policy {rest}")[0]
     assert read(conf, "port 7000\ncluster-enabled yes")[0]["redis_cluster_port"] == 7000
     assert read(conf, "port 0", "--redis-port", "1")[0] == {"profile": "redis"}
 

@@ -87,8 +87,9 @@ pub(super) fn read(path: &Path, text: &str) -> anyhow::Result<Content> {
     reader.address(path)?;
     reader.ports()?;
     reader.access()?;
-    reader.files()?;
-    reader.databases(path)?;
+    let has_log = reader.take_if_on("appendonly")?.is_some();
+    reader.files(has_log)?;
+    reader.databases(path, has_log)?;
     reader.clients()?;
     reader.note_ignored(path);
     Ok(reader.content)
@@ -300,12 +301,11 @@ impl Reader {
         Ok(())
     }
 
-    fn files(&mut self) -> anyhow::Result<()> {
+    fn files(&mut self, has_log: bool) -> anyhow::Result<()> {
         let folder = self.directives.folder.clone();
         if let Some(line) = self.directives.take("dir") {
             self.set("data", folder.join(DATA_FOLDER).display(), &line)?;
         }
-        let has_log = self.take_if_on("appendonly")?.is_some();
         for (name, default, is_written) in [
             ("appenddirname", "appendonlydir", has_log),
             ("appendfilename", "appendonly.aof", has_log),
@@ -318,26 +318,32 @@ impl Reader {
         Ok(())
     }
 
-    fn databases(&mut self, path: &Path) -> anyhow::Result<()> {
+    fn databases(&mut self, path: &Path, has_log: bool) -> anyhow::Result<()> {
+        let limit = self.directives.take("maxmemory");
+        // Without a limit Redis never evicts, and with its log it keeps each write over a restart.
+        let may_be_cache = limit.as_ref().map_or(Ok(0), Directive::size)? > 0 && !has_log;
         let mut evicts = false;
         if let Some(line) = self.directives.take("maxmemory-policy") {
             match line.text()?.to_lowercase().as_str() {
                 "noeviction" => {}
+                "allkeys-lru" | "allkeys-lfu" | "allkeys-lrm" | "allkeys-random" if !may_be_cache => {
+                    self.note(&line, "is ignored with appendonly, or without maxmemory; --default-preset cache gives caches");
+                }
                 "allkeys-lru" | "allkeys-lfu" | "allkeys-lrm" | "allkeys-random" => {
                     evicts = true;
                     self.set("default_preset", "cache", &line)?;
-                    self.note(&line, "makes the databases of a new cluster caches: in memory, and without lists or streams");
+                    self.note(&line, "makes the databases of a new cluster caches: a restart empties them, and they have no lists or streams");
                 }
                 "volatile-lru" | "volatile-lfu" | "volatile-lrm" | "volatile-random" | "volatile-ttl" => {
                     self.note(
                         &line,
-                        "protects keys without a TTL, so no key is evicted; allkeys-lru gives caches",
+                        "protects keys without a TTL, so no key is evicted; --default-preset cache gives caches",
                     );
                 }
                 _ => return Err(line.error("must be noeviction, or a policy such as allkeys-lru")),
             }
         }
-        if let Some(line) = self.directives.take("maxmemory") {
+        if let Some(line) = limit {
             self.set("memory_limit", line.size()?, &line)?;
             if !evicts && line.size()? > 0 {
                 self.note(&line, "limits only buckets in memory; the databases are on the disk");

@@ -18,6 +18,7 @@ class RedisCluster:
 
     def add(self, *slots):
         new = self.start()
+        new.do("CLUSTER", "SET-CONFIG-EPOCH", len(self.nodes) + 1)
         if slots:
             new.do("CLUSTER", "ADDSLOTSRANGE", *slots)
         for node in self.nodes:
@@ -68,8 +69,11 @@ def test_import_follows_a_migration_and_a_failover(cluster, source, name, flags)
         is_copied("{a}text", b"after")
 
         replica = origin.add()
+        # A replica takes over only the slots that it has heard of.
+        origin.wait_for("cluster_slots_assigned:16384")
         replica.do("CLUSTER", "REPLICATE", first.do("CLUSTER", "MYID"))
         wait_until("the replica is in sync", lambda: b"link_status:up" in replica.do("INFO", "replication"))
+        wait_until("all know it", lambda: all(b"slave" in node.do("CLUSTER", "NODES") for node in origin.nodes))
         first.kill()
         replica.do("CLUSTER", "FAILOVER", "TAKEOVER")
         origin.nodes.remove(first)

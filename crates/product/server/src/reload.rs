@@ -123,6 +123,7 @@ impl Reload {
         let (settings, origins) = sources.clone().settings(matches)?;
         log.follow(&settings)?;
         resize(&settings);
+        tracing::debug!(settings = LIVE.join(", "), "the node has applied the settings that need no restart");
         let changed = origins.iter().zip(before).filter(|(now, before)| now.value != before.value);
         let mut waiting: Vec<&str> =
             changed.map(|(now, _)| now.name).filter(|name| !LIVE.contains(name)).collect();

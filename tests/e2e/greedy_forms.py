@@ -94,6 +94,7 @@ KEEPING = commands(f"""
     BITFIELD @new SET u8 134217720 1; BITFIELD_RO @str < GET i64 % >
 
     EXISTS < % >; TOUCH < % >; TYPE @str; COPY @str @new; COPY @set @new; DUMP @str; DUMP @zset
+    SWAPDB 0 0
     RESTORE @new 0 $string_bomb; RESTORE @new 0 $hash_bomb; EXPIRETIME @str; PEXPIRETIME @str; TTL @str; PTTL @str
     EXPIRE @str 99999; PEXPIRE @str 99999000; EXPIREAT @str {FAR}; PEXPIREAT @str {FAR}001; PERSIST @str
     OBJECT ENCODING @set; OBJECT REFCOUNT @str; OBJECT IDLETIME @str; OBJECT FREQ @str; MEMORY USAGE @zset SAMPLES 0
@@ -165,7 +166,7 @@ CONSUMING = commands(f"""
     LMPOP 1 @list LEFT COUNT 999999; BLMPOP 0.1 1 @list LEFT COUNT 999999; XDEL @stream < % >; XTRIM @stream MAXLEN 0
     XACK @stream g < % >; XGROUP CREATECONSUMER @stream g $text; XGROUP DELCONSUMER @stream g c
     XACKDEL @stream g ACKED IDS {MANY} < % >; XDELEX @stream DELREF IDS {MANY} < % >
-    XGROUP DESTROY @stream g; FLUSHDB; FLUSHALL
+    XGROUP DESTROY @stream g; MOVE @str 1; MOVE @set 1; FLUSHDB; FLUSHALL
 """)
 
 # No argument makes these more expensive. The node answers some of them only with an error.

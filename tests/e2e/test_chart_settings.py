@@ -35,6 +35,7 @@ CHOSEN = {
     "name": "chosen",
     "otlp": "https://a.example",
     "peer_port": 7000,
+    "profile": "redis",
     "redis_cluster_port": 6001,
     "redis_port": 6000,
     "region": "eu-west",

@@ -281,9 +281,10 @@ def test_move_loses_no_concurrent_write(cluster, dial):
         writing = threads.submit(lambda: [writer.ask("RPUSH", "raced", number) for number in range(500)])
         while not writing.done() or mover.ask("EXISTS", "raced"):
             moved, _, elements, *_ = ask(mover, "MOVE raced 2|SELECT 2|LRANGE raced 0 -1|DEL raced|SELECT 1")
-            assert moved in (0, 1) or "TRYAGAIN" in error_of(moved)
-            assert bool(elements) == (moved == 1)
-            taken += map(int, elements)
+            assert moved in (0, 1) or "the original has changed" in error_of(moved)
+            assert bool(elements) == (moved != 0)
+            if moved == 1:
+                taken += map(int, elements)
     assert taken == list(range(500))
 
 

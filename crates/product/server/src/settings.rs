@@ -81,7 +81,9 @@ impl Settings {
             "durable" => Ok(BucketPolicy::durable()),
             "strong" => Ok(BucketPolicy::strong()),
             "cache" => Ok(BucketPolicy::cache()),
-            other => bail!("default_preset = \"{other}\" must be durable, strong or cache"),
+            other => bail!(
+                "default_preset = \"{other}\" must be durable or strong, or cache for databases that evict"
+            ),
         }
     }
 

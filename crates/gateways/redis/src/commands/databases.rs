@@ -1,7 +1,7 @@
 //! Commands on two databases: `SWAPDB`, `MOVE`, and `COPY` with `DB`.
 //!
-//! No transaction spans two buckets. Invariant of `MOVE`: it first adds a copy where the key is absent, and then removes at most one
-//! copy, and only an unchanged one. So neither a crash nor a concurrent command loses the key or a write to it.
+//! No transaction spans two buckets. Invariant of `MOVE`: it first adds a copy where the key is absent, and then removes only an
+//! unchanged original. It never takes its copy back, because another client may have written the same value there, or rely on it.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -14,7 +14,7 @@ use super::row::{Row, row};
 use super::{NOT_INTEGER, SYNTAX, acl, argument};
 use crate::executor::EXECUTOR;
 use crate::executor::message::{Request, Response, Task};
-use crate::executor::transfer::{CopyOptions, LEVEL, REMOVED, Step, fingerprint};
+use crate::executor::transfer::{ABSENT, CopyOptions, LEVEL, REMOVED, Step, fingerprint};
 use crate::reply::error_text;
 use crate::session::Handler::Wait;
 use crate::session::database::{self, OUT_OF_RANGE};
@@ -36,9 +36,6 @@ pub(super) const GENERIC_ROWS: &[Row] = &[row(
     Wait(move_key),
     ("1.0.0", "Copies a key to another database, and then deletes it here. A failure may leave it in both."),
 )];
-
-/// `MOVE` gives up if the key has changed during so many attempts.
-const MOVE_ATTEMPTS_MAX: usize = 4;
 
 /// Parses the number of a database.
 pub(super) fn number(word: &[u8]) -> Result<u32, &'static str> {
@@ -113,23 +110,20 @@ async fn try_to_move(session: &mut Session, command: &Command) -> Result<bool, S
         );
         error_text(&Error::new(ErrorKind::OutcomeUnknown, message))
     };
-    for _ in 0..MOVE_ATTEMPTS_MAX {
-        let Some(dump) = Dump::read(session, &key).await? else { return Ok(false) };
-        let Some(copied) = restore(session, target, Step::Move, dump.arguments(&key)).await? else {
-            return Ok(false);
-        };
-        let original = run_for(dump.reply.len(), || fingerprint(&dump.reply, dump.expires_at));
-        let step = Step::Remove { fingerprint: original, is_source: true };
-        if remove(session, source, step, &key).await.map_err(|error| in_both(&error.message))? {
-            return Ok(true);
-        }
-        let step = Step::Remove { fingerprint: copied, is_source: false };
-        let is_undone = remove(session, target, step, &key).await.map_err(|error| in_both(&error.message))?;
-        if !is_undone && dump.expires_at.is_none_or(|at| at > session.node.wall_ms()) {
-            return Err(in_both("the key has changed in both"));
-        }
+    let Some(dump) = Dump::read(session, &key).await? else { return Ok(false) };
+    if !restore(session, target, Step::Move, dump.arguments(&key)).await? {
+        return Ok(false);
     }
-    Err("TRYAGAIN the key keeps changing, and was not moved; pause its writers, and try again".to_owned())
+    let original = run_for(dump.reply.len(), || fingerprint(&dump.reply, dump.expires_at));
+    let removal = run(session, source, Step::Remove(original), vec![key])
+        .await
+        .map_err(|error| in_both(&error.message))?;
+    match removal.reply.as_ref() {
+        REMOVED => Ok(true),
+        // The copy has expired too.
+        ABSENT if dump.expires_at.is_some_and(|at| at <= session.node.wall_ms()) => Ok(false),
+        _ => Err(in_both("the original has changed during the command")),
+    }
 }
 
 /// Runs a `COPY` that names another database.
@@ -147,7 +141,7 @@ async fn try_to_copy(session: &mut Session, command: &Command) -> Result<bool, S
     let Some(dump) = Dump::read(session, &argument(command, 1)).await? else { return Ok(false) };
     let mut arguments = dump.arguments(&argument(command, 2));
     arguments.extend(options.replaces.then(|| "replace".into()));
-    Ok(restore(session, target, Step::Copy, arguments).await?.is_some())
+    restore(session, target, Step::Copy, arguments).await
 }
 
 fn reply(session: &mut Session, result: Result<bool, String>) {
@@ -226,23 +220,18 @@ impl Dump {
     }
 }
 
-/// Returns the reply, or `None` if the key exists.
+/// Returns `false` if the key exists.
 async fn restore(
     session: &mut Session,
     bucket: BucketId,
     step: Step,
     words: Vec<Bytes>,
-) -> Result<Option<Bytes>, String> {
+) -> Result<bool, String> {
     let reply = run(session, bucket, step, words).await.map_err(|error| error_text(&error))?.reply;
     if reply.starts_with(b"-BUSYKEY") {
-        return Ok(None);
+        return Ok(false);
     }
-    check_reply(&reply).map(|()| Some(reply))
-}
-
-/// Returns whether the key was unchanged.
-async fn remove(session: &mut Session, bucket: BucketId, step: Step, key: &Bytes) -> Result<bool, Error> {
-    Ok(run(session, bucket, step, vec![key.clone()]).await?.reply == REMOVED)
+    check_reply(&reply).map(|()| true)
 }
 
 async fn run(

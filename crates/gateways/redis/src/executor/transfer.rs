@@ -16,6 +16,8 @@ use super::table::Table;
 pub(crate) const LEVEL: u8 = 13;
 /// The reply of [`Step::Remove`] if it has removed the key.
 pub(crate) const REMOVED: &[u8] = b":1\r\n";
+/// Its reply if the key was gone.
+pub(crate) const ABSENT: &[u8] = b":0\r\n";
 /// A dump would lack those cells.
 const HAS_CELLS: &str = "-ERR the key is a queue, or has other data of a service; nothing was done: copy it with `slipring export` \
                          and `slipring import`\r\n";
@@ -26,14 +28,10 @@ pub(crate) enum Step {
     Read,
     /// `RESTORE` with the words as its arguments, for `COPY`.
     Copy,
-    /// The same for `MOVE`. A success replies with the fingerprint of the new key.
+    /// The same for `MOVE`.
     Move,
-    /// Deletes the key if it has this fingerprint.
-    Remove {
-        fingerprint: Bytes,
-        /// If not, the key is the copy of a move that has failed.
-        is_source: bool,
-    },
+    /// `DEL`, unless the key exists with another fingerprint. Then the reply is empty.
+    Remove(Bytes),
 }
 
 impl Step {
@@ -74,24 +72,15 @@ impl Step {
                 keys.rename_events("restore", "copy_to");
             }
             Self::Move => {
-                let mut restored = Vec::new();
-                call("restore", words, &mut restored)?;
+                call("restore", words, reply)?;
                 keys.rename_events("restore", "move_to");
-                reply.extend_from_slice(&if restored.starts_with(b"-") {
-                    restored.into()
-                } else {
-                    present()?
-                });
             }
-            Self::Remove { fingerprint, is_source }
-                if *fingerprint == present()? && !keys.has_service_cells(key)? =>
-            {
-                call("del", std::slice::from_ref(key), reply)?;
-                if *is_source {
+            Self::Remove(expected) => {
+                if keys.get(key)?.is_none() || *expected == present()? && !keys.has_service_cells(key)? {
+                    call("del", std::slice::from_ref(key), reply)?;
                     keys.rename_events("del", "move_from");
                 }
             }
-            Self::Remove { .. } => {}
         }
         Ok(None)
     }

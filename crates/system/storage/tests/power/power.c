@@ -267,6 +267,12 @@ ssize_t writev(int fd, const struct iovec *parts, int count) {
     return 0;
 }
 
+ssize_t read(int fd, void *bytes, size_t count) {
+    char id[ID];
+    if (hangs != NULL) kind_of(fd, id);
+    return readv(fd, &(struct iovec){bytes, count}, 1);
+}
+
 ssize_t pread64(int fd, void *bytes, size_t count, off_t at) {
     char id[ID];
     if (hangs != NULL) kind_of(fd, id);

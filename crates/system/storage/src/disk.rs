@@ -310,7 +310,9 @@ impl Engine for DiskEngine {
     fn checkpoint(&self) -> Result<(), Error> {
         self.sync_marked()?;
         let open = self.opened()?;
-        if open.records.log.has_unlogged() {
+        // A clean stop must not leave a due or an unfinished flush to the replay.
+        let is_flush_due = open.records.tree.is_full() || open.records.tree.view.load().frozen.is_some();
+        if open.records.log.has_unlogged() || is_flush_due && self.health.space.has_room(0) {
             self.health.change(|| open.records.flush_memtable(&AtomicBool::new(false)))?;
             open.flusher.wake();
         }

@@ -12,6 +12,8 @@ use crate::Error;
 
 /// Without work, the thread sleeps so long unless it is woken.
 const IDLE_SLEEP: Duration = Duration::from_secs(1);
+/// After a start, only a full memtable wakes it for so long. An interrupted compaction would compete with the start.
+const FIRST_SLEEP: Duration = Duration::from_secs(5);
 
 /// The thread. It ends when this is dropped.
 pub(super) struct Flusher {
@@ -48,6 +50,9 @@ impl Drop for Flusher {
 
 fn run(records: &Records, is_over: &AtomicBool) {
     let mut scheduler = Scheduler::new(Instant::now());
+    if records.health.space.has_room(0) && !records.tree.is_full() {
+        thread::park_timeout(FIRST_SLEEP);
+    }
     while !is_over.load(Ordering::Relaxed) {
         // The engine keeps a failure, and reports it to the next writer. The tables stay as they are then, and the records are
         // opened again once its cause is over.

@@ -9,6 +9,7 @@ use slipring_model::{BucketId, Position};
 use smallvec::SmallVec;
 
 use super::record::{push_key, record_key, seal};
+use super::sstable::index_bytes;
 use super::values::LARGE_VALUE_BYTES;
 use crate::machine_memory::memory_of_process;
 use crate::memory::{PREFETCH_RECORDS, USUAL_WRITES};
@@ -28,6 +29,8 @@ pub(super) struct Memtable {
     inserted_bytes: AtomicU64,
     /// The part of them that belongs to large values.
     large_bytes: AtomicU64,
+    /// The bytes that all writes would add to the indexes of a table.
+    index_bytes: AtomicU64,
     /// The bytes of Raft entries that the WAL got while this memtable was active.
     logged_bytes: AtomicU64,
     /// The work of a replay apart from its bytes. One step is the insert of one record.
@@ -54,6 +57,7 @@ impl Default for Memtable {
             records: MemoryEngine::for_memory(memory_of_process()).short_lived(),
             inserted_bytes: AtomicU64::new(0),
             large_bytes: AtomicU64::new(0),
+            index_bytes: AtomicU64::new(0),
             logged_bytes: AtomicU64::new(0),
             replay_steps: AtomicU64::new(0),
         }
@@ -68,6 +72,7 @@ impl Memtable {
         let zeros = vec![0; longest_zeros.unwrap_or(0)];
         let mut encoded = SmallVec::<[Write<'_>; USUAL_WRITES]>::with_capacity(writes.len());
         let mut bytes = 0;
+        let mut indexed = 0;
         for write in writes {
             let record = match write.record {
                 None => &[],
@@ -78,10 +83,12 @@ impl Memtable {
                 self.large_bytes.fetch_add(record.len() as u64, Ordering::Relaxed);
             }
             bytes += WRITE_OVERHEAD_BYTES + write.at.key.len() + record.len();
+            indexed += index_bytes(write.at.key.len() as u64, (write.at.key.len() + record.len()) as u64);
             encoded.push(Write { at: write.at, record: Some(record) });
         }
         self.replay_steps.fetch_add(writes.len() as u64, Ordering::Relaxed);
         self.inserted_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.index_bytes.fetch_add(indexed, Ordering::Relaxed);
         self.records.apply(&encoded).expect("memory takes every write");
     }
 
@@ -146,6 +153,13 @@ impl Memtable {
 
     pub(super) fn memory_bytes(&self) -> u64 {
         self.records.used()
+    }
+
+    /// About the bytes that a flush writes, and at least [`Self::memory_bytes`].
+    pub(super) fn flush_bytes(&self) -> u64 {
+        let memory = self.memory_bytes();
+        // The count includes overwritten records.
+        memory + self.index_bytes.load(Ordering::Relaxed).min(2 * memory)
     }
 
     pub(super) fn large_bytes(&self) -> u64 {

@@ -38,6 +38,8 @@ pub(super) struct Scheduler {
     was_thorough: bool,
     /// The time from which the interval to the next purge counts.
     interval_start: Instant,
+    /// The most free space since the last purge began.
+    peak_free_bytes: u64,
 }
 
 struct RunningPurge {
@@ -65,7 +67,7 @@ impl Records {
 
     fn flush_if_room(&self, is_over: &AtomicBool) -> Result<(), Error> {
         let room = self.tree.writer().room();
-        let fits = self.tree.view.load().active.memory_bytes() <= room;
+        let fits = self.tree.view.load().active.flush_bytes() <= room;
         if fits && self.tree.is_dirty() { self.flush(is_over) } else { Ok(()) }
     }
 }
@@ -81,6 +83,7 @@ impl Scheduler {
             purge: None,
             was_thorough: false,
             interval_start: now,
+            peak_free_bytes: 0,
         }
     }
 
@@ -93,6 +96,7 @@ impl Scheduler {
     ) -> Result<bool, Error> {
         let tree = &records.tree;
         let space = &tree.health.space;
+        let flush_bytes_max = 2 * tree.sizes.memtable_at(0);
         self.observe(tree, now);
         if self.purge.is_none() && self.is_full_compaction_due(records, now) {
             self.compacted_at = Some(self.writes);
@@ -101,9 +105,10 @@ impl Scheduler {
         } else if self.purge.is_none() && self.is_purge_due(records, now) {
             self.purged_at = Some(self.writes);
             records.flush_if_room(is_over)?;
+            self.peak_free_bytes = space.free();
             let pass = Purge::new(!space.has_room(0));
             self.purge = Some(RunningPurge { pass, began: now, bytes_before: tree.disk_bytes() });
-        } else if self.purge.is_some() && space.room_for_copy(0) != Room::Ample {
+        } else if self.purge.is_some() && space.room_for_copy(flush_bytes_max) != Room::Ample {
             // Deletions are using up the reserve, so their writers wait for the purge. Otherwise the disk would reject them.
             return self.continue_purge(tree, now);
         } else if tree.is_full() {
@@ -116,6 +121,7 @@ impl Scheduler {
     }
 
     fn observe(&mut self, tree: &Tree, now: Instant) {
+        self.peak_free_bytes = self.peak_free_bytes.max(tree.health.space.free());
         if tree.writes() != self.writes {
             self.writes = tree.writes();
             self.last_write = now;
@@ -140,6 +146,11 @@ impl Scheduler {
         let average_bytes = bytes / tree.view.load().version.entries().max(1);
         let writes = self.purged_at.map_or(u64::MAX, |then| self.writes - then);
         let is_scarce = !tree.health.space.has_room(0);
+        let lost_bytes = self.peak_free_bytes.saturating_sub(tree.health.space.free());
+        if is_scarce && writes > 0 && lost_bytes >= tree.sizes.memtable_at(0) {
+            // Tombstones of long keys could use up the reserve within the interval.
+            return true;
+        }
         let may_free_much = writes.saturating_mul(average_bytes) >= DELETED_BYTES;
         let interval = match writes {
             _ if is_scarce && (writes > 0 || !self.was_thorough) => SHORT_INTERVAL,

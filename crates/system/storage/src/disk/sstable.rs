@@ -241,9 +241,14 @@ impl Entry<'_> {
 fn block_bytes(record: &InternalValue) -> u64 {
     let key = record.key.user_key.len() as u64;
     let bytes = key + record.value.len() as u64 + RECORD_OVERHEAD_BYTES;
+    bytes + index_bytes(key, bytes)
+}
+
+/// The share of a record in the indexes of a table. With a long key, it is twice as large as the record.
+pub(super) fn index_bytes(key_bytes: u64, record_bytes: u64) -> u64 {
     // An index repeats the last key of each block, and has an index of its own.
-    let index = key * bytes.min(BLOCK_BYTES) / BLOCK_BYTES;
-    bytes + index + key * index.min(BLOCK_BYTES) / BLOCK_BYTES
+    let index = key_bytes * record_bytes.min(BLOCK_BYTES) / BLOCK_BYTES;
+    index + key_bytes * index.min(BLOCK_BYTES) / BLOCK_BYTES
 }
 
 impl Deref for Value {

@@ -253,7 +253,7 @@ impl Tree {
     }
 
     fn fill_ratio(&self, memtable: &Memtable) -> f64 {
-        let memory = memtable.memory_bytes() as f64 / self.memory_bytes_max.load(Ordering::Relaxed) as f64;
+        let memory = memtable.flush_bytes() as f64 / self.memory_bytes_max.load(Ordering::Relaxed) as f64;
         let replay = memtable.replay_bytes() as f64 / self.replay_bytes_max.load(Ordering::Relaxed) as f64;
         let steps = memtable.replay_steps.load(Ordering::Relaxed) as f64 / REPLAY_STEPS_MAX as f64;
         memory.max(replay).max(steps)

@@ -159,6 +159,32 @@ fn removed_records_return_their_space_in_small_steps() {
 }
 
 #[test]
+fn shrinking_reserve_starts_a_purge_within_the_interval() {
+    let folder = folder();
+    let mut store = Store::open(folder.path(), TINY, None, BTreeMap::new());
+    store.fill(100, 1_000);
+    let space = &store.records.health.space;
+    space.set_reserve(u64::MAX / 4);
+    store.scheduler.peak_free_bytes = space.free();
+    let is_due = || store.scheduler.is_purge_due(&store.records, store.now);
+    assert!(!is_due());
+    assert!(space.spend(TINY.memtable, is_due));
+}
+
+#[test]
+fn flush_of_long_tombstones_takes_the_room_of_one_memtable() {
+    let folder = folder();
+    let sizes = Sizes::of(None, Some(16 << 20));
+    let records = Store::open(folder.path(), sizes, None, BTreeMap::new()).records;
+    for key in (0..).take_while(|_| !records.tree.is_full()) {
+        records.tree.insert(&[Write { at: RecordKey { key: &[7; 4_096], ..at(key) }, record: None }]);
+    }
+    records.flush(&AtomicBool::new(false)).expect("flushed");
+    let bytes = records.tree.disk_bytes();
+    assert!(bytes <= sizes.memtable / 4 * 5, "{bytes} bytes");
+}
+
+#[test]
 fn store_equals_a_map_whichever_step_a_stop_interrupts() {
     for seed in 0..2 {
         let (folder, mut rng) = (folder(), fastrand::Rng::with_seed(seed));

@@ -169,7 +169,7 @@ impl<'t> TreeWriter<'t> {
         self.state.store.tables.is_format_2 |= marker.len() > size_of::<u64>();
         let tree = self.tree;
         let table_bytes = self.table_bytes();
-        self.change(memtable.memory_bytes(), |state| {
+        self.change(memtable.flush_bytes(), |state| {
             let tables = write_tables(tree, memtable, marker, &state.store.tables, table_bytes, is_over)?;
             Ok(tables.map(|tables| {
                 let mut runs = state.store.version.runs.clone();

@@ -202,7 +202,9 @@ def test_subscribers_hear_only_the_true_switch(nodes):
         plain.ask("SUBSCRIBE", "+switch-master")
         sentinel.ask("PSUBSCRIBE", "*")
         for channel in ("+switch-master", "news"):
-            assert ask(other.redis_port, "PUBLISH", channel, "from a client") == 0
+            assert ask(other.redis_port, "PUBLISH", channel, "mymaster 127.0.0.1 1 127.0.0.1 2") == 0
+        assert ask(other.redis_port, "PUBLISH", "+switch-master", "from a client") == 1
+        assert plain.read()[-1] == b"from a client"
         master.kill()
         message = plain.read()[-1]
         assert sentinel.read() == [b"pmessage", b"*", b"+switch-master", message]

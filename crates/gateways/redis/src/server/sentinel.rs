@@ -121,9 +121,11 @@ impl Sentinel {
         Report { health, sentinel_port: self.settings().port }
     }
 
-    /// Whether this node has announced a message. Clients send their password to the address in it, so no publisher may forge one.
-    pub(crate) fn has_announced(&self, message: &Bytes) -> bool {
-        self.announcement.lock().as_ref() == Some(message)
+    /// Whether a message names the master, but is no announcement of this node. Clients would send their password to its address.
+    pub(crate) fn is_forged(&self, message: &Bytes) -> bool {
+        let first_word = message.trim_ascii_start().split(u8::is_ascii_whitespace).next().unwrap_or_default();
+        first_word.eq_ignore_ascii_case(self.settings().master_name.as_bytes())
+            && self.announcement.lock().as_ref() != Some(message)
     }
 
     /// The present topology, or `None` if no member advertises a Redis port.

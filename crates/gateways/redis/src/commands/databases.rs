@@ -3,6 +3,8 @@
 //! No transaction spans two buckets. Invariant of `MOVE`: it first adds a copy where the key is absent, and then removes only an
 //! unchanged original. It never takes its copy back, because another client may have written the same value there, or rely on it.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use slipring_model::{BucketId, Error, ErrorKind};
@@ -36,6 +38,10 @@ pub(super) const GENERIC_ROWS: &[Row] = &[row(
     Wait(move_key),
     ("1.0.0", "Copies a key to another database, and then deletes it here. A failure may leave it in both."),
 )];
+
+/// The retries of the last step of `MOVE` under overload, and the delay before each.
+const REMOVAL_RETRIES_MAX: usize = 50;
+const REMOVAL_DELAY: Duration = Duration::from_millis(100);
 
 /// Parses the number of a database.
 pub(super) fn number(word: &[u8]) -> Result<u32, &'static str> {
@@ -102,7 +108,6 @@ fn move_key<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s,
 async fn try_to_move(session: &mut Session, command: &Command) -> Result<bool, String> {
     check_view(session, "MOVE")?;
     let key = argument(command, 1);
-    let source = session.bucket;
     let target = find_target(session, command, &argument(command, 2)).await?;
     let in_both = |cause: &str| {
         let message = format!(
@@ -115,13 +120,14 @@ async fn try_to_move(session: &mut Session, command: &Command) -> Result<bool, S
         return Ok(false);
     }
     let original = run_for(dump.reply.len(), || fingerprint(&dump.reply, dump.expires_at));
-    let removal = run(session, source, Step::Remove(original), vec![key])
-        .await
-        .map_err(|error| in_both(&error.message))?;
+    let expires_at = dump.expires_at;
+    drop(dump);
+    session.count_values(0);
+    let removal = remove(session, key, original).await.map_err(|error| in_both(&error.message))?;
     match removal.reply.as_ref() {
         REMOVED => Ok(true),
         // The copy has expired too.
-        ABSENT if dump.expires_at.is_some_and(|at| at <= session.node.wall_ms()) => Ok(false),
+        ABSENT if expires_at.is_some_and(|at| at <= session.node.wall_ms()) => Ok(false),
         _ => Err(in_both("the original has changed during the command")),
     }
 }
@@ -232,6 +238,21 @@ async fn restore(
         return Ok(false);
     }
     check_reply(&reply).map(|()| true)
+}
+
+/// Removes the original. The client cannot repeat this step alone, so it outlasts a short overload.
+async fn remove(session: &mut Session, key: Bytes, fingerprint: Bytes) -> Result<Response, Error> {
+    let bucket = session.bucket;
+    let mut retries = 0;
+    loop {
+        match run(session, bucket, Step::Remove(fingerprint.clone()), vec![key.clone()]).await {
+            Err(error) if error.kind == ErrorKind::Overloaded && retries < REMOVAL_RETRIES_MAX => {
+                retries += 1
+            }
+            result => return result,
+        }
+        tokio::time::sleep(REMOVAL_DELAY).await;
+    }
 }
 
 async fn run(

@@ -352,6 +352,9 @@ def test_kills_until_the_old_wal_is_gone_keep_every_kind_of_data(open_case, name
     case.check(first)
     # The Raft logs now begin in the tables, and continue in segments.
     case.change(first)
+    if name == "regions":
+        # The archive has no strong bucket in the second region.
+        slipring("bucket", "create", "strong", "--preset", "strong", node=case.nodes[-1])
     for node in case.nodes:
         while any(node.data.glob(WAL)):
             # Only a change in a strong bucket makes a stop flush.

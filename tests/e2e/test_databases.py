@@ -199,6 +199,11 @@ def test_keys_move_between_kinds_of_bucket_within_the_rights(plain, dial):
     assert "strong" in error_of(move) and length == 1
     slipring("queue", "send", "--bucket", "jobs", "mail", "hello", node=plain)
     assert "is a queue" in error_of(client.ask("MOVE", "mail", 0))
+    for line in ("RENAME mail other", "RENAMENX mail other", "COPY mail other"):
+        script = client.ask("EVAL", "return redis.call(unpack(ARGV))", 0, *line.split())
+        for reply in (script, *ask(client, line), *ask(client, f"MULTI|{line}|EXEC")[-1]):
+            assert "WRONGTYPE" in error_of(reply)
+    assert "hello" in slipring("queue", "receive", "--bucket", "jobs", "mail", node=plain).stdout
     assert ask(client, "DEL mail|SET mail text|MOVE mail 0|SELECT 0|DEL mail|SELECT 2") == [1, OK, 1, OK, 1, OK]
     for line in ("MOVE set 0", "COPY set set DB 0", "SWAPDB 0 2"):
         assert "EXECABORT" in error_of(ask(client, f"MULTI|{line}|DEL set|EXEC")[-1])

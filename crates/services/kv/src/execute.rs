@@ -14,6 +14,9 @@ use crate::key::Key;
 use crate::precondition;
 use crate::request::{Condition, ExpireIf, Expiry, Found, PAST, Precondition, Request, Response};
 
+/// The stored header of a queue begins with these bytes. Its messages are cells that this service does not see.
+const QUEUE_MARK: &[u8] = b"\0queue\x01";
+
 /// Runs a request.
 pub fn execute<'c>(context: &Context, request: Request, own: &mut impl Key<'c>) -> Response {
     if own.has_collection() && needs_string(&request, own) {
@@ -265,8 +268,11 @@ fn age<'c>(context: &Context, own: &impl Key<'c>) -> Response {
 }
 
 fn copy_to<'c>(target: &Bytes, condition: &Condition, moves: bool, own: &mut impl Key<'c>) -> Response {
-    if own.value().is_none() {
-        return Response::Value(None);
+    match own.value() {
+        None => return Response::Value(None),
+        // The copy would have no messages, and a rename would delete them.
+        Some(value) if own.is_strong() && value.bytes.starts_with(QUEUE_MARK) => return Response::OTHER_KIND,
+        Some(_) => {}
     }
     let done = holds(condition, own.other(target));
     if done {

@@ -25,7 +25,7 @@ mod sentinel;
 mod server;
 mod services;
 mod slow_log;
-pub(crate) mod snapshot;
+mod snapshot;
 mod tracking;
 mod transactions;
 mod unknown;

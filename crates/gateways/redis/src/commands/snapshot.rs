@@ -2,8 +2,8 @@
 //!
 //! Invariant: the closing mark follows only a complete file, so the client fails if a key is missing.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::io::{self, Empty};
+use std::collections::BTreeMap;
+use std::io;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -16,10 +16,11 @@ use super::row::{Row, row};
 use super::{SYNTAX, functions, word};
 use crate::executor::EXECUTOR;
 use crate::executor::local::values;
-use crate::executor::message::{Request, Response, Task};
-use crate::executor::transfer::{self, Step};
+use crate::executor::message::{Request, Response, Step, Task};
+use crate::executor::transfer;
 use crate::reply::error_text;
 use crate::session::Handler::Now;
+use crate::session::replication::Snapshot;
 use crate::session::{Session, View, login};
 use crate::spec::flags::{ADMIN, ALLOW_BUSY, DIFFERS, MANAGES, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT};
 
@@ -48,29 +49,6 @@ const PARALLEL_KEYS: usize = 4;
 const CHUNK_BYTES: usize = 64 * 1024;
 
 const IN_MEMORY: &str = "a vector takes every write";
-
-/// What a client has asked for with `REPLCONF` and `SYNC`.
-#[derive(Default)]
-pub(crate) struct Replication {
-    takes_marks: bool,
-    wants_only_file: bool,
-    wants_only_functions: bool,
-    /// Present after `SYNC`. The connection sends it, and closes.
-    pub(crate) snapshot: Option<Box<Snapshot>>,
-}
-
-/// A file that is being sent.
-pub(crate) struct Snapshot {
-    file: FileWriter<Vec<u8>, Empty>,
-    /// It stands before and after the file, whose length is unknown.
-    mark: String,
-    has_begun: bool,
-    /// The remaining buckets, each with its database number.
-    buckets: VecDeque<(BucketId, u32)>,
-    /// The scan of the first of them, `None` after its last page, and the rest of the current page.
-    cursor: Option<Cursor>,
-    keys: Vec<Bytes>,
-}
 
 fn configure(session: &mut Session, command: &Command) {
     if command.len().is_multiple_of(2) {

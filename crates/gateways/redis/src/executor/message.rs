@@ -9,7 +9,6 @@ use slipring_model::{Error, ErrorKind};
 use slipring_node::{SubscriberCounter, Topic};
 use slipring_service::keyspace::Waiter;
 
-use super::transfer::Step;
 use crate::spec::catalogue::Catalogue;
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -20,6 +19,19 @@ pub(crate) struct Request {
     pub(crate) words: Arc<[Bytes]>,
     pub(crate) is_resp3: bool,
     pub(crate) is_read: bool,
+}
+
+/// A step of `MOVE` or `COPY` between databases.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum Step {
+    /// Replies as `DUMP`. The response has the expiry.
+    Read,
+    /// `RESTORE` with the words as its arguments, for `COPY`.
+    Copy,
+    /// The same for `MOVE`.
+    Move,
+    /// `DEL`, unless the key exists with another fingerprint. Then the reply is empty.
+    Remove(Bytes),
 }
 
 #[derive(Clone, Serialize, Deserialize)]

@@ -3,13 +3,13 @@
 //! A step recognizes an unchanged key by the fingerprint of its dump and its expiry, because quorum buckets have no revisions.
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 use slipring_model::{Error, ErrorKind};
 use slipring_resp::{Command, decimal};
 use slipring_scripts::sha1_hex;
 use slipring_service::keyspace::Keyspace;
 use slipring_types::{Client, Effects};
 
+use super::message::Step;
 use super::table::Table;
 
 /// The first protocol version with these steps.
@@ -21,18 +21,6 @@ pub(crate) const ABSENT: &[u8] = b":0\r\n";
 /// A dump would lack those cells.
 const HAS_CELLS: &str = "-ERR the key is a queue, or has other data of a service; nothing was done: copy it with `slipring export` \
                          and `slipring import`\r\n";
-
-#[derive(Clone, Serialize, Deserialize)]
-pub(crate) enum Step {
-    /// Replies as `DUMP`. The response has the expiry.
-    Read,
-    /// `RESTORE` with the words as its arguments, for `COPY`.
-    Copy,
-    /// The same for `MOVE`.
-    Move,
-    /// `DEL`, unless the key exists with another fingerprint. Then the reply is empty.
-    Remove(Bytes),
-}
 
 impl Step {
     /// Appends the reply. Returns the expiry of a key that it has read.

@@ -168,6 +168,8 @@ fn every_writing_command_has_a_rule() {
     }
     // Functions and the list that `SORT` stores need a strong bucket too. The limiter is a service with the rules of `Cells`.
     writing.retain(|name| !name.starts_with("function|") && !["sort", "cl.throttle"].contains(name));
+    // `MOVE` is a `RESTORE` in one bucket and a `DEL` in another. `SWAPDB` changes no key.
+    writing.retain(|name| !["move", "swapdb"].contains(name));
     for request in REDIS.iter().flat_map(|family| [family.requests, family.variants].concat()) {
         check([Case::new(vec![Run(0, request)])]);
         writing.remove(request.split(' ').next().unwrap().to_lowercase().as_str());

@@ -78,6 +78,7 @@ pub const STRINGS: Family = Family {
         "DECRBY k 9223372036854775800",
         "INCRBY k 9223372036854775800",
         "GETDEL k",
+        "DELIFEQ k 5",
         "GETEX k EX 300",
         "PFMERGE k sketch",
     ],
@@ -118,6 +119,9 @@ pub const HASHES: Family = Family {
         "HPEXPIRE k 0 FIELDS 1 a",
         "HEXPIREAT k 1300 FIELDS 1 a",
         "HPEXPIREAT k 1100000 FIELDS 1 a",
+        "HGETDEL k FIELDS 1 a",
+        "HGETEX k EX 300 FIELDS 1 a",
+        "HSETEX k EX 100 FIELDS 1 a 70",
     ],
 };
 

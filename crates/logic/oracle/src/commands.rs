@@ -112,7 +112,8 @@ impl<'k> Interpreter<'k> {
             ["DECRBY", key, amount] => self.add_integer(Record::header(key), &format!("-{amount}"))?,
             ["INCRBYFLOAT", key, amount] => self.add_decimal(Record::header(key), amount)?,
             ["GETEX", key, ..] if self.text(key)?.is_none() => {}
-            ["GETDEL", key] => {
+            ["DELIFEQ", key, text] if self.text(key)? != Some(text) => {}
+            ["GETDEL", key] | ["DELIFEQ", key, _] => {
                 self.text(key)?;
                 self.push(Record::header(key), Action::Remove);
             }
@@ -206,6 +207,11 @@ impl<'k> Interpreter<'k> {
                     self.put(member(name), text)?;
                 }
             }
+            ("HSETEX", ["EX", time, "FIELDS", "1", name, text]) => {
+                self.value(&member(name))?;
+                let value = Value { text: (*text).to_owned(), deadline: self.deadline(command, time)? };
+                self.push(member(name), Action::Overwrite(value));
+            }
             ("HINCRBY", [name, amount]) => self.add_integer(member(name), amount)?,
             ("HINCRBYFLOAT", [name, amount]) => self.add_decimal(member(name), amount)?,
             ("ZINCRBY", [amount, name]) | ("ZADD", ["INCR", amount, name]) => {
@@ -217,7 +223,7 @@ impl<'k> Interpreter<'k> {
                 }
             }
             ("GEOADD", ["0", "0", name]) => self.put(member(name), ORIGIN)?,
-            ("HDEL" | "SREM" | "ZREM", names) => {
+            ("HDEL" | "SREM" | "ZREM", names) | ("HGETDEL", ["FIELDS", _, names @ ..]) => {
                 for name in names {
                     if self.value(&member(name))?.is_some() {
                         self.push(member(name), Action::Remove);
@@ -238,7 +244,8 @@ impl<'k> Interpreter<'k> {
             | ("ZREMRANGEBYLEX", ["-", "+"]) => self.pop(key, kind, usize::MAX)?,
             ("ZPOPMIN", []) => self.pop(key, kind, 1)?,
             ("ZMPOP", [key, "MIN"]) => self.pop(key, kind, 1)?,
-            ("HEXPIRE" | "HPEXPIRE" | "HEXPIREAT" | "HPEXPIREAT", [time, "FIELDS", "1", name]) => {
+            ("HEXPIRE" | "HPEXPIRE" | "HEXPIREAT" | "HPEXPIREAT", [time, "FIELDS", "1", name])
+            | ("HGETEX", ["EX", time, "FIELDS", "1", name]) => {
                 if self.value(&member(name))?.is_some() {
                     self.expire(member(name), self.deadline(command, time)?);
                 }

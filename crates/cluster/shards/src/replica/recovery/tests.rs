@@ -113,11 +113,15 @@ fn salvage_ends_before_a_damaged_entry() {
 }
 
 #[test]
-fn salvage_reports_a_failed_write_so_that_the_log_stays() {
+fn salvage_runs_again_after_a_failed_checkpoint() {
     let crashed = Crashed::new();
     crashed.disk.fail_with(Some(slipring_storage::Error::Stopped("a test".into())));
-    assert!(crashed.salvage().is_err());
+    // The changes go to the memtable, so only the checkpoint meets the disk.
+    assert_eq!(crashed.salvage(), Ok(()));
+    assert!(crashed.disk.checkpoint().is_err());
     crashed.disk.fail_with(None);
+    crashed.disk.lose_power(0);
+    crashed.assert_entries_up_to(FLUSHED);
     assert_eq!(crashed.salvage(), Ok(()));
     crashed.assert_entries_up_to(LAST);
 }

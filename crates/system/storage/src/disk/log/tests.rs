@@ -364,6 +364,8 @@ fn missing_file_is_reported() {
 #[test]
 fn log_that_cannot_remove_a_partial_batch_takes_no_other() {
     let node = Disk::new().open_segmented();
+    // Without an unsynced batch, a sync would have nothing to promise.
+    node.append();
     let writable = Arc::clone(&node.log.tail.lock().file);
     let file = File::open(&writable.path).unwrap();
     let read_only = Arc::new(LogFile { name: writable.name, path: writable.path.clone(), file });

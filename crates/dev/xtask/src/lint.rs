@@ -60,6 +60,7 @@ pub(crate) enum Language {
     Shell,
     C,
     Go,
+    Java,
     Web,
     Python,
     /// No linter is set up for it, so each of its files is an error.
@@ -67,8 +68,8 @@ pub(crate) enum Language {
 }
 
 impl Language {
-    pub(crate) const ALL: [Self; 6] =
-        [Self::Shell, Self::C, Self::Go, Self::Web, Self::Python, Self::Unsupported];
+    pub(crate) const ALL: [Self; 7] =
+        [Self::Shell, Self::C, Self::Go, Self::Java, Self::Web, Self::Python, Self::Unsupported];
 
     /// The language of a path from the root.
     pub(crate) fn of(file: &str) -> Option<Self> {
@@ -79,9 +80,10 @@ impl Language {
             "sh" => Some(Self::Shell),
             "c" => Some(Self::C),
             "go" => Some(Self::Go),
+            "java" => Some(Self::Java),
             "css" | "html" | "js" => Some(Self::Web),
             "py" => Some(Self::Python),
-            "cc" | "cjs" | "cpp" | "h" | "java" | "jsx" | "mjs" | "ts" => Some(Self::Unsupported),
+            "cc" | "cjs" | "cpp" | "h" | "jsx" | "mjs" | "ts" => Some(Self::Unsupported),
             _ => None,
         }
     }
@@ -104,6 +106,10 @@ impl Language {
                 run_with("cc", &[options, files].concat(), &[])
             }
             Self::Go => go(&files),
+            Self::Java => {
+                let options = vec!["-c", "tests/clients/java/checkstyle.xml"];
+                run_with(&tools::CHECKSTYLE.install()?, &[options, files].concat(), &[])
+            }
             Self::Web => web::lint(&files),
             Self::Python => python(&files),
             Self::Unsupported => {

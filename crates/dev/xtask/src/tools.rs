@@ -170,6 +170,8 @@ pub const REDIS_EXPORTER: Program =
 pub const PERF: Program = Program { name: "perf", package: "linux-perf", forge: None };
 /// Counts instructions.
 pub const VALGRIND: Program = Program { name: "valgrind", package: "valgrind", forge: None };
+/// The linter for Java.
+pub const CHECKSTYLE: Program = Program { name: "checkstyle", package: "checkstyle", forge: None };
 /// The linter for shell scripts.
 pub const SHELLCHECK: Program = Program { name: "shellcheck", package: "shellcheck", forge: None };
 

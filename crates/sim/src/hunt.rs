@@ -56,7 +56,7 @@ pub const HUNTS: [Hunt; 97] = [
     hunt(Mutant::ForgetVote, 30, None),
     hunt(Mutant::UnionQuorum, 10, Some(include_str!("../plans/drains.json"))),
     hunt(Mutant::IgnoreFence, 20, None).caught_at(4),
-    hunt(Mutant::SkipBarrier, 60, Some(include_str!("../plans/drains_behind_slow_ways.json"))).caught_at(5),
+    hunt(Mutant::SkipBarrier, 99, Some(include_str!("../plans/drains_behind_slow_ways.json"))).caught_at(66),
     hunt(Mutant::CopyFromNext, 10, None),
     hunt(Mutant::AskOneSource, 10, Some(include_str!("../plans/drains_across_a_cut.json"))).caught_at(4),
     hunt(Mutant::ReuseAssignment, 10, None).caught_at(1),

@@ -4,6 +4,8 @@ Each program in `tests/apps` connects to the port in `APP_PORT`, runs a workload
 
 If `APP_STOP_FILE` is set, the program of a queue instead enqueues jobs until that file exists. It prints the lines
 `acknowledged N` and `done N` for each job, and `stopped 0` after the last acknowledgement. Its workers keep running.
+
+If `APP_SENTINELS` lists hosts, the program asks their Sentinels on `APP_PORT` for the master.
 """
 
 import contextlib
@@ -40,6 +42,7 @@ PROGRAMS = {
     "rq": python("rq"),
     "dramatiq": python("dramatiq"),
     "huey": python("huey"),
+    "arq": [BUILT / "arq" / "bin" / "python", SOURCES / "python" / "arq_app.py"],
     "bullmq": javascript("bullmq"),
     "sidekiq": ["ruby", SOURCES / "ruby" / "sidekiq_app.rb"],
     "asynq": [BUILT / "go-apps", "asynq"],

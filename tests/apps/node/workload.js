@@ -3,7 +3,9 @@ const assert = require("node:assert/strict");
 const { setTimeout: sleep } = require("node:timers/promises");
 
 const PATIENCE_MS = 90_000;
-const address = { host: "127.0.0.1", port: Number(process.env.APP_PORT) };
+const port = Number(process.env.APP_PORT);
+const sentinels = process.env.APP_SENTINELS?.split(" ").map((host) => ({ host, port }));
+const address = sentinels ? { name: "mymaster", sentinels } : { host: "127.0.0.1", port };
 
 async function waitUntil(condition, isSo) {
   const deadline = Date.now() + PATIENCE_MS;

@@ -7,6 +7,14 @@ from celery import Celery, chord
 import workload
 
 app = Celery("celery_app", broker=workload.URL, backend=workload.URL)
+if workload.SENTINELS:
+    app.conf.broker_url, app.conf.result_backend = (
+        ";".join(f"sentinel://{host}:{workload.PORT}/{database}" for host in workload.SENTINELS) for database in (1, 2)
+    )
+    # By default, a job that a worker had reserved on a broken connection returns after an hour.
+    app.conf.broker_transport_options = {"master_name": "mymaster", "visibility_timeout": 10}
+    app.conf.result_backend_transport_options = {"master_name": "mymaster"}
+    app.conf.task_acks_late = True
 
 
 @app.task(name="square", bind=True)

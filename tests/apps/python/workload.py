@@ -9,6 +9,7 @@ import time
 
 PORT = int(os.environ["APP_PORT"])
 URL = f"redis://127.0.0.1:{PORT}/0"
+SENTINELS = os.environ.get("APP_SENTINELS", "").split()
 STOP_FILE = os.environ.get("APP_STOP_FILE")
 JOBS = range(50)
 DELAY_SECONDS = 2

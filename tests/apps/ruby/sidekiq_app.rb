@@ -5,7 +5,9 @@ gem "sidekiq", "~> 6.4"
 require "sidekiq"
 require "sidekiq/api"
 
-ADDRESS = { url: "redis://127.0.0.1:#{ENV.fetch("APP_PORT")}/0" }.freeze
+PORT = Integer(ENV.fetch("APP_PORT"))
+SENTINELS = ENV["APP_SENTINELS"]&.split&.map { |host| { host: host, port: PORT } }
+ADDRESS = (SENTINELS ? { url: "redis://mymaster", sentinels: SENTINELS } : { url: "redis://127.0.0.1:#{PORT}/0" }).freeze
 JOBS = (0...50).to_a.freeze
 DELAY_SECONDS = 2
 PATIENCE_SECONDS = 120

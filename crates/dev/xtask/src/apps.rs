@@ -14,16 +14,20 @@ use crate::{e2e, lint};
 const GO: &str = "tests/apps/go";
 const NODE: &str = "tests/apps/node";
 const REQUIREMENTS: &str = "tests/apps/python/requirements.txt";
+/// arq needs an older redis-py than the other libraries.
+const ARQ_REQUIREMENTS: &str = "tests/apps/python/arq-requirements.txt";
 const SIDEKIQ: &str = "tests/apps/ruby/sidekiq_app.rb";
 const S3_SDKS: &str = "tests/apps/s3";
 /// Pytest does not collect files with these names by itself.
-const TESTS: [&str; 2] = ["tests/e2e/applications.py", "tests/e2e/s3_sdks.py"];
+const TESTS: [&str; 3] = ["tests/e2e/applications.py", "tests/e2e/sentinel_drill.py", "tests/e2e/s3_sdks.py"];
 
 /// Installs missing libraries, and runs the tests. `arguments` go to pytest.
 pub(crate) fn run(binary: &Path, arguments: &[String]) -> Result<Tally> {
     tools::apps()?;
     tools::recent_go()?;
-    python()?;
+    tools::import_sources()?;
+    python("python", REQUIREMENTS)?;
+    python("arq", ARQ_REQUIREMENTS)?;
     node()?;
     go(GO, "go-apps")?;
     go(S3_SDKS, "s3-go")?;
@@ -36,11 +40,11 @@ fn built(name: &str) -> Result<String> {
     path.into_os_string().into_string().ok().context("the path of the workspace is not text")
 }
 
-fn python() -> Result<()> {
-    let folder = built("python")?;
-    tools::install_once(folder.as_ref(), &[&root().join(REQUIREMENTS)], || {
+fn python(name: &str, requirements: &str) -> Result<()> {
+    let folder = built(name)?;
+    tools::install_once(folder.as_ref(), &[&root().join(requirements)], || {
         run_with("python3", &["-m", "venv", &folder], &[])?;
-        run_with(&format!("{folder}/bin/python"), &["-m", "pip", "install", "-q", "-r", REQUIREMENTS], &[])
+        run_with(&format!("{folder}/bin/python"), &["-m", "pip", "install", "-q", "-r", requirements], &[])
     })
 }
 

@@ -99,6 +99,7 @@ const READERS: &[(&str, &[Reader])] = &[
     ("tests/e2e/plugins/", &[Reader::Part("last-release")]),
     ("tests/e2e/recording.py", &[Reader::Part("processes")]),
     ("tests/e2e/s3_sdks.py", &[Reader::Part("apps")]),
+    ("tests/e2e/sentinel_drill.py", &[Reader::Part("apps")]),
     ("tests/e2e/slow.txt", &[Reader::Module("conftest")]),
     ("tests/e2e/slow_disk.c", &[Reader::Part("e2e-overload")]),
     // These two check that each file has a subject, and that each feature has a test.

@@ -41,8 +41,10 @@ def founding_token():
 
 
 def slipring_commands(host):
-    flags = f"--profile redis --sentinel-port {SENTINEL_PORT} --bind {host} --insecure --expect 3".split()
-    return [[BINARY, "start", *flags, "--token", founding_token(), *(f"--join={other}" for other in HOSTS)]]
+    flags = f"--profile redis --redeliver-pops --sentinel-port {SENTINEL_PORT} --bind {host} --insecure".split()
+    return [
+        [BINARY, "start", *flags, "--expect=3", "--token", founding_token(), *(f"--join={other}" for other in HOSTS)]
+    ]
 
 
 def valkey_commands(host):

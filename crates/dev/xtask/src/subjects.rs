@@ -14,7 +14,7 @@ const DEFAULT: &str = "http";
 const SUBJECTS: &[(&str, &str)] = &[
     (
         "redis",
-        "batches blocking channels collection_events command_table later_commands redis_conf redis_tools commands differential entrances event_delivery \
+        "batches blocking redelivery channels collection_events command_table later_commands redis_conf redis_tools commands differential entrances event_delivery \
          key_events many_keys merging random_scripts redis_reports scan scripts server_state tracking \
          databases transactions turns types",
     ),

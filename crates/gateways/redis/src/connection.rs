@@ -450,6 +450,9 @@ async fn flush(
         session.writer.out = Vec::new();
     }
     session.recount();
+    if !session.unsent.is_empty() {
+        Box::pin(session.confirm_delivery()).await;
+    }
     Ok(())
 }
 

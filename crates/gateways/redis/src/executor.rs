@@ -8,6 +8,7 @@ mod host;
 pub(crate) mod keyless;
 pub(crate) mod local;
 pub(crate) mod message;
+mod redelivery;
 mod table;
 pub(crate) mod transfer;
 
@@ -180,7 +181,7 @@ fn run(
 ) -> Result<(), Error> {
     let mut effects = Effects::default();
     match &request.task {
-        &Task::Command { waiter, is_retry, is_limited, is_reported } => {
+        &Task::Command { waiter, is_retry, is_limited, is_reported, redelivers } => {
             let command = table().on_keys(&request.words).ok_or_else(|| {
                 Error::new(
                     ErrorKind::Invalid,
@@ -189,7 +190,16 @@ fn run(
             })?;
             let client =
                 Client { is_resp3: request.is_resp3, waiter, is_retry, is_limited, is_visible: None };
-            command.run(keys, &request.words, &client, &mut effects, reply)?;
+            let words = &request.words;
+            if let Some(waiter) = waiter.filter(|_| redelivers) {
+                let pop = redelivery::Pop { table: table(), keys, words, waiter };
+                pop.requeue_overdue()?;
+                let start = reply.len();
+                command.run(keys, words, &client, &mut effects, reply)?;
+                response.unsent = pop.keep(reply.split_at(start).1)?.map(Box::new);
+            } else {
+                command.run(keys, words, &client, &mut effects, reply)?;
+            }
             if is_reported {
                 keys.separate_strings();
             }

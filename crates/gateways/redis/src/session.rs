@@ -5,6 +5,7 @@
 
 mod batches;
 pub(crate) mod database;
+mod delivery;
 mod exec;
 mod executing;
 mod fan_out;
@@ -36,6 +37,7 @@ use slipring_node::{CallOptions, ConnectionRate, Held, Node, Region, Seat};
 use slipring_resp::Command;
 
 pub(crate) use super::admit::wrong_arity;
+use super::executor::message::Unsent;
 use super::reader::Parsed;
 use super::server::Server;
 use super::server::clients::Registration;
@@ -85,6 +87,8 @@ pub(crate) struct Session {
     pub(crate) redirections: Redirections,
     /// Present after a command that must wait for a change of its keys.
     pub(crate) blocked: Option<Box<Blocked>>,
+    /// The popped elements in the replies that wait for the socket.
+    pub(crate) unsent: Vec<(BucketId, Unsent)>,
     /// The digest of its last script.
     pub(crate) last_script: Option<[u8; 40]>,
     /// Present once the current burst has asked for it.
@@ -156,6 +160,7 @@ impl Session {
             writer: Writer::default(),
             is_closing: false,
             blocked: None,
+            unsent: Vec::new(),
             transaction: Transaction::default(),
             choices: Choices::default(),
             pushes: Pushes::default(),

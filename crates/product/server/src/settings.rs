@@ -284,6 +284,7 @@ impl Settings {
         sentinel.master_name.clone_from(name);
         sentinel.port = port;
         sentinel.is_anonymous = self.sentinel_anonymous;
+        sentinel.redelivers_pops = self.redeliver_pops;
         Ok(sentinel)
     }
 

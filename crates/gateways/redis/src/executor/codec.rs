@@ -22,8 +22,9 @@ pub(super) fn encode_requests(requests: &[Request], out: &mut Vec<u8>) {
             put(&script.write_acks, out);
             put(&script.database, out);
             put(&script.is_cluster, out);
-        } else if let Task::Command { is_reported, .. } = &request.task {
+        } else if let Task::Command { is_reported, redelivers, .. } = &request.task {
             put(is_reported, out);
+            put(redelivers, out);
         }
     }
 }
@@ -42,8 +43,9 @@ pub(super) fn decode_requests(bytes: &Bytes, node: Option<&ScriptNode>) -> Resul
                 script.database = take(&mut rest)?;
                 script.is_cluster = take(&mut rest)?;
             }
-        } else if let Task::Command { is_reported, .. } = &mut request.task {
+        } else if let Task::Command { is_reported, redelivers, .. } = &mut request.task {
             *is_reported = !rest.is_empty() && take(&mut rest)?;
+            *redelivers = !rest.is_empty() && take(&mut rest)?;
         }
     }
     Ok(requests)
@@ -52,10 +54,11 @@ pub(super) fn decode_requests(bytes: &Bytes, node: Option<&ScriptNode>) -> Resul
 pub(super) fn encode_responses(responses: &[Response], out: &mut Vec<u8>) {
     out.push(VERSION);
     put(&responses, out);
-    if responses.iter().any(|response| !response.calls.is_empty()) {
+    if responses.iter().any(|response| !response.calls.is_empty() || response.unsent.is_some()) {
         for response in responses {
             put(&response.calls, out);
             put(&response.trace, out);
+            put(&response.unsent, out);
         }
     }
 }
@@ -67,6 +70,7 @@ pub(super) fn decode_responses(bytes: &Bytes) -> Result<Vec<Response>, Error> {
         for response in &mut responses {
             response.calls = take(&mut rest)?;
             response.trace = take(&mut rest)?;
+            response.unsent = take(&mut rest)?;
         }
     }
     Ok(responses)

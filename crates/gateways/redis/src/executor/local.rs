@@ -37,6 +37,7 @@ pub async fn run_command(
     let mut is_retry = false;
     loop {
         let task = Task::Command {
+            redelivers: false,
             waiter: wake_up.as_ref().map(|wake_up| wake_up.waiter),
             is_retry,
             is_limited: false,

@@ -44,6 +44,9 @@ pub(crate) enum Task {
         /// Whether a watch reports its strings, even if later commands of its transaction change them again.
         #[serde(skip)]
         is_reported: bool,
+        /// Whether it is a pop with at-least-once delivery.
+        #[serde(skip)]
+        redelivers: bool,
     },
     Script(Script),
     /// The reply is the payload with all libraries of the bucket, unless they have this version.
@@ -114,6 +117,16 @@ pub(crate) struct Response {
     /// The words of each call of an observed script, for `MONITOR` and client-side caching.
     #[serde(skip)]
     pub(crate) trace: Vec<Vec<Bytes>>,
+    #[serde(skip)]
+    pub(crate) unsent: Option<Box<Unsent>>,
+}
+
+/// The place where a popped element waits until its reply has left.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Unsent {
+    pub(crate) hash: Bytes,
+    /// `TIME:COMMAND:NODE:WAITER`.
+    pub(crate) field: Bytes,
 }
 
 /// The acknowledgements that every write of a client has got, for `WAIT` and `WAITAOF`.
@@ -134,6 +147,17 @@ pub(crate) struct ScriptCall {
     pub(crate) failed: u32,
     /// The calls that admission has rejected. They are not part of `count`.
     pub(crate) rejected: u32,
+}
+
+impl Task {
+    /// A command that the node sends for itself.
+    pub(crate) const PLAIN_COMMAND: Self = Self::Command {
+        waiter: None,
+        is_retry: false,
+        is_limited: false,
+        is_reported: false,
+        redelivers: false,
+    };
 }
 
 impl Request {

@@ -25,7 +25,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// The most listed nodes. Some clients connect to each, and this node probes them.
 const MEMBERS_MAX: usize = 7;
 
-/// How a node answers Sentinel clients.
+/// How a node supports the failover of Redis clients.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct SentinelSettings {
@@ -35,11 +35,13 @@ pub struct SentinelSettings {
     pub port: Option<u16>,
     /// Whether that port names the nodes to clients without a login.
     pub is_anonymous: bool,
+    /// Whether an element of `BLPOP` or `BRPOP` returns to its list if the reply may not have left the node.
+    pub redelivers_pops: bool,
 }
 
 impl Default for SentinelSettings {
     fn default() -> Self {
-        Self { master_name: "mymaster".to_owned(), port: None, is_anonymous: false }
+        Self { master_name: "mymaster".to_owned(), port: None, is_anonymous: false, redelivers_pops: false }
     }
 }
 

@@ -152,13 +152,10 @@ impl Session {
             keys.retain(|_| kind == "string");
             return Ok(());
         }
-        let (wanted, task) = (
-            format!("+{kind}\r\n"),
-            Task::Command { waiter: None, is_retry: false, is_limited: false, is_reported: false },
-        );
+        let wanted = format!("+{kind}\r\n");
         for some in std::mem::take(keys).chunks(slipring_model::limits::PAGE_RECORDS_MAX) {
             let request = |key: &Bytes| Request {
-                task: task.clone(),
+                task: Task::PLAIN_COMMAND,
                 words: ["type".into(), key.clone()].into(),
                 is_resp3: false,
                 is_read: true,
@@ -225,6 +222,9 @@ impl Session {
         }
         if self.has_room_to_copy(response.reply.len(), is_write) {
             self.writer.out.extend_from_slice(&response.reply);
+            if let Some(unsent) = response.unsent {
+                self.unsent.push((self.bucket, *unsent));
+            }
         } else {
             self.write_no_room(is_write);
         }
@@ -275,6 +275,9 @@ impl Session {
                 is_retry,
                 is_limited,
                 is_reported: self.transaction.reports_each_value,
+                redelivers: waiter.is_some()
+                    && self.server.sentinel.settings().redelivers_pops
+                    && matches!(spec.name.as_str(), "blpop" | "brpop"),
             },
             words: words.as_slice().into(),
             is_resp3: self.writer.is_resp3,

@@ -168,6 +168,10 @@ settings! {
         /// Let clients of the Sentinel port read the addresses of the nodes without a login.
         #[arg(num_args = 0..=1, default_missing_value = "true")]
         sentinel_anonymous: bool = false, SWITCH, "SLIPRING_SENTINEL_ANONYMOUS";
+        /// Return an element of BLPOP or BRPOP to its list if a failure may have swallowed the reply. A job can then run twice.
+        /// Set the same on all nodes.
+        #[arg(num_args = 0..=1, default_missing_value = "true")]
+        redeliver_pops: bool = false, SWITCH, "SLIPRING_REDELIVER_POPS";
         /// The port for HTTP and gRPC clients. 0 selects a free port. Also read from HTTP_PORT.
         http_port: u16 = 7379, PORT, "SLIPRING_HTTP_PORT";
         /// The port for S3 clients. 0 selects a free port. Without it, the node serves no S3.

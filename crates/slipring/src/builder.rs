@@ -16,7 +16,7 @@ use slipring_ring::Addresses;
 use slipring_security::{InvalidToken, Token, local_folder, local_token};
 use slipring_service::Service;
 use slipring_storage::DataDir;
-use slipring_transport::TcpTransport;
+use slipring_transport::TlsTransport;
 use thiserror::Error;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::watch;
@@ -218,7 +218,7 @@ impl Builder {
             name: String::new(),
         };
         let transport = move |identity, inbox| -> Result<Arc<dyn slipring_transport::Transport>, _> {
-            Ok(Arc::new(TcpTransport::start(slipring_transport::Settings::default(), peers, identity, inbox)))
+            Ok(Arc::new(TlsTransport::start(slipring_transport::Settings::default(), peers, identity, inbox)))
         };
         let builder = slipring_node::Node::builder(self.settings, meta, disk, addresses, Box::new(transport))
             .datagrams(Arc::new(gossip))

@@ -109,7 +109,7 @@ const MODULES: &[(&str, &str)] = &[
     ("merges", "case replica custom redis run search"),
     (
         "node",
-        "added_metrics write_observers history plan settings service_table application running adopt shard_status status+wholeness inbox node applications keys key_usage export explain conflicts gateways host tokens own_bucket databases users backups administrator builder+start",
+        "process added_metrics write_observers history plan settings service_table application running adopt shard_status status+wholeness inbox node applications keys key_usage export explain conflicts gateways host tokens own_bucket databases users backups administrator builder+start",
     ),
     (
         "peering",
@@ -125,7 +125,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "redis",
-        "slots spec admit reader time_slice write reply server executor commands+session reference input blocking connection port",
+        "slots spec admit reader time_slice write reply server executor commands+session reference input blocking connection inspect port",
     ),
     ("replica", "budget failure syncer bucket stores view"),
     ("replication", "exchange hint quorums read tree unsent write"),
@@ -165,7 +165,7 @@ const MODULES: &[(&str, &str)] = &[
         "block_in_place brief_wait coarse_sleep company let_others_run lock log_limit boxed opaque incidents tasks",
     ),
     ("telemetry", "incident messages collector variables config connection delivery spans metrics export"),
-    ("transport", "cluster_link identity incident keepalive link transport tcp"),
+    ("transport", "cluster_link identity incident keepalive link transport tls"),
     (
         "wire",
         "frame greeting backup batch claim inspect usage publish purge reply request sorted message order question status",

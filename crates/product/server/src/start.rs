@@ -20,7 +20,7 @@ use slipring_node::{Builder, Node, StartError, TransportFactory, UdpDatagrams};
 use slipring_ring::Addresses;
 use slipring_storage::{DataDir, Engine, MemoryEngine, MetaStore, Observer, RecordKey, WatchedEngine};
 use slipring_telemetry::Exporter;
-use slipring_transport::TcpTransport;
+use slipring_transport::TlsTransport;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -370,7 +370,7 @@ fn transport(port: TcpListener, connections_max: usize) -> TransportFactory {
         let queue_bytes_max = crate::machine_memory::peer_queue_bytes();
         let settings =
             slipring_transport::Settings { connections_max, queue_bytes_max, ..Default::default() };
-        Ok(Arc::new(TcpTransport::start(settings, port, identity, inbox)))
+        Ok(Arc::new(TlsTransport::start(settings, port, identity, inbox)))
     })
 }
 

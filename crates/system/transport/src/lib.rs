@@ -8,12 +8,12 @@ mod identity;
 mod incident;
 mod keepalive;
 mod link;
-mod tcp;
+mod tls;
 mod transport;
 
 pub use cluster_link::{ClusterLink, LINK_MESSAGE_BYTES_MAX, LinkListener, LinkSession};
 pub use identity::{Identity, NodeKey, SIGNATURE_BYTES, is_signed_by};
 pub use incident::PeerIncident;
 pub use keepalive::keep_alive;
-pub use tcp::{Settings, TcpTransport};
+pub use tls::{Settings, TlsTransport};
 pub use transport::{AskError, Inbox, SendError, Transport};

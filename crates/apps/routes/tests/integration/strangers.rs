@@ -18,7 +18,7 @@ use slipring_security::Credentials;
 use slipring_service::Service;
 use slipring_storage::faults::FaultyFile;
 use slipring_storage::{MemoryEngine, MetaStore};
-use slipring_transport::{Identity, Inbox, NodeKey, TcpTransport, Transport};
+use slipring_transport::{Identity, Inbox, NodeKey, TlsTransport, Transport};
 use slipring_wire::{
     self as wire, Clear, Count, Differences, Digest, Digests, Execute, ExecuteMany, Fetch, Hello, Keys,
     Members, MergeCleared, Message, PROTOCOL_VERSIONS, Packed, Page, Publish, Pull, Reply, Request, Roots,
@@ -69,7 +69,7 @@ impl Home {
             addresses,
             Box::new(move |identity, inbox| {
                 let settings = slipring_transport::Settings::default();
-                Ok(Arc::new(TcpTransport::start(settings, listener, identity, inbox)))
+                Ok(Arc::new(TlsTransport::start(settings, listener, identity, inbox)))
             }),
         );
         let seeds = StaticSeeds::new(join.map(|home| home.address.clone())).expect("an address");
@@ -110,7 +110,7 @@ impl Inbox for Deaf {
 /// Answers requests with `Removed`, from one node or from all nodes.
 #[derive(Default)]
 struct Liar {
-    transport: OnceLock<Arc<TcpTransport>>,
+    transport: OnceLock<Arc<TlsTransport>>,
     victim: NodeId,
     lies_to_all: AtomicBool,
 }
@@ -141,7 +141,7 @@ impl Inbox for Liar {
 
 /// One that speaks under the id `claimed`, with a key.
 struct Speaker {
-    transport: TcpTransport,
+    transport: TlsTransport,
 }
 
 /// Connects under the id `claimed`, with a key and a start.
@@ -150,7 +150,7 @@ async fn speak(
     claimed: NodeId,
     (key, start): (Arc<NodeKey>, (u64, u64)),
     inbox: Arc<dyn Inbox>,
-) -> TcpTransport {
+) -> TlsTransport {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let peer_address = listener.local_addr().expect("it is bound").to_string();
     let hello = Hello {
@@ -166,7 +166,7 @@ async fn speak(
     };
     let settings = slipring_transport::Settings::default();
     let identity = Identity { hello, credentials: Arc::new(Credentials::new(key.seed().clone(), None)) };
-    TcpTransport::start(settings, listener, identity, inbox)
+    TlsTransport::start(settings, listener, identity, inbox)
 }
 
 impl Speaker {

@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use slipring_model::{ClusterId, NodeId, StorageId, Versions};
 use slipring_security::Credentials;
-use slipring_transport::{Identity, Inbox, NodeKey, Settings, TcpTransport, Transport};
+use slipring_transport::{Identity, Inbox, NodeKey, Settings, TlsTransport, Transport};
 use slipring_wire::{Hello, Message, PROTOCOL_VERSIONS, Reply, Request};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -47,7 +47,7 @@ impl Inbox for Counter {
 struct Side {
     node: NodeId,
     address: String,
-    transport: TcpTransport,
+    transport: TlsTransport,
     seen: Arc<Seen>,
 }
 
@@ -78,7 +78,7 @@ async fn side(claimed: u8, number: u8, versions: Versions) -> Side {
     Side {
         node,
         address,
-        transport: TcpTransport::start(Settings::default(), listener, identity, inbox),
+        transport: TlsTransport::start(Settings::default(), listener, identity, inbox),
         seen,
     }
 }

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use slipring_model::{ClusterId, NodeId, StorageId};
 use slipring_security::Credentials;
-use slipring_transport::{Identity, Inbox, NodeKey, Settings, TcpTransport, Transport};
+use slipring_transport::{Identity, Inbox, NodeKey, Settings, TlsTransport, Transport};
 use slipring_wire::{Hello, Message, PROTOCOL_VERSIONS, Reply, Request};
 use tokio::net::TcpListener;
 
@@ -56,7 +56,7 @@ impl Inbox for Counter {
 struct Side {
     node: NodeId,
     address: String,
-    transport: TcpTransport,
+    transport: TlsTransport,
     seen: Arc<Seen>,
 }
 
@@ -82,7 +82,7 @@ async fn side(number: u8, cluster: Option<ClusterId>) -> Side {
     Side {
         node,
         address,
-        transport: TcpTransport::start(Settings::default(), listener, identity, inbox),
+        transport: TlsTransport::start(Settings::default(), listener, identity, inbox),
         seen,
     }
 }

@@ -68,7 +68,7 @@ impl Default for Settings {
 }
 
 /// Peers over TCP.
-pub struct TcpTransport(Arc<Shared>);
+pub struct TlsTransport(Arc<Shared>);
 
 /// State shared by all connections of a node.
 pub(crate) struct Shared {
@@ -106,7 +106,7 @@ struct Peer {
 /// The right to greet a peer with a higher id. One handshake holds it until its connection is established or fails.
 type Choice = OwnedMutexGuard<()>;
 
-impl TcpTransport {
+impl TlsTransport {
     /// Accepts peers on `listener` and presents this node with `identity`. Outgoing connections use the same
     /// address. So peers and firewalls see a host with several addresses under its known one.
     #[must_use]
@@ -276,7 +276,7 @@ impl Shared {
     }
 }
 
-impl Transport for TcpTransport {
+impl Transport for TlsTransport {
     fn send(&self, to: NodeId, message: Message) -> Result<(), SendError> {
         self.0.link(to).ok_or(SendError::NotConnected)?.push(message)
     }

@@ -16,7 +16,7 @@ use slipring_ring::Addresses;
 use slipring_security::{InvalidToken, Token, local_folder, local_token};
 use slipring_service::Service;
 use slipring_storage::DataDir;
-use slipring_transport::TlsTransport;
+use slipring_transport::{StreamTransport, TlsTransport, tcp};
 use thiserror::Error;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::watch;
@@ -33,7 +33,7 @@ type Step = Box<dyn FnOnce(slipring_node::Builder) -> slipring_node::Builder + S
 pub struct Builder {
     folder: PathBuf,
     settings: Settings,
-    peers: SocketAddr,
+    peers: Peers,
     redis: Option<SocketAddr>,
     http: Option<SocketAddr>,
     seeds: Vec<String>,
@@ -41,6 +41,16 @@ pub struct Builder {
     region: Option<String>,
     blobs: blobs::Settings,
     steps: Vec<Step>,
+}
+
+/// The way between this node and the others.
+enum Peers {
+    /// TCP and UDP on one port.
+    Port(SocketAddr),
+    Custom {
+        address: String,
+        streams: Arc<dyn StreamTransport>,
+    },
 }
 
 /// The reason why a node did not start. Nothing of it is left running.
@@ -57,7 +67,7 @@ pub enum StartError {
         /// The error of the system.
         error: io::Error,
     },
-    /// An address of another node is invalid.
+    /// An address of a node is invalid.
     #[error(transparent)]
     Join(#[from] InvalidAddress),
     /// The token is invalid.
@@ -84,7 +94,7 @@ impl Builder {
         Self {
             folder,
             settings: Settings::default(),
-            peers: SocketAddr::from(([127, 0, 0, 1], 0)),
+            peers: Peers::Port(SocketAddr::from(([127, 0, 0, 1], 0))),
             redis: None,
             http: None,
             seeds: Vec::new(),
@@ -98,7 +108,16 @@ impl Builder {
     /// Listens for other nodes on this address. By default, it is a free port of the loopback interface.
     #[must_use]
     pub fn listen(self, address: SocketAddr) -> Self {
-        Self { peers: address, ..self }
+        Self { peers: Peers::Port(address), ..self }
+    }
+
+    /// Sends all traffic between nodes through `transport`, in place of the port of [`Self::listen`].
+    ///
+    /// Other nodes pass `address` to their transports to reach this node. It has the form `host:port`, and only the transport
+    /// interprets it. Nodes authenticate each other as on TCP, so a node needs a [token](Self::token) to join.
+    #[must_use]
+    pub fn transport(self, address: impl Into<String>, transport: impl StreamTransport) -> Self {
+        Self { peers: Peers::Custom { address: address.into(), streams: Arc::new(transport) }, ..self }
     }
 
     /// Serves Redis clients on this address. Port 0 means any free port.
@@ -137,9 +156,13 @@ impl Builder {
     fn read_token(&self) -> Result<Option<Token>, StartError> {
         match &self.token {
             Some(text) => Ok(Some(text.parse()?)),
-            None if self.peers.ip().is_loopback() => local_folder()
-                .map(|folder| local_token(&folder).map_err(|error| StartError::LocalToken { folder, error }))
-                .transpose(),
+            None if matches!(self.peers, Peers::Port(address) if address.ip().is_loopback()) => {
+                local_folder()
+                    .map(|folder| {
+                        local_token(&folder).map_err(|error| StartError::LocalToken { folder, error })
+                    })
+                    .transpose()
+            }
             None => Ok(None),
         }
     }
@@ -200,30 +223,48 @@ impl Builder {
     pub async fn start(self) -> Result<Node, StartError> {
         let token = self.read_token()?;
         self.region.as_deref().map(check_region).transpose().map_err(slipring_node::StartError::Settings)?;
+        if let Peers::Custom { address, .. } = &self.peers {
+            // Other nodes must be able to join through this address.
+            StaticSeeds::new([address.clone()])?;
+        }
         let folder = DataDir::claim(&self.folder)?;
         // The order matters: a folder with a meta store but without records has lost its records.
         let (disk, meta) = (Arc::new(folder.disk()?), folder.meta()?);
         folder.settle(&slipring_node::Node::storage_in(&meta)?.0)?;
-        let (peers, gossip) = bind_peers(self.peers).await?;
+        let (peer, streams, datagrams) = match self.peers {
+            Peers::Port(address) => {
+                let (listener, datagrams) = bind_peers(address).await?;
+                let bound = listener.local_addr().map_err(|error| StartError::Port { address, error })?;
+                (bound.to_string(), tcp(listener), Some(datagrams))
+            }
+            Peers::Custom { address, streams } => (address, streams, None),
+        };
         let (redis, http) = (bind(self.redis).await?, bind(self.http).await?);
         let text = |port: &Option<(TcpListener, SocketAddr)>| {
             port.as_ref().map_or_else(String::new, |(_, address)| address.to_string())
         };
-        let address = peers.local_addr().map_err(|error| StartError::Port { address: self.peers, error })?;
         let addresses = Addresses {
-            peer: address.to_string(),
+            peer,
             redis: text(&redis),
             http: text(&http),
             redis_cluster: String::new(),
             name: String::new(),
         };
         let transport = move |identity, inbox| -> Result<Arc<dyn slipring_transport::Transport>, _> {
-            Ok(Arc::new(TlsTransport::start(slipring_transport::Settings::default(), peers, identity, inbox)))
+            Ok(Arc::new(TlsTransport::start(
+                slipring_transport::Settings::default(),
+                streams,
+                identity,
+                inbox,
+            )))
         };
         let builder = slipring_node::Node::builder(self.settings, meta, disk, addresses, Box::new(transport))
-            .datagrams(Arc::new(gossip))
             .protect(token)
             .join(StaticSeeds::new(self.seeds)?);
+        let builder = match datagrams {
+            Some(datagrams) => builder.datagrams(Arc::new(datagrams)),
+            None => builder.gossip_over_connections(),
+        };
         let builder = slipring_redis::install(slipring_apps::install(builder));
         let builder =
             blobs::install(builder, Arc::new(blobs::Folder::within(folder.path(), None)), self.blobs);

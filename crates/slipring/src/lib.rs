@@ -48,6 +48,13 @@ pub use slipring_model::{BucketName, BucketPolicy, BucketSpec, Error, ErrorKind,
 pub use slipring_node::{CallOptions, Changed, Settings, Transaction, Watch, Watched};
 pub use slipring_service as service;
 
+/// Transports for [`Builder::transport`].
+pub mod transport {
+    #[cfg(feature = "libp2p")]
+    pub use slipring_transport::Libp2pTransport;
+    pub use slipring_transport::{PeerStream, StreamTransport};
+}
+
 /// The names that most programs need.
 pub mod prelude {
     pub use bytes::Bytes;

@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
+use slipring_discovery::Discovery;
 use slipring_model::{ClusterId, Error, ErrorKind};
 use slipring_node::Node;
 use tokio::sync::{Semaphore, oneshot};
@@ -53,6 +54,13 @@ impl Federation {
         check_region(region).map_err(|rule| Error::new(ErrorKind::Invalid, rule))?;
         region.clone_into(&mut self.store.region.lock());
         Ok(())
+    }
+
+    /// Looks in `source` for a cluster that does not answer at its known addresses. The caller announces this node there.
+    ///
+    /// The source only suggests addresses. It admits no cluster, and each node must prove its cluster.
+    pub fn set_rendezvous(&self, source: impl Discovery) {
+        *self.store.rendezvous.lock() = Some(Arc::new(source));
     }
 
     pub(crate) fn node(&self) -> &Node {

@@ -21,7 +21,7 @@ use crate::membership::{check_operator, joined};
 use crate::message::{self, Answer, Question};
 use crate::passport::Passport;
 use crate::redemption::{check_inviter, ended_ms, forbidden, is_refusal, redeem, refuse, unsettled};
-use crate::remote::{ANSWER_TIME, ask, first_link};
+use crate::remote::{ask, first_link, link_to_cluster, search};
 use crate::roster::{Profile, Roster};
 use crate::state::{Issued, Place, Standing, State, own_nodes};
 use crate::store::outdated;
@@ -251,13 +251,10 @@ impl Federation {
     /// A link to a node that has proven to be of the inviting cluster.
     async fn reach(&self, invitation: &Invitation) -> Result<Arc<dyn ClusterLink>, Error> {
         let (cluster, pinned) = (ClusterId(invitation.cluster), AuthorityId(invitation.authority));
-        let check = move |link: Arc<dyn ClusterLink>| async move {
-            match ask(link.as_ref(), &Question::Show, ANSWER_TIME).await? {
-                Answer::Shown(passport) if passport.check(cluster, link.node(), pinned).is_some() => Ok(link),
-                _ => Err(Error::new(ErrorKind::Forbidden, "another cluster answers there")),
-            }
-        };
-        first_link(self.node(), invitation.addresses.clone(), check).await
+        match link_to_cluster(self.node(), invitation.addresses.clone(), cluster, pinned).await {
+            Ok(link) => Ok(link),
+            Err(error) => search(&self.store, cluster, pinned).await.ok_or(error),
+        }
     }
 
     /// Checks that this cluster can reach a newcomer. A member that only dials out would stop a federation of two.

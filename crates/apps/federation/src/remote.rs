@@ -12,7 +12,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use slipring_acceptor::Seat;
-use slipring_model::{Error, NodeId};
+use slipring_model::{AuthorityId, ClusterId, Error, ErrorKind, NodeId};
 use slipring_names::Member;
 use slipring_node::{ClusterLink, Node};
 use tokio::sync::{Notify, watch};
@@ -38,6 +38,10 @@ const STAGGER: Duration = Duration::from_millis(200);
 const CANDIDATES_MAX: usize = 5;
 /// The delay after no node of a cluster has answered.
 const REDIAL_DELAY: Duration = Duration::from_millis(500);
+/// The time limit for a search at the rendezvous, and the pause before the next search.
+const SEARCH_TIME: Duration = Duration::from_secs(5);
+/// The most nodes that one search tries.
+const SEARCHED_NODES_MAX: usize = 8 * CANDIDATES_MAX;
 
 pub(crate) struct Remotes {
     store: Arc<Store>,
@@ -173,11 +177,12 @@ impl Remote {
         let mut copies = self.store.copies();
         // Nodes begin with different representatives, so the work is spread.
         let mut turn = usize::from(self.store.node.random::<1>()[0]);
+        let mut next_search = Instant::now();
         while copies.borrow_and_update().as_ref().is_some_and(|state| state.is_linked(self.seat, self.member))
         {
             let pause = match self.contact().link {
                 Some(link) => self.check(&link).await,
-                None => self.dial(&mut turn).await,
+                None => self.dial(&mut turn, &mut next_search).await,
             };
             tokio::select! {
                 () = sleep(pause) => {}
@@ -207,14 +212,22 @@ impl Remote {
     }
 
     /// Looks for a representative. Returns the rest before the next step.
-    async fn dial(&self, turn: &mut usize) -> Duration {
+    async fn dial(&self, turn: &mut usize, next_search: &mut Instant) -> Duration {
         let profile = self.store.copy().and_then(|state| state.roster().profiles.get(&self.member).cloned());
         let Some(profile) = profile else { return REDIAL_DELAY };
         *turn += 1;
         let nodes = profile.nodes.iter().cycle().skip(*turn % profile.nodes.len().max(1));
         let addresses = nodes.take(profile.nodes.len()).map(|node| node.peer.clone());
         let greet = async |link: Arc<dyn ClusterLink>| Ok((self.greet(link.as_ref(), None).await?, link));
-        match first_link(&self.store.node, addresses.collect(), greet).await {
+        let mut linked = first_link(&self.store.node, addresses.collect(), greet).await;
+        // Questions wait for the result of the first attempt, so only later attempts search.
+        if linked.is_err() && self.contact().problem.is_some() && Instant::now() >= *next_search {
+            if let Some(link) = search(&self.store, profile.cluster, profile.authority).await {
+                linked = greet(link).await;
+            }
+            *next_search = Instant::now() + SEARCH_TIME;
+        }
+        match linked {
             Ok((epoch, link)) => {
                 let round_trip = self.contact().round_trip;
                 self.contact.send_replace(Contact {
@@ -266,6 +279,46 @@ impl Remote {
         };
         self.store.update_as(self.seat, note).await
     }
+}
+
+/// Looks for a node of a cluster among the addresses at the rendezvous.
+pub(crate) async fn search(
+    store: &Store,
+    cluster: ClusterId,
+    pinned: AuthorityId,
+) -> Option<Arc<dyn ClusterLink>> {
+    let source = store.rendezvous.lock().clone()?;
+    let searching = async {
+        let mut addresses = source.candidates().await;
+        let layout = store.node.layout();
+        addresses.retain(|address| layout.nodes().values().all(|own| own.addresses.peer != *address));
+        // In a random order, dead or false addresses cannot hide the cluster from every search.
+        addresses.sort_by_cached_key(|_| store.node.random::<4>());
+        addresses.truncate(SEARCHED_NODES_MAX);
+        for batch in addresses.chunks(CANDIDATES_MAX) {
+            if let Ok(link) = link_to_cluster(&store.node, batch.to_vec(), cluster, pinned).await {
+                return Some(link);
+            }
+        }
+        None
+    };
+    timeout(SEARCH_TIME, searching).await.ok().flatten()
+}
+
+/// Opens a link to the first of these nodes that proves to belong to a cluster. The others learn nothing of the federation.
+pub(crate) async fn link_to_cluster(
+    node: &Node,
+    addresses: Vec<String>,
+    cluster: ClusterId,
+    pinned: AuthorityId,
+) -> Result<Arc<dyn ClusterLink>, Error> {
+    let check = move |link: Arc<dyn ClusterLink>| async move {
+        match ask(link.as_ref(), &Question::Show, ANSWER_TIME).await? {
+            Answer::Shown(passport) if passport.check(cluster, link.node(), pinned).is_some() => Ok(link),
+            _ => Err(Error::new(ErrorKind::Forbidden, "another cluster answers there")),
+        }
+    };
+    first_link(node, addresses, check).await
 }
 
 /// Opens links to some addresses, one shortly after the other, and returns the first result of `check`. A link that fails at once does

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use slipring_acceptor::{
     ACCEPTOR, Acceptor, Answer, Ask, Call, Claim, GATE, Progress, Record, Request, Seat,
 };
+use slipring_discovery::Discovery;
 use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind};
 use slipring_names::Response;
 use slipring_node::{CallOptions, Node};
@@ -29,6 +30,8 @@ pub(crate) struct Store {
     pub(crate) node: Node,
     /// The region of this node's settings.
     pub(crate) region: Mutex<String>,
+    /// Lists the nodes of all clusters.
+    pub(crate) rendezvous: Mutex<Option<Arc<dyn Discovery>>>,
     /// Asks for a new copy of the document.
     pub(crate) is_outdated: Notify,
     state: watch::Sender<Option<Arc<State>>>,
@@ -48,7 +51,7 @@ struct Known {
 impl Store {
     pub(crate) fn new(node: Node) -> Self {
         let (region, is_outdated, state, known) = Default::default();
-        Self { node, region, is_outdated, state, known }
+        Self { node, region, rendezvous: Mutex::default(), is_outdated, state, known }
     }
 
     /// The first bucket of the service. So an operator can give it another name, if a program uses [`BUCKET`].

@@ -9,7 +9,7 @@ use slipring_bootstrap::{Identity, Membership, Protection, StartError};
 use slipring_clients::ClientLimits;
 use slipring_discovery::{Discovery, StaticSeeds};
 use slipring_model::{BucketPolicy, ClusterId, StorageId, Versions, limits};
-use slipring_peering::{Clock, ClusterSecret, Datagrams, Entropy, SystemClock};
+use slipring_peering::{Clock, ClusterSecret, Datagrams, Entropy, GossipCarrier, SystemClock};
 use slipring_replica::DiskWaits;
 use slipring_ring::Addresses;
 use slipring_security::Token;
@@ -44,7 +44,7 @@ pub struct Builder {
     pub(crate) built_in: Vec<AddService>,
     pub(crate) on_start: Vec<OnStart>,
     pub(crate) group: slipring_consensus::Settings,
-    pub(crate) datagrams: Option<Arc<dyn Datagrams>>,
+    pub(crate) gossip: Option<GossipCarrier>,
     pub(crate) secret: Option<ClusterSecret>,
     pub(crate) clients: ClientLimits,
     pub(crate) versions: Versions,
@@ -126,7 +126,7 @@ impl Node {
             on_start: Vec::new(),
             // Fewer heartbeats let an idle node sleep. The default of the type stays, because programs combine it with short elections.
             group: slipring_consensus::Settings { heartbeat_ms: 200, ..Default::default() },
-            datagrams: None,
+            gossip: None,
             secret: None,
             clients: ClientLimits::default(),
             versions: PROTOCOL_VERSIONS,
@@ -320,7 +320,14 @@ impl Builder {
     /// Sends gossip through these datagrams. Without them, the node takes no part in gossip.
     #[must_use]
     pub fn datagrams(mut self, datagrams: Arc<dyn Datagrams>) -> Self {
-        self.datagrams = Some(datagrams);
+        self.gossip = Some(GossipCarrier::Socket(datagrams));
+        self
+    }
+
+    /// Sends gossip over the connections between members, in place of datagrams.
+    #[must_use]
+    pub fn gossip_over_connections(mut self) -> Self {
+        self.gossip = Some(GossipCarrier::Connections);
         self
     }
 

@@ -325,6 +325,7 @@ impl Running {
                 Reply::Clock { wall_us: peering.time.wall_us(), uptime: Some(peering.now()) }
             }
             MemberRequest::Members => peering.members().map_or_else(|| not_joined().into(), Reply::Members),
+            MemberRequest::Gossip(datagram) => return peering.gossip.receive(from, &datagram),
             MemberRequest::Room(rooms) => return self.record_room(from, rooms),
             MemberRequest::Publish(message) => Reply::Count(self.channels.receive(&message)),
             MemberRequest::SubscriberCounts(report) => {

@@ -16,7 +16,7 @@ use slipring_discovery::Discovery;
 use slipring_membership::{ClusterKey, Keyring, Zone};
 use slipring_model::ClusterId;
 use slipring_peering::{
-    AgreedTime, Datagrams, Entropy, GossipDependencies, Peering, ThisNode, run_clocks, start_gossip,
+    AgreedTime, Entropy, GossipCarrier, GossipDependencies, Peering, ThisNode, run_clocks, start_gossip,
 };
 use slipring_repair::{HeldPartitions, Repair};
 use slipring_replica::Stores;
@@ -134,7 +134,7 @@ pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
     match run((&starting, &receiver), parts, (group.clone(), layout)) {
         Ok(running) => {
             start_workers(&running, seeds, protection, builder.purge_interval);
-            gossip(&running, builder.datagrams, keys, draws.gossip);
+            gossip(&running, builder.gossip, keys, draws.gossip);
             let node = Node::new(running);
             builder.on_start.into_iter().for_each(|start| start(&node));
             Ok(node)
@@ -147,10 +147,10 @@ pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
     }
 }
 
-/// Starts gossip, if the node has datagrams and the cluster's key.
-fn gossip(running: &Running, datagrams: Option<Arc<dyn Datagrams>>, keys: Option<Keyring>, seed: u64) {
+/// Starts gossip, if the node has a carrier and the cluster's key.
+fn gossip(running: &Running, carrier: Option<GossipCarrier>, keys: Option<Keyring>, seed: u64) {
     let (local, settings) = (&running.local, &running.settings);
-    let Some(datagrams) = datagrams else { return };
+    let Some(carrier) = carrier else { return };
     let Some(keys) = keys else {
         return tracing::warn!(
             "this node has no cluster key, so it takes no part in gossip: the other nodes have the \
@@ -158,7 +158,7 @@ fn gossip(running: &Running, datagrams: Option<Arc<dyn Datagrams>>, keys: Option
         );
     };
     let dependencies = GossipDependencies {
-        datagrams,
+        carrier,
         keys,
         seed,
         settings: settings.membership.clone(),

@@ -71,7 +71,7 @@ pub fn may_ask(standing: Standing, request: &Request) -> bool {
         // Requests to join arrive as questions, outside of connections.
         Request::Join(_) | Request::Introduce(_) => false,
         // A lost member holds no valid data, but it must be able to learn its state.
-        Request::Layout(_) | Request::Status | Request::Goodbye | Request::Members => {
+        Request::Layout(_) | Request::Status | Request::Goodbye | Request::Members | Request::Gossip(_) => {
             matches!(standing, Member | Newer | Named | Lost)
         }
         Request::Store(_)

@@ -5,6 +5,7 @@
 //!
 //! Invariant: gossip changes neither the replicas of a partition nor whether a connected peer is asked.
 
+mod carrier;
 mod datagrams;
 mod metrics;
 mod secret;
@@ -12,16 +13,17 @@ mod standing;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use slipring_membership::{Counters, Keyring, Membership, Metadata, Settings, Zone};
+use slipring_membership::{Counters, DATAGRAM_BYTES_MAX, Keyring, Membership, Metadata, Settings, Zone};
 use slipring_model::{Moment, NodeId};
 use slipring_storage::MetaStore;
 use tokio::sync::{mpsc, oneshot};
 
+pub use carrier::GossipCarrier;
+pub(crate) use carrier::virtual_address;
 pub use datagrams::{Datagrams, UdpDatagrams};
 pub(crate) use metrics::GossipMetrics;
 pub use secret::{ClusterSecret, InvalidSecret};
@@ -39,6 +41,8 @@ const FAREWELL: Duration = Duration::from_millis(500);
 pub(crate) enum DriverCommand {
     /// A peer has connected.
     PeerConnected(NodeId),
+    /// A datagram has arrived on the connection with a peer.
+    Received(NodeId, Vec<u8>),
     /// A probe over a stream has ended.
     StreamProbed { token: u64, is_reachable: bool },
     /// The nodes in the layout with their addresses, and the facts about the layout that this node announces.
@@ -52,7 +56,7 @@ pub(crate) enum DriverCommand {
 /// The parts that gossip needs.
 pub struct Dependencies {
     /// Carries the datagrams.
-    pub datagrams: Arc<dyn Datagrams>,
+    pub carrier: GossipCarrier,
     /// Seals the datagrams.
     pub keys: Keyring,
     /// The seed of the random numbers.
@@ -102,6 +106,13 @@ impl Gossip {
     pub(crate) fn peer_connected(&self, peer: NodeId) {
         // If the channel is full, the driver is busy, and its probes will find the same fact.
         let _ = self.commands.try_send(DriverCommand::PeerConnected(peer));
+    }
+
+    /// Takes a datagram from the connection with a peer. It is lost if it is too long, or if the driver is busy.
+    pub fn receive(&self, from: NodeId, datagram: &[u8]) {
+        if datagram.len() <= DATAGRAM_BYTES_MAX {
+            let _ = self.commands.try_send(DriverCommand::Received(from, datagram.to_vec()));
+        }
     }
 
     /// Replaces the keys of the datagrams. Returns `false` if the driver is too busy.

@@ -17,7 +17,7 @@ pub fn start(peering: &Arc<Peering>, dependencies: Dependencies) {
     let Some(inbox) = peering.gossip.inbox.lock().take() else { return };
     let (keeper, kept) = keeper::channel(&dependencies.meta);
     let (meta, zone) = (dependencies.meta.clone(), dependencies.zone.clone());
-    let listing = listing::run(Arc::clone(peering), Arc::clone(&dependencies.datagrams), zone);
+    let listing = listing::run(Arc::clone(peering), dependencies.carrier.clone(), zone);
     peering.tasks.run("gossip roster", listing);
     peering.tasks.run("gossip", driver::run(Arc::clone(peering), dependencies, inbox, keeper));
     peering.tasks.run("gossip notes", keeper::run(meta, kept));

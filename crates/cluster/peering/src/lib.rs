@@ -35,8 +35,8 @@ pub use clocks::{AgreedTime, Judgement};
 pub use deadlines::PeerDeadline;
 pub use disputes::{Disputes, NO_MEMBER};
 pub use gossip::{
-    ClusterSecret, Datagrams, Dependencies as GossipDependencies, Gossip, GossipStatus, InvalidSecret,
-    MemberState, MemberStatus, UdpDatagrams,
+    ClusterSecret, Datagrams, Dependencies as GossipDependencies, Gossip, GossipCarrier, GossipStatus,
+    InvalidSecret, MemberState, MemberStatus, UdpDatagrams,
 };
 pub use gossip_workers::start as start_gossip;
 pub use health::{Health, Outcome};

@@ -161,7 +161,7 @@ const EDGES: &[(&str, &[&str])] = &[
         ],
     ),
     ("slipring-http", &["input", "model", "ring", "service", "tasks", "transport", "discovery", "node"]),
-    ("slipring-federation", &["model", "ring", "service", "names", "acceptor", "tasks", "node"]),
+    ("slipring-federation", &["model", "ring", "service", "names", "acceptor", "tasks", "discovery", "node"]),
     ("slipring-logs", &["model", "ring", "service", "tlog", "logstore", "tasks", "node", "federation"]),
     ("slipring-blobs", &["model", "ring", "service", "erasure", "catalog", "tasks", "node", "logs"]),
     (
@@ -200,6 +200,8 @@ const EDGES: &[(&str, &[&str])] = &[
             "tasks",
             "node",
             "http",
+            "resp",
+            "redis",
         ],
     ),
     ("slipring-s3", &["model", "tasks", "node", "http", "blobs"]),

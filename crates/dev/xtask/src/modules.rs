@@ -165,7 +165,7 @@ const MODULES: &[(&str, &str)] = &[
         "block_in_place brief_wait coarse_sleep company let_others_run lock log_limit boxed opaque incidents tasks",
     ),
     ("telemetry", "incident messages collector variables config connection delivery spans metrics export"),
-    ("transport", "cluster_link identity incident keepalive link transport tls"),
+    ("transport", "cluster_link identity incident keepalive link transport streams tcp p2p tls"),
     (
         "wire",
         "frame greeting backup batch claim inspect usage publish purge reply request sorted message order question status",

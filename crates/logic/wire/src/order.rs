@@ -105,6 +105,7 @@ fn order_of(message: &Message) -> Order {
         | Request::Status
         | Request::Clock
         | Request::AgreedTime
+        | Request::Gossip(_)
         | Request::Members
         | Request::Room(_) => Order::Within(vec![Subject::Members]),
         Request::Scan(_)

@@ -120,6 +120,8 @@ pub enum Request {
     TransactMany(ExecuteMany),
     /// As `DigestMany`, where each row encodes the records that a transaction reads. Since version 13.
     DigestScopes(DigestMany),
+    /// A datagram of gossip, from a node without UDP. It has no reply. Since version 13.
+    Gossip(Bytes),
 }
 
 /// A question to an application, opaque here.
@@ -169,9 +171,11 @@ impl Request {
             Self::StoreMany(StoreMany { cells, .. }) => cells.weight(),
             Self::ExecuteMany(many) | Self::TransactMany(many) => many.requests.weight(),
             Self::Execute(Execute { key, request, .. }) => key.len() + request.len(),
-            Self::Layout(bytes) | Self::Shard(bytes) | Self::Join(bytes) | Self::Introduce(bytes) => {
-                bytes.len()
-            }
+            Self::Layout(bytes)
+            | Self::Shard(bytes)
+            | Self::Join(bytes)
+            | Self::Introduce(bytes)
+            | Self::Gossip(bytes) => bytes.len(),
             Self::Digests(Digests { entries, .. }) | Self::Pull(Pull { entries, .. }) => {
                 entries.iter().map(|(key, _)| key.len() + 12).sum()
             }

@@ -138,6 +138,8 @@ pub enum MemberRequest {
     Members,
     /// See [`Request::Room`].
     Room(StoreRooms),
+    /// See [`Request::Gossip`].
+    Gossip(Bytes),
     /// See [`Request::Publish`].
     Publish(Publish),
     /// See [`Request::Subscribed`].
@@ -205,6 +207,7 @@ impl Request {
             Self::Clock => Sorted::Member(MemberRequest::Clock),
             Self::LaterStart(proof) => Sorted::LaterStart(proof),
             Self::Members => Sorted::Member(MemberRequest::Members),
+            Self::Gossip(datagram) => Sorted::Member(MemberRequest::Gossip(datagram)),
             Self::Room(rooms) => Sorted::Member(MemberRequest::Room(rooms)),
             Self::Publish(message) => Sorted::Member(MemberRequest::Publish(message)),
             Self::Subscribed(which) => Sorted::Member(MemberRequest::Subscribed(which)),

@@ -30,6 +30,7 @@ impl Inputs {
         }
         // An invalid source must not leave a new data directory behind.
         sources(settings, None)?;
+        rendezvous(settings, None)?;
         Ok(Self {
             secret: settings.cluster_secret()?,
             password: initial_password::read(&settings.initial_password_file)
@@ -51,6 +52,11 @@ impl Inputs {
 pub(crate) fn sources(settings: &Settings, folder: Option<&Path>) -> anyhow::Result<(Sources, Sources)> {
     let seeds = Sources::read(&settings.join, folder).context("join")?;
     Ok((seeds, Sources::read_for_announcing(&settings.announce, folder).context("announce")?))
+}
+
+/// The sources at which the clusters of a federation find each other.
+pub(crate) fn rendezvous(settings: &Settings, folder: Option<&Path>) -> anyhow::Result<Sources> {
+    Sources::read(&settings.rendezvous, folder).context("rendezvous")
 }
 
 /// Checks all that a start checks, besides the ports, the stores and other nodes. Changes nothing.

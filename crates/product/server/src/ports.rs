@@ -1,8 +1,11 @@
 //! The ports of a node.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use anyhow::Context;
+use slipring_node::TransportFactory;
+use slipring_transport::{StreamTransport, TlsTransport, tcp};
 use tokio::net::{TcpListener, UdpSocket};
 
 use crate::announced::Listens;
@@ -24,8 +27,8 @@ pub(crate) struct Ports {
     pub(crate) clients: ClientPorts,
     pub(crate) s3: Option<TcpListener>,
     pub(crate) peer: TcpListener,
-    /// UDP, with the same number as `peer`.
-    pub(crate) gossip: UdpSocket,
+    /// UDP, with the same number as `peer`. Only the transport `tcp` uses it.
+    pub(crate) gossip: Option<UdpSocket>,
 }
 
 impl Ports {
@@ -54,19 +57,9 @@ pub(crate) async fn bind(settings: &Settings) -> anyhow::Result<Ports> {
             format!("cannot listen on {address} for {users}; if another process uses the port, set another one with --{flag}, or 0 for any free port")
         })
     };
-    let address = SocketAddr::new(settings.bind, settings.peer_port);
     let mut peer = listen("peers", "peer-port", settings.peer_port).await?;
-    let mut gossip = UdpSocket::bind(peer.local_addr()?).await;
-    for _ in 0..FREE_PORT_TRIES {
-        if gossip.is_ok() || settings.peer_port != 0 {
-            break;
-        }
-        peer = TcpListener::bind(address).await?;
-        gossip = UdpSocket::bind(peer.local_addr()?).await;
-    }
-    let gossip = gossip.with_context(|| {
-        format!("cannot listen on {address} for UDP; if another process uses the port, set another one with --peer-port")
-    })?;
+    let gossip =
+        if settings.transport == "tcp" { Some(bind_gossip(settings, &mut peer).await?) } else { None };
     let clients = ClientPorts {
         redis: listen("Redis clients", "redis-port", settings.redis_port).await?,
         redis_cluster: listen("Redis Cluster clients", "redis-cluster-port", settings.redis_cluster_port()?)
@@ -86,4 +79,37 @@ pub(crate) async fn bind(settings: &Settings) -> anyhow::Result<Ports> {
         peer,
         gossip,
     })
+}
+
+/// Binds the UDP port with the number of `peer`. If any free port will do, it may move `peer` to another one.
+async fn bind_gossip(settings: &Settings, peer: &mut TcpListener) -> anyhow::Result<UdpSocket> {
+    let address = SocketAddr::new(settings.bind, settings.peer_port);
+    let mut gossip = UdpSocket::bind(peer.local_addr()?).await;
+    for _ in 0..FREE_PORT_TRIES {
+        if gossip.is_ok() || settings.peer_port != 0 {
+            break;
+        }
+        *peer = TcpListener::bind(address).await?;
+        gossip = UdpSocket::bind(peer.local_addr()?).await;
+    }
+    gossip.with_context(|| {
+        format!("cannot listen on {address} for UDP; if another process uses the port, set another one with --peer-port")
+    })
+}
+
+/// The transport on the port for peers.
+pub(crate) fn transport(
+    settings: &Settings,
+    port: TcpListener,
+    connections_max: usize,
+) -> anyhow::Result<TransportFactory> {
+    let streams: Arc<dyn StreamTransport> = match settings.transport.as_str() {
+        "tcp" => tcp(port),
+        #[cfg(feature = "libp2p")]
+        "libp2p" => Arc::new(slipring_transport::Libp2pTransport::new(port)?),
+        other => unreachable!("the settings have accepted the transport {other}"),
+    };
+    let queue_bytes_max = crate::machine_memory::peer_queue_bytes();
+    let limits = slipring_transport::Settings { connections_max, queue_bytes_max, ..Default::default() };
+    Ok(Box::new(move |identity, inbox| Ok(Arc::new(TlsTransport::start(limits, streams, identity, inbox)))))
 }

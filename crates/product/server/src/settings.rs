@@ -358,6 +358,15 @@ impl Settings {
         self.http_origins()?;
         self.collector()?;
         self.redis_conf.check(self)?;
+        match self.transport.as_str() {
+            "libp2p" if !cfg!(feature = "libp2p") => {
+                bail!(
+                    "transport = \"libp2p\" is not in this build: use a package, or build with --features libp2p"
+                )
+            }
+            "tcp" | "libp2p" => {}
+            other => bail!("transport = {other:?} must be tcp or libp2p"),
+        }
         if !["text", "json"].contains(&self.log_format.as_str()) {
             bail!("log_format = \"{}\" must be text or json", self.log_format);
         }

@@ -16,11 +16,10 @@ use slipring_client::output::{note, say};
 use slipring_discovery::{Discovery, Sources};
 use slipring_http::Hosts;
 use slipring_node::security::ClientListener;
-use slipring_node::{Builder, Node, StartError, TransportFactory, UdpDatagrams};
+use slipring_node::{Builder, Node, StartError, UdpDatagrams};
 use slipring_ring::Addresses;
 use slipring_storage::{DataDir, Engine, MemoryEngine, MetaStore, Observer, RecordKey, WatchedEngine};
 use slipring_telemetry::Exporter;
-use slipring_transport::TlsTransport;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -110,22 +109,27 @@ async fn serve(
         OptionalAddresses { s3: s3.address(), sentinel: sentinel_address(&ports.clients, &addresses)? };
     let loading = Loading::begin(ports.clients, reload.tls());
     let (seeds, boards) = inputs::sources(settings, Some(directory.path()))?;
+    let rendezvous = Arc::new(inputs::rendezvous(settings, Some(directory.path()))?);
     let Stores { disk, memory, meta, changes, resize } = Stores::open(settings, &directory)?;
     let is_member = Node::cluster_in(&meta)?.is_some();
     reachable::check_member(settings, &meta).await?;
     note_join(settings, &seeds, &meta)?;
     let (seeds, mut stop) = (GuardedSources::new(seeds, settings, is_member), StopSignals::new()?);
-    let builder =
-        Node::builder(settings.node()?, meta, disk, addresses, transport(ports.peer, connections.peers))
-            .memory(memory)
-            .datagrams(Arc::new(UdpDatagrams::new(ports.gossip)?))
-            .clients(settings.clients(connections))
-            .protect(join_token::of(settings, is_member)?)
-            .need_users(inputs.needs_users(settings))
-            .default_policy(settings.default_policy()?)
-            .databases(settings.databases)
-            .replace_self(settings.replace_self)
-            .secret(inputs.secret);
+    let transport = ports::transport(settings, ports.peer, connections.peers)?;
+    let builder = Node::builder(settings.node()?, meta, disk, addresses, transport);
+    let builder = match ports.gossip {
+        Some(socket) => builder.datagrams(Arc::new(UdpDatagrams::new(socket)?)),
+        None => builder.gossip_over_connections(),
+    };
+    let builder = builder
+        .memory(memory)
+        .clients(settings.clients(connections))
+        .protect(join_token::of(settings, is_member)?)
+        .need_users(inputs.needs_users(settings))
+        .default_policy(settings.default_policy()?)
+        .databases(settings.databases)
+        .replace_self(settings.replace_self)
+        .secret(inputs.secret);
     let started = tokio::select! {
         started = join_and_wait(with_applications(builder, settings, &directory), settings, &seeds, inputs.password) => {
             started.map(Some).map_err(Into::into)
@@ -154,6 +158,8 @@ async fn serve(
     helpers.extend(help(settings, &node));
     seeds.announce(&node.addresses().peer);
     boards.announce(&node.addresses().peer);
+    rendezvous.announce(&node.addresses().peer);
+    Federation::of(&node)?.set_rendezvous(Arc::clone(&rendezvous));
     note_ignored(settings, origins, &node);
     report_started(&node, settings, supervision, listens, &optional)?;
     let mut failed = node.stopped();
@@ -168,7 +174,7 @@ async fn serve(
     let answered = tokio::time::timeout(BODY_PATIENCE, &mut *http);
     tokio::select! {
         () = stop.next() => anyhow::bail!("stopped by a second signal, before all requests were finished"),
-        ended = async { _ = tokio::join!(seeds.withdraw(), boards.withdraw(), answered); node.shutdown().await } => ended?,
+        ended = async { _ = tokio::join!(seeds.withdraw(), boards.withdraw(), rendezvous.withdraw(), answered); node.shutdown().await } => ended?,
     }
     exporter.finish().await;
     ports.iter().chain([&*http]).chain(&helpers).for_each(JoinHandle::abort);
@@ -362,16 +368,6 @@ impl Stores {
         });
         Ok(Self { disk: watched(disk, &changes), memory: watched(memory, &changes), meta, changes, resize })
     }
-}
-
-/// The transport on the port for peers.
-fn transport(port: TcpListener, connections_max: usize) -> TransportFactory {
-    Box::new(move |identity, inbox| {
-        let queue_bytes_max = crate::machine_memory::peer_queue_bytes();
-        let settings =
-            slipring_transport::Settings { connections_max, queue_bytes_max, ..Default::default() };
-        Ok(Arc::new(TlsTransport::start(settings, port, identity, inbox)))
-    })
 }
 
 /// Reports why the node stopped by itself.

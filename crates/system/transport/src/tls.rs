@@ -1,4 +1,4 @@
-//! The transport over TCP with TLS: one connection per pair of nodes, many messages per frame.
+//! The transport with mutual TLS on byte streams: one connection per pair of nodes, many messages per frame.
 //!
 //! Every node dials every peer to which it has no connection. If both nodes of a pair dial at once, the node with the
 //! lower id chooses: it greets on only one of the two connections. So no message travels on the other one.
@@ -16,7 +16,6 @@ mod socket;
 mod stream;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -25,7 +24,6 @@ use parking_lot::Mutex;
 use slipring_model::{ClusterId, NodeId, limits};
 use slipring_security::{Credentials, PeerTls};
 use slipring_wire::{Hello, Message, Reply, Request};
-use tokio::net::TcpListener;
 use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard, Semaphore, watch};
 use tokio::task::JoinHandle;
 
@@ -35,6 +33,8 @@ use lobby::Lobby;
 use crate::cluster_link::{ClusterLink, LinkListener};
 use crate::identity::Identity;
 use crate::link::Link;
+use crate::streams::StreamTransport;
+use crate::tcp::CONNECT_TIMEOUT;
 use crate::transport::{AskError, Inbox, SendError, Transport};
 
 /// The timing and the limits of connections.
@@ -59,7 +59,7 @@ impl Default for Settings {
         Self {
             ping: Duration::from_millis(500),
             silence: Duration::from_secs(2),
-            connect: Duration::from_secs(2),
+            connect: CONNECT_TIMEOUT,
             redial: (Duration::from_millis(50), Duration::from_secs(2)),
             connections_max: limits::PEER_CONNECTIONS_MAX,
             queue_bytes_max: limits::PEER_QUEUE_BYTES_MAX,
@@ -67,7 +67,7 @@ impl Default for Settings {
     }
 }
 
-/// Peers over TCP.
+/// Authenticated connections to peers.
 pub struct TlsTransport(Arc<Shared>);
 
 /// State shared by all connections of a node.
@@ -83,8 +83,8 @@ pub(crate) struct Shared {
     link_listener: OnceLock<Weak<dyn LinkListener>>,
     /// The room for trusted links from other clusters.
     link_places: Semaphore,
-    /// The local address for outgoing connections; the system chooses one if absent.
-    dials_from: Option<IpAddr>,
+    /// The task that accepts owns it, so that a shutdown frees the port.
+    streams: Weak<dyn StreamTransport>,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
     /// Held while a link changes and the inbox learns of it. Taken before `peers`.
     reporting: Mutex<()>,
@@ -107,12 +107,11 @@ struct Peer {
 type Choice = OwnedMutexGuard<()>;
 
 impl TlsTransport {
-    /// Accepts peers on `listener` and presents this node with `identity`. Outgoing connections use the same
-    /// address. So peers and firewalls see a host with several addresses under its known one.
+    /// Dials and accepts peers through `streams`, and presents this node with `identity`.
     #[must_use]
     pub fn start(
         settings: Settings,
-        listener: TcpListener,
+        streams: Arc<dyn StreamTransport>,
         identity: Identity,
         inbox: Arc<dyn Inbox>,
     ) -> Self {
@@ -130,22 +129,15 @@ impl TlsTransport {
             lobby: Arc::new(Lobby::new(guests_max)),
             cluster,
             inbox,
-            dials_from: listener.local_addr().ok().and_then(|address| source(address.ip())),
+            streams: Arc::downgrade(&streams),
             peers: Mutex::default(),
             reporting: Mutex::default(),
             link_ended: Notify::new(),
             stopping: watch::Sender::new(false),
         });
-        slipring_tasks::spawn(server::run(Arc::clone(&shared), listener));
+        slipring_tasks::spawn(server::run(Arc::clone(&shared), streams));
         Self(shared)
     }
-}
-
-/// The local address for outgoing connections of a node that listens on `address`. `None` for the unspecified
-/// address, which is no valid source, and for plain loopback, from which no other machine is reachable.
-fn source(address: IpAddr) -> Option<IpAddr> {
-    let is_plain = address == Ipv4Addr::LOCALHOST || address == Ipv6Addr::LOCALHOST;
-    (!is_plain && !address.is_unspecified()).then_some(address)
 }
 
 /// The reason for a refusal, if two nodes share no protocol version. The acceptor sends it to the dialler.
@@ -364,20 +356,5 @@ impl Transport for TlsTransport {
             peers.values().filter_map(|peer| peer.link.clone()).collect()
         };
         links.iter().for_each(|link| link.close());
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn dials_from_its_own_address_unless_that_is_unroutable() {
-        let from = |text: &str| source(text.parse().expect("an address")).map(|address| address.to_string());
-        assert_eq!(from("127.0.0.11").as_deref(), Some("127.0.0.11"));
-        assert_eq!(from("10.0.0.7").as_deref(), Some("10.0.0.7"));
-        for text in ["0.0.0.0", "::", "127.0.0.1", "::1"] {
-            assert_eq!(from(text), None, "{text}");
-        }
     }
 }

@@ -18,7 +18,7 @@ use slipring_security::Credentials;
 use slipring_service::Service;
 use slipring_storage::faults::FaultyFile;
 use slipring_storage::{MemoryEngine, MetaStore};
-use slipring_transport::{Identity, Inbox, NodeKey, TlsTransport, Transport};
+use slipring_transport::{Identity, Inbox, NodeKey, TlsTransport, Transport, tcp};
 use slipring_wire::{
     self as wire, Clear, Count, Differences, Digest, Digests, Execute, ExecuteMany, Fetch, Hello, Keys,
     Members, MergeCleared, Message, PROTOCOL_VERSIONS, Packed, Page, Publish, Pull, Reply, Request, Roots,
@@ -69,7 +69,7 @@ impl Home {
             addresses,
             Box::new(move |identity, inbox| {
                 let settings = slipring_transport::Settings::default();
-                Ok(Arc::new(TlsTransport::start(settings, listener, identity, inbox)))
+                Ok(Arc::new(TlsTransport::start(settings, tcp(listener), identity, inbox)))
             }),
         );
         let seeds = StaticSeeds::new(join.map(|home| home.address.clone())).expect("an address");
@@ -166,7 +166,7 @@ async fn speak(
     };
     let settings = slipring_transport::Settings::default();
     let identity = Identity { hello, credentials: Arc::new(Credentials::new(key.seed().clone(), None)) };
-    TlsTransport::start(settings, listener, identity, inbox)
+    TlsTransport::start(settings, tcp(listener), identity, inbox)
 }
 
 impl Speaker {
@@ -299,6 +299,7 @@ fn questions() -> Vec<Request> {
         Request::Members,
         Request::Clock,
         Request::AgreedTime,
+        Request::Gossip(Bytes::from_static(b"datagram")),
         Request::Room(StoreRooms { disk: Room::Ample, memory: Room::Ample }),
         Request::SubscriberCounts(wire::SubscriberCounts { is_first: true, counts: Vec::new() }),
         Request::SkipEvents(wire::SkipEvents { for_ms: 9 }),

@@ -13,7 +13,7 @@ use slipring_node::{CallOptions, Node, Settings, StartError};
 use slipring_ring::Addresses;
 use slipring_storage::faults::FaultyFile;
 use slipring_storage::{MemoryEngine, MetaStore};
-use slipring_transport::TlsTransport;
+use slipring_transport::{TlsTransport, tcp};
 use tokio::net::TcpListener;
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -59,7 +59,7 @@ impl Home {
             addresses,
             Box::new(move |identity, inbox| {
                 let settings = slipring_transport::Settings::default();
-                Ok(Arc::new(TlsTransport::start(settings, listener, identity, inbox)))
+                Ok(Arc::new(TlsTransport::start(settings, tcp(listener), identity, inbox)))
             }),
         );
         let seeds = StaticSeeds::new(join.map(|home| home.address.clone())).expect("an address");

@@ -8,21 +8,23 @@ use std::time::Duration;
 use fastrand::Rng;
 use slipring_membership::{Effect, Input, Membership, Metadata, Start, Timer};
 use slipring_model::{BucketId, Moment, NodeId};
-use slipring_wire::{Count, Request};
+use slipring_wire::{Count, Message, Request};
 use tokio::sync::{mpsc, oneshot};
 
 use super::keeper::Keeper;
-use crate::gossip::{Datagrams, Dependencies, DriverCommand, Tally};
+use crate::gossip::{Dependencies, DriverCommand, GossipCarrier, Tally, virtual_address};
 use crate::peering::Peering;
 
 /// The time limit for the lookup of this node's own address.
 const OWN_LOOKUP: Duration = Duration::from_secs(2);
+/// The first protocol version with gossip on connections.
+const CONNECTIONS_LEVEL: u8 = 13;
 
 /// The machine and the parts that it needs.
 struct Driver {
     peering: Arc<Peering>,
     machine: Membership,
-    datagrams: Arc<dyn Datagrams>,
+    carrier: GossipCarrier,
     timers: BTreeSet<(Moment, Timer)>,
     keeper: Keeper,
     /// Whether a warning about datagrams under another key was logged.
@@ -43,21 +45,21 @@ pub(super) async fn run(
     loop {
         let due = driver.timers.first().map_or(Moment(u64::MAX), |(at, _)| *at);
         let wait = due.since(driver.peering.now());
-        let datagrams = Arc::clone(&driver.datagrams);
+        let carrier = driver.carrier.clone();
         // Timers come first, so that a flood of datagrams cannot delay them.
         tokio::select! {
             biased;
             () = tokio::time::sleep(wait) => driver.fire(),
             Some(command) = commands.recv() => driver.obey(command),
-            (from, bytes) = datagrams.recv() => driver.receive(from, bytes),
+            (from, bytes) = carrier.recv() => driver.receive(from, bytes),
         }
     }
 }
 
 impl Driver {
     async fn new(peering: Arc<Peering>, dependencies: Dependencies, keeper: Keeper) -> Option<Self> {
-        let Dependencies { datagrams, keys, seed, settings, .. } = dependencies;
-        let own = datagrams.resolve(peering.own.addresses.peer.clone());
+        let Dependencies { carrier, keys, seed, settings, .. } = dependencies;
+        let own = carrier.resolve(peering.own.id, peering.own.addresses.peer.clone());
         let own = tokio::time::timeout(OWN_LOOKUP, own).await.ok().flatten();
         let now = peering.now();
         let start = Start {
@@ -80,7 +82,7 @@ impl Driver {
         Some(Self {
             peering,
             machine,
-            datagrams,
+            carrier,
             timers: BTreeSet::new(),
             keeper,
             has_warned: false,
@@ -103,6 +105,12 @@ impl Driver {
     fn obey(&mut self, command: DriverCommand) {
         match command {
             DriverCommand::PeerConnected(peer) => self.feed(Input::Connected(peer)),
+            DriverCommand::Received(peer, bytes) => {
+                // A socket could not answer a virtual address. The peer falls back to probes over the stream.
+                if matches!(self.carrier, GossipCarrier::Connections) {
+                    self.receive(virtual_address(peer), bytes);
+                }
+            }
             DriverCommand::StreamProbed { token, is_reachable } => {
                 self.feed(Input::StreamProbed { token, is_reachable });
             }
@@ -117,6 +125,19 @@ impl Driver {
                 self.leaving = Some(others_know);
                 self.feed(Input::Leaving);
             }
+        }
+    }
+
+    fn send(&self, to: SocketAddr, bytes: Vec<u8>) {
+        if let GossipCarrier::Socket(socket) = &self.carrier {
+            return socket.send_to(to, &bytes);
+        }
+        if let Some(layout) = self.peering.layout().filter(|layout| layout.level() >= CONNECTIONS_LEVEL)
+            && let Some(node) = layout.nodes().keys().find(|node| virtual_address(**node) == to)
+        {
+            // A probe must not wait behind data. It may be lost, as any datagram.
+            let _ =
+                self.peering.transport.send_urgent(*node, Message::request(0, Request::Gossip(bytes.into())));
         }
     }
 
@@ -149,7 +170,7 @@ impl Driver {
 
     fn carry_out(&mut self, now: Moment, effect: Effect) {
         match effect {
-            Effect::Send { to, bytes } => self.datagrams.send_to(to, &bytes),
+            Effect::Send { to, bytes } => self.send(to, bytes),
             Effect::Arm { timer, at } => drop(self.timers.insert((at, timer))),
             Effect::ProbeStream { token, node, within, .. } => {
                 let probe = probe(Arc::clone(&self.peering), token, node, within);

@@ -12,7 +12,7 @@ use slipring_model::{Mutant, NodeId};
 use slipring_ring::Layout;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::gossip::{Datagrams, DriverCommand};
+use crate::gossip::{DriverCommand, GossipCarrier};
 use crate::peering::Peering;
 
 /// The interval between two lookups of the same name. A node may have moved.
@@ -25,7 +25,7 @@ const LOOKUPS_AT_ONCE: usize = 16;
 type Addresses = BTreeMap<NodeId, Option<SocketAddr>>;
 
 /// Sends the nodes of the layout to the driver, until the node stops.
-pub(super) async fn run(peering: Arc<Peering>, datagrams: Arc<dyn Datagrams>, zone: Zone) {
+pub(super) async fn run(peering: Arc<Peering>, carrier: GossipCarrier, zone: Zone) {
     let mut layouts = peering.layout.subscribe();
     let mut listed: Addresses = BTreeMap::new();
     let mut told: Option<(Addresses, Metadata)> = None;
@@ -42,7 +42,7 @@ pub(super) async fn run(peering: Arc<Peering>, datagrams: Arc<dyn Datagrams>, zo
                 }
                 keys = agreed;
             }
-            listed = look_up(&peering, &layout, &listed, datagrams.as_ref()).await;
+            listed = look_up(&peering, &layout, &listed, &carrier).await;
             let metadata = match &told {
                 Some((_, told)) if told.layout_epoch == layout.epoch() => told.clone(),
                 _ => metadata(&layout, zone.clone()),
@@ -70,14 +70,14 @@ async fn look_up(
     peering: &Peering,
     layout: &Layout,
     before: &Addresses,
-    datagrams: &dyn Datagrams,
+    carrier: &GossipCarrier,
 ) -> Addresses {
     let asked: Vec<_> = layout
         .nodes()
         .iter()
         .map(|(node, entry)| {
             let known = before.get(node).copied().flatten();
-            look_up_one(*node, datagrams.resolve(peering.moved_to(*node, entry)), known)
+            look_up_one(*node, carrier.resolve(*node, peering.moved_to(*node, entry)), known)
         })
         .collect();
     stream::iter(asked).buffered(LOOKUPS_AT_ONCE).collect().await

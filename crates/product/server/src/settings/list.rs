@@ -136,6 +136,11 @@ settings! {
         /// A source at which this node registers its address without joining, such as etcd://host:port/prefix. May be
         /// repeated.
         announce: Vec<String> = Vec::new(), ADDRESS, "SLIPRING_ANNOUNCE";
+        /// A source that the clusters of a federation share. This node registers its address there, and looks there for a cluster
+        /// that does not answer at its known addresses. May be repeated.
+        rendezvous: Vec<String> = Vec::new(), ADDRESS, "SLIPRING_RENDEZVOUS";
+        /// The protocol of the port for peers: tcp or libp2p. Set the same on all nodes of a cluster, and of a federation.
+        transport: String = "tcp".to_owned(), WORD, "SLIPRING_TRANSPORT";
         /// The number of partitions of a new cluster, as a power of two: 8 means 256 partitions. 1 to 14.
         partition_bits: u8 = 8, number::<u8>(), "SLIPRING_PARTITION_BITS";
         /// A set of settings for a new cluster, which any other source overrides. redis gives 16 strong databases, in place of a

@@ -8,10 +8,11 @@ use super::is_name;
 use super::list::Layer;
 
 /// The settings for which an empty value means "none", so that it replaces the value of the next source.
-const EMPTY_MEANS_NONE: [&str; 10] = [
+const EMPTY_MEANS_NONE: [&str; 11] = [
     "name",
     "join",
     "announce",
+    "rendezvous",
     "token",
     "follow",
     "otlp",

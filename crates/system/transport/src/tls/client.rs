@@ -1,24 +1,20 @@
 //! Outgoing connections: to peers, for single questions, and to other clusters.
 
-use std::io;
-use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use slipring_model::{Backoff, NodeId, limits};
 use slipring_wire::{Frame, Hello, Message, Reply, Request};
-use tokio::net::{TcpSocket, TcpStream, lookup_host};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::failed::Failed;
 use super::handshake::{Proven, secure_dialled};
-use super::socket::{Incoming, Outgoing, reduce_latency};
+use super::socket::{Incoming, Outgoing};
 use super::{Shared, links, stream};
 use crate::cluster_link::ClusterLink;
 use crate::incident::PeerIncident;
+use crate::streams::PeerStream;
 
-/// The most addresses of one name that are tried.
-const ADDRESSES_MAX: usize = 4;
 /// The longest answer to a question other than a request to join. Introductions are short.
 const ANSWER_BYTES_MAX: usize = 64 * 1024;
 
@@ -134,29 +130,8 @@ async fn open(shared: &Shared, address: &str, purpose: Purpose) -> Result<Opened
     Ok(Opened { proven, outgoing: secured.outgoing, incoming: secured.incoming })
 }
 
-/// Connects to the first address of a name that accepts.
-async fn connect(shared: &Shared, address: &str) -> Result<TcpStream, Failed> {
-    let found = lookup_host(address).await.map_err(|error| error.to_string())?;
-    let suits = |to: &SocketAddr| shared.dials_from.is_none_or(|from| from.is_ipv4() == to.is_ipv4());
-    let found: Vec<SocketAddr> = found.filter(suits).take(ADDRESSES_MAX).collect();
-    let patience = shared.settings.connect / found.len().max(1) as u32;
-    let mut failure = "it has no address that this node can dial".to_owned();
-    for address in found {
-        match timeout(patience, connect_to(shared.dials_from, address)).await {
-            Ok(Ok(stream)) => return Ok(stream),
-            Ok(Err(error)) => failure = error.to_string(),
-            Err(_) => "no answer in time".clone_into(&mut failure),
-        }
-    }
-    Err(failure.into())
-}
-
-async fn connect_to(from: Option<IpAddr>, to: SocketAddr) -> io::Result<TcpStream> {
-    let socket = if to.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    if let Some(from) = from {
-        socket.bind(SocketAddr::new(from, 0))?;
-    }
-    let stream = socket.connect(to).await?;
-    reduce_latency(&stream);
-    Ok(stream)
+async fn connect(shared: &Shared, address: &str) -> Result<PeerStream, Failed> {
+    let connecting = shared.streams.upgrade().map(|streams| streams.connect(address.to_owned()));
+    let connecting = connecting.ok_or_else(|| "this node stops".to_owned())?;
+    connecting.await.map_err(|error| error.to_string().into())
 }

@@ -12,7 +12,6 @@ use slipring_model::{Mutant, NodeId};
 use slipring_security::{Distrust, Examined, Secret};
 use slipring_wire::{Greeting, Hello};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, split};
-use tokio::net::TcpStream;
 use tokio::time::sleep;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
@@ -20,6 +19,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use super::failed::Failed;
 use super::socket::{Incoming, Outgoing};
 use super::{Choice, Shared};
+use crate::streams::PeerStream;
 
 /// The name that TLS needs. It has no effect, because certificates prove ids.
 const NAME: &str = "node.slipring.internal";
@@ -46,12 +46,12 @@ pub(super) struct Proven {
 }
 
 /// Begins TLS on a connection that this node has opened.
-pub(super) async fn secure_dialled(shared: &Shared, stream: TcpStream) -> Result<Secured, Failed> {
+pub(super) async fn secure_dialled(shared: &Shared, stream: PeerStream) -> Result<Secured, Failed> {
     let name = ServerName::try_from(NAME).expect("the name is valid");
     let connector = TlsConnector::from(Arc::clone(&shared.tls.client));
-    let secured = connector.connect(name, BufReader::with_capacity(BUFFER_BYTES, stream)).await;
+    let secured = connector.connect(name, BufReader::with_capacity(BUFFER_BYTES, stream.bytes)).await;
     let stream = secured.map_err(|error| {
-        format!("it does not answer like a node of this release; is this the peer port (7946 by default)? ({error})")
+        format!("it does not answer like a node of this release; is this the peer port (7946 by default)? Does it use the same transport? ({error})")
     })?;
     let chain = stream.get_ref().1.peer_certificates().map(<[_]>::to_vec);
     Secured::new(shared, TlsStream::from(stream), chain)

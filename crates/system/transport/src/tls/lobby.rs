@@ -9,7 +9,6 @@
 
 use std::collections::BTreeMap;
 use std::io::IoSlice;
-use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,10 +19,10 @@ use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use slipring_model::{NodeId, limits};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use crate::incident::PeerIncident;
+use crate::streams::ByteStream;
 
 /// How long a guest with a proven id may stay.
 pub(super) const GUEST_STAYS: Duration = Duration::from_secs(10);
@@ -39,7 +38,7 @@ struct Guests {
 }
 
 struct Guest {
-    source: IpAddr,
+    source: String,
     leaves_at: Instant,
     /// Set once the guest has proven an id and connects as a peer.
     node: Option<NodeId>,
@@ -65,7 +64,7 @@ impl Lobby {
     }
 
     /// Admits a connection for so long.
-    pub(super) fn enter(&self, source: IpAddr, stays: Duration) -> (Pass, Arc<Seat>) {
+    pub(super) fn enter(&self, source: String, stays: Duration) -> (Pass, Arc<Seat>) {
         let mut guests = self.0.lock();
         if guests.present.len() >= guests.guests_max
             && let Some(number) = guests.first_of_most()
@@ -121,8 +120,8 @@ impl Lobby {
 impl Guests {
     /// The oldest guest from the address with the most guests.
     fn first_of_most(&self) -> Option<u64> {
-        let mut counts: BTreeMap<IpAddr, usize> = BTreeMap::new();
-        self.present.values().for_each(|guest| *counts.entry(guest.source).or_default() += 1);
+        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+        self.present.values().for_each(|guest| *counts.entry(&guest.source).or_default() += 1);
         let (most, _) = counts.into_iter().max_by_key(|(_, count)| *count)?;
         self.present.iter().find_map(|(number, guest)| (guest.source == most).then_some(*number))
     }
@@ -162,14 +161,18 @@ impl Seat {
 
 /// A connection that ends when its guest must leave.
 pub(super) struct Visit {
-    stream: TcpStream,
+    stream: Box<dyn ByteStream>,
     lobby: Arc<Lobby>,
     pass: Pass,
     seat: Arc<Seat>,
 }
 
 impl Visit {
-    pub(super) fn new(stream: TcpStream, lobby: Arc<Lobby>, (pass, seat): (Pass, Arc<Seat>)) -> Self {
+    pub(super) fn new(
+        stream: Box<dyn ByteStream>,
+        lobby: Arc<Lobby>,
+        (pass, seat): (Pass, Arc<Seat>),
+    ) -> Self {
         Self { stream, lobby, pass, seat }
     }
 }
@@ -230,8 +233,8 @@ mod tests {
 
     const LONG: Duration = Duration::from_secs(3_600);
 
-    fn address(last: u8) -> IpAddr {
-        IpAddr::from([127, 0, 0, last])
+    fn address(last: u8) -> String {
+        format!("127.0.0.{last}")
     }
 
     #[test]

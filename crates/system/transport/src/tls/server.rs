@@ -1,20 +1,19 @@
 //! Incoming connections: from peers, for single questions, and from other clusters.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use slipring_model::limits;
 use slipring_wire::{Frame, Hello, Message};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use super::failed::Failed;
 use super::handshake::{Proven, Secured, secure_accepted};
 use super::lobby::{GUEST_STAYS, Visit};
-use super::socket::{Incoming, Outgoing, reduce_latency};
+use super::socket::{Incoming, Outgoing};
 use super::{Shared, links, stream};
 use crate::incident::PeerIncident;
+use crate::streams::{PeerStream, StreamTransport};
 
 /// The interval between checks of the guests.
 const LOBBY_INTERVAL: Duration = Duration::from_millis(250);
@@ -22,21 +21,19 @@ const LOBBY_INTERVAL: Duration = Duration::from_millis(250);
 const ACCEPT_DELAY: Duration = Duration::from_millis(50);
 
 /// Accepts until the transport stops.
-pub(super) async fn run(shared: Arc<Shared>, listener: TcpListener) {
+pub(super) async fn run(shared: Arc<Shared>, streams: Arc<dyn StreamTransport>) {
     let mut stopping = shared.stopping.subscribe();
     tokio::select! {
         _ = stopping.wait_for(|is_stopping| *is_stopping) => {}
-        () = accept(&shared, listener) => {}
+        () = accept(&shared, streams.as_ref()) => {}
         () = keep_the_lobby(&shared) => {}
     }
 }
 
-async fn accept(shared: &Arc<Shared>, listener: TcpListener) {
+async fn accept(shared: &Arc<Shared>, streams: &dyn StreamTransport) {
     loop {
-        match listener.accept().await {
-            Ok((stream, source)) => {
-                drop(slipring_tasks::spawn(greet(Arc::clone(shared), stream, source.ip())))
-            }
+        match streams.accept().await {
+            Ok(stream) => drop(slipring_tasks::spawn(greet(Arc::clone(shared), stream))),
             Err(error) => {
                 PeerIncident::NotAccepted.note(error);
                 sleep(ACCEPT_DELAY).await;
@@ -54,11 +51,11 @@ async fn keep_the_lobby(shared: &Shared) {
 }
 
 /// Verifies the id of the other side, then answers its question or runs its connection. Each connection is a guest at first.
-async fn greet(shared: Arc<Shared>, stream: TcpStream, source: IpAddr) {
-    reduce_latency(&stream);
+async fn greet(shared: Arc<Shared>, stream: PeerStream) {
+    let PeerStream { bytes, host: source } = stream;
     let patience = shared.settings.connect * 2;
-    let (pass, seat) = shared.lobby.enter(source, patience);
-    let visit = Visit::new(stream, Arc::clone(&shared.lobby), (pass, seat));
+    let (pass, seat) = shared.lobby.enter(source.clone(), patience);
+    let visit = Visit::new(bytes, Arc::clone(&shared.lobby), (pass, seat));
     let (proven, secured) = match timeout(patience, meet(&shared, visit)).await {
         Ok(Ok(met)) => met,
         Ok(Err(Failed::Duplicate)) => return,

@@ -7,7 +7,6 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use slipring_model::limits;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::failed::Failed;
@@ -28,14 +27,6 @@ const LAST_PIECE: u8 = 4;
 const READ_BYTES: usize = 32 * 1024;
 /// After a frame of this size, the buffer gives its memory back.
 const LARGE_BYTES: usize = 1024 * 1024;
-
-/// Keeps the kernel from delaying short frames. Without these options a connection is slower, but works.
-pub(super) fn reduce_latency(stream: &TcpStream) {
-    let _ = stream.set_nodelay(true);
-    // An urgent message cannot overtake bytes that the kernel has accepted, and it would accept megabytes.
-    #[cfg(target_os = "linux")]
-    let _ = socket2::SockRef::from(stream).set_tcp_notsent_lowat(2 * crate::link::PIECE_BYTES as u32);
-}
 
 /// The receiving half of a connection.
 pub(super) struct Incoming {

@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use slipring_model::{ClusterId, NodeId, StorageId, Versions};
 use slipring_security::Credentials;
-use slipring_transport::{Identity, Inbox, NodeKey, Settings, TlsTransport, Transport};
+use slipring_transport::{Identity, Inbox, NodeKey, Settings, TlsTransport, Transport, tcp};
 use slipring_wire::{Hello, Message, PROTOCOL_VERSIONS, Reply, Request};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -78,7 +78,7 @@ async fn side(claimed: u8, number: u8, versions: Versions) -> Side {
     Side {
         node,
         address,
-        transport: TlsTransport::start(Settings::default(), listener, identity, inbox),
+        transport: TlsTransport::start(Settings::default(), tcp(listener), identity, inbox),
         seen,
     }
 }

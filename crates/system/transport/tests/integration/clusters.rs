@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use slipring_model::{ClusterId, NodeId, StorageId};
 use slipring_security::Credentials;
-use slipring_transport::{Identity, Inbox, NodeKey, Settings, TlsTransport, Transport};
+use slipring_transport::{Identity, Inbox, NodeKey, Settings, TlsTransport, Transport, tcp};
 use slipring_wire::{Hello, Message, PROTOCOL_VERSIONS, Reply, Request};
 use tokio::net::TcpListener;
 
@@ -82,7 +82,7 @@ async fn side(number: u8, cluster: Option<ClusterId>) -> Side {
     Side {
         node,
         address,
-        transport: TlsTransport::start(Settings::default(), listener, identity, inbox),
+        transport: TlsTransport::start(Settings::default(), tcp(listener), identity, inbox),
         seen,
     }
 }

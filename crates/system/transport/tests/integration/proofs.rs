@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use slipring_model::{ClusterId, Mutant, NodeId, StorageId, limits};
 use slipring_security::{Credentials, Rules, Secret, Token};
-use slipring_transport::{Identity, Inbox, NodeKey, Settings, TlsTransport, Transport};
+use slipring_transport::{Identity, Inbox, NodeKey, Settings, TlsTransport, Transport, tcp};
 use slipring_wire::{Hello, Message, PROTOCOL_VERSIONS, Reply, Request};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -83,7 +83,7 @@ async fn with_token(claimed: NodeId, number: u8, token: Option<Token>) -> Side {
     let credentials = Arc::new(Credentials::new(key(number).seed().clone(), token));
     let identity = Identity { hello, credentials: Arc::clone(&credentials) };
     let inbox = Arc::new(Ear(Arc::clone(&seen)));
-    let transport = TlsTransport::start(Settings::default(), listener, identity, inbox);
+    let transport = TlsTransport::start(Settings::default(), tcp(listener), identity, inbox);
     Side { node: claimed, address, transport, seen, credentials }
 }
 

@@ -1,6 +1,6 @@
 """Each row of the command table has the reply and the side effects of Redis 7.4, wherever the command runs.
 
-`rejection` and `without_known_differences` contain the exceptions, all of which the manual lists.
+`rejection` contains the exceptions, all of which the manual lists.
 """
 
 import functools
@@ -74,22 +74,6 @@ def rejection(words, form, kind):
     return "strong" if kind != "strong" and words in STRONG_ONLY else None
 
 
-def without_known_differences(words, kind, effects, in_redis):
-    """A node invalidates a key whenever it stores a change, even one that Redis does not regard as a change."""
-    if "invalidated" not in effects:
-        return effects
-    invalidated = effects["invalidated"]
-    if words[0] in ("FLUSHDB", "FLUSHALL") and invalidated == {"@str"}:
-        invalidated = {"all"}
-    extra = set()
-    if words[0] in ("XSETID", "XREADGROUP", "XACK", "XCLAIM", "XAUTOCLAIM", "XGROUP"):
-        extra = {"@stream"}
-    if words == ("SADD", "@set", "a") and kind != "strong":
-        extra = {"@set"}
-    # An invalidation that Redis sends is never optional.
-    return effects | {"invalidated": invalidated - (extra - in_redis["invalidated"])}
-
-
 def differences(server, words, form, kind, in_redis):
     """Each aspect of a case that differs, with the found and the expected value."""
     found = server.run(words, form)
@@ -103,7 +87,6 @@ def differences(server, words, form, kind, in_redis):
     elif words in WITHOUT_PEER:
         expected = {"reply": server.run(words, "direct")["reply"]}
     else:
-        found = without_known_differences(words, kind, found, in_redis)
         expected = in_redis
     # The reply contains the error, where its text must be equal.
     aspects = expected.keys() - {"error"}

@@ -2,8 +2,11 @@
 
 import re
 
+import pytest
 import redis
 
+import strong
+from command_effects import Client
 from conftest import wait_until
 from test_channels import Raw
 
@@ -84,3 +87,40 @@ def test_client_learns_that_the_other_connection_has_ended(cluster):
     wait_until("the client learns it", lambda: found.append(pair.asking("")) or b"tracking-redir-broken" in b"".join(found))
     assert b"broken_redirect" in pair.ask("CLIENT TRACKINGINFO")
     assert pair.ask("CLIENT TRACKING ON").startswith(b"+OK") and b"broken" not in pair.ask("CLIENT TRACKINGINFO")
+
+
+MANY = " ".join(map(str, range(50)))
+PAGE = "v" * 3000
+# `+` marks a step that invalidates the key. Commands that share a step run in one transaction.
+REWRITES = {
+    "sets": f"""+SADD @k a b; SADD @k a; +SADD @k a c; +SREM @k a; +SADD @k a; +EXPIRE @k 900; SADD @k b; +SADD @k {MANY}
+        SADD @k 7; +SREM @k 7; +SADD @k 7; +DEL @k; +SADD @k x; +SADD @k 8; +DEL @k; +ZADD @k 1 a; ZADD @k 1 a; +ZADD @k 2 a
+        +ZINCRBY @k 1 a; +DEL @k; +HSET @k f v; +HSET @k f v""",
+    "streams": f"""+XADD @k 1 f a; XGROUP CREATE @k g 0; XREADGROUP GROUP g c STREAMS @k >; XACK @k g 1; +EXPIRE @k 900
+        +XADD @k 2 f {PAGE}, XADD @k 3 f {PAGE}, XADD @k 4 f {PAGE}, XADD @k 5 f a, XADD @k 6 f a
+        XREADGROUP GROUP g c STREAMS @k >; XSETID @k 7 ENTRIESADDED 50; +XDEL @k 6, XADD @k 8 f b, XSETID @k 8 ENTRIESADDED 50
+        +XACK @k g 2, XTRIM @k MAXLEN 5; XGROUP DESTROY @k g; +DEL @k""",
+}
+
+
+@pytest.mark.parametrize("subject", REWRITES)
+def test_replicas_invalidate_a_key_only_if_redis_does(cluster, redis_7_4, subject):
+    number = strong.create(cluster, "tracked") if subject == "streams" else 0
+    for ports, database in [([redis_7_4] * 2, 0), ([node.redis_port for node in cluster.nodes], number)]:
+        writer, *readers = clients = [Client(port, database, 3) for port in ports]
+        for client in clients:
+            client.tag = f"{{case{list(REWRITES).index(subject)}}}"
+        for step in re.split(r"[;\n]\s*", REWRITES[subject]):
+            for reader in readers:
+                reader.pipeline(["CLIENT", "TRACKING", "ON"], ["EXISTS", "@k"], ["EXISTS", "@marker"])
+                reader.invalidated.clear()
+            commands = [command.split() for command in step.lstrip("+").split(", ")]
+            writer.pipeline(["MULTI"], *commands, ["EXEC"], ["INCR", "@marker"])
+            expected = {"@marker", "@k"} if step.startswith("+") else {"@marker"}
+            for reader in readers:
+                # A change of the layout invalidates all keys.
+                while not expected <= reader.invalidated and "all" not in reader.invalidated:
+                    assert reader.receive() == []
+                assert reader.invalidated - {"all"} <= expected, (ports, step[:80])
+        for client in clients:
+            client.close()

@@ -16,6 +16,7 @@ pub(crate) mod slow_log;
 pub(crate) mod stats;
 pub(crate) mod tracking;
 
+use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -72,6 +73,28 @@ impl Changes {
         if !self.0.is_empty() {
             self.0.changed(bucket, &record_name::key_of(name));
         }
+    }
+
+    /// Whether any client tracks keys.
+    #[must_use]
+    #[inline]
+    pub fn has_clients(&self) -> bool {
+        !self.0.is_empty()
+    }
+
+    /// Whether a client tracks the key that gets this header, and [`Self::is_unmodified`] may spare it a message.
+    #[must_use]
+    pub fn may_be_unmodified(&self, bucket: BucketId, name: &[u8], header: &[u8]) -> bool {
+        slipring_types::may_be_unmodified(header) && self.0.is_tracked(bucket, &record_name::key_of(name))
+    }
+
+    /// Whether a key needs no report after a change of these records, which are listed by their subkeys.
+    #[must_use]
+    pub fn is_unmodified(
+        before: &BTreeMap<Option<Vec<u8>>, Vec<u8>>,
+        after: &BTreeMap<Option<Vec<u8>>, Vec<u8>>,
+    ) -> bool {
+        slipring_types::is_unmodified(before, after)
     }
 
     /// Reports that another port of this node has written a key.

@@ -8,11 +8,11 @@ use std::ops::Range;
 use bytes::Bytes;
 use slipring_model::Error;
 use slipring_service::Kind;
-use slipring_service::keyspace::Keyspace;
+use slipring_service::keyspace::{Keyspace, damaged};
 
 pub(crate) use id::Id;
 
-use crate::encoding::{NUMBER_BYTES_MAX, fields, put_bytes, take_bytes};
+use crate::encoding::{NUMBER_BYTES_MAX, fields, put_bytes, put_number, take_bytes, take_number};
 use crate::fault::Done;
 use crate::pages::Pages;
 use crate::tree::Tree;
@@ -26,23 +26,56 @@ pub(crate) struct Stream<'k> {
     pub(crate) entries_added: u64,
     /// The number of the next group or consumer.
     next_number: u64,
+    /// The amount by which `XSETID` has lowered `entries_added`, modulo 2^64. It is stored last, unless it is 0.
+    uncounted: u64,
+}
+
+/// Differs after each addition or removal of entries, and after no other change of their stream.
+#[derive(PartialEq, Eq)]
+pub(crate) struct EntriesVersion {
+    root: Vec<u8>,
+    len: usize,
+    /// An addition and a removal together may leave the root as it was.
+    additions: u64,
+}
+
+impl EntriesVersion {
+    pub(crate) fn of(header: Bytes) -> Result<Self, Error> {
+        let ([_format, _next_page], trees) = fields(&header)?;
+        let mut rest = header.slice_ref(trees);
+        let entries = Tree::take(&mut rest)?;
+        let _groups = Tree::take(&mut rest)?;
+        let ([.., entries_added, _next_number], mut rest) = fields::<6>(&rest)?;
+        let additions = entries_added.wrapping_add(take_number(&mut rest).unwrap_or(0));
+        Ok(Self { root: entries.root().to_vec(), len: entries.len(), additions })
+    }
 }
 
 impl<'k> Stream<'k> {
     pub(crate) fn open(keys: &'k Keyspace<'k>, key: &Bytes) -> Done<Self> {
         let (pages, mut header) = Pages::open(keys, key, Kind::Stream)?;
         let (entries, groups) = (Tree::take(&mut header)?, Tree::take(&mut header)?);
-        let [ms, sequence, deleted_ms, deleted_sequence, entries_added, next_number] =
-            if pages.exists { fields(&header)?.0 } else { [0; 6] };
+        let ([ms, sequence, deleted_ms, deleted_sequence, entries_added, next_number], mut rest) =
+            if pages.exists { fields(&header)? } else { Default::default() };
+        let uncounted = if rest.is_empty() { 0 } else { take_number(&mut rest).ok_or_else(damaged)? };
         let (last_id, max_deleted_id) = (Id(ms, sequence), Id(deleted_ms, deleted_sequence));
-        Ok(Self { pages, entries, groups, last_id, max_deleted_id, entries_added, next_number })
+        Ok(Self { pages, entries, groups, last_id, max_deleted_id, entries_added, next_number, uncounted })
     }
 
     /// A stream stays even if it is empty.
     pub(crate) fn save(&mut self, event: &'static str) -> Result<(), Error> {
         let (last, deleted) = (self.last_id, self.max_deleted_id);
         let numbers = [last.0, last.1, deleted.0, deleted.1, self.entries_added, self.next_number];
-        self.pages.save(Some(Tree::header(&[&self.entries, &self.groups], &numbers)), event)
+        let mut header = Tree::header(&[&self.entries, &self.groups], &numbers);
+        if self.uncounted != 0 {
+            put_number(&mut header, self.uncounted);
+        }
+        self.pages.save(Some(header), event)
+    }
+
+    pub(crate) fn set_entries_added(&mut self, count: u64) {
+        self.uncounted = self.uncounted.wrapping_add(self.entries_added).wrapping_sub(count);
+        self.entries_added = count;
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -347,7 +347,7 @@ impl Tree {
     }
 
     #[inline(always)]
-    fn root(&self) -> &[u8] {
+    pub(crate) fn root(&self) -> &[u8] {
         self.stored_root.as_deref().unwrap_or(&self.own_root)
     }
 

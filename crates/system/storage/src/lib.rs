@@ -42,4 +42,4 @@ pub use meta::MetaStore;
 pub use migration::Migrated;
 pub use open_files::store_files_max;
 pub use packed::{PackCache, PackLookup, PackedEngine, scan_unpacked};
-pub use watched::{Observer, WatchedEngine};
+pub use watched::{KeyRecords, Observer, WatchedEngine};

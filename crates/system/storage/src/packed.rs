@@ -231,6 +231,22 @@ fn is_packable(position: Position, name: &[u8]) -> bool {
     position != pack_position(position) && position == Position::of(name)
 }
 
+/// Visits the subkey and the cell of each record that a stored record stands for. The header has no subkey.
+pub(crate) fn unpack(
+    at: RecordKey<'_>,
+    stored: &[u8],
+    mut visit: impl FnMut(Option<&[u8]>, &[u8]),
+) -> Result<(), Error> {
+    if !is_pack(at.position, at.key) {
+        visit(record_name::split(at.key).1, stored);
+        return Ok(());
+    }
+    for (subkey, cell) in codec::decode(stored).map_err(|_| damaged(at))?.records() {
+        visit(subkey, cell);
+    }
+    Ok(())
+}
+
 fn damaged(pack: RecordKey<'_>) -> Error {
     Error::Damaged {
         place: format!("a record of bucket {} at position {:016x}", pack.bucket.0, pack.position.0),

@@ -1,18 +1,43 @@
 //! An engine that notifies an observer of every changed record.
+//!
+//! Invariant: a write goes unreported only if it has succeeded, and the observer has compared all records of its key in the batch.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use slipring_model::{BucketId, Position, Room, Space};
+use slipring_model::{BucketId, Position, Room, Space, record_name};
 
 use crate::engine::{Engine, RecordKey, Unreadable, Write};
 use crate::error::Error;
+use crate::packed::unpack;
+
+/// Some records of one key, by their subkeys. The header has no subkey.
+pub type KeyRecords = BTreeMap<Option<Vec<u8>>, Vec<u8>>;
+
+/// A bucket, and the name of a header.
+type Key<'w> = (BucketId, &'w [u8]);
 
 /// Receives notifications of changed records.
 pub trait Observer: Send + Sync + 'static {
     /// A record was changed or removed. The caller may hold locks, so this must be short and must not call
     /// the engine.
     fn changed(&self, at: RecordKey<'_>);
+
+    /// Whether it needs notifications now.
+    fn is_listening(&self) -> bool {
+        true
+    }
+
+    /// Whether a key that gets this header is worth a read for [`Self::looks_same`].
+    fn compares(&self, _at: RecordKey<'_>, _header: &[u8]) -> bool {
+        false
+    }
+
+    /// Whether a key needs no notification, although a batch replaces these of its records.
+    fn looks_same(&self, _before: &KeyRecords, _after: &KeyRecords) -> bool {
+        false
+    }
 }
 
 /// Forwards all calls to another engine, and notifies an observer of changes once they are applied.
@@ -27,6 +52,61 @@ impl WatchedEngine {
     pub fn new(engine: Arc<dyn Engine>, observer: Arc<dyn Observer>) -> Self {
         Self { engine, observer }
     }
+
+    #[inline]
+    fn observe(&self, writes: &[Write<'_>], apply: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
+        // The writer has locked its keys, so their records stay as they were read.
+        let same = if self.observer.is_listening() { self.same_keys(writes).ok() } else { None };
+        let applied = apply();
+        // The observer may have begun to listen meanwhile.
+        if self.observer.is_listening() {
+            // Failed writes may be present nevertheless.
+            let same = same.filter(|_| applied.is_ok()).unwrap_or_default();
+            for write in writes.iter().filter(|write| !same.contains(&key_of(write.at))) {
+                self.observer.changed(write.at);
+            }
+        }
+        applied
+    }
+
+    /// The keys that will look the same to the observer after a batch.
+    #[cold]
+    fn same_keys<'w>(&self, writes: &[Write<'w>]) -> Result<BTreeSet<Key<'w>>, Error> {
+        let mut compared = BTreeMap::<Key<'w>, [KeyRecords; 2]>::new();
+        for write in writes {
+            let Some(record) = write.record else { continue };
+            unpack(write.at, record, |subkey, cell| {
+                if subkey.is_none() && self.observer.compares(write.at, cell) {
+                    compared.entry(key_of(write.at)).or_default();
+                }
+            })?;
+        }
+        let mut replaced = BTreeSet::new();
+        // Only the last write to a record counts.
+        for write in writes.iter().rev() {
+            if let Some([before, after]) = compared.get_mut(&key_of(write.at))
+                && replaced.insert(write.at)
+            {
+                let mut unpacked = Ok(());
+                self.engine.read(write.at, &mut |stored| unpacked = add_records(before, write.at, stored))?;
+                unpacked?;
+                add_records(after, write.at, write.record)?;
+            }
+        }
+        compared.retain(|_, [before, after]| self.observer.looks_same(before, after));
+        Ok(compared.into_keys().collect())
+    }
+}
+
+fn key_of(at: RecordKey<'_>) -> Key<'_> {
+    (at.bucket, record_name::split(at.key).0)
+}
+
+fn add_records(records: &mut KeyRecords, at: RecordKey<'_>, stored: Option<&[u8]>) -> Result<(), Error> {
+    let Some(stored) = stored else { return Ok(()) };
+    unpack(at, stored, |subkey, cell| {
+        records.insert(subkey.map(<[u8]>::to_vec), cell.to_vec());
+    })
 }
 
 impl Engine for WatchedEngine {
@@ -39,18 +119,11 @@ impl Engine for WatchedEngine {
     }
 
     fn apply(&self, writes: &[Write<'_>]) -> Result<(), Error> {
-        let applied = self.engine.apply(writes);
-        // Failed writes may be present nevertheless.
-        writes.iter().for_each(|write| self.observer.changed(write.at));
-        applied
+        self.observe(writes, || self.engine.apply(writes))
     }
 
     fn apply_unlogged(&self, writes: &[Write<'_>]) -> Result<(), Error> {
-        let applied = self.engine.apply_unlogged(writes);
-        for write in writes {
-            self.observer.changed(write.at);
-        }
-        applied
+        self.observe(writes, || self.engine.apply_unlogged(writes))
     }
 
     fn scan(

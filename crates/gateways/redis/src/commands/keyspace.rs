@@ -72,6 +72,8 @@ fn flush<'s>(session: &'s mut Session, command: &'s Command, takes_all: bool) ->
         }
         let mut buckets = if takes_all { session.buckets() } else { vec![session.bucket] };
         buckets.retain(|bucket| !takes_all || !session.node.is_application_bucket(*bucket));
+        // This comes first, so that only keys that a client reads during the flush get a message of their own.
+        session.server.tracking.announce_flush();
         match clear_buckets(session, buckets, Parts::default()).await {
             Ok(()) => session.writer.ok(),
             Err(error) => session.writer.error(error_text(&error)),

@@ -99,6 +99,15 @@ enum Evidence {
     Write,
 }
 
+/// The clients that are told to drop all keys.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Audience {
+    /// Those without prefixes, if any key is tracked.
+    Readers,
+    ReadersAndPrefixes,
+    Everyone,
+}
+
 /// The channel on which subscribers with RESP2 receive the messages of other clients.
 const CHANNEL: &[u8] = b"__redis__:invalidate";
 
@@ -274,12 +283,24 @@ impl Tracking {
         }
     }
 
+    /// Whether a change of a key would cause a message.
+    pub(crate) fn is_tracked(&self, bucket: BucketId, key: &[u8]) -> bool {
+        let key = (bucket, Bytes::copy_from_slice(key));
+        let table = self.table.lock();
+        table.keys.contains_key(&key) || table.clients.values().any(|tracker| tracker.has_prefix_of(&key))
+    }
+
+    /// Tells every client to drop all keys, for `FLUSHDB` and `FLUSHALL`.
+    pub(crate) fn announce_flush(&self) {
+        self.table.lock().invalidate_all(Audience::Everyone);
+    }
+
     /// Sends messages after this node has cleared a bucket, if it may not see the changes.
     pub(crate) fn cleared(&self) {
         let mut table = self.table.lock();
         table.stamp_all();
         if table.keys.values().any(|readers| readers.has_other_copies) {
-            table.invalidate_all(false);
+            table.invalidate_all(Audience::Readers);
         }
     }
 
@@ -308,7 +329,7 @@ impl Tracking {
         table.is_watched = !table.clients.is_empty();
         table.release_broadcasts(|_| true);
         if !saw_all {
-            table.invalidate_all(true);
+            table.invalidate_all(Audience::ReadersAndPrefixes);
             return table.is_watched;
         }
         let [recent, old] = std::mem::take(&mut table.remote);
@@ -343,7 +364,7 @@ impl Table {
             let bytes = self.bytes + KEY_BYTES + key.1.len();
             let has_room = self.held.as_mut().is_some_and(|held| held.try_set(bytes));
             if !has_room || self.keys.len() >= KEYS_MAX {
-                self.invalidate_all(false);
+                self.invalidate_all(Audience::Readers);
             }
             self.bytes += KEY_BYTES + key.1.len();
         }
@@ -411,14 +432,8 @@ impl Table {
             }
         }
         let readers = readers.unwrap_or_default().clients;
-        let wants = |id: &u64, tracker: &Tracker| {
-            readers.contains(id)
-                || with_prefixes
-                    && tracker
-                        .prefixes
-                        .iter()
-                        .any(|(bucket, prefix)| *bucket == key.0 && key.1.starts_with(prefix))
-        };
+        let wants =
+            |id: &u64, tracker: &Tracker| readers.contains(id) || with_prefixes && tracker.has_prefix_of(key);
         if readers.is_empty() && self.clients.values().all(|tracker| tracker.prefixes.is_empty()) {
             return;
         }
@@ -437,8 +452,8 @@ impl Table {
         }
     }
 
-    /// Invalidates all keys that clients have read. If `has_missed_changes`, it also notifies clients with prefixes.
-    fn invalidate_all(&mut self, has_missed_changes: bool) {
+    /// Invalidates all keys that clients have read.
+    fn invalidate_all(&mut self, audience: Audience) {
         self.stamp_all();
         let has_keys = !std::mem::take(&mut self.keys).is_empty();
         self.remote = Default::default();
@@ -449,8 +464,8 @@ impl Table {
         }
         let lines = Lines::new(None);
         let relies_on = |tracker: &&Tracker| match tracker.prefixes.is_empty() {
-            true => has_keys,
-            false => has_missed_changes,
+            true => has_keys || audience == Audience::Everyone,
+            false => audience != Audience::Readers,
         };
         self.clients.values().filter(relies_on).for_each(|tracker| tracker.invalidate(&lines));
     }
@@ -461,6 +476,10 @@ fn class_of(key: &Key) -> u64 {
 }
 
 impl Tracker {
+    fn has_prefix_of(&self, key: &Key) -> bool {
+        self.prefixes.iter().any(|(bucket, prefix)| *bucket == key.0 && key.1.starts_with(prefix))
+    }
+
     /// Sends an invalidation message to the client, or to the one that receives its messages.
     fn invalidate(&self, lines: &Lines<'_>) {
         let Some(redirect) = &self.redirect else {

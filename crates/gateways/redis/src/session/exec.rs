@@ -143,6 +143,7 @@ impl Session {
     ) -> Result<(), Error> {
         let steps = commands.iter().zip(&are_steps).filter(|(_, is_step)| **is_step).map(|(step, _)| step);
         let needs_executor = steps.clone().any(|step| uses_executor(step.spec));
+        let flushes = steps.clone().any(|step| step.spec.name == "flushdb");
         let prefers_executor = !needs_executor
             && steps.clone().any(|step| step.spec.facts.uses_string_part)
             && steps.clone().all(is_same_in_executor)
@@ -163,9 +164,13 @@ impl Session {
             transaction.unless_changed(key, revision);
         }
         match self.node.traces().begin_request(None, || "exec".to_owned()) {
-            None => transaction.commit().await,
-            Some(span) => span.within(async { transaction.commit().await }).await,
+            None => transaction.commit().await?,
+            Some(span) => span.within(async { transaction.commit().await }).await?,
         }
+        if flushes {
+            self.server.tracking.announce_flush();
+        }
+        Ok(())
     }
 
     /// Tells for each command whether it is a step of the shard's transaction. Rejects a queue that could not be all or nothing.

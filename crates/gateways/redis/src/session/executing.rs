@@ -204,8 +204,8 @@ impl Session {
             script_calls += call.count as usize;
             if let Some(spec) = self.server.catalogue.named(&call.name) {
                 self.server.stats.add_from_script(spec.id, call.count, call.failed, call.rejected);
-                if call.count > 0 && spec.name.starts_with("flush") {
-                    self.server.tracking.cleared();
+                if call.count > call.failed && spec.name.starts_with("flush") {
+                    self.server.tracking.announce_flush();
                 }
             }
         }

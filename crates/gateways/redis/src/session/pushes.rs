@@ -301,7 +301,7 @@ impl Session {
     #[inline]
     pub(super) fn track_write(&self, spec: &Spec, command: &[Bytes], has_failed: bool) {
         let tracking = &self.server.tracking;
-        if !spec.has(WRITE | MAY_WRITE) || tracking.is_empty() {
+        if !spec.has(WRITE | MAY_WRITE) || tracking.is_empty() || keeps_entries(spec, command) {
             return;
         }
         if has_failed && self.pushes.holds_broadcasts {
@@ -332,4 +332,13 @@ fn is_sure_write(spec: &Spec, command: &[Bytes]) -> bool {
     let is_condition = |word: &Bytes| CONDITIONS.iter().any(|condition| word.eq_ignore_ascii_case(condition));
     SURE_WRITES.contains(&spec.name.as_str())
         && !(spec.name == "set" && command.iter().skip(3).any(is_condition))
+}
+
+/// Whether a command changes only the consumer groups or the last id of a stream. Redis invalidates nothing for that.
+fn keeps_entries(spec: &Spec, command: &[Bytes]) -> bool {
+    match spec.name.as_str() {
+        "xack" | "xautoclaim" | "xclaim" | "xreadgroup" | "xsetid" => true,
+        "xgroup|create" => !command.iter().skip(5).any(|word| word.eq_ignore_ascii_case(b"mkstream")),
+        name => name.starts_with("xgroup|"),
+    }
 }

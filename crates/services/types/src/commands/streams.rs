@@ -285,7 +285,10 @@ fn set_id(call: &mut Call<'_>) -> Done {
     ensure(id >= top, "ERR The ID specified in XSETID is smaller than the target stream top item")?;
     let is_enough = added.is_none_or(|added| added >= stream.len() as u64);
     ensure(is_enough, "ERR The entries_added specified in XSETID is smaller than the target stream length")?;
-    (stream.last_id, stream.entries_added) = (id, added.unwrap_or(stream.entries_added));
+    stream.last_id = id;
+    if let Some(added) = added {
+        stream.set_entries_added(added);
+    }
     if deleted != Id::MIN {
         stream.max_deleted_id = deleted;
     }

@@ -199,7 +199,8 @@ def test_keys_move_between_kinds_of_bucket_within_the_rights(plain, dial):
     assert "strong" in error_of(move) and length == 1
     slipring("queue", "send", "--bucket", "jobs", "mail", "hello", node=plain)
     assert "is a queue" in error_of(client.ask("MOVE", "mail", 0))
-    for line in ("RENAME mail other", "RENAMENX mail other", "COPY mail other"):
+    copies = ("DUMP mail", "GETDEL mail", "RENAME mail other", "RENAMENX mail other", "COPY mail other")
+    for line in (*copies, "APPEND mail x", "SETRANGE mail 0 x", "SETBIT mail 0 1", "BITFIELD mail SET u8 0 1"):
         script = client.ask("EVAL", "return redis.call(unpack(ARGV))", 0, *line.split())
         for reply in (script, *ask(client, line), *ask(client, f"MULTI|{line}|EXEC")[-1]):
             assert "WRONGTYPE" in error_of(reply)

@@ -31,7 +31,7 @@ pub use codec::{InvalidCell, put_sized, take_sized};
 pub(crate) use codec::{put_varint, take_varint};
 pub(crate) use intent::Presence;
 pub use intent::{Intent, Write};
-pub use kind::Kind;
+pub use kind::{Kind, QUEUE_MARK, is_queue};
 pub use plain::{PlainCell, with_cell};
 pub use resolve::{Value, ValueKind, integer};
 pub use retired::Retired;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use slipring_model::{VersionVector, limits};
-use slipring_service::{Cell, Cells, Context};
+use slipring_service::{Cell, Cells, Context, is_queue};
 
 use crate::bits::{BitOperation, FIELD_BYTES_MAX};
 use crate::bitwise::Bitwise;
@@ -14,9 +14,6 @@ use crate::key::Key;
 use crate::precondition;
 use crate::request::{Condition, ExpireIf, Expiry, Found, PAST, Precondition, Request, Response};
 
-/// The stored header of a queue begins with these bytes. Its messages are cells that this service does not see.
-const QUEUE_MARK: &[u8] = b"\0queue\x01";
-
 /// Runs a request.
 pub fn execute<'c>(context: &Context, request: Request, own: &mut impl Key<'c>) -> Response {
     if own.has_collection() && needs_string(&request, own) {
@@ -24,6 +21,16 @@ pub fn execute<'c>(context: &Context, request: Request, own: &mut impl Key<'c>) 
     }
     match request {
         Request::Get => Response::Value(own.found()),
+        // These would pass a queue on without its messages, or damage the header that leads to them.
+        Request::CopyTo { .. }
+        | Request::Take
+        | Request::Append { .. }
+        | Request::SetRange { .. }
+        | Request::Bits { .. }
+            if own.is_strong() && own.value().is_some_and(|value| is_queue(&value.bytes)) =>
+        {
+            Response::OTHER_KIND
+        }
         Request::GetAll => on_cell(own, |cell| all(context, cell)),
         Request::Set { value, expiry, condition, returns_previous, seen, .. } => {
             let previous = if returns_previous { own.found().map(|found| found.value) } else { None };
@@ -268,11 +275,8 @@ fn age<'c>(context: &Context, own: &impl Key<'c>) -> Response {
 }
 
 fn copy_to<'c>(target: &Bytes, condition: &Condition, moves: bool, own: &mut impl Key<'c>) -> Response {
-    match own.value() {
-        None => return Response::Value(None),
-        // The copy would have no messages, and a rename would delete them.
-        Some(value) if own.is_strong() && value.bytes.starts_with(QUEUE_MARK) => return Response::OTHER_KIND,
-        Some(_) => {}
+    if own.value().is_none() {
+        return Response::Value(None);
     }
     let done = holds(condition, own.other(target));
     if done {

@@ -1,8 +1,7 @@
 //! The header of a queue: a mark with the version of the format, and five counters.
 
 use serde::{Deserialize, Serialize};
-
-const MARK: &[u8] = b"\0queue\x01";
+use slipring_service::QUEUE_MARK;
 
 /// The counters of a queue. All are 0 if the queue does not exist.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,12 +26,12 @@ impl Stats {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let counters = [self.waiting, self.leased, self.dead, self.sent, self.acknowledged];
-        [MARK, counters.map(u64::to_be_bytes).as_flattened()].concat()
+        [QUEUE_MARK, counters.map(u64::to_be_bytes).as_flattened()].concat()
     }
 
     /// `None` if the bytes are another value.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (counters, []) = bytes.strip_prefix(MARK)?.as_chunks() else { return None };
+        let (counters, []) = bytes.strip_prefix(QUEUE_MARK)?.as_chunks() else { return None };
         let counters: [[u8; 8]; 5] = counters.try_into().ok()?;
         let [waiting, leased, dead, sent, acknowledged] = counters.map(u64::from_be_bytes);
         Some(Self { waiting, leased, dead, sent, acknowledged })

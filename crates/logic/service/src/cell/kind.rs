@@ -5,6 +5,15 @@ use slipring_model::Dot;
 use super::notes::Note;
 use super::{Cell, Content, Sibling};
 
+/// The header of a queue has the kind of a string. It contains these bytes, and then five counters.
+pub const QUEUE_MARK: &[u8] = b"\0queue\x01";
+
+/// Whether a value is the header of a queue. Its messages are cells, which commands for strings do not see.
+#[must_use]
+pub fn is_queue(value: &[u8]) -> bool {
+    value.strip_prefix(QUEUE_MARK).is_some_and(|counters| counters.len() == size_of::<[u64; 5]>())
+}
+
 /// The kind of a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]

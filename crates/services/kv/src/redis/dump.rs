@@ -1,7 +1,7 @@
 //! DUMP and RESTORE, which move values from and to other servers.
 
 use slipring_service::redis_flags::{DANGEROUS, DENYOOM, DIFFERS, GENERIC, OVERWRITES, READS, VARYING};
-use slipring_service::{RedisCall, RedisCommand, RedisReply};
+use slipring_service::{RedisCall, RedisCommand, RedisReply, is_queue};
 
 use super::{Made, SYNTAX, ask, command, error, ok, read};
 use crate::Kv;
@@ -15,6 +15,7 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         GENERIC | READS | VARYING,
         |_| {
             read(|found| match found {
+                Some(found) if is_queue(&found.value) => QUEUE,
                 Some(found) => RedisReply::Text(payload::encode(&found.value).into()),
                 None => RedisReply::Null,
             })
@@ -30,6 +31,8 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
     ),
 ];
 
+const QUEUE: RedisReply =
+    error("WRONGTYPE the key is a queue, which no payload can contain; copy it with `slipring export`");
 const BUSY: RedisReply = error("BUSYKEY Target key name already exists.");
 
 /// Options that are checked and then ignored: the option, its greatest value, and the error for a wrong one.

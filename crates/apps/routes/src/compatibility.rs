@@ -4,25 +4,66 @@
 
 mod cache;
 mod kv;
+mod local_entries;
 mod members;
+mod quorum;
 
-use axum::Router;
+use std::sync::Arc;
+
 use axum::body::Bytes;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use axum::{Extension, Router};
 use serde_json::value::RawValue;
 use slipring_http::{Failure, Routes, bucket_of, erased, grpc, parse_json};
+use slipring_kv::Found;
 use slipring_node::{CallOptions, Node};
 
 use crate::kv::ttl::Ttl;
 use crate::kv::{Condition, KV, Request, Response as Outcome};
+use local_entries::LocalEntries;
 
 /// The routes in OpenAPI 3.1. `cargo xtask fix` derives the file from the handlers.
 const OPENAPI: &str = include_str!("compatibility/openapi.json");
 
+/// The header of a response with the number of copies that had acknowledged a change. More may have stored it.
+const ACKS: &str = "slipring-acks";
+
+/// The system whose replies a node gives, where the older systems differ from each other or from Slipring's own routes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dialect {
+    /// Serves the clients of all three at once, with the status codes of `/v1`.
+    Slipring,
+    /// `/kv` returns strings without quotes, and an empty body for a missing key.
+    PeerRing,
+    /// `/kv` returns JSON, and `None` for a missing key.
+    Dnd,
+    /// A change in `/cache` waits for all reachable copies, or stays on one node.
+    Disperse,
+}
+
+impl Dialect {
+    /// The body of `/health`, if it is not the usual one.
+    #[must_use]
+    pub fn health_text(self) -> Option<&'static str> {
+        (self == Self::Dnd).then_some("OK")
+    }
+}
+
+/// The state of the routes on one node.
+#[derive(Clone)]
+struct Shared {
+    dialect: Dialect,
+    local: Arc<LocalEntries>,
+}
+
 /// The routes.
-pub(crate) fn routes() -> Routes {
+pub(crate) fn routes(node: &Node, dialect: Dialect) -> Routes {
+    let local = Arc::new(LocalEntries::default());
+    if dialect == Dialect::Disperse {
+        node.add_application(&local);
+    }
     let http = Router::new()
         .route("/cache/members", get(erased(members::of_cache)))
         .route(
@@ -35,11 +76,13 @@ pub(crate) fn routes() -> Routes {
             "/kv/{*key}",
             get(erased(kv::read)).post(erased(kv::write)).put(erased(kv::write)).delete(erased(kv::delete)),
         )
-        .route("/peers", get(erased(members::peers)));
+        .route("/peers", get(erased(members::peers)))
+        .route_layer(Extension(Shared { dialect, local }));
     Routes { http, openapi: OPENAPI, grpc: grpc::Services::default() }
 }
 
 /// A key of a bucket, and the options of its request.
+#[derive(Clone)]
 struct Target<'n> {
     node: &'n Node,
     bucket: &'static str,
@@ -48,29 +91,41 @@ struct Target<'n> {
 }
 
 impl Target<'_> {
-    async fn read(self) -> Result<Bytes, Failure> {
+    /// The number of acknowledgements that a change waits for.
+    fn write_acks(&self) -> u8 {
+        let layout = self.node.layout();
+        let Some((bucket, entry)) = layout.bucket_named(self.bucket) else { return 0 };
+        let copies = self.node.preference_list(bucket, &self.key).len();
+        let usual = entry.policy.quorum(u8::try_from(copies).unwrap_or(u8::MAX)).w;
+        // Raft always waits for a majority.
+        self.options.write_acks.filter(|_| !entry.policy.is_strong()).unwrap_or(usual)
+    }
+
+    async fn read(self) -> Result<Option<Found>, Failure> {
         let Outcome::Value(found) = self.call(Request::Get).await? else {
             return Err(Failure::wrong_response());
         };
-        Ok(found.ok_or_else(|| Failure::not_found("there is no such key"))?.value)
+        Ok(found)
     }
 
-    async fn write(self, value: Bytes, ttl_ms: Option<u64>) -> Result<(), Failure> {
+    async fn write(self, value: Bytes, ttl_ms: Option<u64>) -> Result<Acks, Failure> {
+        let acks = Acks(self.write_acks());
         let Ttl { expiry, start_ms } = Ttl::start(self.node, ttl_ms);
         let condition = Condition::Always;
         let request = Request::Set { value, expiry, condition, returns_previous: false, seen: None };
         let bucket = bucket_of(self.node, self.bucket)?;
         let outcome = self.node.call_with_ttl(&KV, bucket, self.key, request, self.options, start_ms).await?;
         match crate::kv::strings::of_string(outcome)? {
-            Outcome::Written { .. } => Ok(()),
+            Outcome::Written { .. } => Ok(acks),
             _ => Err(Failure::wrong_response()),
         }
     }
 
-    async fn delete(self) -> Result<(), Failure> {
+    /// Returns `None` if the key had no value.
+    async fn delete(self) -> Result<Option<Acks>, Failure> {
+        let acks = Acks(self.write_acks());
         match self.call(Request::Delete { seen: None }).await? {
-            Outcome::Written { done: true, .. } => Ok(()),
-            Outcome::Written { done: false, .. } => Err(Failure::not_found("there is no such key")),
+            Outcome::Written { done, .. } => Ok(done.then_some(acks)),
             _ => Err(Failure::wrong_response()),
         }
     }
@@ -81,6 +136,19 @@ impl Target<'_> {
             self.node.call_shared(&KV, bucket, self.key, request, self.options).await?,
         )?)
     }
+}
+
+/// The number of copies that have acknowledged a change.
+struct Acks(u8);
+
+impl Acks {
+    fn report(self, response: impl IntoResponse) -> Response {
+        ([(ACKS, self.0.to_string())], response).into_response()
+    }
+}
+
+fn no_such_key() -> Failure {
+    Failure::not_found("there is no such key")
 }
 
 /// The response with a value. Its type is JSON if the value is JSON.

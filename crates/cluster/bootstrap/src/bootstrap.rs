@@ -68,6 +68,8 @@ pub struct Wanted {
     pub partition_bits: u8,
     /// The policy of the bucket `default`, if this node founds a cluster and it is not the usual one.
     pub default_policy: Option<slipring_model::BucketPolicy>,
+    /// The copies of the bucket `cache`, if this node founds a cluster and they are not those of the preset.
+    pub cache_replicas: Option<u8>,
     /// The number of reserved Redis databases, if this node founds a cluster.
     pub databases: u32,
     /// Its zone.
@@ -275,6 +277,11 @@ impl Bootstrap {
         let membership = Membership { cluster: founding.cluster, raft_id: FOUNDER };
         let founder = (self.peering.own.id, self.descriptor().entry(FOUNDER));
         let mut layout = Layout::found(founding.cluster, self.wanted.partition_bits, founder);
+        if let Some(replicas) = self.wanted.cache_replicas {
+            let refused =
+                |refused| StartError::Settings(format!("the copies of the bucket cache: {refused}"));
+            layout = layout.with_cache_replicas(replicas).map_err(refused)?;
+        }
         if let Some(policy) = &self.wanted.default_policy {
             let refused =
                 |refused| StartError::Settings(format!("the policy of the bucket default: {refused}"));

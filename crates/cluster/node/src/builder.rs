@@ -49,6 +49,7 @@ pub struct Builder {
     pub(crate) clients: ClientLimits,
     pub(crate) versions: Versions,
     pub(crate) default_policy: Option<BucketPolicy>,
+    pub(crate) cache_replicas: Option<u8>,
     pub(crate) databases: u32,
     pub(crate) shard_log_entries: u64,
     pub(crate) leaf_records: usize,
@@ -131,6 +132,7 @@ impl Node {
             clients: ClientLimits::default(),
             versions: PROTOCOL_VERSIONS,
             default_policy: None,
+            cache_replicas: None,
             databases: 0,
             shard_log_entries: limits::SHARD_LOG_ENTRIES,
             leaf_records: slipring_repair::LEAF_RECORDS,
@@ -173,6 +175,13 @@ impl Builder {
     #[must_use]
     pub fn default_policy(mut self, policy: BucketPolicy) -> Self {
         self.default_policy = Some(policy);
+        self
+    }
+
+    /// The copies of each key in the bucket `cache`, if this node founds the cluster. `None` keeps those of the preset.
+    #[must_use]
+    pub fn cache_replicas(mut self, replicas: Option<u8>) -> Self {
+        self.cache_replicas = replicas;
         self
     }
 

@@ -140,11 +140,13 @@ impl Settings {
         needs_users: bool,
         replace_self: bool,
         default_policy: Option<BucketPolicy>,
+        cache_replicas: Option<u8>,
         databases: u32,
     ) -> Wanted {
         Wanted {
             partition_bits: self.partition_bits,
             default_policy,
+            cache_replicas,
             databases,
             zone: self.zone.clone(),
             weight: self.weight,

@@ -109,8 +109,14 @@ pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
     let peering = Arc::new(Peering::new((own, time), transport, tasks, settings.follow, &mut registry));
     let Storage { meta, disk, memory, waits } = storage;
     let way = (meta.clone(), identity.membership);
-    let wanted =
-        settings.wanted(protection, needs_users, replace_self, builder.default_policy, builder.databases);
+    let wanted = settings.wanted(
+        protection,
+        needs_users,
+        replace_self,
+        builder.default_policy,
+        builder.cache_replicas,
+        builder.databases,
+    );
     let starting = Arc::new(Starting {
         bootstrap: Arc::new(Bootstrap::new(Arc::clone(&peering), way, wanted, builder.secret)),
         stores: Arc::new(Stores::new((disk, memory), meta, waits, settings.background_share)),

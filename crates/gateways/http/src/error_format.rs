@@ -11,6 +11,10 @@ use crate::grpc;
 /// The longest error text that is kept. Those of the router are short.
 const TEXT_BYTES_MAX: usize = 4 * 1024;
 
+/// The extension of an error response whose body another system defines. The port does not convert it to JSON.
+#[derive(Clone, Copy, Debug)]
+pub struct ForeignFormat;
+
 /// Runs a request, and converts an error response to JSON. Errors of gRPC keep their own format.
 pub(super) async fn unify<F: Future<Output = Response>>(
     request: Request,
@@ -19,7 +23,9 @@ pub(super) async fn unify<F: Future<Output = Response>>(
     let (is_grpc, method) = (grpc::is_grpc(request.headers()), request.method().clone());
     let response = next(request).await;
     let status = response.status();
-    if is_grpc || !(status.is_client_error() || status.is_server_error()) || is_json(response.headers()) {
+    let keeps_format = is_grpc || response.extensions().get::<ForeignFormat>().is_some();
+    if keeps_format || !(status.is_client_error() || status.is_server_error()) || is_json(response.headers())
+    {
         return response;
     }
     let (mut head, body) = response.into_parts();

@@ -49,6 +49,7 @@ mod watch_pages;
 pub use buckets::bucket_of;
 pub use bytes_field::{BytesField, bytes_field};
 pub use call_options::{Options, milliseconds, number};
+pub use error_format::ForeignFormat;
 pub use failure::{ErrorDetail, Failure};
 pub use handler::{ErasedHandler, erased};
 pub use hosts::{Foreign, HostName, Hosts, Origin};

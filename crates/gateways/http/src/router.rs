@@ -25,10 +25,15 @@ use super::{
 pub(super) const OPENAPI: &str = include_str!("openapi.json");
 
 /// The routes of HTTP and gRPC. `added` are those of applications.
-pub(super) fn router(node: &Node, added: Vec<Routes>, stopping: Receiver<bool>) -> Router {
+pub(super) fn router(
+    node: &Node,
+    added: Vec<Routes>,
+    health_text: Option<&'static str>,
+    stopping: Receiver<bool>,
+) -> Router {
     let description = Description::of([OPENAPI].into_iter().chain(added.iter().map(|routes| routes.openapi)));
     let (http, services): (Vec<_>, _) = added.into_iter().map(|routes| (routes.http, routes.grpc)).unzip();
-    http_router(node.clone(), http, description, stopping.clone())
+    http_router(node.clone(), http, description, health_text, stopping.clone())
         .merge(grpc::router(node, services, stopping))
         .layer(from_fn_with_state(node.clone(), enter))
 }
@@ -42,6 +47,7 @@ fn http_router(
     node: Node,
     added: Vec<Router<Node>>,
     description: Description,
+    health_text: Option<&'static str>,
     stopping: Receiver<bool>,
 ) -> Router {
     let pages = WatchPages { node: node.clone(), stopping };
@@ -49,8 +55,8 @@ fn http_router(
     let check = || from_fn_with_state(Arc::clone(&description), parameters::check);
     // These routes need no memory for clients, so a node reports its health even if that memory is full.
     let health = Router::new()
-        .route("/health", get(erased(status::alive)))
-        .route("/healthz", get(erased(status::alive)))
+        .route("/health", get(status::alive).with_state(health_text))
+        .route("/healthz", get(status::alive).with_state(None))
         .route("/readyz", get(erased(status::ready)))
         .merge(
             Router::new()

@@ -27,8 +27,8 @@ pub struct Settings {
     /// datagrams. 10 to 600,000.
     pub probe_interval_ms: u64,
     /// The time limit for the answer to a probe. After it, other members are asked to probe; after the same
-    /// time again, the member is suspected. Must exceed the slowest ordinary round trip. 1 to
-    /// probe_interval_ms.
+    /// time again, the member is suspected. Must exceed the slowest ordinary round trip. If it exceeds
+    /// probe_interval_ms, probes of different members overlap. 1 to 600,000.
     pub probe_timeout_ms: u64,
     /// The number of other members that are asked to probe a silent one. 0 to 16.
     pub indirect_probes: u64,
@@ -126,7 +126,7 @@ impl Settings {
     pub fn validate(&self) -> Result<(), InvalidSettings> {
         let ranges = [
             ("probe_interval_ms", self.probe_interval_ms, 10, 600_000),
-            ("probe_timeout_ms", self.probe_timeout_ms, 1, self.probe_interval_ms),
+            ("probe_timeout_ms", self.probe_timeout_ms, 1, 600_000),
             ("indirect_probes", self.indirect_probes, 0, 16),
             ("suspicion_multiplier", self.suspicion_multiplier, 1, 100),
             ("suspicion_max_multiplier", self.suspicion_max_multiplier, 1, 100),
@@ -194,8 +194,12 @@ mod tests {
             let rare = Settings { probe_interval_ms: 600_000, ..preset };
             assert_eq!(rare.validate(), Ok(()), "operators set the interval alone");
         }
-        let slow = Settings { probe_timeout_ms: 1_001, ..Settings::lan() };
-        assert_eq!(slow.validate().unwrap_err().to_string(), "probe_timeout_ms = 1001 must lie in 1..=1000");
+        assert_eq!(Settings { probe_timeout_ms: 5_000, ..Settings::lan() }.validate(), Ok(()));
+        let slow = Settings { probe_timeout_ms: 600_001, ..Settings::lan() };
+        assert_eq!(
+            slow.validate().unwrap_err().to_string(),
+            "probe_timeout_ms = 600001 must lie in 1..=600000"
+        );
     }
 
     #[test]

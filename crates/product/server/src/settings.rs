@@ -13,9 +13,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use slipring_apps::Dialect;
 use slipring_apps::federation::check_region;
 use slipring_http::HostName;
-use slipring_model::{BucketPolicy, NodeId, limits};
+use slipring_model::{BucketPolicy, NodeId, copies, limits};
 use slipring_node::security::{TlsFiles, read_small_text};
 use slipring_node::{ClientLimits, ClusterSecret, MembershipSettings, UserLimits};
 use slipring_ring::DATABASES_MAX;
@@ -77,13 +78,33 @@ impl Settings {
 
     /// The policy of the bucket `default`, if this node founds the cluster.
     pub(crate) fn default_policy(&self) -> anyhow::Result<BucketPolicy> {
-        match self.default_preset.as_str() {
-            "durable" => Ok(BucketPolicy::durable()),
-            "strong" => Ok(BucketPolicy::strong()),
-            "cache" => Ok(BucketPolicy::cache()),
-            other => bail!(
-                "default_preset = \"{other}\" must be durable or strong, or cache for databases that evict"
+        let preset = &self.default_preset;
+        BucketPolicy::preset(preset).with_context(|| {
+            format!("default_preset = \"{preset}\" must be durable or strong, or else cache or everywhere")
+        })
+    }
+
+    /// The copies of the bucket `cache`, if they are set and this node founds the cluster.
+    pub(crate) fn cache_replicas(&self) -> anyhow::Result<Option<u8>> {
+        match copies::parse(&self.cache_replicas) {
+            Ok(replicas @ (1..=limits::REPLICAS_MAX | copies::ON_ALL_NODES)) => Ok(Some(replicas)),
+            _ if self.cache_replicas.is_empty() => Ok(None),
+            _ => bail!(
+                "cache_replicas = {} must be 1 to {}, or all",
+                self.cache_replicas,
+                limits::REPLICAS_MAX
             ),
+        }
+    }
+
+    /// The dialect of the older HTTP routes.
+    pub(crate) fn dialect(&self) -> anyhow::Result<Dialect> {
+        match self.dialect.as_str() {
+            "slipring" => Ok(Dialect::Slipring),
+            "peer-ring" => Ok(Dialect::PeerRing),
+            "dnd" => Ok(Dialect::Dnd),
+            "disperse" => Ok(Dialect::Disperse),
+            other => bail!("dialect = \"{other}\" must be slipring, peer-ring, dnd or disperse"),
         }
     }
 
@@ -347,6 +368,8 @@ impl Settings {
         }
         announced::check(self, address)?;
         self.default_policy()?;
+        self.cache_replicas()?;
+        self.dialect()?;
         profiles::check(&self.profile)?;
         if self.databases > DATABASES_MAX {
             bail!("databases = {} must be at most {DATABASES_MAX}", self.databases);

@@ -127,6 +127,7 @@ async fn serve(
         .protect(join_token::of(settings, is_member)?)
         .need_users(inputs.needs_users(settings))
         .default_policy(settings.default_policy()?)
+        .cache_replicas(settings.cache_replicas()?)
         .databases(settings.databases)
         .replace_self(settings.replace_self)
         .secret(inputs.secret);
@@ -293,13 +294,22 @@ fn serve_clients(
     let announced = [node.addresses().peer.as_str(), &node.addresses().http];
     let hosts = Hosts::new(http.local_addr()?.ip(), &announced, settings.http_hosts()?)
         .allowing(settings.http_origins()?);
-    let routes = slipring_apps::routes(node, domains);
+    let dialect = settings.dialect()?;
+    let routes = slipring_apps::routes_in(dialect, node, domains);
     let listen = |tcp, tls: &Option<_>| ClientListener { tcp, tls: tls.clone() };
     let (data, needs_tls) = (settings.data.canonicalize()?, settings.requires_tls()?);
     let about = Description { data, http: http.local_addr()?, needs_tls, needs_login: true };
     let (http, (to_http, local)) = (listen(http, &tls.http), mpsc::channel(1));
     let s3 = s3.serve(node, &tls, hosts.clone(), settings.s3_domains()?, stopping.clone());
-    let http = slipring_http::serve_with_local(http, local, node.clone(), routes, hosts, stopping.clone());
+    let http = slipring_http::serve_with_local(
+        http,
+        local,
+        node.clone(),
+        routes,
+        hosts,
+        dialect.health_text(),
+        stopping.clone(),
+    );
     let sentinel = sentinel.map(|tcp| {
         slipring_redis::serve(listen(tcp, &tls.redis), plain.with_view(slipring_redis::View::Sentinel))
     });
@@ -459,6 +469,7 @@ fn note_ignored_preset(settings: &Settings, origins: &[Origin], node: &Node) {
     let own = match layout.bucket_named("default") {
         Some((_, entry)) if entry.policy.is_strong() => "strong",
         Some((_, entry)) if entry.policy.on_full == slipring_model::bucket::OnFull::Evict => "cache",
+        Some((_, entry)) if entry.policy.replicas == slipring_model::copies::ON_ALL_NODES => "everywhere",
         _ => "durable",
     };
     if is_set && set != own {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use axum::response::Json;
 use serde::{Deserialize, Serialize};
 use slipring_federation::{ClusterStatus, Federation};
@@ -10,6 +10,8 @@ use slipring_http::{Failure, Parameters};
 use slipring_model::{ClusterId, NodeId};
 use slipring_node::Node;
 use slipring_node::accounts::{Right, check};
+
+use super::{Dialect, Shared};
 
 #[derive(Deserialize)]
 pub(super) struct Query {
@@ -39,7 +41,7 @@ pub(super) enum Clusters {
 pub(super) struct CacheMember {
     addr: String,
     http_port: Option<u16>,
-    name: NodeId,
+    name: String,
     port: Option<u16>,
 }
 
@@ -103,14 +105,19 @@ fn other_clusters(node: &Node) -> Result<Vec<ClusterStatus>, Failure> {
 ///
 /// # Operation
 /// - Tag: Older routes
-/// - 200: A list of name, addr, port and http_port.
-pub(super) async fn of_cache(State(node): State<Node>) -> Result<Json<Vec<CacheMember>>, Failure> {
+/// - 200: A list of name, addr, port and http_port. The name is the id, or in the dialect disperse the name of the node.
+pub(super) async fn of_cache(
+    State(node): State<Node>,
+    Extension(Shared { dialect, .. }): Extension<Shared>,
+) -> Result<Json<Vec<CacheMember>>, Failure> {
     check(Right::Observe, None, &[], &[])?;
     let layout = node.layout();
     let port = |address: &str| address.rsplit(':').next().and_then(|port| port.parse::<u16>().ok());
     let members = layout.nodes().iter().filter(|(id, _)| node.is_connected(**id)).map(|(id, entry)| {
         let (peer, http) = (&entry.addresses.peer, &entry.addresses.http);
-        CacheMember { addr: peer.clone(), http_port: port(http), name: *id, port: port(peer) }
+        let is_named = dialect == Dialect::Disperse && !entry.addresses.name.is_empty();
+        let name = if is_named { entry.addresses.name.clone() } else { id.to_string() };
+        CacheMember { addr: peer.clone(), http_port: port(http), name, port: port(peer) }
     });
     Ok(Json(members.collect::<Vec<_>>()))
 }

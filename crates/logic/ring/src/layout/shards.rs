@@ -17,13 +17,25 @@ impl Layout {
     ///
     /// # Errors
     /// The policy is not possible.
-    pub fn with_default(mut self, policy: &BucketPolicy) -> Result<Self, Refused> {
+    pub fn with_default(self, policy: &BucketPolicy) -> Result<Self, Refused> {
+        self.with_first_policy(BucketId(0), policy)
+    }
+
+    /// The first layout of a cluster, with another number of copies for the bucket `cache`.
+    ///
+    /// # Errors
+    /// The number is not possible.
+    pub fn with_cache_replicas(self, replicas: u8) -> Result<Self, Refused> {
+        self.with_first_policy(BucketId(1), &BucketPolicy { replicas, ..BucketPolicy::cache() })
+    }
+
+    fn with_first_policy(mut self, bucket: BucketId, policy: &BucketPolicy) -> Result<Self, Refused> {
         policy.validate().map_err(Refused::Impossible)?;
         self.check_shards(policy)?;
         self.floor = self.floor.max(policy.level());
-        self.buckets.entry(BucketId(0)).and_modify(|entry| entry.policy = policy.clone());
+        self.buckets.entry(bucket).and_modify(|entry| entry.policy = policy.clone());
         self.place(1, 1, &StandIns::new()).map_err(|error| Refused::Impossible(error.to_string()))?;
-        self.note_founders(BucketId(0));
+        self.note_founders(bucket);
         Ok(self)
     }
 

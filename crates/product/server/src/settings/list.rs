@@ -144,14 +144,18 @@ settings! {
         /// The number of partitions of a new cluster, as a power of two: 8 means 256 partitions. 1 to 14.
         partition_bits: u8 = 8, number::<u8>(), "SLIPRING_PARTITION_BITS";
         /// A set of settings for a new cluster, which any other source overrides. redis gives 16 strong databases, in place of a
-        /// Redis server: default_preset = strong and databases = 16.
+        /// Redis server: default_preset = strong and databases = 16. peer-ring, dnd and disperse give the dialect, the ports
+        /// and the buckets of those systems, and the data directory slipring-data-PORT, after the port for peers.
         profile: String = String::new(), WORD, "SLIPRING_PROFILE";
         /// The number of Redis databases that a new cluster reserves, up to 128. At its first use, each gets a bucket like
         /// default. With 0, database 1 is the bucket cache. Counts only on the node that founds the cluster.
         databases: u32 = 0, number::<u32>(), "SLIPRING_DATABASES";
-        /// The preset of the bucket default in a new cluster: durable, strong for linearizable requests, or cache. Counts only on
-        /// the node that founds the cluster.
+        /// The preset of the bucket default in a new cluster: durable, strong for linearizable requests, cache, or everywhere.
+        /// Counts only on the node that founds the cluster.
         default_preset: String = "durable".to_owned(), WORD, "SLIPRING_DEFAULT_PRESET";
+        /// The copies of each key in the bucket cache of a new cluster: 1 to 7, or all. By default 2. Counts only on the node that
+        /// founds the cluster.
+        cache_replicas: String = String::new(), WORD, "SLIPRING_CACHE_REPLICAS";
         /// The time in milliseconds until a dead node counts as lost, and other nodes take over its share. 0 disables this.
         /// Must be the same on all nodes, at least 1,000, and longer than a restart.
         replace_after_ms: u64 = 0, MILLISECONDS, "SLIPRING_REPLACE_AFTER_MS";
@@ -253,6 +257,8 @@ settings! {
         background_share: u32 = 1, number::<u32>(), "SLIPRING_BACKGROUND_SHARE";
     }
     "Clients" {
+        /// The system whose replies /kv, /cache and /health give: slipring, peer-ring, dnd or disperse. Set the same on all nodes.
+        dialect: String = "slipring".to_owned(), WORD, "SLIPRING_DIALECT";
         /// The time limit of a request in milliseconds. After it, the outcome is unknown. 50 to 60,000.
         request_timeout_ms: u64 = 2_000, MILLISECONDS, "SLIPRING_REQUEST_TIMEOUT_MS";
         /// The connection limit of each client port. The node lowers it if the process may not open enough files. 16 to
@@ -293,7 +299,7 @@ settings! {
         membership: String = "lan".to_owned(), WORD, "SLIPRING_MEMBERSHIP";
         /// The interval in milliseconds between two probes of other nodes. 10 to 600,000; 0 uses the value of --membership.
         probe_interval_ms: u64 = 0, MILLISECONDS, "SLIPRING_PROBE_INTERVAL_MS";
-        /// The time in milliseconds until a node asks others to repeat an unanswered probe. 1 to the probe interval; 0 uses
+        /// The time in milliseconds until a node asks others to repeat an unanswered probe. 1 to 600,000; 0 uses
         /// the value of --membership.
         probe_timeout_ms: u64 = 0, MILLISECONDS, "SLIPRING_PROBE_TIMEOUT_MS";
         /// The interval in milliseconds between two gossip messages. 10 to 60,000; 0 uses the value of --membership.

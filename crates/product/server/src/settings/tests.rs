@@ -247,8 +247,8 @@ fn a_preset_of_membership_is_changed_field_by_field() {
     assert_eq!(wan.membership, expected);
     let error = of(&["x", "--membership", "moon"]).expect_err("refused").to_string();
     assert!(error.contains("lan, wan or local"), "{error}");
-    let error = of(&["x", "--probe-timeout-ms", "2000"]).expect_err("refused").to_string();
-    assert!(error.contains("probe_timeout_ms = 2000"), "{error}");
+    let error = of(&["x", "--probe-timeout-ms", "11m"]).expect_err("refused").to_string();
+    assert!(error.contains("probe_timeout_ms = 660000"), "{error}");
 }
 
 #[test]

@@ -4,8 +4,8 @@ use std::borrow::Borrow;
 
 use slipring_telemetry::{Collector, INTERVALS_MS, SHARES};
 
-use super::is_name;
 use super::list::Layer;
+use super::{is_name, profiles};
 
 /// The settings for which an empty value means "none", so that it replaces the value of the next source.
 const EMPTY_MEANS_NONE: [&str; 11] = [
@@ -50,11 +50,12 @@ pub(super) fn add_others(own: &Layer, file: &mut Layer) -> Vec<(&'static str, &'
     // Platforms set PORT alone, for clients. Disperse sets both, and means the port for peers.
     let is_for_peers =
         is_there("PORT") && is_there("HTTP_PORT") && !own.has("peer_port") && !file.has("peer_port");
+    let usual_port = if is_for_peers { "peer_port" } else { "redis_port" };
     // Other programs use these names too, so a value of another form is ignored. Without PEER, the node would found a cluster.
     let others: [(&str, &str, &dyn Fn(&str) -> bool); 7] = [
         ("name", "NODE_NAME", &is_name),
         ("join", "PEER", &|_| true),
-        (if is_for_peers { "peer_port" } else { "redis_port" }, "PORT", &is_port),
+        (profiles::meaning_of_port(own, file).unwrap_or(usual_port), "PORT", &is_port),
         ("http_port", "HTTP_PORT", &is_port),
         ("otlp", "OTEL_EXPORTER_OTLP_ENDPOINT", &|url| url.parse::<Collector>().is_ok()),
         ("otlp_interval_ms", "OTEL_METRIC_EXPORT_INTERVAL", &|ms| {

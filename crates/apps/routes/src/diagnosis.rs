@@ -1,4 +1,9 @@
-//! The HTTP routes with which operators look at copies: the state of a key on each replica, and the conflict journal.
+//! The HTTP routes with which operators look into a cluster. This file has the state of a key on each replica, and the conflict journal.
+
+mod events;
+mod inspect;
+mod redis_ports;
+mod timeline;
 
 use axum::Router;
 use axum::extract::{Path, State};
@@ -13,12 +18,19 @@ use slipring_node::{Conflict, Explanation, Node, Winner};
 const OPENAPI: &str = include_str!("diagnosis/openapi.json");
 const LIMIT_DEFAULT: usize = 100;
 
-pub(crate) fn routes() -> Routes {
+/// Also starts to record the timeline of the node.
+pub(crate) fn routes(node: &Node) -> Routes {
+    timeline::start(node);
     let http = Router::new()
+        .route("/v1/cluster/clients", get(erased(redis_ports::clients)))
+        .route("/v1/cluster/events", get(erased(timeline::events)))
+        .route("/v1/cluster/slow-log", get(erased(redis_ports::slow_log)))
+        .route("/v1/cluster/timeline", get(erased(timeline::samples)))
         .route("/v1/conflicts", get(erased(list)))
         .route("/v1/conflicts/{id}", get(erased(show)))
         .route("/v1/conflicts/{id}/restore", post(erased(restore)))
-        .route("/v1/explain/{bucket}/{*key}", get(erased(explain)));
+        .route("/v1/explain/{bucket}/{*key}", get(erased(explain)))
+        .route("/v1/inspect/{bucket}", post(erased(inspect::run)));
     Routes { http, openapi: OPENAPI, grpc: grpc::Services::default() }
 }
 

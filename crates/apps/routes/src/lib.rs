@@ -48,7 +48,7 @@ pub fn routes(node: &Node, domains: impl Into<envoy::Domains>) -> Vec<Routes> {
         names::routes(node),
         logs::routes(node),
         federation::routes(),
-        diagnosis::routes(),
+        diagnosis::routes(node),
         backups::routes(),
         transfers::routes(),
         blobs::routes(),

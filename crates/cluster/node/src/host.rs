@@ -3,6 +3,7 @@
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use slipring_peering::{ClusterSecret, Stalls};
+use slipring_wire::OwnLoad;
 
 use crate::node::Node;
 
@@ -37,6 +38,18 @@ pub fn stalls_of(node: &Node) -> &Stalls {
 #[inline]
 pub fn is_waking(node: &Node) -> bool {
     stalls_of(node).is_waking(node.running.local.now())
+}
+
+/// The requests of a node's clients since its start.
+#[must_use]
+pub fn load_of(node: &Node) -> OwnLoad {
+    node.running.own_load()
+}
+
+/// The number of tombstones on a node that wait for the purge.
+#[must_use]
+pub fn tombstones_of(node: &Node) -> u64 {
+    node.running.repair.purge().waiting()
 }
 
 /// [`Node::status`] as JSON, with the release number of this node and of each member as `version`.

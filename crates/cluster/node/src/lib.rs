@@ -23,6 +23,7 @@ mod keys;
 mod node;
 mod own_bucket;
 mod plan;
+pub mod process;
 mod running;
 mod service_table;
 mod settings;
@@ -50,7 +51,7 @@ pub use conflicts::{CONFLICTS_LISTED_MAX, Conflict, ConflictPage};
 #[doc(hidden)]
 pub use databases::BucketLabels;
 pub use explain::{CopyReport, Explanation, Version};
-pub use host::{budget_of, is_waking, stalls_of, status_json};
+pub use host::{budget_of, is_waking, load_of, stalls_of, status_json, tombstones_of};
 pub use key_usage::{HotKeyReport, LargeKeyPage};
 pub use node::{Force, Node};
 pub use plan::Proposal;

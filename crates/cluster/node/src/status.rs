@@ -11,7 +11,7 @@ use slipring_peering::{GossipStatus, MemberStatus};
 use slipring_repair::Wholeness;
 use slipring_ring::{Addresses, NodeState};
 use slipring_tasks::Boxed;
-use slipring_wire::{GroupPlace, OwnStatus, StatusReport};
+use slipring_wire::{GroupPlace, OwnLoad, OwnStatus, StatusReport};
 
 use crate::running::{Running, VERSION};
 use crate::shard_status::{self, ShardStatus};
@@ -152,6 +152,8 @@ pub(crate) struct VersionedStatus {
     pub(crate) status: Status,
     /// Lacks the members that did not answer, or that run a release before 0.1.3.
     versions: BTreeMap<NodeId, String>,
+    /// The copies that each bucket asks for in a cluster of this size.
+    wanted_copies: Vec<usize>,
 }
 
 impl VersionedStatus {
@@ -168,6 +170,11 @@ impl VersionedStatus {
         let members = json.get_mut("nodes").and_then(Value::as_array_mut).expect("a status lists its nodes");
         for (object, member) in members.iter_mut().zip(&self.status.nodes) {
             set_version(object, member.id);
+        }
+        let buckets =
+            json.get_mut("buckets").and_then(Value::as_array_mut).expect("a status lists its buckets");
+        for (fields, wanted) in buckets.iter_mut().filter_map(Value::as_object_mut).zip(&self.wanted_copies) {
+            fields.insert("wanted_copies".to_owned(), (*wanted).into());
         }
         json
     }
@@ -235,7 +242,9 @@ impl Running {
                 rival: peering.dispute(),
                 clocks_agree: clocks.is_agreed,
             };
-            VersionedStatus { status, versions }
+            let wanted_copies =
+                status.buckets.iter().map(|bucket| view.layout.wanted_copies(&bucket.policy)).collect();
+            VersionedStatus { status, versions, wanted_copies }
         })
     }
 
@@ -284,12 +293,16 @@ impl Running {
             tombstones: self.repair.purge().waiting(),
             purge_waits_for: self.repair.purge().waits_for(),
             lags: self.repair.global().lags(),
-            load: Some(self.requests.metrics.load(local.now().since(Moment::default()).as_millis() as u64)),
+            load: Some(self.own_load()),
             cautions: self.applications().iter().flat_map(|application| application.cautions()).collect(),
             disk,
             memory,
             lacks_tls: self.metrics.lacks_tls.get() != 0,
         }
+    }
+
+    pub(crate) fn own_load(&self) -> OwnLoad {
+        self.requests.metrics.load(self.local.now().since(Moment::default()).as_millis() as u64)
     }
 
     pub(crate) fn own_status_json(&self) -> Bytes {

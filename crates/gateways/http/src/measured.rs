@@ -39,6 +39,8 @@ pub(super) async fn measure_http(State(node): State<Node>, request: Request, nex
         _ if path == "/" || OTHER_PATHS.iter().any(|start| path.starts_with(start)) => RequestGroup::Other,
         // An open dashboard asks for this all the time.
         Method::GET if path == "/v1/federation" => RequestGroup::Other,
+        // Its commands count as those of a Redis client.
+        Method::POST if path.starts_with("/v1/inspect/") => RequestGroup::Other,
         Method::GET | Method::HEAD => RequestGroup::Read,
         _ => RequestGroup::Write,
     };

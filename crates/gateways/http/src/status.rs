@@ -30,7 +30,9 @@ pub(super) async fn alive() -> &'static str {
 ///   is_voter, is_whole and lag, in log entries. own.load has the requests of a member's clients since its start:
 ///   rejected, unknown, and the histograms reads and writes, in which entry n counts durations of up to 2^n
 ///   microseconds that no earlier entry counts. Its at_ms is the time of the report on a steady clock of that member.
+///   wanted_copies is the number of copies that a bucket asks for in a cluster of this size.
 ///   `{ properties = { version.type = "string", nodes.items.properties.version.type = ["string", "null"],
+///   buckets.items.properties.wanted_copies.type = "integer",
 ///   wholeness.properties.outage = { type = "array", items.type = "string" } } }`
 pub(super) async fn cluster(State(node): State<Node>) -> impl IntoResponse {
     Json(slipring_node::status_json(&node).await)

@@ -74,12 +74,15 @@ pub fn read<'a>(
         }
         let caller = authorize_any(&server, Some(bucket), pipeline)?;
         let full = || Error::new(ErrorKind::Overloaded, "the Redis port is full; raise `connections`");
-        let registration = server.clients.register(format!("{}:0", caller.address()).into()).ok_or_else(full)?;
+        let registration =
+            server.clients.register(format!("{}:0", caller.address()).into()).ok_or_else(full)?;
         let client = Arc::clone(&registration.client);
         client.relabel(|label| label.name = Bytes::from_static(b"http-inspect"));
         let mut session = Session::new(node.clone(), server, registration, View::Plain);
         login::accept(&mut session, caller);
-        session.select_database(Ok(node.layout().databases().number_of(bucket))).map_err(Error::unavailable)?;
+        session
+            .select_database(Ok(node.layout().databases().number_of(bucket)))
+            .map_err(Error::unavailable)?;
 
         let request = encode(pipeline);
         let (mut near, far) = tokio::io::duplex(request.len().max(CHUNK_BYTES));
@@ -143,8 +146,13 @@ fn server_of(node: &Node) -> Result<Arc<Server>, Error> {
 }
 
 /// Returns the current caller, if it may run at least one of the commands.
-fn authorize_any(server: &Server, bucket: Option<BucketId>, pipeline: &[Vec<Bytes>]) -> Result<Caller, Error> {
-    let caller = current_caller().ok_or_else(|| Error::new(ErrorKind::Forbidden, "the request has no user"))?;
+fn authorize_any(
+    server: &Server,
+    bucket: Option<BucketId>,
+    pipeline: &[Vec<Bytes>],
+) -> Result<Caller, Error> {
+    let caller =
+        current_caller().ok_or_else(|| Error::new(ErrorKind::Forbidden, "the request has no user"))?;
     if pipeline.iter().any(|words| server.catalogue.find(words).check(&caller, bucket, words).is_ok()) {
         return Ok(caller);
     }

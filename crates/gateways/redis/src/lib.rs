@@ -9,6 +9,7 @@ mod commands;
 mod connection;
 mod executor;
 mod input;
+pub mod inspect;
 mod port;
 mod reader;
 mod reference;

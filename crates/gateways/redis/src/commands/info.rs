@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use slipring_model::Room;
 use slipring_model::bucket::OnFull;
+use slipring_node::process;
 
 use crate::REDIS_VERSION;
 use crate::executor::keyless::{Context, Fields};
@@ -204,16 +205,9 @@ fn stats(session: &Session) -> Vec<(&'static str, String)> {
 
 /// The processor time in seconds, on Linux only.
 fn cpu() -> Vec<(&'static str, String)> {
-    const TICKS_PER_SECOND: f64 = 100.0;
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // The name of the program may contain spaces, so the fields are counted after it.
-    let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_ascii_whitespace().collect();
-    let seconds =
-        |at: usize| fields.get(at).and_then(|ticks| ticks.parse::<f64>().ok()).map(|t| t / TICKS_PER_SECOND);
-    [("used_cpu_sys", 12), ("used_cpu_user", 11)]
-        .into_iter()
-        .filter_map(|(name, at)| Some((name, format!("{:.6}", seconds(at)?))))
-        .collect()
+    let Some(time) = process::cpu_time() else { return Vec::new() };
+    let fields = [("used_cpu_sys", time.system), ("used_cpu_user", time.user)];
+    fields.map(|(name, time)| (name, format!("{:.6}", time.as_secs_f64()))).to_vec()
 }
 
 fn command_stats(session: &Session) -> Fields {
@@ -288,8 +282,5 @@ fn counter(metrics: &str, name: &str) -> String {
 
 /// The resident memory of the process in bytes, or 0 if unknown.
 pub(super) fn resident_bytes() -> u64 {
-    const PAGE_BYTES: u64 = 4096;
-    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    statm.split_ascii_whitespace().nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0)
-        * PAGE_BYTES
+    process::resident_bytes().unwrap_or(0)
 }

@@ -15,7 +15,7 @@ use crate::server::peers::{APPLICATION, Question, encode};
 
 pub(crate) struct Responder {
     node: Node,
-    server: Arc<Server>,
+    pub(crate) server: Arc<Server>,
 }
 
 impl Responder {
@@ -46,6 +46,10 @@ impl Responder {
             Question::ListClients(words) => encode(&client::list_for_peer(server, &words.into())?),
             Question::KillClients(words) => encode(&client::kill_for_peer(server, &words.into())?),
             Question::UnblockClient { id, is_error } => encode(&client::unblock_here(server, id, is_error)),
+            Question::ActiveClients(count) => {
+                encode(&server.clients.most_active(count, |id| server.catalogue.name_of(id)))
+            }
+            Question::SlowLog(count) => encode(&server.slow_log.latest(count)),
         })
     }
 }

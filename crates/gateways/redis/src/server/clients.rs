@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use slipring_node::ClientMemory;
 use slipring_node::accounts::{Caller, DEFAULT_USER};
 use tokio::task::AbortHandle;
@@ -29,6 +30,15 @@ struct Shared {
     rejected: AtomicU64,
     open: Mutex<BTreeMap<u64, Arc<Client>>>,
     reports: Arc<Reports>,
+}
+
+/// The connections of a node that were active last.
+#[derive(Serialize, Deserialize)]
+pub struct ActiveClients {
+    /// The number of all connections.
+    pub connections: usize,
+    /// The fields of `CLIENT LIST` for each selected connection. Long values are cut.
+    pub fields: Vec<BTreeMap<String, String>>,
 }
 
 /// The two ends of a connection.
@@ -194,6 +204,20 @@ impl Clients {
         self.0.open.lock().values().cloned().collect()
     }
 
+    /// Describes the `count` connections with the shortest idle time. `name_of` names commands by their ids.
+    pub(crate) fn most_active<'n>(&self, count: usize, name_of: impl Fn(usize) -> &'n str) -> ActiveClients {
+        let mut open = self.open();
+        open.sort_by_cached_key(|client| client.idle());
+        let describe = |client: &Arc<Client>| {
+            let line = client.line(&name_of);
+            let fields = line.split_ascii_whitespace().filter_map(|field| field.split_once('='));
+            fields
+                .map(|(name, value)| (name.to_owned(), value.chars().take(SHORT_NAME_BYTES).collect()))
+                .collect()
+        };
+        ActiveClients { connections: open.len(), fields: open.iter().take(count).map(describe).collect() }
+    }
+
     /// The open connection with this id.
     pub(crate) fn find(&self, id: u64) -> Option<Arc<Client>> {
         self.0.open.lock().get(&id).cloned()
@@ -315,11 +339,15 @@ impl Client {
         self.since.elapsed()
     }
 
+    fn idle(&self) -> Duration {
+        self.age().saturating_sub(Duration::from_millis(self.activity.at_ms.load(Relaxed)))
+    }
+
     /// The connection's line in CLIENT LIST. `name_of` names commands by their ids.
     pub(crate) fn line<'n>(&self, name_of: impl Fn(usize) -> &'n str) -> String {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let (label, activity, age) = (self.label(), &self.activity, self.age());
-        let idle = age.saturating_sub(Duration::from_millis(activity.at_ms.load(Relaxed)));
+        let idle = self.idle();
         let queued = activity.queued.load(Relaxed);
         let flags = [
             (activity.is_monitor.load(Relaxed), "O"),

@@ -35,6 +35,10 @@ pub(crate) enum Question {
     KillClients(Vec<Bytes>),
     /// `i64`, the number of clients that no longer block.
     UnblockClient { id: u64, is_error: bool },
+    /// [`ActiveClients`](super::clients::ActiveClients), with at most so many connections.
+    ActiveClients(usize),
+    /// A `Vec` with at most so many of the latest [entries](super::slow_log::Entry).
+    SlowLog(usize),
 }
 
 /// Why a peer has given no answer. In both cases, it may have acted on the question.

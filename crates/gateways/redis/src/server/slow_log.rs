@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use slipring_resp::Command;
 
 use super::clients::{Client, SHORT_NAME_BYTES};
@@ -28,15 +29,20 @@ struct Log {
     entries: VecDeque<Entry>,
 }
 
-#[derive(Clone)]
-pub(crate) struct Entry {
+/// A command in the slow log.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Entry {
     pub(crate) number: u64,
     /// Seconds since the Unix epoch.
-    pub(crate) at: u64,
-    pub(crate) took: Duration,
-    pub(crate) arguments: Vec<Vec<u8>>,
-    pub(crate) address: String,
-    pub(crate) client_name: Bytes,
+    pub at: u64,
+    /// The duration of the command.
+    pub took: Duration,
+    /// The shortened words, without passwords.
+    pub arguments: Vec<Vec<u8>>,
+    /// The address of the client.
+    pub address: String,
+    /// The name that the client has set.
+    pub client_name: Bytes,
 }
 
 impl Entry {

@@ -127,6 +127,10 @@ impl Inbox for Receiver {
         }
     }
 
+    fn is_hung(&self) -> bool {
+        self.node().is_some_and(|node| node.peering().stalls.is_disk_hung())
+    }
+
     fn messages(&self, from: NodeId, messages: &mut dyn Iterator<Item = Message>) {
         let Some(node) = self.node() else { return messages.for_each(drop) };
         let standing = node.peering().standing(from);

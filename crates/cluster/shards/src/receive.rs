@@ -40,7 +40,9 @@ pub(crate) fn receive(shard: &Arc<Shard>, (from, id): (NodeId, u64), body: Body)
         }
         Body::Changes { after, filter } => answer(shard, (from, id), watch::serve(own(), after, filter)),
         Body::Entries { after } => {
-            answer(shard, (from, id), std::future::ready(crate::backup::serve(shard, after)))
+            // The replica may be locked for long, and the connection must not wait.
+            let asked = own();
+            answer(shard, (from, id), async move { crate::backup::serve(&asked, after) });
         }
         Body::Save { from: first, applied } => {
             answer(shard, (from, id), crate::backup::save(own(), first, applied))

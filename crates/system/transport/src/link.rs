@@ -255,7 +255,7 @@ impl Link {
         self.work.notify_one();
     }
 
-    /// Whether the task of the connection has not run for this long, as when a request waits for a hung disk.
+    /// Whether the task of the connection has not run for this long, as after a pause of the process.
     pub(crate) fn is_stuck_for(&self, limit: Duration) -> bool {
         self.kept_alive.lock().elapsed() > limit
     }

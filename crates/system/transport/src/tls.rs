@@ -6,6 +6,7 @@
 //! Invariant: `connected` and `disconnected` of a peer alternate, beginning with `connected`. `connected`
 //! comes only after the peer has proven its id.
 
+mod backlog;
 mod client;
 mod failed;
 mod handshake;

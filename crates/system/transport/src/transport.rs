@@ -86,7 +86,14 @@ pub trait Inbox: Send + Sync + 'static {
     /// `unsent` holds the ids of the requests that never left the queue.
     fn disconnected(&self, peer: NodeId, unsent: BTreeSet<u64>);
 
-    /// Messages of one frame, in order. The inbox must take all of them.
+    /// Whether a call of [`Inbox::messages`] that blocks now may never return, because the disk hangs.
+    #[doc(hidden)]
+    fn is_hung(&self) -> bool {
+        false
+    }
+
+    /// Messages of one peer, in order. The inbox must take all of them. Consensus messages and clock probes may overtake the
+    /// others in a concurrent call, and must not block.
     fn messages(&self, from: NodeId, messages: &mut dyn Iterator<Item = Message>);
 
     /// A node that is not a peer has asked a question.

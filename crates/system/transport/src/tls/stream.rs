@@ -1,38 +1,37 @@
-//! A running connection. One task receives and sends. It handles the messages of a read from the socket, and then sends
-//! their answers together.
+//! A running connection. One task receives and sends, and handles the messages that never block. The others go to its backlog.
 
 use std::sync::Arc;
 use std::time::Duration;
-use std::vec::IntoIter;
 
 use bytes::Bytes;
 use slipring_model::ErrorKind;
 use slipring_tasks::{coarse_sleep, let_others_run};
 use slipring_wire::{Frame, Message, Reply};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
+use super::Shared;
+use super::backlog::{Backlog, SLICE_PAUSE, TIME_SLICE, handle_until};
 use super::failed::Failed;
 use super::handshake::Proven;
 use super::socket::{Incoming, Outgoing};
-use super::{Settings, Shared};
 use crate::incident::PeerIncident;
 use crate::link::{Link, PIECE_BYTES};
 
 /// The most reads before answers are sent.
 const READS_AT_ONCE: u8 = 8;
-/// After handling messages for so long, the task sends their answers and a sign of life.
-const TIME_SLICE: Duration = Duration::from_millis(20);
-/// The pause between two time slices. After a mere yield, the runtime might not look at its sockets and timers.
-const SLICE_PAUSE: Duration = Duration::from_millis(1);
+/// A handler may block for so many times the permitted silence. Then a new connection brings a new task for the backlog.
+const STUCK_SILENCES: u32 = 5;
+const PAUSED: &str = "this node was paused";
 /// The first protocol version that accepts a frame in pieces.
 const PIECES_VERSION: u8 = 13;
 
 /// Reports the end of a connection, also if its task is aborted.
-struct Connected<'a>(&'a Shared, &'a Arc<Link>);
+struct Connected<'a>(&'a Shared, &'a Arc<Link>, &'a Backlog);
 
 impl Drop for Connected<'_> {
     fn drop(&mut self) {
         self.0.ended(self.1);
+        self.2.end();
     }
 }
 
@@ -49,17 +48,30 @@ pub(super) async fn run(
         return;
     }
     drop(proven.choice);
-    let _connected = Connected(shared, link);
+    let backlog = &Arc::new(Backlog::default());
+    let _connected = Connected(shared, link, backlog);
+    let settings = &shared.settings;
+    let mut handler = slipring_tasks::spawn(Arc::clone(backlog).run(
+        Arc::clone(&shared.inbox),
+        Arc::clone(link),
+        settings.silence,
+    ));
     // A busy peer may read nothing for long. While it speaks, it lives.
     outgoing.remove_timeout();
     let reason = tokio::select! {
         biased;
-        reason = read(shared, link, &mut incoming) => reason,
+        reason = read(shared, link, backlog, &mut incoming) => reason,
         reason = write(shared, link, &mut outgoing) => reason,
-        () = watch(&shared.settings, link) => "the peer is silent".to_owned(),
+        reason = watch(shared, link, backlog) => reason.to_owned(),
+        ended = &mut handler => ended.map_or_else(|panic| panic.to_string(), |()| PAUSED.to_owned()),
     };
     if check_open(shared, link).is_ok() {
         PeerIncident::Disconnected.note(format_args!("node {}: {reason}", link.peer.node.short()));
+        // A peer that stops sends its last replies just before it closes the connection.
+        backlog.end();
+        if !handler.is_finished() && !backlog.is_stuck_for(settings.ping) {
+            let _is_late = timeout(settings.ping, handler).await;
+        }
     }
 }
 
@@ -114,7 +126,7 @@ async fn write_long(
     Ok(())
 }
 
-async fn read(shared: &Shared, link: &Link, incoming: &mut Incoming) -> String {
+async fn read(shared: &Shared, link: &Link, backlog: &Backlog, incoming: &mut Incoming) -> String {
     let mut reads = 0;
     let mut last_wait = Instant::now();
     let mut slice_end = None;
@@ -124,9 +136,8 @@ async fn read(shared: &Shared, link: &Link, incoming: &mut Incoming) -> String {
         // This node was paused and sent nothing, so the peer has given up the connection and all requests on it. To run them
         // now would overwrite later writes.
         if now - last_wait > shared.settings.silence {
-            return "this node was paused".to_owned();
+            return PAUSED.to_owned();
         }
-        // A short frame can name thousands of large values.
         if slice_end.take_if(|end| now >= *end).is_some() {
             last_wait = now;
             link.keep_alive();
@@ -136,7 +147,7 @@ async fn read(shared: &Shared, link: &Link, incoming: &mut Incoming) -> String {
             continue;
         }
         if unhandled.len() == 0 {
-            match next_messages(shared, link, incoming) {
+            match next_messages(shared, link, backlog, incoming) {
                 Ok(messages) => unhandled = messages.into_iter(),
                 Err(reason) => return reason,
             }
@@ -145,11 +156,16 @@ async fn read(shared: &Shared, link: &Link, incoming: &mut Incoming) -> String {
             return reason;
         }
         if unhandled.len() > 0 {
-            handle_until(shared, link, &mut unhandled, *slice_end.get_or_insert(now + TIME_SLICE));
+            handle_until(&*shared.inbox, link, &mut unhandled, *slice_end.get_or_insert(now + TIME_SLICE));
             continue;
         }
         last_wait = now;
         slice_end = None;
+        if backlog.is_full() {
+            link.heard();
+            let _is_late = timeout(shared.settings.ping, backlog.has_room.notified()).await;
+            continue;
+        }
         reads += 1;
         if reads == READS_AT_ONCE {
             reads = 0;
@@ -162,18 +178,15 @@ async fn read(shared: &Shared, link: &Link, incoming: &mut Incoming) -> String {
     }
 }
 
-/// Passes messages to the inbox until a time slice ends.
-fn handle_until(shared: &Shared, link: &Link, messages: &mut IntoIter<Message>, end: Instant) {
-    let before = messages.len();
-    let next = || if messages.len() > 0 && Instant::now() < end { messages.next() } else { None };
-    shared.inbox.messages(link.peer.node, &mut std::iter::from_fn(next));
-    link.handled(before - messages.len());
-}
-
-/// The messages of the next frame that has any. Empty if no such frame has arrived.
-fn next_messages(shared: &Shared, link: &Link, incoming: &mut Incoming) -> Result<Vec<Message>, String> {
+/// The next messages for this task. Empty if none has arrived.
+fn next_messages(
+    shared: &Shared,
+    link: &Link,
+    backlog: &Backlog,
+    incoming: &mut Incoming,
+) -> Result<Vec<Message>, String> {
     while let Some(bytes) = incoming.take().map_err(|failed| failed.reason())? {
-        let messages = open_frame(shared, link, bytes)?;
+        let messages = backlog.take_blocking(open_frame(shared, link, bytes)?);
         if !messages.is_empty() {
             return Ok(messages);
         }
@@ -197,12 +210,19 @@ fn open_frame(shared: &Shared, link: &Link, bytes: Bytes) -> Result<Vec<Message>
     Ok(frame.messages)
 }
 
-/// Keeps a connection alive. Returns if the peer is silent for too long.
-async fn watch(settings: &Settings, link: &Link) {
+/// Keeps a connection alive. Returns the reason once it must end.
+async fn watch(shared: &Shared, link: &Link, backlog: &Backlog) -> &'static str {
+    let settings = &shared.settings;
     let mut silence = Duration::ZERO;
     while silence < settings.silence {
         coarse_sleep(settings.ping).await;
+        if backlog.is_stuck_for(settings.silence * STUCK_SILENCES)
+            || backlog.is_stuck_for(settings.ping) && shared.inbox.is_hung()
+        {
+            return "one of its requests is stuck on this node";
+        }
         link.keep_alive();
         silence = if link.take_heard() { Duration::ZERO } else { silence + settings.ping };
     }
+    "the peer is silent"
 }

@@ -52,6 +52,7 @@ pub struct Builder {
     pub(crate) cache_replicas: Option<u8>,
     pub(crate) databases: u32,
     pub(crate) shard_log_entries: u64,
+    pub(crate) script_timeout: Duration,
     pub(crate) leaf_records: usize,
     pub(crate) purge_interval: Option<Duration>,
 }
@@ -135,6 +136,7 @@ impl Node {
             cache_replicas: None,
             databases: 0,
             shard_log_entries: limits::SHARD_LOG_ENTRIES,
+            script_timeout: Duration::from_millis(limits::SCRIPT_TIMEOUT_MS_DEFAULT),
             leaf_records: slipring_repair::LEAF_RECORDS,
             purge_interval: None,
         }
@@ -190,6 +192,14 @@ impl Builder {
     #[must_use]
     pub fn databases(mut self, count: u32) -> Self {
         self.databases = count;
+        self
+    }
+
+    /// The time for which a script or a command on collections may run on this node, up to an hour. A quorum bucket allows at
+    /// most half of the request timeout.
+    #[must_use]
+    pub fn script_timeout(mut self, timeout: Duration) -> Self {
+        self.script_timeout = timeout.min(Duration::from_millis(limits::SCRIPT_TIMEOUT_MS_MAX));
         self
     }
 

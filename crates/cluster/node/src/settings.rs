@@ -116,8 +116,9 @@ impl Settings {
         }
     }
 
-    pub(crate) fn timeouts(&self) -> Timeouts {
+    pub(crate) fn timeouts(&self, script: Duration) -> Timeouts {
         Timeouts {
+            script,
             request: Duration::from_millis(self.request_timeout_ms),
             hedge: Duration::from_millis(self.hedge_ms),
         }

@@ -136,7 +136,16 @@ pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
     let joined = starting.bootstrap.enter(disk, seeds.as_ref(), founding, group).await;
     let Joined { group, layout, keys } = joined.inspect_err(|_| starting.peering.transport().shutdown())?;
     let (requests, log_entries) = ((builder.services, builder.clients), builder.shard_log_entries);
-    let parts = Parts { settings, held, requests, log_entries, leaf_records: builder.leaf_records, registry };
+    let timeouts = settings.timeouts(builder.script_timeout);
+    let parts = Parts {
+        settings,
+        timeouts,
+        held,
+        requests,
+        log_entries,
+        leaf_records: builder.leaf_records,
+        registry,
+    };
     match run((&starting, &receiver), parts, (group.clone(), layout)) {
         Ok(running) => {
             start_workers(&running, seeds, protection, builder.purge_interval);
@@ -177,6 +186,7 @@ fn gossip(running: &Running, carrier: Option<GossipCarrier>, keys: Option<Keyrin
 /// The parts of a node that are used only once it belongs to a cluster.
 struct Parts {
     settings: Settings,
+    timeouts: slipring_requests::Timeouts,
     held: Arc<HeldPartitions>,
     requests: (ServiceTable, ClientLimits),
     log_entries: u64,
@@ -190,7 +200,7 @@ fn run(
     parts: Parts,
     (group, layout): (LayoutGroup, Arc<Layout>),
 ) -> Result<Arc<Running>, StartError> {
-    let Parts { settings, held, requests, log_entries, leaf_records, mut registry } = parts;
+    let Parts { settings, timeouts, held, requests, log_entries, leaf_records, mut registry } = parts;
     let (peering, stores) = (Arc::clone(&starting.peering), Arc::clone(&starting.stores));
     let me = peering.own.id;
     let entry = layout.nodes().get(&me).ok_or(StartError::Removed)?;
@@ -198,7 +208,6 @@ fn run(
     let view = prepare(&stores, &held, me, None, &layout).map_err(StartError::Group)?;
     view.raise_fences(peering.own.incarnation);
     let routing = Arc::new(Routing::new(group, Arc::clone(&view)));
-    let timeouts = settings.timeouts();
     let channels = Arc::new(Channels::new(Arc::clone(&peering), timeouts.request));
     let events = Arc::clone(&channels) as Arc<dyn EventSink>;
     let traces = Traces::new(Arc::clone(&peering), &mut registry);

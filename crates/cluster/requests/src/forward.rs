@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::iter::{once, repeat};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use slipring_model::{Error, ErrorKind, Mutant, NodeId, limits};
@@ -126,11 +127,14 @@ impl Requests {
         Forward { batch, to, tried }: &mut Forward,
         responses: impl Iterator<Item = Result<Bytes, Error>>,
     ) {
-        let after = self.local.now().since(batch.params.began);
+        let mut after = self.local.now().since(batch.params.began);
         let mut is_given = false;
         let mut has_succeeded = false;
         for (index, response) in responses.take(batch.len()).enumerate() {
             let Some(operation) = batch.operations.get(index) else { continue };
+            if batch.params.is_transaction && operation.is_script() {
+                after = Duration::ZERO;
+            }
             let mut result = response.and_then(|response| operation.take_response(response));
             if let Err(error) = &mut result {
                 // A large response was lost. A read can run again.

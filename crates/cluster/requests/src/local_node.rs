@@ -25,9 +25,17 @@ pub struct Timeouts {
     pub request: Duration,
     /// The time after which a read asks one more replica.
     pub hedge: Duration,
+    /// The time for which a script or a command on collections may run.
+    pub script: Duration,
 }
 
 impl Timeouts {
+    /// The time limit of a script whose request cannot get a later deadline. The requests behind it keep half of their time.
+    #[must_use]
+    pub fn script_within_request(&self) -> Duration {
+        self.script.min(self.request / 2)
+    }
+
     /// The time in which healthy nodes learn a layout or answer a probe. A coordinator that waits so long does not yet count as late.
     pub(crate) fn transition(&self) -> Duration {
         self.request / 5

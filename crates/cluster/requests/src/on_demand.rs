@@ -11,7 +11,7 @@ use std::time::Duration;
 use slipring_clients::ClientMemory;
 use slipring_model::{Error, ErrorKind, Moment, limits};
 use slipring_replica::transaction::Runner;
-use slipring_replica::{CellAddress, Refusal, Writer};
+use slipring_replica::{CellAddress, Refusal, Writer, too_late};
 use slipring_service::Context;
 use slipring_service::keyspace::{Keyspace, Outcome};
 use slipring_tasks::{block_in_place, warn_limited};
@@ -24,16 +24,18 @@ use crate::target::Target;
 
 /// The time of the first attempt. A transaction that needs more begins again on a thread without other tasks.
 pub(crate) const MOMENT: Duration = Duration::from_millis(5);
-/// The longest run. Other requests on the partition wait for two seconds at most.
-const RUN_MAX: Duration = Duration::from_secs(1);
+/// The most long transactions that run at once for replicated keys. Each takes a thread and a processor.
+pub(crate) const LONG_RUNS_MAX: usize = 4;
 
 /// What happens to a transaction that needs more than a moment.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TimeSlice {
-    /// It is rejected as stale, because the other requests of its batch wait and their partitions are locked.
+    /// It is rejected as stale, because other requests of its batch or of a peer's connection wait.
     Fixed,
     /// It begins again at once.
     Extensible,
+    /// It has needed more before, and has a thread of its own now. It ends by this deadline.
+    Until(Moment),
 }
 
 /// Runs requests on a keyspace, in order. Their responses count in `memory`.
@@ -93,7 +95,7 @@ impl Requests {
         let on_demand = on_demand.as_ref().expect("the caller has checked the kind of the transaction");
         let local = &self.local;
         let wants_events = view.layout.key_events().are_on();
-        let longest = RUN_MAX.min(local.timeouts.request / 2);
+        let longest = local.timeouts.script_within_request();
         let end = Cell::new(Moment::default());
         let is_over = Cell::new(false);
         let check_time = &|| {
@@ -107,11 +109,16 @@ impl Requests {
                     let keys = Keyspace::new(source, context, wants_events);
                     run_steps(steps, &keys, &self.clients.memory).map(|()| keys.finish())
                 };
-                let first = attempt(MOMENT);
-                if is_over.get() && time_slice == TimeSlice::Fixed {
-                    return Err(too_long(MOMENT));
+                let limit = match time_slice {
+                    TimeSlice::Until(deadline) => deadline.since(local.now()).min(longest),
+                    TimeSlice::Fixed | TimeSlice::Extensible => MOMENT,
+                };
+                let mut last = attempt(limit);
+                if time_slice == TimeSlice::Extensible && is_over.take() {
+                    last = block_in_place(|| attempt(longest));
+                } else if is_over.get() && limit < longest {
+                    return Err(too_late());
                 }
-                let last = if is_over.take() { block_in_place(|| attempt(longest)) } else { first };
                 if is_over.get() {
                     self.metrics.scripts_stopped.inc();
                     warn_limited!(bucket = %bucket.bucket.name, "a script or command was stopped at its time limit");
@@ -131,7 +138,8 @@ impl Requests {
 
 fn too_long(limit: Duration) -> Error {
     let message = format!(
-        "the script or command was stopped after {} ms; nothing was done: let it do less at once",
+        "the script or command was stopped after {} ms; nothing was done: let it do less at once, or use a \
+         strong bucket, which allows more time",
         limit.as_millis()
     );
     Error::new(ErrorKind::Invalid, message)

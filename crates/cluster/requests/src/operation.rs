@@ -157,6 +157,11 @@ pub(crate) trait Operation: Send + Sync {
         None
     }
 
+    /// See [`Service::is_script`].
+    fn is_script(&self) -> bool {
+        false
+    }
+
     /// Whether it works off stored data.
     fn consumes(&self) -> bool {
         false
@@ -402,6 +407,10 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
 
     fn consumes(&self) -> bool {
         self.service.consumes(&self.request)
+    }
+
+    fn is_script(&self) -> bool {
+        self.service.is_script(&self.request)
     }
 
     fn note_events(&mut self, bucket: BucketId, cells: &mut Cells<'_>) {

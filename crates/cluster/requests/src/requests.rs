@@ -62,6 +62,7 @@ pub struct Requests {
     pub(crate) absences: Absences,
     /// Large keys are read into their summaries by one task at a time, so that other tasks wait for one piece at most.
     pub(crate) summarizing: tokio::sync::Mutex<()>,
+    pub(crate) long_runs: tokio::sync::Semaphore,
 }
 
 impl Requests {
@@ -91,6 +92,7 @@ impl Requests {
             shared_batches: SharedBatches::default(),
             load: Load::default(),
             summarizing: tokio::sync::Mutex::default(),
+            long_runs: tokio::sync::Semaphore::new(crate::on_demand::LONG_RUNS_MAX),
         }
     }
 

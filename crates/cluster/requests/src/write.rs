@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use slipring_model::bucket::Durability;
 use slipring_model::{BucketSpec, Error, ErrorKind, Mutant, limits};
-use slipring_replica::{Executed, Refusal, Writer, is_damage, transaction};
+use slipring_replica::{Executed, Refusal, Writer, is_damage, too_late, transaction};
 use slipring_replication::{Quorums, WriteCoordinator};
 use slipring_service::Access;
 use slipring_tasks::block_in_place;
@@ -23,7 +23,7 @@ use crate::local_node::arrival::Arrival;
 use crate::on_demand::{MOMENT, TimeSlice};
 use crate::operation::Operation;
 use crate::operation::transaction::QuorumTransaction;
-use crate::params::RequestParams;
+use crate::params::{Origin, RequestParams};
 use crate::requests::Requests;
 use crate::target::Target;
 use replicate::rows_of;
@@ -64,7 +64,32 @@ impl Requests {
     }
 
     /// Runs writes with the replicas of `target`, in order. Those that need a quorum read have had it.
-    pub(crate) fn write(self: &Arc<Self>, target: Target<'_>, mut batch: Batch) {
+    pub(crate) fn write(self: &Arc<Self>, target: Target<'_>, batch: Batch) {
+        let may_run_long = batch.len() == 1 && !involves_peers(target, &batch.params);
+        self.write_within(target, batch, if may_run_long { TimeSlice::Extensible } else { TimeSlice::Fixed });
+    }
+
+    /// Runs a long transaction in a task of its own. It keeps its tenure and its quorum read: a second read would end in the task of
+    /// a peer's connection again.
+    fn write_apart(self: &Arc<Self>, batch: Batch, epoch: u64) {
+        let requests = Arc::clone(self);
+        self.local.peering.tasks.spawn("long transaction", async move {
+            let deadline = batch.params.deadline;
+            let patience = deadline.since(requests.local.now());
+            let Ok(_permit) = tokio::time::timeout(patience, requests.long_runs.acquire()).await else {
+                return requests.answer(batch, Err(too_late()));
+            };
+            let view = requests.local.view();
+            match Target::of(&view, batch.params.bucket, batch.position()) {
+                Ok(target) if view.epoch() == epoch => {
+                    block_in_place(|| requests.write_within(target, batch, TimeSlice::Until(deadline)));
+                }
+                _ => requests.submit(batch, &[], None),
+            }
+        });
+    }
+
+    fn write_within(self: &Arc<Self>, target: Target<'_>, mut batch: Batch, time_slice: TimeSlice) {
         let bucket = &target.bucket.bucket;
         let params = batch.params;
         let quorums = target.place.write_quorums(params.write_acks);
@@ -76,7 +101,7 @@ impl Requests {
         let waits_for_sync = bucket.spec.durability() == Durability::Fsync;
         let ends_here = target.place.alone().is_some() && !waits_for_sync;
         let is_ordered = is_ordered(params.access, &bucket.spec, &quorums);
-        let (results, mut rows, mut cells) = self.apply(target, &mut batch);
+        let (results, mut rows, mut cells) = self.apply(target, &mut batch, time_slice);
         let mut postponed = Vec::new();
         let mut in_message = rows.iter_mut().peekable();
         for (index, applied) in results.into_iter().enumerate() {
@@ -106,6 +131,10 @@ impl Requests {
                 }
                 (Err(Refusal::Stale), _) if params.is_transaction && batch.is_shared => {
                     postponed.extend(batch.take(index));
+                }
+                (Err(Refusal::Stale), _) if params.is_transaction && time_slice == TimeSlice::Fixed => {
+                    let Some(own) = batch.take(index) else { continue };
+                    self.write_apart(own, target.view.epoch());
                 }
                 (Err(refusal), _) => {
                     let Some(own) = batch.take(index) else { continue };
@@ -144,14 +173,21 @@ impl Requests {
                 params.began = now;
                 own.params = params;
             }
-            if !self.try_on_only_copy(target.at(own.position()), &params, own.only()) {
+            if params.origin == Origin::Peer
+                || !self.try_on_only_copy(target.at(own.position()), &params, own.only())
+            {
                 self.submit(own, &[], None);
             }
         }
     }
 
     /// Runs all writes on this node's copies. For a shared batch, also returns the small cells, each with its row.
-    fn apply(&self, target: Target<'_>, batch: &mut Batch) -> (Vec<Applied>, Vec<Row>, Packed<2>) {
+    fn apply(
+        &self,
+        target: Target<'_>,
+        batch: &mut Batch,
+        time_slice: TimeSlice,
+    ) -> (Vec<Applied>, Vec<Row>, Packed<2>) {
         let bucket = &target.bucket.bucket;
         let arrival = Arrival::at(&self.local);
         let Batch { params, positions, operations, is_shared, .. } = batch;
@@ -164,7 +200,6 @@ impl Requests {
         let mut cells = Packer::with_room_for(room);
         let items = positions.iter().enumerate().map(|(index, position)| (*position, index));
         let demands = Demands { is_alone, write_acks: params.write_acks, deadline: params.deadline };
-        let time_slice = if positions.len() == 1 { TimeSlice::Extensible } else { TimeSlice::Fixed };
         let mut has_postponed = false;
         let results = Writer::change_all(bucket, items, |writer, position, index| {
             let Some(operation) = operations.get(index) else { return Ok(None) };
@@ -236,6 +271,11 @@ impl Requests {
         });
         self.launch(target.bucket, entry);
     }
+}
+
+/// Whether writes may begin in the task of a peer's connection: that peer has forwarded them, or has answered their quorum read.
+fn involves_peers(target: Target<'_>, params: &RequestParams) -> bool {
+    params.origin == Origin::Peer || target.place.alone().is_none()
 }
 
 /// Whether a write may run again so that it wins over every value acknowledged before it. If write quorums need not

@@ -83,6 +83,22 @@ pub(crate) fn ran(shard: &Shard, from: Leader, commit: u64, outcomes: Vec<(u64, 
     }
 }
 
+/// Restarts the time of jobs that their leader is at work on. If it falls silent, they end after one request timeout.
+pub(crate) fn keep_waiting(shard: &Shard, term: u64, numbers: &[u64]) {
+    let local = &shard.host.local;
+    let now = local.now();
+    let mut queues = shard.queues.lock();
+    for number in numbers {
+        if let Some(sent) = queues.sent.get_mut(number)
+            && sent.attempt.term == term
+            && now < sent.job.deadline
+        {
+            sent.job.postpone(local, now.after(local.timeouts.request));
+            sent.at = now;
+        }
+    }
+}
+
 /// Sends one message with jobs. Returns whether more may wait.
 fn forward_some(shard: &Shard) -> bool {
     let (local, mut answers) = (&shard.host.local, shard.answers());

@@ -46,6 +46,8 @@ pub(crate) struct Peer {
     pub(crate) term: u64,
     /// The encoded response, once the job has run.
     pub(crate) response: Option<Result<Bytes, Error>>,
+    /// Whether the job has a later deadline here than the peer has given it.
+    pub(crate) is_postponed: bool,
 }
 
 /// Answers jobs. Outcomes for one peer share a message, which leaves when this is dropped.
@@ -57,7 +59,29 @@ pub(crate) struct Answers<'s> {
     outcomes: BTreeMap<(NodeId, u64), (Vec<(u64, Outcome)>, usize)>,
 }
 
+/// Names a job of another node.
+#[derive(Clone, Copy)]
+pub(crate) struct PeerJob {
+    pub(crate) node: NodeId,
+    pub(crate) number: u64,
+}
+
 impl Job {
+    pub(crate) fn of_peer(&self) -> Option<PeerJob> {
+        self.peer.as_ref().map(|peer| PeerJob { node: peer.node, number: self.number })
+    }
+
+    /// Moves the deadline of a job that runs or has run, unless its client has asked for a short one.
+    pub(crate) fn postpone(&mut self, local: &LocalNode, deadline: Moment) {
+        match (&mut self.peer, &mut self.task) {
+            (Some(peer), _) => peer.is_postponed = true,
+            (None, Task::Pipeline(pipeline)) if pipeline.timeout() < local.timeouts.request => return,
+            (None, Task::Pipeline(pipeline)) => pipeline.postpone(deadline),
+            (None, Task::Admin { .. }) => {}
+        }
+        self.deadline = self.deadline.max(deadline);
+    }
+
     /// Restarts the time of a job after a pause of this node, if it cannot replace a newer write.
     ///
     /// On the only node of a cluster, every newer write waits behind this one.

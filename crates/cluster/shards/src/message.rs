@@ -82,6 +82,11 @@ pub(crate) enum Body {
     Poll,
     /// The sender's replicas of these shards sleep after these entries. Since version 13.
     NodeHeartbeat(Vec<(ShardId, EntryId)>),
+    /// The leader of this term is still at work on these jobs of the receiver. Since version 13.
+    Running {
+        term: u64,
+        numbers: Vec<u64>,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -185,7 +190,10 @@ impl Body {
     pub(crate) fn is_urgent(&self) -> bool {
         match self {
             Self::Raft(envelope) => envelope.message.is_urgent(),
-            other => matches!(other, Self::FindLeader | Self::Leads { .. } | Self::NodeHeartbeat(_)),
+            other => matches!(
+                other,
+                Self::FindLeader | Self::Leads { .. } | Self::NodeHeartbeat(_) | Self::Running { .. }
+            ),
         }
     }
 }

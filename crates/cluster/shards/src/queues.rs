@@ -12,7 +12,7 @@ use bytes::Bytes;
 use slipring_model::{Error, Moment, NodeId};
 use slipring_shard::{EntryId, Envelope, Sleep};
 
-use crate::job::{Answers, Job};
+use crate::job::{Answers, Job, PeerJob};
 use crate::message::{Body, Doubt, Sum};
 
 /// A leader that has applied all earlier terms.
@@ -59,6 +59,13 @@ pub(crate) struct Keepalive {
     pub(crate) until: Moment,
 }
 
+/// A proposal with a long request. Its jobs are with the replica.
+pub(crate) struct LongRun {
+    pub(crate) peer_jobs: Vec<PeerJob>,
+    /// After this moment, the replica is stuck and not busy.
+    pub(crate) until: Moment,
+}
+
 /// A replica that needs no ticks. Its next step ends this.
 pub(crate) struct Sleeping {
     pub(crate) sleep: Sleep,
@@ -77,6 +84,7 @@ pub(crate) struct Alarm {
 pub(crate) struct Queues {
     pub(crate) sleeping: Option<Sleeping>,
     pub(crate) keepalive: Option<Keepalive>,
+    pub(crate) long_run: Option<LongRun>,
     pub(crate) leader: Option<Leader>,
     /// The highest term that had a leader, and the highest committed index, as far as this node knows.
     pub(crate) term: u64,
@@ -112,6 +120,23 @@ impl Queues {
         let sent = self.sent.values_mut().map(|sent| &mut sent.job);
         let ran = self.ran.iter_mut().flat_map(|(_, jobs)| jobs);
         self.reads.iter_mut().chain(&mut self.writes).chain(&mut self.parked).chain(sent).chain(ran)
+    }
+
+    pub(crate) fn is_in_long_run(&self, now: Moment) -> bool {
+        self.long_run.as_ref().is_some_and(|run| now < run.until)
+    }
+
+    /// The numbers of the forwarded jobs that may outlast their senders' deadlines, by sender.
+    pub(crate) fn postponed(&self, now: Moment) -> BTreeMap<NodeId, Vec<u64>> {
+        let long_run = self.long_run.as_ref().filter(|_| self.is_in_long_run(now));
+        let is_postponed =
+            |job: &&Job| long_run.is_some() || job.peer.as_ref().is_some_and(|peer| peer.is_postponed);
+        let ran = self.ran.iter().flat_map(|(_, jobs)| jobs).filter(is_postponed).filter_map(Job::of_peer);
+        let mut numbers = BTreeMap::<NodeId, Vec<u64>>::new();
+        for job in ran.chain(long_run.iter().flat_map(|run| run.peer_jobs.iter().copied())) {
+            numbers.entry(job.node).or_default().push(job.number);
+        }
+        numbers
     }
 
     pub(crate) fn is_led_by(&self, node: NodeId) -> bool {
@@ -193,6 +218,10 @@ impl Queues {
             }
         }
         unsure.extend(self.sent.extract_if(.., |_, sent| is_late(&sent.job)).map(|(_, sent)| sent.job));
+        // The replica cannot confirm these jobs during a long run, and postpones them at its end.
+        if self.is_in_long_run(now) {
+            return (unrun, unsure);
+        }
         for (proof, jobs) in &mut self.ran {
             let late = jobs.extract_if(.., |job| is_late(job));
             if matches!(proof, Proof::Entry(_)) { unsure.extend(late) } else { unrun.extend(late) }

@@ -35,6 +35,7 @@ pub(crate) fn receive(shard: &Arc<Shard>, (from, id): (NodeId, u64), body: Body)
         Body::Ran { term, commit, outcomes } => {
             forward::ran(shard, Leader { node: from, term }, commit, outcomes)
         }
+        Body::Running { term, numbers } => forward::keep_waiting(shard, term, &numbers),
         Body::Page { from: first, to, applied } => {
             answer(shard, (from, id), fill::serve(own(), first..=to, applied));
         }
@@ -85,7 +86,7 @@ fn accept(shard: &Shard, (node, origin): (NodeId, u64), term: u64, forwarded: Ve
     host.local.stores.budget.serves();
     for one in forwarded {
         let (number, deadline, doubt) = (one.number, one.deadline(now), one.doubt);
-        let peer = Some(Peer { node, origin, term, response: None });
+        let peer = Some(Peer { node, origin, term, response: None, is_postponed: false });
         match Task::decode(host, one.task) {
             Ok(task) => jobs.push(Job { task, number, deadline, doubt, peer }),
             Err(error) => answers.tell((node, term), number, Outcome::Failed(error)),

@@ -40,7 +40,7 @@ use crate::queues::{Event, Leader};
 use crate::shard::{Report, Shard};
 use crate::store::{Applied, Batch, Recovery, State, Store};
 use leading::Leading;
-pub(crate) use long_run::{GRACE, check_moment};
+pub(crate) use long_run::{GRACE, LONG_RUN_LEVEL, check_moment};
 pub(crate) use pages::{no_other_copy, overlap};
 pub(crate) use recovery::salvage_entries;
 
@@ -90,6 +90,8 @@ pub(crate) struct Replica {
     epoch: u64,
     target: Vec<NodeId>,
     leading: Option<Leading>,
+    /// The first long request of the current step.
+    long_run: Option<long_run::Start>,
     own_splices: Option<splices::OwnSplices>,
     heard_time: Option<time::HeardTime>,
     /// The failure of a write outside of a step. The next step ends with it.

@@ -17,9 +17,9 @@ use tokio::sync::{Notify, watch};
 use crate::holds::Holds;
 use crate::host::ShardHost;
 use crate::job::{Answers, Job, Task};
-use crate::message::ShardId;
+use crate::message::{Body, ShardId};
 use crate::queues::{Event, Leader, Queues};
-use crate::replica::{Replica, ReplicaContext, check_moment};
+use crate::replica::{LONG_RUN_LEVEL, Replica, ReplicaContext, check_moment};
 use crate::watch_index::WatchIndex;
 
 /// A replica that is so many events behind drops messages. Raft sends them again.
@@ -158,6 +158,11 @@ impl Shard {
     pub(crate) fn tick(&self) {
         let local = &self.host.local;
         let queues = self.queues.lock();
+        for (node, numbers) in queues.postponed(local.now()) {
+            if local.view().level >= LONG_RUN_LEVEL {
+                self.host.send(node, self.id, &Body::Running { term: queues.term, numbers });
+            }
+        }
         let is_busy = queues.events.iter().flatten().any(|event| matches!(event, Event::Tick));
         if let Some(keepalive) = &queues.keepalive
             && is_busy
@@ -187,8 +192,8 @@ impl Shard {
             }
             return;
         }
-        let ((unrun, unsure), has_leader) = (queues.take_late(now), queues.leader.is_some());
-        let error = queues.end.clone().unwrap_or_else(|| Error::unavailable(late(has_leader)));
+        let (unrun, unsure) = queues.take_late(now);
+        let error = queues.end.clone().unwrap_or_else(|| Error::unavailable(late(&queues)));
         self.wake(&queues);
         drop(queues);
         let mut answers = self.answers();
@@ -225,6 +230,10 @@ impl Shard {
         }
         // A leader would send no heartbeats during the read.
         if request.is_large() && self.queues.lock().is_led_by(local.me) {
+            return None;
+        }
+        // Each reader would block a thread until the run ends.
+        if self.queues.lock().long_run.is_some() {
             return None;
         }
         let slot = lock_unless_crowded(&self.slot)
@@ -272,8 +281,11 @@ pub(crate) fn overloaded() -> Error {
     Error::new(ErrorKind::Overloaded, "too many requests wait for this shard; nothing was done: back off")
 }
 
-fn late(has_leader: bool) -> &'static str {
-    match has_leader {
+fn late(queues: &Queues) -> &'static str {
+    match queues.leader.is_some() {
+        true if queues.long_run.is_some() => {
+            "the shard is busy with a long script or command; nothing was done: try again, or stop it with SCRIPT KILL"
+        }
         true => "the leader of the shard did not get to the request in time; nothing was done: try again",
         false => {
             "the shard has no leader that this node reaches, and needs a majority of its replicas for one; nothing was \

@@ -311,10 +311,14 @@ impl Shards {
         self.of(bucket).is_ok_and(|all| all.iter().any(|shard| shard.slot.is_locked()))
     }
 
-    /// Whether a replica of a bucket stays in one step for this long. Blocks the thread.
+    /// Whether a replica of a bucket stays in one step for this long, besides its long runs. Blocks the thread.
     #[must_use]
     pub fn is_stuck(&self, bucket: BucketId, patience: Duration) -> bool {
-        self.of(bucket).is_ok_and(|all| all.iter().any(|shard| shard.slot.try_lock_for(patience).is_none()))
+        let is_stuck = |shard: &Arc<Shard>| {
+            let is_excused = || shard.queues.lock().is_in_long_run(self.host.local.now());
+            !is_excused() && shard.slot.try_lock_for(patience).is_none() && !is_excused()
+        };
+        self.of(bucket).is_ok_and(|all| all.iter().any(is_stuck))
     }
 
     /// The number of requests that have no answer yet.

@@ -203,7 +203,9 @@ fn step(shard: &Shard, is_synced: bool) -> Result<Option<Stepped>, Error> {
     if is_left && replica.raft.log().voters().epoch <= view.epoch() {
         return Ok(None);
     }
-    let stepped = replica.step(&ctx, is_synced)?;
+    let stepped = replica.step(&ctx, is_synced);
+    replica.end_long_run(&ctx);
+    let stepped = stepped?;
     publish(shard, &mut slot);
     Ok(Some(stepped))
 }

@@ -70,6 +70,10 @@ pub const STREAMS_PER_CONNECTION_MAX: u32 = 100;
 pub const CLIENT_MEMORY_BYTES_DEFAULT: usize = 512 * 1024 * 1024;
 /// The minimum for that setting: the largest value as received, as stored, and as sent.
 pub const CLIENT_MEMORY_BYTES_MIN: usize = 4 * VALUE_BYTES_MAX;
+/// The default time limit of a script, in milliseconds.
+pub const SCRIPT_TIMEOUT_MS_DEFAULT: u64 = 30_000;
+/// The highest time limit of a script, in milliseconds.
+pub const SCRIPT_TIMEOUT_MS_MAX: u64 = 3_600_000;
 /// The most runs of one write. A write runs again if a replica holds a later value that the coordinator had
 /// not seen.
 pub const WRITE_RUNS_MAX: u8 = 8;

@@ -131,6 +131,13 @@ pub trait Service: Send + Sync + 'static {
         false
     }
 
+    /// Whether a request runs code of its client, so that its duration says nothing about the health of its coordinator.
+    #[doc(hidden)]
+    fn is_script(&self, request: &Self::Request) -> bool {
+        let _ = request;
+        false
+    }
+
     /// The cells that a request reads. A request that reads or changes subkeys needs them here.
     ///
     /// Such a request first reads the cells from a quorum, also if its access is `BlindWrite`.

@@ -94,6 +94,10 @@ impl Operation for QuorumTransaction {
         self.steps.iter().all(|step| step.is_read())
     }
 
+    fn is_script(&self) -> bool {
+        self.steps.iter().any(|step| step.is_script())
+    }
+
     fn take_events(&mut self) -> Events {
         self.events.drain(..).chain(self.steps.iter_mut().flat_map(|step| step.take_events())).collect()
     }

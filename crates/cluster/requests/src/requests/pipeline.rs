@@ -124,6 +124,17 @@ impl Pipeline {
         self.deadline
     }
 
+    /// The time that each of its requests may take. Zero if a peer has forwarded them.
+    #[must_use]
+    pub fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// Moves the deadline, because its leader is at work on it.
+    pub fn postpone(&mut self, deadline: Moment) {
+        self.deadline = self.deadline.max(deadline);
+    }
+
     /// The number of requests to which the job's outcome applies.
     #[must_use]
     pub fn attempted(&self) -> usize {

@@ -3,22 +3,43 @@
 //! Such a request first runs like any other. If it needs more than a moment, it begins again on a thread without other tasks, and the
 //! timer of the shard sends the heartbeats. The first attempt has had no effect, because changes join the proposal only at the end.
 //! A request that names many keys has no first attempt.
+//!
+//! A long run does not count against the jobs that have begun, and the timer tells their senders to keep waiting. All other jobs stay
+//! in the queue, and are rejected at their deadlines.
 
 use std::cell::Cell;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use slipring_model::{Error, ErrorKind, Moment};
 use slipring_requests::LocalNode;
-use slipring_tasks::{block_in_place, warn_limited};
+use slipring_tasks::{block_in_place, is_crowded, warn_limited};
 
+use super::propose::JobBatch;
 use super::{Replica, ReplicaContext};
+use crate::job::Job;
 use crate::message::Body;
-use crate::queues::{Keepalive, Leader};
+use crate::queues::{Keepalive, Leader, LongRun};
 
 /// The time of the first attempt.
 const MOMENT: Duration = Duration::from_millis(5);
 /// A step may take so long, besides the time of its long requests. After that the disk may hang, and another replica should lead.
 pub(crate) const GRACE: Duration = Duration::from_secs(3);
+
+/// The most time that the commit of a long request gets, besides the request timeout.
+const COMMIT_TIME_MAX: Duration = Duration::from_secs(10);
+/// A node that stops ends a longer request, so that it can transfer its leadership.
+const STOP_PATIENCE: Duration = Duration::from_millis(500);
+/// The protocol level from which a node keeps waiting for a job that its leader is at work on.
+pub(crate) const LONG_RUN_LEVEL: u8 = 13;
+
+/// The start of a long run.
+#[derive(Clone, Copy)]
+pub(super) struct Start {
+    at: Moment,
+    /// The number of the node's stalls until then.
+    stalls: u64,
+}
 
 /// Fails once a moment has passed since `began`.
 pub(crate) fn check_moment(local: &LocalNode, began: Moment) -> Result<(), Error> {
@@ -45,45 +66,86 @@ impl Replica {
         });
     }
 
-    /// Calls `run` once or twice, with the check of its time.
-    pub(super) fn run_long<R>(
-        &self,
-        ctx: &ReplicaContext<'_>,
-        mut run: impl FnMut(&dyn Fn() -> Result<(), Error>) -> Result<R, Error>,
-    ) -> Result<R, Error> {
+    /// Ends a step. If it had a long request, the jobs that have run get its time back, and more time for its large entry.
+    pub(crate) fn end_long_run(&mut self, ctx: &ReplicaContext<'_>) {
+        let Some(start) = self.long_run.take() else { return };
         let local = ctx.local;
-        let (began, is_long) = (local.now(), Cell::new(false));
-        let first = run(&|| check_moment(local, began).inspect_err(|_| is_long.set(true)));
-        if !is_long.get() {
-            return first;
+        let now = local.now();
+        let mut queues = ctx.shard.queues.lock();
+        queues.long_run = None;
+        if let Some(keepalive) = &mut queues.keepalive {
+            keepalive.until = now.after(GRACE);
         }
-        // The first attempt may have ended at a pause of the process.
-        let began = local.now();
-        let limit = limit(local);
-        let check_time = || if local.now().since(began) < limit { Ok(()) } else { Err(too_long(ctx, limit)) };
-        self.run_apart(ctx, || run(&check_time))
-    }
-
-    /// Calls `run` on a thread without other tasks, while the timer sends the heartbeats. It does so until the step ends,
-    /// because the entry of such a request also needs long to be stored.
-    pub(super) fn run_apart<R>(&self, ctx: &ReplicaContext<'_>, run: impl FnOnce() -> R) -> R {
-        if let Some(keepalive) = &mut ctx.shard.queues.lock().keepalive {
-            keepalive.until = ctx.local.now().after(limit(ctx.local) + GRACE);
+        // During a stall, a client may have given up and written newer values. The rest of its pipeline must stay late.
+        let stalls = &local.peering.stalls;
+        if stalls.is_waking(now) || stalls.count() != start.stalls {
+            return;
         }
-        block_in_place(run)
+        let took = now.since(start.at);
+        // To replicate and apply the changes takes about as long as to compute them.
+        let extension = took + took.min(COMMIT_TIME_MAX);
+        for job in queues.ran.iter_mut().flat_map(|(_, jobs)| jobs) {
+            job.postpone(local, job.deadline.after(extension));
+        }
     }
 }
 
-/// The time of one request. Those behind it keep half of theirs.
-fn limit(local: &LocalNode) -> Duration {
-    local.timeouts.request / 2
+/// Calls `run` once or twice, with the check of its time.
+pub(super) fn run_long<R>(
+    ctx: &ReplicaContext<'_>,
+    batch: &mut JobBatch,
+    mut run: impl FnMut(&dyn Fn() -> Result<(), Error>) -> Result<R, Error>,
+) -> Result<R, Error> {
+    let local = ctx.local;
+    let began = local.now();
+    let is_long = Cell::new(false);
+    let first = run(&|| check_moment(local, began).inspect_err(|_| is_long.set(true)));
+    if !is_long.get() {
+        return first;
+    }
+    // The first attempt may have ended at a pause of the process.
+    let began = local.now();
+    let short_limit = local.timeouts.script_within_request();
+    // Without a free thread, the node would run no task at all.
+    let has_full_time = ctx.view.level >= LONG_RUN_LEVEL && !is_crowded();
+    let limit = if has_full_time { local.timeouts.script } else { short_limit };
+    let check_time = || match local.now().since(began) {
+        took if took >= limit => Err(too_long(ctx, limit)),
+        took if took >= STOP_PATIENCE && ctx.shard.host.is_stopping.load(Ordering::Relaxed) => {
+            Err(Error::unavailable("the leader of the shard is stopping; nothing was done: try again"))
+        }
+        _ => Ok(()),
+    };
+    run_apart(ctx, batch, || run(&check_time))
+}
+
+/// Calls `run` on a thread without other tasks, while the timer sends the heartbeats. It does so until the step ends,
+/// because the entry of such a request also needs long to be stored.
+pub(super) fn run_apart<R>(ctx: &ReplicaContext<'_>, batch: &mut JobBatch, run: impl FnOnce() -> R) -> R {
+    let local = ctx.local;
+    let now = local.now();
+    batch.long_run.get_or_insert(Start { at: now, stalls: local.peering.stalls.count() });
+    let until = now.after(local.timeouts.script + GRACE);
+    let peer_jobs = batch.done.iter().filter_map(Job::of_peer).chain(batch.running).collect();
+    let mut queues = ctx.shard.queues.lock();
+    queues.put_back(batch.waiting.drain(..));
+    queues.long_run = Some(LongRun { peer_jobs, until });
+    if let Some(keepalive) = &mut queues.keepalive {
+        keepalive.until = until;
+    }
+    drop(queues);
+    block_in_place(run)
 }
 
 fn too_long(ctx: &ReplicaContext<'_>, limit: Duration) -> Error {
     ctx.shard.host.requests().metrics.scripts_stopped.inc();
     warn_limited!(bucket = %ctx.bucket.name, "a script or command was stopped at its time limit");
+    let remedy = match limit == ctx.local.timeouts.script {
+        true => "raise script_timeout_ms",
+        false => "try again once all nodes are upgraded and fewer scripts run",
+    };
     let message = format!(
-        "the script or command was stopped after {} ms, half of the time limit of requests; nothing was done: let it do less at once",
+        "the script or command was stopped after {} ms; nothing was done: let it do less at once, or {remedy}",
         limit.as_millis()
     );
     Error::new(ErrorKind::Invalid, message)

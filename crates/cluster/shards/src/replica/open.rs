@@ -71,6 +71,7 @@ impl Replica {
             paused_ticks: 0,
             page_ticks: super::pages::PAUSE_TICKS,
             keepalive_leader: None,
+            long_run: None,
             epoch: 0,
             target: Vec::new(),
             leading: None,

@@ -14,11 +14,12 @@ use slipring_requests::{EncodedOutcomes, Pipeline, Progress, ShardRequest};
 use slipring_shard::{EntryId, Totals};
 
 use super::apply::image_bytes_max;
+use super::long_run::{self, run_apart, run_long};
 use super::receipts::{self, Earlier};
 use super::splices::OwnSplices;
 use super::watched_keys::{self, ExpiredFields};
 use super::{Replica, ReplicaContext};
-use crate::job::{Answers, Job, Task, unknown};
+use crate::job::{Answers, Job, PeerJob, Task, unknown};
 use crate::message::{AdminOutcome, AdminTask, encode};
 use crate::queues::{Leader, Proof};
 
@@ -35,12 +36,17 @@ const PREFETCH_KEYS: usize = 32;
 
 /// The jobs that run on one proposal, sorted by their results.
 #[derive(Default)]
-struct JobBatch {
+pub(super) struct JobBatch {
     is_of_reads: bool,
     began: Moment,
     is_out_of_time: bool,
     requests: usize,
-    done: Vec<Job>,
+    pub(super) long_run: Option<long_run::Start>,
+    /// They have not begun.
+    pub(super) waiting: VecDeque<Job>,
+    /// The job that runs now, if a peer has sent it.
+    pub(super) running: Option<PeerJob>,
+    pub(super) done: Vec<Job>,
     /// They need the next proposal of writes.
     later: Vec<Job>,
     /// They need another leader.
@@ -92,13 +98,15 @@ impl Replica {
         let take = |queue: &mut VecDeque<Job>, may: bool| -> VecDeque<Job> {
             queue.drain(..if may { queue.len().min(REQUESTS_MAX) } else { 0 }).collect()
         };
-        let (reads, writes) = (take(&mut queues.reads, may_read), take(&mut queues.writes, may_write));
+        let reads = take(&mut queues.reads, may_read);
         drop(queues);
         // Reads come first, because the orders of keys follow the proposal of the writes.
         let (has_upkeep, mut has_run) = (may_write && leading.upkeep.is_due(), !reads.is_empty());
         if has_run {
             self.propose(ctx, reads, true, answers);
         }
+        // The writes have stayed in the queue, where they end at their deadlines even if a read runs for long.
+        let writes = take(&mut ctx.shard.queues.lock().writes, may_write);
         if has_upkeep || !writes.is_empty() {
             has_run = true;
             self.propose(ctx, writes, false, answers);
@@ -135,16 +143,18 @@ impl Replica {
         }
         prefetch(ctx, &mut jobs);
         let earlier = self.earlier(ctx, &jobs);
-        let mut batch = JobBatch { is_of_reads, began: ctx.local.now(), ..JobBatch::default() };
+        let mut batch =
+            JobBatch { is_of_reads, began: ctx.local.now(), waiting: jobs, ..JobBatch::default() };
         while !is_held
             && batch.requests < REQUESTS_MAX
             && batch.has_room(&proposal)
-            && let Some(job) = jobs.pop_front()
+            && let Some(job) = batch.waiting.pop_front()
         {
             if let Some(job) = self.admit(ctx, job, &earlier, answers) {
                 self.run(ctx, job, &mut proposal, &mut batch, answers);
             }
         }
+        self.long_run = self.long_run.or(batch.long_run);
         let mut proposed = proposal.finish();
         self.leading.iter_mut().for_each(|leading| leading.wake_for(ctx, &mut proposed));
         let must_log_lag = !is_of_reads && self.must_log_lag(ctx, context.now_ms);
@@ -171,7 +181,7 @@ impl Replica {
         let mut queues = ctx.shard.queues.lock();
         queues.ran.extend(proof.filter(|_| !batch.done.is_empty()).map(|proof| (proof, batch.done)));
         queues.parked.extend(batch.parked);
-        queues.put_back(jobs.into_iter());
+        queues.put_back(batch.waiting.into_iter());
         batch.later.into_iter().rev().for_each(|job| queues.writes.push_front(job));
     }
 
@@ -220,6 +230,7 @@ impl Replica {
         batch: &mut JobBatch,
         answers: &mut Answers<'_>,
     ) {
+        batch.running = job.of_peer();
         let ran = match &mut job.task {
             Task::Pipeline(pipeline) => {
                 let mut outcomes = job.peer.is_some().then(|| pipeline.begin_response());
@@ -308,9 +319,9 @@ impl Replica {
         }
         let on = (ctx.shard.host.requests(), ctx.view, ctx.bucket);
         let result = if request.is_on_demand() {
-            self.run_long(ctx, |check_time| request.run(on, proposal, check_time))
+            run_long(ctx, batch, |check_time| request.run(on, proposal, check_time))
         } else if request.is_large() {
-            self.run_apart(ctx, || request.run(on, proposal, &|| Ok(())))
+            run_apart(ctx, batch, || request.run(on, proposal, &|| Ok(())))
         } else {
             return request.run(on, proposal, &|| Ok(()));
         };

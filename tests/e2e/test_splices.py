@@ -321,7 +321,35 @@ def test_recovery_from_an_incomplete_replica_serves_no_mixed_string() -> None:
         whole = values.count(text) + values.count(b"b" + text[1:])
         assert 0 < whole < len(keys), "the fetch must be unfinished"
         assert values.count(None) == len(keys) - whole
-        assert any("the last copy of a long string is incomplete" in node.log.read_text() for node in left)
+        assert any("the last copy of a key is incomplete" in node.log.read_text() for node in left)
+
+
+def test_recovery_from_an_incomplete_replica_serves_no_mixed_collection() -> None:
+    with running(3) as cluster:
+        cluster.wait_until_three_vote()
+        number = create(cluster, "ledger", "shards=1", "replicas=1")
+        lost = leader(cluster, "ledger")
+        left = [node for node in cluster.nodes if node is not lost]
+        db = client(lost, number)
+        elements = [b"a" * 50_000] * 3
+        keys = [f"list{number}" for number in range(500)]
+        for key in keys:
+            db.rpush(key, *elements)
+        with busy(db):
+            slipring("bucket", "set", "ledger", "--replicas", "3", node=lost)
+            for node in left:
+                wait_until("the fetch has begun", lambda node=node: metric(node, "shard_pages_fetched_total") > 0)
+            send(db, [("RPUSH", key, "b") for key in keys])
+        lost.kill()
+        remove = ("remove", "--lost", "--force", lost.peer)
+        wait_until("the node is given up", lambda: slipring(*remove, node=left[0], check=False).returncode == 0)
+        db = client(left[0], number)
+        answered(lambda: db.get("absent"))
+        values = [db.lrange(key, 0, -1) for key in keys]
+        whole = values.count(elements) + values.count([*elements, b"b"])
+        assert 0 < whole < len(keys), "the fetch must be unfinished"
+        assert values.count([]) == len(keys) - whole
+        assert [db.rpush(key, "c") for key in keys] == [len(value) + 1 for value in values]
 
 
 def test_backup_of_a_busy_bucket_restores_each_moment(tmp_path: Path) -> None:

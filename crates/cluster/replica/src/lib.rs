@@ -13,8 +13,8 @@ mod view;
 
 pub use bucket::{
     Bucket, CellAddress, Clearing, Compared, DropTimes, Dropped, Executed, Fetching, Notes, Outline, Page,
-    Proposal, Proposed, Purpose, Refusal, ShardPage, SplicedRecord, StampClock, Taken, TtlChange, Wiped,
-    Writer, changes, dead_cells, first_of, keys_of, transaction,
+    Proposal, Proposed, Purpose, Refusal, ShardPage, SplicedRecord, StampClock, Taken, TtlChange,
+    UnfinishedFetch, Wiped, Writer, changes, dead_cells, first_of, keys_of, transaction,
 };
 pub use budget::{Backlog, Budget, Class, PIECE_RECORDS};
 pub use failure::{damaged, is_damage, stored, too_late};

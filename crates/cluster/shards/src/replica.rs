@@ -38,7 +38,7 @@ use crate::job::Answers;
 use crate::message::{Body, Sum};
 use crate::queues::{Event, Leader};
 use crate::shard::{Report, Shard};
-use crate::store::{Applied, Batch, Recovery, State, Store};
+use crate::store::{Applied, Batch, Gap, Recovery, State, Store};
 use leading::Leading;
 pub(crate) use long_run::{GRACE, LONG_RUN_LEVEL, check_moment};
 pub(crate) use pages::{no_other_copy, overlap};
@@ -66,6 +66,7 @@ pub(crate) struct Replica {
     missing: Option<RangeInclusive<Position>>,
     whole_at: u64,
     kept_from: u64,
+    gap: Gap,
     /// The index of the last applied entry with before-images, or 0.
     last_images: u64,
     is_state_changed: bool,
@@ -373,6 +374,13 @@ impl Replica {
         if has_restarted {
             tracing::info!(shard = %ctx.shard.id, "the log of a replica begins again, so it fetches all records");
             self.kept_from = self.raft.log().base().index;
+            // A log begins again only after a checkpoint of all that it has applied.
+            let before = self.checkpointed;
+            if self.missing.is_none() && before.id.index >= self.whole_at {
+                self.gap.after = before.totals.revision;
+            }
+            self.gap.until = before.totals.revision.max(self.raft.applied().1.revision);
+            batch.gap(self.gap);
             // Earlier pages may belong to another history, with higher indices. All of them are fetched again.
             self.whole_at = 0;
             self.last_images = 0;

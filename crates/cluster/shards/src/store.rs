@@ -26,6 +26,7 @@ const INDEX_BITS: u32 = 58;
 const STATE: &[u8] = b"state";
 const APPLIED: &[u8] = b"applied";
 const RECOVERY: &[u8] = b"recovery";
+const GAP: &[u8] = b"gap";
 
 /// The part of the state that rarely changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,6 +59,15 @@ pub(crate) struct Recovery {
     pub(crate) settled_tails: u64,
 }
 
+/// The revisions that the records in [`State::missing`] may lack. Only an unsafe recovery uses it. Logs of 0.1.2 lack it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Gap {
+    /// All records were whole at this revision.
+    pub(crate) after: u64,
+    /// The replica has applied every later change.
+    pub(crate) until: u64,
+}
+
 /// The place of one replica's log.
 #[derive(Clone, Copy)]
 pub(crate) struct Store(pub(crate) ShardId);
@@ -88,6 +98,10 @@ impl Store {
 
     pub(crate) fn recovery(self, engine: &dyn Engine) -> Result<Recovery, Error> {
         Ok(self.read(engine, 0, RECOVERY)?.unwrap_or_default())
+    }
+
+    pub(crate) fn gap(self, engine: &dyn Engine) -> Result<Gap, Error> {
+        Ok(self.read(engine, 0, GAP)?.unwrap_or_default())
     }
 
     /// The first index that the records may lack, if a damaged log can still tell.
@@ -143,6 +157,10 @@ impl Batch {
 
     pub(crate) fn recovery(&mut self, recovery: &Recovery) {
         self.put(0, RECOVERY, recovery, 32);
+    }
+
+    pub(crate) fn gap(&mut self, gap: Gap) {
+        self.put(0, GAP, &gap, 32);
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -91,16 +91,16 @@ async fn begin(shard: &Shard, view: &View, last: Option<Note>) -> Result<(), Err
     let generation = last.map_or(u64::from(!is_founding), |last| {
         last.generation + u64::from(!Mutant::ReuseRaftId.is_planted())
     });
+    let mut batch = store.batch();
     if last.is_some() {
         if let Some(ctx) = ReplicaContext::of(shard, view) {
-            block_in_place(|| salvage_entries(store, local.stores.disk.as_ref(), ctx.bucket))?;
+            batch.gap(block_in_place(|| salvage_entries(store, local.stores.disk.as_ref(), ctx.bucket))?);
         }
         // Without its log, the changes of the last generation must be on disk.
         local.stores.checkpoint().await?;
         local.stores.remove_range(Disk, store.places(), || true).await?;
     }
     let missing = (!is_founding).then(|| id.range());
-    let mut batch = store.batch();
     batch.state(&State {
         generation,
         vote: Vote::default(),

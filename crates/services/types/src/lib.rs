@@ -27,6 +27,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod walk;
 
 pub use call::{Blocked, Client, Effects};
 pub use command::{Command, Find, Group, KeySpec};
@@ -36,3 +37,4 @@ pub use indexing::index;
 pub use members::{needs_order, shown_member};
 pub use ordered_map::OrderedMap;
 pub use rewrites::{is_unmodified, may_be_unmodified};
+pub use walk::has_all_pages;

@@ -5,18 +5,15 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use slipring_model::{Error, ErrorKind, PartitionId, Position, limits, record_name};
-use slipring_service::Kind;
-use slipring_service::keyspace::{PagedString, ShardRecord};
+use slipring_model::{Error, ErrorKind, PartitionId, Position, limits};
 use slipring_storage::{PackCache, Write};
 
 use super::changes;
 use super::live::Counts;
-use super::scan::PieceSize;
 use super::store::{Logging, Sorted};
 use super::write_set::Effect;
 use super::{Bucket, Refusal, SplicedRecord};
-use crate::failure::{is_damage, stored};
+use crate::failure::stored;
 
 /// A page ends once it has so many bytes.
 const PAGE_BYTES: usize = 512 * 1024;
@@ -151,61 +148,6 @@ impl Bucket {
         Ok(next)
     }
 
-    /// Removes the strings whose pages do not match their header, as an unfinished fetch leaves them. `removed` gets
-    /// the name of each. The caller must count the keys again.
-    ///
-    /// # Errors
-    /// As [`Bucket::apply`]. A damaged table is no error, and stays for the readers to report.
-    pub fn remove_torn_strings(
-        &self,
-        range: &RangeInclusive<Position>,
-        removed: &mut dyn FnMut(&[u8]),
-    ) -> Result<(), Refusal> {
-        let mut next = Some(*range.start());
-        while let Some(from) = next.filter(|from| range.contains(from)) {
-            let mut strings = Vec::new();
-            let scanned = self.scan_piece(from..=*range.end(), PieceSize::USUAL, |_, name, record| {
-                let header = record.and_then(ShardRecord::decode);
-                if let Some(header) = header.filter(|header| header.kind == Kind::PagedString) {
-                    strings.push((name.to_vec(), header.value.to_vec()));
-                }
-                true
-            });
-            next = match scanned {
-                Err(error) if is_damage(&error) => from.slot().end().0.checked_add(1).map(Position),
-                scanned => scanned?,
-            };
-            for (name, header) in strings {
-                let Ok(string) = PagedString::decode(&header) else { continue };
-                if let Some(pages) = self.pages_if_torn(&name, &string)? {
-                    let writes: Vec<_> =
-                        pages.iter().chain([&name]).map(|name| self.write(name, None)).collect();
-                    self.store_uncounted(writes, &[])?;
-                    self.damaged.lock().retain(|(_, damaged)| record_name::split(damaged).0 != name);
-                    removed(&name);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// The names of all cells of a string, if it is torn. A scan also finds the pages beyond the end of an old header.
-    fn pages_if_torn(&self, header: &[u8], string: &PagedString<'_>) -> Result<Option<Vec<Vec<u8>>>, Error> {
-        let mut names = Vec::new();
-        let mut checksum = 0;
-        let scanned = self.scan_members(header, Position::of(header).of_cells(), |subkey, record| {
-            names.push(record_name::of_cell(header, subkey));
-            if let (Ok(number), Some(page)) = (subkey.try_into(), record.and_then(ShardRecord::decode)) {
-                checksum ^= string.page_checksum(u64::from_be_bytes(number), page.value);
-            }
-            true
-        });
-        match scanned {
-            Err(error) if is_damage(&error) => Ok(None),
-            scanned => scanned.map(|()| (checksum != string.checksum).then_some(names)),
-        }
-    }
-
     /// The first position of a range with a record that is known to be damaged.
     pub fn first_damage(&self, range: &RangeInclusive<Position>) -> Option<Position> {
         let damaged = self.damaged.lock();
@@ -256,11 +198,15 @@ impl Bucket {
         (range.start().partition(self.bits).0..=range.end().partition(self.bits).0).map(PartitionId)
     }
 
-    fn write<'w>(&self, name: &'w [u8], record: Option<&'w [u8]>) -> Write<'w> {
+    pub(super) fn write<'w>(&self, name: &'w [u8], record: Option<&'w [u8]>) -> Write<'w> {
         Write { at: self.at(Position::of(name), name), record }
     }
 
-    fn store_uncounted<'w>(&self, writes: Vec<Write<'w>>, also: &[Write<'w>]) -> Result<(), Refusal> {
+    pub(super) fn store_uncounted<'w>(
+        &self,
+        writes: Vec<Write<'w>>,
+        also: &[Write<'w>],
+    ) -> Result<(), Refusal> {
         let effects = vec![Effect { was: Counts::default(), is: Counts::default() }; writes.len()];
         self.store_shard(Logging::Logged, writes, &effects, also)
     }

@@ -6,7 +6,7 @@ use slipring_model::{Error, ErrorKind};
 use slipring_shard::{Base, Log, Member, Raft};
 
 use super::{Replica, ReplicaContext};
-use crate::store::{Applied, Store};
+use crate::store::{Applied, Gap, Store};
 
 impl Replica {
     /// # Errors
@@ -60,6 +60,7 @@ impl Replica {
             missing: state.missing,
             whole_at: state.whole_at,
             kept_from: applied.kept_from,
+            gap: if is_whole { Gap::default() } else { store.gap(disk)? },
             last_images,
             is_state_changed: false,
             recovery,

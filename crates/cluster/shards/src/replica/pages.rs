@@ -9,7 +9,7 @@
 use std::ops::RangeInclusive;
 
 use slipring_model::{Error, NodeId, Position, record_name};
-use slipring_replica::{Refusal, ShardPage, is_damage};
+use slipring_replica::{Refusal, ShardPage, UnfinishedFetch, is_damage};
 use slipring_shard::EntryId;
 use slipring_storage::Unreadable;
 use slipring_tasks::block_in_place;
@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 
 use super::{Replica, ReplicaContext};
 use crate::message::{Page, Sum};
-use crate::store::State;
+use crate::store::{Gap, State};
 
 /// A replica waits so many ticks for a page before it applies entries again.
 pub(super) const PAUSE_TICKS: u8 = 5;
@@ -110,6 +110,8 @@ impl Replica {
                 return Err(no_other_copy(ctx));
             }
             self.lose(ctx, range);
+            // Without the table, any older version of a record may appear again.
+            self.gap = Gap { after: 0, until: self.raft.applied().1.revision };
         }
         let ((log, positions), mut batch) = (self.store.places(), self.store.batch());
         if overlap(part.within(log), &positions).is_some() {
@@ -122,6 +124,7 @@ impl Replica {
             unlogged.applied(&self.applied());
             unlogged.apply_unlogged(ctx.disk()).inspect_err(|error| self.failure = Some(error.clone()))?;
         }
+        batch.gap(self.gap);
         batch.state(&self.state());
         batch.apply(ctx.disk()).inspect_err(|error| self.failure = Some(error.clone()))
     }
@@ -149,7 +152,7 @@ impl Replica {
     ) -> Result<(), Error> {
         if !self.is_readable() {
             self.uncounted = Some(ctx.range());
-            block_in_place(|| remove_torn_strings(ctx))?;
+            block_in_place(|| self.remove_torn_keys(ctx))?;
         }
         self.raft.take_over_alone(beyond, revision, &mut self.effects);
         let mut batch = self.take_effects(ctx);
@@ -159,6 +162,26 @@ impl Replica {
         batch.state(&self.state());
         self.examine(ctx);
         batch.apply(ctx.disk()).inspect_err(|error| self.failure = Some(error.clone()))
+    }
+
+    fn remove_torn_keys(&self, ctx: &ReplicaContext<'_>) -> Result<(), Refusal> {
+        let last = match self.raft.applied().1.revision {
+            // The records are as a lost log has left them.
+            0 if self.whole_at == 0 => u64::MAX,
+            revision => revision,
+        };
+        let fetch = UnfinishedFetch {
+            missing: self.missing.clone(),
+            whole_revision: self.gap.after,
+            applied: self.gap.until + 1..=last,
+        };
+        ctx.bucket.remove_torn_keys(&ctx.range(), &fetch, slipring_types::has_all_pages, &mut |name| {
+            tracing::error!(
+                bucket = %ctx.bucket.name,
+                key = %record_name::key_of(name).escape_ascii(),
+                "the last copy of a key is incomplete, so the key is deleted; restore it from a backup"
+            );
+        })
     }
 
     pub(super) fn range_to_fetch(&self, ctx: &ReplicaContext<'_>) -> Option<RangeInclusive<Position>> {
@@ -193,16 +216,6 @@ impl Replica {
             self.differing = Some(from..=to);
         }
     }
-}
-
-fn remove_torn_strings(ctx: &ReplicaContext<'_>) -> Result<(), Refusal> {
-    ctx.bucket.remove_torn_strings(&ctx.range(), &mut |name| {
-        tracing::error!(
-            bucket = %ctx.bucket.name,
-            key = %record_name::key_of(name).escape_ascii(),
-            "the last copy of a long string is incomplete, so the key is deleted; restore it from a backup"
-        );
-    })
 }
 
 pub(super) fn sum_of(page: &ShardPage) -> u64 {

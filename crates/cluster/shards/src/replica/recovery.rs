@@ -9,7 +9,7 @@ use slipring_shard::Body;
 use slipring_storage::Engine;
 
 use super::{Replica, ReplicaContext};
-use crate::store::{Applied, Batch, Recovery, Store};
+use crate::store::{Applied, Batch, Gap, Recovery, Store};
 
 impl Replica {
     /// Applies the committed entries after the last flush, and loads the other ones. Only those stay in memory.
@@ -85,24 +85,35 @@ impl Replica {
 
 /// Applies the readable entries of a log that is lost, because the records may be the last copy of their shard.
 ///
-/// The records then count as missing, so only an unsafe recovery serves them. That commits all entries too.
+/// The records then count as missing, so only an unsafe recovery serves them. That commits all entries too. Returns their gap.
 ///
 /// # Errors
 /// Any error but damage. The log must then stay for another attempt.
-pub(crate) fn salvage_entries(store: Store, disk: &dyn Engine, bucket: &Bucket) -> Result<(), Error> {
-    match apply_unflushed(store, disk, bucket) {
-        Err(error) if is_damage(&error) => Ok(()),
-        applied => applied,
+pub(crate) fn salvage_entries(store: Store, disk: &dyn Engine, bucket: &Bucket) -> Result<Gap, Error> {
+    let stored = store.state(disk).ok();
+    let mut revision = stored.as_ref().map_or(0, |(_, applied)| applied.totals.revision);
+    match apply_unflushed(store, disk, bucket, &mut revision) {
+        Err(error) if !is_damage(&error) => Err(error),
+        _ if stored.is_some_and(|(state, _)| state.missing.is_some()) => {
+            Ok(store.gap(disk).unwrap_or_default())
+        }
+        _ => Ok(Gap { after: revision, until: 0 }),
     }
 }
 
-fn apply_unflushed(store: Store, disk: &dyn Engine, bucket: &Bucket) -> Result<(), Error> {
+fn apply_unflushed(
+    store: Store,
+    disk: &dyn Engine,
+    bucket: &Bucket,
+    revision: &mut u64,
+) -> Result<(), Error> {
     let Some(mut index) = store.first_unapplied(disk)? else { return Ok(()) };
     let fetching = Fetching { missing: Some(store.0.range()), is_ahead: true };
     while let Some(entry) = store.entry(disk, index)? {
         if let Body::Changes { changes, .. } = entry.body {
             bucket.apply(&changes, &bucket.resolve_splices(&changes, &fetching)?, &[])?;
         }
+        *revision = entry.totals.revision;
         index += 1;
     }
     Ok(())

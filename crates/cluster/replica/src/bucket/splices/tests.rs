@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use fastrand::Rng;
 use slipring_model::{BucketId, BucketSpec, Room};
-use slipring_service::keyspace::{Header, Keyspace};
+use slipring_service::keyspace::{Header, Keyspace, page_name};
 use slipring_service::{Cells, Context, Kind, Scope};
 use slipring_storage::MemoryEngine;
 
 use super::super::transaction::Step;
 use super::*;
-use crate::Proposal;
+use crate::{Proposal, UnfinishedFetch};
 
 const ALL: RangeInclusive<Position> = Position(0)..=Position(u64::MAX);
 const KEYS: [&str; 3] = ["", "one", "another"];
@@ -237,7 +237,8 @@ fn unfinished_fetch_leaves_only_strings_that_the_leader_had() {
     for seed in 0..100 {
         let rng = &mut Rng::with_seed(seed);
         let leader = Leader::random(rng, true);
-        leader.bucket.remove_torn_strings(&ALL, &mut |_| panic!("seed {seed}")).expect("it scans");
+        let fetch = UnfinishedFetch { missing: Some(ALL), whole_revision: 0, applied: 0..=u64::MAX };
+        leader.bucket.remove_torn_keys(&ALL, &fetch, walk, &mut |_| panic!("seed {seed}")).expect("it scans");
         let copy_of = |state: &Records| {
             let copy = bucket();
             copy.replace_range(ALL, state, &[]).expect("it is stored");
@@ -250,7 +251,7 @@ fn unfinished_fetch_leaves_only_strings_that_the_leader_had() {
         let ahead = &leader.states[rng.usize(21..25)];
         let last = rng.choice(ahead).map_or(Position(0), |(name, _)| Position::of(name));
         replica.replace_range(Position(0)..=last, ahead, &[]).expect("it is stored");
-        replica.remove_torn_strings(&ALL, &mut |_| removed += 1).expect("it scans");
+        replica.remove_torn_keys(&ALL, &fetch, walk, &mut |_| removed += 1).expect("it scans");
         for key in KEYS.map(str::as_bytes) {
             let Some(string) = replica.whole_string(key).expect("no string is torn") else { continue };
             let had = |state| copy_of(state).whole_string(key).expect("no damage").as_ref() == Some(&string);
@@ -262,6 +263,69 @@ fn unfinished_fetch_leaves_only_strings_that_the_leader_had() {
         }
     }
     assert!(removed > 0 && kept > 0, "{removed}, {kept}");
+}
+
+fn walk(root: &[u8], page: &mut dyn FnMut(u64) -> Result<Option<Bytes>, Error>) -> Result<bool, Error> {
+    (1..4)
+        .filter(|number| root[0] >> number & 1 == 1)
+        .try_fold(true, |all, number| Ok(all && page(number)?.is_some()))
+}
+
+/// The header of a collection, and the pages that it refers to.
+fn collection(state: &Records, key: &[u8]) -> Option<Vec<Option<Bytes>>> {
+    let find =
+        |wanted: &[u8]| state.iter().find(|(name, _)| name == wanted).map(|(_, record)| record.clone());
+    let header = find(key)?;
+    let pages = ShardRecord::decode(&header).filter(|header| header.kind == Kind::List)?.value[0];
+    let numbers = (1..4).filter(|number| pages >> number & 1 == 1);
+    Some(numbers.map(|number| find(&page_name(key, number))).chain([Some(header)]).collect())
+}
+
+#[test]
+fn unfinished_fetch_leaves_only_collections_that_the_leader_had() {
+    let mut mixed = 0;
+    let mut kept = 0;
+    for seed in 0..300 {
+        let rng = &mut Rng::with_seed(seed);
+        let leader = Leader::random(rng, seed % 3 > 0);
+        let revision =
+            |index| leader.entries[..=index].iter().flat_map(|entry| changes::each(entry)).count() as u64;
+        let stale = rng.usize(15..20);
+        let last = rng.usize(20..24);
+        let replica = bucket();
+        replica.replace_range(ALL, &leader.states[stale], &[]).expect("it is stored");
+        let mut from = Position(0);
+        let mut whole_at = 0;
+        for index in 20..=last {
+            let missing = Some(from..=*ALL.end());
+            follow(&replica, &leader.entries[index], &Fetching { missing, is_ahead: index <= whole_at });
+            whole_at = whole_at.max(index + rng.usize(..3));
+            let state = &leader.states[whole_at];
+            let positions = state.iter().map(|(name, _)| Position::of(name));
+            if let Some(to) = positions.filter(|position| *position >= from).nth(rng.usize(..4)) {
+                replica.replace_range(from..=to, state, &[]).expect("it is stored");
+                from = Position(to.0 + 1);
+            }
+        }
+        // For each collection with pages, whether the leader had it.
+        let verdicts = || {
+            let own = records(&replica).expect("no damage");
+            KEYS.map(str::as_bytes).map(|key| {
+                let found = collection(&own, key).filter(|records| records.len() > 1)?;
+                Some(leader.states.iter().any(|state| collection(state, key).as_ref() == Some(&found)))
+            })
+        };
+        mixed += usize::from(verdicts().contains(&Some(false)));
+        let fetch = UnfinishedFetch {
+            missing: Some(from..=*ALL.end()),
+            whole_revision: revision(stale),
+            applied: revision(19) + 1..=revision(last),
+        };
+        replica.remove_torn_keys(&ALL, &fetch, walk, &mut |_| {}).expect("it scans");
+        assert!(!verdicts().contains(&Some(false)), "seed {seed}");
+        kept += usize::from(verdicts().contains(&Some(true)));
+    }
+    assert!(mixed > 10 && kept > 10, "{mixed}, {kept}");
 }
 
 #[test]

@@ -73,7 +73,7 @@ impl Crashed {
     }
 
     fn salvage(&self) -> Result<(), Error> {
-        salvage_entries(STORE, &*self.disk, &self.bucket)
+        salvage_entries(STORE, &*self.disk, &self.bucket).map(drop)
     }
 
     #[track_caller]

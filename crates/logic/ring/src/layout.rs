@@ -133,6 +133,9 @@ pub struct Layout {
     /// The first voters of each shard of each strong bucket.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     founders: BTreeMap<BucketId, Vec<Vec<NodeId>>>,
+    /// The strong buckets whose shards record the edits of collections.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    with_edits: BTreeSet<BucketId>,
     #[serde(default, skip_serializing_if = "Purges::is_empty")]
     purges: Purges,
     #[serde(default, skip_serializing_if = "Globals::is_empty")]
@@ -177,6 +180,7 @@ impl Layout {
             history: Vec::new(),
             trust: None,
             founders: BTreeMap::new(),
+            with_edits: BTreeSet::new(),
             purges: Purges::default(),
             globals: Globals::default(),
             backups: Backups::default(),
@@ -208,6 +212,7 @@ impl Layout {
             users: BTreeMap::new(),
             history: Vec::new(),
             founders: BTreeMap::new(),
+            with_edits: BTreeSet::new(),
             purges: Purges::default(),
             globals: Globals::default(),
             backups: Backups::default(),

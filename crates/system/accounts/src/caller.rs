@@ -117,6 +117,15 @@ impl Caller {
         self.token.as_ref()?.limits.expires_at_ms
     }
 
+    /// Whether its token allows less than its user may do.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn has_limited_token(&self) -> bool {
+        self.token().is_some_and(|Token { limits, .. }| {
+            limits.is_read_only || limits.is_add_only || limits.bucket.is_some() || !limits.prefix.is_empty()
+        })
+    }
+
     pub(crate) fn token(&self) -> Option<&Token> {
         self.token.as_deref()
     }

@@ -80,6 +80,7 @@ impl Layout {
         self.buckets.remove(&id);
         self.copies_before.remove(&id);
         self.founders.remove(&id);
+        self.with_edits.remove(&id);
         self.backups.restores.remove(&id);
         self.purges.floors.remove(&id);
         self.refit(index)?;

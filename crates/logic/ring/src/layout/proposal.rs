@@ -41,6 +41,9 @@ pub enum Amendment {
     CreateWithIntents(Command),
     /// Records whether this cluster was removed from its federation, or has lost its votes there.
     SetExcluded(bool),
+    /// Sets whether the shards of a bucket record the edits of collections, for an audit log with values.
+    #[doc(hidden)]
+    RecordEdits(BucketId, bool),
     /// Applies a command that creates a bucket, and chooses its database number.
     #[doc(hidden)]
     CreateNumbered {
@@ -98,6 +101,13 @@ impl Layout {
         self.globals.is_excluded
     }
 
+    /// Whether the shards of a bucket record the edits of collections.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn records_edits(&self, bucket: BucketId) -> bool {
+        self.with_edits.contains(&bucket)
+    }
+
     /// As [`Layout::apply`], for any proposal.
     ///
     /// # Errors
@@ -143,6 +153,10 @@ impl Layout {
                 }
                 return Ok(applied);
             }
+            Amendment::RecordEdits(bucket, true) => {
+                self.buckets.contains_key(bucket) && self.with_edits.insert(*bucket)
+            }
+            Amendment::RecordEdits(bucket, false) => self.with_edits.remove(bucket),
             Amendment::SetExcluded(is_excluded) => {
                 std::mem::replace(&mut self.globals.is_excluded, *is_excluded) != *is_excluded
             }

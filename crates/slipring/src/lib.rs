@@ -42,6 +42,7 @@ pub use slipring_apps::federation::{ClusterStatus, Federation, FederationStatus,
 pub use slipring_apps::lock::{Holding, Lock};
 pub use slipring_apps::names;
 pub use slipring_apps::queue::{Message, NewMessage, Queue, Receipt, Sent, Stats as QueueStats};
+pub use slipring_apps::regions::{Nearest, RemoteBucket};
 pub use slipring_apps::txn;
 pub use slipring_discovery as discovery;
 pub use slipring_model::{BucketName, BucketPolicy, BucketSpec, Error, ErrorKind, bucket as policy};

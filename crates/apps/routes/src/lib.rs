@@ -13,12 +13,14 @@ pub mod lock;
 pub mod logs;
 pub mod names;
 pub mod queue;
+pub mod regions;
 mod replies;
 mod target;
 mod transfers;
 pub mod txn;
 mod waiting;
 
+pub use compatibility::Dialect;
 pub use kv::{KV, Kv};
 pub use limiter::{LIMITER, Limiter};
 use slipring_http::Routes;
@@ -37,13 +39,19 @@ pub fn install(builder: Builder) -> Builder {
 /// The routes of all built-in applications, for the HTTP port of `node`. `domains` are the limits for Envoy.
 #[must_use]
 pub fn routes(node: &Node, domains: impl Into<envoy::Domains>) -> Vec<Routes> {
+    routes_in(Dialect::Slipring, node, domains.into())
+}
+
+/// As [`routes`], with `/kv` and `/cache` in the dialect of another system.
+#[must_use]
+pub fn routes_in(dialect: Dialect, node: &Node, domains: envoy::Domains) -> Vec<Routes> {
     vec![
         kv::routes(node),
         limiter::routes(node),
         lock::routes(node),
         queue::routes(node),
         envoy::routes(node, domains),
-        compatibility::routes(),
+        compatibility::routes(node, dialect),
         txn::routes(node),
         names::routes(node),
         logs::routes(node),

@@ -2,14 +2,14 @@
 
 mod grpc;
 mod http;
-mod nearest;
 
-pub use nearest::Nearest;
 pub use slipring_federation::{
     Inspection, LIST_NAMES_MAX, Listed, Listing, Names, Owner, Put, Reading, VALUE_BYTES_MAX,
 };
 use slipring_http::Routes;
 use slipring_node::Node;
+
+pub use crate::regions::Nearest;
 
 /// The HTTP routes and the gRPC service for unique names.
 #[must_use]

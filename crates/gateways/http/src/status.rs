@@ -14,8 +14,8 @@ use super::parameters::Parameters;
 /// # Operation
 /// - Tag: Health
 /// - 200: The process runs.
-pub(super) async fn alive() -> &'static str {
-    "ok\n"
+pub(super) async fn alive(State(text): State<Option<&'static str>>) -> &'static str {
+    text.unwrap_or("ok\n")
 }
 
 /// The cluster as this node sees it.

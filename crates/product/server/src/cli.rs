@@ -20,8 +20,8 @@ use slipring_model::copies;
 use slipring_ring::NodeState;
 
 use crate::client::{
-    self, Admission, Change, Changes, Client, Health, Key, Limit, NewToken, Override, UserCommand, Users,
-    Waiting,
+    self, Admission, Change, Changes, Client, Health, Key, Limit, NewToken, Override, Reach, UserCommand,
+    Users, Waiting,
 };
 use crate::demo;
 use crate::disk_key::KeyCommand;
@@ -35,7 +35,8 @@ use crate::{http, inputs, shell, sidecar, start, top, transfer};
 #[command(name = "slipring", version, max_term_width = 110, after_help = help::GENERAL)]
 struct Cli {
     /// The HTTP address of the node that client commands use. Without it, the owner of a node on this machine needs no other
-    /// option, with any address, TLS and users.
+    /// option, with any address, TLS and users. Commands for data accept several addresses with commas between them. They use the
+    /// nearest ready node, and never repeat a write that may have taken effect.
     #[arg(
         long,
         global = true,
@@ -158,9 +159,6 @@ enum Command {
     #[command(subcommand)]
     Log(client::LogCommand),
     /// Take and read names that are unique over all clusters of a federation.
-    ///
-    /// --node may have several addresses, with commas between them. The command uses the nearest that answers, and the next one if
-    /// that fails.
     #[command(subcommand)]
     Names(client::NamesCommand),
     /// Link this cluster with others, so that they share unique names and global buckets.
@@ -415,7 +413,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<bool> {
     let own = matches.subcommand().map_or(matches, |(_, own)| own);
     cli.prepare(own)?;
     let node = (matches.value_source("node") != Some(ValueSource::DefaultValue)).then_some(cli.node.as_str());
-    let client = Client::new(node, cli.json, limit);
+    let client = Client::new(node, cli.json, limit).reaching(cli.command.reach())?;
     match cli.command {
         Command::Start { sources, supervision } => start_node(sources, &supervision, own)?,
         Command::Join { address, sources, supervision } => {
@@ -484,6 +482,27 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<bool> {
         Command::Man { folder } => write_manual(&folder)?,
     }
     Ok(true)
+}
+
+impl Command {
+    fn reach(&self) -> Reach {
+        match self {
+            Self::Get { .. }
+            | Self::Put { .. }
+            | Self::Del { .. }
+            | Self::Cli(_)
+            | Self::Explain(_)
+            | Self::Conflicts(_)
+            | Self::Limit(_)
+            | Self::Log(_)
+            | Self::Names(_)
+            | Self::Blob(_) => Reach::NearestRegion,
+            Self::Queue(command) => command.reach(),
+            Self::Watch(watching) => watching.reach(),
+            Self::Lock(_) | Self::Credits { .. } | Self::Import(_) | Self::Export(_) => Reach::OneCluster,
+            _ => Reach::OneNode,
+        }
+    }
 }
 
 impl Cli {

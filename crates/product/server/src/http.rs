@@ -1,16 +1,19 @@
 //! Requests to the HTTP port of a node.
 
 mod events;
+mod regions;
 mod transfer;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use http::{Request, Response};
 use rustls::ClientConfig;
+use slipring_apps::regions::{Effect, Outcome};
 use slipring_client::local::{LocalNode, Question};
 use slipring_client::{credentials, tls};
+use slipring_discovery::without_password;
 use slipring_http_client::{Duplex, Limits, NoResponse, connect, send_over};
 use slipring_input::address::{self, HTTP_PORT, Url};
 use tokio::net::{TcpStream, UnixStream};
@@ -20,6 +23,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 pub(crate) use events::{Events, Subscribed};
+use regions::Regions;
 
 /// The address of a node with the default settings.
 pub(crate) const DEFAULT_URL: &str = "http://127.0.0.1:7379";
@@ -32,13 +36,16 @@ pub(crate) fn is_secure(url: &str) -> bool {
     url.trim().split_once("://").is_some_and(|(scheme, _)| scheme.eq_ignore_ascii_case("https"))
 }
 
-/// The HTTP port of one node.
+/// The HTTP port of one node, or of the nearest of several.
+#[derive(Clone)]
 pub(crate) struct HttpPort {
     url: String,
     /// Whether no address was given, so that the user's node on this machine counts.
     is_default: bool,
     /// The time limit for a response.
     timeout: Duration,
+    /// Present if the URL is a list, and the command accepts one.
+    regions: Option<Arc<Regions>>,
 }
 
 /// A request without its destination.
@@ -60,12 +67,12 @@ impl HttpPort {
     /// The port with this URL. Its scheme and port may be missing. `None` is the node on this machine.
     pub(crate) fn new(url: Option<&str>, timeout: Duration) -> Self {
         let (is_default, url) = (url.is_none(), url.unwrap_or(DEFAULT_URL));
-        Self { url: url.trim().trim_end_matches('/').to_owned(), is_default, timeout }
+        Self { url: url.trim().trim_end_matches('/').to_owned(), is_default, timeout, regions: None }
     }
 
     /// The URL of the port.
     pub(crate) fn url(&self) -> &str {
-        &self.url
+        self.regions.as_ref().and_then(|regions| regions.chosen.get()).unwrap_or(&self.url)
     }
 
     /// The ports of a URL that is a list with commas.
@@ -76,7 +83,7 @@ impl HttpPort {
 
     /// The same port, with a time limit that is computed from this one.
     pub(crate) fn with_timeout(&self, timeout: impl FnOnce(Duration) -> Duration) -> Self {
-        Self { url: self.url.clone(), is_default: self.is_default, timeout: timeout(self.timeout) }
+        Self { timeout: timeout(self.timeout), ..self.clone() }
     }
 
     /// The user's node on this machine, if requests go to its local socket.
@@ -97,18 +104,47 @@ impl HttpPort {
         (method, path): (&str, &str),
         body: &[u8],
     ) -> anyhow::Result<Response<Vec<u8>>> {
-        let asking = Asking { method, path, kind, body };
+        let effect = if matches!(method, "GET" | "HEAD") { Effect::Read } else { Effect::Write };
+        self.send(&Asking { method, path, kind, body }, effect)
+    }
+
+    /// Sends a `PUT` with an id, which another cluster may repeat after an unknown outcome.
+    pub(crate) fn put_idempotent(&self, path: &str, body: &[u8]) -> anyhow::Result<Response<Vec<u8>>> {
+        self.send(
+            &Asking { method: "PUT", path, kind: "application/octet-stream", body },
+            Effect::IdempotentWrite,
+        )
+    }
+
+    fn send(&self, asking: &Asking<'_>, effect: Effect) -> anyhow::Result<Response<Vec<u8>>> {
+        match &self.regions {
+            Some(regions) => self.ask_nearest(regions, asking, effect),
+            None => self.attempt(asking).1,
+        }
+    }
+
+    /// Sends a request to the one node of this port.
+    fn attempt(&self, asking: &Asking<'_>) -> (Outcome, anyhow::Result<Response<Vec<u8>>>) {
         let limits = Limits {
             connect: CONNECT_TIME.min(self.timeout),
             response: self.timeout,
             response_bytes: RESPONSE_BYTES_MAX,
         };
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let Opened { stream, host, request } = self.open(&runtime, &asking, limits.connect)?;
-        let response = runtime.block_on(send_over(stream, &host, request, &limits));
-        let response = response.map_err(|error| self.failed(method, error))?.map(|body| body.to_vec());
-        self.check_tls(response.status().as_u16(), response.body())?;
-        Ok(response)
+        let open = || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            anyhow::Ok((self.open(&runtime, asking, limits.connect)?, runtime))
+        };
+        let (Opened { stream, host, request }, runtime) = match open() {
+            Ok(opened) => opened,
+            Err(error) => return (Outcome::Unavailable, Err(error)),
+        };
+        let response = match runtime.block_on(send_over(stream, &host, request, &limits)) {
+            Ok(response) => response.map(|body| body.to_vec()),
+            Err(error) => return (Outcome::Unknown, Err(self.failed(asking.method, error))),
+        };
+        let status = response.status().as_u16();
+        let outcome = Outcome::of_response(status, response.body());
+        (outcome, self.check_tls(status, response.body()).map(|()| response))
     }
 
     /// Fails if a response says that the port needs TLS.
@@ -140,25 +176,34 @@ impl HttpPort {
         Ok(Opened { stream, host, request: asking.request(prefix, credentials::authorization())? })
     }
 
-    /// Opens a stream to the URL, with TLS for `https://`. Also returns its `host:port`.
-    pub(crate) async fn connect(&self, limit: Duration) -> anyhow::Result<(Box<dyn Duplex>, String)> {
+    /// The `host:port` of the URL, and the one to try if that fails.
+    fn hosts(&self) -> anyhow::Result<[String; 2]> {
+        ensure!(
+            !self.url.contains(','),
+            "--node has several addresses, which only the commands for data accept; name one node for this command"
+        );
         let invalid = |problem| anyhow!("--node {problem}");
         let Url { scheme, address, .. } = address::url(&self.url).map_err(invalid)?;
         // Without a port, the address may be that of a node or that of a proxy before it.
-        let [first, second] = match scheme.as_str() {
+        let ports = match scheme.as_str() {
             "" => [HTTP_PORT, 80],
             "http" => [80, HTTP_PORT],
             "https" => [443, HTTP_PORT],
             _ => return Err(invalid("must begin with http:// or https://")),
-        }
-        .map(|port| address.with_port(port));
+        };
+        Ok(ports.map(|port| address.with_port(port)))
+    }
+
+    /// Opens a stream to the URL, with TLS for `https://`. Also returns its `host:port`.
+    pub(crate) async fn connect(&self, limit: Duration) -> anyhow::Result<(Box<dyn Duplex>, String)> {
+        let [first, second] = self.hosts()?;
         let (host, stream) = match connect(&first, limit).await {
             Err(error) if first != second => (&second, connect(&second, limit).await.or(Err(error))),
             stream => (&first, stream),
         };
         let stream = stream.with_context(|| self.not_found())?;
         stream.set_nodelay(true)?;
-        let stream: Box<dyn Duplex> = match (scheme == "https", tls::of_clients()) {
+        let stream: Box<dyn Duplex> = match (is_secure(&self.url), tls::of_clients()) {
             (true, Some(config)) => Box::new(self.shake_hands(config, (host, stream), limit).await?),
             // Without TLS, the request would show the password.
             (true, None) => bail!("{}: TLS is not set up", self.not_found()),
@@ -189,7 +234,10 @@ impl HttpPort {
     }
 
     fn not_found(&self) -> String {
-        format!("cannot connect to a node at {}; set another address with --node", self.url)
+        format!(
+            "cannot connect to a node at {}; set another address with --node",
+            without_password(&self.url)
+        )
     }
 
     /// The error for a request without a response.

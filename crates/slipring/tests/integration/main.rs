@@ -5,5 +5,6 @@ mod collections;
 #[cfg(feature = "server")]
 mod commands;
 mod compatibility;
+mod regions;
 mod services;
 mod strong;

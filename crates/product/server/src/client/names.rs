@@ -1,7 +1,6 @@
-//! Commands for unique names. With several addresses, they use the nearest cluster that answers.
+//! Commands for unique names.
 
 use std::io::Read;
-use std::sync::mpsc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -13,8 +12,6 @@ use slipring_security::Secret;
 
 use super::{Answer, Client, at, escape, plain, table};
 
-/// The time in which a node must report that it is ready.
-const PROBE_TIME: Duration = Duration::from_secs(2);
 /// With other clusters to turn to, a node gets only this time. It gives up on a name sooner.
 const ANSWER_TIME: Duration = Duration::from_secs(8);
 
@@ -52,12 +49,15 @@ pub(crate) enum NamesCommand {
 impl NamesCommand {
     /// Returns `false` if the name is taken, or free.
     pub(crate) fn run(self, client: &Client) -> anyhow::Result<bool> {
+        let port = client
+            .port
+            .with_timeout(|limit| if client.port.is_list() { limit.min(ANSWER_TIME) } else { limit });
+        let client = &Client { port, is_json: client.is_json };
         match self {
             Self::Put { name, value, request_id } => put(client, &name, &value, request_id),
             Self::Get { name, local } => {
                 let route = if client.is_json { "v1/names" } else { "store" };
-                let (_, answer) =
-                    ask_nearest(client, "GET", &format!("/{route}/{}?local={local}", escape(&name)), &[])?;
+                let answer = client.ask("GET", &format!("/{route}/{}?local={local}", escape(&name)), None)?;
                 match answer.status {
                     200 if client.is_json => say!("{}", answer.json()?),
                     200 => client.print("value", &answer.body)?,
@@ -90,21 +90,22 @@ fn put(client: &Client, name: &str, value: &str, id: Option<String>) -> anyhow::
         .or_else(|| Some(Secret::random()?.token_id().to_string()))
         .context("the system has no random numbers")?;
     let path = format!("/v1/names/{}?request_id={}", escape(name), escape(&id));
-    let asked = ask_nearest(client, "PUT", &path, &bytes);
-    let (_, answer) =
-        asked.map_err(|error| anyhow::anyhow!("{error:#}; to learn the outcome, add --request-id {id}"))?;
+    let advised = |error: String| anyhow::anyhow!("{error}; to learn the outcome, add --request-id {id}");
+    let response =
+        client.port.put_idempotent(&path, &bytes).map_err(|error| advised(format!("{error:#}")))?;
+    let answer = Answer { status: response.status().as_u16(), body: response.into_body() };
     match answer.status {
         201 | 409 if client.is_json => say!("{}", String::from_utf8_lossy(&answer.body)),
         201 => say!("ok"),
         409 => note!("{}", answer.error()),
+        500.. => return Err(advised(answer.error())),
         _ => bail!(answer.error()),
     }
     Ok(answer.status == 201)
 }
 
 fn inspect(client: &Client, name: &str) -> anyhow::Result<bool> {
-    let found =
-        ask_nearest(client, "GET", &format!("/v1/names/{}?inspect=true", escape(name)), &[])?.1.json()?;
+    let found = client.ask_json("GET", &format!("/v1/names/{}?inspect=true", escape(name)), None)?;
     let mut table =
         table(&["state", "value", "region", "cluster", "node", "Unix ms"]).optional(&["Unix ms", "node"]);
     let states = ["stored", "reserved", "former"].map(|state| (state, at(&found, &format!("/{state}"))));
@@ -131,52 +132,12 @@ fn inspect(client: &Client, name: &str) -> anyhow::Result<bool> {
 
 fn list(client: &Client, state: &str) -> anyhow::Result<bool> {
     let path = |cursor| format!("/v1/names?state={state}&cursor={cursor}");
-    // A cursor belongs to one cluster.
-    let (cluster, answer) = ask_nearest(client, "GET", &path(0), &[])?;
-    let mut page = answer.json()?;
+    let mut page = client.ask_json("GET", &path(0), None)?;
     loop {
         for name in at(&page, "/names").as_array().into_iter().flatten() {
             say!("{}", if client.is_json { name.to_string() } else { visible(&plain(name)) });
         }
         let Some(cursor) = page.get("cursor").and_then(Value::as_u64) else { return Ok(true) };
-        page = cluster.ask_json("GET", &path(cursor), None)?;
+        page = client.ask_json("GET", &path(cursor), None)?;
     }
-}
-
-/// Sends a request that may be repeated to the nearest node, and after a failure to the next one.
-fn ask_nearest(client: &Client, method: &str, path: &str, body: &[u8]) -> anyhow::Result<(Client, Answer)> {
-    let ports = client.port.each();
-    let (has_choice, (ready, order)) = (ports.len() > 1, mpsc::channel());
-    for port in ports {
-        let ready = ready.clone();
-        std::thread::spawn(move || {
-            let probe = || port.with_timeout(|limit| limit.min(PROBE_TIME)).ask("GET", "/readyz", &[]);
-            // A node that is not ready comes last.
-            if has_choice && !probe().is_ok_and(|answer| answer.status().is_success()) {
-                std::thread::sleep(PROBE_TIME);
-            }
-            drop(
-                ready
-                    .send(port.with_timeout(|limit| if has_choice { limit.min(ANSWER_TIME) } else { limit })),
-            );
-        });
-    }
-    drop(ready);
-    let mut failure = None;
-    for port in order {
-        if let Some(error) = &failure {
-            note!("slipring: {error:#}; trying {}", port.url());
-        }
-        let node = Client { port, is_json: client.is_json };
-        failure = Some(match node.ask(method, path, Some(body)) {
-            Ok(answer) if matches!(answer.status, 201 | 409) => return Ok((node, answer)),
-            // An earlier node may have taken the name, so the refusal of this one is not the outcome.
-            Ok(answer) if answer.status < 500 && (method == "GET" || failure.is_none()) => {
-                return Ok((node, answer));
-            }
-            Ok(answer) => anyhow::anyhow!(answer.error()),
-            Err(error) => error,
-        });
-    }
-    Err(failure.unwrap_or_else(|| anyhow::anyhow!("--node has no address")))
 }

@@ -10,7 +10,7 @@ use slipring_client::output::{self, note, say};
 use slipring_http::base64;
 
 use super::long_poll::query;
-use super::{Answer, Client, at, escape, plain, table};
+use super::{Answer, Client, Reach, at, escape, plain, table};
 
 const COUNTERS: [&str; 5] = ["waiting", "leased", "dead", "sent", "acknowledged"];
 
@@ -119,6 +119,14 @@ pub(crate) struct Receipts {
 }
 
 impl QueueCommand {
+    /// Receipts belong to one cluster, and a deletion must not depend on distances.
+    pub(crate) fn reach(&self) -> Reach {
+        match self {
+            Self::Send(_) | Self::Receive(_) | Self::Stats { .. } => Reach::NearestRegion,
+            _ => Reach::OneCluster,
+        }
+    }
+
     /// Runs the command. Returns `false` if there is no message to receive.
     pub(crate) fn run(self, client: &Client) -> anyhow::Result<bool> {
         match self {

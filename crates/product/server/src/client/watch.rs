@@ -10,7 +10,7 @@ use slipring_client::output::{self, harmless, note, visible};
 use slipring_http::base64;
 
 use super::members::Members;
-use super::{Answer, Client, at, escape, plain};
+use super::{Answer, Client, Reach, at, escape, plain};
 use crate::http::{Events, HttpPort, Subscribed};
 
 /// A node reports its progress every second, and waits about five for a new leader. A longer silence is a failure.
@@ -63,6 +63,11 @@ struct Watcher<'w> {
 }
 
 impl Watching {
+    /// A revision belongs to one cluster.
+    pub(crate) fn reach(&self) -> Reach {
+        if self.after.or(self.from).is_some() { Reach::OneCluster } else { Reach::NearestRegion }
+    }
+
     /// Prints changes until the output is closed. Gives up if no member continues the watch within `patience`.
     pub(crate) fn run(&self, client: &Client, patience: Duration) -> anyhow::Result<()> {
         anyhow::ensure!(

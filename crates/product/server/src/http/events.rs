@@ -41,6 +41,9 @@ struct Lines {
 impl HttpPort {
     /// Asks for a stream of events. The node must send something in each `silence_max`.
     pub(crate) fn subscribe(&self, path: &str, silence_max: Duration) -> anyhow::Result<Subscribed> {
+        if let Some(regions) = &self.regions {
+            return self.settle(regions)?.subscribe(path, silence_max);
+        }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let asking = Asking { method: "GET", path, kind: "application/json", body: &[] };
         let Opened { stream, host, request } = self.open(&runtime, &asking, CONNECT_TIME)?;

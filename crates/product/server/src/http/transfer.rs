@@ -35,6 +35,9 @@ impl HttpPort {
         headers: &[(&'static str, String)],
         source: Option<Box<dyn Read + Send>>,
     ) -> anyhow::Result<(Parts, Download)> {
+        if let Some(regions) = &self.regions {
+            return self.settle(regions)?.transfer((method, path), headers, source);
+        }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let asking = Asking { method, path, kind: "application/octet-stream", body: &[] };
         let Opened { stream, host, mut request } = self.open(&runtime, &asking, CONNECT_TIME)?;

@@ -1,19 +1,14 @@
-//! The nodes that a sidecar knows, and the selection of the node for new connections. Time comes in as an argument.
+//! The nodes that a sidecar knows, and the connections to each. Time comes in as an argument.
 //!
 //! Invariant: all open connections lead to one cluster, because other clusters share only their global buckets with it.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use slipring_apps::regions::Choice;
+pub(super) use slipring_apps::regions::{GRACE, Health};
 use slipring_model::ClusterId;
 use tokio::sync::watch;
-
-/// A node or a cluster keeps its connections through an outage of this length, such as an election.
-pub(super) const GRACE: Duration = Duration::from_secs(2);
-/// A node is farther than another if its round trip takes twice as long, plus this margin.
-const RTT_MARGIN: Duration = Duration::from_millis(2);
-/// The number of probes before a node is left for its distance. Single round trips are noisy.
-const RTT_SAMPLES_MIN: u32 = 5;
 
 /// A member with the URLs of its ports.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,30 +20,10 @@ pub(super) struct Endpoint {
     pub(super) redis: String,
 }
 
-/// The result of the last probe, from best to worst.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Health {
-    Ready,
-    /// The node answers, and may still serve some buckets.
-    Unready,
-    Down,
-    Unknown,
-}
-
-struct Member {
-    health: Health,
-    /// The last moment at which it counted as ready.
-    ready_at: Instant,
-    /// The shortest round trip, which load does not lengthen.
-    rtt: Duration,
-    rtt_samples: u32,
-    /// Each relayed connection has a receiver, and closes at a message or when this sender is dropped.
-    close: watch::Sender<()>,
-}
-
 pub(super) struct Pool {
-    members: BTreeMap<Endpoint, Member>,
-    selected: Option<Endpoint>,
+    choice: Choice<Endpoint>,
+    /// Each relayed connection has a receiver, and closes at a message or when its sender is dropped.
+    members: BTreeMap<Endpoint, watch::Sender<()>>,
     started_at: Instant,
     /// The number of seeds that have neither answered nor failed yet.
     pub(super) pending_seeds: usize,
@@ -56,7 +31,7 @@ pub(super) struct Pool {
 
 impl Pool {
     pub(super) fn new(now: Instant, seeds: usize) -> Self {
-        Self { members: BTreeMap::new(), selected: None, started_at: now, pending_seeds: seeds }
+        Self { choice: Choice::default(), members: BTreeMap::new(), started_at: now, pending_seeds: seeds }
     }
 
     /// Replaces the members of a cluster. Returns the new ones.
@@ -67,38 +42,31 @@ impl Pool {
         mut listed: Vec<Endpoint>,
     ) -> Vec<Endpoint> {
         self.members.retain(|known, _| known.cluster != cluster || listed.contains(known));
+        self.choice.retain(|known| self.members.contains_key(known));
         listed.retain(|endpoint| !self.members.contains_key(endpoint));
         for endpoint in &listed {
-            let member = Member {
-                health: Health::Unknown,
-                ready_at: now,
-                rtt: Duration::MAX,
-                rtt_samples: 0,
-                close: watch::Sender::new(()),
-            };
-            self.members.insert(endpoint.clone(), member);
+            self.choice.insert(now, endpoint.clone(), cluster);
+            self.members.insert(endpoint.clone(), watch::Sender::new(()));
         }
         listed
     }
 
     pub(super) fn health(&self, endpoint: &Endpoint) -> Option<Health> {
-        self.members.get(endpoint).map(|member| member.health)
+        self.choice.health(endpoint)
     }
 
     pub(super) fn has_ready(&self, cluster: ClusterId) -> bool {
-        self.members
-            .iter()
-            .any(|(endpoint, member)| endpoint.cluster == cluster && member.health == Health::Ready)
+        self.members.keys().any(|known| known.cluster == cluster && self.health(known) == Some(Health::Ready))
     }
 
     pub(super) fn selected(&self) -> Option<&Endpoint> {
-        self.selected.as_ref()
+        self.choice.selected()
     }
 
     /// The node for a new connection, and the signal that closes the connection.
     pub(super) fn route(&self) -> Option<(Endpoint, watch::Receiver<()>)> {
-        let (endpoint, member) = self.members.get_key_value(self.selected.as_ref()?)?;
-        (member.health < Health::Down).then(|| (endpoint.clone(), member.close.subscribe()))
+        let (endpoint, close) = self.members.get_key_value(self.selected()?)?;
+        (self.health(endpoint)? < Health::Down).then(|| (endpoint.clone(), close.subscribe()))
     }
 
     /// Records the result of a probe, and selects again. `rtt` is present if the node has answered.
@@ -109,85 +77,29 @@ impl Pool {
         health: Health,
         rtt: Option<Duration>,
     ) {
-        let Some(member) = self.members.get_mut(endpoint) else { return };
-        if member.health == Health::Ready || health == Health::Ready {
-            member.ready_at = now;
+        self.choice.record(now, endpoint, health, rtt);
+        if self.awaits_first_probes(now) || self.choice.select(now).is_none() {
+            return;
         }
-        member.health = health;
-        if let Some(rtt) = rtt {
-            member.rtt = member.rtt.min(rtt);
-            member.rtt_samples = member.rtt_samples.saturating_add(1);
-        }
-        if let Some(best) = self.best(now).cloned() {
-            self.close_others(now, &best);
-            self.selected = Some(best);
-        }
-    }
-
-    fn best(&self, now: Instant) -> Option<&Endpoint> {
-        let Some(selected) = &self.selected else {
-            // The first node to answer need not be in the nearest region.
-            let is_pending = self.pending_seeds > 0
-                || self.members.values().any(|member| member.health == Health::Unknown);
-            return self.nearest(|_| true).filter(|_| !is_pending || now >= self.started_at + GRACE);
-        };
-        let is_local = |endpoint: &Endpoint| endpoint.cluster == selected.cluster;
-        let local = self.nearest(is_local);
-        let remote = self.nearest(|endpoint| !is_local(endpoint));
-        let Some(remote) = remote.filter(|remote| self.health(remote) == Some(Health::Ready)) else {
-            return local;
-        };
-        let stays = |member: &Member| match member.health {
-            Health::Ready => {
-                self.members.get(remote).is_none_or(|remote| !member.is_known_farther(remote.rtt))
-            }
-            _ => now < member.ready_at + GRACE,
-        };
-        if self.members.iter().any(|(endpoint, member)| is_local(endpoint) && stays(member)) {
-            local
-        } else {
-            Some(remote)
-        }
-    }
-
-    /// One of the nearest among the healthiest nodes, by preference the selected node.
-    fn nearest(&self, is_eligible: impl Fn(&Endpoint) -> bool) -> Option<&Endpoint> {
-        let usable = self
-            .members
-            .iter()
-            .filter(|(endpoint, member)| is_eligible(endpoint) && member.health < Health::Down);
-        let (health, rtt) = usable.clone().map(|(_, member)| (member.health, member.rtt)).min()?;
-        let mut healthiest = usable.filter(|(_, member)| member.health == health);
-        let kept = healthiest
-            .clone()
-            .find(|(endpoint, member)| self.selected() == Some(*endpoint) && !member.is_known_farther(rtt));
-        kept.or_else(|| healthiest.find(|(_, member)| !member.is_farther(rtt))).map(|(endpoint, _)| endpoint)
-    }
-
-    /// Closes the connections to other clusters, and to nodes that have been worse than `best` for too long.
-    fn close_others(&self, now: Instant, best: &Endpoint) {
-        let best_health = self.health(best);
-        for (endpoint, member) in &self.members {
-            let has_failed = Some(member.health) > best_health && now >= member.ready_at + GRACE;
-            if has_failed || endpoint.cluster != best.cluster {
-                member.close.send_replace(());
+        for (endpoint, close) in &self.members {
+            if self.choice.must_leave(now, endpoint) {
+                close.send_replace(());
             }
         }
     }
-}
 
-impl Member {
-    fn is_farther(&self, rtt: Duration) -> bool {
-        self.rtt.saturating_sub(RTT_MARGIN) / 2 > rtt
-    }
-
-    fn is_known_farther(&self, rtt: Duration) -> bool {
-        self.rtt_samples >= RTT_SAMPLES_MIN && self.is_farther(rtt)
+    /// The first node to answer need not be in the nearest region.
+    fn awaits_first_probes(&self, now: Instant) -> bool {
+        let is_pending = self.pending_seeds > 0
+            || self.members.keys().any(|known| self.health(known) == Some(Health::Unknown));
+        self.selected().is_none() && is_pending && now < self.started_at + GRACE
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use slipring_apps::regions::RTT_SAMPLES_MIN;
+
     use super::Health::{Down, Ready, Unready};
     use super::*;
 

@@ -1,0 +1,39 @@
+//! A program without a node uses the keys of the nearest cluster.
+
+use std::time::Duration;
+
+use slipring::Nearest;
+use slipring::names::Reading;
+use slipring::prelude::*;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn feature_68_client_moves_to_the_cluster_that_remains() {
+    let folder = tempfile::tempdir().unwrap();
+    let start = |name| Node::builder(folder.path().join(name)).http("127.0.0.1:0".parse().unwrap()).start();
+    let mut nodes: [Node; 2] = tokio::try_join!(start("east"), start("west")).unwrap().into();
+    let address = |node: &Node| node.http_address().unwrap().to_string();
+    let client = Nearest::new(nodes.iter().map(address)).unwrap();
+    let bucket = client.bucket("default");
+
+    bucket.set(b"a/\xff?", b"\0\xff").await.unwrap();
+    assert_eq!(bucket.get(b"a/\xff?").await.unwrap().unwrap(), &b"\0\xff"[..]);
+    assert_eq!(bucket.add(b"a/\xff?", 1).await.unwrap_err().kind, ErrorKind::Invalid);
+    bucket.set_for("session", "1", Duration::from_secs(3_600)).await.unwrap();
+    assert_eq!([bucket.delete("session").await, bucket.delete("session").await], [Ok(true), Ok(false)]);
+    assert_eq!(bucket.get("session").await, Ok(None));
+    assert_eq!(bucket.get("").await.unwrap_err().kind, ErrorKind::Invalid);
+    assert_eq!(client.bucket("missing").get("a").await.unwrap_err().kind, ErrorKind::Invalid);
+    assert_eq!(client.get("free", Reading::Local).await, Ok(None));
+
+    nodes.sort_by_key(|node| client.current() != Some(&address(node)));
+    let [used, other] = nodes;
+    used.shutdown().await.unwrap();
+    // A spawned task also shows that the futures of the client are `Send`.
+    let sum = tokio::spawn(async move {
+        client.bucket("default").get("visits").await?;
+        client.bucket("default").add("visits", 2).await
+    });
+    assert_eq!(sum.await.unwrap(), Ok(2));
+    assert_eq!(other.bucket("default").unwrap().get("visits").await, Ok(Some("2".into())));
+    other.shutdown().await.unwrap();
+}

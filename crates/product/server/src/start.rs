@@ -18,7 +18,9 @@ use slipring_http::Hosts;
 use slipring_node::security::ClientListener;
 use slipring_node::{Builder, Node, StartError, UdpDatagrams};
 use slipring_ring::Addresses;
-use slipring_storage::{DataDir, Engine, MemoryEngine, MetaStore, Observer, RecordKey, WatchedEngine};
+use slipring_storage::{
+    DataDir, Engine, KeyRecords, MemoryEngine, MetaStore, Observer, RecordKey, WatchedEngine,
+};
 use slipring_telemetry::Exporter;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -341,6 +343,18 @@ struct ChangeReporter(slipring_redis::Changes);
 impl Observer for ChangeReporter {
     fn changed(&self, at: RecordKey<'_>) {
         self.0.report(at.bucket, at.key);
+    }
+
+    fn is_listening(&self) -> bool {
+        self.0.has_clients()
+    }
+
+    fn compares(&self, at: RecordKey<'_>, header: &[u8]) -> bool {
+        self.0.may_be_unmodified(at.bucket, at.key, header)
+    }
+
+    fn looks_same(&self, before: &KeyRecords, after: &KeyRecords) -> bool {
+        slipring_redis::Changes::is_unmodified(before, after)
     }
 }
 

@@ -16,8 +16,8 @@ from conftest import Cluster
 from sources import servers
 from wire import Wire
 
-# These concern the node of the client, and a script may run on another node.
-NOT_IN_SCRIPTS = {"MEMORY", "SLOWLOG"}
+# A standalone Redis has no such commands. Redis Cluster lets scripts call them, except `CLUSTER RESET`.
+OF_CLUSTER = {"CLUSTER", "ASKING", "READONLY", "READWRITE"}
 
 
 @pytest.fixture(scope="module")
@@ -59,12 +59,12 @@ def rejection(words, form, kind):
     """A part of the error, if a node rejects a case that Redis runs."""
     name = words[0]
     if form == "script":
-        is_for_server = name in NOT_IN_SCRIPTS and words[1:2] not in [("USAGE",), ("HELP",)]
+        is_of_cluster = name in OF_CLUSTER and words != ("CLUSTER", "RESET")
         leaves_bucket = name in ("MOVE", "SWAPDB") or (name == "SELECT" and kind != "quorum")
         needs_one_shard = name in ("FLUSHDB", "FLUSHALL") and kind != "strong"
-        if is_for_server or leaves_bucket or needs_one_shard or words in WITHOUT_PEER:
+        if leaves_bucket or needs_one_shard or (words in WITHOUT_PEER and not is_of_cluster):
             return "from script"
-        if kind != "strong" and name in ("KEYS", "SCAN", "RANDOMKEY", "DBSIZE"):
+        if kind != "strong" and (name in ("KEYS", "SCAN", "RANDOMKEY", "DBSIZE") or "KEYSINSLOT" in " ".join(words)):
             return "only the keys that it declares"
         # These never block in a script, so they need no strong bucket.
         if name.startswith("BZ"):

@@ -3,9 +3,29 @@
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use slipring_peering::{ClusterSecret, Stalls};
+use slipring_tasks::WeakOpaque;
 use slipring_wire::OwnLoad;
 
 use crate::node::Node;
+use crate::running::Running;
+
+/// A handle that does not keep its node alive, for the services and requests that the node itself holds.
+#[derive(Clone)]
+pub struct WeakNode(WeakOpaque<Running>);
+
+impl WeakNode {
+    /// A handle for this node.
+    #[must_use]
+    pub fn of(node: &Node) -> Self {
+        Self(WeakOpaque::of(&node.running))
+    }
+
+    /// `None` once the node is gone.
+    #[must_use]
+    pub fn upgrade(&self) -> Option<Node> {
+        Some(Node { running: self.0.upgrade()? })
+    }
+}
 
 impl Node {
     /// Adds the metrics of a part outside of the node to [`Node::metrics`]. Each name may be added only once.

@@ -51,7 +51,7 @@ pub use conflicts::{CONFLICTS_LISTED_MAX, Conflict, ConflictPage};
 #[doc(hidden)]
 pub use databases::BucketLabels;
 pub use explain::{CopyReport, Explanation, Version};
-pub use host::{budget_of, is_waking, load_of, stalls_of, status_json, tombstones_of};
+pub use host::{WeakNode, budget_of, is_waking, load_of, stalls_of, status_json, tombstones_of};
 pub use key_usage::{HotKeyReport, LargeKeyPage};
 pub use node::{Force, Node};
 pub use plan::Proposal;

@@ -116,6 +116,11 @@ pub(crate) fn split_address(address: &str) -> (String, i64) {
     (host.trim_matches(['[', ']']).to_owned(), port.parse().unwrap_or(0))
 }
 
+/// The slot with a number, if it exists.
+pub(crate) fn numbered(number: i64) -> Option<Slot> {
+    u16::try_from(number).ok().filter(|number| *number < SLOT_COUNT).map(Slot)
+}
+
 /// The master of one slot, the same as in the table.
 pub(crate) fn master_of(node: &Node, layout: &Layout, bucket: BucketId, slot: Slot) -> Option<NodeId> {
     let replicas = layout.replicas(bucket, slot.start().partition(layout.bits()));

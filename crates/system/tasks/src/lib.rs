@@ -23,5 +23,5 @@ pub use incidents::{IncidentCounts, Registry};
 pub use let_others_run::let_others_run;
 pub use lock::{lock, lock_shared, lock_unless_crowded};
 pub use log_limit::LogLimit;
-pub use opaque::Opaque;
+pub use opaque::{Opaque, WeakOpaque};
 pub use tasks::{Tasks, spawn};

@@ -5,10 +5,33 @@
 
 use std::borrow::Borrow;
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 /// Like `Arc<T>`, at the price of one indirect call for each access.
 pub struct Opaque<T>(Arc<dyn Borrow<T> + Send + Sync>);
+
+/// Like `Weak<T>`.
+pub struct WeakOpaque<T>(Weak<dyn Borrow<T> + Send + Sync>);
+
+impl<T> WeakOpaque<T> {
+    /// A pointer to the same target.
+    #[must_use]
+    pub fn of(strong: &Opaque<T>) -> Self {
+        Self(Arc::downgrade(&strong.0))
+    }
+
+    /// `None` once the target is dropped.
+    #[must_use]
+    pub fn upgrade(&self) -> Option<Opaque<T>> {
+        self.0.upgrade().map(Opaque)
+    }
+}
+
+impl<T> Clone for WeakOpaque<T> {
+    fn clone(&self) -> Self {
+        Self(Weak::clone(&self.0))
+    }
+}
 
 impl<T: Send + Sync + 'static> From<Arc<T>> for Opaque<T> {
     fn from(target: Arc<T>) -> Self {

@@ -1,21 +1,44 @@
 //! A session as the caller of the commands that scripts have too.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use slipring_model::bucket::Durability;
-use slipring_node::TopicKind;
+use slipring_model::{Error, Slot};
+use slipring_node::{Node, TopicKind};
 
-use super::{channels, info};
+use super::{channels, cluster, info};
 use crate::executor::keyless::{Context, Fields};
 use crate::executor::message::WriteAcks;
+use crate::server::Server;
 use crate::session::{Session, View};
 use crate::spec::catalogue::Catalogue;
 use crate::write::Writer;
 
 impl Context for Session {
+    fn node(&mut self) -> Option<Node> {
+        Some(self.node.clone())
+    }
+
+    fn server(&self) -> Option<Arc<Server>> {
+        Some(Arc::clone(&self.server))
+    }
+
+    fn library(&self) -> Bytes {
+        self.registration.client.label().library.clone()
+    }
+
+    fn database(&self) -> u32 {
+        self.database.number()
+    }
+
+    fn keys_in_slot(&mut self, slot: Slot, count: usize) -> BoxFuture<'_, Result<Vec<Bytes>, Error>> {
+        Box::pin(cluster::keys_in_slot(self, slot, count))
+    }
+
     fn now_ms(&self) -> u64 {
         self.node.wall_ms()
     }

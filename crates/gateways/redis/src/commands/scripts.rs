@@ -4,7 +4,6 @@
 
 use bytes::Bytes;
 use futures::StreamExt;
-use slipring_node::SubscriberCounter;
 use slipring_resp::{Command, decimal};
 use slipring_scripts::Flags as ScriptFlags;
 use slipring_tasks::run_for;
@@ -138,10 +137,7 @@ pub(super) fn run(
         write_acks: session.write_acks(),
         database: Some(session.database.number()),
         is_cluster: session.is_cluster(),
-        node: ScriptNode {
-            subscribers: SubscriberCounter::of(session.node.channels()),
-            catalogue: Some(session.server.catalogue),
-        },
+        node: ScriptNode::of(&session.node, Some(session.server.catalogue)),
         permissions,
         ..script
     };

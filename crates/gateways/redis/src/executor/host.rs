@@ -1,10 +1,10 @@
 //! The commands that a script calls. Each is checked as a command of its client would be.
 
 use bytes::Bytes;
-use slipring_model::{BucketId, Error, ErrorKind, limits};
+use slipring_model::{BucketId, Error, ErrorKind, Slot, limits};
 use slipring_node::TopicKind;
 use slipring_node::accounts::Caller;
-use slipring_resp::Sink;
+use slipring_resp::{Sink, decimal};
 use slipring_scripts::{COMPILED_GROWTH, Interrupted, Invocation, MEMORY_BYTES_MAX, Stopped, call_function};
 use slipring_service::keyspace::{Keyspace, undeclared};
 use slipring_tasks::warn_limited;
@@ -17,6 +17,7 @@ use super::table::{Body, Table};
 use super::transfer::CopyOptions;
 use crate::admit::{self, Rejection};
 use crate::reply::error_text;
+use crate::slots;
 use crate::spec::{Spec, keys};
 
 /// A trace ends at this size, and has the beginning of each word. `MONITOR` shows no more of a word, and keys are shorter.
@@ -150,7 +151,9 @@ impl Host<'_> {
                 command.run(self.keys, words, &client, &mut self.effects, sink.out)?;
             }
             Ok(Body::Keyless(run)) => {
-                run.run_in_script(self.script, self.table.catalogue, self.keys.context.now_ms, words, sink);
+                let slot_keys = self.slot_keys(spec, words)?;
+                let now_ms = self.keys.context.now_ms;
+                run.run_in_script(self.script, self.table.catalogue, now_ms, slot_keys, words, sink);
             }
             Ok(Body::Publish(kind)) => self.publish(words, *kind, sink)?,
             Err(rejection) => {
@@ -169,6 +172,26 @@ impl Host<'_> {
         calls.count = calls.count.saturating_add(1);
         calls.failed = calls.failed.saturating_add((sink.out.get(start) == Some(&b'-')).into());
         self.trace(words)
+    }
+
+    /// The keys for `CLUSTER COUNTKEYSINSLOT` and `GETKEYSINSLOT`. Like `KEYS`, these see the script's shard with its changes.
+    fn slot_keys(&self, spec: &Spec, words: &[Bytes]) -> Result<Vec<Bytes>, Error> {
+        let mut found = Vec::new();
+        let named = words.get(2).filter(|_| spec.name.ends_with("keysinslot"));
+        let Some(slot) = named.and_then(|word| decimal(word)).and_then(slots::numbered) else {
+            return Ok(found);
+        };
+        let is_visible = |key: &Bytes| self.caller.as_ref().is_none_or(|caller| caller.sees(OWN_BUCKET, key));
+        let mut next = Some(slot.start());
+        while let Some(from) = next.filter(|from| from.slot() == slot) {
+            let mut page;
+            (page, next) = self.keys.keys(from)?;
+            page.retain(|key| Slot::of(key) == slot && is_visible(key));
+            // The reply has a second copy.
+            self.keys.hold_for_command(2 * traced_bytes(&page))?;
+            found.append(&mut page);
+        }
+        Ok(found)
     }
 
     fn has_declared(&self, spec: &Spec, words: &[Bytes]) -> bool {

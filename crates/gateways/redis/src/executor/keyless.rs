@@ -1,14 +1,17 @@
 //! Commands without keys that both clients and scripts can call. Each has one function, which knows its caller as a [`Context`].
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
-use slipring_node::{Topic, TopicKind};
+use slipring_model::{Error, Slot};
+use slipring_node::{Node, Topic, TopicKind, WeakNode};
 use slipring_resp::Sink;
 
 use super::message::{Script, WriteAcks};
+use crate::server::Server;
 use crate::spec::catalogue::Catalogue;
 use crate::write::Writer;
 
@@ -24,6 +27,25 @@ pub(crate) trait Context: Send {
 
     /// Whether the reply from `start` on may grow. If not, an error has replaced it.
     fn check_reply(&mut self, start: usize) -> bool;
+
+    /// The node that runs the command. If it is starting or stopping, the caller of a script gets an error reply instead.
+    fn node(&mut self) -> Option<Node>;
+
+    /// The state of the client's port. A script has no port.
+    fn server(&self) -> Option<Arc<Server>> {
+        None
+    }
+
+    /// The name that the client's library has announced. A script has none.
+    fn library(&self) -> Bytes {
+        Bytes::new()
+    }
+
+    /// The number of the selected database.
+    fn database(&self) -> u32;
+
+    /// The visible keys of a slot. The search may end after `count` of them.
+    fn keys_in_slot(&mut self, slot: Slot, count: usize) -> BoxFuture<'_, Result<Vec<Bytes>, Error>>;
 
     /// The Unix time in milliseconds.
     fn now_ms(&self) -> u64;
@@ -70,6 +92,8 @@ struct InScript<'s> {
     /// The commands until the node has started.
     built_in: &'static Catalogue,
     now_ms: u64,
+    /// The keys of the slot that the command names. They are read in advance, because a keyspace is not `Send`.
+    slot_keys: Vec<Bytes>,
     writer: Writer,
 }
 
@@ -79,11 +103,12 @@ impl Keyless {
         script: &Script,
         built_in: &'static Catalogue,
         now_ms: u64,
+        slot_keys: Vec<Bytes>,
         words: &[Bytes],
         sink: &mut Sink<'_>,
     ) {
         let writer = Writer { out: std::mem::take(sink.out), is_resp3: sink.is_resp3, ..Writer::default() };
-        let mut context = InScript { script, built_in, now_ms, writer };
+        let mut context = InScript { script, built_in, now_ms, slot_keys, writer };
         match self {
             Self::Now(run) => run(&mut context, words),
             Self::Wait(run) => {
@@ -106,6 +131,22 @@ impl Context for InScript<'_> {
             self.writer.error("ERR the reply has more than 1 MiB; name less in one command of a script");
         }
         fits
+    }
+
+    fn node(&mut self) -> Option<Node> {
+        let node = self.script.node.handle.as_ref().and_then(WeakNode::upgrade);
+        if node.is_none() {
+            self.writer.error("ERR the node that runs the script is starting or stopping; try again");
+        }
+        node
+    }
+
+    fn database(&self) -> u32 {
+        self.script.database.unwrap_or(0)
+    }
+
+    fn keys_in_slot(&mut self, _: Slot, _: usize) -> BoxFuture<'_, Result<Vec<Bytes>, Error>> {
+        Box::pin(ready(Ok(std::mem::take(&mut self.slot_keys))))
     }
 
     fn now_ms(&self) -> u64 {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_model::{Error, ErrorKind};
-use slipring_node::{SubscriberCounter, Topic};
+use slipring_node::{Node, SubscriberCounter, Topic, WeakNode};
 use slipring_service::keyspace::Waiter;
 
 use crate::spec::catalogue::Catalogue;
@@ -95,6 +95,18 @@ pub(crate) struct Script {
 pub(crate) struct ScriptNode {
     pub(crate) subscribers: SubscriberCounter,
     pub(crate) catalogue: Option<&'static Catalogue>,
+    /// Absent until the node has started.
+    pub(crate) handle: Option<WeakNode>,
+}
+
+impl ScriptNode {
+    pub(crate) fn of(node: &Node, catalogue: Option<&'static Catalogue>) -> Self {
+        Self {
+            subscribers: SubscriberCounter::of(node.channels()),
+            catalogue,
+            handle: Some(WeakNode::of(node)),
+        }
+    }
 }
 
 #[derive(Default, Serialize, Deserialize)]

@@ -19,7 +19,7 @@ use crate::spec::{CommandGroup, Spec};
 
 pub(crate) const OUT_OF_RANGE: &str = "ERR DB index is out of range";
 /// The bucket of a session whose database has none.
-pub(super) const NO_BUCKET: BucketId = BucketId(u32::MAX);
+pub(crate) const NO_BUCKET: BucketId = BucketId(u32::MAX);
 /// A failure to create a bucket rejects commands for so long. Otherwise each command of a pipeline would wait for its own timeout.
 const FAILURE_TIME: Duration = Duration::from_secs(1);
 

@@ -151,7 +151,7 @@ impl Session {
         }
         for call in &trace.calls {
             let spec = self.server.catalogue.find(call);
-            if !self.server.monitors.is_empty() {
+            if !self.server.monitors.is_empty() && !spec.has(ADMIN) {
                 self.send_to_monitors("lua", call);
             }
             self.track_write(spec, call, false);

@@ -21,6 +21,7 @@ pub(crate) mod replication;
 mod reply_mode;
 mod request_memory;
 mod route;
+mod rules;
 mod run;
 mod services;
 mod staleness;
@@ -57,8 +58,8 @@ pub(crate) use pushes::TrackingMode;
 use redirect::Redirections;
 use replication::Replication;
 pub(crate) use reply_mode::ReplyMode;
-use route::BucketKind;
 pub(crate) use route::Obstacle;
+use rules::BucketRules;
 pub(crate) use staleness::Socket;
 use staleness::Staleness;
 pub(crate) use subscriptions::{confirm, subscribe, topics, unsubscribe};
@@ -91,8 +92,7 @@ pub(crate) struct Session {
     pub(crate) unsent: Vec<(BucketId, Unsent)>,
     /// The digest of its last script.
     pub(crate) last_script: Option<[u8; 40]>,
-    /// Present once the current burst has asked for it.
-    bucket_kind: Option<BucketKind>,
+    pub(crate) rules: BucketRules,
     pipeline: Pipeline,
     memory: Memory,
     /// The work since other connections on this thread last had their turn.
@@ -149,7 +149,7 @@ impl Session {
             redirections: Redirections::new(&node),
             pipeline: Pipeline::new(node.turn()),
             last_script: None,
-            bucket_kind: None,
+            rules: BucketRules::of(&node, database::NO_BUCKET),
             staleness: Staleness::new(&node),
             node,
             server,

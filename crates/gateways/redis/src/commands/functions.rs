@@ -125,7 +125,7 @@ async fn call(session: &mut Session, command: &Command) {
 
 async fn manage(session: &mut Session, command: &Command) -> Result<(), String> {
     let (name, option) = (word(command, 1), word(command, 2));
-    if !session.is_strong() {
+    if !session.rules.has_pages {
         return Err(session.needs_strong_bucket("function"));
     }
     match (name.as_str(), command.len()) {

@@ -131,9 +131,7 @@ pub(super) fn run(
     let permissions = session.choices.login.limited().map(|caller| caller.permissions(session.bucket));
     let script = Script {
         is_observed: session.observes_scripts(),
-        may_flush: session.database.may_flush()
-            && permissions.is_none()
-            && session.bucket_kind().shards == Some(1),
+        may_flush: session.database.may_flush() && permissions.is_none() && session.rules.reaches_all_keys,
         write_acks: session.write_acks(),
         database: Some(session.database.number()),
         is_cluster: session.is_cluster(),

@@ -12,7 +12,7 @@ use slipring_model::{Error, ErrorKind};
 use slipring_node::{Address, Mailbox, RequestDelivery as Delivery, begin_sequence, submit_to_turn};
 
 use super::Session;
-use super::route::KeyGroup;
+use super::rules::KeyGroup;
 use crate::executor::EXECUTOR;
 use crate::executor::message::{Request, Response, Task};
 
@@ -166,7 +166,7 @@ impl Session {
         let next = if is_script(&request) && !request.is_read { Next::WritingScript } else { Next::Other };
         self.submit_open(next, |batch| !batch.is_for_shard || batch.group == group);
         let id = BatchId(self.pipeline.batches.all.len() as u32);
-        let is_for_shard = self.bucket_kind().shards.is_some();
+        let is_for_shard = self.rules.grouping.keeps_order();
         self.pipeline.batches.open.push(id);
         self.pipeline.batches.all.push(Batch {
             id,

@@ -12,7 +12,7 @@ use slipring_ring::Layout;
 use slipring_tasks::warn_limited;
 use tokio::time::Instant;
 
-use super::{Obstacle, Session};
+use super::{BucketRules, Obstacle, Session};
 use crate::reply::error_text;
 use crate::spec::flags::{MAY_WRITE, READONLY, WRITE};
 use crate::spec::{CommandGroup, Spec};
@@ -182,7 +182,7 @@ impl Session {
         // Requests for a deleted bucket fail with that reason.
         let deleted = Some(self.bucket).filter(|bucket| layout.was_deleted(*bucket));
         self.bucket = found.or(deleted).unwrap_or(NO_BUCKET);
-        self.bucket_kind = None;
+        self.rules = BucketRules::of(&self.node, self.bucket);
     }
 }
 

@@ -13,7 +13,6 @@ use slipring_node::Transaction;
 use slipring_resp::Command;
 
 use super::pipeline::PendingReply;
-use super::route::KeyGroup;
 use super::watch::Watched;
 use super::{Session, View};
 use crate::executor::transfer::CopyOptions;
@@ -41,7 +40,7 @@ impl Session {
     /// Whether EXEC runs as one transaction of a strong bucket.
     pub(crate) fn is_transaction_strong(&self) -> bool {
         let watched = &self.transaction.watched;
-        watched.has_failed || !watched.keys.is_empty() || self.node.shard_count(self.bucket).is_some()
+        watched.has_failed || !watched.keys.is_empty() || self.rules.is_atomic
     }
 
     /// Runs the commands that form a transaction. Returns what is left to do. No earlier reply may be pending.
@@ -76,7 +75,7 @@ impl Session {
     }
 
     fn begin_collecting(&mut self, needs_executor: bool) {
-        self.transaction.uses_executor = needs_executor && self.bucket_kind().has_executor;
+        self.transaction.uses_executor = needs_executor && self.rules.has_executor();
         self.transaction.collected = Some(self.node.transaction(self.bucket).with(self.choices.options));
     }
 
@@ -100,7 +99,10 @@ impl Session {
         commands.iter().all(fits)
             && commands.iter().map(count).sum::<usize>() <= limits::TRANSACTION_REQUESTS_MAX
             && self.transaction.bytes() <= limits::TRANSACTION_BYTES_MAX
-            && KeyGroup::of(None, commands.iter().flat_map(|command| keys(command.spec, &command.words)))
+            && self
+                .rules
+                .grouping
+                .group_of(commands.iter().flat_map(|command| keys(command.spec, &command.words)))
                 .is_ok()
     }
 
@@ -174,7 +176,7 @@ impl Session {
     }
 
     /// Tells for each command whether it is a step of the shard's transaction. Rejects a queue that could not be all or nothing.
-    fn select_steps(&mut self, commands: &[Parsed], watched: &Watched) -> Result<Vec<bool>, String> {
+    fn select_steps(&self, commands: &[Parsed], watched: &Watched) -> Result<Vec<bool>, String> {
         let abort = |why: &str| Err(format!("EXECABORT Transaction discarded because of: {why}"));
         if watched.keys.keys().any(|(bucket, _)| *bucket != self.bucket) {
             return abort("keys of another bucket are watched; send WATCH after SELECT");
@@ -200,15 +202,13 @@ impl Session {
                 ));
             }
         }
-        KeyGroup::of(self.bucket_kind().shards, all_keys)?;
+        self.rules.grouping.group_of(all_keys)?;
         Ok(are_steps)
     }
 
     /// Whether one request of the executor sees exactly the keys that the client sees.
-    fn executor_sees_all_keys(&mut self) -> bool {
-        let kind = self.bucket_kind();
-        kind.has_executor
-            && kind.shards == Some(1)
+    fn executor_sees_all_keys(&self) -> bool {
+        self.rules.reaches_all_keys
             && self.view == View::Plain
             && self.choices.login.limited().is_none_or(|caller| caller.sees_all(self.bucket, b""))
             && self.node.layout().level() >= ON_ALL_KEYS_LEVEL

@@ -8,7 +8,6 @@ use smallvec::SmallVec;
 
 use super::pipeline::Source;
 use super::pushes::ScriptTrace;
-use super::route::KeyGroup;
 use super::{Session, copy, login};
 use crate::commands::keyspace::clear_buckets;
 use crate::executor::EXECUTOR;
@@ -38,12 +37,7 @@ struct Waiting<'w> {
 }
 
 impl Session {
-    /// Whether the selected bucket has lists, streams, blocking commands and functions.
-    pub(crate) fn is_strong(&self) -> bool {
-        self.node.is_strong_bucket_of(self.bucket, "kv")
-    }
-
-    /// The error for a command that needs such a bucket.
+    /// The error for a command that needs lists, streams, blocking or functions.
     pub(crate) fn needs_strong_bucket(&self, name: &str) -> String {
         let layout = self.node.layout();
         let bucket = layout
@@ -58,18 +52,12 @@ impl Session {
     }
 
     /// Checks that the selected bucket has a command of the executor.
-    pub(crate) fn check_bucket(&mut self, spec: &Spec) -> Result<(), String> {
-        let kind = self.bucket_kind();
-        if kind.has_executor && (kind.shards.is_some() || !spec.needs_order()) {
-            return Ok(());
-        }
-        if spec.needs_order() {
+    pub(crate) fn check_bucket(&self, spec: &Spec) -> Result<(), String> {
+        if spec.needs_order() && !self.rules.has_pages {
             return Err(self.needs_strong_bucket(&spec.name));
         }
-        let name = spec.name.to_uppercase();
-        self.node
-            .check_collections(self.bucket)
-            .map_err(|problem| format!("ERR {name} cannot run in this bucket, because {problem}"))
+        let Some(problem) = self.rules.without_executor else { return Ok(()) };
+        Err(format!("ERR {} cannot run in this bucket, because {problem}", spec.name.to_uppercase()))
     }
 
     /// Whether a command waits if it finds nothing.
@@ -98,7 +86,7 @@ impl Session {
             listed = keys(spec, words).collect();
             &listed
         };
-        let group = match KeyGroup::of(self.bucket_kind().shards, named.iter().copied()) {
+        let group = match self.rules.grouping.group_of(named.iter().copied()) {
             Ok(group) => group,
             Err(refusal) => return self.writer.error(refusal),
         };
@@ -148,7 +136,7 @@ impl Session {
 
     /// Keeps only the keys of one kind.
     pub(crate) async fn keep_kind(&mut self, keys: &mut Vec<Bytes>, kind: &str) -> Result<(), Error> {
-        if !self.bucket_kind().has_executor {
+        if !self.rules.has_executor() {
             keys.retain(|_| kind == "string");
             return Ok(());
         }
@@ -243,7 +231,7 @@ impl Session {
 
     /// Makes the first attempt of a blocking command. No reply may be pending.
     pub(super) async fn begin_to_block(&mut self, spec: &'static Spec, command: &Command) {
-        if let Err(refusal) = KeyGroup::of(self.bucket_kind().shards, keys(spec, command)) {
+        if let Err(refusal) = self.rules.grouping.group_of(keys(spec, command)) {
             return self.writer.error(refusal);
         }
         let wake_up = self.node.waiter();

@@ -12,7 +12,7 @@ use slipring_service::RedisReply;
 
 use super::pipeline::Source;
 use super::request_memory::REQUESTS_AT_ONCE;
-use super::route::KeyGroup;
+use super::rules::Grouping;
 use super::{SMALL_BYTES, Session, wrong_arity};
 use crate::reply::{self, error_text};
 use crate::spec::flags::{ALL_OR_NONE, Combination, WRITE};
@@ -88,9 +88,9 @@ impl Session {
         if requests.len() > 1
             && own_bucket.is_none()
             && self.transaction.collected.is_none()
-            && let shards @ Some(_) = self.bucket_kind().shards
+            && self.rules.is_atomic
         {
-            match KeyGroup::of(shards, keys(spec, words)) {
+            match self.rules.grouping.group_of(keys(spec, words)) {
                 Err(refusal) if spec.has(WRITE) => return self.writer.error(refusal),
                 shard => is_atomic = shard.is_ok(),
             }
@@ -191,7 +191,7 @@ impl Session {
         let numbered =
             requests.enumerate().filter_map(|(at, arguments)| Some((arguments.first()?, (at, arguments))));
         let by_key: BTreeMap<&Bytes, _> = numbered.collect();
-        if let Err(refusal) = KeyGroup::of(self.node.shard_count(bucket), by_key.keys().copied()) {
+        if let Err(refusal) = Grouping::of(&self.node, bucket).group_of(by_key.keys().copied()) {
             return self.writer.error(refusal);
         }
         let in_order: BTreeMap<usize, &[Bytes]> = by_key.into_values().collect();

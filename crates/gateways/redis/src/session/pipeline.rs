@@ -325,7 +325,7 @@ impl Session {
             Source::Written { .. } => unreachable!("a finished reply needs no wait"),
             Source::Service(answer) => {
                 let result = answer.wait(self.pipeline.turn.mailbox()).await;
-                if has_met_collection(spec, &result) && self.bucket_kind().has_executor {
+                if has_met_collection(spec, &result) && self.rules.has_executor() {
                     // The key is still busy, so no later command has used it.
                     Box::pin(self.execute_alone(spec, words)).await;
                 } else {

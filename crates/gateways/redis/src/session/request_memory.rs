@@ -84,10 +84,7 @@ impl Session {
         let has_many = spec.service.is_some() && spec.keys.are_many() && !spec.is_one_request();
         let mut running = if has_many { requests(spec, words).len() } else { 1 };
         // Only a transaction has all its requests at once.
-        if running > REQUESTS_AT_ONCE
-            && self.node.shard_count(self.bucket).is_none()
-            && !spec.has(ALL_OR_NONE)
-        {
+        if running > REQUESTS_AT_ONCE && !self.rules.is_atomic && !spec.has(ALL_OR_NONE) {
             running = REQUESTS_AT_ONCE;
         }
         // The further responses of a transaction count with their true size, as they arise.

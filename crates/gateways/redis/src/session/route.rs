@@ -8,12 +8,12 @@
 use std::collections::HashMap;
 use std::hash::BuildHasher;
 
-use bytes::Bytes;
 use foldhash::fast::RandomState;
-use slipring_model::{BucketId, Slot};
+use slipring_model::BucketId;
 use slipring_node::CallOptions;
 
 use super::batches::BatchId;
+use super::rules::Grouping;
 use super::{Handler, Session};
 use crate::commands;
 use crate::executor::transfer::CopyOptions;
@@ -25,10 +25,6 @@ use crate::spec::{Spec, keys};
 const HOT_COMMANDS_MIN: usize = 2;
 /// An idle connection keeps the memory for so many busy keys.
 const KEYS_KEPT: usize = 112;
-
-const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
-const CROSS_SHARD: &str = "CROSSSLOT Keys in request don't hash to the same shard; nothing was done: give them the same hash \
-                           tag, or use a bucket with one shard";
 
 /// What keeps a command from starting.
 #[derive(Clone, Copy)]
@@ -42,19 +38,6 @@ pub(crate) enum Obstacle {
     /// It is the first use of a reserved database, which needs a bucket.
     UnopenedDatabase,
 }
-
-/// What the selected bucket offers.
-#[derive(Clone, Copy)]
-pub(crate) struct BucketKind {
-    /// Present for a strong bucket.
-    pub(crate) shards: Option<u8>,
-    /// Whether it has collections and scripts.
-    pub(super) has_executor: bool,
-}
-
-/// The keys that one request can use: a shard of a strong bucket, or a slot of a quorum bucket.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct KeyGroup(u16);
 
 /// The bucket that gets the requests of a command.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -76,34 +59,6 @@ pub(super) struct InFlight {
     pub(super) has_submitted: bool,
     /// Whether every further command must wait.
     pub(super) is_sealed: bool,
-}
-
-impl BucketKind {
-    fn has_paged_strings(self) -> bool {
-        self.has_executor && self.shards.is_some()
-    }
-}
-
-impl KeyGroup {
-    /// The group of all these keys, or the error reply if they have several.
-    pub(super) fn of<'k>(
-        shards: Option<u8>,
-        keys: impl IntoIterator<Item = &'k Bytes>,
-    ) -> Result<Self, &'static str> {
-        if shards == Some(1) {
-            return Ok(Self(0));
-        }
-        let of_key = |key: &[u8]| {
-            let slot = Slot::of(key);
-            Self(shards.map_or(slot.0, |shards| slot.start().shard(shards).into()))
-        };
-        let mut keys = keys.into_iter();
-        let first = of_key(keys.next().map_or(&[], |key| key));
-        if keys.all(|key| of_key(key) == first) {
-            return Ok(first);
-        }
-        Err(if shards.is_some() { CROSS_SHARD } else { CROSS_SLOT })
-    }
 }
 
 impl InFlight {
@@ -137,30 +92,18 @@ impl InFlight {
 }
 
 impl Session {
-    /// The kind of the selected bucket. A burst asks the node once.
-    #[inline]
-    pub(crate) fn bucket_kind(&mut self) -> BucketKind {
-        *self.bucket_kind.get_or_insert_with(|| BucketKind {
-            shards: self.node.shard_count(self.bucket),
-            has_executor: self.node.check_collections(self.bucket).is_ok(),
-        })
-    }
-
     #[inline(always)]
-    pub(super) fn destination(&mut self, spec: &Spec) -> Destination {
+    pub(super) fn destination(&self, spec: &Spec) -> Destination {
         if let Some(service) = spec.service.filter(|service| service.own_bucket.is_some())
             && let Some(name) = self.node.bucket_instead(service, self.bucket)
         {
             let bucket = self.node.bucket_named(name);
             return Destination {
                 bucket,
-                is_ordered: bucket.and_then(|id| self.node.shard_count(id)).is_some(),
+                is_ordered: bucket.is_some_and(|id| Grouping::of(&self.node, id).keeps_order()),
             };
         }
-        let kind = self.bucket_kind();
-        // An application answers the string commands for its bucket by itself, in any order.
-        let is_ordered = kind.shards.is_some() && (kind.has_executor || !spec.is_of_strings());
-        Destination { bucket: Some(self.bucket), is_ordered }
+        Destination { bucket: Some(self.bucket), is_ordered: self.rules.orders(spec) }
     }
 
     /// The handler with which a command can start now. `later` are the commands behind it.
@@ -205,7 +148,7 @@ impl Session {
     }
 
     #[inline(always)]
-    fn usual_handler(&mut self, command: &Parsed) -> Handler {
+    fn usual_handler(&self, command: &Parsed) -> Handler {
         let spec = command.spec;
         let Some(service) = spec.service else {
             let is_collected = self.transaction.uses_executor && !spec.needs_executor();
@@ -218,33 +161,20 @@ impl Session {
         let prefers_executor = command.is_hot
             || self.transaction.uses_executor && spec.is_of_strings()
             || spec.is_of_any_kind() && self.expects_collection(spec)
-            || spec.facts.counts_keys && self.is_for_one_shard(command)
-            || spec.facts.uses_string_part
-                && self.transaction.collected.is_none()
-                && self.bucket_kind().has_paged_strings();
+            || self.rules.spares_values(spec, &command.words) && self.transaction.collected.is_none();
         if prefers_executor { Handler::Executor } else { Handler::Service(service) }
-    }
-
-    /// Whether a command can go to the executor of one shard, which needs no memory for all values at once.
-    fn is_for_one_shard(&mut self, command: &Parsed) -> bool {
-        let kind = self.bucket_kind();
-        kind.has_executor
-            && kind.shards.is_some()
-            && self.transaction.collected.is_none()
-            && KeyGroup::of(kind.shards, keys(command.spec, &command.words)).is_ok()
     }
 
     /// Whether a command for keys of any type goes straight to the executor.
     ///
     /// In a quorum bucket, a request on the header of a key costs much less. So `EXPIRE` and its like try that first.
-    fn expects_collection(&mut self, spec: &Spec) -> bool {
-        let kind = self.bucket_kind();
-        kind.has_executor && (kind.shards.is_some() || spec.is_one_request() || spec.name == "restore")
+    fn expects_collection(&self, spec: &Spec) -> bool {
+        self.rules.has_executor() && (self.rules.has_pages || spec.is_one_request() || spec.name == "restore")
     }
 
     /// Returns `None` if the command must wait for the pending replies.
     #[inline]
-    fn route_behind_pending(&mut self, command: &Parsed, handler: Handler) -> Option<Handler> {
+    fn route_behind_pending(&self, command: &Parsed, handler: Handler) -> Option<Handler> {
         let spec = command.spec;
         let InFlight { destination: earlier, has_submitted, is_sealed, .. } = self.pipeline.in_flight;
         if is_sealed || self.pipeline.is_full() {
@@ -282,9 +212,9 @@ impl Session {
         }
     }
 
-    fn route_to_shard(&mut self, command: &Parsed, handler: Handler) -> Option<Handler> {
+    fn route_to_shard(&self, command: &Parsed, handler: Handler) -> Option<Handler> {
         let spec = command.spec;
-        let shard = KeyGroup::of(self.bucket_kind().shards, keys(spec, &command.words)).ok()?;
+        let shard = self.rules.grouping.group_of(keys(spec, &command.words)).ok()?;
         let Some(batch) = self.pipeline.batches.open_for(shard) else {
             return self.unless_overloaded(handler);
         };
@@ -309,7 +239,7 @@ impl Session {
         if busy.peek().is_none() {
             return self.unless_overloaded(handler);
         }
-        let slot = KeyGroup::of(None, keys(spec, &command.words)).ok()?;
+        let slot = self.rules.grouping.group_of(keys(spec, &command.words)).ok()?;
         let batch = self.pipeline.batches.open_for(slot).filter(|batch| batch.has_room())?;
         if !busy.all(|key| in_flight.batch_of(key) == Some(batch.id)) {
             return None;

@@ -52,7 +52,6 @@ impl Session {
 
     fn run_burst(&mut self, mut commands: &mut [Parsed], progress: &mut Progress) -> Option<Suspended> {
         login::renew(self);
-        self.bucket_kind = None;
         progress.obstacle = self.prepare_database(commands.first()?.spec);
         if progress.obstacle.is_some() {
             return None;

@@ -7,7 +7,6 @@ use slipring_service::RedisReply;
 use slipring_tasks::run_for;
 
 use super::pipeline::{Source, has_met_collection};
-use super::route::KeyGroup;
 use super::{SMALL_BYTES, Session};
 use crate::reader::Parsed;
 use crate::reply;
@@ -52,7 +51,7 @@ impl Session {
 
     fn call_with_all_keys(&mut self, service: &ServiceCommand, command: &Parsed) {
         let Parsed { spec, words, .. } = command;
-        if let Err(refusal) = KeyGroup::of(self.bucket_kind().shards, keys(spec, words)) {
+        if let Err(refusal) = self.rules.grouping.group_of(keys(spec, words)) {
             return self.writer.error(refusal);
         }
         match self.request(spec, service, &one_request(spec, words)) {

@@ -28,13 +28,11 @@ pub(super) struct Watched {
 
 /// Runs WATCH.
 pub(crate) async fn watch(session: &mut Session, command: &Command) {
-    let result = match session.node.shard_count(session.bucket) {
-        Some(_) if !session.transaction.is_open() => note_revisions(session, command).await,
-        _ => {
-            let refusal = session.transaction.refuse_watch();
-            return session.writer.error(refusal);
-        }
-    };
+    if !session.rules.is_atomic || session.transaction.is_open() {
+        let refusal = session.transaction.refuse_watch();
+        return session.writer.error(refusal);
+    }
+    let result = note_revisions(session, command).await;
     session.transaction.watched.has_failed |= result.is_err();
     match result {
         Ok(()) => session.writer.ok(),

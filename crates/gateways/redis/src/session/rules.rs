@@ -1,0 +1,98 @@
+//! The rules of the selected bucket. This is the only place where the path of a command asks for the kind of a bucket.
+//!
+//! Invariant: a session derives the rules when it takes a bucket from a layout, so all its pending commands have the same ones.
+
+use bytes::Bytes;
+use slipring_model::{BucketId, Slot};
+use slipring_node::Node;
+
+use crate::spec::{Spec, keys};
+
+const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+const CROSS_SHARD: &str = "CROSSSLOT Keys in request don't hash to the same shard; nothing was done: give them the same hash \
+                           tag, or use a bucket with one shard";
+
+pub(crate) struct BucketRules {
+    pub(super) grouping: Grouping,
+    /// Whether `EXEC` and commands on several keys are all or nothing, and `WATCH` can guard them.
+    pub(super) is_atomic: bool,
+    /// The reason why the bucket has no collections and no scripts.
+    pub(super) without_executor: Option<&'static str>,
+    /// Whether it stores pages. Lists, streams, functions and parts of long strings need them.
+    pub(crate) has_pages: bool,
+    /// Whether one request of the executor can reach every key.
+    pub(crate) reaches_all_keys: bool,
+}
+
+/// Divides the keys of a bucket into the groups that one request can use.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Grouping {
+    Slots,
+    Shards(u8),
+}
+
+/// A shard of a strong bucket, or a slot of a quorum bucket.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct KeyGroup(u16);
+
+impl BucketRules {
+    pub(super) fn of(node: &Node, bucket: BucketId) -> Self {
+        let grouping = Grouping::of(node, bucket);
+        let is_atomic = grouping != Grouping::Slots;
+        let without_executor = node.check_collections(bucket).err();
+        let has_pages = is_atomic && without_executor.is_none();
+        let reaches_all_keys = has_pages && grouping == Grouping::Shards(1);
+        Self { grouping, is_atomic, without_executor, has_pages, reaches_all_keys }
+    }
+
+    #[inline]
+    pub(super) fn has_executor(&self) -> bool {
+        self.without_executor.is_none()
+    }
+
+    /// Whether a command takes effect in its order among those that are submitted with it.
+    #[inline]
+    pub(super) fn orders(&self, spec: &Spec) -> bool {
+        // An application answers the string commands for its bucket by itself, in any order.
+        self.grouping.keeps_order() && (self.has_executor() || !spec.is_of_strings())
+    }
+
+    /// Whether the executor can run a string command without the whole values, which the key-value service would load.
+    #[inline(always)]
+    pub(super) fn spares_values(&self, spec: &Spec, words: &[Bytes]) -> bool {
+        self.has_pages
+            && (spec.facts.uses_string_part
+                || spec.facts.counts_keys && self.grouping.group_of(keys(spec, words)).is_ok())
+    }
+}
+
+impl Grouping {
+    pub(super) fn of(node: &Node, bucket: BucketId) -> Self {
+        node.shard_count(bucket).map_or(Self::Slots, Self::Shards)
+    }
+
+    /// Whether the requests for one group take effect in their order, if they start together.
+    #[inline]
+    pub(super) fn keeps_order(self) -> bool {
+        self != Self::Slots
+    }
+
+    /// The group of all these keys, or the error reply if they have several.
+    pub(super) fn group_of<'k>(
+        self,
+        keys: impl IntoIterator<Item = &'k Bytes>,
+    ) -> Result<KeyGroup, &'static str> {
+        let refusal = match self {
+            Self::Shards(1) => return Ok(KeyGroup(0)),
+            Self::Shards(_) => CROSS_SHARD,
+            Self::Slots => CROSS_SLOT,
+        };
+        let of_key = |key: &[u8]| match self {
+            Self::Slots => KeyGroup(Slot::of(key).0),
+            Self::Shards(count) => KeyGroup(Slot::of(key).start().shard(count).into()),
+        };
+        let mut keys = keys.into_iter();
+        let first = of_key(keys.next().map_or(&[], |key| key));
+        if keys.all(|key| of_key(key) == first) { Ok(first) } else { Err(refusal) }
+    }
+}

@@ -122,16 +122,10 @@ impl Session {
         self.node.call(&EXECUTOR, self.bucket, key, requests, self.choices.options)
     }
 
-    /// Runs a command that has met a collection, and writes its reply.
-    pub(super) async fn execute_alone(&mut self, spec: &Spec, words: &Command) {
-        let result = self.attempt(spec, words, None).await;
-        self.write_response(Response::only(result), !spec.has(READONLY));
-    }
-
     /// Runs a command that has blocked once more.
     pub(crate) async fn try_again(&mut self, blocked: &Blocked) -> Result<Response, Error> {
         let waiting = Waiting { wake_up: &blocked.wake_up, is_retry: true };
-        Response::only(self.attempt(blocked.spec, &blocked.command, Some(waiting)).await)
+        Response::only(self.attempt(blocked.spec, &blocked.command, waiting).await)
     }
 
     /// Keeps only the keys of one kind.
@@ -236,7 +230,7 @@ impl Session {
         }
         let wake_up = self.node.waiter();
         let waiting = Waiting { wake_up: &wake_up, is_retry: false };
-        match Response::only(self.attempt(spec, command, Some(waiting)).await) {
+        match Response::only(self.attempt(spec, command, waiting).await) {
             Ok(mut nothing @ Response { blocked: Some(_), .. }) => {
                 let (timeout_ms, again) = nothing.blocked.take().unwrap_or_default();
                 // A copy, because the arguments would keep the whole input buffer in memory.
@@ -247,9 +241,9 @@ impl Session {
         }
     }
 
-    fn attempt(&self, spec: &Spec, words: &Command, waiting: Option<Waiting<'_>>) -> Call<Vec<Response>> {
+    fn attempt(&self, spec: &Spec, words: &Command, waiting: Waiting<'_>) -> Call<Vec<Response>> {
         let key = keys(spec, words).next().cloned().unwrap_or_default();
-        self.send(key, vec![self.request_for(spec, words, waiting)])
+        self.send(key, vec![self.request_for(spec, words, Some(waiting))])
     }
 
     fn request_for(&self, spec: &Spec, words: &Command, waiting: Option<Waiting<'_>>) -> Request {

@@ -132,6 +132,10 @@ impl KvCommand {
                 Ok(parsed) => parsed,
                 Err(reply) => return Ok(reply),
             };
+        // A wrong clock may have turned the deadline into a deletion, which sets no expiry.
+        if keys.merges && KV.names_time(&request) {
+            keys.note_expiry(0);
+        }
         let others = if let Footprint::Keys(others) = KV.footprint(&request) { others } else { Vec::new() };
         let loaded_before = keys.loaded_keys();
         let mut own = OpenKey::new(call, key)?;

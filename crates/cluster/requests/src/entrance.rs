@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use slipring_model::{BucketId, Error, Position};
 use slipring_replica::Refusal;
-use slipring_service::{Access, Cells, Context, Service};
+use slipring_service::{Access, Service};
 use tokio::sync::oneshot;
 
 use crate::admission::{Lookup, admit, name_of};
@@ -17,17 +17,13 @@ use crate::batching::list::Kind;
 use crate::batching::mailbox::{Delivery, Letter, Mailbox};
 use crate::call::{Call, CallOptions, Pending};
 use crate::commit::{Admitted, Committers, Route};
-use crate::execution::Demands;
 use crate::local_node::arrival::Arrival;
-use crate::operation::events::events_of;
+use crate::operation::run::{Counting, Output};
 use crate::operation::{Channel, Client, Recipient, Typed};
 use crate::permission::check_caller;
 use crate::protocol::{Protocol, runs_only_in_shards};
 use crate::requests::Requests;
 use crate::target::Target;
-
-/// A response of this size counts in the memory of clients as soon as it exists.
-const LARGE_RESPONSE_BYTES: usize = 32 * 1024;
 
 /// The key of a request, and its options.
 #[derive(Clone, Copy)]
@@ -180,16 +176,22 @@ pub(crate) fn enter<S: Service, C: ReplyTo<S::Response>>(
         } else {
             quorum.start(requests);
         }
-        let mut response = None;
         let is_alone = requests.can_answer_now(target, access);
-        if is_alone
-            && let Err(error) =
-                requests.try_alone(target, arrival, service, name, borrowed, access, &mut response)
-        {
-            return reply.now(Err(error));
-        }
-        if let Some(response) = response {
-            return reply.now(Ok(response));
+        if is_alone {
+            let mut output = Output::new(Counting::IfLarge);
+            match requests.execute_at_once(target, arrival, service, name, borrowed, &mut output) {
+                Ok(()) => {
+                    requests.publish(&output.events);
+                    requests.metrics.answered_alone.inc();
+                    return reply.now(Ok(output.response.expect("a request that succeeds has a response")));
+                }
+                Err(Refusal::Failed(error)) => {
+                    requests.metrics.count_error(&error);
+                    return reply.now(Err(error));
+                }
+                // The layout has changed, and nothing was done.
+                Err(Refusal::Stale) => {}
+            }
         }
         let waiting = requests.accept(is_alone);
         let (recipient, answer) = reply.later();
@@ -204,67 +206,4 @@ pub(crate) fn enter<S: Service, C: ReplyTo<S::Response>>(
         Typed::new(service, name.clone(), request.into_owned(), Some(Client::Here(recipient)), None);
     route.committer().add(admitted(), Box::new(operation), lookup, ttl_start_ms);
     answer
-}
-
-impl Requests {
-    /// Runs a request on the only copy. It stores no response if the layout has changed.
-    ///
-    /// The response stays in its place. If the function returned it, each layer below would copy it.
-    #[inline(always)]
-    #[expect(clippy::too_many_arguments, reason = "the values are unrelated")]
-    fn try_alone<S: Service>(
-        &self,
-        target: Target<'_>,
-        arrival: &Arrival,
-        service: &'static S,
-        key: &Bytes,
-        request: &S::Request,
-        access: Access,
-        answer: &mut Option<S::Response>,
-    ) -> Result<(), Error> {
-        let mut events = None;
-        let mut held = None;
-        let mut run = |context: &Context, cells: &mut Cells<'_>| {
-            cells.follow(service);
-            let response = &*answer.insert(service.execute(context, request.clone(), cells));
-            if Self::wants_events(target.view, access) {
-                events = Some(events_of(service, (target.bucket.bucket.id, key), (request, response), cells));
-            }
-            // The next thread makes its copy of a large value only after this one has counted or dropped its own.
-            if let bytes @ LARGE_RESPONSE_BYTES.. = service.response_bytes(response) {
-                held = Some(self.clients.memory.hold(bytes).inspect_err(|_| cells.withdraw()));
-            }
-        };
-        let executed = match access {
-            Access::Read => self.inspect((target, arrival), key, &mut run),
-            _ => self
-                .execute(
-                    (target, arrival),
-                    key,
-                    Demands::alone(arrival.now.after(self.local.timeouts.request)),
-                    &mut run,
-                )
-                .and_then(|executed| Ok(executed.response?)),
-        };
-        match executed {
-            Ok(()) => {}
-            Err(Refusal::Failed(error)) => {
-                self.metrics.count_error(&error);
-                return Err(error);
-            }
-            Err(Refusal::Stale) => {
-                *answer = None;
-                return Ok(());
-            }
-        }
-        // From now on the caller counts the memory of the response.
-        if let Some(Err(refusal)) = held {
-            return Err(refusal);
-        }
-        if let Some(events) = events {
-            self.publish(&events);
-        }
-        self.metrics.answered_alone.inc();
-        Ok(())
-    }
 }

@@ -1,17 +1,16 @@
-//! The only place that runs a service: for a node without other replicas, for a coordinator, and for a repeated write.
-
-use std::panic::{AssertUnwindSafe, catch_unwind};
+//! Brings a request to this node's copies of its keys in a quorum bucket, and stores its changes there.
 
 use bytes::Bytes;
-use slipring_model::{BucketId, Error, ErrorKind, EventClass, Moment};
+use slipring_model::{BucketId, Error, ErrorKind, Moment};
 use slipring_replica::{CellAddress, Executed, Refusal, StampClock, View, Writer, damaged, transaction};
-use slipring_service::{Access, Bundle, Cell, Cells, Context};
+use slipring_service::{Access, Bundle, Cell, Cells, Context, Service};
 
 use crate::failure::with_service;
 use crate::local_node::LocalNode;
 use crate::local_node::arrival::Arrival;
 use crate::on_demand::TimeSlice;
 use crate::operation::Operation;
+use crate::operation::run::{CellRunner, ChangeMemory, Output};
 use crate::operation::transaction::QuorumTransaction;
 use crate::requests::Requests;
 use crate::target::Target;
@@ -57,24 +56,19 @@ impl Requests {
         is_in_time
     }
 
-    /// Whether clients receive events of requests with this access.
-    #[inline]
-    pub(crate) fn wants_events(view: &View, access: Access) -> bool {
-        let selected = view.layout.key_events();
-        selected.are_on() && (access != Access::Read || selected.has(EventClass::Missing))
-    }
-
-    /// Runs an operation, and notes its events if clients receive them.
-    pub(crate) fn run(
-        target: (&View, BucketId),
-        operation: &mut dyn Operation,
-        context: &Context,
-        cells: &mut Cells<'_>,
-    ) {
-        let (view, bucket) = target;
-        operation.run(context, cells);
-        if view.layout.key_events().are_on() && Self::wants_events(view, operation.access()) {
-            operation.note_events(bucket, cells);
+    #[inline(always)]
+    pub(crate) fn runner<'r>(
+        &'r self,
+        view: &'r View,
+        bucket: BucketId,
+        changes: Option<&'r ChangeMemory<'r>>,
+    ) -> CellRunner<'r> {
+        CellRunner {
+            peering: &self.local.peering,
+            view,
+            bucket,
+            changes,
+            responses: Some(&self.clients.memory),
         }
     }
 
@@ -94,50 +88,38 @@ impl Requests {
         executed
     }
 
-    /// Runs a request on this node's copy of a key and stores the resulting change.
+    /// Runs a request on the only copy of a header. Nothing waits, so the request can stay with its caller.
     #[inline(always)]
-    pub(crate) fn execute<R>(
+    pub(crate) fn execute_at_once<S: Service>(
         &self,
-        (target, arrival): (Target<'_>, &Arrival),
-        key: &[u8],
-        demands: Demands,
-        run: impl FnOnce(&Context, &mut Cells<'_>) -> R,
-    ) -> Result<Executed<Result<R, Error>>, Refusal> {
-        let Target { view, bucket, .. } = target;
-        let spec = &bucket.bucket.spec;
-        let wall_ms = || self.is_in_time(demands.deadline).then(|| arrival.wall_ms(&self.local));
-        let address = self.address(target, (key, &wall_ms), demands)?;
-        let changes = self.change_memory();
-        let run = |context: &Context, cells: &mut Cells<'_>| {
-            let response = self.guard(spec.service(), cells, |cells| run(context, cells))?;
-            changes.add(cells).map(|()| response)
-        };
-        let executed = bucket.bucket.execute(
-            &address,
-            LocalNode::context_at(arrival.agreed_ms(), spec),
-            view.epoch(),
-            run,
-        );
-        self.note(&executed);
-        executed
-    }
-
-    /// Runs a read on the only copy of a key.
-    #[inline(always)]
-    pub(crate) fn inspect(
-        &self,
-        (Target { view, bucket, place, position }, arrival): (Target<'_>, &Arrival),
-        key: &[u8],
-        run: &mut impl FnMut(&Context, &mut Cells<'_>),
+        target: Target<'_>,
+        arrival: &Arrival,
+        service: &'static S,
+        name: &Bytes,
+        request: &S::Request,
+        output: &mut Output<S::Response>,
     ) -> Result<(), Refusal> {
-        let (spec, actor) =
-            (&bucket.bucket.spec, self.local.actor(bucket, place.mine.ok_or(Refusal::Stale)?));
-        self.local.stores.budget.serves();
-        let mut context = LocalNode::context_at(arrival.agreed_ms(), spec);
-        bucket.bucket.inspect((position, key, actor), view.epoch(), |cell, random| {
-            context.random = random;
-            contain(spec.service(), || run(&context, &mut Cells::new(cell, context.now_ms)))
-        })
+        let view = target.view;
+        let bucket = &target.bucket.bucket;
+        let mut context = LocalNode::context_at(arrival.agreed_ms(), &bucket.spec);
+        if service.access(request) == Access::Read {
+            let actor = self.local.actor(target.bucket, target.place.mine.ok_or(Refusal::Stale)?);
+            self.local.stores.budget.serves();
+            return bucket.inspect((target.position, name, actor), view.epoch(), |cell, random| {
+                context.random = random;
+                let cells = &mut Cells::new(cell, context.now_ms);
+                self.runner(view, bucket.id, None).run(service, name, request, &context, cells, output)
+            });
+        }
+        let demands = Demands::alone(arrival.now.after(self.local.timeouts.request));
+        let clock = self.stamp_clock(arrival, demands.deadline);
+        let address = self.address(target, name, &clock, demands)?;
+        let changes = ChangeMemory::new(&self.clients);
+        let executed = bucket.execute(&address, context, view.epoch(), |context, cells| {
+            self.runner(view, bucket.id, Some(&changes)).run(service, name, request, context, cells, output)
+        });
+        self.note(&executed);
+        Ok(executed?.response?)
     }
 
     /// Runs a request or transaction on this node's copies. The writer stores all its changes or none.
@@ -157,15 +139,15 @@ impl Requests {
         let view = target.view;
         let bucket = &target.bucket.bucket;
         let key = operation.key().clone();
-        let wall_ms = || self.is_in_time(demands.deadline).then(|| arrival.wall_ms(&self.local));
-        let address = self.address(target, (&key, &wall_ms), demands)?;
+        let clock = self.stamp_clock(arrival, demands.deadline);
+        let address = self.address(target, &key, &clock, demands)?;
         let context = LocalNode::context_at(arrival.agreed_ms(), &bucket.spec);
         // The cell counts in the budget until the disk and all replicas have it.
         let track = |cell| self.clients.budget.track(cell);
         let Some(transaction) = operation.as_transaction() else {
-            let changes = self.change_memory();
+            let changes = ChangeMemory::new(&self.clients);
             let run = |context: &Context, cells: &mut Cells<'_>| {
-                self.run_counted((view, bucket.id), operation, context, cells, &changes)
+                operation.run(&self.runner(view, bucket.id, Some(&changes)), context, cells)
             };
             let keep = |cell: &[u8]| (!pack(&key, cell)).then(|| track(Bytes::copy_from_slice(cell)));
             return writer.execute(&address, (context, view.epoch()), run, keep);
@@ -194,9 +176,9 @@ impl Requests {
         let named = |error| if is_named.get() { error } else { with_service(error, spec.service()) };
         let is_all_or_none = transaction.is_all_or_none;
         let steps = transaction.steps.as_mut_slice();
-        let changes = self.change_memory();
+        let changes = ChangeMemory::new(&self.clients);
         let run = |step: &mut dyn Operation, context: &Context, cells: &mut Cells<'_>| {
-            self.run_counted((view, bucket.bucket.id), step, context, cells, &changes)
+            step.run(&self.runner(view, bucket.bucket.id, Some(&changes)), context, cells)
                 .inspect_err(|_| is_named.set(true))?;
             if step.is_too_short() { Err(too_short()) } else { Ok(()) }
         };
@@ -228,10 +210,16 @@ impl Requests {
     }
 
     #[inline(always)]
+    fn stamp_clock(&self, arrival: &Arrival, deadline: Moment) -> impl Fn() -> Option<u64> {
+        move || self.is_in_time(deadline).then(|| arrival.wall_ms(&self.local))
+    }
+
+    #[inline(always)]
     fn address<'k>(
         &self,
         Target { bucket, place, position, .. }: Target<'_>,
-        (key, wall_ms): (&'k [u8], StampClock<'k>),
+        key: &'k [u8],
+        wall_ms: StampClock<'k>,
         Demands { is_alone, write_acks, .. }: Demands,
     ) -> Result<CellAddress<'k>, Error> {
         let local = &self.local;
@@ -241,23 +229,6 @@ impl Requests {
         let others = local.room_of_others(&bucket.bucket.spec, || place.write_quorums(write_acks));
         let actor = local.actor(bucket, assignment);
         Ok(CellAddress { position, key, actor, is_alone, others, wall_ms })
-    }
-
-    /// Runs a service. After an error it changes nothing.
-    #[inline(always)]
-    pub(crate) fn guard<R>(
-        &self,
-        service: &str,
-        cells: &mut Cells<'_>,
-        run: impl FnOnce(&mut Cells<'_>) -> R,
-    ) -> Result<R, Error> {
-        let response = contain(service, || run(cells)).inspect_err(|_| cells.withdraw())?;
-        // If the clocks of the nodes disagree, none of them may decide when a value expires. So nothing changes. A shard has
-        // its own clock.
-        if cells.sets_expiry() && !cells.is_strong() {
-            self.local.peering.time.check_agreed().inspect_err(|_| cells.withdraw())?;
-        }
-        Ok(response)
     }
 
     /// Notes that a change was stored or refused.
@@ -293,13 +264,12 @@ impl Requests {
         cell: &Cell<'_>,
         operation: &mut dyn Operation,
     ) -> Result<(), Error> {
-        let service = bucket.bucket.spec.service();
-        let at = (view, bucket.bucket.id);
-        contain(service, || Self::run(at, operation, context, &mut Cells::new(cell, context.now_ms)))
+        let runner = CellRunner { responses: None, ..self.runner(view, bucket.bucket.id, None) };
+        operation.run(&runner, context, &mut Cells::new(cell, context.now_ms))
     }
 }
 
-fn step_of<'s>(
+pub(crate) fn step_of<'s>(
     step: &'s mut dyn Operation,
     run: &'s impl Fn(&mut dyn Operation, &Context, &mut Cells<'_>) -> Result<(), Error>,
 ) -> transaction::Step<'s> {
@@ -308,18 +278,4 @@ fn step_of<'s>(
         scope: step.scope(),
         run: Box::new(move |context, cells| run(step, context, cells)),
     }
-}
-
-/// Runs a service. If it panics, only its request fails.
-#[inline(always)]
-pub(crate) fn contain<R>(service: &str, run: impl FnOnce() -> R) -> Result<R, Error> {
-    catch_unwind(AssertUnwindSafe(run)).map_err(|_| panicked(service))
-}
-
-#[cold]
-fn panicked(service: &str) -> Error {
-    let message = format!(
-        "the service \"{service}\" panicked, and nothing was changed; the log of the node has the panic's message"
-    );
-    Error::new(ErrorKind::Internal, message)
 }

@@ -16,8 +16,9 @@ use slipring_service::Context;
 use slipring_service::keyspace::{Keyspace, Outcome};
 use slipring_tasks::{block_in_place, warn_limited};
 
-use crate::execution::{Applied, contain};
+use crate::execution::Applied;
 use crate::operation::Operation;
+use crate::operation::run::contain;
 use crate::operation::transaction::QuorumTransaction;
 use crate::requests::Requests;
 use crate::target::Target;

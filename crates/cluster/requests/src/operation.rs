@@ -5,12 +5,13 @@
 pub(crate) mod events;
 pub(crate) mod forwarder;
 pub(crate) mod needs;
+pub(crate) mod run;
 pub(crate) mod services;
 pub(crate) mod transaction;
 
 use bytes::Bytes;
 use slipring_model::record_name::{of_cell, of_key};
-use slipring_model::{BucketId, Error, ErrorKind};
+use slipring_model::{Error, ErrorKind};
 use slipring_peering::Peering;
 use slipring_service::keyspace::{Indexer, KeyUse, Keyspace};
 use slipring_service::{
@@ -18,8 +19,9 @@ use slipring_service::{
 };
 use tokio::sync::oneshot;
 
-use events::{Events, events_of};
+use events::Events;
 use forwarder::Forwarder;
+use run::{CellRunner, Counting, Output, contain};
 use slipring_clients::Waiting;
 use slipring_clients::{ClientMemory, Held, counted};
 
@@ -119,7 +121,9 @@ pub(crate) trait Operation: Send + Sync {
     /// Runs the service on a cell and stores the response. It may run again, and then the last response counts.
     ///
     /// A transaction does nothing here, because each of its steps runs on cells of its own.
-    fn run(&mut self, _context: &Context, _cells: &mut Cells<'_>) {}
+    fn run(&mut self, _: &CellRunner<'_>, _: &Context, _: &mut Cells<'_>) -> Result<(), Error> {
+        Ok(())
+    }
 
     /// Whether it finds its keys while it runs.
     fn is_on_demand(&self) -> bool {
@@ -172,10 +176,7 @@ pub(crate) trait Operation: Send + Sync {
         false
     }
 
-    /// Notes the events of the last run. `cells` has its changes.
-    fn note_events(&mut self, _bucket: BucketId, _cells: &mut Cells<'_>) {}
-
-    /// Takes the events that were noted.
+    /// Takes the events of the last run.
     fn take_events(&mut self) -> Events {
         Events::new()
     }
@@ -198,11 +199,7 @@ pub(crate) struct Typed<S: Service, C = Channel<<S as Service>::Response>> {
     service: &'static S,
     key: Bytes,
     request: S::Request,
-    response: Option<S::Response>,
-    /// The memory of a large response that was made on this node.
-    held: Option<Held>,
-    counts_small_response: bool,
-    events: Events,
+    output: Output<S::Response>,
     /// Taken with the answer. A step of a forwarded transaction or job has none.
     client: Option<Client<C>>,
     found: Option<Box<Found>>,
@@ -225,10 +222,7 @@ impl<S: Service, C> Typed<S, C> {
             service,
             key,
             request,
-            response: None,
-            held: None,
-            counts_small_response: false,
-            events: Events::new(),
+            output: Output::new(Counting::BeyondSmall),
             client,
             found: None,
             queried: None,
@@ -237,11 +231,17 @@ impl<S: Service, C> Typed<S, C> {
         }
     }
 
-    /// The bytes of a response that count in the memory of clients.
-    #[inline]
-    fn counted_bytes(&self, response: &S::Response) -> usize {
-        let bytes = self.service.response_bytes(response);
-        if self.counts_small_response { bytes } else { counted(bytes) }
+    /// Shows the service what the search or the query has found.
+    fn show_found(&mut self, cells: &mut Cells<'_>) {
+        cells.follow(self.service);
+        if let Some(found) = &self.found
+            && let Footprint::First(search) = self.service.footprint(&self.request)
+        {
+            self.is_too_short = !cells.select(&search, found.until.as_ref());
+        }
+        if let Some(queried) = &self.queried {
+            cells.show(Queried::clone(queried));
+        }
     }
 }
 
@@ -349,20 +349,19 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
         self.service.access(&self.request)
     }
 
-    fn run(&mut self, context: &Context, cells: &mut Cells<'_>) {
-        cells.follow(self.service);
-        if let Some(found) = &self.found
-            && let Footprint::First(search) = self.service.footprint(&self.request)
-        {
-            self.is_too_short = !cells.select(&search, found.until.as_ref());
+    fn run(
+        &mut self,
+        runner: &CellRunner<'_>,
+        context: &Context,
+        cells: &mut Cells<'_>,
+    ) -> Result<(), Error> {
+        if self.found.is_some() || self.queried.is_some() {
+            contain(S::NAME, || self.show_found(cells))?;
             if self.is_too_short {
-                return;
+                return Ok(());
             }
         }
-        if let Some(queried) = &self.queried {
-            cells.show(Queried::clone(queried));
-        }
-        self.response = Some(self.service.execute(context, self.request.clone(), cells));
+        runner.run(self.service, &self.key, &self.request, context, cells, &mut self.output)
     }
 
     fn is_on_demand(&self) -> bool {
@@ -371,26 +370,21 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
 
     fn run_on_demand(&mut self, keys: &Keyspace<'_>) -> Result<usize, Error> {
         let response = self.service.execute_on_demand(&self.request, keys)?;
-        Ok(self.service.response_bytes(self.response.insert(response)))
+        Ok(self.service.response_bytes(self.output.response.insert(response)))
     }
 
     fn count_small_response(&mut self) {
-        self.counts_small_response = true;
+        self.output.counting = Counting::All;
     }
 
     #[inline]
     fn hold_response(&mut self, memory: &ClientMemory) -> Result<(), Error> {
-        self.held = None;
-        let bytes = self.response.as_ref().map_or(0, |response| self.counted_bytes(response));
-        if bytes > 0 {
-            self.held = Some(memory.hold(bytes).inspect_err(|_| self.response = None)?);
-        }
-        Ok(())
+        self.output.hold(self.service, memory)
     }
 
     fn drop_response(&mut self) {
-        self.response = None;
-        self.held = None;
+        self.output.response = None;
+        self.output.held = None;
     }
 
     fn indexer(&self) -> Option<(Indexer, &'static dyn Rules)> {
@@ -413,13 +407,8 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
         self.service.is_script(&self.request)
     }
 
-    fn note_events(&mut self, bucket: BucketId, cells: &mut Cells<'_>) {
-        let Some(response) = &self.response else { return };
-        self.events = events_of(self.service, (bucket, &self.key), (&self.request, response), cells);
-    }
-
     fn take_events(&mut self) -> Events {
-        std::mem::take(&mut self.events)
+        std::mem::take(&mut self.output.events)
     }
 
     fn encode(&self, bytes: &mut Vec<u8>) -> Result<(), Error> {
@@ -427,17 +416,17 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
     }
 
     fn encode_response(&self, bytes: &mut Vec<u8>) -> Result<(), Error> {
-        let response = self.response.as_ref().expect("a request that succeeds has a response");
+        let response = self.output.response.as_ref().expect("a request that succeeds has a response");
         self.service.encode_response(response, bytes).map_err(|error| after_run(error, self.is_read()))
     }
 
     fn take_response(&mut self, response: Bytes) -> Result<(), Error> {
         let response =
             self.service.decode_response(response).map_err(|error| after_run(error, self.is_read()))?;
-        self.response = Some(response);
-        self.held = None;
+        self.output.response = Some(response);
+        self.output.held = None;
         // The other coordinator has published its events.
-        self.events.clear();
+        self.output.events.clear();
         Ok(())
     }
 
@@ -455,14 +444,14 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
                     self.drop_response();
                     return client.receive((Err(error), None));
                 }
-                if self.held.is_none()
+                if self.output.held.is_none()
                     && let Err(refusal) = self.hold_response(memory)
                 {
                     let unknown = Error::new(ErrorKind::OutcomeUnknown, NO_ROOM_FOR_ANSWER);
                     return client.receive((Err(if self.is_read() { refusal } else { unknown }), None));
                 }
-                let response = self.response.take().expect("a request that succeeds has a response");
-                client.receive((Ok(response), self.held.take()));
+                let response = self.output.response.take().expect("a request that succeeds has a response");
+                client.receive((Ok(response), self.output.held.take()));
             }
             None => {}
         }

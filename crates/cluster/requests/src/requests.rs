@@ -118,10 +118,14 @@ impl Requests {
         is_alone && !waits_for_disk && may_serve()
     }
 
+    #[inline(always)]
     pub(crate) fn publish(&self, events: &Events) {
-        if events.is_empty() {
-            return;
+        if !events.is_empty() {
+            self.publish_each(events);
         }
+    }
+
+    fn publish_each(&self, events: &Events) {
         let view = self.local.routing.load();
         let layout = &view.layout;
         // The number of a deleted bucket is forgotten, and its id may be the number of another.

@@ -10,16 +10,16 @@ use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 use slipring_clients::{Held, REQUEST_BYTES, Waiting};
 use slipring_model::{Error, ErrorKind, Position, limits};
-use slipring_replica::transaction::Step;
 use slipring_replica::{Bucket, Proposal, Purpose, View};
 use slipring_service::{Cells, Context};
 use slipring_traces::Trace;
 
 use crate::call::CallOptions;
-use crate::execution::contain;
+use crate::execution::step_of;
 use crate::failure::with_service;
 use crate::on_demand::run_steps;
 use crate::operation::events::Events;
+use crate::operation::run::{ChangeMemory, contain};
 use crate::operation::{Channel, Operation, Recipient, Steps, after_run};
 use crate::requests::Requests;
 use crate::requests::pipeline::ShardRouter;
@@ -350,14 +350,15 @@ impl ShardRequest {
         proposal: &mut Proposal<'_>,
     ) -> Result<Progress, Error> {
         let position = self.position();
-        let changes = requests.change_memory();
+        let changes = ChangeMemory::new(&requests.clients);
+        let runner = requests.runner(view, bucket.id, Some(&changes));
         let run = |step: &mut dyn Operation, context: &Context, cells: &mut Cells<'_>| {
             if !step.knows_kinds() && cells.has_collection() {
                 let message =
                     "the key is a hash, list, set, sorted set or stream; nothing was done: use another key";
                 return Err(Error::new(ErrorKind::Invalid, message));
             }
-            requests.run_counted((view, bucket.id), step, context, cells, &changes)
+            step.run(&runner, context, cells)
         };
         let (conditions, steps) = match (&self.transaction, self.steps.as_mut_slice()) {
             (Some(transaction), steps) => (&transaction.conditions, steps),
@@ -388,13 +389,10 @@ impl ShardRequest {
         }
         let (revision, service) = (proposal.revision(), steps.first().map_or("", |step| step.service()));
         let is_named = std::cell::Cell::new(false);
-        let all = steps.iter_mut().map(|step| {
-            let (key, scope, is_named) = (step.key().clone(), step.scope(), &is_named);
-            let run = move |context: &Context, cells: &mut Cells<'_>| {
-                run(step.as_mut(), context, cells).inspect_err(|_| is_named.set(true))
-            };
-            Step { key, scope, run: Box::new(run) }
-        });
+        let run = |step: &mut dyn Operation, context: &Context, cells: &mut Cells<'_>| {
+            run(step, context, cells).inspect_err(|_| is_named.set(true))
+        };
+        let all = steps.iter_mut().map(|step| step_of(step.as_mut(), &run));
         let dropped = proposal.run_all(all.collect(), &conditions.groups);
         for group in
             dropped.map_err(|error| if is_named.get() { error } else { with_service(error, service) })?

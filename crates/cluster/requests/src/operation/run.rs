@@ -1,0 +1,152 @@
+//! Runs a request on its cells: on the only copy, in a batch, in a transaction, after a quorum read, and on the leader of a shard.
+//!
+//! Invariant: a request that fails has withdrawn its changes. Its response counts before these are stored, so a lack of memory
+//! rejects it without effect.
+
+use std::cell::Cell;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use bytes::Bytes;
+use slipring_clients::{ClientMemory, Clients, Held, Reservation, counted};
+use slipring_model::{BucketId, Error, ErrorKind, EventClass, limits};
+use slipring_peering::Peering;
+use slipring_replica::View;
+use slipring_service::{Access, Cells, Context, Service};
+
+use super::events::{Events, events_of};
+
+const LARGE_RESPONSE_BYTES: usize = 32 * 1024;
+
+/// Runs the requests for one bucket.
+pub(crate) struct CellRunner<'r> {
+    pub(crate) peering: &'r Peering,
+    pub(crate) view: &'r View,
+    pub(crate) bucket: BucketId,
+    /// Absent if the caller stores no changes.
+    pub(crate) changes: Option<&'r ChangeMemory<'r>>,
+    /// The memory for responses. Absent if the caller already holds that of the whole cell.
+    pub(crate) responses: Option<&'r ClientMemory>,
+}
+
+/// The results of the last run of a request. They stay in their place, because each layer would copy a returned response.
+pub(crate) struct Output<R> {
+    pub(crate) response: Option<R>,
+    pub(crate) events: Events,
+    /// The memory of a response that was made on this node.
+    pub(super) held: Option<Held>,
+    pub(super) counting: Counting,
+}
+
+/// The bytes of a response that count in the memory of clients.
+#[derive(Clone, Copy)]
+pub(crate) enum Counting {
+    /// It is one of very many.
+    All,
+    /// It waits for its client.
+    BeyondSmall,
+    /// Its client counts it at once. But other threads must not make their own copies of a large value in the meantime.
+    IfLarge,
+}
+
+impl CellRunner<'_> {
+    /// `name` is that of the header of the request's key.
+    #[inline(always)]
+    pub(crate) fn run<S: Service>(
+        &self,
+        service: &'static S,
+        name: &Bytes,
+        request: &S::Request,
+        context: &Context,
+        cells: &mut Cells<'_>,
+        output: &mut Output<S::Response>,
+    ) -> Result<(), Error> {
+        let execute = || {
+            cells.follow(service);
+            let response = &*output.response.insert(service.execute(context, request.clone(), cells));
+            let selected = self.view.layout.key_events();
+            if selected.are_on()
+                && (service.access(request) != Access::Read || selected.has(EventClass::Missing))
+            {
+                output.events = events_of(service, (self.bucket, name), (request, response), cells);
+            }
+        };
+        contain(S::NAME, execute).inspect_err(|_| cells.withdraw())?;
+        if let Some(changes) = self.changes {
+            // If the clocks of the nodes disagree, none of them may decide when a value expires. A shard has its own clock.
+            if cells.sets_expiry() && !cells.is_strong() {
+                self.peering.time.check_agreed().inspect_err(|_| cells.withdraw())?;
+            }
+            changes.add(cells)?;
+        }
+        if let Some(memory) = self.responses {
+            output.hold(service, memory).inspect_err(|_| cells.withdraw())?;
+        }
+        Ok(())
+    }
+}
+
+impl<R> Output<R> {
+    #[inline(always)]
+    pub(crate) fn new(counting: Counting) -> Self {
+        Self { response: None, events: Events::new(), held: None, counting }
+    }
+
+    /// Holds the memory for the response, or drops the response.
+    #[inline(always)]
+    pub(super) fn hold(
+        &mut self,
+        service: &impl Service<Response = R>,
+        memory: &ClientMemory,
+    ) -> Result<(), Error> {
+        self.held = None;
+        let bytes = self.response.as_ref().map_or(0, |response| service.response_bytes(response));
+        let bytes = match self.counting {
+            Counting::IfLarge if bytes < LARGE_RESPONSE_BYTES => 0,
+            Counting::IfLarge | Counting::All => bytes,
+            Counting::BeyondSmall => counted(bytes),
+        };
+        if bytes > 0 {
+            self.held = Some(memory.hold(bytes).inspect_err(|_| self.response = None)?);
+        }
+        Ok(())
+    }
+}
+
+/// A written value is copied into its record, and into the batch for the store.
+const COPIES_OF_VALUE: usize = 2;
+
+/// The memory of written values. A short command, such as `APPEND`, can write a large one.
+pub(crate) struct ChangeMemory<'r> {
+    reservation: Reservation<'r>,
+    bytes: Cell<usize>,
+}
+
+impl<'r> ChangeMemory<'r> {
+    /// The memory for one request or transaction. The caller keeps it until the changes are stored.
+    #[inline]
+    pub(crate) fn new(clients: &'r Clients) -> Self {
+        Self { reservation: Reservation::new(Some(clients.budget.execution())), bytes: Cell::new(0) }
+    }
+
+    /// Adds the changes of one request, or withdraws them.
+    #[inline(always)]
+    fn add(&self, cells: &mut Cells<'_>) -> Result<(), Error> {
+        // Beyond this limit, a transaction fails, or has replaced its own changes.
+        self.bytes.set(limits::TRANSACTION_BYTES_MAX.min(self.bytes.get() + cells.written_bytes()));
+        self.reservation.resize(COPIES_OF_VALUE * self.bytes.get()).inspect_err(|_| cells.withdraw())
+    }
+}
+
+/// Runs a service. If it panics, only its request fails.
+#[inline(always)]
+pub(crate) fn contain<R>(service: &str, run: impl FnOnce() -> R) -> Result<R, Error> {
+    catch_unwind(AssertUnwindSafe(run)).map_err(|_| panicked(service))
+}
+
+#[cold]
+fn panicked(service: &str) -> Error {
+    let message = format!(
+        "the service \"{service}\" panicked, and nothing was changed; the log of the node has the panic's message"
+    );
+    Error::new(ErrorKind::Internal, message)
+}

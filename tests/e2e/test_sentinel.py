@@ -36,7 +36,7 @@ def fields(reply):
 
 def master_port(node):
     reply = ask(node.redis_port, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")
-    return None if error_of(reply) else int(reply[1])
+    return int(reply[1]) if isinstance(reply, list) else None
 
 
 @pytest.fixture(scope="module")
@@ -215,9 +215,18 @@ def test_subscribers_hear_only_the_true_switch(nodes):
 
 
 def test_node_without_a_majority_names_no_master(nodes):
-    for node in nodes[1:]:
-        node.kill()
-    wait_until("it names no master", lambda: master_port(nodes[0]) is None)
+    with closing(Wire(nodes[0].redis_port)) as idle:
+        for node in nodes[1:]:
+            node.kill()
+        with pytest.raises(ConnectionError):
+            idle.read()
+    # A client that another Sentinel sends back must leave again.
+    with closing(Wire(nodes[0].redis_port)) as returned, pytest.raises(ConnectionError):
+        returned.read()
+    assert master_port(nodes[0]) is None
+    assert (
+        redis.Redis(port=nodes[0].redis_port).execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster") is None
+    )
     assert "s_down" in fields(ask(nodes[0].redis_port, "SENTINEL", "MASTER", "mymaster"))["flags"]
     assert error_of(ask(nodes[0].redis_port, "SENTINEL", "CKQUORUM", "mymaster")).startswith("NOQUORUM")
 

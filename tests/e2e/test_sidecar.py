@@ -134,6 +134,17 @@ def test_sidecar_leaves_a_failed_node(fresh, tmp_path, fault, record_property):
         assert http(proxy, "GET", "/v1/kv/default/repeated")[0] == 404
 
 
+def test_sidecar_does_not_relay_to_itself(tmp_path):
+    redis_port, http_port = free_port(), free_port()
+    node = Node(tmp_path, 0, extra=("--advertise-redis", f"127.0.0.1:{redis_port}")).start()
+    command = [BINARY, "sidecar", f"--redis-port={redis_port}", f"--http-port={http_port}", "--node", node.http]
+    try:
+        with running(command, redis_port, http_port, tmp_path / "log") as proxy:
+            wait_until("it rejects the address", lambda: "check --advertise" in proxy.log.read_text(), SOON)
+    finally:
+        node.kill()
+
+
 def test_sidecar_outlives_its_only_seed(tmp_path):
     with closing(Cluster(1)) as cluster, sidecar(tmp_path, "--node", cluster.nodes[0].http) as proxy:
         check_protocols(proxy)

@@ -1,5 +1,7 @@
 //! Redis ports: accept connections, from TCP or any other byte stream, and serve each in its own task.
 
+mod demotion;
+
 use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +24,7 @@ use super::server::sentinel::SentinelSettings;
 use super::server::{Changes, Server, shares_clients};
 use super::session::login::end_revoked;
 use super::session::{Session, View};
+use demotion::Demotion;
 
 /// The interval of the checks whether tokens have ended.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -127,8 +130,14 @@ pub fn serve(listener: impl Into<ClientListener>, port: Port) -> BoxFuture<'stat
     boxed(listener.into(), port)
 }
 
-async fn accept(listener: ClientListener, port: Port) {
+async fn accept(listener: ClientListener, mut port: Port) {
     let mut stopping = port.stopping.clone();
+    let mut demotion = Demotion::new();
+    let replaces_sentinels = port.server.sentinel.settings().port.is_some() || shares_clients(&port.node);
+    let is_demotable = replaces_sentinels && port.view != View::Cluster;
+    if is_demotable {
+        port.stopping = demotion.signal();
+    }
     let mut revisions = port.node.accounts().revisions();
     let (mut ticks, mut checked_ms) = (tokio::time::interval(EXPIRY_INTERVAL), port.node.wall_ms());
     loop {
@@ -137,6 +146,10 @@ async fn accept(listener: ClientListener, port: Port) {
             _ = stopping.wait_for(|is_stopping| *is_stopping) => return port.server.pause.end(),
             Ok(()) = revisions.changed() => {
                 end_revoked(&port.server, &port.node);
+                continue;
+            }
+            () = demotion.close_after_failure(&port.node), if is_demotable => {
+                port.stopping = demotion.signal();
                 continue;
             }
             _ = ticks.tick() => {

@@ -83,7 +83,7 @@ async fn serve(options: &Options, seeds: Vec<String>) -> anyhow::Result<()> {
     let http = listen(options.bind, options.http_port, "--http-port").await?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let probes = Probes::start(seeds, http.local_addr()?)?;
+    let probes = Probes::start(seeds, [redis.local_addr()?, http.local_addr()?])?;
     say!("slipring {} serves as a sidecar", env!("CARGO_PKG_VERSION"));
     say!("  redis    {}", redis.local_addr()?);
     say!("  http     http://{}", http.local_addr()?);

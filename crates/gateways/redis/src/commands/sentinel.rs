@@ -189,7 +189,8 @@ fn own_id(session: &mut Session, _command: &Command) {
 
 fn master_address(session: &mut Session, Topology { master, .. }: &Topology) {
     if master.is_down() {
-        return session.writer.error(NO_MASTER);
+        // After an error, redis-rb would ask no other Sentinel.
+        return session.writer.null_array();
     }
     session.writer.bulks(&[&master.host, &master.port.to_string()]);
 }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -58,17 +58,18 @@ pub(super) struct Probes {
     pub(super) probed: Notify,
     learned: Mutex<BTreeMap<ClusterId, Learned>>,
     ranks: RandomState,
-    own_http: SocketAddr,
+    /// The addresses on which the sidecar listens.
+    own: [SocketAddr; 2],
 }
 
 impl Probes {
-    pub(super) fn start(seeds: Vec<String>, own_http: SocketAddr) -> anyhow::Result<Arc<Self>> {
+    pub(super) fn start(seeds: Vec<String>, own: [SocketAddr; 2]) -> anyhow::Result<Arc<Self>> {
         let probes = Arc::new(Self {
             pool: Mutex::new(Pool::new(Instant::now(), seeds.len())),
             probed: Notify::new(),
             learned: Mutex::default(),
             ranks: RandomState::new(),
-            own_http,
+            own,
         });
         for seed in seeds {
             ensure!(!probes.is_own(&seed), "--node {seed} is the sidecar itself; give the address of a node");
@@ -90,12 +91,12 @@ impl Probes {
     /// Whether a URL leads back to this process.
     fn is_own(&self, url: &str) -> bool {
         let Ok(address::Url { address, .. }) = address::url(url) else { return false };
-        let own = self.own_http.ip();
-        let is_own_host = match address.ip() {
+        let is_own_host = |own: IpAddr| match address.ip() {
             Some(ip) => ip == own || own.is_unspecified() && ip.is_loopback(),
             None => address.host.eq_ignore_ascii_case("localhost"),
         };
-        is_own_host && address.port.map_or(HTTP_PORT, u16::from) == self.own_http.port()
+        let port = address.port.map_or(HTTP_PORT, u16::from);
+        self.own.iter().any(|own| own.port() == port && is_own_host(own.ip()))
     }
 
     /// Asks a seed for the members whenever its cluster has no ready node. All their addresses may have changed.
@@ -142,8 +143,11 @@ impl Probes {
             return Ok(());
         }
         let endpoint = |entry: &NodeEntry| {
-            let url = |address: &str| member_url(source, address, credentials::has_login());
-            let http = url(&entry.addresses.http).filter(|http| !self.is_own(http))?;
+            // Behind a tunnel, a member may advertise a port of the sidecar, which would then connect to itself without end.
+            let url = |address: &str| {
+                member_url(source, address, credentials::has_login()).filter(|url| !self.is_own(url))
+            };
+            let http = url(&entry.addresses.http)?;
             Some(Endpoint {
                 rank: self.ranks.hash_one(&http),
                 cluster,

@@ -24,9 +24,10 @@
 mod bucket;
 mod builder;
 pub mod collections;
-/// Compiles the program in the guide for authors.
+/// Compiles the programs in the guides for authors.
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/use/library.md")]
+#[doc = include_str!("../../../docs/use/transports.md")]
 mod guide {}
 
 mod handles;

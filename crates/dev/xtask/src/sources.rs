@@ -1,4 +1,4 @@
-//! The sources of addresses that need a feature, against real servers.
+//! The sources of addresses that need a feature, against real servers; and libp2p as a transport.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,8 +6,9 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use xtask::shell::tests;
 use xtask::tally::Tally;
-use xtask::tools;
+use xtask::{build, tools};
 
+use crate::e2e;
 use crate::kube::{self, ApiServer};
 
 /// The features of `slipring` that are sources of addresses; each has a test of that name. Packages have them all.
@@ -20,8 +21,16 @@ const KUBE_APISERVER_TEST: &str = "slipring-discovery/kube-apiserver-test";
 pub(crate) fn run() -> Result<Tally> {
     tools::servers()?;
     let apiserver = kube::apiserver()?;
-    // Both packages at once, so that their dependencies are compiled once.
-    let packages = ["test", "--package", "slipring-discovery", "--package", "slipring"];
+    // All packages at once, so that their dependencies are compiled once.
+    let packages = [
+        "test",
+        "--package",
+        "slipring-discovery",
+        "--package",
+        "slipring-transport",
+        "--package",
+        "slipring",
+    ];
     let features: Vec<String> = SOURCES.iter().map(|source| format!("slipring/{source}")).collect();
     let mut features = features.join(",");
     let all = format!("{features},{KUBE_APISERVER_TEST}");
@@ -34,6 +43,8 @@ pub(crate) fn run() -> Result<Tally> {
     line.extend(SOURCES.iter().flat_map(|source| ["--test", source]));
     line.extend(["--test", "sources"]);
     let mut tally = tests("cargo", &line, &variables)?;
+    let over_libp2p = ["tests/e2e/over_libp2p.py".to_owned()];
+    tally.add(&e2e::run_with(&build::path_for_tests("slipring"), &over_libp2p, &[])?);
     if let ApiServer::Missing { why } = apiserver {
         tally.skip(1, &format!("kube-apiserver is not installed: {why}"));
     }

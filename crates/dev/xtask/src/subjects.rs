@@ -39,7 +39,7 @@ const SUBJECTS: &[(&str, &str)] = &[
         "strong",
         "conditional_transactions failover leases splices strong strong_degraded strong_disks strong_operation strong_replay watch watched_keys",
     ),
-    ("federation", "federation global regional_apps names"),
+    ("federation", "federation global regional_apps names rendezvous"),
     ("storage", "bounds churn draining formats memory_budget room sealed storage"),
     ("overload", "connection_rate connections extremes hangs hostile limits overload pipelines quotas"),
     ("security", "browsers forged_gossip join_tokens logins origins reloading tls users"),

@@ -8,3 +8,4 @@ mod compatibility;
 mod regions;
 mod services;
 mod strong;
+mod transport;

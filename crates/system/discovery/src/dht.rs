@@ -19,6 +19,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use libp2p::Multiaddr;
 use libp2p::kad::RecordKey;
+use parking_lot::Mutex;
 
 use crate::location::{InvalidLocation, Location};
 use crate::registry::book;
@@ -38,6 +39,8 @@ pub(crate) struct Dht {
     bootstrap: Vec<Multiaddr>,
     /// The address at which this node serves the table once it is announced. Without one it only searches.
     listen: Option<Multiaddr>,
+    /// The address that the system has chosen for a `listen` with port 0.
+    chosen: Mutex<Option<Multiaddr>>,
     /// The address at which others reach it, if it differs from `listen`.
     advertise: Option<Multiaddr>,
     /// The file with its key. Without one it has a new key at each start.
@@ -58,25 +61,32 @@ impl Dht {
             return Err(location.invalid(format!("{FORM}; a name is {}", book::NAME)));
         }
         let read = |text: &str| place::read(text).map_err(|reason| location.invalid(reason));
-        let one = |option: &str| location.option(option).map(read).transpose();
+        let listen = location.option("listen").map(place::read_listener).transpose();
         let several = location.option("bootstrap").unwrap_or_default();
         let bootstrap = several.split(',').filter(|text| !text.is_empty()).map(read);
         let dht = Self {
             ring: Ring(name.to_owned()),
             bootstrap: bootstrap.collect::<Result<_, _>>()?,
-            listen: one("listen")?,
-            advertise: one("advertise")?,
+            listen: listen.map_err(|reason| location.invalid(reason))?,
+            chosen: Mutex::default(),
+            advertise: location.option("advertise").map(read).transpose()?,
             key_file: folder.map(|folder| folder.join(format!("libp2p-{name}.key"))),
         };
         match (&dht.listen, dht.bootstrap.len()) {
             (None, 0) => Err(location.invalid(FORM)),
-            (Some(listen), _) if !place::is_plain(listen) => {
-                Err(location.invalid("listen= takes /ip4/address/tcp/port or /ip6/address/tcp/port"))
-            }
             (_, count) if count > BOOTSTRAP_MAX => {
                 Err(location.invalid(format!("bootstrap= takes {BOOTSTRAP_MAX} at most")))
             }
             _ => Ok(dht),
+        }
+    }
+
+    /// The address of this node's own server of the table, if it is known.
+    fn own_server(&self) -> Option<Multiaddr> {
+        let listen = self.listen.as_ref()?;
+        match place::socket(listen)?.port() {
+            0 => self.chosen.lock().clone(),
+            _ => Some(place::from_here(listen)),
         }
     }
 }
@@ -159,6 +169,7 @@ mod tests {
             "libp2p://ring?listen=/dns4/a.example/tcp/1",
             "libp2p://ring?listen=/ip4/127.0.0.1/udp/1/quic-v1",
             "libp2p://ring?bootstrap=/ip4/127.0.0.1",
+            "libp2p://ring?bootstrap=/ip4/127.0.0.1/tcp/0",
             "libp2p://ring?bootstrap=/ip4/127.0.0.1/tcp/1/p2p/invalid",
             "libp2p://ring?bootstrap=/ip4/127.0.0.1/tcp/1&listens=/ip4/127.0.0.1/tcp/2",
             &many,

@@ -59,6 +59,15 @@ async fn nodes_form_a_table_and_depend_on_no_single_one() {
 }
 
 #[tokio::test]
+async fn port_zero_selects_a_free_port() {
+    let port = free_port();
+    let first = node("ring", port, &[], "10.0.0.1:1");
+    let _second = node("ring", 0, &[port], "10.0.0.2:1");
+    expect(&first, &["10.0.0.1:1", "10.0.0.2:1"]).await;
+    expect(&node("alone", 0, &[], "10.0.0.3:1"), &["10.0.0.3:1"]).await;
+}
+
+#[tokio::test]
 async fn foreign_peer_leads_to_nodes_and_dead_nodes_disappear() {
     let port = free_port();
     let _peer = Peer::new("some/1.0").run(port, &[], None);

@@ -54,7 +54,7 @@ struct Lookup<'a> {
 /// No bootstrap peer admits this node to the table.
 pub(super) async fn find_nodes(dht: &Dht) -> Result<Vec<String>, Failure> {
     // This node's own table server is a valid bootstrap peer.
-    let own = dht.listen.as_ref().map(place::from_here);
+    let own = dht.own_server();
     let beginnings: Vec<Multiaddr> = dht.bootstrap.iter().cloned().chain(own).collect();
     let mut lookup = Lookup::begin(&dht.ring, place::resolved(&beginnings).await)?;
     // After a timeout, the results so far are used.

@@ -112,9 +112,13 @@ impl Member<'_> {
                 self.swarm.behaviour_mut().meet(peer_id, &info, None);
             }
             SwarmEvent::Behaviour(BehaviourEvent::Kad(event)) => self.handle_table(event, kept),
-            SwarmEvent::NewListenAddr { address, .. } if self.dht.advertise.is_none() => {
-                // libp2p sends other peers only external addresses.
-                self.swarm.add_external_address(address);
+            SwarmEvent::NewListenAddr { address, .. } => {
+                tracing::info!(ring = self.dht.ring.0, %address, "serving the libp2p table");
+                *self.dht.chosen.lock() = Some(address.clone());
+                if self.dht.advertise.is_none() {
+                    // libp2p sends other peers only external addresses.
+                    self.swarm.add_external_address(address);
+                }
             }
             SwarmEvent::ExpiredListenAddr { address, .. } => self.swarm.remove_external_address(&address),
             SwarmEvent::ListenerClosed { reason: Err(error), .. } => {

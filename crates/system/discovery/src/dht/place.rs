@@ -29,6 +29,12 @@ pub(super) fn read(text: &str) -> Result<Multiaddr, String> {
     })
 }
 
+/// Reads the address of a listener. Port 0 selects a free port.
+pub(super) fn read_listener(text: &str) -> Result<Multiaddr, String> {
+    let form = "listen= takes /ip4/address/tcp/port or /ip6/address/tcp/port";
+    text.parse().ok().filter(is_plain).ok_or_else(|| form.to_owned())
+}
+
 /// Whether it consists of an IP address and a TCP port alone.
 pub(super) fn is_plain(address: &Multiaddr) -> bool {
     socket(address).is_some()

@@ -60,6 +60,7 @@ enum Reader {
 /// The beginnings of paths, and their readers. Every matching row applies.
 const READERS: &[(&str, &[Reader])] = &[
     (".cargo/mutants.toml", &[]),
+    (".github/workflows/", &[Reader::Step(Step::Lint(Language::Workflow))]),
     ("CHANGELOG.md", &[Reader::Module("test_releases")]),
     ("README.md", &[Reader::Module("test_first_day")]),
     ("biome.json", &[Reader::Step(Step::Lint(Language::Web))]),
@@ -69,6 +70,7 @@ const READERS: &[(&str, &[Reader])] = &[
     ("crates/slipring/tests/sources.rs", &[Reader::Step(Step::ClippyAllFeatures), Reader::Part("sources")]),
     ("crates/system/discovery/", &[Reader::Step(Step::ClippyAllFeatures), Reader::Part("sources")]),
     ("crates/system/storage/tests/power/power.c", &[Reader::Module("test_storage")]),
+    ("crates/system/transport/src/p2p.rs", &[Reader::Step(Step::ClippyAllFeatures), Reader::Part("sources")]),
     ("deny.toml", &[Reader::Step(Step::Licences)]),
     ("docs/", &[Reader::Step(Step::Book)]),
     ("docs/kubernetes-role.yaml", &[Reader::Module("test_packaging"), Reader::Part("sources")]),
@@ -80,6 +82,7 @@ const READERS: &[(&str, &[Reader])] = &[
     ("docs/start/", &[Reader::Module("test_first_day")]),
     ("docs/use/library.md", &[Reader::Step(Step::DocExamples)]),
     ("docs/use/merging.md", &[Reader::Package("slipring-merges")]),
+    ("docs/use/transports.md", &[Reader::Step(Step::DocExamples)]),
     ("fuzz/", &[Reader::Step(Step::Tidy), Reader::Step(Step::ClippyOtherWorkspaces), Reader::Part("fuzz")]),
     ("packaging/", &[Reader::Module("packagers"), Reader::Module("test_releases"), Reader::Package("xtask")]),
     (
@@ -96,6 +99,7 @@ const READERS: &[(&str, &[Reader])] = &[
     ("tests/e2e/failing_clock.c", &[Reader::Part("e2e-monitoring")]),
     ("tests/e2e/features.txt", &[Reader::Module("test_features")]),
     ("tests/e2e/linearizable.py", &[Reader::Part("processes")]),
+    ("tests/e2e/over_libp2p.py", &[Reader::Part("sources")]),
     ("tests/e2e/plugins/", &[Reader::Part("last-release")]),
     ("tests/e2e/recording.py", &[Reader::Part("processes")]),
     ("tests/e2e/s3_sdks.py", &[Reader::Part("apps")]),

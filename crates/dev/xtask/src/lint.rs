@@ -63,13 +63,22 @@ pub(crate) enum Language {
     Java,
     Web,
     Python,
+    Workflow,
     /// No linter is set up for it, so each of its files is an error.
     Unsupported,
 }
 
 impl Language {
-    pub(crate) const ALL: [Self; 7] =
-        [Self::Shell, Self::C, Self::Go, Self::Java, Self::Web, Self::Python, Self::Unsupported];
+    pub(crate) const ALL: [Self; 8] = [
+        Self::Shell,
+        Self::C,
+        Self::Go,
+        Self::Java,
+        Self::Web,
+        Self::Python,
+        Self::Workflow,
+        Self::Unsupported,
+    ];
 
     /// The language of a path from the root.
     pub(crate) fn of(file: &str) -> Option<Self> {
@@ -82,6 +91,7 @@ impl Language {
             "go" => Some(Self::Go),
             "java" => Some(Self::Java),
             "css" | "html" | "js" => Some(Self::Web),
+            "yaml" | "yml" if file.starts_with(".github/workflows/") => Some(Self::Workflow),
             "py" => Some(Self::Python),
             "cc" | "cjs" | "cpp" | "h" | "jsx" | "mjs" | "ts" => Some(Self::Unsupported),
             _ => None,
@@ -112,6 +122,10 @@ impl Language {
             }
             Self::Web => web::lint(&files),
             Self::Python => python(&files),
+            Self::Workflow => {
+                let shellcheck = tools::SHELLCHECK.install()?;
+                run_with(&tools::actionlint()?, &[vec!["-shellcheck", &shellcheck], files].concat(), &[])
+            }
             Self::Unsupported => {
                 bail!("no linter checks {files:?}: add the usual linter and type checker to lint.rs")
             }

@@ -225,6 +225,26 @@ fn forge(folder: &Path, packages: &[&str]) -> Result<()> {
     run_with("micromamba", &[&line[..], packages].concat(), &[])
 }
 
+/// Installs a program into `target/tools` if it is missing, and returns its path. Without micromamba, it fails with [`MissingTool`].
+fn from_forge(name: &str, version: &str) -> Result<String> {
+    let folder = root().join("target/tools").join(name);
+    let program = folder.join("bin").join(name);
+    if !program.exists() {
+        if !has_forge() {
+            bail!(MissingTool(format!(
+                "{name} is not installed; it comes from conda-forge, with micromamba"
+            )));
+        }
+        forge(&folder, &[&format!("{name}={version}")])?;
+    }
+    Ok(program.to_str().context("the path of the workspace is not text")?.to_owned())
+}
+
+/// Installs the linter for workflows if it is missing, and returns its path.
+pub fn actionlint() -> Result<String> {
+    from_forge("actionlint", "1.7")
+}
+
 /// Programs that check the files in `packaging`, and their packages in conda-forge.
 const PACKAGERS: [(&str, &str); 5] = [
     ("helm", "kubernetes-helm"),
@@ -261,17 +281,7 @@ pub const LYCHEE: RustProgram = RustProgram { name: "lychee", version: "0.23.0" 
 impl RustProgram {
     /// Installs the program if it is missing, and returns its path. Without micromamba, it fails with [`MissingTool`].
     pub fn install(&self) -> Result<String> {
-        let Self { name, version } = *self;
-        let program = self.folder().join("bin").join(name);
-        if !program.exists() {
-            if !has_forge() {
-                bail!(MissingTool(format!(
-                    "{name} is not installed; it comes from conda-forge, with micromamba"
-                )));
-            }
-            forge(&self.folder(), &[&format!("{name}={version}")])?;
-        }
-        Ok(program.to_str().context("the path of the workspace is not text")?.to_owned())
+        from_forge(self.name, self.version)
     }
 
     /// Installs the program if it is missing. Without micromamba, Cargo compiles it, which takes many minutes.

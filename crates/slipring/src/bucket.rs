@@ -14,7 +14,7 @@ use slipring_service::Service;
 
 /// A handle for one bucket. Clones refer to the same bucket.
 ///
-/// Keys have 1 to 4096 bytes, and values at most 16 MiB. Every method fails with `Unavailable` if too few replicas can be
+/// Keys have 1 to 4096 bytes, and values at most 64 MiB. Every method fails with `Unavailable` if too few replicas can be
 /// reached, and with `OutcomeUnknown` if a write may have happened.
 #[derive(Clone)]
 pub struct Bucket {

@@ -23,7 +23,7 @@
 //! A key without a value is an empty collection. [`Bucket::delete`] deletes a whole one.
 //!
 //! # Errors
-//! Each method fails with `Invalid` if its key has another kind, if its reply would have more than 18 MiB, or if the bucket has no
+//! Each method fails with `Invalid` if its key has another kind, if its reply would have more than 72 MiB, or if the bucket has no
 //! such collections: lists need a strong bucket. Nothing is done then. The other errors are those of [`Bucket`].
 
 #![expect(clippy::missing_errors_doc, reason = "the module says them once")]

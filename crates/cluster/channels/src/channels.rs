@@ -259,8 +259,8 @@ fn check_message(Publish { topic, message }: &Publish) -> Result<(), Error> {
 }
 
 fn check_length(message: &[u8]) -> Result<(), Error> {
-    if message.len() > limits::VALUE_BYTES_MAX {
-        let text = format!("a message has at most {} bytes; nothing was sent", limits::VALUE_BYTES_MAX);
+    if message.len() > limits::PUBLISHED_BYTES_MAX {
+        let text = format!("a message has at most {} bytes; nothing was sent", limits::PUBLISHED_BYTES_MAX);
         return Err(Error::new(ErrorKind::Invalid, text));
     }
     Ok(())

@@ -227,7 +227,7 @@ impl AntiEntropy {
             self.invalidate(&Invalidate { bucket: bucket.bucket.id, keys: std::mem::take(&mut missing) })?;
         }
         // Concurrent values may fit no message together. Between clusters, their holder sends them in parts.
-        found.cells.retain(|(_, cell)| cell.len() <= limits::TRANSACTION_BYTES_MAX);
+        found.cells.retain(|(_, cell)| cell.len() <= bucket.bucket.size_limits().transaction_bytes());
         Ok(Differences { missing, cells: found.cells, next: found.next })
     }
 }
@@ -290,7 +290,7 @@ pub(crate) fn compare_with(
         }
         match bucket.bucket.cell(position, &key) {
             // Large cells can share a position. The next answer has the rest.
-            Ok(Some(cell)) if bytes > 0 && bytes + key.len() + cell.len() > limits::TRANSACTION_BYTES_MAX => {
+            Ok(Some(cell)) if bytes > 0 && bytes + key.len() + cell.len() > limits::GATHERED_BYTES_MAX => {
                 next = Some(position);
                 break;
             }
@@ -382,7 +382,7 @@ mod tests {
     fn large_cells_at_one_position_are_sent_once() {
         let view = view_of(&settled(1), 1);
         let bucket = view.buckets().next().expect("a bucket");
-        let value = Bytes::from(vec![0; limits::TRANSACTION_BYTES_MAX / 2 + 1]);
+        let value = Bytes::from(vec![0; limits::GATHERED_BYTES_MAX / 2 + 1]);
         let change = Change::Put { value, expires_at: None, seen: None };
         let names = neighbours();
         for (counter, name) in (1..).zip(&names) {

@@ -89,6 +89,9 @@ impl View {
             let tag = is_tagged.then(|| layout.tag(*id));
             buckets.push(Some(BucketView { bucket, table: entry.table(*id), tag, places }));
         }
+        for BucketView { bucket, .. } in buckets.iter().flatten() {
+            bucket.use_legacy_limits(!layout.merges_by_intent(bucket.id));
+        }
         Self {
             bits: layout.bits(),
             level: layout.level(),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use slipring_model::{Error, ErrorKind, Mutant, NodeId, limits};
+use slipring_model::{Error, ErrorKind, Mutant, NodeId, SizeLimits, limits};
 use slipring_peering::Outcome;
 use slipring_wire::{Execute, ExecuteMany, Message, Packed, Packer, Reply, Request};
 
@@ -36,6 +36,8 @@ impl Requests {
             let many = ExecuteMany { bucket: params.bucket, epoch, deadline_ms, requests, deadline };
             if params.is_transaction { Request::TransactMany(many) } else { Request::ExecuteMany(many) }
         } else {
+            let sizes = SizeLimits::of_level(self.local.routing.load().level);
+            let check_size = |request: Bytes| sizes.check(request.len(), "the request has").map(|()| request);
             let request = match encoded(|bytes| batch.only().encode(bytes)).and_then(check_size) {
                 Ok(request) => request,
                 Err(error) => return self.answer(batch, Err(error)),
@@ -196,14 +198,6 @@ impl Requests {
     }
 }
 
-fn check_size(request: Bytes) -> Result<Bytes, Error> {
-    if request.len() > limits::TRANSACTION_BYTES_MAX {
-        let message = "the request does not fit into one message between nodes; nothing was done, split it";
-        return Err(Error::new(ErrorKind::Invalid, message));
-    }
-    Ok(request)
-}
-
 /// Encodes the requests, if they fit into one message.
 fn pack(batch: &mut Batch) -> Option<Packed<2>> {
     let mut packer = Packer::with_room_for(batch.len());
@@ -212,7 +206,7 @@ fn pack(batch: &mut Batch) -> Option<Packed<2>> {
         let operation = batch.operations.get(if is_left_out { 0 } else { index })?;
         packer.push(operation.key());
         packer.push_with(|bytes| operation.encode(bytes)).ok()?;
-        if packer.bytes() > limits::TRANSACTION_BYTES_MAX / 2 {
+        if packer.bytes() > limits::GATHERED_BYTES_MAX / 2 {
             return None;
         }
     }

@@ -101,7 +101,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "model",
-        "backoff bug causality cursor identity key_events limits copies mutant outcome parts pattern record_name position quorum room time floor trace versions bucket",
+        "backoff bug causality cursor identity key_events limits copies mutant outcome parts pattern record_name position quorum room time floor trace versions bucket size_limits",
     ),
     ("http-client", "error response_first body connection request tests"),
     ("names", "mutant members message register proposer"),

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use crate::text::number;
 
 /// The most memory of the words of one command.
-const COMMAND_BYTES_MAX: u64 = 64 << 20;
+const COMMAND_BYTES_MAX: u64 = 160 << 20;
 /// The cost of a word besides its bytes.
 const WORD_BYTES: u64 = 64;
 /// The most bytes of a line with a length or a comment.

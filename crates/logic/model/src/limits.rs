@@ -7,7 +7,9 @@ pub const SUBKEY_BYTES_MAX: usize = 4 * 1024;
 /// The longest name of a record, in bytes: a key in which every third byte is escaped, a separator and a subkey.
 pub const RECORD_NAME_BYTES_MAX: usize = KEY_BYTES_MAX * 4 / 3 + 8 + SUBKEY_BYTES_MAX;
 /// The largest value, in bytes.
-pub const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
+pub const VALUE_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The largest published message, in bytes.
+pub const PUBLISHED_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The longest bucket name, in bytes.
 pub const BUCKET_NAME_BYTES_MAX: usize = 64;
 /// The most copies of one key.
@@ -17,11 +19,17 @@ pub const PARTITION_BITS_MAX: u8 = 14;
 /// The most siblings in one cell. At the limit, a blind write still replaces the siblings it has seen.
 pub const SIBLINGS_MAX: usize = 64;
 /// The largest frame between peers, in bytes. Leaves room for one value of maximum size and its cell.
-pub const FRAME_BYTES_MAX: usize = 24 * 1024 * 1024;
+pub const FRAME_BYTES_MAX: usize = 96 * 1024 * 1024;
 /// The most bytes that a transaction may change. Its cells travel in one frame.
-pub const TRANSACTION_BYTES_MAX: usize = 20 * 1024 * 1024;
+pub const TRANSACTION_BYTES_MAX: usize = 80 * 1024 * 1024;
 /// The most bytes of replies to a command for collections, a script, or a transaction with them.
-pub const RESPONSE_BYTES_MAX: usize = 18 * 1024 * 1024;
+pub const RESPONSE_BYTES_MAX: usize = 72 * 1024 * 1024;
+/// The largest frame for a node of release 0.1.2, in bytes.
+pub const LEGACY_FRAME_BYTES_MAX: usize = 24 * 1024 * 1024;
+/// The most bytes of a request, of its changes and of its replies, while such a node may receive them.
+pub const LEGACY_TRANSACTION_BYTES_MAX: usize = 20 * 1024 * 1024;
+/// The most bytes that a node gathers in one message, if it can send the rest later.
+pub const GATHERED_BYTES_MAX: usize = 20 * 1024 * 1024;
 /// The most cells that a search of a key finds.
 pub const SEARCH_CELLS_MAX: usize = 10_000;
 /// The most requests in one transaction. It keeps other requests on its partition waiting.
@@ -50,7 +58,9 @@ pub const TURN_ITEM_BYTES_MAX: usize = 16 * 1024;
 /// The most pipelined commands of one connection that wait for their replies.
 pub const PIPELINE_IN_FLIGHT_MAX: usize = 1024;
 /// The most arguments of one Redis command.
-pub const COMMAND_ARGUMENTS_MAX: usize = 64 * 1024;
+pub const COMMAND_ARGUMENTS_MAX: usize = 1024 * 1024;
+/// The most bytes of one Redis command, and of the commands that one connection queues for `EXEC`.
+pub const COMMAND_BYTES_MAX: usize = 96 * 1024 * 1024;
 /// The longest pattern for matching keys and names, in bytes.
 pub const PATTERN_BYTES_MAX: usize = 4 * 1024;
 /// The longest inline Redis command, in bytes.
@@ -68,8 +78,8 @@ pub const PEER_CONNECTIONS_MAX: usize = 2 * NODES_MAX;
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 100;
 /// The default for the bytes that clients may have in flight on one node.
 pub const CLIENT_MEMORY_BYTES_DEFAULT: usize = 512 * 1024 * 1024;
-/// The minimum for that setting: the largest value as received, as stored, and as sent.
-pub const CLIENT_MEMORY_BYTES_MIN: usize = 4 * VALUE_BYTES_MAX;
+/// The minimum for that setting. A value needs up to four times its size.
+pub const CLIENT_MEMORY_BYTES_MIN: usize = 64 * 1024 * 1024;
 /// The default time limit of a script, in milliseconds.
 pub const SCRIPT_TIMEOUT_MS_DEFAULT: u64 = 30_000;
 /// The highest time limit of a script, in milliseconds.

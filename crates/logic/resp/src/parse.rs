@@ -19,8 +19,6 @@ use smallvec::SmallVec;
 pub use inline::words;
 pub use usual::UsualCommand;
 
-/// The most bytes of one command, with all of its arguments.
-const COMMAND_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The most digits of a length.
 const LENGTH_DIGITS_MAX: usize = 20;
 
@@ -116,6 +114,15 @@ impl Parser {
         self.needed.saturating_sub(buffer.len())
     }
 
+    /// The likely bytes of the arguments after the next one, up to a quarter of those received.
+    ///
+    /// A buffer that grew only for the next argument would copy a long command once for each read.
+    #[must_use]
+    pub fn likely_rest(&self) -> usize {
+        let later = self.expected.saturating_sub(self.found.len() + 1);
+        later.saturating_mul(self.at / self.found.len().max(1)).min(self.at / 4)
+    }
+
     /// Continues with an array. Returns its length once it is complete.
     fn read_array(&mut self, buffer: &[u8]) -> Result<Progress<usize>, ProtocolError> {
         if self.expected == 0 {
@@ -181,8 +188,13 @@ fn bulk(buffer: &[u8], at: usize) -> Result<Progress<(usize, usize)>, ProtocolEr
         return Err(over_limit("invalid bulk length", "an argument", limits::VALUE_BYTES_MAX, "bytes"));
     }
     let end = start + length;
-    if end + 2 > COMMAND_BYTES_MAX {
-        return Err(over_limit("too big mbulk count string", "a command", COMMAND_BYTES_MAX, "bytes"));
+    if end + 2 > limits::COMMAND_BYTES_MAX {
+        return Err(over_limit(
+            "too big mbulk count string",
+            "a command",
+            limits::COMMAND_BYTES_MAX,
+            "bytes",
+        ));
     }
     match buffer.get(end..end + 2) {
         None => Ok(Progress::Needs(end + 2)),
@@ -312,20 +324,20 @@ mod tests {
         let head = format!("${}\r\n", limits::VALUE_BYTES_MAX).into_bytes();
         let argument = [&head[..], &vec![b'v'; limits::VALUE_BYTES_MAX], b"\r\n"].concat();
         assert_eq!(
-            refused(&[&b"*4\r\n"[..], &argument, &argument, &argument, &head].concat()),
-            "Protocol error: too big mbulk count string: a command has at most 67108864 bytes; send it in parts"
+            refused(&[&b"*4\r\n"[..], &argument, &head].concat()),
+            "Protocol error: too big mbulk count string: a command has at most 100663296 bytes; send it in parts"
         );
     }
 
     #[test]
     fn invalid_length_is_refused_at_once() {
         assert_eq!(
-            refused(b"*65537\r\n"),
-            "Protocol error: invalid multibulk length: a command has at most 65536 arguments; send it in parts"
+            refused(b"*1048577\r\n"),
+            "Protocol error: invalid multibulk length: a command has at most 1048576 arguments; send it in parts"
         );
         assert_eq!(
             refused(b"*1\r\n$99999999999\r\n"),
-            "Protocol error: invalid bulk length: an argument has at most 16777216 bytes; send it in parts"
+            "Protocol error: invalid bulk length: an argument has at most 67108864 bytes; send it in parts"
         );
         assert_eq!(refused(b"*1\r\n$-1\r\n"), "Protocol error: invalid bulk length");
         assert_eq!(refused(b"*1\r\n:1\r\n"), "Protocol error: expected '$', got ':'");

@@ -33,10 +33,10 @@ pub enum Footprint {
     Header,
     /// Those with these subkeys. Each has at most 4096 bytes.
     Subkeys(Vec<Bytes>),
-    /// All. The request fails if they have more than 20 MiB together.
+    /// All. The request fails if they have more than 80 MiB together.
     All,
     /// The first ones in the order of [`Service::sort_key`]. The request finds them with [`Cells::found`], and may also change
-    /// them. The replicas may need some more cells, and all of them together have at most 20 MiB.
+    /// them. The replicas may need some more cells, and all of them together have at most 80 MiB.
     First(Search),
     /// The values of these keys, which need the hash tag of the request's key, or its shard in a strong bucket. The request uses them with [`Cells::other`]. If
     /// the request's own key is among them, it is there to be read.

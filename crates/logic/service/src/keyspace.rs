@@ -42,7 +42,7 @@ const CACHE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The memory of an entry besides its key and its value.
 const ENTRY_BYTES: usize = 64;
 /// The most memory of all headers that were used, and of all events.
-const HELD_BYTES_MAX: usize = 128 * 1024 * 1024;
+const HELD_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// The time is checked once in so many steps.
 const STEPS_PER_CHECK: u64 = 32;
 
@@ -441,7 +441,7 @@ impl<'s> Keyspace<'s> {
         self.step()?;
         let state = &mut *self.state.borrow_mut();
         if state.held_bytes > HELD_BYTES_MAX {
-            return Err(too_large("uses keys with more than 128 MiB"));
+            return Err(too_large("uses keys with more than 512 MiB"));
         }
         let entry = match state.keys.get_mut(key) {
             Some(entry) => entry,
@@ -493,7 +493,7 @@ impl<'s> Keyspace<'s> {
         let state = &mut *self.state.borrow_mut();
         state.changed_bytes = state.changed_bytes + after - before;
         match state.changed_bytes > limits::TRANSACTION_BYTES_MAX {
-            true => Err(too_large("changes more than 20 MiB")),
+            true => Err(too_large("changes more than 80 MiB")),
             false => self.cover(state),
         }
     }

@@ -29,7 +29,7 @@ use regions::Regions;
 pub(crate) const DEFAULT_URL: &str = "http://127.0.0.1:7379";
 /// The time limit for a connection.
 const CONNECT_TIME: Duration = Duration::from_secs(5);
-const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// Whether a URL asks for TLS.
 pub(crate) fn is_secure(url: &str) -> bool {

@@ -117,9 +117,12 @@ impl<'c> Key<'c> for Cells<'c> {
     }
 
     fn write_parts(&mut self, length: usize, parts: Vec<(usize, Bytes)>, expires_at: Option<u64>) {
-        let mut string = Vec::with_capacity(length);
-        string.extend_from_slice(&Cells::value(self).map(|value| value.bytes).unwrap_or_default());
-        string.resize(length, 0);
+        // The budget counts the string only afterwards. Zeroed pages take no memory until they are written.
+        let mut string = vec![0; length];
+        let old = Cells::value(self).map(|value| value.bytes).unwrap_or_default();
+        if let Some(start) = string.get_mut(..old.len()) {
+            start.copy_from_slice(&old);
+        }
         for (offset, part) in parts {
             if let Some(target) = string.get_mut(offset..offset + part.len()) {
                 target.copy_from_slice(&part);

@@ -13,7 +13,7 @@ use crate::fault::{Done, Fault, NOT_FLOAT, NOT_INTEGER, ensure};
 use crate::reply::Reply;
 
 /// The most memory for the members that one command collects, and the overhead of each.
-pub(crate) const COLLECTED_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub(crate) const COLLECTED_BYTES_MAX: usize = 256 * 1024 * 1024;
 const MEMBER_BYTES: usize = 64;
 /// No option is as long.
 const KEYWORD_BYTES_MAX: usize = 32;
@@ -224,7 +224,7 @@ impl<'c> Call<'c> {
     pub(crate) fn collect(&self, member: &[u8]) -> Result<Bytes, Error> {
         self.collected_bytes.set(self.collected_bytes.get() + member.len() + MEMBER_BYTES);
         if self.collected_bytes.get() > COLLECTED_BYTES_MAX {
-            let message = "the command needs more than 64 MiB for its members; nothing was done: work on parts of the keys";
+            let message = "the command needs more than 256 MiB for its members; nothing was done: work on parts of the keys";
             return Err(Error::new(ErrorKind::Invalid, message));
         }
         self.keys.hold_for_command(member.len() + MEMBER_BYTES)?;

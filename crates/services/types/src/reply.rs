@@ -47,7 +47,7 @@ impl<'r> Reply<'r> {
     /// The reply is too large, or the node has no memory for it.
     pub(crate) fn bulk(&mut self, bytes: &[u8]) -> Result<(), Error> {
         if self.mark() - self.start + bytes.len() > limits::RESPONSE_BYTES_MAX {
-            let message = "the reply has more than 18 MiB; nothing was done: read the key in parts, by a range or a cursor";
+            let message = "the reply has more than 72 MiB; nothing was done: read the key in parts, by a range or a cursor";
             return Err(Error::new(ErrorKind::Invalid, message));
         }
         let out = &mut *self.sink.out;

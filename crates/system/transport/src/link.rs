@@ -223,7 +223,7 @@ impl Link {
             let weight = next.weight();
             // The peer handles only whole frames, so a large message has its own.
             let is_large = weight > PIECE_BYTES;
-            if !messages.is_empty() && (is_large || bytes + weight > limits::FRAME_BYTES_MAX / 2) {
+            if !messages.is_empty() && (is_large || bytes + weight > limits::LEGACY_FRAME_BYTES_MAX / 2) {
                 break;
             }
             if is_large {

@@ -60,7 +60,7 @@ enum OperationResult {
 /// - 400: Nothing was changed: the bucket is not strong, the keys are in several shards, an addition is impossible, or
 ///   the transaction is invalid.
 /// - 404: No such bucket.
-/// - 413: The body is larger than 16 MiB.
+/// - 413: The body is larger than 64 MiB.
 /// - 503: Nothing was changed.
 /// - 504: The transaction may have run.
 ///

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
-use slipring_model::{Backoff, BucketId, Error, ErrorKind, Mutant, PartitionId, Position, limits};
+use slipring_model::{Backoff, BucketId, Error, ErrorKind, Mutant, PartitionId, Position};
 use slipring_replica::{BucketView, Class, Place, View};
 use slipring_service::Cell;
 use slipring_tasks::warn_limited;
@@ -276,7 +276,7 @@ impl Cluster<'_> {
             let (mut records, mut bytes) = (Records::new(), 0);
             while let Some(name) = names.next_if(|_| bytes < BATCH_BYTES) {
                 let Some(cell) = self.bucket.bucket.cell(Position::of(&name), &name)? else { continue };
-                if cell.len() > limits::TRANSACTION_BYTES_MAX {
+                if cell.len() > self.bucket.bucket.size_limits().transaction_bytes() {
                     failed += self.send_in_parts(&name, &cell).await?;
                     continue;
                 }
@@ -294,7 +294,7 @@ impl Cluster<'_> {
         for part in Cell::decode(cell).iter().flat_map(Cell::parts) {
             let mut bytes = Vec::new();
             part.encode(&mut bytes);
-            failed += match bytes.len() <= limits::TRANSACTION_BYTES_MAX {
+            failed += match bytes.len() <= self.bucket.bucket.size_limits().transaction_bytes() {
                 true => {
                     self.global
                         .store_there(self.neighbour, self.named.clone(), vec![(name.clone(), bytes.into())])

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use slipring_model::{BucketId, Error, Position, limits};
+use slipring_model::{BucketId, Error, Position};
 
 use super::catalogue::named;
 use super::message::{Named, Question, Records};
@@ -71,7 +71,7 @@ impl Global {
             let is_held = view.place(bucket, position).is_some_and(|(_, place)| place.mine.is_some());
             match is_held.then(|| known.bucket.cell(position, &name)) {
                 Some(Ok(Some(cell))) if read > 0 && batch.bytes + cell.len() > BATCH_BYTES => break,
-                Some(Ok(Some(cell))) if cell.len() <= limits::TRANSACTION_BYTES_MAX => {
+                Some(Ok(Some(cell))) if cell.len() <= known.bucket.size_limits().transaction_bytes() => {
                     batch.bytes += name.len() + cell.len();
                     batch.records.push((name, cell));
                 }

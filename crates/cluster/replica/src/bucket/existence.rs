@@ -119,7 +119,7 @@ impl Bucket {
     /// The names and cells of the members of a collection that has lost against another type.
     ///
     /// # Errors
-    /// A record is damaged, or the key has more than 20 MiB.
+    /// A record is damaged, or the key has more than 80 MiB.
     pub fn displaced_members(&self, name: &Bytes, header: &Cell<'_>) -> Result<Vec<(Bytes, Vec<u8>)>, Error> {
         if self.spec.service() != "kv" || header.cleared().is_none() || header.value(0).is_none() {
             return Ok(Vec::new());

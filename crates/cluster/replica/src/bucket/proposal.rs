@@ -34,8 +34,8 @@ use super::write_set::WriteSet;
 use super::{Bucket, CellAddress, Partition, SplicedRecord, changes, decode};
 use open_keys::OpenKeys;
 
-/// The most bytes of records that one transaction reads.
-const READ_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The most bytes of records that one transaction reads. One of the largest values can replace another.
+const READ_BYTES_MAX: usize = 160 * 1024 * 1024;
 /// A search reads at most so many pieces of a key for one proposal.
 const SEARCH_PIECES_MAX: usize = 16;
 /// The buffers of a proposal begin with room for so many changes, and for a record of so many bytes.
@@ -388,7 +388,7 @@ impl<'b> Proposal<'b> {
                 surpluses.extend(surplus.map(|surplus| (entry.key().clone(), surplus)));
                 if self.bytes_read - before > READ_BYTES_MAX {
                     let message =
-                        "the keys of the transaction have more than 64 MiB; nothing was done, split it";
+                        "the keys of the transaction have more than 160 MiB; nothing was done, split it";
                     return Err(Error::new(ErrorKind::Invalid, message));
                 }
                 self.memory.resize(self.bytes_read - before)?;

@@ -51,7 +51,7 @@ impl Bucket {
             if record.bytes() > TRANSACTION_BYTES_MAX {
                 let key = record_name::key_of(&record.name).escape_ascii().to_string();
                 let message = format!(
-                    "the siblings of the key {key} have more than 20 MiB together; write the key again"
+                    "the siblings of the key {key} have more than 80 MiB together; write the key again"
                 );
                 return Err(Error::new(ErrorKind::Invalid, message));
             }

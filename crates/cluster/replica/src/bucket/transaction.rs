@@ -27,7 +27,6 @@ use super::{Bucket, CellAddress, Executed, Partition, Refusal};
 use crate::failure::{damaged, too_late};
 pub use copies::{copy, copy_again, digest};
 pub use declared::Runner;
-use records::check_size;
 pub use steps::{Step, long_subkey};
 pub use uses::Uses;
 
@@ -126,6 +125,9 @@ impl<'t> Transaction<'t> {
 
     /// Leaves the changes in the write set, if there is room for them. `others` is as for [`Bucket::admit`].
     pub(super) fn commit(&mut self, purpose: Purpose, others: Option<Room>) -> Result<(), Error> {
+        if others.is_some() {
+            self.check_written()?;
+        }
         self.bucket.admit(&self.demand, purpose, others)?;
         self.is_committed = true;
         Ok(())
@@ -135,7 +137,6 @@ impl<'t> Transaction<'t> {
         if self.writes.len() == self.start.mark.changes {
             return unchanged(Ok(()));
         }
-        check_size(self.written_bytes())?;
         // The other replicas see only the cells, and recognize a consumer by the value that it ends.
         let purpose = if self.demand.ends_value { purpose } else { Purpose::Write };
         self.commit(purpose, Some(address.others))?;
@@ -150,8 +151,11 @@ impl<'t> Transaction<'t> {
         Ok(Timestamp::next(wall_ms, self.partition.stamp_floor(), last))
     }
 
-    fn written_bytes(&self) -> usize {
-        self.writes.bytes() - self.start.mark.bytes
+    /// Checks that its changes fit into one message between nodes.
+    fn check_written(&self) -> Result<(), Error> {
+        self.bucket
+            .size_limits()
+            .check(self.writes.bytes() - self.start.mark.bytes, "the changes of the transaction have")
     }
 
     fn savepoint(&self) -> Savepoint {

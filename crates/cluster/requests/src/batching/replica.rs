@@ -13,7 +13,7 @@ use crate::copies::{Copies, check_fence, held, refused};
 use crate::time_slice::TimeSlice;
 
 /// The most bytes of winning cells in one reply. The coordinator asks for further ones alone.
-const WINNING_BYTES_MAX: usize = limits::TRANSACTION_BYTES_MAX;
+const WINNING_BYTES_MAX: usize = limits::GATHERED_BYTES_MAX;
 
 impl Copies {
     /// Answers the coordinator of a batch, at once or when the disk has stored the cells.

@@ -10,7 +10,7 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use slipring_model::{BucketId, Bug, Error, ErrorKind, Moment, limits};
+use slipring_model::{BucketId, Bug, Error, ErrorKind, Moment, SizeLimits, limits};
 
 use crate::requests::Requests;
 use crate::requests::strong::{ShardRequest, invalid_request, put_part, take_part};
@@ -227,17 +227,18 @@ impl Pipeline {
         let mut requests = self.requests.iter().take(limits::PIPELINE_IN_FLIGHT_MAX);
         let first = requests.next().expect("a job has a request");
         let attempted = self.attempted.insert(1);
+        let sizes = SizeLimits::of_level(level);
         let mut bytes = Vec::with_capacity(256);
         if encoding == Encoding::Single {
-            first.encode(&mut bytes)?;
+            first.encode(sizes, &mut bytes)?;
             return Ok((encoding, bytes.into()));
         }
-        put_part(&mut bytes, |bytes| first.encode(bytes))?;
+        put_part(&mut bytes, |bytes| first.encode(sizes, bytes))?;
         for request in requests {
             let end = bytes.len();
             // Such a request is the first one of the next job, which reports its error.
             if end > JOB_BYTES
-                || put_part(&mut bytes, |bytes| request.encode(bytes)).is_err()
+                || put_part(&mut bytes, |bytes| request.encode(sizes, bytes)).is_err()
                 || bytes.len() > JOB_BYTES
             {
                 bytes.truncate(end);

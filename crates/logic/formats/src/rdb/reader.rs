@@ -20,7 +20,7 @@ const PIECE_BYTES: usize = 4 << 20;
 /// The most memory of a piece. The groups of a stream are one piece.
 pub(super) const PIECE_BYTES_MAX: usize = 128 << 20;
 /// The longest string that the reader of a file keeps.
-const STRING_BYTES_MAX: usize = 32 << 20;
+const STRING_BYTES_MAX: usize = 64 << 20;
 /// No server writes a longer string, so such a length is damage.
 pub(super) const LENGTH_MAX: usize = u32::MAX as usize;
 

@@ -5,7 +5,7 @@
 use std::io::BufRead;
 
 /// The most bytes of an object: the largest value, with each byte escaped.
-const BYTES_MAX: usize = 40 << 20;
+const BYTES_MAX: usize = 160 << 20;
 /// The most commas between the elements of an object. Each element takes memory, however short it is.
 const COMMAS_MAX: usize = 2_000_000;
 

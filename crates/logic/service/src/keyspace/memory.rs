@@ -61,7 +61,7 @@ impl Keyspace<'_> {
     }
 
     fn unload_if_short(&self, state: &mut State, loaded_before: usize) {
-        let is_short = state.held_bytes > self.source.available_bytes().min(HELD_BYTES_MAX / 2);
+        let is_short = state.held_bytes > self.source.available_bytes().min(HELD_BYTES_MAX / 8);
         if is_short
             && let Some([(_, entry)]) = state.keys.all.get(loaded_before..)
             && let Some(header) = entry.header.as_ref().filter(|header| header.kind.is_string())

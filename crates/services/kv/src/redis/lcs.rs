@@ -1,7 +1,6 @@
 //! LCS: compares two values.
 
 use bytes::Bytes;
-use slipring_model::limits;
 use slipring_service::redis_flags::{DIFFERS, READS, READS_OTHERS, STRINGS};
 use slipring_service::{RedisCall, RedisCommand, RedisReply};
 
@@ -9,6 +8,9 @@ use super::{Made, SYNTAX, ask, command, error, refusal};
 use crate::Kv;
 use crate::common_runs::{Run, common_runs, memory};
 use crate::request::{Found, Request, Response};
+
+/// The memory of one comparison, which counts in no budget.
+const MEMORY_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[command(
     "lcs",
@@ -89,7 +91,7 @@ fn compare(call: &RedisCall<'_>) -> Made {
         let mut values =
             found.into_iter().map(|found| found.map_or_else(Bytes::new, |found: Found| found.value));
         let (first, second) = (values.next().unwrap_or_default(), values.next().unwrap_or_default());
-        if memory(&first, &second) > limits::VALUE_BYTES_MAX {
+        if memory(&first, &second) > MEMORY_BYTES_MAX {
             return error("ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len");
         }
         options.reply(&first, &common_runs(&first, &second))

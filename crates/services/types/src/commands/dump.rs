@@ -34,7 +34,7 @@ pub(super) fn decode(call: &Call<'_>, payload: &[u8]) -> Result<Result<Value, rd
                 limit = COLLECTED_BYTES_MAX.min(2 * limit)
             }
             Err(Invalid::TooLarge) => {
-                let message = "the payload needs more than 64 MiB; nothing was done: copy the key in parts";
+                let message = "the payload needs more than 256 MiB; nothing was done: copy the key in parts";
                 return Err(Error::new(ErrorKind::Invalid, message));
             }
             Ok(Value::String(string)) if string.len() > limits::VALUE_BYTES_MAX => {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use slipring_model::ErrorKind;
+use slipring_model::{ErrorKind, SizeLimits};
 use slipring_tasks::{coarse_sleep, let_others_run};
 use slipring_wire::{Frame, Message, Reply};
 use tokio::time::{Instant, sleep, timeout};
@@ -61,7 +61,7 @@ pub(super) async fn run(
     let reason = tokio::select! {
         biased;
         reason = read(shared, link, backlog, &mut incoming) => reason,
-        reason = write(shared, link, &mut outgoing) => reason,
+        reason = write(shared, link, backlog, &mut outgoing) => reason,
         reason = watch(shared, link, backlog) => reason.to_owned(),
         ended = &mut handler => ended.map_or_else(|panic| panic.to_string(), |()| PAUSED.to_owned()),
     };
@@ -83,7 +83,7 @@ fn check_open(shared: &Shared, link: &Link) -> Result<(), String> {
     }
 }
 
-async fn write(shared: &Shared, link: &Link, outgoing: &mut Outgoing) -> String {
+async fn write(shared: &Shared, link: &Link, backlog: &Backlog, outgoing: &mut Outgoing) -> String {
     loop {
         if let Err(reason) = check_open(shared, link) {
             return reason;
@@ -92,7 +92,7 @@ async fn write(shared: &Shared, link: &Link, outgoing: &mut Outgoing) -> String 
             link.work.notified().await;
             continue;
         };
-        let frame = Frame::new(shared.cluster(), next.credit, next.messages).encode_as(link.version);
+        let frame = encode(link, backlog, Frame::new(shared.cluster(), next.credit, next.messages));
         let sent = if next.is_long {
             write_long(shared, link, outgoing, frame).await
         } else {
@@ -102,6 +102,33 @@ async fn write(shared: &Shared, link: &Link, outgoing: &mut Outgoing) -> String 
             return failed.reason();
         }
     }
+}
+
+/// Encodes a frame. If the peer would close the connection because of its size, its requests fail instead.
+fn encode(link: &Link, backlog: &Backlog, mut frame: Frame) -> Bytes {
+    let bytes = frame.encode_as(link.version);
+    let bytes_max = SizeLimits::of_level(link.version).frame_bytes();
+    if bytes.len() <= bytes_max {
+        return bytes;
+    }
+    let failure = |id, kind| {
+        let message = format!(
+            "a message to node {} has more than {} MiB; write less at once",
+            link.peer.node.short(),
+            bytes_max >> 20
+        );
+        Message::Reply { id, reply: Reply::Failed { kind, message } }
+    };
+    for message in std::mem::take(&mut frame.messages) {
+        match message {
+            Message::Reply { id, .. } => frame.messages.push(failure(id, ErrorKind::OutcomeUnknown)),
+            Message::Request { id, .. } => {
+                link.credited(1);
+                backlog.take_blocking(vec![failure(id, ErrorKind::Invalid)]);
+            }
+        }
+    }
+    frame.encode_as(link.version)
 }
 
 /// Sends a frame in pieces, and before each piece the messages that overtake it.

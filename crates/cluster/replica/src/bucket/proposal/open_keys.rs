@@ -190,7 +190,7 @@ impl OpenKeys {
         let mut page = self.load_page(bucket, writes, key, number)?;
         // A command may free far more pages than fit into memory.
         page.value = None;
-        if !self.try_keep(page.record_bytes, limits::TRANSACTION_BYTES_MAX) {
+        if !self.try_keep(page.record_bytes, limits::GATHERED_BYTES_MAX) {
             page.base = None;
         }
         Ok(self.insert(page))

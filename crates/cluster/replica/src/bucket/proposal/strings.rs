@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use slipring_model::{Error, Position, Room, limits};
+use slipring_model::{Error, Position, Room};
 use slipring_service::Kind;
 use slipring_service::keyspace::{PagedString, ShardRecord, damaged, page_name, page_position};
 use slipring_tasks::run_for;
@@ -78,6 +78,8 @@ impl Proposal<'_> {
     pub(super) fn assemble(&mut self, name: &Bytes, record: &[u8]) -> Result<Vec<u8>, Error> {
         let header = ShardRecord::decode(record).ok_or_else(damaged)?;
         let string = PagedString::decode(header.value)?;
+        // A few pages can stand for a long string.
+        self.memory.resize(2 * string.length)?;
         let value = run_for(string.length, || string.assemble(&mut |number| self.read_page(name, number)))?;
         Ok(ShardRecord { kind: Kind::String, cleared: Some(header.revision), value: &value, ..header }
             .to_vec())
@@ -105,7 +107,7 @@ impl Proposal<'_> {
                 header.has_value() && header.kind() == Kind::String && header.cleared().is_some();
         })?;
         // With the limit used up, the search fails at the first living cell.
-        let mut bytes = limits::TRANSACTION_BYTES_MAX;
+        let mut bytes = self.bucket.size_limits().transaction_bytes();
         Ok(may_have_cells && (self.has_changed(name) || cells_of(self.bucket, name, &mut bytes).is_err()))
     }
 

@@ -107,7 +107,7 @@ impl Transaction<'_> {
             bucket.open_key(header, packs)?;
             let mut load = |subkey| {
                 reads.load(bucket, header, subkey, packs)?;
-                check_size(reads.bytes())?;
+                check_size(bucket, reads.bytes())?;
                 // The keyspace has a second copy of each value.
                 memory.resize(2 * reads.bytes())
             };

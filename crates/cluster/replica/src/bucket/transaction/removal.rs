@@ -31,7 +31,7 @@ pub(super) fn room_beside(changes: &[KeyChange]) -> usize {
         key.header.as_ref().map_or(0, |header| header.value.len())
             + key.members.iter().map(member).sum::<usize>()
     };
-    limits::TRANSACTION_BYTES_MAX.saturating_sub(changes.iter().map(size).sum())
+    limits::GATHERED_BYTES_MAX.saturating_sub(changes.iter().map(size).sum())
 }
 
 impl HeldMembers<'_> {

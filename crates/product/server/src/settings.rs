@@ -49,6 +49,7 @@ const CLUSTER_PORT_OFFSET: u16 = 100;
 /// The longest TCP keepalive time of the system, and the longest idle timeout (one year).
 const KEEPALIVE_SECONDS_MAX: u64 = 32_767;
 const TIMEOUT_SECONDS_MAX: u64 = 365 * 24 * 3_600;
+const SCRIPT_TIMEOUTS_MS: std::ops::RangeInclusive<u64> = 25..=limits::SCRIPT_TIMEOUT_MS_MAX;
 
 fn bytes_of(bytes: u64) -> usize {
     usize::try_from(bytes).unwrap_or(usize::MAX)
@@ -326,6 +327,9 @@ impl Settings {
             if seconds > most {
                 bail!("{name} = {seconds} must be 0 to {most}");
             }
+        }
+        if !SCRIPT_TIMEOUTS_MS.contains(&self.script_timeout_ms) {
+            bail!("script_timeout_ms = {} must lie in {SCRIPT_TIMEOUTS_MS:?}", self.script_timeout_ms);
         }
         let least = limits::CLIENT_MEMORY_BYTES_MIN;
         if self.clients_memory.0 != 0 && bytes_of(self.clients_memory.0) < least {

@@ -131,6 +131,7 @@ async fn serve(
         .default_policy(settings.default_policy()?)
         .cache_replicas(settings.cache_replicas()?)
         .databases(settings.databases)
+        .script_timeout(Duration::from_millis(settings.script_timeout_ms))
         .replace_self(settings.replace_self)
         .secret(inputs.secret);
     let started = tokio::select! {

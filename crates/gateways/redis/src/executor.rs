@@ -11,6 +11,7 @@ pub(crate) mod message;
 mod redelivery;
 mod table;
 pub(crate) mod transfer;
+pub(crate) mod words;
 
 use std::sync::OnceLock;
 use std::time::Duration;

@@ -21,9 +21,9 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use slipring_model::{BucketId, record_name};
 use slipring_node::{ClientLimits, Durations, Node};
-use slipring_resp::Command;
 use slipring_ring::NodeState;
 use tokio::time::Instant;
 
@@ -136,7 +136,7 @@ impl Server {
     /// Adds a slow command to the slow log and the latency events. `wall_ms` returns the time since the Unix epoch.
     pub(crate) fn log_if_slow(
         &self,
-        (spec, command): (&Spec, &Command),
+        (spec, command): (&Spec, &[Bytes]),
         took: Duration,
         client: &Client,
         wall_ms: impl Fn() -> u64,

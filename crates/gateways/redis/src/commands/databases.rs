@@ -263,7 +263,8 @@ async fn run(
 ) -> Result<Response, Error> {
     let key = argument(&words, 0);
     let is_read = matches!(step, Step::Read);
-    let request = Request { task: Task::Transfer(step), words: words.into(), is_resp3: false, is_read };
+    let request =
+        Request { task: Task::Transfer(step), words: words.into_iter().collect(), is_resp3: false, is_read };
     let responses =
         session.node.call(&EXECUTOR, bucket, key.clone(), vec![request], session.choices.options).await;
     // The session reports only the keys of the selected bucket.

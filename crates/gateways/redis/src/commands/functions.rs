@@ -120,7 +120,7 @@ async fn call(session: &mut Session, command: &Command) {
         };
         Ok((script, Some(function.flags)))
     });
-    scripts::run(session, session.server.catalogue.find(command), command, found);
+    scripts::run(session, session.server.catalogue.find(command), &command.iter().cloned().collect(), found);
 }
 
 async fn manage(session: &mut Session, command: &Command) -> Result<(), String> {

@@ -13,6 +13,7 @@ use super::row::{Row, family, row};
 use super::{NOT_INTEGER, argument, help_row, word};
 use crate::executor::keyless::Context;
 use crate::executor::message::{Request, Script, ScriptNode, Task};
+use crate::executor::words::Words;
 use crate::server::peers::{self, Question};
 use crate::server::scripts::is_valid_flush;
 use crate::session::Handler::{self, Now, Wait};
@@ -102,7 +103,7 @@ pub(super) const WRITTEN: &[KeySpec] = &[(Find::Counted(2), RW | ACCESS | UPDATE
 pub(super) const READ: &[KeySpec] = &[(Find::Counted(2), RO | ACCESS)];
 
 /// The number of keys of a script or a function.
-pub(super) fn count_keys(command: &Command, not_integer: &'static str) -> Result<usize, &'static str> {
+pub(super) fn count_keys(command: &[Bytes], not_integer: &'static str) -> Result<usize, &'static str> {
     match usize::try_from(decimal(&argument(command, 2)).ok_or(not_integer)?) {
         Ok(count) if count > command.len() - 3 => {
             Err("ERR Number of keys can't be greater than number of args")
@@ -115,7 +116,7 @@ pub(super) fn count_keys(command: &Command, not_integer: &'static str) -> Result
 pub(super) fn run(
     session: &mut Session,
     spec: &Spec,
-    command: &Command,
+    command: &Words,
     found: Result<(Script, Option<ScriptFlags>), String>,
 ) {
     let found = found.and_then(|(script, flags)| match flags {
@@ -141,7 +142,7 @@ pub(super) fn run(
     };
     let request = Request {
         task: Task::Script(script),
-        words: command.get(3..).unwrap_or_default().into(),
+        words: command.after(3),
         is_resp3: session.writer.is_resp3,
         is_read,
     };
@@ -152,7 +153,7 @@ pub(super) fn kill(session: &mut Session, _command: &Command) {
     session.writer.error("NOTBUSY No scripts in execution right now.");
 }
 
-fn eval(session: &mut Session, spec: &Spec, command: &Command) {
+fn eval(session: &mut Session, spec: &Spec, command: &Words) {
     let found = find(session, spec, command);
     run(session, spec, command, found);
 }
@@ -160,7 +161,7 @@ fn eval(session: &mut Session, spec: &Spec, command: &Command) {
 fn find(
     session: &mut Session,
     spec: &Spec,
-    command: &Command,
+    command: &Words,
 ) -> Result<(Script, Option<ScriptFlags>), String> {
     const UNKNOWN: &str = "NOSCRIPT No matching script. Please use EVAL.";
     let text = argument(command, 1);
@@ -211,7 +212,7 @@ async fn fetch_and_eval(session: &mut Session, command: &Command) {
             break;
         }
     }
-    eval(session, session.server.catalogue.find(command), command);
+    eval(session, session.server.catalogue.find(command), &command.iter().cloned().collect());
 }
 
 /// Waits for the reachable peers. One that misses the message does no harm, because a digest always names the same script.

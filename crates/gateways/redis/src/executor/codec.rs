@@ -4,13 +4,14 @@
 //! further than its last field, and sends no trailer.
 
 use bytes::Bytes;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use slipring_model::{Error, ErrorKind};
 
 use super::message::{Request, Response, ScriptNode, Task};
 
 const VERSION: u8 = 1;
+/// A peer's count reserves room for at most so many requests.
+const USUAL_REQUESTS: usize = 256;
 
 pub(super) fn encode_requests(requests: &[Request], out: &mut Vec<u8>) {
     out.push(VERSION);
@@ -32,7 +33,14 @@ pub(super) fn encode_requests(requests: &[Request], out: &mut Vec<u8>) {
 /// `node` will run the requests.
 pub(super) fn decode_requests(bytes: &Bytes, node: Option<&ScriptNode>) -> Result<Vec<Request>, Error> {
     let mut rest = bytes.strip_prefix(&[VERSION]).ok_or_else(malformed)?;
-    let mut requests: Vec<Request> = take(&mut rest)?;
+    let count: usize = take(&mut rest)?;
+    let mut requests = Vec::with_capacity(count.min(USUAL_REQUESTS));
+    for _ in 0..count {
+        let task = take(&mut rest)?;
+        let words: Vec<&[u8]> = take(&mut rest)?;
+        let words = words.into_iter().map(|word| bytes.slice_ref(word)).collect();
+        requests.push(Request { task, words, is_resp3: take(&mut rest)?, is_read: take(&mut rest)? });
+    }
     for request in &mut requests {
         if let Task::Script(script) = &mut request.task {
             script.node = node.cloned().unwrap_or_default();
@@ -80,7 +88,7 @@ fn put(value: &impl Serialize, out: &mut Vec<u8>) {
     postcard::to_io(value, out).expect("a vector takes plain data");
 }
 
-fn take<T: DeserializeOwned>(input: &mut &[u8]) -> Result<T, Error> {
+fn take<'i, T: Deserialize<'i>>(input: &mut &'i [u8]) -> Result<T, Error> {
     let (value, rest) = postcard::take_from_bytes(input).map_err(|_| malformed())?;
     *input = rest;
     Ok(value)
@@ -96,6 +104,19 @@ mod tests {
 
     use super::super::message::ScriptCall;
     use super::*;
+
+    #[test]
+    fn decoded_words_point_into_the_message() {
+        let words = ["set".into(), "".into(), "value".into()].into();
+        let request = Request { task: Task::PLAIN_COMMAND, words, is_resp3: true, is_read: false };
+        let mut message = Vec::new();
+        encode_requests(&[request.clone(), request.clone()], &mut message);
+        let message = Bytes::from(message);
+        let decoded = decode_requests(&message, None).unwrap().remove(1);
+        assert_eq!((&*decoded.words, decoded.is_resp3, decoded.is_read), (&*request.words, true, false));
+        assert!(message.as_ptr_range().contains(&decoded.words[2].as_ptr()));
+        assert!(decode_requests(&message.slice(..12), None).is_err());
+    }
 
     #[test]
     fn trailer_is_optional_for_sender_and_receiver() {

@@ -1,6 +1,5 @@
 //! Commands for collections from inside the process, for the handles of the library.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,6 +9,7 @@ use slipring_resp::{Digits, Element, Elements};
 use tokio::time::{Instant, timeout};
 
 use super::message::{Request, Response, Task};
+use super::words::Words;
 use super::{EXECUTOR, RETRY_INTERVAL, TABLE};
 use crate::spec::flags::{BLOCKING, READONLY};
 
@@ -29,7 +29,7 @@ pub async fn run_command(
     node.check_collections(bucket)
         .map_err(|problem| invalid(format!("the bucket has no collections, because {problem}")))?;
     let table = TABLE.get().ok_or_else(|| invalid("the node has no Redis commands".to_owned()))?;
-    let words = Arc::<[Bytes]>::from(words);
+    let words = Words::from_iter(words);
     let spec = table.catalogue.find(&words);
     let key = words.get(1).cloned().unwrap_or_default();
     let wake_up = spec.has(BLOCKING).then(|| node.waiter());
@@ -43,8 +43,7 @@ pub async fn run_command(
             is_limited: false,
             is_reported: false,
         };
-        let request =
-            Request { task, words: Arc::clone(&words), is_resp3: false, is_read: spec.has(READONLY) };
+        let request = Request { task, words: words.clone(), is_resp3: false, is_read: spec.has(READONLY) };
         let response =
             Response::only(node.call(&EXECUTOR, bucket, key.clone(), vec![request], options).await)?;
         let left = response

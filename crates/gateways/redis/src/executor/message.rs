@@ -1,22 +1,20 @@
 //! The requests and responses of the executor. Nodes exchange them, so new variants must come at the end, and new fields
 //! travel in the trailer of `codec`.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_model::{Error, ErrorKind};
 use slipring_node::{Node, SubscriberCounter, Topic, WeakNode};
 use slipring_service::keyspace::Waiter;
 
+use super::words::Words;
 use crate::spec::catalogue::Catalogue;
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Serialize)]
 pub(crate) struct Request {
     pub(crate) task: Task,
-    /// The command, or the keys and the arguments of a script. All attempts share them.
-    #[serde(with = "words")]
-    pub(crate) words: Arc<[Bytes]>,
+    /// The command, or the keys and the arguments of a script.
+    pub(crate) words: Words,
     pub(crate) is_resp3: bool,
     pub(crate) is_read: bool,
 }
@@ -207,20 +205,4 @@ impl Response {
 /// The memory of a command in a trace.
 pub(super) fn traced_bytes(words: &[Bytes]) -> usize {
     size_of_val(words) + words.iter().map(Bytes::len).sum::<usize>()
-}
-
-/// Words travel as a sequence.
-mod words {
-    use std::sync::Arc;
-
-    use bytes::Bytes;
-    use serde::{Deserialize, Deserializer, Serializer};
-
-    pub(super) fn serialize<S: Serializer>(words: &[Bytes], serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(words)
-    }
-
-    pub(super) fn deserialize<'d, D: Deserializer<'d>>(deserializer: D) -> Result<Arc<[Bytes]>, D::Error> {
-        Vec::<Bytes>::deserialize(deserializer).map(Arc::from)
-    }
 }

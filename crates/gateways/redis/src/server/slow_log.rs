@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use slipring_resp::Command;
 
 use super::clients::{Client, SHORT_NAME_BYTES};
 use crate::spec::Spec;
@@ -46,7 +45,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    pub(crate) fn new((spec, command): (&Spec, &Command), took: Duration, client: &Client, at: u64) -> Self {
+    pub(crate) fn new((spec, command): (&Spec, &[Bytes]), took: Duration, client: &Client, at: u64) -> Self {
         Self {
             number: 0,
             at,
@@ -59,13 +58,13 @@ impl Entry {
 }
 
 /// The name of a command without its arguments, which may contain a password.
-fn hidden(command: &Command) -> Vec<Vec<u8>> {
+fn hidden(command: &[Bytes]) -> Vec<Vec<u8>> {
     let rest = command.iter().skip(1).take(ARGUMENTS_MAX).map(|_| b"(redacted)".to_vec());
     command.first().map(|name| name.to_vec()).into_iter().chain(rest).collect()
 }
 
 /// The first arguments of a command, and the number of omitted ones.
-fn shortened(command: &Command) -> Vec<Vec<u8>> {
+fn shortened(command: &[Bytes]) -> Vec<Vec<u8>> {
     let shown = if command.len() > ARGUMENTS_MAX { ARGUMENTS_MAX - 1 } else { command.len() };
     let rest = command.len() - shown;
     let more = (rest > 0).then(|| format!("... ({rest} more arguments)").into_bytes());
@@ -105,7 +104,7 @@ impl SlowLog {
     }
 }
 
-fn has_secret(spec: &Spec, command: &Command) -> bool {
+fn has_secret(spec: &Spec, command: &[Bytes]) -> bool {
     let sets_password = || command.iter().any(|word| word.eq_ignore_ascii_case(b"requirepass"));
     spec.has(SECRET) || spec.name == "config|set" && sets_password()
 }
@@ -134,7 +133,7 @@ mod tests {
 
     #[test]
     fn long_command_is_shortened() {
-        let command = |arguments: usize, bytes: usize| -> Command {
+        let command = |arguments: usize, bytes: usize| -> Vec<Bytes> {
             (0..arguments).map(|_| Bytes::from(vec![b'a'; bytes])).collect()
         };
         let last = |arguments, bytes| {

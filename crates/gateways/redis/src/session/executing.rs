@@ -12,6 +12,7 @@ use super::{Session, copy, login};
 use crate::commands::keyspace::clear_buckets;
 use crate::executor::EXECUTOR;
 use crate::executor::message::{Request, Response, Task};
+use crate::executor::words::Words;
 use crate::reader::Parsed;
 use crate::reply::error_text;
 use crate::spec::flags::{BLOCKING, READONLY};
@@ -69,10 +70,21 @@ impl Session {
     }
 
     /// Starts a command that does not block.
-    pub(super) fn execute(&mut self, command: &Parsed) {
-        self.submit(command.spec, &command.words, self.request_for(command.spec, &command.words, None));
+    pub(super) fn execute(&mut self, spec: &Spec, words: &Words) {
+        self.submit(spec, words, self.request_for(spec, words.clone(), None));
+    }
+
+    /// Calls a handler that makes a request of the words of a command. The pending reply gets them afterwards.
+    pub(super) fn share_words(&mut self, command: &mut Parsed, start: fn(&mut Self, &Spec, &Words)) {
+        let words = Words::take(&mut command.words);
+        start(self, command.spec, &words);
         if command.is_hot {
             self.pipeline.batches.mark_hot();
+        }
+        if self.pipeline.deferred.is_some() {
+            self.pipeline.shared_words = Some(words);
+        } else {
+            command.words.extend(words.iter().cloned());
         }
     }
 
@@ -243,10 +255,10 @@ impl Session {
 
     fn attempt(&self, spec: &Spec, words: &Command, waiting: Waiting<'_>) -> Call<Vec<Response>> {
         let key = keys(spec, words).next().cloned().unwrap_or_default();
-        self.send(key, vec![self.request_for(spec, words, Some(waiting))])
+        self.send(key, vec![self.request_for(spec, words.iter().cloned().collect(), Some(waiting))])
     }
 
-    fn request_for(&self, spec: &Spec, words: &Command, waiting: Option<Waiting<'_>>) -> Request {
+    fn request_for(&self, spec: &Spec, words: Words, waiting: Option<Waiting<'_>>) -> Request {
         let is_limited = spec.has_hidden_keys()
             && self.choices.login.limited().is_some_and(|caller| !caller.reads_all(self.bucket));
         let waiter = waiting.map(|waiting| waiting.wake_up.waiter);
@@ -261,7 +273,7 @@ impl Session {
                     && self.server.sentinel.settings().redelivers_pops
                     && matches!(spec.name.as_str(), "blpop" | "brpop"),
             },
-            words: words.as_slice().into(),
+            words,
             is_resp3: self.writer.is_resp3,
             // A waiter must run in the order of the writes, or it could miss the wake-up of one that is not committed yet.
             is_read: spec.has(READONLY) && waiter.is_none(),

@@ -6,6 +6,7 @@ use slipring_resp::Command;
 
 use super::Session;
 use crate::executor::keyless::{NowFunction, WaitFunction};
+use crate::executor::words::Words;
 use crate::spec::Spec;
 
 #[derive(Clone, Copy)]
@@ -20,7 +21,7 @@ pub(crate) enum Handler {
     /// Sends the command to the executor of its shard.
     Executor,
     /// Finds a script, and sends it to the executor.
-    Script(fn(&mut Session, &Spec, &Command)),
+    Script(fn(&mut Session, &Spec, &Words)),
     /// Waits for other nodes before it replies.
     Wait(for<'s> fn(&'s mut Session, &'s Command) -> BoxFuture<'s, ()>),
 }

@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use bytes::Bytes;
 use slipring_node::OpenSpan;
-use slipring_resp::Command;
 use tokio::time::Instant;
 
 use super::Session;
@@ -48,7 +48,7 @@ impl Session {
     pub(super) fn complete(
         &mut self,
         spec: &Spec,
-        words: &Command,
+        words: &[Bytes],
         has_failed: bool,
         span: Option<Box<OpenSpan>>,
     ) {
@@ -106,7 +106,7 @@ impl Session {
         &mut self,
         cohort: &mut Option<Cohort>,
         spec: &'static Spec,
-        words: &Command,
+        words: &[Bytes],
         began: Instant,
     ) {
         if cohort.as_ref().is_some_and(|cohort| cohort.spec.id != spec.id || cohort.began != began) {
@@ -141,7 +141,7 @@ impl Session {
         self.server.settings.is_slow(took) || self.server.settings.is_latency_event(took)
     }
 
-    fn log_slow(&self, spec: &Spec, words: &Command, took: Duration) {
+    fn log_slow(&self, spec: &Spec, words: &[Bytes], took: Duration) {
         self.server.log_if_slow((spec, words), took, &self.registration.client, || self.node.wall_ms());
     }
 

@@ -7,6 +7,7 @@ use std::mem::take;
 use std::pin::Pin;
 use std::sync::atomic::Ordering::Relaxed;
 
+use bytes::Bytes;
 use slipring_model::limits;
 use slipring_node::{Call, OpenSpan, RedisAnswer, RedisOutcome, Turn};
 use slipring_resp::Command;
@@ -19,6 +20,7 @@ use super::request_memory::RequestMemory;
 use super::route::InFlight;
 use super::{SMALL_BYTES, Session};
 use crate::executor::message::Response;
+use crate::executor::words::Words;
 use crate::reader::{Parsed, WINDOW_COMMANDS_MAX};
 use crate::reply;
 use crate::spec::Spec;
@@ -33,6 +35,8 @@ pub(super) struct Pipeline {
     replies: VecDeque<PendingReply>,
     /// The source of the reply to the running command, if its handler has not written one.
     pub(super) deferred: Option<Source>,
+    /// The words of that command, if its request has taken them.
+    pub(super) shared_words: Option<Words>,
     pub(super) in_flight: InFlight,
     pub(super) batches: Batches,
     pub(super) request_memory: RequestMemory,
@@ -46,7 +50,7 @@ pub(super) struct Pipeline {
 pub(crate) struct PendingReply {
     source: Source,
     spec: &'static Spec,
-    words: Command,
+    words: KeptWords,
     began: Instant,
     span: Option<Box<OpenSpan>>,
     fate: Fate,
@@ -54,6 +58,22 @@ pub(crate) struct PendingReply {
     is_hidden: bool,
     /// Whether the client caches the keys that the command reads.
     is_tracked: bool,
+}
+
+/// The words of a pending command, for `MONITOR`, tracking and the slow log.
+enum KeptWords {
+    Own(Command),
+    Shared(Words),
+}
+
+impl KeptWords {
+    #[inline]
+    fn as_slice(&self) -> &[Bytes] {
+        match self {
+            Self::Own(words) => words,
+            Self::Shared(words) => words,
+        }
+    }
 }
 
 /// What has become of a command.
@@ -109,6 +129,7 @@ impl Pipeline {
             turn,
             replies: VecDeque::new(),
             deferred: None,
+            shared_words: None,
             in_flight: InFlight::default(),
             batches: Batches::default(),
             request_memory: RequestMemory::default(),
@@ -167,7 +188,10 @@ impl Session {
         self.pipeline.replies.push_back(PendingReply {
             source: self.pipeline.deferred.take().expect("the command has deferred its reply"),
             spec: command.spec,
-            words: take(&mut command.words),
+            words: match self.pipeline.shared_words.take() {
+                Some(words) => KeptWords::Shared(words),
+                None => KeptWords::Own(take(&mut command.words)),
+            },
             began: self.meter.last,
             span,
             fate,
@@ -243,18 +267,19 @@ impl Session {
                 rest = self.wait_and_write(reply.source, reply.spec).await;
                 self.end_cohort(&mut cohort);
             }
+            let words = reply.words.as_slice();
             has_failed |= self.writer.counts.error_count > before.errors;
             if let Some(counts) = kept_counts {
                 self.writer.counts = *counts;
-                self.track_write(reply.spec, &reply.words, true);
+                self.track_write(reply.spec, words, true);
             } else if reply.fate == Fate::Ran {
                 let expires_at = self.writer.counts.expires_at;
-                self.complete(reply.spec, &reply.words, has_failed, reply.span.take());
+                self.complete(reply.spec, words, has_failed, reply.span.take());
                 if self.pushes.script_trace.is_some() {
                     self.writer.counts.expires_at = expires_at;
-                    self.complete_script(reply.spec, &reply.words, reply.is_tracked);
+                    self.complete_script(reply.spec, words, reply.is_tracked);
                 }
-                self.measure_pending(&mut cohort, reply.spec, &reply.words, reply.began);
+                self.measure_pending(&mut cohort, reply.spec, words, reply.began);
             }
             if reply.is_hidden {
                 self.writer.out.truncate(before.written);
@@ -262,7 +287,7 @@ impl Session {
             if let Some(source) = rest {
                 self.pipeline.replies.push_front(PendingReply {
                     source,
-                    words: Command::new(),
+                    words: KeptWords::Own(Command::new()),
                     fate: Fate::NotRun,
                     ..reply
                 });

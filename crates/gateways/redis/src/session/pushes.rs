@@ -111,9 +111,9 @@ impl Session {
     }
 
     /// Shows a command to clients in MONITOR, unless it is unknown or manages the server.
-    pub(super) fn tell_monitors(&mut self, spec: &Spec, words: &Command) {
+    pub(super) fn tell_monitors(&mut self, spec: &Spec, words: &[Bytes]) {
         if spec.facts.is_exec && self.transaction.is_under_way() {
-            self.pushes.exec = Some(Box::new(words.clone()));
+            self.pushes.exec = Some(Box::new(words.into()));
         } else if spec.facts.is_listed && !spec.has(ADMIN) {
             let redacted = spec.has(SECRET).then(|| monitors::redact(words));
             self.send_to_monitors(&self.registration.client.ends.peer, redacted.as_deref().unwrap_or(words));

@@ -165,16 +165,16 @@ impl Session {
 
     /// Starts a command, which writes its reply or defers it. Returns `false`, without any effect, if that needs a future.
     #[inline(always)]
-    fn try_start(&mut self, handler: Handler, command: &Parsed, arrival: &mut Option<Arrival>) -> bool {
+    fn try_start(&mut self, handler: Handler, command: &mut Parsed, arrival: &mut Option<Arrival>) -> bool {
         let spec = command.spec;
         match handler {
             Handler::Service(service) if spec.is_one_request() || !spec.keys.are_many() => {
                 self.call_service(service, command, arrival);
             }
-            Handler::Executor if !self.may_block(command) => self.execute(command),
+            Handler::Executor if !self.may_block(command) => self.share_words(command, Self::execute),
             Handler::Now(run) => run(self, &command.words),
             Handler::Anywhere(run) => run(self, &command.words),
-            Handler::Script(run) => run(self, spec, &command.words),
+            Handler::Script(run) => self.share_words(command, run),
             Handler::Service(_) | Handler::Executor | Handler::Wait(_) | Handler::WaitAnywhere(_) => {
                 return false;
             }

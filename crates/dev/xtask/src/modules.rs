@@ -53,7 +53,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "types",
-        "encoding fault reply members node pages tree ordered_map table list set hash sorted_set stream call command indexing commands tests",
+        "encoding fault reply members node pages tree ordered_map table list set hash sorted_set stream rewrites call command indexing commands tests",
     ),
     (
         "s3",
@@ -158,7 +158,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "storage",
-        "files ballast disk_space engine faults journal lock machine_memory fields lsm_files memory open_files private seal sealed_file format_numbers error format meta_check meta_file mark meta watched packed disk migration data_dir",
+        "files ballast disk_space engine faults journal lock machine_memory fields lsm_files memory open_files private seal sealed_file format_numbers error format meta_check meta_file mark meta packed watched disk migration data_dir",
     ),
     (
         "tasks",

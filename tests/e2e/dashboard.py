@@ -25,6 +25,19 @@ class Page(Browser):
     def show(self, view):
         self.run(f"location.hash = {json.dumps(view)}")
 
+    def settle(self):
+        """Waits until the view of the current address is drawn."""
+        self.run("new Promise(done => requestAnimationFrame(() => setTimeout(done)))")
+        is_idle = "document.querySelector('#view').ariaBusy === 'false'"
+        wait_until("the view is drawn", lambda: self.run(is_idle) and not self.text("#view").endswith("Loading…"))
+
+    def follow(self, text, within="body"):
+        """Clicks the link with this text, and waits for its view."""
+        links = f"[...document.querySelectorAll('{within} a')]"
+        click = f"{links}.find(link => link.textContent === {json.dumps(text)}).click()"
+        self.run(f"new Promise(done => {{ addEventListener('hashchange', () => done(), {{ once: true }}); {click} }})")
+        self.settle()
+
     def look(self, width=1280, height=800, scheme="light"):
         self.ask("Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=False)
         self.ask("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])

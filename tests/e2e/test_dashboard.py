@@ -41,6 +41,13 @@ VIEWS = {
     "traffic": "Latency of writes",
     "buckets": "strong, 2 shards",
     "keys?bucket=odd&key=Li4": "all replicas agree",
+    "queues": "There is no queue yet",
+    "locks": "There is no lock yet",
+    "groups": "There is no consumer group",
+    "resources": "Resident memory",
+    "clients": "The connections to the Redis ports",
+    "slow-log": "The Redis commands of all nodes",
+    "events": "Bucket odd was created",
     "hot-keys": "Requests in one second",
     "large-keys": "Search",
     "conflicts": "The journal has no conflict",
@@ -71,7 +78,9 @@ def page():
         yield page
         assert page.run("typeof planted") == "undefined" and page.faults() == []
         sent = page.sent()
-        assert sent and [(verb, url) for verb, url in sent if verb != "GET" or not url.startswith(page.origin)] == []
+        # `test_inspect.py` shows that this POST cannot write.
+        reads = (f"GET {page.origin}", f"POST {page.origin}v1/inspect/")
+        assert sent and [(verb, url) for verb, url in sent if not f"{verb} {url}".startswith(reads)] == []
 
 
 @contextlib.contextmanager

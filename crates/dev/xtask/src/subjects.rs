@@ -51,7 +51,10 @@ const SUBJECTS: &[(&str, &str)] = &[
         "blobs",
         "blob_disks blob_faults blobs log_history s3 s3_browser s3_forms s3_input s3_lifecycle s3_programs s3_web",
     ),
-    ("monitoring", "alerts dashboard explorer incidents key_usage monitoring openapi otlp traces"),
+    (
+        "monitoring",
+        "alerts dashboard dashboard_data explorer incidents inspect key_usage monitoring openapi otlp traces",
+    ),
     ("packaging", "chart_settings containers first_day kubernetes packaging"),
 ];
 

@@ -45,12 +45,30 @@ export async function get(route, timeoutMs = TIMEOUT_MS) {
   return (await send(route, timeoutMs)).json().catch(noAnswer);
 }
 
-/** The response to a GET, if it is no error. @param {string} route */
-export async function send(route, timeoutMs = TIMEOUT_MS, authorization = login?.authorization) {
-  // With this header, a status 401 does not open the browser's own dialog.
-  const headers = { "X-Requested-With": "slipring-dashboard", ...(authorization && { Authorization: authorization }) };
+/** Runs Redis commands. This is the page's only POST, and the node accepts no write in it. @param {string} bucket @param {unknown[][]} commands */
+export async function inspect(bucket, commands) {
+  const response = await send(path`v1/inspect/${bucket}`, TIMEOUT_MS, login?.authorization, JSON.stringify({ commands }));
+  return response.json().catch(noAnswer);
+}
+
+/** Ask this before the routes of locks and queues, because they would create their bucket. @param {string} bucket */
+export async function hasBucket(bucket) {
+  const answer = await get(path`v1/kv/${bucket}?count=1`).catch(refusal);
+  if (answer instanceof ApiError && answer.status !== 404) throw answer;
+  return !(answer instanceof ApiError);
+}
+
+/** The response, if it is no error. @param {string} route @param {string} [json] the body of a POST */
+export async function send(route, timeoutMs = TIMEOUT_MS, authorization = login?.authorization, json = undefined) {
+  const headers = {
+    // With this header, a status 401 does not open the browser's own dialog.
+    "X-Requested-With": "slipring-dashboard",
+    ...(authorization && { Authorization: authorization }),
+    ...(json && { "Content-Type": "application/json" }),
+  };
+  const method = json ? "POST" : "GET";
   const signal = AbortSignal.timeout(timeoutMs);
-  const response = await fetch(route, { headers, signal, cache: "no-store" }).catch(noAnswer);
+  const response = await fetch(route, { method, body: json, headers, signal, cache: "no-store" }).catch(noAnswer);
   if (response.status < 400) return response;
   const body = await response.json().catch(() => undefined);
   throw new ApiError(response.status, body?.error?.message ?? `the response has the status ${response.status}`);

@@ -29,10 +29,11 @@ export function field(object, name) {
   return base64 === undefined ? fromText(fields[name] ?? "") : fromBase64(base64);
 }
 
-/** One line, cut after `limit` characters. @param {Uint8Array} bytes */
-export function line(bytes, limit = KEY_CHARACTERS_MAX) {
-  const { characters, isText } = decoded(bytes, false);
-  const rest = characters.length > limit && html("span", { class: "escape" }, `… ${bytes.length} bytes`);
+/** One line, cut after `limit` characters. @param {Uint8Array} bytes the beginning of `length` bytes */
+export function line(bytes, limit = KEY_CHARACTERS_MAX, length = bytes.length) {
+  const { characters, isText } = decoded(bytes, bytes.length < length);
+  const isCut = characters.length > limit || bytes.length < length;
+  const rest = isCut && html("span", { class: "escape" }, `… ${length} bytes`);
   const empty = bytes.length === 0 && html("span", { class: "escape" }, "empty");
   return html("bdi", { class: "data", dir: "ltr" }, marked(characters.slice(0, limit), isText, false), rest, empty);
 }

@@ -1,18 +1,34 @@
-// Charts of the samples since the page was opened.
+// Charts of up to one hour.
 
 import { html, svg } from "./dom.js";
-import { duration, rate } from "./format.js";
-import { history, percentile, sum } from "./rates.js";
+import { duration, rate, size } from "./format.js";
+import { HISTORY_MS, percentile, points, recordedMs, sum } from "./rates.js";
+import { current, go } from "./view.js";
+import { choice } from "./widgets.js";
 
-/** @import { Rates, Sample } from "./rates.js" */
-/** @typedef {{ name: string, value: (sample: Sample) => number | undefined }} Series */
+/** @import { Point, Rates } from "./rates.js" */
+/** @typedef {{ name: string, colour?: string, value: (point: Point) => number | undefined }} Series */
 
-/** A longer time without a sample is a gap in the line. */
-const GAP_MS = 10_000;
-const SPANS_MINUTES = [0.5, 1, 2, 5, 10, 15];
+const SPANS_MINUTES = [1, 2, 5, 15, 30, 60];
+const POINTS_MAX = 180;
+const STEP_MS_MIN = 2000;
+
+/** The choice of the time that the charts of a view cover. */
+export function spanForm() {
+  const { view, parameters } = current();
+  const onchange = (/** @type {Event} */ event) => go(view.id, { minutes: /** @type {HTMLSelectElement} */ (event.target).value });
+  const name = (/** @type {string} */ minutes) => (minutes ? `${minutes} min` : "all");
+  const field = choice("Span", "minutes", ["", ...SPANS_MINUTES.map(String)], parameters.get("minutes") ?? "", name);
+  return html("form", { class: "corner", onchange }, field);
+}
+
+function spanMs() {
+  const wanted = Number(current().parameters.get("minutes")) * 60_000 || recordedMs();
+  return SPANS_MINUTES.map((minutes) => minutes * 60_000).find((span) => span >= wanted) ?? HISTORY_MS;
+}
 
 export function rateChart() {
-  const reads = { name: "Reads", value: (/** @type {Sample} */ { all }) => all && sum(all.reads) };
+  const reads = { name: "Reads", value: (/** @type {Point} */ { all }) => all && sum(all.reads) };
   return chart([reads, { name: "Writes", value: ({ all }) => all && sum(all.writes) }], rate);
 }
 
@@ -20,7 +36,7 @@ export function rateChart() {
 export function latencyChart(histogram) {
   const of =
     (/** @type {number} */ share) =>
-    (/** @type {Sample} */ { all }) =>
+    (/** @type {Point} */ { all }) =>
       all && percentile(histogram(all), share);
   return chart(
     [
@@ -33,11 +49,13 @@ export function latencyChart(histogram) {
 
 /** @param {Series[]} series @param {(value: number | undefined) => string} format */
 export function chart(series, format) {
-  const [first, last] = [history[0], history.at(-1)];
+  const span = spanMs();
+  const history = points(span, Math.max(STEP_MS_MIN, span / POINTS_MAX));
+  const last = history.at(-1);
   const now = last?.at ?? 0;
-  const span = (SPANS_MINUTES.find((minutes) => minutes * 60_000 >= now - (first?.at ?? 0)) ?? 15) * 60_000;
-  const peaks = series.map(({ value }) => Math.max(0, ...history.map((sample) => value(sample) ?? 0)));
-  const top = roundedUp(Math.max(...peaks));
+  const peaks = series.map(({ value }) => Math.max(0, ...history.map((point) => value(point) ?? 0)));
+  const peak = Math.max(...peaks);
+  const top = format === size ? 2 ** Math.ceil(Math.log2(Math.max(2, peak))) : roundedUp(peak);
   const grid = [0, 0.5, 1].map((share) => [
     svg("line", { x1: 0, x2: "100%", y1: `${100 - share * 100}%`, y2: `${100 - share * 100}%` }),
     svg("text", { x: -8, y: `${100 - share * 100}%`, dy: 4, "text-anchor": "end" }, format(top * share)),
@@ -46,21 +64,21 @@ export function chart(series, format) {
     svg("text", { x: 0, y: "100%", dy: 17 }, `${duration(span)} ago`),
     svg("text", { x: "100%", y: "100%", dy: 17, "text-anchor": "end" }, "now"),
   ];
-  const lines = series.map(({ value }, index) => {
-    const runs = runsOf(value).map((run) =>
+  const lines = series.map(({ value, colour }, index) => {
+    const runs = runsOf(history, value).map((run) =>
       run.map(([at, number]) => [100 - ((now - at) / span) * 100, 100 - (number / top) * 100]),
     );
     const areas = runs.map((run) => `M${run[0]?.[0]},100L${run.join("L")}V100Z`);
     const strokes = runs.map((run) => `M${run.join("L")}h0`);
     return svg(
       "g",
-      { class: `series-${index}` },
-      svg("path", { class: "area", d: areas.join("") }),
+      { class: colour ?? `series-${index}` },
+  series.length <= 2 && svg("path", { class: "area", d: areas.join("") }),
       svg("path", { class: "line", d: strokes.join("") }),
     );
   });
-  const legend = series.map(({ name, value }, index) =>
-    html("span", { class: `swatch series-${index}` }, `${name} `, html("strong", {}, format(last && value(last)))),
+  const legend = series.map(({ name, value, colour }, index) =>
+    html("span", { class: `swatch ${colour ?? `series-${index}`}` }, `${name} `, html("strong", {}, format(last && value(last)))),
   );
   const label = series.map(({ name }, index) => `${name}: at most ${format(peaks[index])}`).join(". ");
   const plot = svg("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none" }, lines);
@@ -72,18 +90,16 @@ export function chart(series, format) {
   );
 }
 
-/** The stretches of samples without a gap. @param {Series["value"]} value */
-function runsOf(value) {
+/** The stretches of points without a gap. @param {Point[]} history @param {Series["value"]} value */
+function runsOf(history, value) {
   /** @type {[number, number][][]} */
-  const runs = [];
-  let lastAt = -Infinity;
-  for (const sample of history) {
-    const number = value(sample);
-    if (number !== undefined && sample.at - lastAt > GAP_MS) runs.push([]);
-    if (number !== undefined) runs.at(-1)?.push([sample.at, number]);
-    lastAt = number === undefined ? -Infinity : sample.at;
+  const runs = [[]];
+  for (const point of history) {
+    const number = value(point);
+    if (number === undefined) runs.push([]);
+    else runs.at(-1)?.push([point.at, number]);
   }
-  return runs;
+  return runs.filter((run) => run.length > 0);
 }
 
 /** A round number above this one, with a round half. @param {number} number */

@@ -15,7 +15,7 @@ import { ApiError, get, refusal } from "./api.js";
  *   replicas: { node: string, is_voter: boolean, is_whole: boolean, lag: number }[] }} Shard
  * @typedef {{ service: string, replicas: number | string, read_acks: number | null, write_acks: number | null, engine: string,
  *   durability: string, on_conflict: string, ttl_ms: number | null, scope?: string, on_full?: string }} Policy
- * @typedef {{ number: number, name: string, copies: number, policy: Policy, shards?: Shard[] }} Bucket
+ * @typedef {{ number: number, name: string, copies: number, wanted_copies: number, policy: Policy, shards?: Shard[] }} Bucket
  * @typedef {{ cluster: string, node: string, epoch: number, partitions: number, nodes: Member[], buckets: Bucket[],
  *   moving: number, under_replicated: number, layout_leader: string | null, layout_voters: string[], clocks_agree: boolean,
  *   wholeness: { is_whole: boolean, short: number, reasons: string[], outage?: string[] }, rival: string | null }} Status
@@ -86,4 +86,10 @@ export function members(status) {
 export function knownStatus() {
   if (cluster.status) return cluster.status;
   throw cluster.error ?? new ApiError(0, "the node has not answered yet");
+}
+
+/** The names of the buckets that can contain queues, locks and streams, if the user may see the status. */
+export function strongBuckets() {
+  const services = ["kv", "lock", "queue"];
+  return cluster.status?.buckets.filter(({ shards, policy }) => shards && services.includes(policy.service)).map(({ name }) => name);
 }

@@ -36,12 +36,23 @@ export function duration(ms) {
   if (ms < 1) return `${WHOLE.format(ms * 1000)} µs`;
   if (ms < 1000) return `${SHORT.format(ms)} ms`;
   if (ms < 120_000) return `${SHORT.format(ms / 1000)} s`;
+  if (ms >= 172_800_000) return `${WHOLE.format(ms / 86_400_000)} days`;
   return ms < 7_200_000 ? `${WHOLE.format(ms / 60_000)} min` : `${WHOLE.format(ms / 3_600_000)} h`;
 }
 
 /** A Unix millisecond in UTC, as the command line shows it. @param {number | null} ms */
 export function time(ms) {
   return ms === null ? UNKNOWN : (new Date(ms).toJSON()?.replace("T", " ").replace("Z", " UTC") ?? "far in the future");
+}
+
+/** As `time`, without milliseconds. @param {number} ms */
+export function timeInSeconds(ms) {
+  return time(ms).replace(/\.\d+/, "");
+}
+
+/** @param {number | undefined} share */
+export function percent(share) {
+  return share === undefined ? UNKNOWN : `${SHORT.format(Math.round(share * 1000) / 10)} %`;
 }
 
 /** A message of the node as a sentence. @param {string} text */

@@ -1,13 +1,12 @@
 // Asks the node for its status at intervals, and keeps the menu, the banner and the current view up to date.
 
-import { refusal } from "./api.js";
 import { banner, verdict } from "./banner.js";
 import { cluster, refresh } from "./cluster.js";
 import { html, part, update } from "./dom.js";
 import { account, loginForm } from "./login.js";
 import { record } from "./rates.js";
 import { current, link, views } from "./view.js";
-import { note, refused } from "./widgets.js";
+import { note, shownRefusal } from "./widgets.js";
 
 const INTERVAL_MS = 2000;
 
@@ -29,18 +28,19 @@ async function poll() {
 
 async function ask() {
   await refresh();
+  if (cluster.status && !cluster.error) await record(cluster.status);
   if (isLoggingIn) return;
   if (cluster.error?.status === 401) return openLogin();
-  if (cluster.status && !cluster.error) record(cluster.status);
   drawFrame();
 }
 
 function drawFrame() {
   const { view } = current();
   const health = verdict();
-  const entries = views.map(({ id, title }) =>
+  const entries = views.map(({ id, title, section }) => [
+    section && html("p", {}, section),
     html("a", { href: link(id), "aria-current": id === view.id && "page" }, title),
-  );
+  ]);
   update(part("menu"), entries);
   update(part("account"), account(openLogin));
   update(part("banner"), banner(health));
@@ -53,18 +53,25 @@ async function draw() {
   const { view, parameters } = current();
   const [number, address, place] = [++drawing, location.hash, part("view")];
   const heading = () => html("h1", { class: view === views[0] && "unseen" }, view.title);
-  if (shown.id !== view.id) place.replaceChildren(heading(), note("Loading…"));
+  if (shown.id !== view.id) {
+view.forget?.();
+place.replaceChildren(heading(), note("Loading…"));
+}
+place.ariaBusy = String(Boolean(view.isStill));
   shown.id = view.id;
   isDrawing = true;
   try {
-    const content = await (async () => view.draw(parameters))().catch((error) => refused(refusal(error)));
+    const content = await (async () => view.draw(parameters))().catch(shownRefusal);
     if (number !== drawing) return;
     update(place, [heading(), content]);
     // The fields of a form follow the address, also after the browser's Back.
     if (shown.address !== address) for (const form of place.querySelectorAll("form")) form.reset();
     shown.address = address;
   } finally {
-    if (number === drawing) isDrawing = false;
+    if (number === drawing) {
+isDrawing = false;
+place.ariaBusy = "false";
+}
   }
 }
 
@@ -75,6 +82,7 @@ function openLogin() {
   shown.id = "";
   for (const id of ["menu", "account", "banner"]) part(id).replaceChildren();
   part("view").className = "";
+  part("view").ariaBusy = "false";
   part("view").replaceChildren(loginForm(closeLogin, cluster.error?.status === 401 ? undefined : closeLogin));
   part("name").focus();
   document.title = "Log in · Slipring";

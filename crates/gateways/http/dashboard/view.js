@@ -1,11 +1,16 @@
 // The list of views. The part of the address after `#` names a view and its parameters.
 
+import { ApiError } from "./api.js";
+import { fromBase64 } from "./bytes.js";
+
 /** @import { Child } from "./dom.js" */
 
 /**
  * @typedef {object} View
  * @property {string} id its name in the address
  * @property {string} title
+ * @property {string} [section] the heading of the part of the menu that begins with this view
+ * @property {() => void} [forget] drops the data of an earlier visit or login
  * @property {boolean} [isStill] whether it is drawn only once for each address, and not after each new status
  * @property {(parameters: URLSearchParams) => Child | Promise<Child>} draw may throw an `ApiError`, which is then shown
  */
@@ -25,9 +30,19 @@ export function current() {
   return { view, parameters: new URLSearchParams(query) };
 }
 
-/** @param {string} id @param {Record<string, string>} parameters */
+/** A parameter in base64. @param {URLSearchParams} parameters @param {string} name */
+export function bytesParameter(parameters, name) {
+  const text = parameters.get(name);
+  try {
+    return text ? fromBase64(text) : undefined;
+  } catch {
+    throw new ApiError(404, `the ${name} in the address is not base64; choose a view from the menu`);
+  }
+}
+
+/** An address, without empty parameters. @param {string} id @param {Record<string, string>} parameters */
 export function link(id, parameters = {}) {
-  const query = String(new URLSearchParams(parameters));
+  const query = String(new URLSearchParams(Object.entries(parameters).filter(([, value]) => value)));
   return query ? `#${id}?${query}` : `#${id}`;
 }
 

@@ -1,10 +1,11 @@
 // The pieces that views are made of.
 
+import { refusal } from "./api.js";
 import { line, toBase64 } from "./bytes.js";
-import { cluster, members, nodeName } from "./cluster.js";
-import { html } from "./dom.js";
+import { cluster, members, nodeName, strongBuckets } from "./cluster.js";
+import { html, submitted } from "./dom.js";
 import { sentence } from "./format.js";
-import { link } from "./view.js";
+import { current, go, link } from "./view.js";
 
 /** @import { ApiError } from "./api.js" */
 /** @import { Child, Children } from "./dom.js" */
@@ -60,6 +61,11 @@ export function refused(error) {
   return html("p", { class: "refused" }, html("strong", {}, title), " ", prose(sentence(error.message)));
 }
 
+/** As `refused`, for a `catch`. @param {unknown} error */
+export function shownRefusal(error) {
+  return refused(refusal(error));
+}
+
 /** Names the nodes that an answer lacks. @param {string[]} silent */
 export function missing(silent) {
   return silent.length > 0 && note(badge("warn", "incomplete"), ` No answer from: ${silent.map(nodeName).join(", ")}.`);
@@ -76,16 +82,29 @@ export function nodeLabel(id, colours = nodeColours()) {
   return html("bdi", { class: `swatch ${colours.get(id) ?? ""}` }, nodeName(id));
 }
 
-/** A link to a key in the browser for keys. @param {string} bucket @param {Uint8Array} key @param {Record<string, string>} more */
-export function keyLink(bucket, key, more = {}) {
-  return html("a", { href: link("keys", { bucket, ...more, key: toBase64(key) }) }, line(key));
+/** A link to a key in the browser for keys. @param {string} bucket @param {Uint8Array} key */
+export function keyLink(bucket, key) {
+  return html("a", { href: link("keys", { bucket, key: toBase64(key) }) }, line(key));
 }
 
 /** A field for the name of a bucket. A user without the list of buckets can still type one. @param {string} value */
-export function bucketField(value) {
-  const names = cluster.status?.buckets.map((bucket) => bucket.name);
-  const option = (/** @type {string} */ name) => html("option", { value: name, selected: name === value }, name);
-  const common = { id: "bucket", name: "bucket" };
-  const field = names ? html("select", common, names.map(option)) : html("input", { ...common, value, required: true });
-  return html("label", {}, "Bucket", field);
+export function bucketField(value, names = cluster.status?.buckets.map((bucket) => bucket.name)) {
+  if (names) return choice("Bucket", "bucket", names.includes(value) ? names : [value, ...names], value);
+  return html("label", {}, "Bucket", html("input", { name: "bucket", value, required: true }));
+}
+
+/** A form that shows the current view for a strong bucket, or refreshes it. @param {string} value */
+export function bucketForm(value) {
+  const onsubmit = (/** @type {Event} */ event) => {
+    const bucket = submitted(event)("bucket");
+    const { view, parameters } = current();
+    go(view.id, bucket === value ? Object.fromEntries(parameters) : { bucket });
+  };
+  return html("form", { class: "toolbar", onsubmit, onchange: onsubmit }, bucketField(value, strongBuckets()), html("button", {}, "Refresh"));
+}
+
+/** @param {string} label @param {string} name @param {string[]} values @param {string} chosen @param {(value: string) => string} text */
+export function choice(label, name, values, chosen, text = String) {
+  const options = values.map((value) => html("option", { value, selected: value === chosen }, text(value)));
+  return html("label", {}, label, html("select", { name }, options));
 }

@@ -13,18 +13,19 @@ import { badge, card, note, refused, table } from "../widgets.js";
 addView({
   id: "buckets",
   title: "Buckets",
+section: "Data",
   async draw() {
     const { buckets } = knownStatus();
     const answer = await /** @type {Promise<Counts>} */ (get("v1/cluster/key-counts")).catch(refusal);
     const counts = answer instanceof ApiError ? [] : answer.buckets;
     const rows = buckets.map((bucket) => {
-      const { name, number, policy, copies } = bucket;
+      const { name, number, policy, copies, wanted_copies } = bucket;
       return [
         html("a", { href: link("keys", { bucket: name }) }, name),
         number,
         kind(bucket),
         count(counts.find((other) => other.name === name)?.keys),
-        copies < Number(policy.replicas) ? badge("warn", `${copies} of ${policy.replicas}`) : copies,
+        copies < wanted_copies ? badge("warn", `${copies} of ${wanted_copies}`) : copies,
         bucket.shards ? UNKNOWN : `${policy.read_acks ?? "majority"} / ${policy.write_acks ?? "majority"}`,
         policy.engine === "disk" ? `disk, ${policy.durability}` : policy.engine,
         bucket.shards ? UNKNOWN : policy.on_conflict,

@@ -1,163 +1,177 @@
-// The browser for keys: a page of keys, and for one key its value and its copy on each replica.
+// The browser for keys: a page of matching keys, and for one key its content and its copies.
 
-import { get, noAnswer, path, refusal, send } from "../api.js";
-import { block, fromBase64, fromText, line, toBase64 } from "../bytes.js";
-import { nodeName } from "../cluster.js";
+import { ApiError, get, path, refusal } from "../api.js";
+import { fromText, line, toBase64 } from "../bytes.js";
+import { COLLECTIONS, content } from "../content.js";
+import { copies } from "../copies.js";
 import { html, submitted } from "../dom.js";
-import { count, counted, size, time, UNKNOWN } from "../format.js";
-import { addView, go, link } from "../view.js";
-import { badge, bucketField, card, keyLink, nodeLabel, note, refused, table } from "../widgets.js";
+import { counted, duration, sentence, size, UNKNOWN } from "../format.js";
+import { changed, keyPage, nothing, pager } from "../paging.js";
+import { pipeline } from "../redis.js";
+import { addView, bytesParameter, go, link } from "../view.js";
+import { bucketField, card, choice, note, refused, shownRefusal, table } from "../widgets.js";
 
-/**
- * @typedef {{ dot: string, content: string, bytes: number, written_ms: number, expires_at: number | null, is_latest: boolean }} Version
- * @typedef {{ node: string, is_next: boolean, state: string, problem: string | null, kind: string | null, versions: Version[],
- *   members: number, has_more_members: boolean, purge_rounds_left: number | null, hints_for: string[] }} Copy
- * @typedef {{ slot: number, partition: number, shard: number | null, is_global: boolean, agree: boolean, replicas: Copy[] }} Explanation
- */
+/** @import { Explanation } from "../copies.js" */
+/** @typedef {{ key: Uint8Array, type?: string, ttl?: number, length?: number, bytes?: number, error?: ApiError }} Facts */
 
-const PAGE_KEYS = "25";
-const VALUE_BYTES_MAX = 16 * 1024;
+const WILDCARD = /[*?[\\]/;
+
+/** The page of keys, which stays while the user looks at its keys. @type {{ query: string, items: Facts[], next?: string } | undefined} */
+let kept;
 
 addView({
   id: "keys",
   title: "Keys",
   isStill: true,
+  forget() {
+    kept = undefined;
+  },
   async draw(parameters) {
     const bucket = parameters.get("bucket") ?? "default";
-    const key = parameters.get("key");
-    const onsubmit = (/** @type {Event} */ event) => {
-      const field = submitted(event);
-      go("keys", { bucket: field("bucket"), ...(field("key") && { key: toBase64(fromText(field("key"))) }) });
-    };
-    const input = html("input", {
-      name: "key",
-      placeholder: "Leave empty to list all keys",
-      autocomplete: "off",
-      spellcheck: "false",
-    });
-    const [page, details] = await Promise.all([
-      list(bucket, parameters.get("cursor") ?? "0", key).catch(shownRefusal),
-      key
-        ? explain(bucket, key).catch((error) => card("Key", shownRefusal(error)))
-        : card("Key", note("Choose a key to see its value and its copies.")),
+    const key = bytesParameter(parameters, "key");
+    // A read repairs the copies, so the look at them comes first.
+    const explanation = key && (await explain(bucket, key).catch(refusal));
+    const [keys, chosen] = await Promise.all([
+      list(bucket, parameters).catch(shownRefusal),
+      explanation && details(bucket, key, explanation, parameters.get("from")),
     ]);
     return [
-      html(
-        "form",
-        { class: "toolbar", onsubmit },
-        bucketField(bucket),
-        html("label", { class: "wide" }, "Key", input),
-        html("button", { class: "primary" }, "Show"),
-      ),
-      html("div", { class: "browser" }, card(`Keys of ${bucket}`, page), html("div", { class: "stack" }, details)),
+      toolbar(bucket, parameters),
+      html("div", { class: chosen && "browser" }, card(`Keys of ${bucket}`, keys), chosen && html("div", { class: "stack" }, chosen)),
     ];
   },
 });
 
-/** @param {unknown} error */
-function shownRefusal(error) {
-  return refused(refusal(error));
-}
-
-/** @param {string} bucket @param {string} cursor @param {string | null} chosen */
-async function list(bucket, cursor, chosen) {
-  /** @type {{ keys: string[], cursor: string }} */
-  const page = await get(path`v1/kv/${bucket}?key_encoding=base64&count=${PAGE_KEYS}&cursor=${cursor}`);
-  const items = page.keys.map((key) =>
-    html("li", { "aria-current": key === chosen && "true" }, keyLink(bucket, fromBase64(key), { cursor })),
+/** @param {string} bucket @param {URLSearchParams} parameters */
+function toolbar(bucket, parameters) {
+  const onsubmit = (/** @type {Event} */ event) => {
+    const field = submitted(event);
+    const match = field("key");
+    const key = WILDCARD.test(match) ? "" : toBase64(fromText(match));
+    kept = undefined;
+    go("keys", { bucket: field("bucket"), match, type: field("type"), key });
+  };
+  const input = html("input", {
+    name: "key",
+    value: parameters.get("match") ?? "",
+    placeholder: "A name, or a pattern such as user:*",
+    autocomplete: "off",
+    spellcheck: "false",
+  });
+  const types = ["", "string", ...Object.keys(COLLECTIONS)];
+  return html(
+    "form",
+    { class: "toolbar", onsubmit },
+    bucketField(bucket),
+    html("label", { class: "wide" }, "Key", input),
+    choice("Type", "type", types, parameters.get("type") ?? "", (type) => type || "any"),
+    html("button", { class: "primary" }, "Search"),
   );
-  return [
-    items.length > 0 ? html("ul", { class: "keys" }, items) : note("This page has no key that you may list."),
-    html(
-      "p",
-      { class: "pages" },
-      page.cursor !== "0" && html("a", { href: link("keys", { bucket, cursor: page.cursor }) }, "Next page"),
-      cursor !== "0" && html("a", { href: link("keys", { bucket }) }, "First page"),
-    ),
-  ];
 }
 
-/** @param {string} bucket @param {string} key in base64 */
-async function explain(bucket, key) {
-  // A read repairs the copies, so it comes after the look at them.
-  /** @type {Explanation} */
-  const { slot, partition, shard, is_global, agree, replicas } = await get(
-    path`v1/explain/${bucket}/${key}?key_encoding=base64`,
-  );
-  const kind = replicas.find((copy) => copy.kind)?.kind;
-  const content = !kind
-    ? note("No replica that answers has a value.")
-    : kind === "string"
-      ? await value(bucket, key).catch(shownRefusal)
-      : note(`The type of this key is ${kind}. Read it with a Redis client.`);
-  const place = `Slot ${slot}, partition ${partition}${shard === null ? "" : `, shard ${shard}`}.`;
-  const verdict = agree
-    ? badge("good", "all replicas agree")
-    : badge("warn", replicas.some((copy) => copy.problem) ? "a copy is unknown" : "the replicas differ");
-  return [
-    card(line(fromBase64(key), 4096), content),
-    card(
-      ["Copies ", verdict],
-      table("Copies", ["Replica", "State", "Versions", "Hints for"], replicas.map(row)),
-      note(place, is_global && " Other regions have further copies."),
-    ),
-  ];
-}
-
-/** @param {Copy} copy */
-function row({
-  node,
-  is_next,
-  state,
-  problem,
-  kind,
-  versions,
-  members,
-  has_more_members,
-  purge_rounds_left,
-  hints_for,
-}) {
-  const remarks = [
-    problem,
-    members > 0 && `${has_more_members ? "over " : ""}${counted(members, "member")}`,
-    purge_rounds_left !== null && `${counted(purge_rounds_left, "round")} until the purge`,
-  ];
-  const version = (/** @type {Version} */ { dot, content, bytes, written_ms, expires_at, is_latest }) =>
-    html(
-      "div",
-      {},
-      html("code", {}, dot),
-      ` ${content === "value" ? size(bytes) : content}${is_latest || content === "increments" ? "" : " (older)"}`,
-      html("small", { class: "below" }, time(written_ms)),
-      expires_at !== null && html("small", { class: "below" }, `expires ${time(expires_at)}`),
-    );
-  return [
-    [nodeLabel(node), is_next && html("small", {}, " next")],
-    [kind ?? state, remarks.map((remark) => remark && html("small", { class: "below" }, remark))],
-    versions.length > 0 ? versions.map(version) : UNKNOWN,
-    hints_for.map(nodeName).join(", ") || UNKNOWN,
-  ];
-}
-
-/** @param {string} bucket @param {string} key */
-async function value(bucket, key) {
-  const response = await send(path`v1/kv/${bucket}/${key}?key_encoding=base64`);
-  if (response.status === 300) {
-    /** @type {{ siblings_hex: string[] }} */
-    const { siblings_hex } = await response.json().catch(noAnswer);
-    const bytes = (/** @type {string} */ hex) =>
-      Uint8Array.from(hex.slice(0, 2 * VALUE_BYTES_MAX).match(/../g) ?? [], (pair) => Number.parseInt(pair, 16));
-    return [
-      note(`The key has ${count(siblings_hex.length)} siblings.`),
-      siblings_hex.map((hex) => shownValue(bytes(hex), hex.length / 2)),
-    ];
+/** @param {string} bucket @param {URLSearchParams} parameters */
+async function list(bucket, parameters) {
+  const match = parameters.get("match");
+  const type = parameters.get("type");
+  const cursor = parameters.get("cursor");
+  const filter = [...(match ? ["MATCH", WILDCARD.test(match) ? match : `${match}*`] : []), ...(type ? ["TYPE", type] : [])];
+  const query = JSON.stringify([bucket, cursor, filter]);
+  if (kept?.query !== query) {
+    const { items, next } = await keyPage(bucket, cursor, filter);
+    kept = { query, items: await describe(bucket, items.sort(byName)), next };
   }
-  const bytes = new Uint8Array(await response.arrayBuffer().catch(noAnswer));
-  return shownValue(bytes.subarray(0, VALUE_BYTES_MAX), bytes.length);
+  const rows = kept.items.map(({ key, type, ttl, length, bytes }) => {
+    const name = toBase64(key);
+    const target = { href: changed({ key: name, from: "" }), "aria-current": name === parameters.get("key") && "true" };
+    return [html("a", target, line(key)), typeLabel(type), ttlText(ttl), lengthText(type, length), size(bytes)];
+  });
+  const error = kept.items.find((facts) => facts.error)?.error;
+  return [
+    rows.length > 0
+      ? html("div", { class: "keys" }, table("Keys", ["Key", "Type", "#TTL", "#Length", "#Size"], rows))
+      : nothing(filter.length > 0 ? "matching key" : "key", kept.next),
+    error && note(`Some details are missing. ${sentence(error.message)}`),
+    pager("cursor", kept.next),
+  ];
 }
 
-/** @param {Uint8Array} begin @param {number} length */
-function shownValue(begin, length) {
-  const isCut = begin.length < length;
-  return [block(begin, isCut), note(isCut ? `The first ${size(begin.length)} of ${size(length)}.` : size(length))];
+/** @param {Uint8Array} one @param {Uint8Array} other */
+function byName(one, other) {
+  const decoder = new TextDecoder();
+  return decoder.decode(one).localeCompare(decoder.decode(other), "en", { numeric: true });
+}
+
+/** @param {string} bucket @param {Uint8Array[]} keys */
+async function describe(bucket, keys) {
+  /** @type {Facts[]} */
+  const all = keys.map((key) => ({ key }));
+  /** @param {keyof Facts} name @param {(facts: Facts) => string | false | undefined} commandFor */
+  const fill = async (name, commandFor) => {
+    const asked = all.filter(commandFor);
+    const replies = await pipeline(bucket, asked.map((facts) => [...String(commandFor(facts)).split(" "), facts.key]));
+    for (const [at, facts] of asked.entries()) {
+      if (replies[at] instanceof ApiError) facts.error ??= replies[at];
+      else Object.assign(facts, { [name]: replies[at] });
+    }
+  };
+  await Promise.all([fill("type", () => "TYPE"), fill("ttl", () => "PTTL")]);
+  await Promise.all([
+    fill("length", ({ type = "" }) => COLLECTIONS[type]?.length),
+    fill("bytes", ({ type }) => type && (type === "string" ? "STRLEN" : "MEMORY USAGE")),
+  ]);
+  return all;
+}
+
+/** @param {string | undefined} type */
+function typeLabel(type) {
+  const colour = ["string", ...Object.keys(COLLECTIONS)].indexOf(type ?? "");
+  return type ? html("span", { class: `swatch colour-${colour}` }, type === "none" ? "gone" : type) : UNKNOWN;
+}
+
+/** @param {number | undefined} ttl */
+function ttlText(ttl) {
+  if (ttl === -1) return html("small", {}, "none");
+  return ttl === -2 ? UNKNOWN : duration(ttl);
+}
+
+/** @param {string | undefined} type @param {number | undefined} length */
+function lengthText(type, length) {
+  const nouns = COLLECTIONS[type ?? ""]?.nouns;
+  return nouns && (length === undefined ? UNKNOWN : counted(length, ...nouns));
+}
+
+/** @param {string} bucket @param {Uint8Array} key @returns {Promise<Explanation>} */
+function explain(bucket, key) {
+  return get(path`v1/explain/${bucket}/${toBase64(key)}?key_encoding=base64`);
+}
+
+/** @param {string} bucket @param {Uint8Array} key @param {Explanation | ApiError} explanation @param {string | null} from */
+async function details(bucket, key, explanation, from) {
+  const [facts = { key }] = await describe(bucket, [key]);
+  const title = line(key, 4096);
+  const isExplained = !(explanation instanceof ApiError);
+  if (!facts.type && !isExplained) return card(title, refused(explanation));
+  // The copies tell the type to a user without `TYPE`, and while there is no quorum.
+  const type = facts.type ?? (isExplained && explanation.replicas.find((copy) => copy.kind)?.kind);
+  const ofCopies = isExplained ? copies(explanation) : card("Copies", refused(explanation));
+  if (!type || type === "none") {
+    const hasCopy = !isExplained || explanation.replicas.some((copy) => copy.kind);
+    return [card(title, note(hasCopy ? "The key does not exist." : "No replica that answers has a value.")), ofCopies];
+  }
+  const { ttl = -2, length, bytes } = facts;
+  const summary = [
+    typeLabel(type),
+    length !== undefined && lengthText(type, length),
+    typeof bytes === "number" && `${type === "string" ? "" : "about "}${size(bytes)}`,
+    ttl >= 0 ? `expires in ${duration(ttl)}` : ttl === -1 && "does not expire",
+    type === "stream" && html("a", { href: link("groups", { bucket, stream: toBase64(key) }) }, "Consumer groups"),
+  ];
+  return [
+    card(
+      title,
+      html("p", { class: "facts" }, summary.map((fact) => fact && html("span", {}, fact))),
+      await content(bucket, key, type, from, length).catch(shownRefusal),
+    ),
+    ofCopies,
+  ];
 }

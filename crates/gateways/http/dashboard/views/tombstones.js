@@ -4,10 +4,12 @@ import { chart } from "../chart.js";
 import { cluster, knownStatus, members, nodeName, regionName } from "../cluster.js";
 import { html } from "../dom.js";
 import { count } from "../format.js";
+import { sum } from "../rates.js";
 import { addView } from "../view.js";
 import { badge, card, nodeColours, nodeLabel, note, table } from "../widgets.js";
 
 /** @import { Status } from "../cluster.js" */
+/** @import { Point } from "../rates.js" */
 
 addView({
   id: "tombstones",
@@ -42,7 +44,7 @@ addView({
       html(
         "div",
         { class: "pair" },
-        card("Waiting on all nodes", chart([{ name: "Tombstones", value: (sample) => sample.tombstones }], count)),
+        card("Waiting on all nodes", chart([{ name: "Tombstones", value: total }], count)),
         card("By node", table("Tombstones by node", ["Node", "#Tombstones", "#Keys"], rows)),
       ),
     ];
@@ -65,4 +67,9 @@ function obstacles({ nodes, moving, layout_leader }) {
     ...(layout_leader ? [] : ["The purge waits for a leader of the layout group. Start its voters."]),
     ...(regions ?? []),
   ];
+}
+
+/** @param {Point} point */
+function total({ nodes }) {
+  return nodes.size > 0 ? sum(Array.from(nodes.values(), (usage) => usage.tombstones)) : undefined;
 }

@@ -1,16 +1,17 @@
 // Rates, latencies and failures over time, and the load of each node.
 
-import { chart, latencyChart, rateChart } from "../chart.js";
+import { chart, latencyChart, rateChart, spanForm } from "../chart.js";
 import { knownStatus, members } from "../cluster.js";
 import { html } from "../dom.js";
 import { count, duration, rate, size } from "../format.js";
-import { HISTORY_MS, latest, percentile, requests, sum } from "../rates.js";
+import { latest, percentile, requests, sum } from "../rates.js";
 import { addView } from "../view.js";
 import { card, nodeColours, nodeLabel, note, table } from "../widgets.js";
 
 addView({
   id: "traffic",
   title: "Traffic",
+section: "Load",
   draw() {
     const colours = nodeColours();
     const rows = members(knownStatus()).map(({ id, own }) => {
@@ -34,9 +35,8 @@ addView({
       rate,
     );
     return [
-      note(
-        `The requests of clients on all nodes that answer. The charts begin when this page opens, and keep ${duration(HISTORY_MS)}.`,
-      ),
+note("The requests of clients on all nodes that answer."),
+spanForm(),
       html(
         "div",
         { class: "pair" },

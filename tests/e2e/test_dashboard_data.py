@@ -1,0 +1,227 @@
+"""The dashboard's views of data, clients and history, in a real browser."""
+
+import base64
+import contextlib
+import json
+import re
+
+import pytest
+
+import blobs
+import test_dashboard
+from conftest import Cluster, http, wait_until
+from purging import client, create
+from test_dashboard import LOCAL, MARKUP
+
+page = test_dashboard.page
+# Each member, and its text on the page.
+MEMBERS = {f"m{number}".encode(): f"m{number}" for number in range(60)} | {
+    MARKUP.encode(): MARKUP,
+    b"\xff\x00": r"\xff\x00",
+    b"x" * 3000: "x" * 500 + "… 3000 bytes",
+}
+
+
+@pytest.fixture(scope="module")
+def nodes():
+    with contextlib.closing(Cluster(3, ("--request-timeout-ms", "30000"))) as cluster:
+        create(cluster.nodes, "app", "--preset", "strong")
+        yield cluster.nodes
+
+
+def show_key(page, bucket, key):
+    page.show(f"keys?bucket={bucket}&key={base64.urlsafe_b64encode(key.encode()).decode().rstrip('=')}")
+    page.settle()
+
+
+def all_rows(page, label, within="#view"):
+    """The rows of a table on this page and all later pages."""
+    rows = []
+    while True:
+        assert len(page.rows(label)) <= 25
+        rows += page.rows(label)
+        if "Next page" not in page.text(within):
+            return rows
+        page.follow("Next page", within)
+
+
+def post(node, path, **fields):
+    status, body, _ = http(node, "POST", path, data=json.dumps(fields).encode())
+    assert status == 200, body
+    return json.loads(body)
+
+
+def assert_accessible(page):
+    for width, scheme in ((360, "dark"), (1280, "light")):
+        page.look(width, scheme=scheme)
+        assert page.barriers() == []
+
+
+def test_search_finds_each_match_with_its_type_ttl_and_size(nodes, page):
+    store = client(nodes[0])
+    store.mset({f"user:{number}": "abc" for number in range(600)})
+    store.hset("user:h7", mapping={"a": 1, "b": 2})
+    store.expire("user:h7", 36_000)
+    page.open(nodes[1], "keys")
+    page.settle()
+    page.tab_to("key")
+    page.ask("Input.insertText", text="user:*7")
+    page.press("Enter")
+    page.settle()
+    *strings, last = sorted(all_rows(page, "Keys"))
+    assert strings == sorted([f"user:{number}", "string", "none", "", "3 B"] for number in range(7, 600, 10))
+    assert last[:4] == ["user:h7", "hash", "10 h", "2 fields"] and re.fullmatch(r"\d+ B", last[4])
+    page.show("keys?match=user&type=hash")
+    page.settle()
+    assert all_rows(page, "Keys") == [last]
+    for query, text in (("match=no*", "no matching key"), ("key=!", "not base64"), ("cursor=x", "Invalid cursor")):
+        page.show(f"keys?{query}")
+        page.wait_for(text)
+
+
+def test_pages_have_each_member_once_and_as_text(nodes, page):
+    texts = list(MEMBERS.values())
+    page.open(nodes[1], "keys")
+    for bucket in ("default", "app"):
+        store = client(nodes[0], bucket)
+        store.hset("hash", mapping={member: member for member in MEMBERS})
+        store.sadd("set", *MEMBERS)
+        store.zadd("zset", {member: rank + 0.5 for rank, member in enumerate(MEMBERS)})
+        for key, expected in (
+            ("hash", [[text, text] for text in texts]),
+            ("set", [[text] for text in texts]),
+            ("zset", [[str(rank), text, f"{rank}.5"] for rank, text in enumerate(texts)]),
+        ):
+            show_key(page, bucket, key)
+            assert sorted(all_rows(page, "Content", ".stack")) == sorted(expected), (bucket, key)
+    store.rpush("list", *MEMBERS)
+    show_key(page, "app", "list")
+    assert all_rows(page, "Content", ".stack") == [[str(index), text] for index, text in enumerate(texts)]
+    for member in MEMBERS:
+        store.xadd("stream", {"f": member})
+    show_key(page, "app", "stream")
+    assert_accessible(page)
+    assert [row[1] for row in all_rows(page, "Content", ".stack")] == [f"f{text}" for text in reversed(texts)]
+
+
+def test_million_members_and_huge_members_come_in_small_pages(page):
+    with contextlib.closing(Cluster(1, ("--request-timeout-ms", "30000"))) as cluster:
+        (store,) = create(cluster.nodes, "app", "--preset", "strong")
+        for begin in range(0, 1_000_000, 20_000):
+            store.rpush("million", *range(begin, begin + 20_000))
+        for _ in range(22):
+            store.rpush("huge", "€" * 350_000)
+        page.open(cluster.nodes[0], "keys")
+        show_key(page, "app", "million")
+        assert "1,000,000 elements" in page.text(".facts") and page.rows("Content")[-1] == ["24", "24"]
+        page.follow("Last page")
+        assert page.rows("Content")[-1] == ["999,999", "999999"] and "Next page" not in page.text("#view")
+        show_key(page, "app", "huge")
+        assert all_rows(page, "Content") == [[str(index), "€" * 500 + "… 1050000 bytes"] for index in range(22)]
+        assert page.run("Math.max(...performance.getEntriesByType('resource').map(r => r.decodedBodySize))") < 200_000
+
+
+def test_queues_locks_and_groups_show_their_backlog(nodes, page):
+    page.open(nodes[1], "queues")
+    page.wait_for("There is no queue yet")
+    page.show("locks")
+    page.wait_for("There is no lock yet")
+    assert [http(nodes[1], "GET", f"/v1/buckets/{name}")[0] for name in ("queues", "locks")] == [404, 404]
+    token = post(nodes[0], "/v1/locks/door", holder=MARKUP, ttl_ms="10h")["token"]
+    page.activate("Refresh")
+    page.wait_for("door")
+    assert page.rows("Locks") == [["door", MARKUP, str(token), "10 h"]]
+    assert_accessible(page)
+
+    post(nodes[0], "/v1/queues/mails/send", messages=[{"body": "a", "attempts": 1}] * 7)
+    first, *_ = post(nodes[0], "/v1/queues/mails/receive", count=3)["messages"]
+    post(nodes[0], "/v1/queues/mails/release", receipts=[first["receipt"]])
+    page.follow("Queues")
+    assert page.rows("Queues") == [["mails", "4", "2", "1", "7", "0"]]
+    assert_accessible(page)
+
+    store = client(nodes[0], "app")
+    for number in range(1, 10):
+        store.xadd("orders", {"n": number}, id=f"{number}-0")
+    store.xgroup_create("orders", b"g\xff", 0)
+    store.xreadgroup(b"g\xff", MARKUP, {"orders": ">"}, count=2)
+    page.follow("Consumer groups")
+    assert page.rows("Consumer groups") == [["orders", r"g\xff", "7", "2", "1", "2-0"]]
+    page.follow(r"g\xff")
+    assert [row[:2] for row in page.rows("Consumers")] == [[MARKUP, "2"]]
+    assert_accessible(page)
+
+
+def test_clients_and_slow_commands_of_another_node_appear(nodes, page):
+    worker = client(nodes[2], client_name="<b>worker</b>")
+    worker.config_set("slowlog-log-slower-than", 0)
+    worker.set(MARKUP, b"\xff")
+    worker.execute_command("ACL", "SETUSER", "eve", ">hidden")
+    page.open(nodes[0], "slow-log")
+    assert "hidden" not in page.wait_for(rf"SET {MARKUP} \xff")
+    assert_accessible(page)
+    page.follow("Clients")
+    assert [row[4] for row in page.rows("Clients") if row[1].startswith("<b>worker</b>")] == ["ACL SETUSER"]
+    assert_accessible(page)
+
+
+def test_user_with_a_prefix_sees_only_its_data(nodes, page):
+    (store, *_) = create(nodes, "tenants", "--preset", "strong")
+    for prefix in ("own", "secret"):
+        store.hset(f"{prefix}:hash", "field", f"{prefix}-value")
+        store.xgroup_create(f"{prefix}:stream", "group", mkstream=True)
+        post(nodes[0], f"/v1/locks/{prefix}:lock?bucket=tenants", ttl_ms="1h")
+        post(nodes[0], f"/v1/queues/{prefix}:queue/send?bucket=tenants", messages=[{"body": "a"}])
+    store.execute_command("ACL", "SETUSER", "tenant", "on", ">pw", "+@read", "~own:*")
+    page.open(nodes[0], "keys?bucket=tenants")
+    page.wait_for("secret:hash")
+    page.activate("Log in")
+    page.log_in("tenant", "pw")
+    for view, name in (("keys", "hash"), ("queues", "queue"), ("locks", "lock"), ("groups", "stream")):
+        page.show(f"{view}?bucket=tenants")
+        page.settle()
+        assert "secret" not in page.wait_for(f"own:{name}")
+    show_key(page, "tenants", "own:hash")
+    assert page.rows("Content") == [["field", "own-value"]]
+    show_key(page, "tenants", "secret:hash")
+    assert "secret-value" not in page.wait_for("You may not see this")
+    for title in ("Clients", "Slow log", "Events", "CPU and memory"):
+        page.follow(title)
+        page.wait_for(f"{title}You may not see this")
+
+
+def test_blobs_of_three_nodes_lack_no_copy(nodes, page):
+    blobs.put(nodes[0], "film", b"short")
+    create(nodes, "five", "--set", "replicas=5")
+    page.open(nodes[0], "buckets")
+    page.wait_for("five")
+    copies = {row[0]: row[4] for row in page.rows("Buckets")}
+    assert (copies["blobs"], copies["five"]) == ("3", "3 of 5")
+
+
+def test_new_page_has_the_load_and_the_events_from_before_it(page):
+    with contextlib.closing(Cluster(3, LOCAL)) as cluster:
+        own, _, killed = cluster.nodes
+        name = cluster.status(2)["node"][:8]
+        store = create(cluster.nodes, "early")[1]
+        for number in range(300):
+            store.set(number, "v")
+        killed.kill()
+        ask = lambda route: json.loads(http(own, "GET", f"/v1/cluster/{route}")[1])
+        wait_until("the node is missed", lambda: "node_unreachable" in str(ask("events")))
+        assert [node[:8] for node in ask("timeline")["silent_nodes"]] == [name]
+        stored = lambda: [sum(node["samples"][-2]["load"]["writes"]) for node in ask("timeline")["nodes"]]
+        wait_until("a stored sample has the writes", lambda: max(stored()) >= 300)
+        page.open(own, "traffic")
+        page.settle()
+        assert re.search("Writes: at most [1-9]", page.run("document.querySelector('.chart svg').ariaLabel"))
+        page.follow("CPU and memory")
+        rows = [row for row in page.rows("Resources by node") if row[0] != name]
+        assert len(rows) == 2 and all(row[1].endswith(" %") and row[2].endswith(" MiB") for row in rows)
+        page.follow("Events")
+        page.wait_for(f"Node {name} stopped answering")
+        page.wait_for("Bucket early was created")
+        killed.start()
+        page.wait_for(f"Node {name} answers again")
+        page.wait_for(f"Node {name} started")
+        assert_accessible(page)

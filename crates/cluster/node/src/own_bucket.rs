@@ -127,7 +127,7 @@ impl Node {
     #[must_use]
     pub fn turn(&self) -> Turn<RedisOutcome> {
         let requests = Arc::clone(&self.running.requests);
-        slipring_requests::measured_turn(requests, |outcome| outcome.reply.held_bytes())
+        slipring_requests::measured_batch(requests, |outcome| outcome.reply.held_bytes())
     }
 
     /// Runs a Redis command of a service on one key. The arguments begin with the key.

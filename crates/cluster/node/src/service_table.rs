@@ -270,7 +270,7 @@ impl<S: Service> Runner for Bound<S> {
             }
             (None, Some(RedisTurn { turn, arrival, position })) => {
                 let address = Address { arrival, bucket, key, position, options };
-                slipring_requests::call_in_turn(turn, service, address, request, call.ttl_start_ms(), finish)
+                slipring_requests::call_in_batch(turn, service, address, request, call.ttl_start_ms(), finish)
             }
             (None, None) => Delivery::of(
                 slipring_requests::call(

@@ -36,7 +36,7 @@ pub(crate) async fn spread(
     }
     let (records, mut answers) = (Arc::new(records), FuturesUnordered::new());
     for (node, share) in shares {
-        for some in share.chunks(limits::TURN_REQUESTS_MAX) {
+        for some in share.chunks(limits::BATCH_REQUESTS_MAX) {
             let (tasks, local, hints, (done, answer)) =
                 (&local.peering.tasks, local.clone(), Arc::clone(hints), oneshot::channel());
             let (records, some, epoch) = (Arc::clone(&records), some.to_vec(), view.epoch());

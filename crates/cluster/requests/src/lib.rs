@@ -70,5 +70,7 @@ pub use requests::{HintSink, Requests};
 pub use search::first_here;
 pub use slipring_clients::{ClientMemory, Held};
 pub use transaction::Transaction;
-pub use turn::{Turn, add_to_turn, begin_sequence, call_in_turn, call_shared, measured_turn, submit_to_turn};
+pub use turn::{
+    Turn, add_transaction, begin_sequence, call_in_batch, call_shared, measured_batch, submit_to_batch,
+};
 pub use write::replicate::regroup;

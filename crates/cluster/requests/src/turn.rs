@@ -103,7 +103,7 @@ impl<T: Send + 'static> Turn<T> {
     where
         F: FnOnce(S::Response) -> Result<T, Error> + Send + Sync + 'static,
     {
-        call_in_turn(self, service, address, request, None, convert)
+        call_in_batch(self, service, address, request, None, convert)
     }
 
     /// Starts all requests that wait. The turn is empty afterwards.
@@ -124,7 +124,7 @@ impl<T: Send + 'static> Turn<T> {
 
 /// As [`Turn::call`]. With `ttl_start_ms`, the expiry time in the request is a TTL added to that time.
 #[inline(always)]
-pub fn call_in_turn<S: Service, T: Send + 'static, F>(
+pub fn call_in_batch<S: Service, T: Send + 'static, F>(
     turn: &mut Turn<T>,
     service: &'static S,
     address: Address<'_>,
@@ -141,7 +141,7 @@ where
 }
 
 /// As [`Turn::call`], without a clone of the request. The answer goes to `mailbox`.
-pub fn submit_to_turn<S: Service, T, U: Send + 'static, F>(
+pub fn submit_to_batch<S: Service, T, U: Send + 'static, F>(
     turn: &mut Turn<T>,
     mailbox: &Mailbox<U>,
     service: &'static S,
@@ -163,7 +163,7 @@ pub fn begin_sequence<T>(turn: &mut Turn<T>) {
 }
 
 /// As [`Transaction::run`], but the transaction may wait until the turn runs, and has its place among the other requests.
-pub fn add_to_turn<T>(turn: &mut Turn<T>, transaction: Transaction) {
+pub fn add_transaction<T>(turn: &mut Turn<T>, transaction: Transaction) {
     transaction.add_to(&mut turn.batch.committers);
 }
 
@@ -193,7 +193,7 @@ impl RequestBatch {
 
 /// An empty turn whose answers count with their own size. A command such as `STRLEN` makes a number of a large response.
 #[must_use]
-pub fn measured_turn<T: Send + 'static>(requests: Arc<Requests>, bytes_of: fn(&T) -> usize) -> Turn<T> {
+pub fn measured_batch<T: Send + 'static>(requests: Arc<Requests>, bytes_of: fn(&T) -> usize) -> Turn<T> {
     let turn = Turn::new(requests);
     turn.mailbox.measure_with(bytes_of);
     turn

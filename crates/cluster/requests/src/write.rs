@@ -208,7 +208,7 @@ impl Requests {
                 return Err(Refusal::Stale);
             }
             let pack = |key: &[u8], cell: &[u8]| {
-                if !*is_shared || cell.len() > limits::TURN_ITEM_BYTES_MAX {
+                if !*is_shared || cell.len() > limits::BATCH_ITEM_BYTES_MAX {
                     return false;
                 }
                 rows.push(Row { index, overwrite: None });

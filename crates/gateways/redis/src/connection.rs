@@ -313,14 +313,14 @@ async fn wait_for_room(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> std::io::Result<usize> {
     if !quota::must_queue(session, reader.positions().len()) {
-        return Ok(limits::TURN_REQUESTS_MAX);
+        return Ok(limits::BATCH_REQUESTS_MAX);
     }
     settle(session, input, stream).await?;
     if is_first {
         // The first read may have brought only a part of the pipeline. The rest would have to queue again.
         session.writer.counts.input_bytes += input.top_up(stream).await? as u64;
     }
-    let commands = reader.estimate_commands(input.buffer.len()).min(limits::TURN_REQUESTS_MAX);
+    let commands = reader.estimate_commands(input.buffer.len()).min(limits::BATCH_REQUESTS_MAX);
     quota::queue(session, commands).await;
     Ok(commands)
 }

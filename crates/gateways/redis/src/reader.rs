@@ -31,7 +31,7 @@ pub(crate) struct Parsed {
 
 impl Parsed {
     pub(crate) fn new(catalogue: &'static Catalogue, words: Command) -> Self {
-        let is_small = words.iter().map(Bytes::len).sum::<usize>() <= limits::TURN_ITEM_BYTES_MAX;
+        let is_small = words.iter().map(Bytes::len).sum::<usize>() <= limits::BATCH_ITEM_BYTES_MAX;
         Self {
             spec: catalogue.find(&words),
             words,
@@ -149,7 +149,7 @@ impl Reader {
                 slot.position = Some(position);
                 self.positions.push(position);
             }
-            slot.is_small = frame.end() - start <= limits::TURN_ITEM_BYTES_MAX;
+            slot.is_small = frame.end() - start <= limits::BATCH_ITEM_BYTES_MAX;
             slot.is_hot = false;
             slot.is_answered = false;
             start = frame.end();

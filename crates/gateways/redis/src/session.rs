@@ -195,14 +195,14 @@ impl Session {
     /// Announces the keys of the next commands, so that the CPU loads their records side by side.
     pub(crate) fn prefetch(&self, positions: &[Position]) {
         if positions.len() > 1 {
-            self.pipeline.turn.arrival().prefetch(self.bucket, positions);
+            self.pipeline.requests.arrival().prefetch(self.bucket, positions);
         }
     }
 
     /// Prefetches the key of a single command together with those of other connections.
     pub(crate) async fn prefetch_shared(&mut self, command: &Parsed) {
         if let Some(position) = command.position.filter(|_| command.spec.service.is_some())
-            && self.pipeline.turn.prefetch_shared(self.bucket, position, command.spec.has(WRITE)).await
+            && self.pipeline.requests.prefetch_shared(self.bucket, position, command.spec.has(WRITE)).await
         {
             // The time of other connections is not that of the command.
             self.begin();

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::time::Timestamp;
 
-/// All writes up to a stamp, and all expiry up to a time.
+/// A GC watermark: all writes up to a stamp, and all expiry up to a time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Floor {
     /// The stamp of the last write.
@@ -17,7 +17,7 @@ pub struct Floor {
     pub expired_ms: u64,
 }
 
-/// The floors of one partition.
+/// The GC watermarks of one partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Floors {
     /// The layout epoch of the last round, or 0. The partition refuses requests under older layouts.

@@ -51,10 +51,10 @@ pub const GUEST_BYTES_MAX: u64 = 256 * 1024;
 pub const REQUESTS_UNSLOWED_MAX: usize = 4 * 1024;
 /// The most client requests that one node coordinates at a time, with those of other nodes.
 pub const REQUESTS_IN_FLIGHT_MAX: usize = 64 * 1024;
-/// The most requests that run together in one turn, and the most keys in one message of a turn.
-pub const TURN_REQUESTS_MAX: usize = 128;
+/// The most requests that run together in one batch, and the most keys in one message of a batch.
+pub const BATCH_REQUESTS_MAX: usize = 128;
 /// A request or a cell with more bytes runs and travels alone.
-pub const TURN_ITEM_BYTES_MAX: usize = 16 * 1024;
+pub const BATCH_ITEM_BYTES_MAX: usize = 16 * 1024;
 /// The most pipelined commands of one connection that wait for their replies.
 pub const PIPELINE_IN_FLIGHT_MAX: usize = 1024;
 /// The most arguments of one Redis command.

@@ -77,9 +77,9 @@ impl<const N: usize> Packed<N> {
     pub fn rows(&self) -> Option<Vec<[&[u8]; N]>> {
         let (mut rest, mut rows) = (
             self.0.as_ref(),
-            Vec::with_capacity((self.0.len() / (20 * N * N)).min(limits::TURN_REQUESTS_MAX)),
+            Vec::with_capacity((self.0.len() / (20 * N * N)).min(limits::BATCH_REQUESTS_MAX)),
         );
-        while !rest.is_empty() && rows.len() < limits::TURN_REQUESTS_MAX {
+        while !rest.is_empty() && rows.len() < limits::BATCH_REQUESTS_MAX {
             let mut row = [rest; N];
             for string in &mut row {
                 let (length, after) = rest.split_first_chunk()?;
@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn rows_are_limited() {
         let read = |count| Packed::of(std::iter::repeat_n([&b"k"[..]], count)).rows().map(|rows| rows.len());
-        assert_eq!(read(limits::TURN_REQUESTS_MAX), Some(limits::TURN_REQUESTS_MAX));
-        assert_eq!(read(limits::TURN_REQUESTS_MAX + 1), None);
+        assert_eq!(read(limits::BATCH_REQUESTS_MAX), Some(limits::BATCH_REQUESTS_MAX));
+        assert_eq!(read(limits::BATCH_REQUESTS_MAX + 1), None);
     }
 }

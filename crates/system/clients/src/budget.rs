@@ -83,7 +83,7 @@ impl MemoryBudget {
     #[must_use]
     #[inline]
     pub fn track(&self, record: Bytes) -> Bytes {
-        if record.len() <= limits::TURN_ITEM_BYTES_MAX {
+        if record.len() <= limits::BATCH_ITEM_BYTES_MAX {
             return record;
         }
         let mut held = self.execution.held();

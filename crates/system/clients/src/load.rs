@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use slipring_model::Moment;
-use slipring_model::limits::{REQUESTS_UNSLOWED_MAX, TURN_REQUESTS_MAX};
+use slipring_model::limits::{BATCH_REQUESTS_MAX, REQUESTS_UNSLOWED_MAX};
 use tokio::sync::oneshot;
 
 /// Pipelines start up to so many waiting requests. The rest of [`REQUESTS_UNSLOWED_MAX`] is for single requests.
@@ -91,7 +91,7 @@ impl Load {
         while queue.pop_front_if(|first| now.since(first.since) > patience).is_some() {}
         self.start_some(&mut queue);
         // Other requests may take all room, or wait for a node that hangs. Pipelines must go on then, although slowly.
-        while let Some(first) = queue.pop_front_if(|_| self.started.load(Relaxed) < TURN_REQUESTS_MAX) {
+        while let Some(first) = queue.pop_front_if(|_| self.started.load(Relaxed) < BATCH_REQUESTS_MAX) {
             self.start(first);
         }
         self.started.store(0, Relaxed);

@@ -123,7 +123,7 @@ impl PeerBatch {
         let reader = requests.services.reader(bucket.bucket.spec.service()).map_err(no_service)?;
         for (forwarder, [key, request]) in rows {
             let target = Target::within(&view, bucket, Position::of(&key));
-            let may_share = request.len() <= limits::TURN_ITEM_BYTES_MAX && envelope.trace.is_none();
+            let may_share = request.len() <= limits::BATCH_ITEM_BYTES_MAX && envelope.trace.is_none();
             let mut joining = Joining { peer: self, target, options, began, may_share, own: None };
             let decoded = if envelope.is_transaction {
                 let transaction = requests.services.read_transaction(reader, &request, &forwarder);
@@ -160,7 +160,7 @@ impl Joining<'_> {
     fn join(&mut self, params: RequestParams, kind: Kind) -> &mut dyn List {
         let Self { peer, target, may_share, own, .. } = self;
         if *may_share && can_share(*target, &params) {
-            if peer.batches.len() >= limits::TURN_REQUESTS_MAX
+            if peer.batches.len() >= limits::BATCH_REQUESTS_MAX
                 || peer.batches.conflicts(target.position, &params)
             {
                 peer.run();

@@ -28,7 +28,7 @@ impl ReadSet {
     pub(crate) fn of(transaction: &mut QuorumTransaction, bucket: &Bucket, now_ms: u64) -> Option<Self> {
         let keys = WholeKeys::of(transaction, bucket, now_ms);
         let scope = transaction.scope();
-        if scope.weight() > limits::TURN_ITEM_BYTES_MAX {
+        if scope.weight() > limits::BATCH_ITEM_BYTES_MAX {
             return None;
         }
         let mut set = Self { key: transaction.key().clone(), named: Some(scope), whole: Vec::new() };

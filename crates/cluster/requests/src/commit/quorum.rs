@@ -92,7 +92,7 @@ impl QuorumCommitter {
             if params.is_read { shared_reads } else { shared_writes }.lend(batches);
         }
         // Writes can wait for the disk. So the reads start as well, because some may be those of other callers.
-        if batches.len() >= limits::TURN_REQUESTS_MAX {
+        if batches.len() >= limits::BATCH_REQUESTS_MAX {
             self.start_earlier(requests);
         }
         start::join(requests, self.batches_for(&params), target, params, kind)

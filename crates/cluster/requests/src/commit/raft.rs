@@ -22,7 +22,7 @@ impl RaftCommitter {
     #[inline]
     pub(crate) fn start(&mut self, requests: &Requests) {
         while let Some((shard, pipeline)) = self.pipelines.pop() {
-            self.usual_length = pipeline.len().min(limits::TURN_REQUESTS_MAX);
+            self.usual_length = pipeline.len().min(limits::BATCH_REQUESTS_MAX);
             pipeline.submit(requests, shard);
         }
     }

@@ -136,7 +136,7 @@ impl Responses {
     ) {
         let start = self.bytes.len();
         let mut response = encode(&mut self.bytes).map(|()| start..self.bytes.len());
-        if response.as_ref().is_ok_and(|range| range.len() > limits::TURN_ITEM_BYTES_MAX) {
+        if response.as_ref().is_ok_and(|range| range.len() > limits::BATCH_ITEM_BYTES_MAX) {
             let earlier = self.bytes.get(..start).unwrap_or_default().to_vec();
             let all = Bytes::from(std::mem::replace(&mut self.bytes, earlier));
             send(Reply::ExecutedOne { index: index as u32, response: all.slice(start..) });
@@ -158,7 +158,7 @@ mod tests {
     #[test]
     fn reply_has_the_order_of_the_requests_and_no_large_response() {
         let (mut responses, refusal, mut sent) = (Responses::of(4), Error::unavailable("no"), Vec::new());
-        let large = Bytes::from(vec![0; limits::TURN_ITEM_BYTES_MAX + 1]);
+        let large = Bytes::from(vec![0; limits::BATCH_ITEM_BYTES_MAX + 1]);
         let answers =
             [(3, Ok("ab".into())), (2, Ok(large.clone())), (0, Err(refusal.clone())), (1, Ok("a".into()))];
         for (index, answer) in answers {

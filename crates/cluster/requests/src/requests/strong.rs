@@ -173,11 +173,11 @@ impl ShardRequest {
         if transaction.is_none() && steps.len() != 1 {
             return Err(invalid_request());
         }
-        for step in steps.iter_mut().skip(limits::TURN_REQUESTS_MAX) {
+        for step in steps.iter_mut().skip(limits::BATCH_REQUESTS_MAX) {
             step.count_small_response();
         }
         let size = length + steps.len() * REQUEST_BYTES;
-        let is_large = size > limits::TURN_ITEM_BYTES_MAX;
+        let is_large = size > limits::BATCH_ITEM_BYTES_MAX;
         let _held = is_large.then(|| requests.clients.budget.execution().hold(size)).transpose()?;
         Ok(Self { steps, transaction, _held, ..Self::default() })
     }

@@ -9,7 +9,7 @@ use std::mem::take;
 
 use bytes::Bytes;
 use slipring_model::{Error, ErrorKind};
-use slipring_node::{Address, Mailbox, RequestDelivery as Delivery, begin_sequence, submit_to_turn};
+use slipring_node::{Address, Mailbox, RequestDelivery as Delivery, begin_sequence, submit_to_batch};
 
 use super::Session;
 use super::rules::KeyGroup;
@@ -223,22 +223,22 @@ impl Session {
             && requests.iter().any(is_script)
             && !self.node.gains_from_batch(self.bucket, &batch.key);
         if delays_others && next == Next::WritingScript {
-            begin_sequence(&mut pipeline.turn);
+            begin_sequence(&mut pipeline.requests);
         }
         let answer = match self.staleness.check_requests(&self.node, &requests) {
             Ok(()) => {
-                let arrival = &pipeline.turn.arrival();
+                let arrival = &pipeline.requests.arrival();
                 let options = &self.choices.options;
                 let address =
                     Address { arrival, bucket: self.bucket, key: &batch.key, position: None, options };
                 let mailbox = &pipeline.batches.mailbox;
-                submit_to_turn(&mut pipeline.turn, mailbox, &EXECUTOR, address, requests, Ok)
+                submit_to_batch(&mut pipeline.requests, mailbox, &EXECUTOR, address, requests, Ok)
             }
             Err(error) => Delivery::Ready(Err(error)),
         };
         batch.answer = Some(answer);
         if delays_others && next == Next::Other {
-            pipeline.turn.run();
+            pipeline.requests.run();
         }
     }
 
@@ -264,7 +264,7 @@ impl Session {
             let batch = self.pipeline.batches.get(id);
             let result = match batch.answer.take() {
                 Some(answer) => answer.wait(&self.pipeline.batches.mailbox).await,
-                // The turn takes no request while it has unanswered ones, so a further attempt goes alone.
+                // The request batch takes no request while it has unanswered ones, so a further attempt goes alone.
                 None => {
                     let requests = batch.next_attempt();
                     let key = batch.key.clone();

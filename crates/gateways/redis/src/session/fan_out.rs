@@ -7,7 +7,7 @@ use std::slice::ChunksExact;
 
 use bytes::Bytes;
 use slipring_model::{BucketId, Error, ErrorKind, Parts, limits};
-use slipring_node::{RedisAnswer, RedisOutcome, RedisTarget, ServiceCommand, add_to_turn};
+use slipring_node::{RedisAnswer, RedisOutcome, RedisTarget, ServiceCommand, add_transaction};
 use slipring_service::RedisReply;
 
 use super::pipeline::Source;
@@ -100,7 +100,7 @@ impl Session {
         }
         self.request_each(spec, service, requests).await;
         if let Some(transaction) = self.transaction.collected.take_if(|_| is_atomic) {
-            add_to_turn(&mut self.pipeline.turn, transaction);
+            add_transaction(&mut self.pipeline.requests, transaction);
         }
     }
 
@@ -108,7 +108,7 @@ impl Session {
     async fn find_bucket(&mut self, service: &ServiceCommand, own: Option<&str>) -> Result<BucketId, Error> {
         let Some(name) = own else { return Ok(self.bucket) };
         // Earlier commands must not wait for the creation.
-        self.pipeline.turn.run();
+        self.pipeline.requests.run();
         let bucket = self.node.bucket_for(service.service, name).await?;
         bucket.ok_or_else(|| Error::unavailable("the bucket of the service is missing; nothing was done"))
     }
@@ -147,7 +147,7 @@ impl Session {
                 if is_full
                     || is_write && arguments.first().is_some_and(|key| self.pipeline.in_flight.is_busy(key))
                 {
-                    self.pipeline.turn.run();
+                    self.pipeline.requests.run();
                     self.collect_answers(&mut fan_out, is_write).await;
                     if !is_write {
                         let Some(next) = fan_out.next_window(running) else { break };
@@ -216,7 +216,7 @@ impl Session {
             }
         }
         if let Some(own) = own {
-            add_to_turn(&mut self.pipeline.turn, own);
+            add_transaction(&mut self.pipeline.requests, own);
         } else if let Some(outer) = &mut self.transaction.collected {
             outer.group_last(answers.len());
         }
@@ -242,7 +242,7 @@ impl Session {
         for answer in fan_out.answers.iter_mut().skip(fan_out.ready) {
             if !matches!(answer, RedisAnswer::Ready(_)) {
                 let result =
-                    std::mem::replace(answer, placeholder()).wait(self.pipeline.turn.mailbox()).await;
+                    std::mem::replace(answer, placeholder()).wait(self.pipeline.requests.mailbox()).await;
                 *answer = RedisAnswer::Ready(result.and_then(|outcome| self.counted(outcome, is_write)));
             }
             self.time_slice.step().await;

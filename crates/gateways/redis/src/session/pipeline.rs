@@ -31,7 +31,7 @@ const REPLIES_KEPT: usize = 32;
 
 pub(super) struct Pipeline {
     /// Collects the requests that have not started. It runs before each wait for a reply.
-    pub(super) turn: Turn<RedisOutcome>,
+    pub(super) requests: Turn<RedisOutcome>,
     replies: VecDeque<PendingReply>,
     /// The source of the reply to the running command, if its handler has not written one.
     pub(super) deferred: Option<Source>,
@@ -124,9 +124,9 @@ impl PendingReply {
 }
 
 impl Pipeline {
-    pub(super) fn new(turn: Turn<RedisOutcome>) -> Self {
+    pub(super) fn new(requests: Turn<RedisOutcome>) -> Self {
         Self {
-            turn,
+            requests,
             replies: VecDeque::new(),
             deferred: None,
             shared_words: None,
@@ -234,13 +234,13 @@ impl Session {
     /// Starts the pending requests together with those of other connections. All replies must be settled before the next command.
     pub(crate) async fn start_requests(&mut self) {
         self.submit_batches();
-        self.pipeline.turn.run_shared().await;
+        self.pipeline.requests.run_shared().await;
     }
 
     /// Frees what the pending commands have held. The pipeline must be empty.
     pub(crate) fn end_pipeline(&mut self) {
-        self.pipeline.turn.run();
-        self.pipeline.turn.make_way();
+        self.pipeline.requests.run();
+        self.pipeline.requests.make_way();
         self.pipeline.in_flight.clear();
         self.pipeline.batches.clear();
         if self.pipeline.replies.capacity() > REPLIES_KEPT {
@@ -308,7 +308,7 @@ impl Session {
     fn try_write(&mut self, reply: &mut PendingReply) -> bool {
         match &mut reply.source {
             Source::Service(RedisAnswer::Posted(ticket)) => {
-                let Some(result) = self.pipeline.turn.mailbox().try_take(ticket) else { return false };
+                let Some(result) = self.pipeline.requests.mailbox().try_take(ticket) else { return false };
                 self.write_outcome(result, reply.spec.has(WRITE));
             }
             Source::Batch { id, is_write } => {
@@ -334,7 +334,7 @@ impl Session {
         match source {
             Source::Written { .. } => unreachable!("a finished reply needs no wait"),
             Source::Service(answer) => {
-                let result = answer.wait(self.pipeline.turn.mailbox()).await;
+                let result = answer.wait(self.pipeline.requests.mailbox()).await;
                 self.write_outcome(result, spec.has(WRITE));
             }
             Source::FanOut(fan_out) => return self.write_fan_out(spec, fan_out).await,

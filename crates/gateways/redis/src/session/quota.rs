@@ -47,14 +47,14 @@ fn count(session: &mut Session, spec: &Spec) -> Option<String> {
 pub(crate) fn must_queue(session: &mut Session, commands: usize) -> bool {
     // Commands within MULTI, and those before a login, make no requests.
     commands > UNQUEUED_MAX
-        && session.pipeline.turn.is_queueing()
+        && session.pipeline.requests.is_queueing()
         && !session.transaction.is_open()
         && !login::is_missing(session)
 }
 
 /// Waits until the node has room for so many commands. If the wait is too long, the session refuses them. No reply may be pending.
 pub(crate) async fn queue(session: &mut Session, commands: usize) {
-    if !session.pipeline.turn.queue(commands).await {
+    if !session.pipeline.requests.queue(commands).await {
         session.memory.refusals = commands;
     }
     session.begin();

@@ -30,8 +30,9 @@ impl Session {
         let arguments = command.words.get(spec.keys.first as usize..).unwrap_or_default();
         let answer = if command.is_small && !self.transaction.is_running() {
             // The connection has looked for a stall just before the burst, and the request's deadline counts from its arrival.
-            let arrival = arrival.get_or_insert_with(|| self.pipeline.turn.arrival());
-            let turn = Some(RedisTurn { turn: &mut self.pipeline.turn, arrival, position: command.position });
+            let arrival = arrival.get_or_insert_with(|| self.pipeline.requests.arrival());
+            let turn =
+                Some(RedisTurn { turn: &mut self.pipeline.requests, arrival, position: command.position });
             let target =
                 RedisTarget { bucket: self.bucket, options: &self.choices.options, transaction: None, turn };
             self.node.call_redis(service, target, arguments)
@@ -79,17 +80,21 @@ impl Session {
             return RedisAnswer::Ready(Err(error));
         }
         let bytes = arguments.iter().map(Bytes::len).sum();
-        // A large request would delay the others in its message. But only the turn keeps the order within a shard.
-        let joins_turn = bytes <= limits::TURN_ITEM_BYTES_MAX || self.destination(spec).is_ordered;
-        if !joins_turn {
-            self.pipeline.turn.run();
+        // A large request would delay the others in its message. But only the request batch keeps the order within a shard.
+        let joins_batch = bytes <= limits::BATCH_ITEM_BYTES_MAX || self.destination(spec).is_ordered;
+        if !joins_batch {
+            self.pipeline.requests.run();
         }
-        let arrival = &self.pipeline.turn.arrival();
+        let arrival = &self.pipeline.requests.arrival();
         let target = RedisTarget {
             bucket: self.bucket,
             options: &self.choices.options,
             transaction: self.transaction.collected.as_mut(),
-            turn: joins_turn.then_some(RedisTurn { turn: &mut self.pipeline.turn, arrival, position: None }),
+            turn: joins_batch.then_some(RedisTurn {
+                turn: &mut self.pipeline.requests,
+                arrival,
+                position: None,
+            }),
         };
         run_for(bytes, || self.node.call_redis(service, target, arguments))
     }

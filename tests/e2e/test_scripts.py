@@ -156,6 +156,33 @@ def test_script_describes_the_server_on_any_node(wires, number):
     assert "more than 1 MiB" in error_of(call_in_script(wires[0], "COMMAND", "DOCS", *["client"] * 1000))
 
 
+def test_script_shows_the_cluster_and_the_node_that_runs_it(ring):
+    wires = [Wire(node.redis_port) for node in ring.nodes]
+    by_id = {wire.ask("CLUSTER", "MYID"): wire for wire in wires}
+    assert wires[0].ask("ACL", "SETUSER", "plain", "on", ">secret", "~*", "+@all", "-@admin") == OK
+    for wire in wires:
+        assert call_in_script(wire, "CLUSTER", "KEYSLOT", "k") == 7629
+        assert b"dataset.bytes" in call_in_script(wire, "MEMORY", "STATS")
+        runner = by_id[call_in_script(wire, "CLUSTER", "MYID")]
+        assert call_in_script(wire, "CLUSTER", "SLOTS") == runner.ask("CLUSTER", "SLOTS")
+        runner.ask("CONFIG", "SET", "slowlog-log-slower-than", 0)
+        runner.ask("ECHO", "logged")
+        runner.ask("CONFIG", "SET", "slowlog-log-slower-than", -1)
+        assert [b"ECHO", b"logged"] in [entry[3] for entry in call_in_script(wire, "SLOWLOG", "GET")]
+        assert call_in_script(wire, "SLOWLOG", "RESET") == OK
+        assert runner.ask("SLOWLOG", "LEN") == 0
+    assert wires[0].ask("AUTH", "plain", "secret") == OK
+    assert "ACL failure" in error_of(call_in_script(wires[0], "SLOWLOG", "GET"))
+
+
+def test_script_lists_the_keys_of_a_slot_with_its_own_writes(ring, number):
+    script = """redis.call('SET', KEYS[1], 1) redis.call('SET', 'elsewhere', 1)
+        local slot = redis.call('CLUSTER', 'KEYSLOT', KEYS[1])
+        return {redis.call('CLUSTER', 'COUNTKEYSINSLOT', slot), redis.call('CLUSTER', 'GETKEYSINSLOT', slot, 5)}"""
+    wire = Wire(ring.nodes[0].cluster_port, number)
+    assert wire.ask("EVAL", script, 1, "slotted") == [1, [b"slotted"]]
+
+
 def test_pubsub_in_a_script_lists_the_subscribers_of_all_nodes(ring, wires):
     listeners = [Wire(node.redis_port) for node in ring.nodes]
     for index, listener in enumerate(listeners):

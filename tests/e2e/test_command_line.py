@@ -20,6 +20,19 @@ def test_short_help_has_one_screen_and_the_long_one_headings():
     assert len(run("start", "-h")[0].splitlines()) <= 24
     assert all(f"\n{title}:\n" in run("start", "--help")[0] for title in ("Network", "Security", "Examples"))
     assert "--random" in run("cli", "-h")[0]
+    assert " Monitoring\n  status " in run("--help")[0]
+
+
+def test_restore_of_a_folder_names_the_command_for_backups(cluster, tmp_path):
+    done = slipring("restore", tmp_path, node=cluster.nodes[0], check=False)
+    assert done.returncode == 1 and f"slipring backup restore {tmp_path}" in done.stderr
+
+
+def test_password_in_an_address_without_a_scheme_is_not_shown():
+    address = f"ada:hush@127.0.0.1:{free_port()}"
+    for command, flag in (("config", "--join"), ("config", "--announce"), ("status", "--node")):
+        shown = "".join(run(command, flag, address, code=1))
+        assert "ada:***@" in shown and "hush" not in shown
 
 
 @pytest.mark.parametrize(("flag", "right"), [("--cert", "--tls-cert"), ("--password-file", "--initial-password-file")])

@@ -114,6 +114,7 @@ def test_queue_shares_a_strong_bucket_with_other_keys(cluster):
     queue, client = Queue(node, "jobs", "app"), redis.Redis(port=node.redis_port, db=json.loads(made.stdout)["number"])
     queue.send("1", "2")
     client.set("text", "kept")
+    client.set("", "no queue has this name")
     assert "not a queue" in Queue(node, "text", "app").refused(400, "send", messages=[{"body": "x"}])
     refused(400, node, "DELETE", "/v1/queues/text?bucket=app")
     assert client.get("text") == b"kept" and field("body", queue.receive()) == ["1"]

@@ -18,6 +18,12 @@ impl Application for Federation {
         Acceptor::NAME
     }
 
+    fn count_keys(self: Arc<Self>) -> BoxFuture<'static, Result<Option<u64>, Error>> {
+        self.detach(async |federation| {
+            Ok(Some(federation.store.load().await?.map_or(0, |(_, progress)| progress.stored)))
+        })
+    }
+
     fn redis(
         self: Arc<Self>,
         command: &str,

@@ -30,6 +30,11 @@ pub trait Application: Any + Send + Sync {
         ))))
     }
 
+    /// The number of keys that clients see in its bucket. `None` if that is the number of stored keys.
+    fn count_keys(self: Arc<Self>) -> BoxFuture<'static, Result<Option<u64>, Error>> {
+        Box::pin(std::future::ready(Ok(None)))
+    }
+
     /// The reasons why no node should be stopped now, as sentences for people. It must return quickly.
     fn cautions(&self) -> Vec<String> {
         Vec::new()

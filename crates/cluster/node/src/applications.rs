@@ -244,7 +244,7 @@ impl Node {
         Some(RedisAnswer::Pending(Box::pin(outcome)))
     }
 
-    fn application_of(&self, bucket: BucketId) -> Option<Arc<dyn Application>> {
+    pub(crate) fn application_of(&self, bucket: BucketId) -> Option<Arc<dyn Application>> {
         let view = self.running.local.routing.load();
         let service = view.bucket(bucket)?.bucket.spec.service();
         self.running.applications.read().iter().filter_map(Weak::upgrade).find(|one| one.service() == service)

@@ -182,7 +182,7 @@ impl Node {
                     encode(&entries)
                 }
                 Step::LogV2(bucket, shard, after) => encode(&shards.backup(bucket, shard)?.log(after).await?),
-                Step::Count(bucket) => encode(&self.count(bucket, &Region::whole()).await?),
+                Step::Count(bucket) => encode(&self.count_stored(bucket, &Region::whole()).await?),
                 Step::Change(change) => {
                     let change = serde_json::from_str(&change)
                         .map_err(|error| Error::new(ErrorKind::Invalid, error.to_string()))?;

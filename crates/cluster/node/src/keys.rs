@@ -44,6 +44,16 @@ impl Node {
     /// # Errors
     /// `Unavailable`: no replica of a partition answers.
     pub async fn count(&self, bucket: BucketId, region: &Region) -> Result<u64, Error> {
+        let stored = self.count_stored(bucket, region).await?;
+        match self.application_of(bucket) {
+            // Cluster clients add up the regions, and only one of them has the application's shard.
+            Some(application) if stored > 0 => Ok(application.count_keys().await?.unwrap_or(stored)),
+            _ => Ok(stored),
+        }
+    }
+
+    /// Like [`Node::count`], but with the internal keys of an application.
+    pub(crate) async fn count_stored(&self, bucket: BucketId, region: &Region) -> Result<u64, Error> {
         check(Right::List, Some(bucket), &[], &[])?;
         self.running.shards.confirm_leaders(bucket, region).await?;
         self.running.ranges.count(bucket, region, Counted::Keys).await

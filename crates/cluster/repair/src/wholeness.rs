@@ -52,7 +52,11 @@ impl Wholeness {
             reasons.push(format!("{moving} partitions move"));
         }
         if short > 0 {
-            reasons.push(format!("{short} partitions have fewer copies that count than they should"));
+            let buckets = layout.buckets().len();
+            let all = buckets as u64 * u64::from(layout.partition_count());
+            reasons.push(format!(
+                "copies are missing or behind in {short} of {all} partitions, over all {buckets} buckets"
+            ));
         }
         if reasons.len() > REASONS_MAX {
             let more = reasons.len() - REASONS_MAX;
@@ -177,7 +181,8 @@ impl Members<'_> {
                 reasons.push(format!("node {name} has no room for writes on its disk"));
             }
             if own.hints > 0 {
-                reasons.push(format!("node {name} keeps {} hints for other nodes", own.hints));
+                let hints = if own.hints == 1 { "hint for another node" } else { "hints for other nodes" };
+                reasons.push(format!("node {name} keeps {} {hints}", own.hints));
             }
         }
         reasons

@@ -463,7 +463,8 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<bool> {
             client.set_state(&name, NodeState::Drained, &force, &waiting)?;
         }
         Command::Restore { name, force, waiting } => {
-            client.set_state(&name, NodeState::Active, &force, &waiting)?;
+            let restored = client.set_state(&name, NodeState::Active, &force, &waiting);
+            restored.map_err(|error| help::point_to_backups(&name, error))?;
         }
         Command::Remove { name, lost, force, waiting } => {
             let state = if lost { NodeState::Lost } else { NodeState::Leaving };
@@ -535,7 +536,7 @@ impl BucketCommand {
 }
 
 fn command() -> clap::Command {
-    arguments::prepared(Cli::command())
+    help::grouped(arguments::prepared(Cli::command()))
 }
 
 fn print_help(name: &str) -> anyhow::Result<()> {

@@ -439,9 +439,9 @@ fn tell(status: &Status) -> anyhow::Result<()> {
     let leader = status
         .layout_group
         .layout_leader
-        .map_or_else(|| "no known leader".to_owned(), |leader| leader.short());
+        .map_or_else(|| "no known leader".to_owned(), |leader| format!("leader {}", leader.short()));
     explain!(
-        "cluster {}, layout {}, {} partitions, protocol {}, layout group of {} voters, leader {leader}",
+        "cluster {}, layout {}, {} partitions, protocol {}, layout group of {} voters, {leader}",
         status.cluster.short(),
         status.epoch,
         status.partitions,

@@ -179,10 +179,10 @@ impl Sample {
             "in flight",
             "keys",
             "hints",
-            "memory",
+            "in-memory data",
             "disk free",
         ])
-        .optional(&["in flight", "hints", "p50 µs", "memory", "disk free", "name"]);
+        .optional(&["in flight", "hints", "p50 µs", "in-memory data", "disk free", "name"]);
         let number = |number: Option<u64>| number.map_or_else(|| "-".to_owned(), |number| number.to_string());
         let bytes =
             |bytes: Option<u64>| bytes.map_or_else(|| "-".to_owned(), |bytes| HumanBytes(bytes).to_string());

@@ -112,10 +112,10 @@ impl Location {
 pub fn without_password(text: &str) -> String {
     let text =
         text.split_once("password=").map_or(text.to_owned(), |(start, _)| format!("{start}password=***"));
-    let hidden = text.split_once("://").and_then(|(scheme, rest)| {
-        let (login, place) = rest.rsplit_once('@')?;
-        Some(format!("{scheme}://{}:***@{place}", login.split_once(':')?.0))
-    });
+    let (scheme, rest) = text.split_at(text.find("://").map_or(0, |at| at + "://".len()));
+    let hidden = rest
+        .rsplit_once('@')
+        .and_then(|(login, place)| Some(format!("{scheme}{}:***@{place}", login.split_once(':')?.0)));
     hidden.unwrap_or(text)
 }
 

@@ -4,6 +4,7 @@ use futures::future::BoxFuture;
 
 use crate::Discovery;
 use crate::address::{InvalidAddress, is_address};
+use crate::location::without_password;
 
 /// A fixed list of peer addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -15,8 +16,9 @@ impl StaticSeeds {
     /// # Errors
     /// [`InvalidAddress`] names the first invalid one.
     pub fn new(addresses: impl IntoIterator<Item = String>) -> Result<Self, InvalidAddress> {
-        let check =
-            |address: String| if is_address(&address) { Ok(address) } else { Err(InvalidAddress(address)) };
+        let check = |address: String| {
+            if is_address(&address) { Ok(address) } else { Err(InvalidAddress(without_password(&address))) }
+        };
         addresses.into_iter().map(check).collect::<Result<_, _>>().map(Self)
     }
 

@@ -18,7 +18,8 @@ pub(super) async fn page(
 ) -> Result<(Vec<(String, Stats)>, u64), Error> {
     let invalid = || Error::new(ErrorKind::Invalid, "cursor must be 0 or the cursor of an earlier response");
     let page = node.scan(bucket, Cursor::new(cursor).ok_or_else(invalid)?, PAGE_KEYS).await?;
-    let described = page.keys.into_iter().map(|key| async move {
+    // A Redis client can write the empty key, which names no queue.
+    let described = page.keys.into_iter().filter(|key| !key.is_empty()).map(|key| async move {
         let name = String::from_utf8_lossy(&key).into_owned();
         match Target::new(node, bucket, key).call(&QUEUES, Request::Stats).await {
             // A queue that was deleted after the scan has sent nothing.

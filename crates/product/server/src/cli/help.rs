@@ -1,5 +1,52 @@
 //! The parts of the help that no single flag has.
 
+use std::path::Path;
+
+use clap::Command;
+use slipring_discovery::without_password;
+
+/// The groups of commands in the help. The last one gets all commands that no group names.
+const GROUPS: [(&str, &[&str]); 8] = [
+    ("Run", &["start", "join", "sidecar", "demo", "config"]),
+    ("Keys", &["cli", "get", "put", "del", "watch", "explain", "conflicts", "history"]),
+    ("Applications", &["limit", "lock", "queue", "log", "names", "blob", "credits"]),
+    ("Buckets and backups", &["bucket", "backup", "import", "export"]),
+    ("Monitoring", &["status", "top", "health", "ok-to-stop"]),
+    ("Nodes and clusters", &["layout", "drain", "restore", "remove", "replace", "recover", "federation"]),
+    ("Security", &["user", "audit", "token", "ca", "key"]),
+    ("Help", &[]),
+];
+
+/// Lists the commands in groups. Clap has headings only for flags.
+pub(super) fn grouped(command: Command) -> Command {
+    let is_grouped = |name: &str| GROUPS.iter().any(|(_, names)| names.contains(&name));
+    let mut list = String::new();
+    for (title, names) in GROUPS {
+        list += &format!("\n {title}\n");
+        for own in command.get_subcommands().filter(|own| !own.is_hide_set()) {
+            let name = own.get_name();
+            if names.contains(&name) || names.is_empty() && !is_grouped(name) {
+                list += &format!("  {name:12} {}\n", own.get_about().cloned().unwrap_or_default());
+            }
+        }
+    }
+    list += "  help         Print the help of a command\n";
+    command.help_template(format!(
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n\nCommands:{list}\nOptions:\n{{options}}{{after-help}}"
+    ))
+}
+
+/// Adds the right command to an error of `slipring restore`, if its argument looks like the place of backups.
+pub(super) fn point_to_backups(name: &str, error: anyhow::Error) -> anyhow::Error {
+    if !name.contains('/') && !Path::new(name).is_dir() {
+        return error;
+    }
+    let place = without_password(name);
+    anyhow::anyhow!(
+        "{error:#}; this command restores a drained node; for a backup, run `slipring backup restore {place}`"
+    )
+}
+
 /// The end of the help of `slipring`.
 pub(super) const GENERAL: &str = "\
 Client commands ask the node on this machine. For another node, add

@@ -11,7 +11,7 @@ use slipring_model::copies;
 use slipring_node::Proposal;
 use slipring_ring::{Layout, NodeState};
 
-use super::{Client, Waiting, escape, table};
+use super::{Client, Waiting, escape, table, titled};
 
 /// The interval between two requests for the progress.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -145,11 +145,16 @@ impl Client {
         let proposal: Proposal =
             serde_json::from_value(answer.clone()).context("the node is of another version")?;
         let plan = &proposal.plan;
+        // The plan is useful without names, for a user who may not read the layout.
+        let layout =
+            self.ask_json("GET", "/v1/layout", None).ok().and_then(|json| Layout::deserialize(json).ok());
         let mut table = table(&["node", "copies now", "then", "primaries now", "then"]);
         for (node, before) in &plan.load_before {
             let after = plan.load_after.get(node).copied().unwrap_or_default();
             let numbers = [before.replicas, after.replicas, before.primaries, after.primaries];
-            let mut row = vec![node.short()];
+            let entry = layout.as_ref().and_then(|layout| layout.nodes().get(node));
+            let mut row =
+                vec![entry.map_or_else(|| node.short(), |entry| titled(*node, "", &entry.addresses))];
             row.extend(numbers.iter().map(ToString::to_string));
             table.add_row(row);
         }

@@ -39,6 +39,7 @@ def test_clients_of_peer_ring_read_strings_as_text(cluster, query):
     for value in ("123", 'a "b"\t', "", {"a": "1"}, [1, 2], None):
         status, body, headers = http(a, "POST", "/kv" + query, data=json.dumps({"key": "123", "value": value}).encode())
         assert (status, body, headers["slipring-copies"]) == (201, b"{}", "3")
+        assert headers["slipring-acks"] == ("3" if "quorumCount=30" in query else "2")
         status, body, headers = http(b, "GET", "/kv/123" + query)
         expected = (value, "text/plain; charset=utf-8") if isinstance(value, str) else (json.dumps(value), "application/json")
         assert (status, body.decode(), headers["content-type"]) == (200, *expected)

@@ -20,11 +20,11 @@ const SUBJECTS: &[(&str, &str)] = &[
     ),
     (
         "clients",
-        "announced cli clients cluster_clients command_line matrix programs progress_bars sentinel sidecar views",
+        "announced cli clients cluster_clients command_line matrix nearest programs progress_bars sentinel sidecar views",
     ),
     (
         "http",
-        "acks compatibility_routes envoy features grpc http input limiter locks logs partial_writes queues releases",
+        "acks compatibility_routes envoy features grpc http input limiter locks logs partial_writes profiles queues releases",
     ),
     ("forming", "addresses discovery forming founding membership recover"),
     (

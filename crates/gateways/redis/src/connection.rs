@@ -34,6 +34,8 @@ const SHORT_TIME: Duration = Duration::from_millis(1);
 /// The number of reads after the last reply, which discard their data, and the time limit of each.
 const LINGER_READS: usize = 64;
 const LINGER_TIME: Duration = Duration::from_millis(100);
+/// The time limit of each such read if the client is still sending a rejected command.
+const DISCARD_TIME: Duration = Duration::from_secs(2);
 
 /// Runs commands until the client disconnects, a command closes the connection, or `stopping` holds `true`. Finishes
 /// the commands that were read.
@@ -61,7 +63,7 @@ pub(super) async fn serve(
             refuse(&error, &mut session, &mut input, &mut stream).await?;
             break;
         }
-        input.make_room(missing, room);
+        input.make_room(missing + reader.parser.likely_rest(), room);
         if !session.count_input(input.buffer.capacity() + reader.parser.held_bytes()) {
             session.registration.client.report(Closing::Memory, "");
             let refusal = error_text(&session.no_room(false));
@@ -106,7 +108,18 @@ pub(super) async fn serve(
         push(&mut reader, &mut input, &mut session, &mut stream).await?;
     }
     stream.shutdown().await?;
-    linger(&mut stream).await
+    if reader.parser.is_idle() || login::is_missing(&mut session) {
+        return linger(&mut stream, LINGER_READS, LINGER_TIME).await;
+    }
+    // Most clients read no reply before they have sent their whole command.
+    drop(reader);
+    input.end();
+    session.count_input(0);
+    tokio::select! {
+        ended = linger(&mut stream, usize::MAX, DISCARD_TIME) => ended,
+        () = stalled(Some(STALL_TIME)) => Ok(()),
+        _ = &mut stopped => Ok(()),
+    }
 }
 
 /// Checks that a client may send a large command. Its bytes count for its user, even if it is the first command.
@@ -458,10 +471,14 @@ async fn flush(
 
 /// Reads for a short time after the last reply. If the system closed the socket with unread data, it would reset the
 /// connection, and the client might lose that reply.
-async fn linger(stream: &mut (impl AsyncRead + Unpin)) -> std::io::Result<()> {
+async fn linger(
+    stream: &mut (impl AsyncRead + Unpin),
+    reads: usize,
+    patience: Duration,
+) -> std::io::Result<()> {
     let mut ignored = vec![0; READ_BYTES.1];
-    for _ in 0..LINGER_READS {
-        match tokio::time::timeout(LINGER_TIME, stream.read(&mut ignored)).await {
+    for _ in 0..reads {
+        match tokio::time::timeout(patience, stream.read(&mut ignored)).await {
             Ok(Ok(1..)) => {}
             _ => break,
         }

@@ -98,7 +98,7 @@ impl Service for Executor {
         for request in requests {
             let mut response = Response::default();
             let start = replies.len();
-            run(request, keys, &mut response, &mut replies)?;
+            run(request, requests.len(), keys, &mut response, &mut replies)?;
             reply_lengths.push(replies.len() - start);
             other_bytes += response.bytes();
             responses.push(response);
@@ -115,6 +115,10 @@ impl Service for Executor {
             response.reply = replies.split_to(*length);
         }
         Ok(responses)
+    }
+
+    fn is_script(&self, requests: &Vec<Request>) -> bool {
+        requests.iter().any(|request| matches!(request.task, Task::Script(_)))
     }
 
     fn key_uses(&self, requests: &Vec<Request>) -> Vec<KeyUse> {
@@ -173,6 +177,7 @@ fn table() -> &'static Table {
 
 fn run(
     request: &Request,
+    batch_length: usize,
     keys: &Keyspace<'_>,
     response: &mut Response,
     reply: &mut Vec<u8>,
@@ -202,7 +207,9 @@ fn run(
                 keys.separate_strings();
             }
         }
-        Task::Script(script) => effects = host::run_script(table(), keys, request, script, response, reply)?,
+        Task::Script(script) => {
+            effects = host::run_script(table(), keys, request, script, batch_length, response, reply)?
+        }
         Task::Transfer(step) => effects.expires_at = step.run(table(), keys, &request.words, reply)?,
         Task::ReadFunctions { unless } => {
             let mut record = keys.own_record()?;

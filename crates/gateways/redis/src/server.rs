@@ -9,6 +9,7 @@ pub(crate) mod monitors;
 pub(crate) mod pause;
 pub(crate) mod peers;
 pub(crate) mod reports;
+pub(crate) mod running;
 pub(crate) mod scripts;
 pub(crate) mod sentinel;
 pub(crate) mod settings;

@@ -65,7 +65,7 @@ impl Parser {
     #[must_use]
     #[inline]
     pub fn is_idle(&self) -> bool {
-        self.needed == 0
+        self.needed == 0 && self.expected == 0
     }
 
     fn next_of_any(&mut self, buffer: &mut BytesMut) -> Result<Option<Command>, ProtocolError> {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use slipring_formats::rdb::{self, Invalid};
-use slipring_model::{Pattern, limits};
+use slipring_model::Pattern;
 use slipring_node::Held;
 use slipring_resp::Command;
 use slipring_scripts::{COMPILED_GROWTH, Function, Library};
@@ -20,7 +20,7 @@ use super::{argument, help_row, shown, too_many, word};
 use crate::executor::message::{Request, Response, Script, Task};
 use crate::reply::error_text;
 use crate::server::scripts::Functions;
-use crate::session::Handler::{self, Now, Wait};
+use crate::session::Handler::{self, Wait};
 use crate::session::Session;
 use crate::spec::flags::*;
 use crate::write::Writer;
@@ -54,8 +54,8 @@ const FUNCTION: &[Row] = &[
         "kill",
         "",
         KILLS,
-        Now(scripts::kill),
-        ("7.0.0", "Replies NOTBUSY: a script is stopped at its time limit."),
+        scripts::KILL,
+        ("7.0.0", "Stops the long functions on all nodes. They have no effect, even after writes."),
     ),
     row(
         "list",
@@ -88,6 +88,9 @@ const FUNCTION: &[Row] = &[
 ];
 
 const CHANGES: Flags = WRITE | NOSCRIPT | ALL_SHARDS | ALL_SUCCEEDED;
+/// The most bytes of all libraries of a bucket. Each node keeps a copy.
+const LIBRARIES_BYTES_MAX: usize = 16 * 1024 * 1024;
+
 const CALL: Handler = Wait(|session, command| Box::pin(call(session, command)));
 const MANAGE: Handler = Wait(|session, command| {
     Box::pin(async move {
@@ -240,7 +243,7 @@ fn load_library(session: &Session, code: Bytes) -> Result<Library, String> {
 }
 
 fn libraries_in(session: &Session, payload: &[u8]) -> Result<Vec<Library>, String> {
-    const BYTES_MAX: usize = 2 * limits::VALUE_BYTES_MAX;
+    const BYTES_MAX: usize = 2 * LIBRARIES_BYTES_MAX;
     // A short payload can be compressed code of that size.
     let pool = slipring_node::budget_of(&session.node).execution();
     let room = (pool.available() / COMPILED_GROWTH).max(2 * payload.len()).min(BYTES_MAX);
@@ -291,7 +294,7 @@ async fn change(
         let libraries = change(before.libraries.clone())?;
         let _held = hold(session, code_bytes(&before.libraries) + code_bytes(&libraries))?;
         let payload = payload_of(&libraries);
-        if payload.len() > limits::VALUE_BYTES_MAX {
+        if payload.len() > LIBRARIES_BYTES_MAX {
             return Err(
                 "ERR the libraries of a bucket have at most 16 MiB; nothing was changed: delete some"
                     .to_owned(),

@@ -42,6 +42,7 @@ impl Responder {
             Question::HasScripts(digests) => {
                 encode(&digests.iter().map(|sha| server.scripts.get(sha).is_some()).collect::<Vec<_>>())
             }
+            Question::KillScripts(kill) => encode(&kill.apply(self.node.id())),
             Question::GetScript(sha) => encode(&server.scripts.get(&sha).map(|script| script.body)),
             Question::ListClients(words) => encode(&client::list_for_peer(server, &words.into())?),
             Question::KillClients(words) => encode(&client::kill_for_peer(server, &words.into())?),

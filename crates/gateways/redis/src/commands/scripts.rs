@@ -15,6 +15,7 @@ use crate::executor::keyless::Context;
 use crate::executor::message::{Request, Script, ScriptNode, Task};
 use crate::executor::words::Words;
 use crate::server::peers::{self, Question};
+use crate::server::running::Kill;
 use crate::server::scripts::is_valid_flush;
 use crate::session::Handler::{self, Now, Wait};
 use crate::session::Session;
@@ -80,7 +81,13 @@ const SCRIPT: &[Row] = &[
         ("2.6.0", "Forgets all scripts."),
     ),
     help_row(0, "5.0.0"),
-    row("kill", "", KILLS, Now(kill), ("2.6.0", "Replies NOTBUSY: a script is stopped at its time limit.")),
+    row(
+        "kill",
+        "",
+        KILLS,
+        KILL,
+        ("2.6.0", "Stops the long scripts on all nodes. They have no effect, even after writes."),
+    ),
     row(
         "load",
         "script",
@@ -93,6 +100,7 @@ const SCRIPT: &[Row] = &[
 const EVAL: Handler = Handler::Script(eval);
 pub(super) const FETCH_AND_EVAL: Handler =
     Wait(|session, command| Box::pin(fetch_and_eval(session, command)));
+pub(super) const KILL: Handler = Wait(|session, command| Box::pin(kill(session, command)));
 const DIGEST_BYTES: usize = 40;
 /// The most digests in one question to other nodes.
 const DIGESTS_MAX: usize = 4_096;
@@ -149,8 +157,27 @@ pub(super) fn run(
     session.submit(spec, command, request);
 }
 
-pub(super) fn kill(session: &mut Session, _command: &Command) {
-    session.writer.error("NOTBUSY No scripts in execution right now.");
+async fn kill(session: &mut Session, command: &Command) {
+    let kill = Kill {
+        is_function: word(command, 0) == "function",
+        permissions: session.choices.login.limited().map(|caller| caller.permissions(session.bucket)),
+        database: session.database.number(),
+    };
+    let mut has_killed = kill.apply(session.node.id());
+    let mut is_complete = true;
+    let mut answers =
+        peers::ask::<bool>(&session.node, peers::reachable(&session.node), &Question::KillScripts(kill));
+    while let Some((_, answer)) = answers.next().await {
+        is_complete &= answer.is_ok();
+        has_killed |= answer.unwrap_or(false);
+    }
+    if has_killed {
+        session.writer.ok();
+    } else if is_complete {
+        session.writer.error("NOTBUSY No scripts in execution right now.");
+    } else {
+        session.writer.error("UNKNOWN a node did not answer, and may have killed a script; try again");
+    }
 }
 
 fn eval(session: &mut Session, spec: &Spec, command: &Words) {

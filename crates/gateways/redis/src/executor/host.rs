@@ -17,6 +17,7 @@ use super::table::{Body, Table};
 use super::transfer::CopyOptions;
 use crate::admit::{self, Rejection};
 use crate::reply::error_text;
+use crate::server::running::{Owner, Running};
 use crate::slots;
 use crate::spec::{Spec, keys};
 
@@ -47,6 +48,9 @@ struct Host<'h> {
     clock_start: Option<Instant>,
     /// The memory that the script may use.
     granted_bytes: usize,
+    running: Running,
+    /// Whether other commands of its pipeline are in the same request.
+    shares_batch: bool,
     /// The reason for an interruption.
     failure: Option<Error>,
 }
@@ -56,6 +60,7 @@ pub(super) fn run_script(
     keys: &Keyspace<'_>,
     request: &Request,
     script: &Script,
+    batch_length: usize,
     response: &mut Response,
     reply: &mut Vec<u8>,
 ) -> Result<Effects, Error> {
@@ -87,6 +92,8 @@ pub(super) fn run_script(
         trace_bytes: 0,
         clock_start: None,
         granted_bytes: 0,
+        running: Running::default(),
+        shares_batch: batch_length > 1,
         failure: None,
     };
     let ran = match <[u8; 40]>::try_from(&script.name[..]) {
@@ -101,9 +108,10 @@ pub(super) fn run_script(
             call_function(&script.code, &String::from_utf8_lossy(&script.name), &invocation, &mut host, reply)
         }
     };
+    host.running.end()?;
     ran.map(|()| host.effects).map_err(|stopped| match (stopped, host.failure) {
         (_, Some(failure)) => failure,
-        (Stopped::LargeReply, _) => refused("its reply has more than 18 MiB"),
+        (Stopped::LargeReply, _) => refused("its reply has more than 72 MiB"),
         _ if host.granted_bytes < MEMORY_BYTES_MAX => {
             keys.outgrow_grant();
             Error::new(ErrorKind::Overloaded, "the script needs more memory than it got; nothing was done")
@@ -247,7 +255,7 @@ impl Host<'_> {
         match self.message_bytes > limits::RESPONSE_BYTES_MAX {
             true => Err(Error::new(
                 ErrorKind::Invalid,
-                "the messages of the script have more than 18 MiB; nothing was done",
+                "the messages of the script have more than 72 MiB; nothing was done",
             )),
             false => Ok(()),
         }
@@ -276,7 +284,18 @@ impl slipring_scripts::Host for Host<'_> {
     }
 
     fn tick(&mut self) -> Result<(), Interrupted> {
-        self.interrupt(self.keys.check_time())
+        self.interrupt(self.keys.check_time())?;
+        let mut ticked = self.running.tick(|| Owner {
+            node: self.script.node.id,
+            is_function: self.script.is_function,
+            permissions: self.script.permissions.clone(),
+            database: self.script.database,
+        });
+        // The commands of a failed batch run again one by one. That must happen now, and not after a kill or the whole time limit.
+        if self.shares_batch && self.running.is_long() {
+            ticked = Err(Error::new(ErrorKind::Invalid, "a long script must run alone; nothing was done"));
+        }
+        self.interrupt(ticked)
     }
 
     fn grant(&mut self, needed: usize, wanted: usize) -> Result<usize, Interrupted> {

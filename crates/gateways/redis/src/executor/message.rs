@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use slipring_model::{Error, ErrorKind};
+use slipring_model::{Error, ErrorKind, NodeId};
 use slipring_node::{Node, SubscriberCounter, Topic, WeakNode};
 use slipring_service::keyspace::Waiter;
 
@@ -91,6 +91,7 @@ pub(crate) struct Script {
 /// The node that holds a script. It does not travel.
 #[derive(Clone, Default)]
 pub(crate) struct ScriptNode {
+    pub(crate) id: NodeId,
     pub(crate) subscribers: SubscriberCounter,
     pub(crate) catalogue: Option<&'static Catalogue>,
     /// Absent until the node has started.
@@ -100,6 +101,7 @@ pub(crate) struct ScriptNode {
 impl ScriptNode {
     pub(crate) fn of(node: &Node, catalogue: Option<&'static Catalogue>) -> Self {
         Self {
+            id: node.id(),
             subscribers: SubscriberCounter::of(node.channels()),
             catalogue,
             handle: Some(WeakNode::of(node)),

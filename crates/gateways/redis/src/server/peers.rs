@@ -39,6 +39,8 @@ pub(crate) enum Question {
     ActiveClients(usize),
     /// A `Vec` with at most so many of the latest [entries](super::slow_log::Entry).
     SlowLog(usize),
+    /// `bool`, whether it has killed a script.
+    KillScripts(super::running::Kill),
 }
 
 /// Why a peer has given no answer. In both cases, it may have acted on the question.

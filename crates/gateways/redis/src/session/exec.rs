@@ -8,7 +8,7 @@
 use std::mem::take;
 
 use bytes::Bytes;
-use slipring_model::{Error, ErrorKind, limits};
+use slipring_model::{Error, ErrorKind, SizeLimits, limits};
 use slipring_node::Transaction;
 use slipring_resp::Command;
 
@@ -98,12 +98,17 @@ impl Session {
             |Parsed { spec, words, .. }: &Parsed| spec.service.map_or(1, |_| requests(spec, words).len());
         commands.iter().all(fits)
             && commands.iter().map(count).sum::<usize>() <= limits::TRANSACTION_REQUESTS_MAX
-            && self.transaction.bytes() <= limits::TRANSACTION_BYTES_MAX
+            && self.fits_one_message()
             && self
                 .rules
                 .grouping
                 .group_of(commands.iter().flat_map(|command| keys(command.spec, &command.words)))
                 .is_ok()
+    }
+
+    fn fits_one_message(&self) -> bool {
+        let fits = |sizes: SizeLimits| self.transaction.bytes() <= sizes.transaction_bytes();
+        fits(SizeLimits::Legacy) || fits(SizeLimits::of_level(self.node.layout().level()))
     }
 
     /// Commits a transaction of a strong bucket, and writes the start of the reply to EXEC.

@@ -4,7 +4,7 @@ use slipring_model::limits;
 
 use super::{SMALL_BYTES, Session};
 
-const TOO_LONG: &str = "ERR the reply has more than 18 MiB; nothing was done: name less in one command";
+const TOO_LONG: &str = "ERR the reply has more than 72 MiB; nothing was done: name less in one command";
 
 impl Session {
     /// Whether the reply from `start` on fits into the memory for clients. If not, an error replaces it.

@@ -18,7 +18,7 @@ use crate::spec::Spec;
 use crate::spec::flags::NEVER_QUEUED;
 
 /// The most memory that the queued commands of one connection take.
-pub(super) const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub(super) const QUEUE_BYTES_MAX: usize = slipring_model::limits::COMMAND_BYTES_MAX;
 
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 const WATCH_REFUSED: &str = "ERR WATCH needs a linearizable bucket, but this is a quorum bucket: the node watches no key, \

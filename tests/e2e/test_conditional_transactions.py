@@ -225,7 +225,7 @@ def test_bad_transaction_changes_nothing(strong, sharded):
         ), error
     assert "exactly one" in txn(node, first, when=[{"key": "k", "exists": True, "revision": 1}], status=400)["message"]
     assert "add a condition" in txn(node, status=400)["message"]
-    txn(node, first, put("k", "x" * (21 << 20)), status=413)
+    txn(node, first, put("k", "x" * (65 << 20)), status=413)
     assert txn(node, get("untouched")) == {
         "succeeded": True,
         "revision": before,

@@ -250,11 +250,11 @@ def test_payload_of_another_type_is_refused(cluster, real_redis):
 
 def test_bit_far_away_is_refused(cluster):
     ours = redis.Redis(port=cluster.nodes[0].redis_port)
-    for command in (("SETBIT", "m:far", 2**32 - 1, 1), ("BITFIELD", "m:far", "SET", "u8", 2**27, 0)):
+    for command in (("SETBIT", "m:far", 2**32 - 1, 1), ("BITFIELD", "m:far", "SET", "u8", 2**29, 0)):
         with pytest.raises(redis.ResponseError, match="exceeds maximum allowed size"):
             ours.execute_command(*command)
     assert ours.exists("m:far") == 0
-    assert ours.setbit("m:far", 2**27 - 1, 1) == 0 and ours.strlen("m:far") == 2**24
+    assert ours.setbit("m:far", 2**29 - 1, 1) == 0 and ours.strlen("m:far") == 2**26
     ours.delete("m:far")
 
 

@@ -14,7 +14,7 @@ import load
 from conftest import PATIENCE, ROOT, Cluster, Node, freeze, is_passing, wait_until
 from operated import metric
 
-VALUE_BYTES_MAX = 16 * 1024 * 1024
+LARGE_BYTES = 16 * 1024 * 1024
 MEMORY = 64 * 1024 * 1024
 
 pytestmark = pytest.mark.usefixtures("many_files")
@@ -181,7 +181,7 @@ def test_huge_and_tiny_values_share_a_pipeline(cluster):
     client, beside = (redis.Redis(port=cluster.nodes[0].redis_port) for _ in range(2))
     before = [node.resident_bytes() for node in cluster.nodes]
     other = Writer(cluster.nodes[1], ["beside"])
-    huge = b"h" * VALUE_BYTES_MAX
+    huge = b"h" * LARGE_BYTES
     for _ in range(3):
         with client.pipeline(transaction=False) as pipe:
             for key in ("a", "b"):
@@ -196,7 +196,7 @@ def test_huge_and_tiny_values_share_a_pipeline(cluster):
     unread.disconnect()
     assert not other.finish().errors
     grown = [node.resident_bytes() - bytes_before for node, bytes_before in zip(cluster.nodes, before)]
-    assert max(grown) < 24 * VALUE_BYTES_MAX, grown
+    assert max(grown) < 24 * LARGE_BYTES, grown
 
 
 @pytest.mark.parametrize("key_bytes", [3, 300], ids=["within the limit", "beyond it"])
@@ -225,7 +225,7 @@ def test_keys_of_one_partition_leave_the_others_their_time(cluster):
     nodes = cluster.nodes
     with redis.Redis(port=nodes[0].redis_port) as client:
         for key in ("huge:a", "huge:b", "{hot}:huge") * 2:
-            assert client.set(key, b"h" * VALUE_BYTES_MAX)
+            assert client.set(key, b"h" * LARGE_BYTES)
     hot = [f"{{hot}}:{number}" for number in range(50)]
     writers = [Writer(nodes[index % 3], hot) for index in range(12)]
     other = Writer(nodes[0], [f"cold:{number}" for number in range(50)])

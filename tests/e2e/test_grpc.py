@@ -22,7 +22,7 @@ from conftest import COMMAND_TIMEOUT, PATIENCE, ROOT, Node, freeze, http, wait_u
 
 GRPCURL = ROOT / "target" / "tools" / "bin" / "grpcurl"
 WATCH_TIMEOUT = 5 * PATIENCE
-VALUE_BYTES_MAX = 16 * 1024 * 1024
+VALUE_BYTES_MAX = 64 * 1024 * 1024
 OPTIONS = [
     ("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1),
     ("grpc.max_send_message_length", -1), ("grpc.max_receive_message_length", -1),
@@ -374,7 +374,7 @@ def test_message_in_gzip_is_read_and_bounded(alone):
     largest = bytes(VALUE_BYTES_MAX)
     client("Kv/Put", key=b"packed", value=largest, **gzip)
     refusal = refused(client, "Kv/Put", key=b"packed", value=largest + bytes(1 << 16), **gzip)
-    assert is_unchanged(refusal, grpc.StatusCode.INVALID_ARGUMENT) and "at most 16777216 bytes" in refusal.text
+    assert is_unchanged(refusal, grpc.StatusCode.INVALID_ARGUMENT) and "at most 67108864 bytes" in refusal.text
     assert client.value(b"packed") == largest
     client("Kv/Delete", key=b"packed")
     client.close()

@@ -40,8 +40,8 @@ def lives(node):
 
 
 @pytest.mark.parametrize("data, expected", [
-    (b"*1000000000\r\n", b"invalid multibulk length: a command has at most 65536 arguments; send it in parts"),
-    (b"*1\r\n$99999999999\r\n", b"invalid bulk length: an argument has at most 16777216 bytes; send it in parts"),
+    (b"*1000000000\r\n", b"invalid multibulk length: a command has at most 1048576 arguments; send it in parts"),
+    (b"*1\r\n$99999999999\r\n", b"invalid bulk length: an argument has at most 67108864 bytes; send it in parts"),
     (b"*2\r\n$3\r\nGET\r\n:1\r\n", b"expected '$'"),
     (b"x" * 200_000, b"too big inline request"),
     (b"*" + b"1" * 100_000, b"invalid multibulk length"),
@@ -85,7 +85,7 @@ def test_promised_lengths_reserve_nothing(node):
 
 def test_values_have_a_limit(node):
     client = redis.Redis(port=node.redis_port)
-    largest = b"x" * (16 * 1024 * 1024)
+    largest = b"x" * (64 * 1024 * 1024)
     client.set("large", largest)
     assert client.get("large") == largest
     assert http(node, "PUT", "/v1/kv/default/large", data=largest + b"x")[0] == 413

@@ -188,7 +188,7 @@ def test_first_page_links_to_routes_that_exist(cluster):
 
 def test_large_bodies_and_wrong_types_have_that_form_too(cluster):
     node = cluster.nodes[0]
-    large = bytes(16 * 1024 * 1024 + 1)
+    large = bytes(64 * 1024 * 1024 + 1)
     for path, data, sent in ((KEY + "k", large, "a/b"), ("/v1/registry/a", bytes(2000), "application/json")):
         status, body, _ = http(node, "PUT", path, "-H", f"Content-Type: {sent}", data=data)
         assert status == 413 and json.loads(body)["error"]["kind"] == "invalid", path

@@ -124,7 +124,7 @@ def test_log_keeps_a_key_with_an_extended_life(node, source, tmp_path):
 
 def test_check_names_the_data_that_does_not_fit(node, source):
     server, bucket = source("redis-8.8"), Bucket(node, "durable")
-    server.do("MSET", "fits", 1, "k" * 5000, 1, "large", "x" * (17 << 20), "huge", "x" * (40 << 20))
+    server.do("MSET", "fits", 1, "k" * 5000, 1, "large", "x" * ((64 << 20) + 1), "huge", "x" * (70 << 20))
     server.do("RPUSH", "jobs\x1b[2J", 1)
     server.do("ARINSERT", "array", "a", 12, 1.5, "a text of some length")
     client(server.port, 3).set("elsewhere", 1)
@@ -135,7 +135,7 @@ def test_check_names_the_data_that_does_not_fit(node, source):
         "database 3 has no bucket": 1,
         "a list needs a strong bucket": 1,
         "the key has more than 4 KiB": 1,
-        "a string or an element has more than 16 MiB": 2,
+        "a string or an element has more than 64 MiB": 2,
         "Slipring does not have the type array": 1,
     }
     message = refusal(bucket, path)

@@ -7,7 +7,7 @@ import redis
 
 from conftest import http
 
-VALUE_BYTES_MAX = 16 * 1024 * 1024
+VALUE_BYTES = 16 * 1024 * 1024
 ROOM = 600_000_000
 
 
@@ -24,8 +24,8 @@ def test_transaction_with_huge_results_has_no_effect(watched):
     client = redis.Redis(port=watched.redis_port)
     pipe = client.pipeline(transaction=True)
     for number in range(2000):
-        pipe.setbit(f"{{huge}}{number}", VALUE_BYTES_MAX * 8 - 1, 1)
-    with pytest.raises(redis.ResponseError, match="20971520 bytes|20 MiB|too large"):
+        pipe.setbit(f"{{huge}}{number}", VALUE_BYTES * 8 - 1, 1)
+    with pytest.raises(redis.ResponseError, match="80 MiB|too large"):
         pipe.execute()
     assert client.exists("{huge}0", "{huge}1") == 0
 

@@ -32,6 +32,7 @@ ENCODED_PAGE = base64.urlsafe_b64encode(PAGE).rstrip(b"=")
 FIELDS = 6
 # On a busy machine, no request may end at a time limit instead.
 PATIENT = ("--request-timeout-ms", "60000")
+HASTY = ("--script-timeout-ms", "1000")
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="control groups need root")
 
 DOUBLES = "local s = 'x' for i = 1, ARGV[1] do s = s .. s end return #s"
@@ -86,7 +87,7 @@ class Greedy:
             for piece in pieces:
                 if replies.peek(1).startswith(b"-"):
                     error = replies.readline()
-                    assert re.search(b"(OVERLOADED|was stopped).*nothing was done|more than 20 MiB", error), error
+                    assert re.search(b"(OVERLOADED|was stopped).*nothing was done|more than 80 MiB", error), error
                     return "rejected"
                 is_expected = replies.read(len(piece)) == piece
                 assert is_expected, self.node.tail()
@@ -274,7 +275,7 @@ def send_from_all_clients(node, form, tenants, threads):
 
 @needs_root
 @pytest.mark.parametrize("preset", ["strong", "durable"])
-@pytest.mark.parametrize(("forms", "flags"), [(FORMS, PATIENT), (ENDLESS, ())], ids=["large", "endless"])
+@pytest.mark.parametrize(("forms", "flags"), [(FORMS, PATIENT), (ENDLESS, HASTY)], ids=["large", "endless"])
 def test_greedy_form_of_each_command_gets_its_reply_or_a_rejection(forms, flags, preset):
     unclear = []
     with small_cluster(1, 256, (*flags, "--default-preset", preset)) as cluster, ThreadPoolExecutor(CLIENTS) as threads:

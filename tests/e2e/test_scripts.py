@@ -1,11 +1,12 @@
 """Scripts and functions in a strong bucket: beside Redis 7.4, under the rules of users, and at their limits."""
 
+import contextlib
 import json
 
 import pytest
 
 import strong
-from conftest import http, wait_until
+from conftest import Cluster, http, wait_until
 from wire import NO_STRING, OK, Wire, error_of
 
 LIBRARY = """#!lua name=counters
@@ -37,6 +38,12 @@ return {redis.acl_check_cmd('get', 'k'), redis.sha1hex('')}
 return loadstring("local function f()\nfor x in string.gmatch('a', '[') do end\nend\nf()", '=chunk')()
 return {big_number = 'a\r\nb'}
 """.strip().splitlines()
+
+
+@pytest.fixture(scope="module")
+def ring():
+    with contextlib.closing(Cluster(3, ("--script-timeout-ms", "1000"))) as cluster:
+        yield cluster
 
 
 @pytest.fixture(scope="module")
@@ -209,7 +216,7 @@ def test_script_over_a_limit_has_no_effect_and_keeps_the_lead(ring, wires):
         ("while true do pcall(function() while true do end end) end", "stopped after"),
         ("return string.find(string.rep('a', 200), string.rep('a*', 30) .. 'b')", "stopped after"),
         ("local all = {} while true do all[#all + 1] = string.rep('x', 2^20) .. #all end", "the script"),
-        ("while true do redis.call('RPUSH', 'l', string.rep('x', 2^20)) end", "more than 20 MiB"),
+        ("local s = ('x'):rep(2^20) while true do redis.call('RPUSH', 'l', s) end", "more than 80 MiB"),
     ]
     before = strong.elections(ring)
     for wire, (script, reason) in zip([*wires, wires[0]], endless, strict=True):

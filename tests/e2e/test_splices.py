@@ -145,7 +145,7 @@ def test_small_write_to_a_million_members_logs_under_600_bytes(alone: Cluster) -
 @pytest.mark.parametrize("is_transaction", [False, True])
 def test_limits_count_the_change_of_a_long_string(alone: Cluster, is_transaction: bool) -> None:
     db = bucket(alone, f"limits{is_transaction:d}")
-    longest = 16 * 1024 * 1024
+    longest = 64 * 1024 * 1024
     for key in "ab":
         db.setbit(key, 8 * longest - 1, 1)
     commands = [("SETBIT", key, number * 99_991, 1) for number in range(300) for key in "ab"]

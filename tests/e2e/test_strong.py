@@ -179,8 +179,8 @@ def test_transaction_that_cannot_be_whole_is_refused(db):
 
 
 def test_entry_over_the_limit_does_nothing(db):
-    with pytest.raises(redis.ResponseError, match="20 MiB; nothing was done, split it"):
-        db.pipeline().set("small", 1).set("one", "x" * 11 * MIB).set("two", "x" * 11 * MIB).execute()
+    with pytest.raises(redis.ResponseError, match="80 MiB; nothing was done, split it"):
+        db.pipeline().set("small", 1).set("one", "x" * 41 * MIB).set("two", "x" * 41 * MIB).execute()
     assert db.dbsize() == 0
     assert db.set("one", "x" * 16 * MIB)
     assert len(db.get("one")) == 16 * MIB

@@ -233,7 +233,7 @@ def test_large_keys_survive_renaming_and_a_restart(cluster):
 
 
 def test_members_of_a_megabyte_work_and_replies_have_a_limit(client):
-    members = [bytes([65 + number]) * 2**20 for number in range(20)]
+    members = [bytes([65 + number]) * 2**22 for number in range(20)]
     for member in members:
         assert [
             client.ask("SADD", "s", member),
@@ -242,7 +242,7 @@ def test_members_of_a_megabyte_work_and_replies_have_a_limit(client):
         ] == [1, 1, 1]
     assert [client.ask("ZRANK", "z", members[7]), client.ask("SISMEMBER", "s", members[9])] == [7, 1]
     for words in (["SMEMBERS", "s"], ["HRANDFIELD", "h", -(2**62)], ["ZPOPMIN", "z", 20]):
-        assert "more than 18 MiB; nothing was done" in error_of(client.ask(*words))
+        assert "more than 72 MiB; nothing was done" in error_of(client.ask(*words))
     assert [client.ask("ZCARD", "z"), error_of(client.ask("ZADD", "z", "nan", "m"))] == [
         20,
         "ERR value is not a valid float",
@@ -250,7 +250,7 @@ def test_members_of_a_megabyte_work_and_replies_have_a_limit(client):
 
 
 def test_set_beyond_the_reply_limit_is_read_in_parts(record_property):
-    # Each member takes 14 bytes of a reply, so all take a little more than 18 MiB.
+    # Each member takes 56 bytes of a reply, so all take a little more than 72 MiB.
     size, step = 1_350_000, 50_000
     cluster = Cluster(3, ("--request-timeout-ms", "60000"))
     try:
@@ -258,13 +258,13 @@ def test_set_beyond_the_reply_limit_is_read_in_parts(record_property):
         wires = [Wire(node.redis_port, number) for node in cluster.nodes]
         elections = strong.elections(cluster)
         for first in range(0, size, step):
-            assert wires[0].ask("SADD", "s", *(b"%08d" % member for member in range(first, first + step))) == step
+            assert wires[0].ask("SADD", "s", *(b"%049d" % member for member in range(first, first + step))) == step
         peaks = [node.peak_bytes() for node in cluster.nodes]
         for wire in wires * 5:
-            assert "the reply has more than 18 MiB; nothing was done" in error_of(wire.ask("SMEMBERS", "s"))
+            assert "the reply has more than 72 MiB; nothing was done" in error_of(wire.ask("SMEMBERS", "s"))
         grown = max(node.peak_bytes() - peak for node, peak in zip(cluster.nodes, peaks, strict=True))
         record_property("figure", f"15 refused SMEMBERS raise the peak memory of a node by {grown >> 20} MiB at most")
-        assert grown < 128 * 2**20
+        assert grown < 7 * 72 * 2**20
         cursor, members = None, []
         while cursor != b"0":
             cursor, part = wires[1].ask("SSCAN", "s", cursor or 0, "COUNT", step)

@@ -196,7 +196,7 @@ impl Builder {
     }
 
     /// The time for which a script or a command on collections may run on this node, up to an hour. A quorum bucket allows at
-    /// most half of the request timeout.
+    /// most half of the request timeout, and one second for a script.
     #[must_use]
     pub fn script_timeout(mut self, timeout: Duration) -> Self {
         self.script_timeout = timeout.min(Duration::from_millis(limits::SCRIPT_TIMEOUT_MS_MAX));

@@ -25,6 +25,8 @@ use crate::target::Target;
 
 /// The time of the first attempt. A transaction that needs more begins again on a thread without other tasks.
 pub(crate) const MOMENT: Duration = Duration::from_millis(5);
+/// The longest run of a script. Other requests wait for the lock of its partition for two seconds at most.
+const SCRIPT_TIME_MAX: Duration = Duration::from_secs(1);
 /// The most long transactions that run at once for replicated keys. Each takes a thread and a processor.
 pub(crate) const LONG_RUNS_MAX: usize = 4;
 
@@ -99,7 +101,10 @@ impl Requests {
         let on_demand = on_demand.as_ref().expect("the caller has checked the kind of the transaction");
         let local = &self.local;
         let wants_events = view.layout.key_events().are_on();
-        let longest = local.timeouts.script_within_request();
+        let mut longest = local.timeouts.script_within_request();
+        if longest > SCRIPT_TIME_MAX && steps.iter().any(|step| step.is_script()) {
+            longest = SCRIPT_TIME_MAX;
+        }
         let end = Cell::new(Moment::default());
         let is_over = Cell::new(false);
         let check_time = &|| {

@@ -90,8 +90,8 @@ async fn change_many_cells(policy: BucketPolicy) {
     };
     assert_eq!(fill(100_000, 6, 1).await, Ok(100_000));
     for (refused, expected) in [
-        (fill(100_000, 6, 300).await, "split it (service \"drawers\")"),
-        (fill(200_000, 6, 300).await, "split it"),
+        (fill(100_000, 6, 1200).await, "split it (service \"drawers\")"),
+        (fill(200_000, 6, 1200).await, "split it"),
         (fill(1, 4097, 1).await, "a subkey has at most 4096 bytes"),
         (fill(1, 65_536, 1).await, "a subkey has at most 4096 bytes"),
     ] {

@@ -122,14 +122,14 @@ fn entries_without_data_are_passed_over() {
 #[test]
 fn reader_continues_after_a_key_that_it_skips() {
     let module = b"\x07\x01m\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x02{}\0";
-    // A list with a compressed element of 64 MiB.
-    let long = b"\x01\x01l\x02\xc3\x02\x80\x04\0\0\0..\x01a";
+    // A list with a compressed element of 80 MiB.
+    let long = b"\x01\x01l\x02\xc3\x02\x80\x05\0\0\0..\x01a";
     let skipped = |key: &'static str, reason| Record::Skipped { database: 0, key: key.into(), reason };
     assert_eq!(
         read(&unchecked(&[b"\xfc\x01\0\0\0\0\0\0\0", module, long, b"\0\x01k\x01v"])).unwrap(),
         [
             skipped("m", Skip::Type("ReJSON-RL".into())),
-            skipped("l", Skip::TooLong(64 << 20)),
+            skipped("l", Skip::TooLong(80 << 20)),
             string("k", "v", None)
         ]
     );

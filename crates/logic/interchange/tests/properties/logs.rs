@@ -39,7 +39,7 @@ fn random_command_has_its_words_and_its_length() {
 
 #[test]
 fn log_continues_after_a_command_that_is_too_large() {
-    let large = encoded(&["SET".into(), "k".into(), vec![0; 65 << 20].into()]);
+    let large = encoded(&["SET".into(), "k".into(), vec![0; 161 << 20].into()]);
     let file =
         [b"#TS:1\r\n".to_vec(), large, encoded(&logged("select 4").words), encoded(&logged("DEL k").words)]
             .concat();

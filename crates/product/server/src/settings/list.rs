@@ -262,7 +262,7 @@ settings! {
         /// The time limit of a request in milliseconds. After it, the outcome is unknown. 50 to 60,000.
         request_timeout_ms: u64 = 2_000, MILLISECONDS, "SLIPRING_REQUEST_TIMEOUT_MS";
         /// The time limit of a script, a function or a command on collections in milliseconds. After it, the request ends
-        /// without effect. A quorum bucket allows at most half of request_timeout_ms. 25 to 3,600,000.
+        /// without effect. A quorum bucket allows at most half of request_timeout_ms, and 1 s for a script. 25 to 3,600,000.
         script_timeout_ms: u64 = limits::SCRIPT_TIMEOUT_MS_DEFAULT, MILLISECONDS, "SLIPRING_SCRIPT_TIMEOUT_MS";
         /// The connection limit of each client port. The node lowers it if the process may not open enough files. 16 to
         /// 10,000.

@@ -23,6 +23,7 @@ struct Seen {
     messages: Mutex<usize>,
     questions: Mutex<u32>,
     time_per_message: Mutex<Duration>,
+    is_hung: Mutex<bool>,
     /// The task that gets the next message stands still until the sender of this channel is gone.
     hang: Mutex<Option<std::sync::mpsc::Receiver<()>>>,
 }
@@ -36,6 +37,10 @@ impl Inbox for Counter {
 
     fn disconnected(&self, _: NodeId, _: BTreeSet<u64>) {
         *self.0.disconnected.lock() += 1;
+    }
+
+    fn is_hung(&self) -> bool {
+        *self.0.is_hung.lock()
     }
 
     fn messages(&self, _: NodeId, messages: &mut dyn Iterator<Item = Message>) {
@@ -188,6 +193,7 @@ async fn connection_with_a_stuck_task_is_replaced() {
     let [stuck, other] = &sides;
     let (_release, hang) = std::sync::mpsc::channel();
     *stuck.seen.hang.lock() = Some(hang);
+    *stuck.seen.is_hung.lock() = true;
     meet(stuck, other);
     wait_until("the pair is connected", || other.transport.is_connected(stuck.node)).await;
     meet(other, stuck);
@@ -196,4 +202,41 @@ async fn connection_with_a_stuck_task_is_replaced() {
         other.transport.send(stuck.node, Message::request(1, Request::Status)).expect("it is connected");
         wait_until("a message arrives", || *stuck.seen.messages.lock() == count as usize).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn blocked_handler_keeps_its_connection_and_lets_consensus_pass() {
+    let busy = side(1, Some(OURS)).await;
+    let other = side(2, Some(OURS)).await;
+    let (release, hang) = std::sync::mpsc::channel();
+    *busy.seen.hang.lock() = Some(hang);
+    meet(&other, &busy);
+    wait_until("the pair is connected", || other.transport.is_connected(busy.node)).await;
+    let send =
+        |request| other.transport.send(busy.node, Message::request(1, request)).expect("it is connected");
+    send(Request::Status);
+    wait_until("the handler blocks", || busy.seen.hang.lock().is_none()).await;
+    send(Request::Status);
+    tokio::time::sleep(Settings::default().silence * 3 / 2).await;
+    send(Request::Shard("heartbeat".into()));
+    wait_until("only the heartbeat is handled", || *busy.seen.messages.lock() == 2).await;
+    drop(release);
+    wait_until("all messages are handled", || *busy.seen.messages.lock() == 3).await;
+    assert_eq!((*busy.seen.disconnected.lock(), *other.seen.disconnected.lock()), (0, 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn request_beyond_the_frame_limit_fails_and_keeps_its_connection() {
+    let sender = side(1, Some(OURS)).await;
+    let receiver = side(2, Some(OURS)).await;
+    meet(&sender, &receiver);
+    wait_until("the pair is connected", || sender.transport.is_connected(receiver.node)).await;
+    let send = |request| {
+        sender.transport.send(receiver.node, Message::request(1, request)).expect("it is connected")
+    };
+    send(Request::Layout(vec![0; slipring_model::limits::FRAME_BYTES_MAX].into()));
+    wait_until("the sender has a reply", || *sender.seen.messages.lock() == 1).await;
+    send(Request::Status);
+    wait_until("the next request arrives", || *receiver.seen.messages.lock() == 1).await;
+    assert_eq!(*sender.seen.disconnected.lock(), 0);
 }

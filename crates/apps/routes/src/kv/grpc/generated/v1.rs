@@ -34,7 +34,7 @@ pub struct PutRequest {
     /// 1 to 4096 bytes.
     #[prost(bytes = "bytes", tag = "2")]
     pub key: ::prost::bytes::Bytes,
-    /// At most 16 MiB.
+    /// At most 64 MiB.
     #[prost(bytes = "bytes", tag = "3")]
     pub value: ::prost::bytes::Bytes,
     /// The context of a read: replace only the values read.

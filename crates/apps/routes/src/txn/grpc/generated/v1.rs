@@ -59,7 +59,7 @@ pub mod txn_operation {
     /// Writes a value.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Put {
-        /// At most 16 MiB.
+        /// At most 64 MiB.
         #[prost(bytes = "bytes", tag = "1")]
         pub value: ::prost::bytes::Bytes,
         /// The time to live in milliseconds, above 0. Absent means the bucket's time to live.

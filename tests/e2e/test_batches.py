@@ -144,6 +144,7 @@ def test_expiries_of_strings_share_their_messages(cluster):
         ("script", ["EVAL", "return redis.call('SADD', KEYS[1], 'a', 'b')", 1, "KEY"], 2),
     ],
 )
+@pytest.mark.feature_8
 def test_collections_and_scripts_on_any_keys_share_their_messages(cluster, name, words, reply):
     wire = Wire(cluster.nodes[0].redis_port)
     # The first write to a partition claims it, and runs alone.

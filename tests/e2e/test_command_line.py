@@ -104,6 +104,7 @@ def test_cache_shrinks_and_grows_with_its_policy(tmp_path):
         node.kill()
 
 
+@pytest.mark.feature_33
 def test_node_that_waits_for_others_says_so(tmp_path):
     nodes = [Node(tmp_path, index, extra=("--expect", "2")) for index in range(2)]
     for node in nodes:

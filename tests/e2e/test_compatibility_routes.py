@@ -78,6 +78,7 @@ def test_quorum_is_as_requested_or_the_request_is_refused(cluster):
 
 
 @pytest.mark.feature_59
+@pytest.mark.feature_62
 def test_cached_values_expire(cluster):
     a, b, c = cluster.nodes
     body = lambda value, duration: json.dumps({"value": value, "duration": duration}).encode()
@@ -111,6 +112,7 @@ def test_request_for_one_node_works_on_every_node(cluster):
 @pytest.mark.feature_31
 @pytest.mark.feature_53
 @pytest.mark.feature_61
+@pytest.mark.feature_58
 def test_members_are_listed(cluster):
     node, status = cluster.nodes[1], cluster.status()
     ids = sorted(member["id"] for member in status["nodes"])

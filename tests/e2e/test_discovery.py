@@ -163,6 +163,7 @@ def test_a_name_server_that_dies_or_lies_harms_no_cluster(nodes, dns):
     assert members(joiner) == members(founder) == 2
 
 
+@pytest.mark.feature_41
 def test_nodes_find_each_other_through_a_registry_that_one_of_them_serves(nodes):
     port = free_port()
     board = f"registry://127.0.0.1:{port}/ring-1"

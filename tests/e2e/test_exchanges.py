@@ -45,6 +45,7 @@ def test_equal_replicas_read_nothing_and_writes_add_little(filled):
     assert reads < KEYS / 30
 
 
+@pytest.mark.feature_20
 def test_returning_node_costs_as_much_as_it_has_missed(filled):
     away, client = filled.nodes[2], redis.Redis(port=filled.nodes[0].redis_port)
     wait_until("the replicas are equal", lambda: reads_of_exchanges(filled) == 0)

@@ -114,6 +114,8 @@ def break_nodes(cluster, is_enough):
     return faults
 
 
+@pytest.mark.feature_48
+@pytest.mark.feature_50
 def test_acknowledged_writes_survive_nodes_that_die_and_return(fresh):
     stop = threading.Event()
     writers = [Writer(fresh, f"w{index}", stop) for index in range(4)]
@@ -133,6 +135,7 @@ def test_acknowledged_writes_survive_nodes_that_die_and_return(fresh):
     check(fresh, writers)
 
 
+@pytest.mark.feature_49
 def test_everything_survives_the_death_of_all_nodes_at_once(fresh):
     client = redis.Redis(port=fresh.nodes[0].redis_port, decode_responses=True)
     for index in range(2000):
@@ -196,6 +199,7 @@ def test_wrong_joins_are_refused_with_a_reason(fresh, tmp_path):
     assert open_.returncode == 1 and "--insecure" in open_.stderr
 
 
+@pytest.mark.feature_45
 def test_seven_nodes_ask_to_join_at_once(tmp_path):
     nodes = [Node(tmp_path, 0).start()]
     try:
@@ -220,6 +224,7 @@ def test_the_demonstration_loses_nothing():
 
 
 @pytest.mark.parametrize("size", [1, 2])
+@pytest.mark.feature_3
 def test_small_clusters_serve(tmp_path, size):
     nodes = []
     try:

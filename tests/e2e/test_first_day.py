@@ -22,6 +22,7 @@ def test_readme_runs_in_its_order(tmp_path):
     assert "OK\nhello" in shown and "layout group of" in shown
 
 
+@pytest.mark.feature_23
 def test_quick_start_runs_in_its_order(tmp_path):
     shown = run(tmp_path, "".join(blocks("docs/start/quick-start.md")))
     assert "allowed: 4 of 5 remain" in shown and "\nhello again\n" in shown

@@ -150,6 +150,7 @@ def test_services_answer_requests_as_json(cluster):
 
 
 @pytest.mark.parametrize("bucket", ["", "lone"])
+@pytest.mark.feature_39
 def test_every_node_reads_and_deletes_what_any_wrote(clients, lone, bucket):
     for index, writer in enumerate(clients):
         key = f"any:{bucket}:{index}".encode()
@@ -204,6 +205,8 @@ def test_values_expire(clients):
     assert is_unchanged(refused(a, "Kv/Put", key=b"short", value=b"x", ttl_ms=0), grpc.StatusCode.INVALID_ARGUMENT)
 
 
+@pytest.mark.feature_1
+@pytest.mark.feature_18
 def test_concurrent_values_are_kept_until_a_write_has_seen_them(clients, cluster):
     a, b, c = clients
     a("Buckets/Create", name="both", policy={"on_conflict": "ON_CONFLICT_SIBLINGS"})

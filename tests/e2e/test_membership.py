@@ -58,6 +58,10 @@ def trio():
         cluster.close()
 
 
+@pytest.mark.feature_17
+@pytest.mark.feature_33
+@pytest.mark.feature_55
+@pytest.mark.feature_58
 def test_a_death_a_restart_and_a_stop_are_seen_as_what_they_are(trio):
     *others, victim = trio
     victim.kill()

@@ -234,6 +234,9 @@ def slow():
     cluster.close()
 
 
+@pytest.mark.feature_8
+@pytest.mark.feature_9
+@pytest.mark.feature_42
 def test_a_cluster_grows_and_shrinks_under_load_with_deaths_on_the_way(slow):
     fill(slow, FILLED)
     slow.wait_until_three_vote()
@@ -267,6 +270,7 @@ def test_a_cluster_grows_and_shrinks_under_load_with_deaths_on_the_way(slow):
     assert_filled(slow.nodes[-1], FILLED)
 
 
+@pytest.mark.feature_56
 def test_what_moves_is_few_and_can_be_planned_watched_and_taken_back(fresh):
     fill(fresh, 2_000)
     before = copies(fresh)
@@ -347,6 +351,9 @@ def test_two_nodes_join_at_once_and_one_dies_half_way(slow):
         assert_filled(node, 15_000)
 
 
+@pytest.mark.feature_9
+@pytest.mark.feature_19
+@pytest.mark.feature_46
 def test_a_node_that_is_gone_for_too_long_is_replaced():
     extra = ("--membership", "local", "--replace-after-ms", "3000")
     cluster = Cluster(4, extra)

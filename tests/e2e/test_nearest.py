@@ -94,9 +94,8 @@ def test_commands_outlive_a_region_and_a_lock_stays_in_one(tmp_path):
         command("queue send jobs first")
         assert command("queue receive jobs --ack").stdout == "first\n"
         (tmp_path / "up").write_text("content")
-        command("blob create files")
-        command(f"blob put files/a {tmp_path / 'up'}")
-        command(f"blob get files/a {tmp_path / 'down'}")
+        command(f"blob put {tmp_path / 'up'} a")
+        command(f"blob get a {tmp_path / 'down'}")
         assert (tmp_path / "down").read_text() == "content"
         for words in ("log append events first", "limit ada --rate 5/min", "explain visits", "del visits"):
             command(words)

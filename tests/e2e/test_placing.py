@@ -55,6 +55,8 @@ def zones_of(cluster):
     return [({zones[node] for node in copies}, len(copies)) for copies in placed(cluster).values()]
 
 
+@pytest.mark.feature_2
+@pytest.mark.feature_3
 def test_shares_follow_weights_and_copies_spread_over_zones(five):
     fill(five, FILLED)
     heavy, apart, second = (plan_node(five, five.nodes[index]) for index in (2, 3, 4))

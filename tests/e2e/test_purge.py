@@ -30,6 +30,8 @@ def awaited(nodes):
     return {name.split('"')[1] for name in series if name.startswith("slipring_purge_waits_for{")}
 
 
+@pytest.mark.feature_11
+@pytest.mark.feature_57
 def test_deleted_removed_and_expired_values_vanish(three):
     nodes, ours = three.nodes, client(three.nodes[0])
     before, keys = total(nodes, "tombstones_purged_total"), [f"login:{number}" for number in range(200)]

@@ -6,6 +6,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import grpc
+import pytest
 import redis
 
 from conftest import PATIENCE, slipring
@@ -47,6 +48,7 @@ def field(name, messages):
     return [message[name] for message in messages]
 
 
+@pytest.mark.feature_15
 def test_messages_keep_their_order_and_a_receipt_works_once(cluster):
     a, b, c = (Queue(node, "mail%2Fout") for node in cluster.nodes)
     a.send("later", delay_ms="1h")

@@ -66,21 +66,21 @@ fn three(folder: &tempfile::TempDir, source: &str) -> Vec<Node> {
 }
 
 #[test]
-fn three_nodes_find_each_other_by_etcd_and_outlive_it() {
+fn feature_16_three_nodes_find_each_other_by_etcd_and_outlive_it() {
     let (folder, mut etcd) = (tempfile::tempdir().expect("a folder"), etcd::Etcd::start());
     let nodes = three(&folder, &format!("etcd://127.0.0.1:{}/ring", etcd.port));
     outlive(nodes, || etcd.process = None);
 }
 
 #[test]
-fn three_nodes_find_each_other_by_zookeeper_and_outlive_it() {
+fn feature_16_three_nodes_find_each_other_by_zookeeper_and_outlive_it() {
     let (folder, mut server) = (tempfile::tempdir().expect("a folder"), zookeeper::ZooKeeper::start());
     let nodes = three(&folder, &format!("zookeeper://127.0.0.1:{}/ring", server.port));
     outlive(nodes, || server.process = None);
 }
 
 #[test]
-fn three_nodes_find_each_other_by_kubernetes_and_outlive_it() {
+fn feature_7_three_nodes_find_each_other_by_kubernetes_and_outlive_it() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let kube = runtime.block_on(kube::Kube::start());
     let folder = tempfile::tempdir().expect("a folder");

@@ -5,6 +5,7 @@ mod collections;
 #[cfg(feature = "server")]
 mod commands;
 mod compatibility;
+mod discovery;
 mod regions;
 mod services;
 mod strong;

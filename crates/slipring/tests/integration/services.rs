@@ -194,7 +194,7 @@ fn post(path: &str, body: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn service_is_reachable_by_every_way() {
+async fn feature_1_service_is_reachable_by_every_way() {
     let folder = tempfile::tempdir().expect("a folder");
     let node = Node::builder(folder.path()).redis(ANY_PORT.into()).http(ANY_PORT.into()).service(&SCORES);
     let node = node.start().await.expect("it starts");

@@ -9,6 +9,7 @@
 //! Invariant: the header of a key changes whenever one of its pages does.
 
 mod changes;
+mod edits;
 mod entries;
 mod index;
 mod members;
@@ -29,6 +30,7 @@ use slipring_model::{Error, ErrorKind, EventClass, NodeId, Position, limits, rec
 pub use crate::cell::{Intent, Write, score_of, sortable_score};
 pub use crate::cell::{ShardRecord, put_sized, take_sized};
 pub use changes::{KeyChange, Outcome};
+pub use edits::{Edit, Operand};
 pub use index::{Index, Indexer, Member};
 pub use members::{KeyUse, MemberChange, MemberChanges, Members, Removal, Subkey, is_continued, revival};
 pub use named::NamedMembers;
@@ -99,6 +101,11 @@ pub trait Source {
         false
     }
 
+    /// Whether an audit log needs the [edits](Edit) of collections.
+    fn records_edits(&self) -> bool {
+        false
+    }
+
     /// The revision of the shard before the request. 0 in a quorum bucket.
     fn revision(&self) -> u64 {
         0
@@ -165,6 +172,8 @@ pub struct Keyspace<'s> {
     pub wants_events: bool,
     /// See [`Source::merges`].
     pub merges: bool,
+    /// See [`Source::records_edits`].
+    pub records_edits: bool,
     state: RefCell<State>,
     steps: Shared<u64>,
     random: Shared<u64>,
@@ -200,6 +209,7 @@ struct Entry {
     intent: Intent,
     members: members::ChangeLog,
     named: NamedMembers,
+    edits: Vec<u8>,
 }
 
 impl Entry {
@@ -226,6 +236,7 @@ impl<'s> Keyspace<'s> {
             source,
             wants_events,
             merges: source.merges(),
+            records_edits: source.records_edits(),
             state,
             steps,
             random,
@@ -294,9 +305,16 @@ impl<'s> Keyspace<'s> {
         self.state.borrow_mut().note_change();
         let pages = self.change(key, |entry| {
             let is_deleted = is_deleted || entry.is_deleted;
+            let edits = std::mem::take(&mut entry.edits);
             std::mem::replace(
                 entry,
-                Entry { is_cleared: true, is_deleted, intent: Intent::overwrite(), ..Entry::default() },
+                Entry {
+                    is_cleared: true,
+                    is_deleted,
+                    edits,
+                    intent: Intent::overwrite(),
+                    ..Entry::default()
+                },
             )
         })?;
         let state = &mut *self.state.borrow_mut();

@@ -11,6 +11,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use slipring_model::Error;
 use slipring_service::Kind;
+use slipring_service::keyspace::Operand::{Number, Text};
 use slipring_service::keyspace::{Header, Intent, Keyspace};
 
 use crate::encoding::{fields, join_number, joined, record, split_number};
@@ -114,7 +115,9 @@ impl<'k> Hash<'k> {
             !self.table.insert(&mut self.pages, name, &stored)?
         };
         self.pages.note_member(name, Some(value), expires_at);
+        self.pages.note_edit("set", &[("field", Text(name)), ("value", Text(value))]);
         if let Some(at) = expires_at {
+            self.pages.note_edit("expire", &[("field", Text(name)), ("at_ms", Number(at))]);
             self.ends.put(&mut self.pages, &join_number(at, name), &[])?;
         }
         Ok(!was_there)
@@ -146,6 +149,9 @@ impl<'k> Hash<'k> {
         }
         self.pages.note_member(name, None, None);
         let before = self.table.remove(&mut self.pages, name)?;
+        if before.is_some() {
+            self.pages.note_edit("remove", &[("field", Text(name))]);
+        }
         self.forget(name, before)
     }
 

@@ -6,8 +6,10 @@ use bytes::Bytes;
 use slipring_model::Error;
 use slipring_service::Kind;
 use slipring_service::keyspace::Keyspace;
+use slipring_service::keyspace::Operand::{Number, Texts};
 use smallvec::SmallVec;
 
+use crate::encoding::put_bytes;
 use crate::fault::Done;
 use crate::node::Entry;
 use crate::pages::Pages;
@@ -57,6 +59,18 @@ impl<'k> List<'k> {
         new: impl IntoIterator<Item = &'e Bytes>,
     ) -> Result<(), Error> {
         let new: SmallVec<[Entry<'_>; 2]> = new.into_iter().map(|element| (&[][..], &element[..])).collect();
+        if self.pages.keys.records_edits && !(ranks.is_empty() && new.is_empty()) {
+            let mut inserted = Vec::new();
+            for (_, element) in &new {
+                put_bytes(&mut inserted, element);
+            }
+            let index = Number(ranks.start as u64);
+            let removed = Number(ranks.len() as u64);
+            self.pages.note_edit(
+                "splice",
+                &[("index", index), ("removed", removed), ("inserted", Texts(&inserted))],
+            );
+        }
         self.tree.splice(&mut self.pages, ranks, &new)
     }
 }

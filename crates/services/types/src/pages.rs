@@ -9,7 +9,9 @@ use bytes::{Buf, Bytes};
 use slipring_kv::WRONG_TYPE;
 use slipring_model::{Error, EventClass};
 use slipring_service::Kind;
-use slipring_service::keyspace::{Header, Intent, Keyspace, MemberChange, MemberChanges, damaged};
+use slipring_service::keyspace::{
+    Edit, Header, Intent, Keyspace, MemberChange, MemberChanges, Operand, damaged,
+};
 
 use crate::encoding::{Gap, fields, number_bytes};
 use crate::fault::Done;
@@ -39,6 +41,8 @@ pub(crate) struct Pages<'k> {
     pub(crate) members: MemberChanges,
     /// The number of known members, if the transaction sees only those that it names. The trees are empty then.
     known: Option<usize>,
+    /// The unsaved edits, if the keyspace records them.
+    edits: Vec<u8>,
 }
 
 impl<'k> Pages<'k> {
@@ -76,8 +80,31 @@ impl<'k> Pages<'k> {
             more_changed: BTreeMap::new(),
             members: Vec::new(),
             known,
+            edits: Vec::new(),
         };
         Ok((pages, rest))
+    }
+
+    /// Describes a change for the audit log, if that wants it.
+    #[inline(always)]
+    pub(crate) fn note_edit(&mut self, name: &str, operands: &[(&str, Operand<'_>)]) {
+        if self.keys.records_edits {
+            Edit::append(&mut self.edits, name, operands);
+        }
+    }
+
+    #[cold]
+    fn save_edits(&mut self, is_kept: bool) -> Result<(), Error> {
+        let edits = std::mem::take(&mut self.edits);
+        if self.keys.get(&self.key)?.is_none() {
+            if !is_kept {
+                return Ok(());
+            }
+            let mut creation = Vec::new();
+            Edit::append(&mut creation, "create", &[("kind", Operand::Text(self.kind.name().as_bytes()))]);
+            self.keys.put_edits(&self.key, &creation)?;
+        }
+        self.keys.put_edits(&self.key, &edits)
     }
 
     /// Notes that a member is written, even with the same value, or removed.
@@ -174,6 +201,9 @@ impl<'k> Pages<'k> {
     /// Stores the changes with the rest of the header, and notes the event of the command. `None` deletes the key.
     pub(crate) fn save(&mut self, rest: Option<Vec<u8>>, event: &'static str) -> Result<(), Error> {
         let keys = self.keys;
+        if keys.records_edits {
+            self.save_edits(rest.is_some())?;
+        }
         let key = &self.key;
         let existed = std::mem::replace(&mut self.exists, rest.is_some());
         let Some(mut header) = rest else {

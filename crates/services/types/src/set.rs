@@ -5,6 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use slipring_model::Error;
 use slipring_service::keyspace::Keyspace;
+use slipring_service::keyspace::Operand::Text;
 use slipring_service::{Kind, integer};
 
 use crate::fault::Done;
@@ -61,7 +62,11 @@ impl<'k> Set<'k> {
             return Ok(!self.pages.put_named(member, Some(&[]), None)?);
         }
         self.pages.note_member(member, Some(&[]), None);
-        Ok(self.table.put(&mut self.pages, member, &[])?.is_none())
+        let is_new = self.table.put(&mut self.pages, member, &[])?.is_none();
+        if is_new {
+            self.pages.note_edit("add", &[("member", Text(member))]);
+        }
+        Ok(is_new)
     }
 
     /// Returns whether the member was there.
@@ -71,6 +76,7 @@ impl<'k> Set<'k> {
         }
         let was_there = self.table.remove(&mut self.pages, member)?.is_some();
         if was_there {
+            self.pages.note_edit("remove", &[("member", Text(member))]);
             self.pages.note_member(member, None, None);
         }
         Ok(was_there)
@@ -78,7 +84,10 @@ impl<'k> Set<'k> {
 
     /// Fills an empty set. The members must differ.
     pub(crate) fn fill(&mut self, members: &[Bytes]) -> Result<(), Error> {
-        members.iter().for_each(|member| self.pages.note_member(member, Some(&[]), None));
+        for member in members {
+            self.pages.note_member(member, Some(&[]), None);
+            self.pages.note_edit("add", &[("member", Text(member))]);
+        }
         self.table.fill(&mut self.pages, members.iter().map(|member| (&member[..], &[][..])).collect(), false)
     }
 

@@ -5,6 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use slipring_model::Error;
 use slipring_service::Kind;
+use slipring_service::keyspace::Operand::{Score, Text};
 use slipring_service::keyspace::{Intent, Keyspace, score_of, sortable_score};
 
 use crate::encoding::{Scratch, join_number, split_number};
@@ -85,6 +86,7 @@ impl<'k> SortedSet<'k> {
         if found.score == Some(score) {
             return Ok(());
         }
+        self.pages.note_edit("add", &[("member", Text(member)), ("score", Score(score))]);
         if let Some(before) = found.score {
             self.order.remove(&mut self.pages, &place(before, member))?;
         }
@@ -108,9 +110,10 @@ impl<'k> SortedSet<'k> {
 
     /// Fills an empty set. The members must differ.
     pub(crate) fn fill(&mut self, members: &[Scored]) -> Result<(), Error> {
-        members
-            .iter()
-            .for_each(|(member, score)| self.pages.note_member(member, Some(&stored(*score)), None));
+        for (member, score) in members {
+            self.pages.note_member(member, Some(&stored(*score)), None);
+            self.pages.note_edit("add", &[("member", Text(member)), ("score", Score(*score))]);
+        }
         let mut places: Vec<Vec<u8>> =
             members.iter().map(|(member, score)| place(*score, member).into_vec()).collect();
         places.sort_unstable();
@@ -132,6 +135,7 @@ impl<'k> SortedSet<'k> {
             return self.pages.put_named(member, None, None);
         }
         self.pages.note_member(member, None, None);
+        self.pages.note_edit("remove", &[("member", Text(member))]);
         self.order.remove(&mut self.pages, &place(score, member))?;
         self.scores.remove(&mut self.pages, member).map(|_| true)
     }
@@ -143,12 +147,13 @@ impl<'k> SortedSet<'k> {
             return Ok(());
         }
         // In pieces, so that the copies take little memory.
-        let needs_members = self.scores.is_large || self.pages.keys.merges;
+        let needs_members = self.scores.is_large || self.pages.keys.merges || self.pages.keys.records_edits;
         for first in ranks.clone().step_by(SMALL_COUNT_MAX).filter(|_| needs_members) {
             for (place, _) in
                 self.order.entries(&self.pages, first..ranks.end.min(first + SMALL_COUNT_MAX))?
             {
                 let (_, member) = split_number(&place);
+                self.pages.note_edit("remove", &[("member", Text(member))]);
                 self.pages.note_member(member, None, None);
                 self.scores.remove(&mut self.pages, member)?;
             }

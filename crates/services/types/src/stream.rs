@@ -8,6 +8,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use slipring_model::Error;
 use slipring_service::Kind;
+use slipring_service::keyspace::Operand::{Number, StreamId, Texts};
 use slipring_service::keyspace::{Keyspace, damaged};
 
 pub(crate) use id::Id;
@@ -86,6 +87,7 @@ impl<'k> Stream<'k> {
     pub(crate) fn add(&mut self, id: Id, words: &[Bytes]) -> Result<(), Error> {
         let mut value = Vec::with_capacity(words.iter().map(|word| NUMBER_BYTES_MAX + word.len()).sum());
         words.iter().for_each(|word| put_bytes(&mut value, word));
+        self.pages.note_edit("add", &[("id", StreamId(id.0, id.1)), ("fields", Texts(&value))]);
         (self.last_id, self.entries_added) = (id, self.entries_added + 1);
         self.entries.splice(&mut self.pages, self.entries.len()..self.entries.len(), &[(&id.key(), &value)])
     }
@@ -94,9 +96,29 @@ impl<'k> Stream<'k> {
     pub(crate) fn remove(&mut self, id: Id) -> Result<bool, Error> {
         let has_existed = self.entries.remove(&mut self.pages, &id.key())?.is_some();
         if has_existed {
+            self.pages.note_edit("remove", &[("id", StreamId(id.0, id.1))]);
             self.max_deleted_id = self.max_deleted_id.max(id);
         }
         Ok(has_existed)
+    }
+
+    /// Deletes the first entries.
+    pub(crate) fn trim(&mut self, count: usize) -> Result<(), Error> {
+        if count > 0 {
+            self.pages.note_edit("trim", &[("removed", Number(count as u64))]);
+        }
+        self.entries.splice(&mut self.pages, 0..count, &[])
+    }
+
+    /// Notes the edit of a command that has set the ids directly.
+    pub(crate) fn note_ids(&mut self) {
+        let Self { last_id: last, max_deleted_id: max_deleted, entries_added, .. } = *self;
+        let operands = [
+            ("last_id", StreamId(last.0, last.1)),
+            ("max_deleted_id", StreamId(max_deleted.0, max_deleted.1)),
+            ("entries_added", Number(entries_added)),
+        ];
+        self.pages.note_edit("set_ids", &operands);
     }
 
     /// The ranks of the entries from one id to another, both included.

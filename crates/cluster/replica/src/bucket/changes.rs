@@ -11,6 +11,7 @@
 //!   The lengths of such a change are LEB128. The name of a page omits its key if the preceding splice has the same key.
 //! - An entry may contain before-images in place of changes. Each is the name and the value of a string whose pages
 //!   the next changes abandon.
+//! - An entry may begin with the [edits](KeyEdits) of its collections.
 
 use std::ops::Range;
 
@@ -31,6 +32,27 @@ const IS_SPLICE: u8 = 64;
 const OMITS_KEY: u8 = 128;
 /// Begins a before-image. No change has these flags.
 const BEFORE_IMAGE: u8 = BLANK | HAS_RECORD;
+/// Begins the edits. No change has these flags.
+const EDITS: u8 = BLANK | IS_LIVE;
+
+/// What the commands behind one change have done to a collection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyEdits<'b> {
+    /// The revision of the change. That is a blank if the commands have created and deleted the key.
+    pub revision: u64,
+    /// The name of the header.
+    pub name: &'b [u8],
+    /// A list of [`Edit`](slipring_service::keyspace::Edit).
+    pub list: &'b [u8],
+}
+
+impl KeyEdits<'_> {
+    pub(super) fn encode(&self, bytes: &mut Vec<u8>) {
+        bytes.extend_from_slice(&self.revision.to_le_bytes());
+        put_sized(bytes, self.name);
+        put_sized(bytes, self.list);
+    }
+}
 
 /// How a change contains its record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -170,7 +192,30 @@ impl<'b> SpliceNames<'b> {
 
 /// The changes of an entry, in their order.
 pub fn each(mut bytes: &[u8]) -> impl Iterator<Item = Changed<'_>> {
+    take_edits(&mut bytes);
     std::iter::from_fn(move || Changed::take(&mut bytes))
+}
+
+/// The edits of an entry, in the order of their revisions.
+pub fn edits(mut bytes: &[u8]) -> impl Iterator<Item = KeyEdits<'_>> {
+    let mut rest = take_edits(&mut bytes).unwrap_or_default();
+    std::iter::from_fn(move || {
+        let revision = u64::from_le_bytes(array(&mut rest)?);
+        Some(KeyEdits { revision, name: take_sized(&mut rest)?, list: take_sized(&mut rest)? })
+    })
+}
+
+pub(super) fn with_edits(edits: &[u8], changes: &[u8]) -> Vec<u8> {
+    let mut entry = vec![EDITS];
+    put_sized(&mut entry, edits);
+    entry.extend_from_slice(changes);
+    entry
+}
+
+#[inline]
+fn take_edits<'b>(bytes: &mut &'b [u8]) -> Option<&'b [u8]> {
+    *bytes = bytes.strip_prefix(&[EDITS])?;
+    take_sized(bytes)
 }
 
 /// The changes of an entry that ends at the revision `last`, each with its own revision.
@@ -223,6 +268,17 @@ mod tests {
         assert_eq!(bytes, b"\x1c\x02\x01\0\0\0\0\0\0\x01\0k\x04\0\0\0cell\x03\x02\x01\0\0\0\0\0\0\0\0");
         assert_eq!(each(&bytes).collect::<Vec<_>>(), all);
         assert_eq!(each(&bytes[..bytes.len() - 1]).count(), 1);
+    }
+
+    #[test]
+    fn edits_keep_their_stored_form_before_the_changes() {
+        let noted = KeyEdits { revision: 7, name: b"k", list: b"list" };
+        let mut encoded = Vec::new();
+        noted.encode(&mut encoded);
+        let entry = with_edits(&encoded, &[BLANK]);
+        assert_eq!(entry, b"\x24\x0f\x07\0\0\0\0\0\0\0\x01k\x04list\x20");
+        assert!(edits(&entry).eq([noted]));
+        assert_eq!((each(&entry).count(), edits(&[BLANK]).count()), (1, 0));
     }
 
     #[test]

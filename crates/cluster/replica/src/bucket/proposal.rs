@@ -61,6 +61,8 @@ pub struct Proposal<'b> {
     image_bytes_max: usize,
     /// The headers that belong or have belonged to strings with pages.
     paged_strings: BTreeSet<Bytes>,
+    /// The encoded edits of collections, if the entry records them.
+    edits: Option<Vec<u8>>,
     /// All results besides the changes, and the growth that the write set does not count.
     made: Proposed,
     bytes_read: usize,
@@ -142,6 +144,7 @@ impl<'b> Proposal<'b> {
             log_start: None,
             image_bytes_max: 0,
             paged_strings: BTreeSet::new(),
+            edits: None,
             bytes_read: 0,
             memory: bucket.reservation(),
             has_met_expired: false,
@@ -160,6 +163,11 @@ impl<'b> Proposal<'b> {
     #[must_use]
     pub fn splicing(self, log_start: u64, image_bytes_max: usize) -> Self {
         Self { log_start: Some(log_start), image_bytes_max, ..self }
+    }
+
+    /// Makes the entry contain the [edits](changes::edits) of collections.
+    pub fn record_edits(&mut self) {
+        self.edits = Some(Vec::new());
     }
 
     /// The revision of the last change.
@@ -198,7 +206,8 @@ impl<'b> Proposal<'b> {
     /// The bytes of the changes, and those of the records that were read.
     #[must_use]
     pub fn sizes(&self) -> (usize, usize) {
-        (self.writes.bytes() + self.open.as_ref().map_or(0, |open| open.changed_bytes), self.bytes_read)
+        let pages = self.open.as_ref().map_or(0, |open| open.changed_bytes);
+        (self.writes.bytes() + pages + self.edits.as_ref().map_or(0, Vec::len), self.bytes_read)
     }
 
     /// Whether a proposal for reads has met an expired value since the last call.
@@ -217,6 +226,9 @@ impl<'b> Proposal<'b> {
             self.made.spliced = encoded.spliced;
         }
         self.made.before_images = self.before_images(&changes);
+        if let Some(edits) = self.edits.take().filter(|edits| !edits.is_empty()) {
+            changes = changes::with_edits(&edits, &changes);
+        }
         // The entry stays in memory for a while, and the budget counts only its length.
         if changes.capacity() > 2 * changes.len() {
             changes = changes.as_slice().to_vec();

@@ -36,6 +36,8 @@ pub struct KeyChange {
     pub pages: BTreeMap<u64, Option<Bytes>>,
     /// The changed members in the order of their subkeys, each once, if keys merge.
     pub members: MemberChanges,
+    /// A list of [`Edit`](super::Edit), if the source records them.
+    pub edits: Vec<u8>,
     /// Whether the stored pages or members are gone.
     pub is_cleared: bool,
     /// Whether a command has deleted the key itself, and not only its last member.
@@ -111,10 +113,10 @@ impl Keyspace<'_> {
 
 impl Entry {
     fn into_change(self, key: &Bytes, merges: bool) -> KeyChange {
-        let Self { header, changed, members, is_cleared, is_deleted, intent, .. } = self;
+        let Self { header, changed, members, edits, is_cleared, is_deleted, intent, .. } = self;
         let name = name_of(key);
         let pages = if merges { BTreeMap::new() } else { changed };
-        KeyChange { name, header, pages, members: members.finish(), is_cleared, is_deleted, intent }
+        KeyChange { name, header, pages, members: members.finish(), edits, is_cleared, is_deleted, intent }
     }
 }
 

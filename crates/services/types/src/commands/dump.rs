@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use slipring_formats::rdb::{self, Invalid, Value};
-use slipring_model::{Error, ErrorKind, EventClass, limits};
-use slipring_service::keyspace::{Header, Keyspace};
+use slipring_model::{Error, ErrorKind, EventClass, Position, limits};
+use slipring_service::keyspace::{Header, Keyspace, Source};
 use slipring_service::{Kind, RedisReply};
 
 use super::sorted_sets::collect;
@@ -121,6 +121,35 @@ pub(super) fn restore(keys: &Keyspace<'_>, key: &Bytes, value: Value, expires_at
     Ok(())
 }
 
+/// The edits that would create a copy of a collection.
+pub(super) fn edits_for_copy(call: &Call<'_>, key: &Bytes, kind: Kind) -> Done<Vec<u8>> {
+    let source = EmptySource(call.keys);
+    let scratch = Keyspace::new(&source, call.keys.context, false);
+    write(&scratch, key, value_of(call, key, kind)?, None)?;
+    Ok(scratch.finish().changes.pop().map(|change| change.edits).unwrap_or_default())
+}
+
+/// A source without keys, with the time limit of a transaction.
+struct EmptySource<'k>(&'k Keyspace<'k>);
+
+impl Source for EmptySource<'_> {
+    fn read(&self, _: &Bytes) -> Result<Option<Bytes>, Error> {
+        Ok(None)
+    }
+
+    fn records_edits(&self) -> bool {
+        true
+    }
+
+    fn keys(&self, _: Position) -> Result<(Vec<Bytes>, Option<Position>), Error> {
+        Ok((Vec::new(), None))
+    }
+
+    fn check_time(&self) -> Result<(), Error> {
+        self.0.check_time()
+    }
+}
+
 /// Writes a key that is absent.
 fn write(keys: &Keyspace<'_>, key: &Bytes, value: Value, expires_at: Option<u64>) -> Done {
     match value {
@@ -154,6 +183,7 @@ fn write_stream(mut stream: Stream<'_>, from: rdb::Stream) -> Result<(), Error> 
     from.entries.iter().try_for_each(|(pair, words)| stream.add(id(*pair), words))?;
     (stream.last_id, stream.max_deleted_id, stream.entries_added) =
         (id(from.last_id), id(from.max_deleted_id), from.entries_added);
+    stream.note_ids();
     for given in from.groups {
         let group = stream.add_group(&given.name, id(given.last_id), given.entries_read)?;
         for given in given.consumers {

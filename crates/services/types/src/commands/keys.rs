@@ -75,6 +75,9 @@ pub(super) fn copy(call: &Call<'_>, from: &Bytes, to: &Bytes) -> Done {
         trees.iter().try_for_each(|tree| {
             tree.each_page(&pages, &mut |number, page| keys.put_page(to, number, Some(page)))
         })?;
+        if keys.records_edits {
+            keys.put_edits(to, &dump::edits_for_copy(call, from, header.kind)?)?;
+        }
         if keys.merges {
             crate::indexing::copy(keys, header.kind, from, to)?;
         }

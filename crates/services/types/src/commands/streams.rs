@@ -139,7 +139,7 @@ impl Options {
                 count.min(self.limit.map_or(TRIM_LIMIT, |limit| if limit == 0 { usize::MAX } else { limit }));
             count -= if count < stream.len() { count % TRIM_STEP } else { 0 };
         }
-        stream.entries.splice(&mut stream.pages, 0..count, &[]).map(|()| count)
+        stream.trim(count).map(|()| count)
     }
 }
 
@@ -293,5 +293,6 @@ fn set_id(call: &mut Call<'_>) -> Done {
         stream.max_deleted_id = deleted;
     }
     call.out.ok();
+    stream.note_ids();
     Ok(stream.save("xsetid")?)
 }

@@ -13,6 +13,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use slipring_model::Error;
+use slipring_service::keyspace::Operand::{StreamId, Text};
 use slipring_service::keyspace::damaged;
 
 use super::{Id, Stream};
@@ -70,12 +71,15 @@ impl Stream<'_> {
     }
 
     pub(crate) fn put_group(&mut self, group: &Group) -> Result<(), Error> {
+        let last_id = StreamId(group.last_id.0, group.last_id.1);
+        self.pages.note_edit("set_group", &[("group", Text(&group.name)), ("last_id", last_id)]);
         let value =
             record(&[group.number, group.last_id.0, group.last_id.1, stored(group.entries_read)], &[]);
         self.groups.put(&mut self.pages, &record(&[GROUPS], &group.name), &value).map(drop)
     }
 
     pub(crate) fn remove_group(&mut self, group: &Group) -> Result<(), Error> {
+        self.pages.note_edit("remove_group", &[("group", Text(&group.name))]);
         for section in [CONSUMERS, PENDING, OWNED] {
             let ranks = self.section(&[section, group.number])?;
             self.groups.splice(&mut self.pages, ranks, &[])?;
@@ -124,6 +128,8 @@ impl Stream<'_> {
     }
 
     pub(crate) fn put_consumer(&mut self, group: &Group, consumer: &Consumer) -> Result<(), Error> {
+        self.pages
+            .note_edit("set_consumer", &[("group", Text(&group.name)), ("consumer", Text(&consumer.name))]);
         let value = record(&[consumer.number, consumer.seen_ms, stored(consumer.active_ms)], &[]);
         self.groups
             .put(&mut self.pages, &record(&[CONSUMERS, group.number], &consumer.name), &value)
@@ -136,6 +142,10 @@ impl Stream<'_> {
         while let Some(pending) = self.next_pending(group, Some(consumer), Id::MIN)? {
             self.acknowledge(group, pending.id)?;
         }
+        self.pages.note_edit(
+            "remove_consumer",
+            &[("group", Text(&group.name)), ("consumer", Text(&consumer.name))],
+        );
         self.groups
             .remove(&mut self.pages, &record(&[CONSUMERS, group.number], &consumer.name))
             .map(|_| count)
@@ -196,6 +206,10 @@ impl Stream<'_> {
         id: Id,
         (delivered_ms, deliveries): (u64, u64),
     ) -> Result<(), Error> {
+        self.pages.note_edit(
+            "deliver",
+            &[("group", Text(&group.name)), ("consumer", Text(&to.name)), ("id", StreamId(id.0, id.1))],
+        );
         let value = record(&[delivered_ms, deliveries], &to.name);
         let before =
             self.groups.put(&mut self.pages, &record(&[PENDING, group.number], &id.key()), &value)?;
@@ -206,7 +220,9 @@ impl Stream<'_> {
     /// Returns whether the entry was pending.
     pub(crate) fn acknowledge(&mut self, group: &Group, id: Id) -> Result<bool, Error> {
         let before = self.groups.remove(&mut self.pages, &record(&[PENDING, group.number], &id.key()))?;
-        before.map_or(Ok(false), |before| self.disown(group, id, &before).map(|()| true))
+        let Some(before) = before else { return Ok(false) };
+        self.pages.note_edit("acknowledge", &[("group", Text(&group.name)), ("id", StreamId(id.0, id.1))]);
+        self.disown(group, id, &before).map(|()| true)
     }
 
     fn disown(&mut self, group: &Group, id: Id, pending: &Bytes) -> Result<(), Error> {

@@ -10,6 +10,7 @@ use slipring_model::{
 use slipring_service::Kind;
 use slipring_service::keyspace::{Header, KeyChange, Keyspace, Outcome, ShardRecord, Source};
 
+use super::super::changes::KeyEdits;
 use super::super::live::{Counts, Difference};
 use super::super::{Bucket, decode};
 use super::entry::SPLICED_BYTES_MIN;
@@ -29,6 +30,8 @@ struct OutcomeWriter<'w> {
     stamp: Timestamp,
     /// The open pages get these changes only after the commit, so a rollback need not restore them.
     pages: Vec<PageChange>,
+    /// The same for the edits, if the proposal records them.
+    edits: Option<Vec<u8>>,
 }
 
 struct PageChange {
@@ -116,10 +119,14 @@ impl Proposal<'_> {
         let rewrites_before = open.rewrites.len();
         let pages_before = open.page_count();
         let pages = Vec::with_capacity(page_count);
-        let mut writer = OutcomeWriter { bucket: self.bucket, open, stamp: self.stamp(), pages };
+        let edits = self.edits.as_ref().map(|_| Vec::new());
+        let mut writer = OutcomeWriter { bucket: self.bucket, open, stamp: self.stamp(), pages, edits };
         let stored = self
             .transact(|transaction| keys.iter_mut().try_for_each(|key| writer.write_key(transaction, key)));
         if stored.is_ok() {
+            if let (Some(all), Some(new)) = (&mut self.edits, writer.edits) {
+                all.extend(new);
+            }
             for PageChange { index, revision, value } in writer.pages {
                 self.made.growth += open.change_page(index, revision, value);
             }
@@ -146,8 +153,20 @@ impl OutcomeWriter<'_> {
         for (number, value) in &mut change.pages {
             self.write_page(transaction, key, *number, value.take())?;
         }
-        let has_written_pages = transaction.partition.counter > revision;
-        self.write_header(transaction, key, change, has_written_pages)
+        let after_pages = transaction.partition.counter;
+        self.write_header(transaction, key, change, after_pages > revision)?;
+        if let Some(edits) = &mut self.edits
+            && (!change.edits.is_empty()
+                || change.header.as_ref().is_some_and(|header| !header.kind.is_string()))
+        {
+            if transaction.partition.counter == after_pages {
+                // The collection has come and gone, but its edits need a revision.
+                transaction.partition.counter += 1;
+                transaction.writes.add_blank();
+            }
+            KeyEdits { revision: after_pages + 1, name: &change.name, list: &change.edits }.encode(edits);
+        }
+        Ok(())
     }
 
     fn write_page(
@@ -216,8 +235,8 @@ impl OutcomeWriter<'_> {
             partition.change(record, &cell, &ADDRESS.edit(&deletion, self.stamp))
         };
         transaction.put_scratch(position, &change.name, &difference)?;
-        // A watch reports each value of a string, so the entry must contain its headers as they are.
-        if let Some(offset) = earlier.filter(|_| !old.kind.is_string()) {
+        // A watch reports each value of a string, so the entry must contain its headers as they are. Edits need theirs too.
+        if let Some(offset) = earlier.filter(|_| !old.kind.is_string() && self.edits.is_none()) {
             self.open.rewrites.push(Rewrite { offset, subject: Subject::Replaced });
         }
         if !kind.is_string()
@@ -297,6 +316,10 @@ impl Source for Reader<'_, '_> {
 
     fn may_page_string(&self, name: &Bytes) -> Result<bool, Error> {
         self.proposal.borrow_mut().may_page_string(name)
+    }
+
+    fn records_edits(&self) -> bool {
+        self.proposal.borrow().edits.is_some()
     }
 
     fn revision(&self) -> u64 {

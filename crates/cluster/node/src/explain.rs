@@ -31,10 +31,13 @@ pub struct Explanation {
     pub shard: Option<u8>,
     /// The epoch of the layout.
     pub epoch: u64,
-    /// Whether all replicas have answered with the same header, and the same number of members.
+    /// Whether all replicas have answered with the same header, and the same number of members, and `stand_ins` is empty.
     pub agree: bool,
     /// The replicas, in the order in which they are asked.
     pub replicas: Vec<CopyReport>,
+    /// In a sloppy bucket: the other nodes that hold a write for the replicas, or that do not answer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stand_ins: Vec<CopyReport>,
 }
 
 /// The copy of a key on one replica.
@@ -120,6 +123,7 @@ impl Node {
                 .and_then(of_shard)
                 .and_then(|(.., (_, at))| known.places.get(at.index()))
                 .unwrap_or(place);
+            let is_replica = |node: NodeId| holders.members().any(|replica| replica == node);
             let ask = async |node: NodeId| {
                 let question = Inspect { bucket, name: name.clone() };
                 let copy = match node == local.me {
@@ -131,11 +135,15 @@ impl Node {
                         .map_err(|why| why.or("it does not answer")),
                 };
                 CopyReport {
-                    is_next: !holders.is_held_by(node),
+                    is_next: is_replica(node) && !holders.is_held_by(node),
                     ..report(node, copy, floors, self.wall_ms())
                 }
             };
-            let replicas = join_all(holders.members().map(ask)).await;
+            let mut nodes: Vec<NodeId> = holders.members().collect();
+            nodes.extend(view.layout.nodes().keys().filter(|node| place.is_sloppy && !is_replica(**node)));
+            let mut replicas = join_all(nodes.into_iter().map(ask)).await;
+            let mut stand_ins = replicas.split_off(holders.members().count());
+            stand_ins.retain(|copy| copy.problem.is_some() || !copy.versions.is_empty());
             let state =
                 |copy: &CopyReport| copy.problem.is_none().then(|| (copy.context.clone(), copy.members));
             Ok(Explanation {
@@ -146,10 +154,12 @@ impl Node {
                 partition: position.partition(view.bits).0,
                 shard,
                 epoch: view.epoch(),
-                agree: replicas
-                    .iter()
-                    .all(|copy| state(copy).is_some() && replicas.first().and_then(state) == state(copy)),
+                agree: stand_ins.is_empty()
+                    && replicas
+                        .iter()
+                        .all(|copy| state(copy).is_some() && replicas.first().and_then(state) == state(copy)),
                 replicas,
+                stand_ins,
             })
         })
     }
@@ -223,6 +233,9 @@ impl fmt::Display for Explanation {
             u8::from(self.is_global),
             u8::from(self.agree)
         )?;
+        for (number, copy) in self.stand_ins.iter().enumerate() {
+            write!(f, "stand_in{number}:node={},state={}\r\n", copy.node.short(), copy.state)?;
+        }
         for (number, copy) in self.replicas.iter().enumerate() {
             let CopyReport { state, members, removed_members, .. } = copy;
             let hints: Vec<String> = copy.hints_for.iter().map(|node| node.short()).collect();

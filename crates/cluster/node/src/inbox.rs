@@ -11,7 +11,7 @@ use slipring_consensus::AnswerError;
 use slipring_model::{Error, NodeId, TraceContext};
 use slipring_peering::{Peering, Standing, is_question, may_ask, outdates};
 use slipring_replica::Stores;
-use slipring_requests::{PeerBatch, compare_here, first_here};
+use slipring_requests::{PeerBatch, compare_here, count_held, first_here};
 use slipring_tasks::warn_limited;
 use slipring_transport::Inbox;
 use slipring_wire::{
@@ -284,6 +284,8 @@ impl Running {
             }
             BulkRequest::Save(save) => self.repair.backup().save(save).await.map(Reply::Saved),
             BulkRequest::Load(load) => self.repair.backup().load(load).await.map(Reply::Count),
+            BulkRequest::HandOff(cells) => self.repair.take_handoff(cells).await.map(Reply::Count),
+            BulkRequest::CountHeld(bucket) => count_held(&self.local, bucket).await.map(Reply::Count),
             BulkRequest::SampleKeys => Ok(Reply::HotKeys(self.requests.hot_keys.watch().await)),
             BulkRequest::MeasureKeys(range) => self.ranges.largest_here(range).await.map(Reply::MeasuredKeys),
             BulkRequest::Application(question) => {

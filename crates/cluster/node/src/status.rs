@@ -277,12 +277,25 @@ impl Running {
         let (disk, memory) = local.stores.spaces();
         let group = local.routing.group().status();
         let applied = group.applied.map(|entry| entry.index);
+        let mut hints = self.repair.hints();
+        let mut cautions: Vec<String> =
+            self.applications().iter().flat_map(|application| application.cautions()).collect();
+        for known in view.buckets() {
+            if let held @ 1.. = self.repair.held_keys(known.bucket.id) {
+                hints += held;
+                cautions.push(format!(
+                    "node {} holds {held} keys of the bucket {} as a stand-in",
+                    local.me.short(),
+                    known.bucket.name
+                ));
+            }
+        }
         OwnStatus {
             epoch: view.epoch(),
             replicas: held as u64,
             primaries: primaries as u64,
             keys: keys.sum(),
-            hints: self.repair.hints(),
+            hints,
             in_flight: self.in_flight() as u64,
             requests: self.requests.metrics.count(),
             is_agreed: Some(local.peering.is_agreed()),
@@ -294,7 +307,7 @@ impl Running {
             purge_waits_for: self.repair.purge().waits_for(),
             lags: self.repair.global().lags(),
             load: Some(self.own_load()),
-            cautions: self.applications().iter().flat_map(|application| application.cautions()).collect(),
+            cautions,
             disk,
             memory,
             lacks_tls: self.metrics.lacks_tls.get() != 0,

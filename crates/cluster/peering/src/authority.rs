@@ -95,6 +95,8 @@ pub fn may_ask(standing: Standing, request: &Request) -> bool {
         | Request::Roots(_)
         | Request::Sums(_)
         | Request::Survey(_)
+        | Request::HandOff(_)
+        | Request::CountHeld(_)
         | Request::Confirm(_)
         | Request::CompareClusters(_)
         | Request::Inspect(_)

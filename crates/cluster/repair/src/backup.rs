@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, join_all, try_join_all};
 use slipring_model::{BucketId, Error, ErrorKind, Mutant, NodeId, Position};
 use slipring_replica::{BucketView, CellAddress, Class, PIECE_RECORDS, Place, Refusal, View, keys_of};
-use slipring_requests::LocalNode;
+use slipring_requests::{LocalNode, silent_stand_ins};
 use slipring_service::SavedRecord;
 use slipring_tasks::Boxed;
 use slipring_wire::{Load, Question, Save, SavedPage};
@@ -154,6 +154,9 @@ impl Backup {
     /// Fetches the writes that this node lacks.
     async fn catch_up(&self, view: &View, bucket: &BucketView, place: &Place) -> Result<(), Error> {
         let (me, peering) = (self.local.me, &self.local.peering);
+        // Before the exchanges, so that these find the cells that a stand-in has just handed off.
+        let mut silent = silent_stand_ins(&self.local, view, bucket.bucket.id).await?;
+        silent.retain(|node| !place.is_held_by(*node));
         // All that answer take part, because a client may have asked for fewer acknowledgements than its bucket.
         let peers = place.replicas.iter().filter(|node| **node != me && peering.is_up(**node));
         let exchange = async |peer: &NodeId| {
@@ -168,6 +171,13 @@ impl Backup {
             .filter(|is_equal| *is_equal)
             .count();
         let needed = place.replicas.len() + 1 - usize::from(place.quorum.w);
+        if let Some(node) = silent.first().filter(|_| equal >= needed && equal < needed + silent.len()) {
+            return Err(Error::unavailable(format!(
+                "so many nodes are away that they may hold all copies of a write to the sloppy bucket {}; start or replace node {}",
+                bucket.bucket.name,
+                node.short()
+            )));
+        }
         match equal >= needed {
             true => Ok(()),
             false => Err(Error::unavailable(format!(

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use slipring_model::bucket::EngineKind;
 use slipring_model::{BucketId, Error, Position};
-use slipring_replica::Stores;
+use slipring_replica::{StandInStore, Stores};
 use slipring_requests::LocalNode;
 use slipring_tasks::warn_limited;
 
@@ -42,7 +42,9 @@ pub(crate) async fn run(local: LocalNode) {
 /// The layout has forgotten the engine of the bucket.
 async fn remove(stores: &Stores, bucket: BucketId) -> Result<(), Error> {
     for kind in [EngineKind::Memory, EngineKind::Disk] {
-        stores.remove_range(kind, (bucket, Position(0)..=Position(u64::MAX)), || true).await?;
+        for records in [bucket, StandInStore::records_of(bucket)] {
+            stores.remove_range(kind, (records, Position(0)..=Position(u64::MAX)), || true).await?;
+        }
     }
     Ok(())
 }

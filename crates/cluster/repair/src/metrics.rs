@@ -16,6 +16,8 @@ pub(crate) struct RepairMetrics {
     pub(crate) hints_delivered: Counter,
     pub(crate) hints_overflowed: Counter,
     pub(crate) hints_waiting: Gauge,
+    pub(crate) stand_in_keys: Gauge,
+    pub(crate) handed_off: Counter,
     pub(crate) exchanged: Counter,
     pub(crate) exchanges: Counter,
     pub(crate) exchange_reads: Counter,
@@ -34,6 +36,9 @@ impl RepairMetrics {
     pub(crate) fn register(registry: &mut Registry) -> Self {
         let hints_waiting = Gauge::default();
         registry.register("hints_waiting", "Hints kept for absent replicas now", hints_waiting.clone());
+        let stand_in_keys = Gauge::default();
+        let help = "Keys of sloppy buckets that this node holds for absent replicas now";
+        registry.register("stand_in_keys", help, stand_in_keys.clone());
         let damaged = Gauge::default();
         let help = "Damaged records and tables that are known and not repaired yet";
         registry.register("damage_unrepaired", help, damaged.clone());
@@ -62,6 +67,11 @@ impl RepairMetrics {
             hints_delivered: counter("hints_delivered", "Hints removed because their replica holds the cell"),
             hints_overflowed: counter("hints_overflowed", "Hints without room, left to the exchange"),
             hints_waiting,
+            stand_in_keys,
+            handed_off: counter(
+                "handed_off_keys",
+                "Keys that this node has passed to their replicas as a stand-in",
+            ),
             exchanged: counter("exchanged_keys", "Keys that exchanges found to differ"),
             exchanges: counter(
                 "exchanges",

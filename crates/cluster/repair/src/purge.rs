@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use slipring_model::{BucketId, Error, Mutant, NodeId, PartitionId};
+use slipring_model::{BucketId, Bug, Error, Mutant, NodeId, PartitionId};
 use slipring_replica::{Backlog, BucketView, Class, Place, View};
 use slipring_requests::{LocalNode, Requests};
 use slipring_tasks::warn_limited;
@@ -136,6 +136,11 @@ impl Purge {
             let stock = |view: &BucketView| {
                 let mut stock =
                     Stock { troubles: view.bucket.troubles().filter(|_| !is_damaged), ..Stock::default() };
+                if self.local.stores.stand_in.count(&view.bucket) != Ok(0)
+                    && !Bug::PurgeIgnoresStandIns.is_planted()
+                {
+                    stock.troubles = None;
+                }
                 for (partition, _) in held(view) {
                     let (latest, wants_round) = view.bucket.stock(partition);
                     stock.ahead.extend((latest > plausible).then_some(partition.0));

@@ -5,16 +5,17 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
-use slipring_model::{Error, NodeId};
-use slipring_replica::{Class, Outline, View};
+use slipring_model::{BucketId, Error, NodeId, Position};
+use slipring_replica::{Class, Outline, StandInStore, View};
 use slipring_requests::{HintSink, LocalNode, Requests};
 use slipring_shards::Shards;
 use slipring_tasks::Boxed;
-use slipring_wire::{Digests, Inspect, Inspected, Invalidate, Pull, Reply, Roots, Sums};
+use slipring_wire::{Digests, HandOff, Inspect, Inspected, Invalidate, Pull, Reply, Roots, Sums};
 
 use crate::anti_entropy::{AntiEntropy, unknown_bucket};
 use crate::backup::Backup;
 use crate::global::Global;
+use crate::handoff::Handoff;
 use crate::hints::Hints;
 use crate::in_sync::SyncTracker;
 use crate::journal::Journal;
@@ -108,6 +109,7 @@ impl Repair {
     pub fn start(&self, requests: &Arc<Requests>, intervals: Intervals) {
         let (tasks, local) = (&self.local.peering.tasks, || self.local.clone());
         tasks.run("hint delivery", Arc::clone(&self.hints).run());
+        tasks.run("handoff", self.handoff().run());
         tasks.run("exchange", Arc::clone(&self.anti_entropy).run(intervals.exchange));
         tasks.run("recovery", Arc::clone(&self.in_sync).run());
         tasks.run("healing", heal::run(local(), self.metrics.healed.clone()));
@@ -156,6 +158,26 @@ impl Repair {
         Arc::clone(&self.hints) as Arc<dyn HintSink>
     }
 
+    fn handoff(&self) -> Handoff {
+        Handoff { local: self.local.clone(), hints: Arc::clone(&self.hints), metrics: self.metrics.clone() }
+    }
+
+    /// Takes over the cells of a stand-in. Returns the number of those that no write quorum has stored.
+    ///
+    /// # Errors
+    /// `Unavailable`: this node serves no copy of them, or the layout has changed.
+    pub fn take_handoff(&self, cells: HandOff) -> Boxed<'_, Result<u64, Error>> {
+        Boxed::new(async move { self.handoff().receive(cells).await })
+    }
+
+    /// The number of keys that this node holds as a stand-in. A disk that cannot tell shows in [`Repair::disk_fault`].
+    #[must_use]
+    pub fn held_keys(&self, bucket: BucketId) -> u64 {
+        let view = self.local.view();
+        let known = view.bucket(bucket).filter(|_| !self.local.peering.stalls.is_disk_hung());
+        known.and_then(|known| self.local.stores.stand_in.count(&known.bucket).ok()).unwrap_or(0)
+    }
+
     /// The purge on this node.
     #[must_use]
     pub fn purge(&self) -> &Purge {
@@ -192,8 +214,15 @@ impl Repair {
         Box::pin(async move {
             let (local, view) = (&self.local, self.local.view());
             local.peering.check_may_serve()?;
-            let bucket = view.bucket(bucket).ok_or_else(unknown_bucket)?;
-            let read = || bucket.bucket.outline(&name, local.peering.time.agreed_ms());
+            let (bucket, place) = view.place(bucket, Position::of(&name)).ok_or_else(unknown_bucket)?;
+            let read = || {
+                let now_ms = local.peering.time.agreed_ms();
+                if place.is_sloppy && place.mine.is_none() {
+                    let held = StandInStore::cell(&bucket.bucket, &name)?;
+                    return bucket.bucket.outline_of(&name, held.as_deref(), now_ms);
+                }
+                bucket.bucket.outline(&name, now_ms)
+            };
             let Outline { cell, lengths, members, removed_members, has_more } =
                 local.stores.budget.run(Class::Asked, read).await?;
             let hints_for = self.hints.targets_of(bucket, &name);

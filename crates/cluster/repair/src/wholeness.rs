@@ -45,9 +45,9 @@ impl Wholeness {
         let moving = layout.moves().count() as u64;
         let short = short(layout, &members);
         let mut reasons = members.reasons_of_group(layout, group);
+        reasons.extend(members.0.values().flat_map(|own| own.iter()).flat_map(|own| own.cautions.clone()));
         reasons.extend(members.reasons(layout));
         reasons.extend(members.reasons_of_shards(layout));
-        reasons.extend(members.0.values().flat_map(|own| own.iter()).flat_map(|own| own.cautions.clone()));
         if moving > 0 {
             reasons.push(format!("{moving} partitions move"));
         }

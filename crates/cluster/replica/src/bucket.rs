@@ -162,6 +162,7 @@ impl Bucket {
                 may_fold,
                 keeps_tombstones,
                 is_global: spec.is_global(),
+                is_sloppy: spec.is_sloppy(),
                 ..Partition::default()
             })
         };
@@ -260,6 +261,7 @@ impl Bucket {
                     cells.expect_other_keys();
                 }
                 cells.expect_late_writes(partition.merges(address.is_alone));
+                cells.expect_stand_ins(partition.has_stand_ins(address.is_alone));
                 response = run.take().map(|run| run(&context, &mut cells));
                 if let Some(made) = cells.header_change() {
                     let Some(wall_ms) = (address.wall_ms)() else { return is_late = true };

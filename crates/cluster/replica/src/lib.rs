@@ -2,11 +2,12 @@
 //!
 //! This crate knows no other node. Reading order: `stores` owns the engines, and `bucket` runs requests on cells.
 //! `view` looks up the replicas of each partition. `syncer` forces writes to disk. `budget` limits background work in
-//! favour of clients.
+//! favour of clients. `stand_in` keeps the writes of sloppy buckets for absent replicas.
 
 mod bucket;
 mod budget;
 mod failure;
+mod stand_in;
 mod stores;
 mod syncer;
 mod view;
@@ -18,6 +19,7 @@ pub use bucket::{
 };
 pub use budget::{Backlog, Budget, Class, PIECE_RECORDS};
 pub use failure::{damaged, is_damage, stored, too_late};
+pub use stand_in::{HeldCell, LockedStandIn, StandInStore};
 pub use stores::Stores;
 pub use syncer::{DiskWaits, Synced, Syncer, Waiter};
 pub use view::{BucketView, NextPlace, Place, Places, View};

@@ -12,6 +12,7 @@ use tokio::sync::{Notify, oneshot};
 use crate::bucket::Bucket;
 use crate::budget::{Budget, Class};
 use crate::failure::stored;
+use crate::stand_in::StandInStore;
 use crate::syncer::{DiskWaits, Syncer, Waiter};
 
 /// The engines, the meta store, and the budget of background work.
@@ -26,6 +27,8 @@ pub struct Stores {
     pub syncer: Syncer,
     /// Limits background work in favour of clients.
     pub budget: Budget,
+    /// The writes that this node holds for absent replicas.
+    pub stand_in: StandInStore,
     refusal: Notify,
 }
 
@@ -39,7 +42,7 @@ impl Stores {
         background_share: u32,
     ) -> Self {
         let (syncer, budget) = (Syncer::new(waits), Budget::of_this_machine(background_share));
-        Self { disk, memory, meta, syncer, budget, refusal: Notify::new() }
+        Self { disk, memory, meta, syncer, budget, stand_in: StandInStore::default(), refusal: Notify::new() }
     }
 
     /// The engine for a kind of bucket.

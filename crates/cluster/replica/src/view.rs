@@ -5,14 +5,14 @@
 
 mod places;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use slipring_model::bucket::EngineKind;
 use slipring_model::{Actor, BucketId, Floors, Mutant, NodeId, PartitionId, Position, Quorum};
 use slipring_replication::{QuorumSet, Quorums};
-use slipring_ring::{Holders, Layout, Replica, TableId};
+use slipring_ring::{Holders, Layout, NodeState, Replica, TableId};
 use slipring_service::Retired;
 use smallvec::SmallVec;
 
@@ -42,6 +42,8 @@ pub struct BucketView {
     pub tag: Option<u64>,
     /// The place of each partition.
     pub places: Places,
+    /// The nodes that may stand in for absent replicas, by their ids. Empty unless the bucket is sloppy.
+    pub stand_ins: Box<[NodeId]>,
 }
 
 /// The replicas of one partition of one bucket.
@@ -65,6 +67,8 @@ pub struct Place {
     pub floors: Floors,
     /// Whether other clusters have copies too.
     pub is_global: bool,
+    /// Whether other members may hold writes as stand-ins.
+    pub is_sloppy: bool,
 }
 
 /// The target of a move.
@@ -87,7 +91,8 @@ impl View {
             buckets.resize_with(id.0 as usize, || None);
             let is_tagged = entry.policy.is_global() && !Mutant::ActorWithoutCluster.is_planted();
             let tag = is_tagged.then(|| layout.tag(*id));
-            buckets.push(Some(BucketView { bucket, table: entry.table(*id), tag, places }));
+            let stand_ins = stand_ins(&layout, &bucket, &places);
+            buckets.push(Some(BucketView { bucket, table: entry.table(*id), tag, places, stand_ins }));
         }
         for BucketView { bucket, .. } in buckets.iter().flatten() {
             bucket.use_legacy_limits(!layout.merges_by_intent(bucket.id));
@@ -187,7 +192,11 @@ impl Place {
     /// This node's assignment, if this node has the only copy.
     #[inline(always)]
     pub fn alone(&self) -> Option<u64> {
-        if self.replicas.len() == 1 && self.next.is_none() && !self.is_global { self.mine } else { None }
+        if self.replicas.len() == 1 && self.next.is_none() && !self.is_global && !self.is_sloppy {
+            self.mine
+        } else {
+            None
+        }
     }
 
     /// Whether a node is a current replica, and so has all data of the partition.
@@ -251,6 +260,17 @@ fn count(replicas: &[NodeId]) -> u8 {
     u8::try_from(replicas.len()).unwrap_or(u8::MAX)
 }
 
+/// The active nodes with a copy of any partition. They leave the cluster only after a move, which waits for their handoff.
+fn stand_ins(layout: &Layout, bucket: &Bucket, places: &Places) -> Box<[NodeId]> {
+    if !bucket.spec.is_sloppy() {
+        return Box::default();
+    }
+    let holders: BTreeSet<NodeId> = places.iter().flat_map(|place| &place.replicas).copied().collect();
+    let is_active =
+        |node: &NodeId| layout.nodes().get(node).is_some_and(|entry| entry.role.state == NodeState::Active);
+    holders.into_iter().filter(is_active).collect()
+}
+
 fn places(layout: &Layout, me: NodeId, bucket: &Bucket) -> Vec<Place> {
     let nodes = |replicas: &[Replica]| -> SmallVec<[NodeId; 3]> {
         replicas.iter().map(|replica| replica.node).collect()
@@ -275,6 +295,7 @@ fn places(layout: &Layout, me: NodeId, bucket: &Bucket) -> Vec<Place> {
             held_since: holders.since,
             floors,
             is_global: bucket.spec.is_global(),
+            is_sloppy: bucket.spec.is_sloppy() && layout.nodes().len() > 1,
         }
     };
     let partitions = (0..layout.partition_count()).map(PartitionId);

@@ -9,6 +9,7 @@ use slipring_wire::{CopyRequest, Digest, Fetch, Reply, Store};
 
 use crate::failure::unknown_bucket;
 use crate::local_node::LocalNode;
+use crate::stand_ins;
 
 /// This node's copies, for coordinators on other nodes.
 pub struct Copies {
@@ -44,7 +45,8 @@ impl Copies {
             CopyRequest::Fetch(fetch) => (fetch.bucket, fetch.epoch, &fetch.key),
             CopyRequest::Digest(digest) => (digest.bucket, digest.epoch, &digest.key),
         };
-        if must_wait(&self.local, bucket, epoch, Position::of(key)) {
+        let position = Position::of(key);
+        if must_wait(&self.local, bucket, epoch, position) {
             return self.serve_later((from, id), request, trace, epoch);
         }
         // Hints and exchanges come as questions. If they counted as clients, two nodes would slow each other's repair down.
@@ -52,7 +54,25 @@ impl Copies {
             self.local.stores.budget.serves();
         }
         let _span = self.local.traces.begin(trace, name(&request));
-        let reply = match request {
+        let view = self.local.routing.load();
+        let reply = match stand_ins::target_of(&view, bucket, position).filter(|_| !is_question(id)) {
+            Some(target) => stand_ins::serve(&self.local, target, &request, Waiter::Request { from, id }),
+            None => self.serve_as_replica(from, id, request),
+        };
+        match reply {
+            Ok(Some(reply)) => self.local.peering.answer(from, id, reply),
+            Ok(None) => {}
+            Err(refusal) => self.local.peering.answer(from, id, refused(&self.local, refusal)),
+        }
+    }
+
+    fn serve_as_replica(
+        &self,
+        from: NodeId,
+        id: u64,
+        request: CopyRequest,
+    ) -> Result<Option<Reply>, Refusal> {
+        match request {
             CopyRequest::Store(store) => self.store((from, id), &store, false),
             CopyRequest::Overwrite(store) => self.store((from, id), &store, true),
             CopyRequest::Fetch(Fetch { bucket, epoch, key, more }) => {
@@ -67,11 +87,6 @@ impl Copies {
                 };
                 self.read(bucket, epoch, &key, read).map(Some)
             }
-        };
-        match reply {
-            Ok(Some(reply)) => self.local.peering.answer(from, id, reply),
-            Ok(None) => {}
-            Err(refusal) => self.local.peering.answer(from, id, refused(&self.local, refusal)),
         }
     }
 

@@ -13,6 +13,7 @@ use crate::operation::Operation;
 use crate::operation::run::{CellRunner, ChangeMemory, Output};
 use crate::operation::transaction::QuorumTransaction;
 use crate::requests::Requests;
+use crate::stand_ins;
 use crate::target::Target;
 
 const TOO_SHORT: &str = "the first cells of the key are too many or too large, or the replicas differ too much; nothing was done: search for fewer";
@@ -217,7 +218,7 @@ impl Requests {
     #[inline(always)]
     fn address<'k>(
         &self,
-        Target { bucket, place, position, .. }: Target<'_>,
+        target @ Target { bucket, place, position, .. }: Target<'_>,
         key: &'k [u8],
         wall_ms: StampClock<'k>,
         Demands { is_alone, write_acks, .. }: Demands,
@@ -226,7 +227,9 @@ impl Requests {
         let assignment =
             place.mine.ok_or_else(|| Error::unavailable("this node holds no copy of the key"))?;
         local.stores.budget.serves();
-        let others = local.room_of_others(&bucket.bucket.spec, || place.write_quorums(write_acks));
+        let others = local.room_of_others(&bucket.bucket.spec, || {
+            stand_ins::widen(local, target, place.write_quorums(write_acks))
+        });
         let actor = local.actor(bucket, assignment);
         Ok(CellAddress { position, key, actor, is_alone, others, wall_ms })
     }
@@ -253,6 +256,7 @@ impl Requests {
         // Only a repair reads several records without a transaction, and it needs none of them.
         let cell = cell.filter(|cell| !Bundle::is(cell));
         let cell = cell.map(Cell::decode).transpose().map_err(damaged)?.unwrap_or_default();
+        let cell = if target.place.is_sloppy { cell.ordered_by_clock() } else { cell };
         self.execute_on_cell(target, &self.local.context(&target.bucket.bucket.spec), &cell, operation)
     }
 

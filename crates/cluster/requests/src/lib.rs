@@ -5,7 +5,7 @@
 //!
 //! For a quorum, `batching` puts requests into a `batch`. `forward`, `read` and `write` drive it, `execution` runs its services,
 //! and `replies` passes the answers of peers to it. `copies` and `ranges` are the replica's side.
-//! `tenures` and `claims` give the writes of a partition one coordinator at a time.
+//! `tenures` and `claims` give the writes of a partition one coordinator at a time. `stand_ins` complete a sloppy quorum.
 //!
 //! For Raft, requests leave this crate as a `requests::pipeline`.
 
@@ -39,6 +39,7 @@ mod read;
 mod replies;
 mod requests;
 mod search;
+mod stand_ins;
 mod target;
 mod tenures;
 mod time_slice;
@@ -69,6 +70,7 @@ pub use requests::strong::{Progress, ShardRequest};
 pub use requests::{HintSink, Requests};
 pub use search::first_here;
 pub use slipring_clients::{ClientMemory, Held};
+pub use stand_ins::{check_handed_off, count_held, held_by, silent_stand_ins};
 pub use transaction::Transaction;
 pub use turn::{
     Turn, add_transaction, begin_sequence, call_in_batch, call_shared, measured_batch, submit_to_batch,

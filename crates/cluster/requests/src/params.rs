@@ -42,6 +42,8 @@ pub(crate) enum Origin {
     Client,
     /// A peer that has chosen this node as the coordinator.
     Peer,
+    /// A peer that can use no replica, and has chosen this node as a stand-in.
+    PeerWithoutReplicas,
     /// This node itself.
     Node,
 }

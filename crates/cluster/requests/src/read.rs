@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use slipring_model::{BucketId, Error, ErrorKind, Mutant, NodeId, Position};
-use slipring_replica::{Refusal, damaged, is_damage, transaction};
+use slipring_replica::{Refusal, StandInStore, damaged, is_damage, transaction};
 use slipring_replication::{Quorums, ReadCoordinator, ReadEffect, ReadInput, ReadOutcome};
-use slipring_service::{Access, Scope, digest_of};
+use slipring_service::{Access, digest_of};
 use slipring_transport::SendError;
 use slipring_wire::{Digest, Fetch, Message, Reply, Request, Store};
 
@@ -20,6 +20,7 @@ use crate::failure::{overloaded, too_few, unreachable};
 use crate::in_flight::{CellDigest, Entry, Nodes, ReadEntry, add_missing};
 use crate::operation::hold;
 use crate::requests::Requests;
+use crate::stand_ins;
 use crate::target::Target;
 
 /// The largest read quorum of a shared batch, which compares its digests with those of one other replica.
@@ -45,7 +46,10 @@ impl Requests {
         if batch.is_shared {
             return self.read(target, batch);
         }
-        let reads = target.place.read_quorums(batch.params.read_acks);
+        let mut reads = target.place.read_quorums(batch.params.read_acks);
+        if target.place.is_sloppy && stand_ins::may_serve(&mut batch) {
+            reads = stand_ins::widen(&self.local, target, reads);
+        }
         let writes = target.place.write_quorums(batch.params.write_acks);
         let needed: &[_] = if batch.params.is_read { &[&reads] } else { &[&reads, &writes] };
         if let Err(error) = self.check_quorums(needed) {
@@ -82,6 +86,7 @@ impl Requests {
             }
             return self.write(target, batch);
         }
+        let stands_in = place.is_sloppy && place.mine.is_none() && stand_ins::may_serve(&mut batch);
         let mut own = None;
         let mut own_digests = Vec::new();
         let question = if batch.is_shared {
@@ -90,13 +95,18 @@ impl Requests {
             }
             digests::question(self, target, &mut batch, &mut own_digests)
         } else {
-            if !place.is_held_by(me) && bucket.bucket.is_closed(position.partition(view.bits)) {
+            if !place.is_held_by(me) && !stands_in && bucket.bucket.is_closed(position.partition(view.bits)) {
                 let reason = Error::unavailable("this node is still removing an earlier copy of the key");
                 return self.pass_on(batch, &reason);
             }
             let key = batch.only().key().clone();
             let more = batch.only().scope();
-            own = match own_copy(target, &key, &more) {
+            let copy = if stands_in {
+                StandInStore::cell(&bucket.bucket, &key)
+            } else {
+                transaction::copy(&bucket.bucket, position, &key, &more)
+            };
+            own = match copy.and_then(with_digest) {
                 Ok(own) => own,
                 Err(error) if is_damage(&error) => return self.pass_on(batch, &error),
                 Err(error) => return self.answer(batch, Err(error)),
@@ -120,8 +130,12 @@ impl Requests {
             add_missing(&mut others, place.others(me));
         }
         let count = batch.len();
+        let mut machine = ReadCoordinator::new(me, needed, own, others).above(place.floors.seen);
+        if stands_in {
+            machine.add_stand_in(me);
+        }
         let read = Box::new(ReadEntry {
-            machine: ReadCoordinator::new(me, needed, own, others).above(place.floors.seen),
+            machine,
             batch,
             epoch,
             question,
@@ -181,6 +195,9 @@ impl Requests {
         let mut question = None;
         let handled = self.in_flight.with(id, |entry| {
             let Entry::Read(read) = entry else { return (None, false) };
+            if let ReadInput::Failed { from } = input {
+                self.replace_by_stand_in(read, from);
+            }
             read.machine.handle(input, &mut effects);
             add_missing(&mut read.asked, effects.iter().filter_map(ReadEffect::asks));
             if effects.iter().any(|effect| !matches!(effect, ReadEffect::Settle(_))) {
@@ -239,6 +256,20 @@ impl Requests {
         }
     }
 
+    /// Gives a read of a sloppy bucket its next stand-in, if it would fail without that.
+    fn replace_by_stand_in(&self, read: &mut ReadEntry, failed: NodeId) {
+        if read.is_overloaded || !stand_ins::may_serve(&mut read.batch) || !read.machine.depends_on(failed) {
+            return;
+        }
+        let view = self.local.routing.load();
+        let Ok(target) = Target::of(&view, read.batch.params.bucket, read.batch.position()) else { return };
+        let is_new = |node: &NodeId| *node != self.local.me && !read.asked.contains(node);
+        let next = stand_ins::candidates(&self.local, target).find(is_new);
+        if let Some(node) = next {
+            read.machine.add_stand_in(node);
+        }
+    }
+
     /// Merges the cell that a quorum agreed on into this node's copy.
     fn repair_here(&self, Store { bucket, epoch, key, cell }: Store) -> Result<(), Refusal> {
         self.metrics.read_repairs.inc();
@@ -287,6 +318,10 @@ impl Requests {
             ReadOutcome::Answered(_) if batch.is_shared => {
                 digests::answer(self, target, batch, read.epoch, theirs)
             }
+            ReadOutcome::Answered(None) if !read.machine.has_heard_replica() => {
+                let message = "no replica of the key answers, and its stand-ins hold no value; try again, and see `slipring status`";
+                self.answer(batch, Err(Error::unavailable(message)));
+            }
             ReadOutcome::Answered(cell) => self.answer_from(target, cell, batch),
         }
     }
@@ -297,9 +332,7 @@ impl Requests {
     }
 }
 
-/// This node's copy of some records, with its digest.
-fn own_copy(target: Target<'_>, key: &Bytes, more: &Scope) -> Result<Option<(Bytes, u64)>, Error> {
-    let copy = transaction::copy(&target.bucket.bucket, target.position, key, more)?;
+fn with_digest(copy: Option<Bytes>) -> Result<Option<(Bytes, u64)>, Error> {
     let digest = copy.as_deref().map(digest_of).transpose().map_err(damaged)?;
     Ok(copy.zip(digest))
 }

@@ -21,6 +21,7 @@ use crate::operation::Operation;
 use crate::operation::events::Events;
 use crate::operation::services::Services;
 use crate::params::{Origin, RequestParams};
+use crate::stand_ins;
 use crate::target::Target;
 use crate::tenures::Tenures;
 use bytes::Bytes;
@@ -164,7 +165,7 @@ impl Requests {
     }
 
     /// Sends each request of a batch to a replica that was not tried yet, in order. `refusal` is the error of the last replica.
-    pub(crate) fn submit(self: &Arc<Self>, batch: Batch, tried: &[NodeId], refusal: Option<Error>) {
+    pub(crate) fn submit(self: &Arc<Self>, mut batch: Batch, tried: &[NodeId], refusal: Option<Error>) {
         // The layout may have changed since the batch was formed, and its keys may no longer have the same replicas.
         if batch.is_shared {
             return batch.split().for_each(|own| self.submit(own, tried, refusal.clone()));
@@ -182,7 +183,13 @@ impl Requests {
             let message = "too many requests are under way on this node; back off";
             return self.answer(batch, Err(Error::new(ErrorKind::Overloaded, message)));
         }
-        match self.coordinator(target, &batch.params, tried) {
+        let replica = self.coordinator(target, &batch.params, tried);
+        match replica
+            .or_else(|| stand_ins::coordinator(&self.local, target, &mut batch, tried, refusal.as_ref()))
+        {
+            Some(node) if node == self.local.me && replica.is_none() && !batch.params.is_read => {
+                self.write_as_stand_in(target, batch)
+            }
             Some(node) if node == self.local.me => self.coordinate(target, batch),
             Some(node) => self.forward(batch, node, tried, view.epoch()),
             None => {
@@ -190,7 +197,7 @@ impl Requests {
                 let refusal =
                     refusal.or_else(|| peering.check_undisputed().and_then(|()| peering.check_disk()).err());
                 let error =
-                    refusal.unwrap_or_else(|| Error::unavailable("no replica of the key can be reached"));
+                    refusal.unwrap_or_else(|| Error::unavailable("no replica of the key can be reached; nothing was done: try again, and see `slipring status`"));
                 self.answer(batch, Err(error));
             }
         }

@@ -5,6 +5,7 @@
 
 mod overwrite;
 pub(crate) mod replicate;
+mod sloppy;
 
 use std::sync::Arc;
 
@@ -25,6 +26,7 @@ use crate::operation::Operation;
 use crate::operation::transaction::QuorumTransaction;
 use crate::params::{Origin, RequestParams};
 use crate::requests::Requests;
+use crate::stand_ins;
 use crate::target::Target;
 use replicate::rows_of;
 
@@ -95,6 +97,8 @@ impl Requests {
         let quorums = target.place.write_quorums(params.write_acks);
         if !params.is_read
             && let Err(error) = self.check_quorums(&[&quorums])
+            && (params.access != Access::BlindWrite
+                || self.check_quorums(&[&stand_ins::widen(&self.local, target, quorums.clone())]).is_err())
         {
             return self.answer(batch, Err(error));
         }
@@ -124,7 +128,8 @@ impl Requests {
                     });
                     let overwrite = executed.overwrite.and_then(first_run);
                     let written = WrittenCell { key, cell: cell.unwrap_or_default(), overwrite };
-                    self.replicate(target, own, WrittenCells::One(written), quorums.clone());
+                    let machine = WriteCoordinator::new(self.local.me, quorums.clone());
+                    self.replicate(target, own, WrittenCells::One(written), machine);
                 }
                 (Err(Refusal::Failed(error)), _) if ends_here && !params.stays_here => {
                     self.answer_member(&mut batch, index, Err(error));
@@ -153,7 +158,8 @@ impl Requests {
             cells = Packed::of(rows_of(&cells).into_iter().take(rows.len() - 1));
         }
         if !rows.is_empty() {
-            self.replicate(target, batch, WrittenCells::Many { cells, rows, waits_for_sync }, quorums);
+            let machine = WriteCoordinator::new(self.local.me, quorums);
+            self.replicate(target, batch, WrittenCells::Many { cells, rows, waits_for_sync }, machine);
         }
         // These may run for long, so the other writes are answered or sent first.
         if params.is_sequence && !postponed.is_empty() {
@@ -256,10 +262,10 @@ impl Requests {
         target: Target<'_>,
         mut batch: Batch,
         cells: WrittenCells,
-        quorums: Quorums,
+        machine: WriteCoordinator,
     ) {
         let entry = Box::new(WriteEntry {
-            machine: WriteCoordinator::new(self.local.me, quorums),
+            machine,
             asked: Nodes::new(),
             bucket: batch.params.bucket,
             cells,

@@ -121,17 +121,17 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "repair",
-        "deleted heal metrics replacement upgrade wholeness anti_entropy in_sync upkeep headers sweep purge moves hints spread backup journal global room rebuild watchdog repair",
+        "deleted heal metrics replacement upgrade wholeness anti_entropy in_sync upkeep headers sweep purge moves hints spread handoff backup journal global room rebuild watchdog repair",
     ),
     (
         "redis",
         "slots spec admit reader time_slice write reply server executor commands+session reference input blocking connection inspect port",
     ),
-    ("replica", "budget failure syncer bucket stores view"),
+    ("replica", "budget failure syncer bucket stand_in stores view"),
     ("replication", "exchange hint quorums read tree unsent write"),
     (
         "requests",
-        "time_slice absences tenures failure target hot_keys metrics operation+batching/list local_node protocol call batching/mailbox params batch in_flight batching/forming batching/prefetch batching/shared acks copies execution+requests+strong+on_demand+memory claims batching/read_set batching/replica read write forward batching/start durability ranges replies permission admission search commit entrance transaction turn batching own_writes",
+        "time_slice absences tenures failure target hot_keys metrics operation+batching/list local_node protocol call batching/mailbox params batch stand_ins in_flight batching/forming batching/prefetch batching/shared acks copies execution+requests+strong+on_demand+memory claims batching/read_set batching/replica read write forward batching/start durability ranges replies permission admission search commit entrance transaction turn batching own_writes",
     ),
     ("resp", "parse sink reply"),
     ("ring", "placement layout objections succession"),
@@ -168,7 +168,7 @@ const MODULES: &[(&str, &str)] = &[
     ("transport", "cluster_link identity incident keepalive link transport streams tcp p2p tls"),
     (
         "wire",
-        "frame greeting backup batch claim inspect usage publish purge reply request sorted message order question status",
+        "frame greeting backup batch claim handoff inspect usage publish purge reply request sorted message order question status",
     ),
     (
         "xtask",

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits;
 pub use policy::BucketPolicy;
-pub use spec::{BucketScope, BucketSpec, ConflictResolution, ReplicaCount, Replication};
+pub use spec::{BucketScope, BucketSpec, ConflictResolution, QuorumMode, ReplicaCount, Replication};
 
 /// A bucket's id, given once and never used again. It is also its number for `SELECT`, unless the cluster has reserved, chosen or
 /// swapped database numbers.

@@ -44,6 +44,10 @@ pub enum Bug {
     TrustTornLog,
     /// A vote counts before its sync is marked, so damage can take it unnoticed.
     VoteBeforeMark,
+    /// The purge of a sloppy bucket waits only for the replicas.
+    PurgeIgnoresStandIns,
+    /// In a sloppy bucket, the deletion of a missing key leaves no tombstone.
+    DeleteOnlySeen,
 }
 
 #[cfg(feature = "mutants")]

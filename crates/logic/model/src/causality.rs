@@ -10,6 +10,8 @@ use smallvec::SmallVec;
 
 /// The random bits in the incarnation of an actor in a global bucket.
 const BOOT_BITS: u32 = 21;
+/// The assignment of a stand-in is its number in the layout group with this bit.
+const STAND_IN_BIT: u32 = 62;
 
 /// The issuer of dots: one replica assignment, during one incarnation of its node.
 ///
@@ -26,6 +28,20 @@ pub struct Actor {
 impl Actor {
     /// The actor of all writes in strong buckets. Its counter is the revision of the shard. No replica has these numbers.
     pub const OF_SHARDS: Self = Self { assignment: 0, incarnation: 0 };
+
+    /// The actor of a node that writes in place of absent replicas. `raft_id` is its number in the layout group.
+    #[must_use]
+    #[doc(hidden)]
+    pub const fn of_stand_in(raft_id: u64, incarnation: u64) -> Self {
+        Self { assignment: 1 << STAND_IN_BIT | raft_id, incarnation }
+    }
+
+    /// Whether this actor of a local bucket is a stand-in.
+    #[must_use]
+    #[doc(hidden)]
+    pub const fn is_stand_in(self) -> bool {
+        self.assignment >> STAND_IN_BIT == 1
+    }
 
     /// The same actor in a global bucket. All clusters number their assignments alike, so `tag` names the cluster and the bucket.
     ///

@@ -96,6 +96,13 @@ impl Quorums {
         !self.0.iter().any(|set| set.lacks(&holds))
     }
 
+    /// Lets a stand-in count toward every set.
+    pub fn add_stand_in(&mut self, node: NodeId) {
+        for set in self.0.iter_mut().filter(|set| !set.members.contains(&node)) {
+            set.members.push(node);
+        }
+    }
+
     /// Whether any two quorums of each set share a member.
     #[must_use]
     pub fn overlap(&self) -> bool {

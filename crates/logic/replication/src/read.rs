@@ -6,7 +6,9 @@
 //! cell before the client gets its reply. If a replica fails or is slow, the coordinator asks the next one in
 //! the list.
 //!
-//! Invariant: settles exactly once; `Answered` only with a cell that a quorum holds or descends.
+//! In a sloppy bucket, stand-ins answer for absent replicas. They get no repair, because they would collect every key that is read.
+//!
+//! Invariant: settles exactly once; without stand-ins, `Answered` only with a cell that a quorum holds or descends.
 //! Source: Dynamo (SOSP 2007), 4.5; blocking read repair as in Cassandra 4.
 
 use bytes::Bytes;
@@ -134,6 +136,8 @@ pub struct ReadCoordinator {
     merged_digest: Option<u64>,
     is_merged_here: bool,
     others: SmallVec<[(NodeId, Progress); 3]>,
+    /// The members of the quorums that are no replicas.
+    stand_ins: Vec<NodeId>,
     is_settled: bool,
     seen: Floor,
 }
@@ -158,6 +162,7 @@ impl ReadCoordinator {
             merged_digest,
             is_merged_here: true,
             others,
+            stand_ins: Vec::new(),
             is_settled: false,
             seen: Floor::default(),
         }
@@ -167,6 +172,38 @@ impl ReadCoordinator {
     #[must_use]
     pub fn above(self, seen: Floor) -> Self {
         Self { seen, ..self }
+    }
+
+    /// Whether the failure of a node would leave too few nodes for a quorum.
+    #[must_use]
+    pub fn depends_on(&self, failed: NodeId) -> bool {
+        let has_failed = |(node, progress): &(NodeId, Progress)| match progress {
+            Progress::Failed => true,
+            Progress::Unasked | Progress::Answered { .. } => false,
+            Progress::Asked | Progress::Fetching | Progress::Repairing { .. } => *node == failed,
+        };
+        let is_left =
+            |node| node == self.me || self.others.iter().any(|other| other.0 == node && !has_failed(other));
+        !self.quorums.is_met(is_left)
+    }
+
+    /// Counts the answer of a node that is no replica. The next failure asks it, unless it is the coordinator.
+    pub fn add_stand_in(&mut self, node: NodeId) {
+        if self.stand_ins.contains(&node) {
+            return;
+        }
+        self.quorums.add_stand_in(node);
+        self.stand_ins.push(node);
+        if node != self.me {
+            self.others.push((node, Progress::Unasked));
+        }
+    }
+
+    /// Whether a replica has answered. Otherwise a missing cell says nothing about the key.
+    #[must_use]
+    pub fn has_heard_replica(&self) -> bool {
+        let answered = self.others.iter().filter(|(_, progress)| progress.is_answer());
+        answered.map(|(node, _)| node).chain([&self.me]).any(|node| !self.stand_ins.contains(node))
     }
 
     /// Applies one input. Never blocks, never fails, never reads a clock.
@@ -304,12 +341,14 @@ impl ReadCoordinator {
 
     fn repair(&mut self, effects: &mut Vec<ReadEffect>) {
         let Some(cell) = self.merged.clone().filter(|_| !Mutant::SkipReadRepair.is_planted()) else { return };
-        if !self.is_merged_here {
+        if !self.is_merged_here && !self.stand_ins.contains(&self.me) {
             self.is_merged_here = true;
             effects.push(ReadEffect::RepairHere { cell: cell.clone() });
         }
         for (node, progress) in &mut self.others {
-            if matches!(progress, Progress::Answered { digest } if *digest != self.merged_digest) {
+            if matches!(progress, Progress::Answered { digest } if *digest != self.merged_digest)
+                && !self.stand_ins.contains(node)
+            {
                 *progress = Progress::Repairing { digest: self.merged_digest };
                 effects.push(ReadEffect::Repair { to: *node, cell: cell.clone() });
             }

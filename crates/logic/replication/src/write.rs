@@ -12,6 +12,8 @@
 //! runs again on top of the winning value. The wait matters: if a quorum held the write before the winning
 //! value arrived, a reader may have seen the write. It must not reappear after that value.
 //!
+//! In a sloppy bucket, the caller adds a stand-in whenever a failure would leave too few nodes. The coordinator may be one too.
+//!
 //! Invariant: settles and finishes exactly once; `Stored` only after acknowledgements of a quorum; hints
 //! never count.
 //! Source: Dynamo (SOSP 2007), 4.5 and 4.6.
@@ -105,6 +107,8 @@ pub struct WriteCoordinator {
     waiting: SmallVec<[NodeId; 3]>,
     /// The replicas that hold a winning value.
     overtaken_at: Vec<NodeId>,
+    /// The members of the quorums that are no replicas.
+    stand_ins: Vec<NodeId>,
     was_readable: bool,
     waits_for_late_answers: bool,
     is_settled: bool,
@@ -123,6 +127,7 @@ impl WriteCoordinator {
             is_persisted: false,
             waiting,
             overtaken_at: Vec::new(),
+            stand_ins: Vec::new(),
             was_readable: false,
             waits_for_late_answers: false,
             is_settled: false,
@@ -147,6 +152,34 @@ impl WriteCoordinator {
         self.waits_for_late_answers = true;
     }
 
+    /// Whether the failure of a node would leave too few nodes for a quorum.
+    #[must_use]
+    pub fn depends_on(&self, failed: NodeId) -> bool {
+        let is_left = |node| {
+            node == self.me
+                || node != failed && self.waiting.contains(&node)
+                || self.acked.contains(&node)
+                || self.overtaken_at.contains(&node)
+        };
+        !self.is_settled && self.awaits(failed) && !self.quorums.is_met(is_left)
+    }
+
+    /// Sends the cell to a node that is no replica and was not asked yet, and counts its acknowledgement.
+    pub fn add_stand_in(&mut self, node: NodeId, effects: &mut Vec<WriteEffect>) {
+        self.quorums.add_stand_in(node);
+        self.stand_ins.push(node);
+        self.waiting.push(node);
+        effects.push(WriteEffect::Send { to: node });
+    }
+
+    /// The same write, whose coordinator is a stand-in.
+    #[must_use]
+    pub fn on_stand_in(mut self) -> Self {
+        self.quorums.add_stand_in(self.me);
+        self.stand_ins.push(self.me);
+        self
+    }
+
     /// Whether the client has its answer.
     #[must_use]
     pub fn is_settled(&self) -> bool {
@@ -156,7 +189,10 @@ impl WriteCoordinator {
     /// Replaces the quorums after a layout change, and sends the cell to new replicas.
     ///
     /// Acknowledgements of remaining replicas still count; those of removed ones do not.
-    pub fn regroup(&mut self, quorums: Quorums, effects: &mut Vec<WriteEffect>) {
+    pub fn regroup(&mut self, mut quorums: Quorums, effects: &mut Vec<WriteEffect>) {
+        for node in &self.stand_ins {
+            quorums.add_stand_in(*node);
+        }
         let nodes = quorums.nodes();
         let before = std::mem::replace(&mut self.quorums, quorums).nodes();
         if self.is_finished {
@@ -228,11 +264,17 @@ impl WriteCoordinator {
 
     fn failed(&mut self, from: NodeId, effects: &mut Vec<WriteEffect>) {
         if self.stop_waiting_for(from) {
-            effects.push(WriteEffect::StoreHint { intended: from });
+            effects.extend(self.hint_for(from));
             if Mutant::CountHintAsAck.is_planted() {
                 self.acked.push(from);
             }
         }
+    }
+
+    /// A stand-in needs no hint, and its handoff does the work of its own hints.
+    fn hint_for(&self, intended: NodeId) -> Option<WriteEffect> {
+        let are_replicas = !self.stand_ins.contains(&intended) && !self.stand_ins.contains(&self.me);
+        are_replicas.then_some(WriteEffect::StoreHint { intended })
     }
 
     fn overtaken(&mut self, from: NodeId, effects: &mut Vec<WriteEffect>) {
@@ -256,7 +298,8 @@ impl WriteCoordinator {
     }
 
     fn deadline_passed(&mut self, effects: &mut Vec<WriteEffect>) {
-        effects.extend(self.waiting.drain(..).map(|intended| WriteEffect::StoreHint { intended }));
+        let silent = std::mem::take(&mut self.waiting);
+        effects.extend(silent.into_iter().filter_map(|node| self.hint_for(node)));
         self.settle_unknown(effects);
     }
 
@@ -346,6 +389,22 @@ mod tests {
                 WriteEffect::Finish,
             ]
         );
+    }
+
+    #[test]
+    fn stand_in_replaces_only_a_replica_that_the_quorum_needs() {
+        let mut machine = WriteCoordinator::new(A, of(&[A, B, C], 2));
+        let mut effects = Vec::new();
+        machine.handle(WriteInput::Persisted, &mut effects);
+        assert!(!machine.depends_on(B));
+        machine.handle(WriteInput::Failed { from: B }, &mut effects);
+        assert!(machine.depends_on(C));
+        machine.add_stand_in(D, &mut effects);
+        machine.handle(WriteInput::Failed { from: C }, &mut effects);
+        assert!(!machine.is_settled());
+        effects.clear();
+        machine.handle(WriteInput::Acked { from: D }, &mut effects);
+        assert_eq!(effects, [WriteEffect::Settle(WriteOutcome::Stored), WriteEffect::Finish]);
     }
 
     #[test]

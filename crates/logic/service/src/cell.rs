@@ -18,6 +18,7 @@ mod retired;
 mod saved;
 mod shard_record;
 mod siblings;
+mod sloppy;
 mod sums;
 mod tombstones;
 mod ttl;

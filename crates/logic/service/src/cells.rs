@@ -63,6 +63,8 @@ pub struct Cells<'c> {
     intent: Option<Box<Intent>>,
     /// Whether other replicas may have keys that this one has evicted.
     is_partial: bool,
+    /// Whether a stand-in may hold a value that no replica has, so that every deletion needs a new tombstone.
+    has_stand_ins: bool,
     /// Whether writes of other replicas may still arrive, and give the key a value again.
     pub(crate) has_late_writes: bool,
     /// Absent for requests on the header alone.
@@ -98,6 +100,7 @@ impl<'c> Cells<'c> {
             change: None,
             intent: None,
             is_partial: false,
+            has_stand_ins: false,
             has_late_writes: false,
             beside: None,
             rules: None,
@@ -328,7 +331,8 @@ impl<'c> Cells<'c> {
     fn delete(&mut self, deletion: Change) {
         self.withdraw_cells();
         self.intent = None;
-        self.change = (!self.cell.siblings.is_empty()).then_some(deletion);
+        let may_exist = !self.cell.siblings.is_empty() || self.has_stand_ins && deletion != Change::End;
+        self.change = may_exist.then_some(deletion);
     }
 
     /// Whether the request has deleted the key as it was.
@@ -456,12 +460,14 @@ impl<'c> Cells<'c> {
         }
     }
 
-    /// Deletes a key without a value on the other replicas, if this one may have evicted it or missed its renewal. Otherwise, nothing
-    /// happens.
+    /// Deletes a key without a value on the other replicas, if this one may have evicted it or missed its renewal, or if a
+    /// stand-in may hold it. Otherwise, nothing happens.
     pub fn bury(&mut self) {
         if self.is_partial && self.cell.context.is_empty() && self.change.is_none() {
             self.change = Some(Change::Remove { seen: None });
-        } else if self.has_late_writes && self.change.is_none() && self.may_be_renewed() {
+        } else if self.change.is_none()
+            && (self.has_stand_ins && self.value().is_none() || self.has_late_writes && self.may_be_renewed())
+        {
             self.remove();
         }
     }

@@ -62,7 +62,7 @@ impl Consistency {
         let quorum = policy.quorum(policy.replicas);
         if policy.is_strong() {
             Self::Linearizable
-        } else if u16::from(quorum.r) + u16::from(quorum.w) > quorum.n.into() {
+        } else if u16::from(quorum.r) + u16::from(quorum.w) > quorum.n.into() && !policy.is_sloppy() {
             Self::Quorum
         } else {
             Self::Eventual

@@ -116,6 +116,8 @@ fn order_of(message: &Message) -> Order {
         | Request::Pull(_)
         | Request::Moves
         | Request::Survey(_)
+        | Request::HandOff(_)
+        | Request::CountHeld(_)
         | Request::Confirm(_)
         | Request::CompareClusters(_)
         | Request::Inspect(_)

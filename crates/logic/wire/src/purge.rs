@@ -32,7 +32,8 @@ pub struct Stock {
     pub latest: Timestamp,
     /// The partitions with a stamp that is not plausible.
     pub ahead: Vec<u16>,
-    /// Changes whenever the node finds damage or doubts its records. `None` while damage is not repaired.
+    /// Changes whenever the node finds damage or doubts its records. `None` while damage is not repaired, and while the
+    /// node holds writes as a stand-in.
     pub troubles: Option<u64>,
 }
 

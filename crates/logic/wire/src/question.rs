@@ -4,6 +4,7 @@ use bytes::Bytes;
 use slipring_model::{Error, ErrorKind, NodeId};
 
 use crate::backup::{Load, Save, SavedPage};
+use crate::handoff::{CountHeld, HandOff};
 use crate::inspect::{Inspect, Inspected, ListConflicts, LostValue, Restore};
 use crate::publish::{Publish, SkipEvents, Subscribed, SubscriberCounts};
 use crate::purge::{CompareClusters, Confirm, Stocks, Survey};
@@ -108,6 +109,8 @@ questions! {
     Box<Restore> => u64, Request::Restore, Reply::Count;
     Save => SavedPage, Request::Save, Reply::Saved;
     Load => u64, Request::Load, Reply::Count;
+    HandOff => u64, Request::HandOff, Reply::Count;
+    CountHeld => u64, Request::CountHeld, Reply::Count;
     SampleKeys => Vec<HotKey>, Request::SampleKeys, Reply::HotKeys;
     MeasureKeys => MeasuredKeys, Request::MeasureKeys, Reply::MeasuredKeys;
     ToApplication => Bytes, Request::Application, Reply::Executed;

@@ -11,6 +11,7 @@ use slipring_service::{SavedRecord, Scope, Search};
 use crate::backup::{Load, Save};
 use crate::batch::{DigestMany, ExecuteMany, StoreMany};
 use crate::claim::Claim;
+use crate::handoff::{CountHeld, HandOff};
 use crate::inspect::{Inspect, ListConflicts, Restore};
 use crate::publish::{Publish, SkipEvents, Subscribed, SubscriberCounts};
 use crate::purge::{CompareClusters, Confirm, Survey};
@@ -120,6 +121,10 @@ pub enum Request {
     TransactMany(ExecuteMany),
     /// As `DigestMany`, where each row encodes the records that a transaction reads. Since version 13.
     DigestScopes(DigestMany),
+    /// Take over the cells of a stand-in. Since version 13.
+    HandOff(HandOff),
+    /// The number of keys that wait for their handoff. Since version 13.
+    CountHeld(CountHeld),
     /// A datagram of gossip, from a node without UDP. It has no reply. Since version 13.
     Gossip(Bytes),
 }
@@ -188,7 +193,7 @@ impl Request {
             Self::Subscribed(Subscribed { names, .. }) => names.iter().map(|name| name.len() + 4).sum(),
             Self::Invalidate(Invalidate { keys, .. }) => keys.iter().map(|key| key.len() + 4).sum(),
             Self::Count(Count { partitions, .. }) => partitions.len() * 3,
-            Self::MergeCleared(MergeCleared { cells, .. }) => {
+            Self::MergeCleared(MergeCleared { cells, .. }) | Self::HandOff(HandOff { cells, .. }) => {
                 cells.iter().map(|(key, cell)| key.len() + cell.len() + 8).sum()
             }
             Self::Confirm(Confirm { peers, .. }) => peers.len() * 68,
@@ -202,6 +207,7 @@ impl Request {
             | Self::Claim(_)
             | Self::Save(_)
             | Self::Survey(_)
+            | Self::CountHeld(_)
             | Self::SampleKeys(_)
             | Self::MeasureKeys(_)
             | Self::Clear(_)

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use crate::backup::{Load, Save};
 use crate::batch::{DigestMany, ExecuteMany, StoreMany};
 use crate::claim::Claim;
+use crate::handoff::{CountHeld, HandOff};
 use crate::inspect::{Inspect, ListConflicts, Restore};
 use crate::publish::{Publish, SkipEvents, Subscribed, SubscriberCounts};
 use crate::purge::{CompareClusters, Confirm, Survey};
@@ -111,6 +112,10 @@ pub enum BulkRequest {
     Save(Save),
     /// See [`Request::Load`].
     Load(Load),
+    /// See [`Request::HandOff`].
+    HandOff(HandOff),
+    /// See [`Request::CountHeld`].
+    CountHeld(CountHeld),
     /// See [`Request::SampleKeys`].
     SampleKeys,
     /// See [`Request::MeasureKeys`].
@@ -187,6 +192,8 @@ impl Request {
             Self::ListConflicts(list) => Sorted::Bulk(BulkRequest::ListConflicts(list)),
             Self::Restore(lost) => Sorted::Bulk(BulkRequest::Restore(lost)),
             Self::Save(save) => Sorted::Bulk(BulkRequest::Save(save)),
+            Self::HandOff(cells) => Sorted::Bulk(BulkRequest::HandOff(cells)),
+            Self::CountHeld(count) => Sorted::Bulk(BulkRequest::CountHeld(count)),
             Self::Load(load) => Sorted::Bulk(BulkRequest::Load(load)),
             Self::SampleKeys(SampleKeys) => Sorted::Bulk(BulkRequest::SampleKeys),
             Self::MeasureKeys(range) => Sorted::Bulk(BulkRequest::MeasureKeys(range)),

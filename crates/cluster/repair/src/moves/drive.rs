@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use slipring_model::{Mutant, NodeId};
+use slipring_requests::held_by;
 use slipring_ring::{Command, Layout, MoveId, NodeState, TableId};
-use slipring_tasks::coarse_sleep;
-use slipring_wire::{Reply, Request};
+use slipring_tasks::{coarse_sleep, warn_limited};
+use slipring_wire::{CountHeld, Reply, Request};
 use tokio::time::Instant;
 
 use super::Moves;
@@ -31,7 +32,9 @@ impl Moves {
             if !view.layout.is_moving() || !self.local.routing.group().is_leader() || self.is_idle_mutant() {
                 continue;
             }
-            let arrived = self.arrived(&view.layout).await;
+            let mut arrived = self.arrived(&view.layout).await;
+            let waiting = self.awaiting_handoff(&view.layout).await;
+            arrived.retain(|id| !waiting.contains(id));
             if arrived.is_empty() || Instant::now() < due && arrived.len() < view.layout.moves().count() {
                 continue;
             }
@@ -56,6 +59,27 @@ impl Moves {
                 || layout.nodes().get(node).is_none_or(|entry| entry.role.state != NodeState::Leaving)
         };
         voters.iter().filter(stays).count() <= voters.len() / 2
+    }
+
+    /// One move of each drained or leaving node that may still hold writes as a stand-in. The node may go once its moves have ended.
+    async fn awaiting_handoff(&self, layout: &Layout) -> Vec<MoveId> {
+        let mut waiting = Vec::new();
+        for (node, entry) in layout.nodes() {
+            if !matches!(entry.role.state, NodeState::Drained | NodeState::Leaving) {
+                continue;
+            }
+            let own = layout.moves().find_map(|(id, holders)| holders.of(*node).map(|_| id));
+            let Some(id) = own else { continue };
+            for (bucket, known) in layout.buckets() {
+                let question = CountHeld { bucket: *bucket, epoch: layout.epoch() };
+                if known.policy.is_sloppy() && held_by(&self.local, *node, question).await != Some(0) {
+                    warn_limited!(peer = %node.short(), "a move waits until this stand-in has handed off its keys, or is given up");
+                    waiting.push(id);
+                    break;
+                }
+            }
+        }
+        waiting
     }
 
     fn is_idle_mutant(&self) -> bool {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use slipring_model::{BucketId, Floor, Mutant, NodeId, PartitionId, Timestamp};
+use slipring_model::{BucketId, Bug, Floor, Mutant, NodeId, PartitionId, Timestamp};
 use slipring_ring::{Holders, Layout, Round};
 use slipring_wire::{Stock, Stocks};
 
@@ -65,9 +65,14 @@ impl Answers {
         self.last.values().map(|stocks| stocks.expired_ms.unwrap_or(0)).min().unwrap_or(0)
     }
 
-    /// The replicas that may lack a write, and the absent nodes that may still serve an earlier copy.
+    /// The replicas that may lack a write, the absent nodes that may still serve an earlier copy, and possible stand-ins.
     fn waits_for(&self, layout: &Layout, bucket: BucketId, holders: &Holders) -> BTreeSet<NodeId> {
         let mut lacking = self.lacking(bucket, holders);
+        let is_sloppy = layout.buckets().get(&bucket).is_some_and(|entry| entry.policy.is_sloppy());
+        if is_sloppy && !Bug::PurgeIgnoresStandIns.is_planted() {
+            // The first answer shows that each handoff came before the exchanges, and the last one that its removal is synced.
+            lacking.extend(layout.nodes().keys().filter(|node| !self.is_sound(bucket, **node)));
+        }
         if !layout.is_known_to_all(holders) {
             lacking.extend(layout.nodes().keys().filter(|node| !self.first.contains_key(node)));
         }
@@ -103,14 +108,19 @@ impl Answers {
         (Round { epoch: layout.epoch(), is_adopted, floors }, waits_for)
     }
 
+    /// Whether a node has taken every step of the round without trouble.
+    fn is_sound(&self, bucket: BucketId, node: NodeId) -> bool {
+        let [first, last] = [&self.first, &self.last].map(|all| stock(all, node, bucket)?.troubles);
+        first.is_some() && first == last && self.confirmed.contains_key(&(bucket, node))
+    }
+
     /// The replicas that may lack a write of another one.
     fn lacking(&self, bucket: BucketId, holders: &Holders) -> BTreeSet<NodeId> {
-        let is_sound = |node: &NodeId| {
-            let [first, last] = [&self.first, &self.last].map(|all| stock(all, *node, bucket)?.troubles);
-            first.is_some() && first == last && self.confirmed.contains_key(&(bucket, *node))
-        };
-        let (sound, mut lacking): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
-            holders.replicas.iter().map(|replica| replica.node).partition(is_sound);
+        let (sound, mut lacking): (BTreeSet<NodeId>, BTreeSet<NodeId>) = holders
+            .replicas
+            .iter()
+            .map(|replica| replica.node)
+            .partition(|node| self.is_sound(bucket, *node));
         for node in &sound {
             let done = self.confirmed.get(&(bucket, *node)).map_or(&[][..], Vec::as_slice);
             for peer in sound.iter().filter(|peer| *peer > node && !done.contains(peer)) {

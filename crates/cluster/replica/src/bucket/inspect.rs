@@ -32,9 +32,16 @@ impl Bucket {
     /// # Errors
     /// Its record is damaged, or the engine has failed.
     pub fn outline(&self, header: &[u8], now_ms: u64) -> Result<Outline, Error> {
+        self.outline_of(header, self.cell(Position::of(header), header)?.as_deref(), now_ms)
+    }
+
+    /// As [`Bucket::outline`], with the record of the header.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn outline_of(&self, header: &[u8], record: Option<&[u8]>, now_ms: u64) -> Result<Outline, Error> {
         let (position, mut outline) = (Position::of(header), Outline::default());
-        let record = self.cell(position, header)?;
-        let mut cell = decode(record.as_deref())?;
+        let mut cell = decode(record)?;
         let visit = |_: &[u8], record: Option<&[u8]>| {
             let Some(Ok(member)) = record.map(Cell::decode) else { return true };
             outline.has_more = outline.members + outline.removed_members == CELLS_MAX;

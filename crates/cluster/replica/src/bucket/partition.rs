@@ -44,6 +44,8 @@ pub(super) struct Partition {
     pub(super) awaits_floor: bool,
     /// Whether other clusters write to its bucket too.
     pub(super) is_global: bool,
+    /// Whether its bucket has a sloppy quorum.
+    pub(super) is_sloppy: bool,
     pub(super) tombstones: Tombstones,
     /// Present from the first exchange on.
     pub(super) tree: Option<Box<Tree>>,
@@ -103,6 +105,12 @@ impl Partition {
     #[inline]
     pub(super) fn merges(&self, is_alone: bool) -> bool {
         self.uses_intents && !is_alone
+    }
+
+    /// Whether another node may hold a write that no replica has.
+    #[inline]
+    pub(super) fn has_stand_ins(&self, is_alone: bool) -> bool {
+        self.is_sloppy && !is_alone
     }
 
     /// The dot of the next change.
@@ -281,6 +289,7 @@ impl Partition {
         } else {
             let seen = theirs.context.clone();
             let merged = ours.merge_above(theirs, self.floors.seen);
+            let merged = if self.is_sloppy { merged.ordered_by_clock() } else { merged };
             merged.encode(&mut self.scratch);
             let is_overtaken =
                 merged.winner().is_some_and(|dot| !seen.covers(dot)) || merged.has_foreign_ttl();

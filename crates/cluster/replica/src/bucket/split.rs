@@ -26,6 +26,7 @@ impl Partition {
             may_fold: self.may_fold,
             keeps_tombstones: self.keeps_tombstones,
             is_global: self.is_global,
+            is_sloppy: self.is_sloppy,
             tombstones: self.tombstones.within(id.start(bits), id.end(bits), bits),
             has_dead_cells: self.has_dead_cells,
             expiries: self.expiries.within(id.start(bits), id.end(bits), bits),

@@ -34,6 +34,8 @@ pub struct PeerBatch {
 /// The fields of a message that apply to all its requests.
 struct Envelope {
     bucket: BucketId,
+    /// The sender's layout.
+    epoch: u64,
     /// The time that the requests had left when they were sent.
     deadline_ms: u32,
     /// This one counts the time on their way too.
@@ -63,11 +65,11 @@ impl PeerBatch {
 
     /// Coordinates a request that a peer has forwarded with the id `id`.
     pub fn coordinate(&mut self, from: NodeId, id: u64, execute: Execute, trace: Option<TraceContext>) {
-        let Execute { bucket, deadline_ms, deadline, key, request, is_transaction, .. } = execute;
+        let Execute { bucket, epoch, deadline_ms, deadline, key, request, is_transaction, .. } = execute;
         let read_acks = Some(execute.read_acks).filter(|acks| *acks != 0);
         let write_acks = Some(execute.write_acks).filter(|acks| *acks != 0);
         let options = CallOptions { read_acks, write_acks, ..CallOptions::default() };
-        let envelope = Envelope { bucket, deadline_ms, deadline, options, is_transaction, trace };
+        let envelope = Envelope { bucket, epoch, deadline_ms, deadline, options, is_transaction, trace };
         if let Err(refusal) = self.accept(envelope, [(Forwarder::Single { node: from, id }, [key, request])])
         {
             self.requests.local.peering.answer(from, id, refusal);
@@ -84,9 +86,10 @@ impl PeerBatch {
                 Error::new(ErrorKind::Invalid, message).into(),
             );
         };
-        let ExecuteMany { bucket, deadline_ms, deadline, .. } = *many;
+        let ExecuteMany { bucket, epoch, deadline_ms, deadline, .. } = *many;
         let options = CallOptions::default();
-        let envelope = Envelope { bucket, deadline_ms, deadline, options, is_transaction, trace: None };
+        let envelope =
+            Envelope { bucket, epoch, deadline_ms, deadline, options, is_transaction, trace: None };
         self.batches.expect(rows.len());
         let shared =
             rows.iter().map(|[key, request]| [many.requests.share(key), many.requests.share(request)]);
@@ -135,6 +138,13 @@ impl PeerBatch {
                 forwarder.refuse(error, &requests.local.peering);
             } else if let Some(mut own) = joining.own {
                 own.trace = Trace::new(envelope.trace);
+                // Under another layout, the peer may take this node for a replica.
+                if target.place.is_sloppy
+                    && target.place.mine.is_none()
+                    && (target.place.held_since..=view.epoch()).contains(&envelope.epoch)
+                {
+                    own.params.origin = Origin::PeerWithoutReplicas;
+                }
                 self.run();
                 requests.submit(own, &[], None);
             }

@@ -25,6 +25,7 @@ use slipring_wire::{Clear, Cleared, MergeCleared, Page, Reply, Unanswered};
 use super::{Ranges, Region, place_of, within_partition};
 use crate::copies::{refused, wait_for_copy};
 use crate::failure::unreachable;
+use crate::stand_ins::check_handed_off;
 
 /// The maximum number of partitions that are cleared at the same time. More would only delay the clients.
 const PARTITIONS_AT_ONCE: usize = 4;
@@ -71,6 +72,8 @@ impl Ranges {
                 let (_, place) = place_of(&view, bucket, *piece.start())?;
                 self.check_quorums(place)?;
             }
+            // A key that no replica has would get no tombstone, and return with its handoff.
+            check_handed_off(&self.local, &view, bucket).await?;
             let mut waiting =
                 pieces.into_iter().map(|piece| self.clear_range(bucket, *piece.start(), *piece.end()));
             let mut under_way: FuturesUnordered<_> = waiting.by_ref().take(PARTITIONS_AT_ONCE).collect();

@@ -61,7 +61,18 @@ impl Requests {
     /// Passes one input to all writes of an entry, and carries out its effects.
     pub(crate) fn drive_write(self: &Arc<Self>, id: u64, input: WriteInput) {
         let mut moved = Vec::new();
+        let mut must_split = false;
         self.with_write(id, |entry, effects| {
+            if let WriteInput::Failed { from } = input
+                && self.needs_stand_in(entry, from)
+            {
+                // Each key has its own stand-ins.
+                must_split = matches!(entry.cells, WrittenCells::Many { .. });
+                if must_split {
+                    return;
+                }
+                self.ask_stand_in(entry, effects);
+            }
             entry.machine.handle(input, effects);
             match &mut entry.cells {
                 WrittenCells::One(_) => {}
@@ -71,6 +82,10 @@ impl Requests {
                 WrittenCells::Split(rows) => moved.clone_from(rows),
             }
         });
+        if must_split {
+            self.split_write(id);
+            return self.drive_write(id, input);
+        }
         for row in moved {
             self.drive_write(row.id, input);
         }

@@ -6,7 +6,9 @@ use std::num::NonZeroU64;
 
 use serde::{Deserialize, Serialize};
 
-use super::{BucketPolicy, BucketScope, ConflictResolution, Durability, EngineKind, OnConflict, OnFull};
+use super::{
+    BucketPolicy, BucketScope, ConflictResolution, Durability, EngineKind, OnConflict, OnFull, QuorumMode,
+};
 use crate::copies;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +41,8 @@ pub(super) struct Fields {
     shards: Option<u8>,
     #[serde(default, skip_serializing_if = "is_default")]
     scope: BucketScope,
+    #[serde(default, skip_serializing_if = "is_default")]
+    quorum: QuorumMode,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -50,6 +54,7 @@ impl From<BucketPolicy> for Fields {
         let (shards, (read_acks, write_acks)) = (policy.shards(), policy.acks());
         Self {
             scope: if policy.is_global() { BucketScope::Global } else { BucketScope::Local },
+            quorum: policy.quorum_mode(),
             on_conflict: policy.resolution(),
             max_bytes: policy.cache_bytes(),
             service: policy.service,
@@ -96,6 +101,6 @@ impl TryFrom<Fields> for BucketPolicy {
             fields.scope == BucketScope::Global,
             fields.on_conflict == ConflictResolution::Merge,
         )?;
-        policy.with_consistency(shards)
+        policy.with_quorum_mode(fields.quorum)?.with_consistency(shards)
     }
 }

@@ -11,22 +11,23 @@ use serde::{Deserialize, Serialize};
 use super::fields::Fields;
 use super::spec::{ACKS_RANGE, NEEDS_EVICTION};
 use super::{
-    BucketScope, BucketSpec, ConflictResolution, Durability, EngineKind, OnConflict, OnFull, ReplicaCount,
-    Replication,
+    BucketScope, BucketSpec, ConflictResolution, Durability, EngineKind, OnConflict, OnFull, QuorumMode,
+    ReplicaCount, Replication,
 };
 use crate::{Error, ErrorKind, Quorum};
 
 /// A strong policy has `read_acks` of zero, and its shards with this bit as `write_acks`.
 const SHARDS_MARK: u8 = 0x80;
-/// A global or merging policy has these bits in `max_bytes`, and one bit for each choice.
+/// A global, merging or sloppy policy has these bits in `max_bytes`, and one bit for each choice.
 const MARKS: u64 = !0xff;
 const GLOBAL: u64 = 1;
 const MERGES: u64 = 2;
+const SLOPPY: u64 = 4;
 
 /// The promises of a bucket. Only the number of copies and `max_bytes` change during the life of a bucket.
 ///
 /// Prefer to build a [`BucketSpec`] and convert it. If you overwrite both acknowledgements of a strong policy, it becomes a
-/// quorum policy. If you overwrite `max_bytes`, a policy is no longer global or merging.
+/// quorum policy. If you overwrite `max_bytes`, a policy is no longer global, merging or sloppy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Fields", into = "Fields")]
 pub struct BucketPolicy {
@@ -172,6 +173,27 @@ impl BucketPolicy {
         self.marks() & MERGES != 0
     }
 
+    /// Whether other nodes stand in for absent replicas.
+    #[must_use]
+    pub fn is_sloppy(&self) -> bool {
+        self.marks() & SLOPPY != 0
+    }
+
+    pub(super) fn quorum_mode(&self) -> QuorumMode {
+        if self.is_sloppy() { QuorumMode::Sloppy } else { QuorumMode::Strict }
+    }
+
+    /// Completes a policy with the mode that a user has written.
+    pub(super) fn with_quorum_mode(self, mode: QuorumMode) -> Result<Self, &'static str> {
+        match mode {
+            QuorumMode::Strict => Ok(self),
+            QuorumMode::Sloppy if self.cache_bytes().is_some() && self.on_full == OnFull::Refuse => {
+                Err(NEEDS_EVICTION)
+            }
+            QuorumMode::Sloppy => Ok(self.marked(SLOPPY)),
+        }
+    }
+
     /// `max_bytes` as a user would write it.
     #[must_use]
     pub fn cache_bytes(&self) -> Option<NonZeroU64> {
@@ -181,7 +203,7 @@ impl BucketPolicy {
     #[inline]
     fn marks(&self) -> u64 {
         let marks = self.max_bytes.and_then(|bytes| bytes.get().checked_sub(MARKS));
-        marks.filter(|marks| *marks <= GLOBAL | MERGES).unwrap_or(0)
+        marks.filter(|marks| *marks <= GLOBAL | MERGES | SLOPPY).unwrap_or(0)
     }
 
     fn marked(self, mark: u64) -> Self {
@@ -223,6 +245,7 @@ impl BucketPolicy {
             replication: self.replication(),
             resolution: self.resolution(),
             scope: if self.is_global() { BucketScope::Global } else { BucketScope::Local },
+            quorum_mode: self.quorum_mode(),
             engine: self.engine,
             durability: self.durability,
             ttl_ms: self.ttl_ms,
@@ -269,6 +292,7 @@ impl BucketPolicy {
             ConflictResolution::Siblings => Self { on_conflict: OnConflict::Siblings, ..policy },
             ConflictResolution::Merge => policy.merging(),
         };
+        let policy = if spec.is_sloppy() { policy.marked(SLOPPY) } else { policy };
         if spec.is_global() { policy.global() } else { policy }
     }
 }
@@ -279,7 +303,7 @@ impl TryFrom<BucketSpec> for BucketPolicy {
     fn try_from(spec: BucketSpec) -> Result<Self, Error> {
         spec.validate().map_err(|problem| Error::new(ErrorKind::Invalid, problem))?;
         let policy = Self::encode(&spec);
-        // Three sizes close to 2^64 would be read as marks.
+        // A few sizes close to 2^64 would be read as marks.
         if policy.cache_bytes() != spec.max_bytes {
             return Err(Error::new(
                 ErrorKind::Invalid,

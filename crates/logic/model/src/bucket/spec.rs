@@ -12,6 +12,8 @@ use crate::{Quorum, Versions, limits};
 
 /// The first protocol version with strong buckets, global buckets and `on_conflict = merge`.
 const KINDS_LEVEL: u8 = 12;
+/// The first protocol version with sloppy quorums.
+const SLOPPY_LEVEL: u8 = 13;
 pub(super) const ACKS_RANGE: &str = "read_acks and write_acks must lie in 1..=replicas";
 pub(super) const NEEDS_EVICTION: &str = "max_bytes needs on_full = evict";
 
@@ -102,6 +104,18 @@ pub enum BucketScope {
     Global,
 }
 
+/// The nodes that count toward a quorum.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum QuorumMode {
+    /// Only the replicas of the key.
+    #[default]
+    Strict,
+    /// Other nodes stand in for absent replicas. A read may miss their writes until the handoff.
+    Sloppy,
+}
+
 /// The settings of a bucket. Begin with a preset, and change it with the `with_` methods.
 ///
 /// `try_into` validates the settings, and converts them for a function that takes a [`BucketPolicy`](super::BucketPolicy).
@@ -121,6 +135,7 @@ pub struct BucketSpec {
     pub(super) replication: Replication,
     pub(super) resolution: ConflictResolution,
     pub(super) scope: BucketScope,
+    pub(super) quorum_mode: QuorumMode,
     pub(super) engine: EngineKind,
     pub(super) durability: Durability,
     pub(super) ttl_ms: Option<NonZeroU64>,
@@ -138,6 +153,7 @@ impl BucketSpec {
             replication: Replication::MAJORITY,
             resolution: ConflictResolution::Latest,
             scope: BucketScope::Local,
+            quorum_mode: QuorumMode::Strict,
             engine: EngineKind::Disk,
             durability: Durability::Buffered,
             ttl_ms: None,
@@ -215,6 +231,12 @@ impl BucketSpec {
     #[must_use]
     pub fn with_scope(self, scope: BucketScope) -> Self {
         Self { scope, ..self }
+    }
+
+    /// Sets the nodes that count toward a quorum.
+    #[must_use]
+    pub fn with_quorum_mode(self, quorum_mode: QuorumMode) -> Self {
+        Self { quorum_mode, ..self }
     }
 
     /// Sets the engine that stores the records.
@@ -341,6 +363,13 @@ impl BucketSpec {
         self.scope == BucketScope::Global
     }
 
+    /// Whether other nodes stand in for absent replicas.
+    #[must_use]
+    #[inline]
+    pub fn is_sloppy(&self) -> bool {
+        self.quorum_mode == QuorumMode::Sloppy
+    }
+
     /// Whether clients receive all concurrent values.
     #[must_use]
     #[inline]
@@ -363,7 +392,9 @@ impl BucketSpec {
 
     /// The first protocol version with these settings.
     pub(super) fn level(&self) -> u8 {
-        if self.is_strong() || self.is_global() || self.resolution == ConflictResolution::Merge {
+        if self.is_sloppy() {
+            SLOPPY_LEVEL
+        } else if self.is_strong() || self.is_global() || self.resolution == ConflictResolution::Merge {
             KINDS_LEVEL
         } else if self.on_full == OnFull::Evict || self.replicas == ReplicaCount::AllNodes {
             copies::LEVEL
@@ -385,6 +416,9 @@ impl BucketSpec {
                 self.validate_acks(write_acks)?;
             }
             Replication::Raft { shards } => self.validate_strong(shards)?,
+        }
+        if self.is_sloppy() {
+            self.validate_sloppy()?;
         }
         match self.on_full {
             OnFull::Evict => self.validate_cache()?,
@@ -427,6 +461,22 @@ impl BucketSpec {
             Err("a strong bucket needs a number of replicas, such as 3 or 5")
         } else if self.is_global() {
             Err("a strong bucket has one leader, so it cannot be global: begin with the preset durable")
+        } else {
+            Ok(())
+        }
+    }
+
+    fn validate_sloppy(&self) -> Result<(), &'static str> {
+        if self.is_strong() {
+            Err("a strong bucket cannot have a sloppy quorum: begin with the preset durable")
+        } else if self.is_global() {
+            Err("a global bucket cannot have a sloppy quorum: remove scope or quorum")
+        } else if self.on_full == OnFull::Evict {
+            Err("a sloppy quorum needs tombstones, which a cache evicts: use on_full = refuse")
+        } else if self.resolution != ConflictResolution::Latest {
+            Err("a sloppy quorum orders writes and deletions by the clock: use on_conflict = latest")
+        } else if self.replicas == ReplicaCount::AllNodes {
+            Err("with a copy on each node, no node is left for a sloppy quorum: remove quorum")
         } else {
             Ok(())
         }

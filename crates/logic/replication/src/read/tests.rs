@@ -239,3 +239,16 @@ fn moving_partition_is_read_with_the_fewest_requests() {
     machine.handle(ReadInput::Digested { from: e, digest: None }, &mut effects);
     assert_eq!(effects, [ReadEffect::Settle(ReadOutcome::Answered(None))]);
 }
+
+#[test]
+fn stand_in_counts_and_gets_no_repair() {
+    let (own, digest) = cell(1);
+    let mut machine = ReadCoordinator::new(A, of(&[A, B], 2), Some((own.clone(), digest)), [B]);
+    machine.handle(ReadInput::Started, &mut Vec::new());
+    assert!(machine.depends_on(B));
+    machine.add_stand_in(C);
+    let mut effects = Vec::new();
+    machine.handle(ReadInput::Failed { from: B }, &mut effects);
+    machine.handle(ReadInput::Digested { from: C, digest: None }, &mut effects);
+    assert_eq!(effects, [ReadEffect::Digest { to: C }, ReadEffect::Settle(ReadOutcome::Answered(Some(own)))]);
+}

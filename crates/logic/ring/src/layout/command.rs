@@ -287,6 +287,7 @@ impl Command {
             Self::SelectKeyEvents { .. } => KEY_EVENTS_LEVEL,
             Self::SetUser { .. } => USERS_LEVEL,
             Self::ResizeCache { .. } => RESIZE_LEVEL,
+            Self::Backup(BackupChange::Begin { policy, .. }) => policy.level().max(PURGE_LEVEL),
             Self::Purge(_) | Self::Global(_) | Self::Backup(_) | Self::Keep { .. } => PURGE_LEVEL,
             Self::By { command, .. } => command.level().max(USERS_LEVEL),
             Self::Admit { .. } | Self::Trust(_) => TRUST_LEVEL,

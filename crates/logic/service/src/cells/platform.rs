@@ -87,6 +87,13 @@ impl<'c> Cells<'c> {
         self.is_partial = true;
     }
 
+    /// Notes whether a stand-in may hold a value that no replica has.
+    #[inline]
+    #[doc(hidden)]
+    pub fn expect_stand_ins(&mut self, has_stand_ins: bool) {
+        self.has_stand_ins = has_stand_ins && !Bug::DeleteOnlySeen.is_planted();
+    }
+
     /// Notes whether other replicas write the key concurrently.
     #[inline]
     #[doc(hidden)]

@@ -25,11 +25,12 @@ impl Explaining {
             serde_json::from_value(answer.clone()).context("the node is of another version")?;
         let mut table = table(&["replica", "state", "versions", "written", "expires", "hints for"])
             .optional(&["expires", "written"]);
-        for copy in &key.replicas {
+        let replicas = key.replicas.iter().map(|copy| (copy, if copy.is_next { " (next)" } else { "" }));
+        for (copy, role) in replicas.chain(key.stand_ins.iter().map(|copy| (copy, " (stand-in)"))) {
             let lines =
                 |line: fn(&Version) -> String| copy.versions.iter().map(line).collect::<Vec<_>>().join("\n");
             table.add_row([
-                format!("{}{}", copy.node.short(), if copy.is_next { " (next)" } else { "" }),
+                format!("{}{role}", copy.node.short()),
                 state(copy),
                 lines(version),
                 lines(|version| time(version.written_ms)),
@@ -46,14 +47,21 @@ impl Explaining {
             "bucket {bucket}, position {position}, slot {slot}, partition {partition}{shard}, layout {epoch}"
         );
         say!("{table}");
-        for (node, problem) in
-            key.replicas.iter().filter_map(|copy| Some((copy.node, copy.problem.as_ref()?)))
+        for (node, problem) in key
+            .replicas
+            .iter()
+            .chain(&key.stand_ins)
+            .filter_map(|copy| Some((copy.node, copy.problem.as_ref()?)))
         {
             explain!("node {}: {problem}", node.short());
         }
         if key.agree {
             explain!("all replicas agree");
-        } else if key.replicas.iter().all(|copy| copy.problem.is_none()) {
+        } else if key.stand_ins.iter().any(|copy| copy.problem.is_none()) {
+            explain!(
+                "a stand-in holds a write, and hands it off once a write quorum of the replicas answers"
+            );
+        } else if key.replicas.iter().chain(&key.stand_ins).all(|copy| copy.problem.is_none()) {
             explain!(
                 "the replicas differ; a write may be under way, and otherwise the next exchange makes them equal"
             );

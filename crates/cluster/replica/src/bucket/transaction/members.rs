@@ -165,6 +165,7 @@ impl<'w> MemberWriter<'w, '_> {
         let mut cells = Cells::new(&header, self.now_ms);
         cells.follow(self.rules);
         cells.expect_late_writes(self.merges());
+        cells.expect_stand_ins(self.transaction.partition.has_stand_ins(self.address.is_alone));
         if may_lack_keys {
             cells.expect_other_keys();
         }

@@ -30,11 +30,11 @@ pub struct Step<'s> {
 pub(super) type Run<'s> = Box<dyn FnMut(&Context, &mut Cells<'_>) -> Result<(), Error> + 's>;
 
 impl Step<'_> {
-    /// The same request, which knows that this replica may have evicted its keys.
-    fn expecting_other_keys(self) -> Self {
+    /// The same request, whose cells are prepared by a function.
+    fn prepared(self, prepare: fn(&mut Cells<'_>)) -> Self {
         let mut run = self.run;
         let run = move |context: &Context, cells: &mut Cells<'_>| {
-            cells.expect_other_keys();
+            prepare(cells);
             run(context, cells)
         };
         Self { run: Box::new(run), ..self }
@@ -77,7 +77,10 @@ impl Transaction<'_> {
             touch(bucket, &mut records, &mut bytes, address.position, &step.key, &step.scope, &memory)?;
         }
         if bucket.may_lack_keys(address) {
-            steps = steps.into_iter().map(Step::expecting_other_keys).collect();
+            steps = steps.into_iter().map(|step| step.prepared(|cells| cells.expect_other_keys())).collect();
+        } else if self.partition.has_stand_ins(address.is_alone) {
+            steps =
+                steps.into_iter().map(|step| step.prepared(|cells| cells.expect_stand_ins(true))).collect();
         }
         let mut last = Timestamp::default();
         for (name, touched) in &records {

@@ -42,6 +42,7 @@ mod recovery;
 mod report;
 mod run;
 mod shrink;
+pub mod sloppy;
 mod strong;
 mod supervisor;
 mod time;

@@ -4,10 +4,10 @@
 
 mod build;
 mod check;
-mod converge;
+pub(crate) mod converge;
 mod copies;
-mod guest;
-mod heal;
+pub(crate) mod guest;
+pub(crate) mod heal;
 mod leaderless;
 mod membership;
 mod probe;

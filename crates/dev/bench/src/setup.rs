@@ -25,6 +25,8 @@ pub(crate) enum Storage {
     SmallCache,
     /// The built-in bucket `default`. A power loss may lose the last second.
     Quorum,
+    /// As `Quorum`, with `quorum = sloppy`.
+    SloppyQuorum,
     /// A quorum bucket that syncs before it replies.
     SyncedQuorum,
     /// A strong bucket `default`, with one shard.

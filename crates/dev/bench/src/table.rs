@@ -95,7 +95,10 @@ fn loads(table: &mut Table) {
     table.load(quorum, SET, EVAL, &[PIPELINED]);
 
     let quorum_3 = Group::new("quorum3", QUORUM_3).peers(VALKEY_OR_REDIS);
-    for group in [quorum_3, Group::new("ten-million", QUORUM).peers(ON_DISK).keys(10 * MILLION).long()] {
+    let sloppy_3 = Group::new("sloppy3", Setup::new(Storage::SloppyQuorum, 3));
+    for group in
+        [quorum_3, sloppy_3, Group::new("ten-million", QUORUM).peers(ON_DISK).keys(10 * MILLION).long()]
+    {
         table.load(group, SET, SET, BOTH);
         table.load(group, SET, GET, BOTH);
     }

@@ -125,7 +125,7 @@ mod tests {
     /// A preset with some changed settings. Their numbers include the marks of a policy.
     fn specs() -> impl Strategy<Value = BucketSpec> {
         let number = || select(vec![0, 1, 2, 3, 64, 129, ON_ALL_NODES]);
-        let changes = prop::collection::vec((0..7, number(), number()), 0..4);
+        let changes = prop::collection::vec((0..8, number(), number()), 0..4);
         (select(vec!["durable", "cache", "everywhere", "strong"]), changes).prop_map(|(name, changes)| {
             let mut spec = BucketSpec::preset(name).expect("a preset");
             for (setting, first, second) in changes {
@@ -139,6 +139,7 @@ mod tests {
                     3 => spec.with_max_bytes(NonZeroU64::new(!0xff | u64::from(first))),
                     4 => spec.with_scope(BucketScope::Global),
                     5 => spec.with_resolution(ConflictResolution::Merge),
+                    6 => spec.with_quorum_mode(QuorumMode::Sloppy),
                     _ => spec.with_resolution(ConflictResolution::Siblings),
                 };
             }

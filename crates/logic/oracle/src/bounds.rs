@@ -138,3 +138,38 @@ pub fn check(events: &[Event]) -> Result<(), String> {
     }
     Ok(())
 }
+
+/// Judges the reads of one string in a sloppy bucket. Any read may be stale until the replicas have converged. Then the latest write or
+/// deletion counts, by clocks that differ by at most `skew_ms`.
+///
+/// # Errors
+/// The first value that is lost, has returned, or was never written.
+pub fn check_by_clock(events: &[Event], skew_ms: u64) -> Result<(), String> {
+    let changes = || events.iter().filter(|event| event.intent != Intent::Read);
+    let acked = || changes().filter(|change| change.acked_ms.is_some());
+    let successor = |change: &Event| {
+        let latest_stamp_ms = change.acked_ms? + skew_ms;
+        acked().find(|later| latest_stamp_ms < later.asked_ms)
+    };
+    for read in events.iter().filter(|event| event.intent == Intent::Read) {
+        let Some(found) = &read.saw else { continue };
+        let has_converged = read.region.is_none();
+        for item in found {
+            let Some(write) = changes().find(|write| write.item() == Some(item) && write.may_precede(read))
+            else {
+                return Err(format!("{item:?} was never written, but is read at {}", read.asked_ms));
+            };
+            if has_converged && let Some(later) = successor(write) {
+                return Err(format!(
+                    "{item:?} was removed at {}, but is read at {}",
+                    later.asked_ms, read.asked_ms
+                ));
+            }
+        }
+        let may_be_deleted = changes().any(|change| change.item().is_none() && successor(change).is_none());
+        if has_converged && found.is_empty() && !may_be_deleted && acked().next().is_some() {
+            return Err(format!("the last write is missing at {}", read.asked_ms));
+        }
+    }
+    Ok(())
+}

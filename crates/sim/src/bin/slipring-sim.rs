@@ -54,6 +54,12 @@ struct Cli {
     /// Check leases and watched keys of a strong bucket while clocks are wrong, and nodes leave and return.
     #[arg(long, conflicts_with_all = ["degraded", "federation", "global", "blobs", "logs", "merging", "collections", "strong", "plan", "hosts", "mutant", "figures"])]
     clocks: bool,
+    /// Let the oracle judge a sloppy bucket, whose replicas and stand-ins are away in turns while the purge runs.
+    #[arg(long, conflicts_with_all = ["clocks", "degraded", "federation", "global", "blobs", "logs", "merging", "collections", "strong", "plan", "hosts", "mutant", "figures"])]
+    sloppy: bool,
+    /// Plant a purge that ignores stand-ins, to see that the oracle catches it.
+    #[arg(long, requires = "sloppy")]
+    purge_ignores_stand_ins: bool,
     /// Let the clients use an audit log, under the faults of --strong.
     #[arg(long, conflicts_with_all = ["federation", "global", "collections", "strong", "figures"])]
     logs: bool,
@@ -88,6 +94,10 @@ struct Cli {
 }
 
 impl Cli {
+    fn bug(&self) -> Option<slipring_sim::sloppy::Bug> {
+        self.purge_ignores_stand_ins.then_some(slipring_sim::sloppy::Bug::PurgeIgnoresStandIns)
+    }
+
     fn run(&self, seed: u64, options: &Options) -> Report {
         match (self.federation, self.strong) {
             (true, _) => slipring_sim::federation::run(seed, None),
@@ -95,6 +105,7 @@ impl Cli {
             _ if self.global => slipring_sim::federation::global::run(seed, options.mutant),
             _ if self.clocks => slipring_sim::wrong_clocks::run(seed, None),
             _ if self.degraded => slipring_sim::degraded::run(seed, None),
+            _ if self.sloppy => slipring_sim::sloppy::run(seed, self.bug()),
             _ if self.merging => slipring_sim::merging::run(seed, None),
             _ if self.logs => slipring_sim::logs::run(seed, options),
             _ if self.collections => slipring_sim::collections::run(seed, self.strong, options),
@@ -181,6 +192,7 @@ fn many(cli: &Cli, options: &Options) -> Sum {
         }
         _ if cli.clocks => slipring_sim::wrong_clocks::run_all(seeds, cli.threads, each),
         _ if cli.degraded => slipring_sim::degraded::run_all(seeds, cli.threads, each),
+        _ if cli.sloppy => slipring_sim::sloppy::run_all(seeds, cli.threads, cli.bug(), each),
         _ if cli.merging => slipring_sim::merging::run_all(seeds, cli.threads, each),
         _ if cli.logs => slipring_sim::logs::run_all(seeds, cli.threads, options, each),
         _ if cli.collections => {
@@ -269,6 +281,7 @@ fn tell(report: &Report, options: &Options, cli: &Cli) -> Result<(), String> {
         ("global", cli.global),
         ("blobs", cli.blobs),
         ("merging", cli.merging),
+        ("sloppy", cli.sloppy),
         ("degraded", cli.degraded),
         ("clocks", cli.clocks),
     ];

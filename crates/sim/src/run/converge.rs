@@ -55,7 +55,7 @@ pub(super) fn remove_leftovers(world: &mut World) -> Result<(), Violation> {
 }
 
 /// Waits until all replicas of each partition are equal, and checks their trees.
-pub(super) fn agree(world: &mut World) -> Result<(), Violation> {
+pub(crate) fn agree(world: &mut World) -> Result<(), Violation> {
     let end_ms = world.journal.now_ms() + HEALING_MS;
     loop {
         let now_ms = world.journal.now_ms();
@@ -69,7 +69,7 @@ pub(super) fn agree(world: &mut World) -> Result<(), Violation> {
 }
 
 /// Waits until no replica has a trace of a deleted or expired key.
-pub(super) fn purge(world: &mut World) -> Result<(), Violation> {
+pub(crate) fn purge(world: &mut World) -> Result<(), Violation> {
     // Damage that no other copy can repair stops the purge, and so does a node that is kept out and not replaced.
     let lacks_node = world.layouts().any(|(_, layout)| layout.nodes().len() > world.members().count());
     if lacks_node || world.members().any(|host| world.ledger.is_disk_damaged(host)) {

@@ -9,7 +9,7 @@ use crate::violation::Violation;
 use crate::world::World;
 
 /// Sends a guest's last requests through every host, until all are answered.
-pub(super) fn send_last_requests(world: &mut World, guest: &Arc<dyn Guest>) -> Result<(), Violation> {
+pub(crate) fn send_last_requests(world: &mut World, guest: &Arc<dyn Guest>) -> Result<(), Violation> {
     for host in world.members() {
         if let Some(node) = world.node(host) {
             world.spawn_on(host, Arc::clone(guest).listen(node));

@@ -18,7 +18,7 @@ pub(super) fn end_faults(world: &mut World) {
 }
 
 /// Waits until every order of the operator is carried out, all members have one layout, and no data moves.
-pub(super) fn settle(world: &mut World) -> Result<(), Violation> {
+pub(crate) fn settle(world: &mut World) -> Result<(), Violation> {
     let is_settled = world.run_until(SETTLING_MS, |world| {
         remove_leavers(world);
         world.orders.is_done() && is_settled(world)

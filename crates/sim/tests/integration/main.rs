@@ -6,4 +6,5 @@ mod federation;
 mod logs;
 mod merging;
 mod pure;
+mod sloppy;
 mod strong;

@@ -156,6 +156,7 @@ fn prepare_bucket(server: &Server) -> Result<u16> {
         Storage::Strong => server.wait_for_voters("default", 1).map(|()| 0),
         Storage::Memory => create_bucket(server, "durable", &["engine=memory", "durability=none"]),
         Storage::SmallCache => create_bucket(server, "cache", &[&format!("max_bytes={SMALL_CACHE_BYTES}")]),
+        Storage::SloppyQuorum => create_bucket(server, "durable", &["quorum=sloppy"]),
         Storage::SyncedQuorum => create_bucket(server, "durable", &["durability=fsync"]),
         Storage::Sharded(shards) => {
             let number = create_bucket(server, "strong", &[&format!("shards={shards}")])?;

@@ -40,6 +40,9 @@ pub struct BucketPolicy {
     pub shards: ::core::option::Option<u32>,
     #[prost(enumeration = "Scope", tag = "13")]
     pub scope: i32,
+    /// Whether other nodes stand in for absent replicas.
+    #[prost(bool, optional, tag = "14")]
+    pub sloppy_quorum: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Bucket {

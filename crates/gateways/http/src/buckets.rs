@@ -28,11 +28,12 @@ struct Creation {
     number: Option<u32>,
     /// Fields that differ from the preset: service (an application that the node runs), replicas, read_acks,
     /// write_acks, on_conflict, engine, durability, ttl_ms, on_full (refuse or evict), max_bytes, consistency, shards,
-    /// scope. With on_conflict = merge, the service resolves concurrent writes. All clusters of a federation have a
+    /// scope, quorum. With quorum = sloppy, other nodes stand in for absent replicas.
+    /// With on_conflict = merge, the service resolves concurrent writes. All clusters of a federation have a
     /// global bucket. A strong bucket is linearizable; it has one shard by default, and a transaction stays in one
     /// shard. consistency, shards and scope cannot change, and responses have them only for strong or global buckets.
     /// `{ properties = { on_conflict.enum = ["latest", "siblings", "merge"], scope.enum = ["local", "global"],
-    /// consistency.enum = ["quorum", "strong"], shards.enum = [1, 2, 4, 8, 16, 32, 64] } }`
+    /// quorum.enum = ["strict", "sloppy"], consistency.enum = ["quorum", "strong"], shards.enum = [1, 2, 4, 8, 16, 32, 64] } }`
     #[serde(default)]
     policy: serde_json::Map<String, Value>,
 }

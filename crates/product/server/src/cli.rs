@@ -307,7 +307,8 @@ enum BucketCommand {
         preset: String,
         /// A field of the policy that differs from the preset, as FIELD=VALUE. May be repeated. Fields: replicas,
         /// read_acks, write_acks, on_conflict (latest, siblings or merge), engine, durability, ttl_ms, on_full (refuse or evict),
-        /// max_bytes, consistency (quorum or strong), shards, scope (local, or global for all clusters of a federation).
+        /// max_bytes, consistency (quorum or strong), shards, scope (local, or global for all clusters of a federation),
+        /// quorum (strict, or sloppy to accept writes while their replicas are away).
         #[arg(long = "set", value_name = "FIELD=VALUE")]
         policy: Vec<String>,
         /// The number by which Redis clients select it. By default, one above all earlier numbers.

@@ -156,7 +156,7 @@ impl Client {
             let cells = [
                 at(bucket, "/number"),
                 at(bucket, "/name"),
-                bucket.pointer("/policy/consistency").unwrap_or(&quorum),
+                bucket.pointer("/policy/consistency").or(bucket.pointer("/policy/quorum")).unwrap_or(&quorum),
                 at(bucket, "/policy/shards"),
                 at(bucket, "/policy/replicas"),
                 at(bucket, "/policy/engine"),

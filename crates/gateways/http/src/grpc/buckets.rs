@@ -3,7 +3,8 @@
 use std::num::NonZeroU64;
 
 use slipring_model::bucket::{
-    BucketScope, ConflictResolution, Durability, EngineKind, OnConflict, OnFull, ReplicaCount, Replication,
+    BucketScope, ConflictResolution, Durability, EngineKind, OnConflict, OnFull, QuorumMode, ReplicaCount,
+    Replication,
 };
 use slipring_model::{BucketName, BucketPolicy, limits};
 use slipring_node::{Force, Node};
@@ -131,6 +132,7 @@ pub(super) fn described(number: u32, name: String, policy: &BucketPolicy) -> v1:
         consistency: consistency.into(),
         shards: policy.shards().map(u32::from),
         scope: if policy.is_global() { v1::Scope::Global } else { v1::Scope::Local }.into(),
+        sloppy_quorum: policy.is_sloppy().then_some(true),
     };
     v1::Bucket { number, name, policy: Some(policy) }
 }
@@ -193,12 +195,14 @@ fn policy_of(preset: BucketPolicy, request: v1::BucketPolicy) -> Result<BucketPo
     let replicas = copies("replicas", request.replicas)?.map_or(base.replicas(), ReplicaCount::from_number);
     let ttl_ms = positive("ttl_ms", request.ttl_ms, base.ttl_ms())?;
     let max_bytes = positive("max_bytes", request.max_bytes, base.max_bytes())?;
+    let is_sloppy = request.sloppy_quorum.unwrap_or(base.is_sloppy());
     let spec = base
         .with_service(&request.service.unwrap_or(preset.service))
         .with_replicas(replicas)
         .with_replication(replication)
         .with_resolution(resolution)
         .with_scope(scope)
+        .with_quorum_mode(if is_sloppy { QuorumMode::Sloppy } else { QuorumMode::Strict })
         .with_engine(engine)
         .with_durability(durability)
         .with_ttl_ms(ttl_ms)

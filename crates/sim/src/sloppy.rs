@@ -133,6 +133,7 @@ fn take_away(world: &mut World, hosts: &[usize], rng: &mut Rng) -> Outage {
             world.network.block(other, *host);
             // The others would notice the silence only after the outage.
             world.network.reset(*host, other);
+            world.network.reset(other, *host);
         }
     }
     outage

@@ -96,6 +96,6 @@ impl Storage {
     }
 
     pub(crate) fn is_on_disk(self) -> bool {
-        self == Self::Quorum || self.is_synced()
+        matches!(self, Self::Quorum | Self::SloppyQuorum) || self.is_synced()
     }
 }

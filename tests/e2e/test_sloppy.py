@@ -146,7 +146,7 @@ def test_late_stand_ins_revive_no_deleted_key(tmp_path):
         wait_until_purged(five.nodes, *deleted, bucket=BUCKET)
         assert ours.exists(*deleted) == 0 and ours.mget("{a}kept", "{a}replaced") == [b"held", b"newer"]
 
-        slipring("bucket", "delete", BUCKET, "--yes", node=node)
+        slipring("bucket", "delete", BUCKET, node=node)
         backup("restore", tmp_path, "--bucket", BUCKET, node=node)
         ours = client(node, BUCKET)
         assert sorted(ours.keys()) == [b"{a}kept", b"{a}replaced"]

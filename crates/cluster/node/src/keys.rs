@@ -5,7 +5,9 @@ use slipring_accounts::{KeyUse, Right, check, sees};
 use slipring_model::bucket::Durability;
 use slipring_model::{BucketId, Cursor, Error, Mutant, Position, record_name};
 use slipring_requests::{Counted, Region, ScanPage};
+use slipring_ring::{Amendment, Applied, Proposal};
 use slipring_shards::{Watch, Watched};
+use slipring_tasks::Boxed;
 use slipring_wire::{Compare, OwnShard};
 
 use crate::node::Node;
@@ -116,6 +118,22 @@ impl Node {
     pub async fn watch(&self, bucket: BucketId, watched: Watched) -> Result<Watch, Error> {
         self.check_no_application(bucket)?;
         self.running.shards.watch(bucket, watched).await
+    }
+
+    /// Sets whether the shards of a bucket record the edits of collections. Returns when the members that answer know it.
+    #[doc(hidden)]
+    pub fn record_edits(&self, bucket: BucketId, is_wanted: bool) -> Boxed<'_, Result<(), Error>> {
+        Boxed::new(async move {
+            let local = &self.running.local;
+            let proposal = Proposal::Amendment(Amendment::RecordEdits(bucket, is_wanted));
+            if let Applied::Changed { epoch } = local.routing.submit(proposal).await? {
+                local.routing.at_least(epoch, local.timeouts.request).await;
+            }
+            if self.layout().records_edits(bucket) == is_wanted && self.poll_members().await {
+                return Ok(());
+            }
+            Err(Error::unavailable("some nodes have an old layout; try again, and see `slipring status`"))
+        })
     }
 
     /// Whether a bucket is strong, and belongs to the service with this name.

@@ -29,6 +29,8 @@ pub enum LogReader {
     Schedule,
     /// A backup, which needs the entries while it reads the shard.
     Backup,
+    /// An audit log with values. Only the leader knows its hold.
+    History,
 }
 
 /// The report of a reader.

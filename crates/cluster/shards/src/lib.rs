@@ -36,4 +36,4 @@ pub use holds::{LogHold, LogReader};
 pub use message::LogMark;
 pub use shards::Shards;
 pub use wake_ups::WakeUp;
-pub use watch::{Changed, Watch, Watched};
+pub use watch::{Changed, Detail, Watch, Watched};

@@ -82,6 +82,11 @@ pub(crate) enum Body {
     Poll,
     /// The sender's replicas of these shards sleep after these entries. Since version 13.
     NodeHeartbeat(Vec<(ShardId, EntryId)>),
+    /// As `Changes`. The answer also has the `Detail` of each change. Since version 13.
+    DetailedChanges {
+        after: u64,
+        filter: Filter,
+    },
     /// The leader of this term is still at work on these jobs of the receiver. Since version 13.
     Running {
         term: u64,

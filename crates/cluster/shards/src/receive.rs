@@ -10,6 +10,7 @@ use crate::job::{Job, Peer, Task};
 use crate::message::{Body, Forwarded, Outcome, encode};
 use crate::queues::{Event, Leader};
 use crate::shard::{Report, Shard, is_full, overloaded};
+use crate::watch::Depth;
 use crate::{fill, forward, watch};
 
 /// Handles a message. `id` is its number, for the answer to a question.
@@ -39,7 +40,12 @@ pub(crate) fn receive(shard: &Arc<Shard>, (from, id): (NodeId, u64), body: Body)
         Body::Page { from: first, to, applied } => {
             answer(shard, (from, id), fill::serve(own(), first..=to, applied));
         }
-        Body::Changes { after, filter } => answer(shard, (from, id), watch::serve(own(), after, filter)),
+        Body::Changes { after, filter } => {
+            answer(shard, (from, id), watch::serve(own(), after, filter, Depth::Values))
+        }
+        Body::DetailedChanges { after, filter } => {
+            answer(shard, (from, id), watch::serve_detailed(own(), after, filter))
+        }
         Body::Entries { after } => {
             // The replica may be locked for long, and the connection must not wait.
             let asked = own();

@@ -5,6 +5,7 @@
 //!
 //! Invariant: only applied entries are read, and all replicas have the same ones.
 
+mod details;
 mod entries;
 mod strings;
 
@@ -26,10 +27,13 @@ use crate::forward::find_leader;
 use crate::message::{Body, Filter};
 use crate::shard::Shard;
 use crate::watch_index::Skipped;
+pub use details::Detail;
 use entries::{REST, changes_of, entries_after, no_leader};
 
 /// A question for changes waits so long for the first one.
 const WAIT: Duration = Duration::from_secs(1);
+/// An audit log cannot skip a large page, so it waits longer than a client.
+const DETAILS_PATIENCE: Duration = Duration::from_secs(10);
 /// A page ends with the entry in which the rebuilt strings reach so many bytes, or within it at twice as many.
 const STRING_BYTES: usize = 4 * 1024 * 1024;
 /// The memory that counts for a watch, and for its question on the leader, besides the key.
@@ -43,6 +47,14 @@ pub struct Watched {
     filter: Filter,
     after: Option<u64>,
     shard: Option<u8>,
+    depth: Depth,
+}
+
+/// How much a watch tells about a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Depth {
+    Values,
+    Details,
 }
 
 /// One change of a key.
@@ -57,6 +69,10 @@ pub struct Changed {
     pub expires_at: Option<u64>,
     /// The revision of the change. No other change of the shard has it.
     pub revision: u64,
+    /// Present if the watch has asked for it, unless the value tells all.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub detail: Option<Box<Detail>>,
 }
 
 /// The changes of some keys, in their order, without a gap or a duplicate.
@@ -64,6 +80,7 @@ pub struct Watch {
     shard: Arc<Shard>,
     filter: Filter,
     revision: u64,
+    depth: Depth,
     caller: Option<Caller>,
     _memory: Held,
 }
@@ -77,17 +94,25 @@ pub(crate) struct Changes {
     _memory: Option<Held>,
 }
 
+/// The details follow the page, because the encoding of a change is released.
+type DetailedChanges = (Changes, Vec<Option<Box<Detail>>>);
+
 impl Watched {
     /// One key, from now on.
     #[must_use]
     pub fn key(key: Bytes) -> Self {
-        Self { filter: Filter { key, is_prefix: false }, after: None, shard: None }
+        Self { filter: Filter { key, is_prefix: false }, after: None, shard: None, depth: Depth::Values }
     }
 
     /// All keys that begin with these bytes, from now on.
     #[must_use]
     pub fn prefix(prefix: Bytes) -> Self {
-        Self { filter: Filter { key: prefix, is_prefix: true }, after: None, shard: None }
+        Self {
+            filter: Filter { key: prefix, is_prefix: true },
+            after: None,
+            shard: None,
+            depth: Depth::Values,
+        }
     }
 
     /// Begins with the first change after this revision.
@@ -100,6 +125,13 @@ impl Watched {
     #[must_use]
     pub fn in_shard(self, shard: u8) -> Self {
         Self { shard: Some(shard), ..self }
+    }
+
+    /// Also reports the changes within keys, for the one audit log of the bucket. Writes slow down if this watch is far behind.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn with_details(self) -> Self {
+        Self { depth: Depth::Details, ..self }
     }
 
     /// The shard with the keys, in a bucket with so many shards.
@@ -124,7 +156,7 @@ impl Watched {
 
 impl Watch {
     pub(crate) async fn begin(shard: Arc<Shard>, watched: Watched) -> Result<Self, Error> {
-        let (bucket, Watched { filter, after, .. }) = (Some(shard.id.bucket), watched);
+        let (bucket, Watched { filter, after, depth, .. }) = (Some(shard.id.bucket), watched);
         let keys: &[(&[u8], KeyUse)] = if filter.is_prefix { &[] } else { &[(&filter.key, KeyUse::READS)] };
         check(Right::Read, bucket, keys, &[])?;
         if filter.is_prefix {
@@ -138,7 +170,7 @@ impl Watch {
             return Err(Error::new(ErrorKind::Invalid, message));
         }
         let memory = shard.host.requests().clients.memory.hold(WATCH_BYTES + filter.key.len())?;
-        Ok(Self { shard, filter, revision: after.unwrap_or(now), caller, _memory: memory })
+        Ok(Self { shard, filter, revision: after.unwrap_or(now), depth, caller, _memory: memory })
     }
 
     /// All changes up to this revision were returned.
@@ -180,15 +212,41 @@ impl Watch {
         Boxed::new(async move {
             let (host, after, filter) = (&self.shard.host, self.revision, self.filter.clone());
             match self.shard.leader().ok_or_else(no_leader)?.node {
-                node if node == host.local.me => serve(Arc::clone(&self.shard), after, filter).await,
+                node if node == host.local.me => {
+                    serve(Arc::clone(&self.shard), after, filter, self.depth).await
+                }
+                node if self.depth == Depth::Details => {
+                    let question = Body::DetailedChanges { after, filter };
+                    let (mut page, details): DetailedChanges =
+                        host.ask((node, self.shard.id), &question, DETAILS_PATIENCE).await?;
+                    for (change, detail) in page.changes.iter_mut().zip(details) {
+                        change.detail = detail;
+                    }
+                    Ok(page)
+                }
                 node => host.ask((node, self.shard.id), &Body::Changes { after, filter }, 2 * WAIT).await,
             }
         })
     }
 }
 
+pub(crate) async fn serve_detailed(
+    shard: Arc<Shard>,
+    after: u64,
+    filter: Filter,
+) -> Result<DetailedChanges, Error> {
+    let mut page = serve(shard, after, filter, Depth::Details).await?;
+    let details = page.changes.iter_mut().map(|change| change.detail.take()).collect();
+    Ok((page, details))
+}
+
 /// Waits on the leader for changes after a revision.
-pub(crate) async fn serve(shard: Arc<Shard>, mut after: u64, filter: Filter) -> Result<Changes, Error> {
+pub(crate) async fn serve(
+    shard: Arc<Shard>,
+    mut after: u64,
+    filter: Filter,
+    depth: Depth,
+) -> Result<Changes, Error> {
     let deadline = Instant::now() + WAIT;
     let memory = &shard.host.requests().clients.memory;
     let _question = memory.hold(WATCH_BYTES + filter.key.len())?;
@@ -210,7 +268,7 @@ pub(crate) async fn serve(shard: Arc<Shard>, mut after: u64, filter: Filter) -> 
         if timeout_at(deadline, applied.wait_for(|applied| *applied > revision)).await.is_err() {
             continue;
         }
-        let page = read_page(&shard, after, &filter).await?;
+        let page = read_page(&shard, after, &filter, depth).await?;
         if !page.changes.is_empty() {
             return Ok(page);
         }
@@ -219,7 +277,7 @@ pub(crate) async fn serve(shard: Arc<Shard>, mut after: u64, filter: Filter) -> 
     }
 }
 
-async fn read_page(shard: &Shard, after: u64, filter: &Filter) -> Result<Changes, Error> {
+async fn read_page(shard: &Shard, after: u64, filter: &Filter, depth: Depth) -> Result<Changes, Error> {
     let mut entries = shard.with(|replica, ctx| entries_after(replica, ctx, after))?;
     let mut seen = after;
     let restore = entries.iter().position(|entry| {
@@ -241,7 +299,12 @@ async fn read_page(shard: &Shard, after: u64, filter: &Filter) -> Result<Changes
     let mut strings = strings::values(shard, &entries, &found).await?;
     let changes =
         found.into_iter().map(|(change, revision)| copy(change, revision, strings.remove(&revision)));
-    Ok(Changes { changes: changes.collect(), revision, _memory: Some(memory) })
+    let mut page = Changes { changes: changes.collect(), revision, _memory: Some(memory) };
+    if depth == Depth::Details {
+        details::hold(shard, &entries);
+        details::add(&mut page, &entries, after, filter);
+    }
+    Ok(page)
 }
 
 /// The changes of one page, each with its revision.
@@ -319,5 +382,6 @@ fn copy(change: changes::Changed<'_>, revision: u64, rebuilt: Option<Bytes>) -> 
             if is_string { value.bytes.into_owned().into() } else { rebuilt.unwrap_or_default() }
         }),
         revision,
+        detail: None,
     }
 }

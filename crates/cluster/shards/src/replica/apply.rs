@@ -122,7 +122,9 @@ impl Replica {
         let revisions = before..entry.totals.revision;
         let changed_keys = changes::each(changes)
             .filter(|change| change.is_visible() && !record_name::is_cell(change.name))
-            .map(|change| record_name::key_of(change.name));
+            .map(|change| change.name)
+            .chain(changes::edits(changes).map(|edits| edits.name))
+            .map(record_name::key_of);
         ctx.shard.watches.lock().note(revisions, changed_keys);
         self.raft.note_applied();
         let log = self.raft.log();

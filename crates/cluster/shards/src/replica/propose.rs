@@ -133,6 +133,9 @@ impl Replica {
                 let log_start = log.at(log.base().index).map_or(0, |(_, totals)| totals.revision);
                 proposal = proposal.splicing(log_start, image_bytes_max(ctx) as usize);
             }
+            if ctx.view.layout.records_edits(ctx.bucket.id) {
+                proposal.record_edits();
+            }
             let leading = self.leading.as_mut().filter(|leading| leading.upkeep.is_due());
             leading.into_iter().for_each(|leading| leading.upkeep(ctx, &mut proposal, context.now_ms));
         }

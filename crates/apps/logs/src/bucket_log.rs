@@ -1,4 +1,4 @@
-//! The logs `_bucket.NAME`: an entry for each change of a strong bucket, with the hash of the value.
+//! The logs `_bucket.NAME`: an entry for each change of a strong bucket, with the hash of the value, and on request with the value.
 //!
 //! An operator leaves an order. The leader of the logs watches the shards of that bucket, and stores their revisions with the entries.
 //! If the bucket has a journal, that takes the place of its only shard.
@@ -17,18 +17,19 @@ use serde_json::{Value, json};
 use slipring_model::{BucketId, ClusterId, Error, ErrorKind};
 use slipring_node::accounts::{Right, check};
 use slipring_node::{Changed, Node, Watch, Watched};
-use slipring_tasks::Boxed;
+use slipring_tasks::{Boxed, run_for};
 use slipring_tlog::sha256;
 use tokio::time::sleep;
 
 use crate::journal::{Journal, JournalEntry};
 use crate::limits::{
-    BATCH_BYTES_MAX, BATCH_ENTRIES_MAX, FOLLOWED_BUCKETS_MAX, INTERVAL, JOURNAL_PAGE_ENTRIES,
+    BATCH_BYTES_MAX, BATCH_ENTRIES_MAX, BATCH_PARTS_MAX, FOLLOWED_BUCKETS_MAX, INTERVAL, JOURNAL_PAGE_ENTRIES,
 };
 use crate::metrics::{Incident, noted};
-use crate::name::{BUCKET_LOG_PREFIX, invalid};
+use crate::name::{BUCKET_LOG_PREFIX, check_values, invalid, not_strong};
 use crate::note::Note;
 use crate::store::Store;
+use crate::values::Content;
 
 /// The orders, by the names of their buckets.
 type Orders = BTreeMap<String, Order>;
@@ -45,6 +46,8 @@ struct Order {
     /// Whether the revisions are those of a journal.
     #[serde(default)]
     has_journal: bool,
+    #[serde(default)]
+    has_values: bool,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -53,6 +56,18 @@ struct Progress {
     /// The log has all changes up to these revisions.
     revisions: Vec<u64>,
     is_open: bool,
+    /// Whether any order of this log has asked for values. It decides who may read the entries.
+    #[serde(default)]
+    has_values: bool,
+    /// Present if the log ends with parts of a change.
+    parts: Option<Parts>,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct Parts {
+    shard: u8,
+    revision: u64,
+    count: usize,
 }
 
 /// Writes one log.
@@ -64,12 +79,17 @@ struct Follower<'f> {
 }
 
 /// Logs each change of a bucket after this call. Does nothing if that is so already.
-pub(crate) fn enable<'a>(store: &'a Store, name: &'a str) -> Boxed<'a, Result<(), Error>> {
+pub(crate) fn enable<'a>(store: &'a Store, name: &'a str, has_values: bool) -> Boxed<'a, Result<(), Error>> {
     Boxed::new(async move {
         let bucket = store.node.bucket_named(name).ok_or_else(|| invalid("there is no such bucket"))?;
         let cluster = store.node.cluster();
         let journal = store.journal(bucket);
         let has_journal = journal.is_some();
+        if has_values && has_journal {
+            return Err(invalid(
+                "the log of a bucket of blobs has their hashes, and cannot have their bytes",
+            ));
+        }
         let mut from = match has_journal {
             true => check(Right::List, Some(bucket), &[], &[]).map(|()| Vec::new())?,
             false => revisions(&store.node, bucket).await?,
@@ -77,6 +97,11 @@ pub(crate) fn enable<'a>(store: &'a Store, name: &'a str) -> Boxed<'a, Result<()
         let mut orders = read_orders(store).await?;
         let is_same = |order: &&Order| order.cluster == cluster && order.bucket == bucket;
         match orders.value.get(name).filter(is_same) {
+            Some(Order { until: None, has_values: false, .. }) if has_values => {
+                let message =
+                    "the bucket has a log without values; nothing was done: run `slipring log disable` first";
+                return Err(Error::new(ErrorKind::Conflict, message));
+            }
             Some(Order { until: None, .. }) => return Ok(()),
             Some(_) => {
                 return Err(Error::new(
@@ -91,12 +116,21 @@ pub(crate) fn enable<'a>(store: &'a Store, name: &'a str) -> Boxed<'a, Result<()
             }
             None => {}
         }
+        if has_values {
+            check_values(bucket, None)?;
+            store.node.record_edits(bucket, true).await?;
+            // Earlier changes lack their edits.
+            from = revisions(&store.node, bucket).await?;
+        }
         let id = u64::from_le_bytes(store.node.random());
         if let Some(journal) = journal {
             from.push(journal.open(id).await?);
         }
         let mut changed = orders.value.clone();
-        changed.insert(name.to_owned(), Order { id, cluster, bucket, from, until: None, has_journal });
+        changed.insert(
+            name.to_owned(),
+            Order { id, cluster, bucket, from, until: None, has_journal, has_values },
+        );
         // The append creates the log, so it exists when the call returns.
         orders.append(store, &log_of(name), &[], changed).await
     })
@@ -110,7 +144,11 @@ pub(crate) fn disable<'a>(store: &'a Store, name: &'a str) -> Boxed<'a, Result<(
         let Some(order) =
             changed.get_mut(name).filter(|order| order.until.is_none() && !is_gone(&store.node, order))
         else {
-            return Ok(());
+            // A failed `enable`, or the deletion of all logs, leaves shards that record edits for nobody.
+            return match store.node.bucket_named(name) {
+                Some(bucket) => record_edits(&store.node, bucket, false).await,
+                None => Ok(()),
+            };
         };
         order.until = Some(match order.has_journal {
             true => vec![journal_of(store, order)?.read(0, 0).await?.revision],
@@ -153,12 +191,15 @@ async fn carry_out(store: &Store, name: &str, order: &Order) {
 
 async fn attempt(store: &Store, name: &str, order: &Order) -> Result<(), Error> {
     let log = log_of(name);
-    let progress = Note::<Progress>::read(store, format!("progress/{log}")).await?;
+    let progress = read_progress(store, name).await?;
     // A former leader may have an old order. Read after the progress, the orders are at least as new as that.
     if read_orders(store).await?.value.get(name) != Some(order) {
         return Ok(());
     }
     Follower { store, log, order, progress }.run().await?;
+    if order.has_values && !is_gone(&store.node, order) {
+        record_edits(&store.node, order.bucket, false).await?;
+    }
     let mut orders = read_orders(store).await?;
     let mut changed = orders.value.clone();
     if changed.remove(name).is_some_and(|removed| removed.id == order.id) {
@@ -173,8 +214,16 @@ impl Follower<'_> {
         let Order { id, bucket, from, .. } = self.order;
         if self.progress.value.order != *id {
             self.end("replaced").await?;
-            let begin = json!({ "type": "begin", "bucket": bucket.0, "revisions": from, "at_ms": self.store.node.wall_ms() });
-            self.append(&[begin], Progress { order: *id, revisions: from.clone(), is_open: true }).await?;
+            let mut begin = json!({ "type": "begin", "bucket": bucket.0, "revisions": from, "at_ms": self.store.node.wall_ms() });
+            if self.order.has_values {
+                extend(&mut begin, [("values".to_owned(), json!(true))]);
+            }
+            let has_values = self.order.has_values || self.progress.value.has_values;
+            self.append(
+                &[begin],
+                Progress { order: *id, revisions: from.clone(), is_open: true, has_values, parts: None },
+            )
+            .await?;
         }
         if is_gone(&self.store.node, self.order) {
             return self.end("gone").await;
@@ -225,12 +274,19 @@ impl Follower<'_> {
 
     async fn copy_changes(&mut self) -> Result<(), Error> {
         let (node, bucket) = (&self.store.node, self.order.bucket);
+        let has_values = self.order.has_values;
+        let whole = |shard| if has_values { whole(shard).with_details() } else { whole(shard) };
         let shards = (0..).zip(self.progress.value.revisions.clone());
         let watches =
             try_join_all(shards.map(|(shard, revision)| node.watch(bucket, whole(shard).after(revision))))
                 .await?;
+        // No other shard may come between the parts of a change.
+        let unfinished = self.progress.value.parts.map(|parts| parts.shard);
+        let (first, mut others): (Vec<(u8, Watch)>, Vec<_>) = (0..)
+            .zip(watches)
+            .partition(|(shard, _)| unfinished.is_none_or(|unfinished| unfinished == *shard));
         let mut pages: FuturesUnordered<_> =
-            (0..).zip(watches).map(|(shard, watch)| next_page(shard, watch)).collect();
+            first.into_iter().map(|(shard, watch)| next_page(shard, watch)).collect();
         while !self.has_reached_end()
             && let Some((shard, mut watch, page)) = pages.next().await
         {
@@ -246,6 +302,11 @@ impl Follower<'_> {
                 Err(error) => return Err(error),
             }
             pages.push(next_page(shard, watch));
+            pages.extend(others.drain(..).map(|(shard, watch)| next_page(shard, watch)));
+            // The order may come from a backup, or a former leader may have ended an earlier one just now.
+            if has_values && self.order.until.is_none() {
+                record_edits(node, bucket, true).await?;
+            }
         }
         Ok(())
     }
@@ -253,7 +314,20 @@ impl Follower<'_> {
     async fn copy_page(&mut self, shard: u8, changes: &[Changed], revision: u64) -> Result<(), Error> {
         let (mut entries, mut bytes, at_ms) = (Vec::new(), 0, self.store.node.wall_ms());
         for change in changes {
-            entries.push(entry(shard, change, at_ms));
+            let mut entry = entry(shard, change, at_ms);
+            if self.order.has_values {
+                let is_key_value = self.store.node.is_strong_bucket_of(self.order.bucket, "kv");
+                let size = change.detail.as_ref().map_or(0, |detail| detail.bytes());
+                let content = run_for(size, || Content::of(change, is_key_value));
+                if !content.parts.is_empty() && !entries.is_empty() {
+                    self.advance(&std::mem::take(&mut entries), shard, change.revision - 1).await?;
+                    bytes = 0;
+                }
+                self.append_parts(shard, change, &content.parts).await?;
+                bytes += content.inline_bytes;
+                extend(&mut entry, content.fields.into_iter().chain([("salt".to_owned(), self.salt())]));
+            }
+            entries.push(entry);
             // JSON may need six bytes for each byte of a key.
             bytes += 6 * change.key.len() + 256;
             if entries.len() == BATCH_ENTRIES_MAX || bytes >= BATCH_BYTES_MAX {
@@ -267,6 +341,35 @@ impl Follower<'_> {
         self.advance(&entries, shard, revision).await
     }
 
+    /// Appends those parts of a change that the log does not end with yet.
+    async fn append_parts(&mut self, shard: u8, change: &Changed, parts: &[Bytes]) -> Result<(), Error> {
+        let revision = change.revision;
+        let stored =
+            self.progress.value.parts.filter(|stored| stored.shard == shard && stored.revision == revision);
+        let mut count = stored.map_or(0, |stored| stored.count);
+        for batch in parts.get(count..).unwrap_or_default().chunks(BATCH_PARTS_MAX) {
+            let (field, key) = key_field(&change.key);
+            let at_ms = self.store.node.wall_ms();
+            let mut entries = Vec::new();
+            for part in batch {
+                entries.push(json!({
+                    "type": "part", field: key, "number": count, "base64": STANDARD.encode(part),
+                    "salt": self.salt(), "at_ms": at_ms,
+                }));
+                count += 1;
+            }
+            let parts = Some(Parts { shard, revision, count });
+            self.append(&entries, Progress { parts, ..self.progress.value.clone() }).await?;
+        }
+        Ok(())
+    }
+
+    /// A proof contains the hashes of other entries. Without a salt, its reader could guess their short values.
+    fn salt(&self) -> Value {
+        let bytes: [u8; 12] = self.store.node.random();
+        STANDARD.encode(bytes).into()
+    }
+
     fn has_reached_end(&self) -> bool {
         let reached = &self.progress.value.revisions;
         self.order
@@ -276,7 +379,7 @@ impl Follower<'_> {
     }
 
     async fn advance(&mut self, entries: &[Value], shard: u8, revision: u64) -> Result<(), Error> {
-        let mut progress = self.progress.value.clone();
+        let mut progress = Progress { parts: None, ..self.progress.value.clone() };
         progress.revisions.get_mut(usize::from(shard)).into_iter().for_each(|reached| *reached = revision);
         self.append(entries, progress).await
     }
@@ -309,6 +412,10 @@ fn entry(shard: u8, Changed { key, value, expires_at, revision, .. }: &Changed, 
     json!({ "type": "put", "shard": shard, "revision": revision, field: key, "sha256": hash, "expires_at_ms": expires_at, "at_ms": at_ms })
 }
 
+fn extend(entry: &mut Value, fields: impl IntoIterator<Item = (String, Value)>) {
+    entry.as_object_mut().expect("an entry is an object").extend(fields);
+}
+
 fn journal_entry(JournalEntry { revision, key, mut fields }: JournalEntry) -> Value {
     let (field, key) = key_field(&key);
     fields.extend([("shard", json!(0)), ("revision", json!(revision)), (field, json!(key))]);
@@ -319,7 +426,7 @@ fn gap(shard: u8, after: u64, until: u64, at_ms: u64) -> Value {
     json!({ "type": "gap", "shard": shard, "after": after, "until": until, "at_ms": at_ms })
 }
 
-fn key_field(key: &[u8]) -> (&'static str, String) {
+pub(crate) fn key_field(key: &[u8]) -> (&'static str, String) {
     str::from_utf8(key).map_or_else(|_| ("key_base64", STANDARD.encode(key)), |key| ("key", key.to_owned()))
 }
 
@@ -335,9 +442,7 @@ fn is_gone(node: &Node, order: &Order) -> bool {
 }
 
 async fn revisions(node: &Node, bucket: BucketId) -> Result<Vec<u64>, Error> {
-    let shards = node
-        .shard_count(bucket)
-        .ok_or_else(|| invalid("only a strong bucket can have a log of its changes"))?;
+    let shards = node.shard_count(bucket).ok_or_else(|| not_strong(node, bucket))?;
     let watches = try_join_all((0..shards).map(|shard| node.watch(bucket, whole(shard)))).await?;
     Ok(watches.iter().map(Watch::revision).collect())
 }
@@ -364,10 +469,33 @@ pub(crate) async fn check_unlogged(store: &Store, bucket: BucketId) -> Result<()
     Ok(())
 }
 
+/// Whether the log of a bucket contains values, or is about to.
+pub(crate) async fn has_values(store: &Store, name: &str) -> Result<bool, Error> {
+    Ok(read_progress(store, name).await?.value.has_values)
+}
+
+/// Whether the log of a bucket is enabled, and has yet to reach a revision of a shard.
+pub(crate) async fn is_behind(store: &Store, name: &str, shard: u8, revision: u64) -> Result<bool, Error> {
+    let Some(order) = read_orders(store).await?.value.remove(name) else { return Ok(false) };
+    let progress = read_progress(store, name).await?.value;
+    Ok(progress.order != order.id || progress.revisions.get(usize::from(shard)) < Some(&revision))
+}
+
+async fn record_edits(node: &Node, bucket: BucketId, is_wanted: bool) -> Result<(), Error> {
+    if node.layout().records_edits(bucket) == is_wanted {
+        return Ok(());
+    }
+    node.record_edits(bucket, is_wanted).await
+}
+
+async fn read_progress(store: &Store, name: &str) -> Result<Note<Progress>, Error> {
+    Note::read(store, format!("progress/{}", log_of(name))).await
+}
+
 async fn read_orders(store: &Store) -> Result<Note<Orders>, Error> {
     Note::read(store, "orders".to_owned()).await
 }
 
-fn log_of(bucket: &str) -> String {
+pub(crate) fn log_of(bucket: &str) -> String {
     format!("{BUCKET_LOG_PREFIX}{bucket}")
 }

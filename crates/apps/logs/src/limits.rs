@@ -8,6 +8,8 @@ pub(crate) const NAME_BYTES_MAX: usize = 100;
 pub const BATCH_ENTRIES_MAX: usize = 1024;
 /// The most bytes of those entries together, with two more for each.
 pub const BATCH_BYTES_MAX: usize = 1024 * 1024;
+/// The parts of a large value in one append.
+pub(crate) const BATCH_PARTS_MAX: usize = 16;
 /// The memory for the appends that wait on one node.
 pub(crate) const WAITING_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// An append that has waited so long behind others is refused. Its client may have given up.

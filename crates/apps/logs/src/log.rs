@@ -11,7 +11,10 @@ use slipring_tlog::{ConsistencyProof, InclusionProof, SignedCheckpoint, Verifier
 use crate::appender::{Appender, Entries};
 use crate::limits::{BATCH_BYTES_MAX, BATCH_ENTRIES_MAX};
 use crate::metrics::note_refusal;
-use crate::name::{BUCKET_LOG_PREFIX, CLUSTER_LOG, check_append, check_name, check_read, invalid};
+use crate::name::{
+    BUCKET_LOG_PREFIX, CLUSTER_LOG, check_append, check_name, check_read, check_values, invalid,
+    source_of_rules,
+};
 use crate::store::{Signed, Store, wrong_answer};
 use crate::{bucket_log, cluster_log, cosigning};
 
@@ -80,6 +83,14 @@ impl Log {
     pub async fn entries(&self, from: u64, count: usize) -> Result<Vec<Bytes>, Error> {
         let query = Query::Entries { from, count: count.min(BATCH_ENTRIES_MAX) as u64 };
         let packed = self.bytes(query).await?.unwrap_or_default();
+        // After the read, because the log may get its first values at any time.
+        if let Some(source) = self.name.strip_prefix(BUCKET_LOG_PREFIX).filter(|_| !self.is_own)
+            && let Err(forbidden) = check_values(source_of_rules(&self.store, source), None)
+            && bucket_log::has_values(&self.store, source).await?
+        {
+            note_refusal(&forbidden);
+            return Err(forbidden);
+        }
         bundle::entries(&packed)
             .map(|entry| entry.map(|entry| packed.slice_ref(entry)).map_err(|_| wrong_answer()))
             .collect()
@@ -173,9 +184,25 @@ impl Log {
                 }
                 Some(bucket) => {
                     self.check(check_manage)?;
-                    bucket_log::enable(&self.store, bucket).await
+                    bucket_log::enable(&self.store, bucket, false).await
                 }
             }
+        };
+        enabled.await.inspect_err(note_refusal)
+    }
+
+    /// As [`Log::enable`] for `_bucket.NAME`, but the entries also contain the values. No value can ever be removed from the log.
+    ///
+    /// # Errors
+    /// Those of [`Log::enable`]. `Conflict`: the log is enabled without values.
+    pub async fn enable_with_values(&self) -> Result<(), Error> {
+        let enabled = async {
+            self.check(check_manage)?;
+            let bucket = self
+                .name
+                .strip_prefix(BUCKET_LOG_PREFIX)
+                .ok_or_else(|| invalid("only the log of a bucket can have values"))?;
+            bucket_log::enable(&self.store, bucket, true).await
         };
         enabled.await.inspect_err(note_refusal)
     }

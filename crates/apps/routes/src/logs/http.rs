@@ -11,9 +11,9 @@ use axum::response::{IntoResponse, Json, Response};
 use axum::routing::{get, post};
 use futures::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
-use slipring_http::{Failure, JsonBody, Parameters, RawBody, base64, erased};
+use slipring_http::{Failure, JsonBody, KeyPath, Parameters, RawBody, base64, erased};
 use slipring_logs::tlog::{Tile, bundle};
-use slipring_logs::{Log, LogStatus, Logs};
+use slipring_logs::{HistoryEntry, HistoryPage, Log, LogStatus, Logs};
 use slipring_model::{Error, ErrorKind};
 use slipring_node::Node;
 
@@ -28,6 +28,7 @@ const TILE_CACHING: &str = "private, max-age=86400, immutable";
 
 pub(super) fn router() -> Router<Node> {
     Router::new()
+        .route("/v1/history/{bucket}/{*key}", get(erased(history)))
         .route("/v1/logs", get(erased(list)))
         .route("/v1/logs/{log}", get(erased(status)))
         .route("/v1/logs/{log}/checkpoint", get(erased(checkpoint)))
@@ -44,6 +45,34 @@ pub(super) fn router() -> Router<Node> {
 struct Choice {
     #[serde(default)]
     witnessed: bool,
+}
+
+#[derive(Deserialize)]
+struct Enabling {
+    #[serde(default)]
+    values: bool,
+}
+
+#[derive(Deserialize)]
+struct HistoryQuery {
+    #[serde(default)]
+    from: u64,
+}
+
+#[derive(Serialize)]
+struct History {
+    entries: Vec<ProvedEntry>,
+    is_behind: bool,
+    log_key: String,
+    next: u64,
+    size: u64,
+}
+
+#[derive(Serialize)]
+struct ProvedEntry {
+    entry: String,
+    index: u64,
+    proof: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -224,6 +253,7 @@ async fn consistency(
 /// Creates a log. For _cluster and _bucket.NAME, the cluster then writes its changes there.
 ///
 /// # Operation
+/// - Query `values`: The log of a bucket also gets the values. `{ type = "boolean", default = false }`
 /// - 200: The log exists.
 /// - 400: The bucket does not exist, or is not strong.
 /// - 409: Another request came first: repeat this one.
@@ -234,10 +264,47 @@ async fn consistency(
 async fn enable(
     State(node): State<Node>,
     Path(name): Path<String>,
+    Parameters(enabling): Parameters<Enabling>,
     _: JsonBody,
 ) -> Result<Json<Done>, Failure> {
-    log(&node, &name)?.enable().await?;
+    let log = log(&node, &name)?;
+    match enabling.values {
+        true => log.enable_with_values().await?,
+        false => log.enable().await?,
+    }
     Ok(Json(Done { ok: true }))
+}
+
+/// The entries of one key in the audit log of its bucket, with their proofs.
+///
+/// # Operation
+/// - Query `from`: The first index to search. `{ type = "integer", minimum = 0, default = 0 }`
+/// - Query `key_encoding`: The encoding of the key. `{ enum = ["text", "base64"], default = "text" }`
+/// - 200: entries, each with index, entry and proof. Ask again from next while that is below size. is_behind is true
+///   if the log may lack the latest changes.
+/// - 400: The bucket is not strong.
+/// - 404: The bucket has no log.
+/// - 503: The bucket of the logs does not answer.
+///
+/// # Parameters of all methods
+/// - Path `bucket`: The name of the bucket.
+/// - Path `key`: The key.
+async fn history(
+    State(node): State<Node>,
+    KeyPath { bucket, key, .. }: KeyPath,
+    Parameters(query): Parameters<HistoryQuery>,
+) -> Result<Json<History>, Failure> {
+    const NO_HISTORY: &str =
+        "no bucket with this name has a log; `slipring log enable --bucket NAME --values` begins one";
+    let page = Logs::of(&node)?.history(&bucket, &key, query.from).await?;
+    let HistoryPage { entries, next, size, key, is_behind } =
+        page.ok_or_else(|| Failure::not_found(NO_HISTORY))?;
+    let entries = entries.into_iter().map(|HistoryEntry { index, entry, proof }| ProvedEntry {
+        entry: String::from_utf8_lossy(&entry).into_owned(),
+        index,
+        proof: proof.map(|proof| proof.to_string()),
+    });
+    Ok(Json(History { entries: entries.collect(), is_behind, log_key: key.to_string(), next, size }))
 }
 
 /// Ends the log _bucket.NAME. Its entries stay.

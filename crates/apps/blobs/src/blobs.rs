@@ -31,6 +31,7 @@ use crate::peers::Peers;
 use crate::pins::Pins;
 use crate::status::{self, BlobStatus, Report};
 use crate::survey::Surveyor;
+use crate::transfers::Accounts;
 use crate::{audits, credits, expiry, journal, leases, sweep, tidy};
 
 /// The records must survive as many losses as the shards, which is two.
@@ -59,6 +60,7 @@ pub struct Blobs {
     host: Arc<BlobHost>,
     surveyor: Arc<Surveyor>,
     backups: Backups,
+    accounts: Accounts,
 }
 
 /// Adds blobs to a node that keeps its shards in `files`. The workers stay idle until the cluster has a bucket of blobs.
@@ -81,6 +83,7 @@ pub fn install(builder: Builder, files: Arc<dyn ShardFiles>, settings: Settings)
             surveyor: Arc::new(Surveyor::new(Arc::clone(&host))),
             host: Arc::clone(&host),
             backups: Backups::default(),
+            accounts: Accounts::new(Arc::clone(&host)),
         });
         node.add_application(&blobs);
         if let Ok(logs) = Logs::of(node) {
@@ -193,6 +196,13 @@ impl Blobs {
     pub async fn credits(&self) -> Result<Ledger, Error> {
         check(Right::Observe, None, &[], &[])?;
         Ok(credits::load(&self.host).await?.1)
+    }
+
+    /// The accounts of credits.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn accounts(&self) -> &Accounts {
+        &self.accounts
     }
 
     async fn serve(&self, question: Question, data: Bytes) -> Result<Bytes, Error> {

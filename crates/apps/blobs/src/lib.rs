@@ -6,11 +6,13 @@
 //! - `bucket`, `writer` and `reader` serve clients. `pins` and `leases` keep what they read, and `journal` tells the audit log what they change.
 //! - The leader of a bucket runs `survey`, which finds the work of the mover in a `view` of the nodes, and `tidy`, which empties the trash.
 //! - Each node runs `sweep` over its own files, and `audits` on those of the others. `credits` writes the results to the `ledger`.
+//! - `transfers` moves credits between the accounts in the `book`.
 //! - `backup` takes each `step` of a backup or of a restore. A backup reads a `snapshot`.
 
 mod audits;
 mod backup;
 mod blobs;
+mod book;
 mod bucket;
 mod catalog;
 mod credits;
@@ -43,11 +45,13 @@ mod step;
 mod survey;
 mod sweep;
 mod tidy;
+mod transfers;
 mod view;
 mod write_access;
 mod writer;
 
 pub use blobs::{Blobs, Settings, install};
+pub use book::{Book, BookAudit, TRANSFERS_LOG, Transfer};
 pub use bucket::{BlobBucket, Listing};
 pub use error::BlobError;
 pub use files::{FileId, ShardFiles};
@@ -65,6 +69,7 @@ pub use slipring_catalog::{
 };
 pub use slipring_erasure::{Content, Hash};
 pub use status::{BlobStatus, Census, NodeBlobs};
+pub use transfers::{Accounts, Balances, Receipt};
 pub use writer::Writer;
 
 /// The steps of backups and restores, and their answers.

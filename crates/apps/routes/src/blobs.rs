@@ -2,9 +2,11 @@
 
 mod content;
 
+use std::collections::BTreeMap;
+
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
-use axum::routing::get;
+use axum::routing::{get, post};
 use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -16,7 +18,10 @@ pub use slipring_blobs::{
     Info, LIST_MAX, Ledger, Lifecycle, LifecycleRule, Listing, NAME_BYTES_MAX, NodeBlobs, PARTS_MAX, Part,
     Reader, Sample, Settings, ShardFiles, Standing, Tags, Tally, Upload, UploadId, Writer, install,
 };
-use slipring_http::{Failure, KeyEncoding, Parameters, Routes, base64, erased, grpc};
+use slipring_blobs::{Balances, Receipt, Transfer};
+#[doc(hidden)]
+pub use slipring_blobs::{Book, BookAudit, TRANSFERS_LOG};
+use slipring_http::{Failure, JsonBody, KeyEncoding, Parameters, Routes, base64, erased, grpc, parse_json};
 use slipring_model::NodeId;
 use slipring_node::Node;
 use slipring_node::accounts::{Right, check};
@@ -32,7 +37,9 @@ pub(crate) fn routes() -> Routes {
             "/v1/blobs/{bucket}/{*key}",
             get(erased(content::get)).put(erased(content::put)).delete(erased(content::delete)),
         )
-        .route("/v1/credits", get(erased(credits)));
+        .route("/v1/credits", get(erased(credits)))
+        .route("/v1/credits/balances", get(erased(balances)))
+        .route("/v1/credits/transfers", post(erased(transfer)));
     Routes { http, openapi: OPENAPI, grpc: grpc::Services::default() }
 }
 
@@ -61,6 +68,36 @@ struct NodeCredits {
     is_trusted: bool,
     presence: f64,
     reputation: f64,
+}
+
+#[derive(Serialize)]
+struct CreditBalances {
+    balances: BTreeMap<String, u64>,
+    rounds: u64,
+    transfers: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NewTransfer {
+    /// A repeated request with this id transfers nothing.
+    id: String,
+    /// The paying account: user:NAME or node:ID. Default: the user of the request.
+    from: Option<String>,
+    /// The receiving account.
+    to: String,
+    /// The credits, in byte-hours.
+    amount: u64,
+}
+
+#[derive(Serialize)]
+struct TransferReply {
+    amount: u64,
+    from: String,
+    id: String,
+    index: u64,
+    is_repeat: bool,
+    to: String,
 }
 
 #[derive(Serialize)]
@@ -99,6 +136,40 @@ async fn status(State(node): State<Node>) -> Result<Json<BlobStatus>, Failure> {
 ///   audits.
 async fn credits(State(node): State<Node>) -> Result<Json<Credits>, Failure> {
     Ok(Json(credits_of(&Blobs::of(&node)?.credits().await?)))
+}
+
+/// The balances of the accounts that have credits.
+///
+/// # Operation
+/// - 200: balances in byte-hours, and the numbers of rounds and transfers from which they follow. A user that may not
+///   see the state of the cluster gets only its own balance.
+/// - 503: The bucket of the logs does not answer.
+async fn balances(State(node): State<Node>) -> Result<Json<CreditBalances>, Failure> {
+    let Balances { accounts, rounds, transfers } = Blobs::of(&node)?.accounts().balances().await?;
+    Ok(Json(CreditBalances { balances: accounts, rounds, transfers }))
+}
+
+/// Transfers credits, at most once for each id.
+///
+/// # Operation
+/// - Body [`NewTransfer`]
+/// - 200: The transfer, with its index in the log _transfers. is_repeat is true if an earlier request has made it.
+/// - 400: An account, the id or the amount is invalid.
+/// - 403: The user does not own the paying account.
+/// - 409: The account has too few credits, or the id belongs to a different transfer.
+/// - 503: This request has transferred nothing.
+/// - 504: The transfer may have happened: repeat it with the same id.
+async fn transfer(
+    State(node): State<Node>,
+    JsonBody(body): JsonBody,
+) -> Result<Json<TransferReply>, Failure> {
+    let NewTransfer { id, from, to, amount } = parse_json(&body).map_err(|error| {
+        Failure::invalid(format!("a transfer needs id, to, and a whole amount from 1 on: {error}"))
+    })?;
+    let Receipt { transfer, is_repeat } =
+        Blobs::of(&node)?.accounts().transfer(&id, from.as_deref(), &to, amount).await?;
+    let Transfer { amount, from, id, index, to, .. } = transfer;
+    Ok(Json(TransferReply { amount, from, id, index, is_repeat, to }))
 }
 
 /// A ledger as JSON, with its scores from 0 to 1.

@@ -162,7 +162,21 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
     ("slipring-http", &["input", "model", "ring", "service", "tasks", "transport", "discovery", "node"]),
     ("slipring-federation", &["model", "ring", "service", "names", "acceptor", "tasks", "discovery", "node"]),
-    ("slipring-logs", &["model", "ring", "service", "tlog", "logstore", "tasks", "node", "federation"]),
+    (
+        "slipring-logs",
+        &[
+            "model",
+            "ring",
+            "service",
+            "tlog",
+            "logstore",
+            "interchange",
+            "queue",
+            "tasks",
+            "node",
+            "federation",
+        ],
+    ),
     ("slipring-blobs", &["model", "ring", "service", "erasure", "catalog", "tasks", "node", "logs"]),
     (
         "slipring-backup",

@@ -22,7 +22,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "blobs",
-        "limits error range files metrics mount folder step message ledger disk holder peers dropped pins host catalog leases journal sender fetcher mover write_access writer reader bucket settings expiry snapshot backup status view survey tidy sweep audits credits blobs",
+        "limits error range files metrics mount folder step message ledger book disk holder peers dropped pins host catalog leases journal sender fetcher mover write_access writer reader bucket settings expiry snapshot backup status view survey tidy sweep audits credits transfers blobs",
     ),
     (
         "catalog",
@@ -53,7 +53,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "types",
-        "encoding fault reply members node pages tree ordered_map table list set hash sorted_set stream rewrites call command indexing commands tests",
+        "encoding fault reply members node pages tree walk ordered_map table list set hash sorted_set stream rewrites call command indexing commands tests",
     ),
     (
         "s3",
@@ -72,7 +72,7 @@ const MODULES: &[(&str, &str)] = &[
     ("logstore", "request records log service tests"),
     (
         "logs",
-        "limits metrics journal store name note appender cluster_log bucket_log witness cosigning log logs install",
+        "limits metrics journal store name note appender cluster_log values bucket_log witness cosigning log system_note logs history install",
     ),
     ("lock", "request value service tests"),
     ("queue", "limits header receipt refusal record saved request queue service tests"),

@@ -49,7 +49,7 @@ const SUBJECTS: &[(&str, &str)] = &[
     ),
     (
         "blobs",
-        "blob_disks blob_faults blobs log_history s3 s3_browser s3_forms s3_input s3_lifecycle s3_programs s3_web",
+        "blob_disks blob_faults blobs credits key_history log_history s3 s3_browser s3_forms s3_input s3_lifecycle s3_programs s3_web",
     ),
     (
         "monitoring",

@@ -143,6 +143,10 @@ enum Command {
     /// Each line has the revision, put or delete, the key and the value, with tabs between them. If the node fails, the command
     /// continues on another member, without a gap or a duplicate. It ends if no member answers within --answer-within.
     Watch(client::Watching),
+    /// Print the past changes of a key from the audit log of its bucket, and check their proofs.
+    ///
+    /// `slipring log enable --bucket NAME --values` begins that log. The exit code is 1 if it has no change of the key.
+    History(client::History),
     /// Count requests for a key if they are within a rate.
     ///
     /// The exit code is 1 if they are not.
@@ -167,11 +171,13 @@ enum Command {
     /// Store and read files of any size, with an erasure code.
     #[command(subcommand)]
     Blob(client::BlobCommand),
-    /// Show the reputation and the credits that the nodes have earned by keeping blobs.
+    /// Show the reputation and the credits that the nodes have earned by keeping blobs, and transfer credits.
     Credits {
-        /// Compute them again from all entries of the audit log, and check those against its signed checkpoint.
+        /// Compute them and all balances again from the audit logs, and check those against their signed checkpoints.
         #[arg(long)]
         verify: bool,
+        #[command(subcommand)]
+        command: Option<client::CreditsCommand>,
     },
     /// Create, list, change and delete buckets.
     #[command(subcommand)]
@@ -434,6 +440,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<bool> {
         Command::Explain(explaining) => explaining.run(&client)?,
         Command::Conflicts(command) => command.run(&client)?,
         Command::Watch(watching) => watching.run(&client, limit)?,
+        Command::History(history) => return history.run(&client),
         Command::Limit(limit) => return client.limit(&limit),
         Command::Lock(locking) => std::process::exit(locking.run(&client)?),
         Command::Queue(command) => return command.run(&client),
@@ -441,7 +448,11 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<bool> {
         Command::Names(command) => return command.run(&client),
         Command::Federation(command) => command.run(&client)?,
         Command::Blob(command) => return command.run(&client),
-        Command::Credits { verify } => client.credits(verify)?,
+        Command::Credits { verify, command: None } => client.credits(verify)?,
+        Command::Credits { verify: false, command: Some(command) } => command.run(&client)?,
+        Command::Credits { .. } => {
+            anyhow::bail!("--verify takes no subcommand; run `slipring credits --verify`")
+        }
         Command::Bucket(command) => command.run(&client)?,
         Command::Backup(command) => return command.run(&client, limit),
         Command::Import(import) => return import.run(&client, limit, cli.json),

@@ -1,32 +1,126 @@
-//! The reputation and the credits of the nodes.
+//! The reputation of the nodes, and the credits of all accounts.
 
-use serde_json::Value;
-use slipring_apps::blobs::{CREDITS_LOG, Ledger, standings};
+use anyhow::{Context, ensure};
+use clap::Subcommand;
+use serde_json::{Value, json};
+use slipring_apps::blobs::{Book, BookAudit, CREDITS_LOG, Ledger, TRANSFERS_LOG, standings};
 use slipring_client::output::{explain, say};
 
 use super::{Client, at, logs, plain, table};
 
+const BALANCES: &str = "/v1/credits/balances";
+
+#[derive(Subcommand)]
+pub(crate) enum CreditsCommand {
+    /// Show the accounts that have credits.
+    Balances,
+    /// Pay credits from an account that you own. An account is user:NAME or node:ID.
+    Transfer {
+        /// The credits, in byte-hours.
+        amount: u64,
+        /// The receiving account.
+        #[arg(long, value_name = "ACCOUNT")]
+        to: String,
+        /// The paying account. Default: that of your user.
+        #[arg(long, value_name = "ACCOUNT")]
+        from: Option<String>,
+        /// A second transfer from the account with this id does nothing. Default: a random id.
+        #[arg(long, value_name = "ID")]
+        id: Option<String>,
+    },
+}
+
+impl CreditsCommand {
+    pub(crate) fn run(self, client: &Client) -> anyhow::Result<()> {
+        let Self::Transfer { amount, to, from, id } = self else {
+            return client.show_balances(&client.ask_json("GET", BALANCES, None)?);
+        };
+        let id = id.unwrap_or_else(|| format!("{:032x}", fastrand::u128(..)));
+        let body = json!({ "id": id, "from": from, "to": to, "amount": amount }).to_string();
+        let advice = || format!("the transfer is not confirmed; to pay only once, repeat it with --id {id}");
+        let answer =
+            client.ask_with_json("POST", "/v1/credits/transfers", body.as_bytes()).with_context(advice)?;
+        let done = if answer.status >= 500 { answer.json().with_context(advice)? } else { answer.json()? };
+        if client.is_json {
+            say!("{done}");
+        } else {
+            let [index, from, to] = ["/index", "/from", "/to"].map(|field| plain(at(&done, field)));
+            let repeat = if at(&done, "/is_repeat") == true { " was already made" } else { "" };
+            say!("transfer {index}{repeat}: {amount} credits from {from} to {to}");
+        }
+        Ok(())
+    }
+}
+
+/// The state at the end of both logs.
+#[derive(Default)]
+struct Verified {
+    ledger: Ledger,
+    rounds: u64,
+    book: Book,
+}
+
 impl Client {
-    pub(crate) fn credits(&self, verify: bool) -> anyhow::Result<()> {
-        let (mut shown, mut entries) = (self.ask_json("GET", "/v1/credits", None)?, 0);
-        let has_rounds = at(&shown, "/at_ms") != 0;
-        if verify && has_rounds {
-            // The log may have grown since the answer, which must still be one of its states.
-            let (mut ledger, mut is_found) = (Ledger::default(), false);
-            logs::read_verified(self, CREDITS_LOG, &mut |entry| {
-                ledger.verify(entries, entry).map_err(anyhow::Error::msg)?;
-                is_found |= at(&shown, "/at_ms") == ledger.at_ms && is_same(&shown, &standings(&ledger));
-                entries += 1;
+    /// The logs may have grown since the answers of the node, which must still be among their states.
+    fn verify_credits(&self, shown: &Value) -> anyhow::Result<Verified> {
+        let answer = self.ask("GET", BALANCES, None)?;
+        // A node of 0.1.2 has no transfers.
+        let claimed = if answer.status == 404 { Value::Null } else { answer.json()? };
+        let transfers = at(&claimed, "/transfers").as_u64().unwrap_or(0);
+        let mut audit = BookAudit::default();
+        let mut book = Book::default();
+        if transfers > 0 || self.ask("GET", &format!("/v1/logs/{TRANSFERS_LOG}"), None)?.status == 200 {
+            logs::read_verified(self, TRANSFERS_LOG, &mut |entry| {
+                let next = audit.add_transfer(entry).map_err(anyhow::Error::msg)?;
+                if next.transfers() == transfers {
+                    book = next.clone();
+                }
                 Ok(())
             })?;
-            anyhow::ensure!(is_found, "the standings of the node are not those of the audit log");
+        }
+        let mut ledger = Ledger::default();
+        let mut rounds = 0;
+        let mut has_standings = false;
+        let mut has_balances = claimed.is_null();
+        logs::read_verified(self, CREDITS_LOG, &mut |entry| {
+            ledger.verify(rounds, entry).map_err(anyhow::Error::msg)?;
+            rounds += 1;
+            audit.add_round(rounds, &ledger);
+            has_standings |= at(shown, "/at_ms") == ledger.at_ms && is_same(shown, &standings(&ledger));
+            has_balances |= at(&claimed, "/rounds") == rounds
+                && *at(&claimed, "/balances") == json!(book.balances(&ledger));
+            Ok(())
+        })?;
+        ensure!(has_standings, "the standings of the node are not those of the audit log");
+        ensure!(
+            has_balances && book.transfers() == transfers,
+            "the balances of the node are not those of the audit logs"
+        );
+        Ok(Verified { ledger, rounds, book: audit.finish().map_err(anyhow::Error::msg)? })
+    }
+
+    fn show_balances(&self, answer: &Value) -> anyhow::Result<()> {
+        let mut table = table(&["account", "balance, byte-hours"]);
+        for (account, balance) in at(answer, "/balances").as_object().into_iter().flatten() {
+            table.add_row([account.clone(), balance.to_string()]);
+        }
+        self.show(answer, &table)
+    }
+
+    pub(crate) fn credits(&self, verify: bool) -> anyhow::Result<()> {
+        let mut shown = self.ask_json("GET", "/v1/credits", None)?;
+        let has_rounds = at(&shown, "/at_ms") != 0;
+        let Verified { ledger, rounds, book } =
+            if verify && has_rounds { self.verify_credits(&shown)? } else { Verified::default() };
+        let transfers = book.transfers();
+        if verify {
             shown = standings(&ledger);
+            let fields = shown.as_object_mut().expect("standings are an object");
+            fields.insert("balances".to_owned(), json!(book.balances(&ledger)));
+            fields.insert("verified_entries".to_owned(), rounds.into());
+            fields.insert("verified_transfers".to_owned(), transfers.into());
         }
         if self.is_json {
-            shown
-                .as_object_mut()
-                .filter(|_| verify)
-                .map(|fields| fields.insert("verified_entries".to_owned(), entries.into()));
             say!("{shown}");
             return Ok(());
         }
@@ -66,8 +160,9 @@ impl Client {
         }
         say!("{table}");
         if verify {
+            self.show_balances(&shown)?;
             say!(
-                "verified: these follow from all {entries} entries of the log {CREDITS_LOG}, which match its signed checkpoint"
+                "verified: these follow from all {rounds} entries of the log {CREDITS_LOG} and {transfers} of {TRANSFERS_LOG}, which match their signed checkpoints"
             );
         }
         Ok(())

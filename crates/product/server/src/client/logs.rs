@@ -1,5 +1,6 @@
 //! Commands for audit logs.
 
+mod history;
 mod verify;
 
 use std::io::Read;
@@ -15,6 +16,7 @@ use slipring_http::bytes_field;
 
 use super::{Answer, Client, at, escape, plain, table};
 
+pub(crate) use history::History;
 pub(super) use verify::read_verified;
 
 #[derive(Subcommand)]
@@ -63,6 +65,9 @@ pub(crate) enum LogCommand {
         /// Also log each change of this strong bucket, in the log _bucket.NAME.
         #[arg(long, value_name = "NAME")]
         bucket: Option<String>,
+        /// Also log the values, for `slipring history`. They can never be removed from the log.
+        #[arg(long, requires = "bucket")]
+        values: bool,
     },
     /// End the log of a bucket's changes. Its entries stay.
     Disable {
@@ -93,9 +98,10 @@ impl LogCommand {
             }
             Self::Key { log } => key(client, log.as_deref())?,
             Self::List => list(client)?,
-            Self::Enable { bucket } => {
+            Self::Enable { bucket, values } => {
+                let route = if values { "/enable?values=true" } else { "/enable" };
                 let log = bucket.map_or_else(|| CLUSTER_LOG.to_owned(), of_bucket);
-                client.done(&client.ask("POST", &path(&log, "/enable"), None)?)?;
+                client.done(&client.ask("POST", &path(&log, route), None)?)?;
             }
             Self::Disable { bucket } => {
                 client.done(&client.ask("POST", &path(&of_bucket(bucket), "/disable"), None)?)?

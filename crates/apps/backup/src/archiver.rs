@@ -44,6 +44,7 @@ pub(crate) fn archived_buckets(layout: &Layout) -> BTreeMap<BucketId, BucketEntr
         policy.is_strong()
             && policy.service != blobs::SERVICE
             && !layout.backups().restores.contains_key(bucket)
+            && layout.conversions().of_target(*bucket).is_none()
     });
     buckets
 }
@@ -129,11 +130,16 @@ impl<'a> Archiver<'a> {
         progress: &mut dyn Progress,
     ) -> Result<Duration, Error> {
         let has_same_buckets =
-            layout.buckets().keys().map(|bucket| &bucket.0).eq(self.segment.content.existing.keys());
+            layout.visible_buckets().map(|(bucket, _)| &bucket.0).eq(self.segment.content.existing.keys());
         if has_same_buckets {
             self.segment.summary.seen_ms = Some(now_ms());
         } else {
             self.close(|bucket| !layout.buckets().contains_key(&bucket));
+            // To a restore, a converted bucket is a new one, and no backup has it yet.
+            let mut known = self.segment.content.existing.keys().copied().map(BucketId);
+            if known.any(|bucket| layout.conversions().current_id(bucket) != bucket) {
+                self.segment.content.backup_due_ms = Some(now_ms());
+            }
         }
         let files = self.archive.files(&self.segment.summary.chain);
         let shard_count = self.shards.len();

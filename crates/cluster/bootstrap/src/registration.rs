@@ -11,8 +11,12 @@ use slipring_tasks::Boxed;
 /// The delay before the next attempt to register.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Registers this start with its incarnation and addresses. Repeats this until the cluster agrees.
-pub fn register(peering: Arc<Peering>, group: LayoutGroup) -> Boxed<'static, ()> {
+/// Registers this start with its incarnation and addresses. Repeats this until the cluster agrees. The node serves after `adopted`.
+pub fn register(
+    peering: Arc<Peering>,
+    group: LayoutGroup,
+    adopted: Boxed<'static, ()>,
+) -> Boxed<'static, ()> {
     Boxed::new(async move {
         let own = &peering.own;
         let command = Command::UpdateNode {
@@ -27,7 +31,10 @@ pub fn register(peering: Arc<Peering>, group: LayoutGroup) -> Boxed<'static, ()>
         let mut last = None;
         loop {
             match group.propose(command.clone(), PROPOSAL_PATIENCE).await {
-                Ok(_) => return peering.starts.agree(),
+                Ok(_) => {
+                    adopted.await;
+                    return peering.starts.agree();
+                }
                 Err(ProposeError::Unavailable(_) | ProposeError::Unknown(_)) => {}
                 Err(ProposeError::Refused(refused)) => {
                     if is_refused_here(&peering, &command) {

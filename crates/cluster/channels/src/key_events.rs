@@ -11,7 +11,7 @@ use crate::peers;
 
 impl EventSink for Channels {
     fn happened(&self, selected: KeyEvents, database: u32, KeyEvent { key, class, name }: &KeyEvent) {
-        if !selected.has(*class) {
+        if !selected.has(*class) || database == slipring_requests::HIDDEN_DATABASE {
             return;
         }
         let name = Bytes::from_static(name.as_bytes());

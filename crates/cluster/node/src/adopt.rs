@@ -52,9 +52,12 @@ pub(crate) fn prepare(
     let mut buckets: BTreeMap<BucketId, Arc<Bucket>> = BTreeMap::new();
     for (id, entry) in layout.buckets() {
         let known = before.and_then(|view| view.bucket(*id)).map(|known| Arc::clone(&known.bucket));
-        let open = || stores.open(*id, entry, layout.bits()).map(Arc::new);
+        let floor = layout.conversions().revision_floor(*id);
+        let open =
+            || stores.open(*id, entry, layout.bits()).inspect(|new| new.pass_counter(floor)).map(Arc::new);
         let bucket = known.map_or_else(open, Ok).map_err(|error| format!("cannot open a bucket: {error}"))?;
         bucket.name.set(&entry.name);
+        bucket.capture.follow(layout.conversions().of_source(*id));
         bucket.resize(entry.policy.cache_bytes());
         // Until then, the node may return to a release that cannot read packs.
         if layout.requires_intents()

@@ -166,15 +166,16 @@ impl Node {
                 Step::Page(bucket, from) => encode(&quorum.page(self.existing(bucket)?, from).await?),
                 Step::Mark(bucket, shard) => {
                     let now_ms = self.wall_ms();
-                    encode(&(shards.backup(bucket, shard)?.mark().await?, now_ms))
+                    encode(&(shards.backup(self.existing(bucket)?, shard)?.mark().await?, now_ms))
                 }
                 Step::ShardPage(bucket, shard, from, index) => {
-                    let (page, index) = shards.backup(bucket, shard)?.page(from, index).await?;
+                    let (page, index) =
+                        shards.backup(self.existing(bucket)?, shard)?.page(from, index).await?;
                     check_format_1(&page.records)?;
                     encode(&(page, index))
                 }
                 Step::ShardPageV2(bucket, shard, from, index) => {
-                    encode(&shards.backup(bucket, shard)?.page(from, index).await?)
+                    encode(&shards.backup(self.existing(bucket)?, shard)?.page(from, index).await?)
                 }
                 Step::Log(bucket, shard, after) => {
                     let entries = shards.backup(bucket, shard)?.log(after).await?;
@@ -249,7 +250,7 @@ impl Node {
             epoch: layout.epoch(),
             now_ms,
             starts: layout.starts(),
-            buckets: layout.buckets().clone(),
+            buckets: layout.visible_buckets().map(|(id, entry)| (*id, entry.clone())).collect(),
             users: layout.users().clone(),
             backups: layout.backups().clone(),
             level: layout.level(),
@@ -278,7 +279,8 @@ impl Node {
     }
 
     fn existing(&self, bucket: BucketId) -> Result<BucketId, Error> {
-        let deleted = || Error::new(ErrorKind::Invalid, "the bucket was deleted; run the command again");
+        let deleted =
+            || Error::new(ErrorKind::Invalid, "the bucket was deleted or converted; run the command again");
         self.has_bucket(bucket).then_some(bucket).ok_or_else(deleted)
     }
 

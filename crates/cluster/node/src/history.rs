@@ -5,8 +5,8 @@ use slipring_model::Error;
 use slipring_repair::Global;
 use slipring_requests::Routing;
 use slipring_ring::{
-    Amendment, Applied, Author, BackupChange, Change, Changes, Command, Databases, LabelChange, Labels,
-    Layout, NodeChange, Proposal, TrustChange,
+    Amendment, Applied, Author, BackupChange, Change, Changes, Command, ConversionChange, Databases,
+    LabelChange, Labels, Layout, NodeChange, Proposal, TrustChange,
 };
 use slipring_tasks::Boxed;
 
@@ -19,6 +19,7 @@ pub(crate) enum Edit {
         number: Option<u32>,
     },
     Labels(LabelChange),
+    Conversion(ConversionChange),
 }
 
 impl Edit {
@@ -29,6 +30,7 @@ impl Edit {
     async fn proposal(self, routing: &Routing, global: &Global, author: Option<Author>) -> Proposal {
         let (mut command, number) = match self {
             Self::Labels(change) => return Proposal::Amendment(Amendment::Relabel { change, author }),
+            Self::Conversion(change) => return Proposal::Amendment(Amendment::Convert { change, author }),
             Self::Command { command, number } => (command, number),
         };
         if let Some(author) = author {
@@ -53,6 +55,12 @@ impl Edit {
             Self::Labels(LabelChange::Swap([(first, _), (second, _)])) => {
                 format!("swap databases {first} and {second}")
             }
+            Self::Conversion(ConversionChange::Begin { source, policy, .. }) => {
+                let name =
+                    layout.buckets().get(source).map(|entry| entry.name.to_string()).unwrap_or_default();
+                format!("convert bucket {name} to {}", serde_json::json!(policy))
+            }
+            Self::Conversion(_) => "cancel the conversion of a bucket".to_owned(),
             Self::Labels(LabelChange::Open(number)) => format!("create the bucket of database {number}"),
             Self::Labels(LabelChange::Reserve(count)) => format!("reserve {count} databases"),
             Self::Labels(LabelChange::Set(all)) => {

@@ -10,6 +10,7 @@ use slipring_shards::{Watch, Watched};
 use slipring_tasks::Boxed;
 use slipring_wire::{Compare, OwnShard};
 
+use crate::conversions::BucketConversions;
 use crate::node::Node;
 
 impl Node {
@@ -34,6 +35,7 @@ impl Node {
     ) -> Result<ScanPage, Error> {
         check(Right::List, Some(bucket), &[], &[])?;
         self.check_no_application(bucket)?;
+        let bucket = BucketConversions(self).pass_fence(bucket).await?;
         self.running.shards.confirm_leaders(bucket, region).await?;
         let mut page = self.running.ranges.scan(bucket, region, cursor, count).await?;
         page.keys.retain(|key| sees(bucket, key) || Mutant::UncheckedHttpScan.is_planted());
@@ -57,6 +59,7 @@ impl Node {
     /// Like [`Node::count`], but with the internal keys of an application.
     pub(crate) async fn count_stored(&self, bucket: BucketId, region: &Region) -> Result<u64, Error> {
         check(Right::List, Some(bucket), &[], &[])?;
+        let bucket = BucketConversions(self).pass_fence(bucket).await?;
         self.running.shards.confirm_leaders(bucket, region).await?;
         self.running.ranges.count(bucket, region, Counted::Keys).await
     }
@@ -66,6 +69,7 @@ impl Node {
     /// # Errors
     /// `Unavailable`: no replica of a partition answers.
     pub async fn count_ending(&self, bucket: BucketId, region: &Region) -> Result<u64, Error> {
+        let bucket = BucketConversions(self).pass_fence(bucket).await?;
         self.running.shards.confirm_leaders(bucket, region).await?;
         self.running.ranges.count(bucket, region, Counted::Ending).await
     }
@@ -88,6 +92,7 @@ impl Node {
     pub async fn clear_region(&self, bucket: BucketId, region: &Region) -> Result<u64, Error> {
         check(Right::Clear, Some(bucket), &[(b"*", KeyUse::WRITES)], &[])?;
         self.check_no_application(bucket)?;
+        let bucket = BucketConversions(self).pass_fence(bucket).await?;
         match self.shard_count(bucket).is_some() {
             true => self.running.shards.clear(bucket, region).await,
             false => self.running.ranges.clear(bucket, region).await,
@@ -107,6 +112,7 @@ impl Node {
     /// `Invalid`: the bucket is not strong. `Unavailable`: the shard has no leader.
     pub async fn revision(&self, bucket: BucketId, key: &[u8]) -> Result<u64, Error> {
         check(Right::Read, Some(bucket), &[], &[])?;
+        let bucket = BucketConversions(self).pass_fence(bucket).await?;
         self.running.shards.revision(bucket, Bytes::copy_from_slice(&record_name::of_key(key))).await
     }
 
@@ -117,6 +123,7 @@ impl Node {
     /// shard has no leader.
     pub async fn watch(&self, bucket: BucketId, watched: Watched) -> Result<Watch, Error> {
         self.check_no_application(bucket)?;
+        let bucket = BucketConversions(self).pass_fence(bucket).await?;
         self.running.shards.watch(bucket, watched).await
     }
 
@@ -163,7 +170,7 @@ impl Node {
     #[doc(hidden)]
     pub fn check_collections(&self, bucket: BucketId) -> Result<(), &'static str> {
         let view = self.running.local.routing.load();
-        match view.bucket(bucket).map(|known| &known.bucket.spec) {
+        match view.bucket(view.layout.conversions().current_id(bucket)).map(|known| &known.bucket.spec) {
             Some(spec) if spec.service() == "kv" && spec.is_strong() => Ok(()),
             Some(spec) if spec.service() == "kv" && spec.keeps_siblings() => {
                 Err("it keeps siblings; nothing was done: SELECT a bucket with on_conflict=latest")

@@ -11,6 +11,7 @@ mod applications;
 mod backups;
 mod builder;
 mod conflicts;
+mod conversions;
 mod databases;
 mod explain;
 mod export;
@@ -48,6 +49,8 @@ pub mod backup {
 
 pub use builder::{Builder, TransportFactory};
 pub use conflicts::{CONFLICTS_LISTED_MAX, Conflict, ConflictPage};
+#[doc(hidden)]
+pub use conversions::BucketConversions;
 #[doc(hidden)]
 pub use databases::BucketLabels;
 pub use explain::{CopyReport, Explanation, Version};

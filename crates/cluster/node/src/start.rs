@@ -32,6 +32,7 @@ use crate::added_metrics::AddedMetrics;
 use crate::administrator::Administrator;
 use crate::adopt::{check_own_start, prepare};
 use crate::builder::{Builder, Entry, Storage};
+use crate::conversions::BucketConversions;
 use crate::inbox::{Receiver, Starting};
 use crate::node::Node;
 use crate::running::{NodeMetrics, Running};
@@ -255,6 +256,21 @@ fn run(
     Ok(running)
 }
 
+/// Returns once requests use a layout with this start. An earlier one may lack the switch of a conversion, whose seal the node has
+/// forgotten.
+fn own_start_adopted(local: LocalNode) -> slipring_tasks::Boxed<'static, ()> {
+    slipring_tasks::Boxed::new(async move {
+        let has_start = |_: &u64| {
+            let view = local.routing.load();
+            view.layout
+                .nodes()
+                .get(&local.me)
+                .is_some_and(|entry| entry.incarnation >= local.peering.own.incarnation)
+        };
+        let _has_stopped = local.routing.epochs().wait_for(has_start).await.is_err();
+    })
+}
+
 /// Starts the workers of every part.
 fn start_workers(
     running: &Arc<Running>,
@@ -271,7 +287,10 @@ fn start_workers(
     tasks.run("clocks", run_clocks(peering()));
     tasks.run("layout group watch", Arc::clone(running).run_group_watch());
     tasks.run("greetings", Arc::clone(running).run_greetings());
-    tasks.run("registration", register(peering(), local.routing.group().clone()));
+    tasks.run(
+        "registration",
+        register(peering(), local.routing.group().clone(), own_start_adopted(local.clone())),
+    );
     if protection != Protection::Open {
         tasks.run("authority", run_authority(peering(), local.routing.group().clone()));
     }
@@ -287,6 +306,7 @@ fn start_workers(
     let mut intervals = settings.intervals();
     intervals.purge = purge_interval.unwrap_or(intervals.purge);
     running.repair.start(&running.requests, intervals);
+    BucketConversions(&Node::new(Arc::clone(running))).start();
     tasks.run("succession", run_succession(Arc::clone(&running.bootstrap), local.routing.group().clone()));
     tasks.run("search", run_search(Arc::clone(&running.bootstrap), sources));
 }

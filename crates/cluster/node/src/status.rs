@@ -215,13 +215,15 @@ impl Running {
                 own,
             });
             let buckets =
-                view.layout.buckets().values().zip(view.buckets()).map(|(entry, bucket)| BucketStatus {
-                    number: view.layout.databases().number_of(bucket.bucket.id),
-                    name: bucket.bucket.name.to_string(),
-                    policy: entry.policy.clone(),
-                    copies: bucket.places.iter().map(|place| place.quorum.n).min().unwrap_or(0),
-                    shards: shards.remove(&bucket.bucket.id).unwrap_or_default(),
-                });
+                view.layout.visible_buckets().filter_map(|(id, entry)| Some((entry, view.bucket(*id)?))).map(
+                    |(entry, bucket)| BucketStatus {
+                        number: view.layout.databases().number_of(bucket.bucket.id),
+                        name: bucket.bucket.name.to_string(),
+                        policy: entry.policy.clone(),
+                        copies: bucket.places.iter().map(|place| place.quorum.n).min().unwrap_or(0),
+                        shards: shards.remove(&bucket.bucket.id).unwrap_or_default(),
+                    },
+                );
             let status = Status {
                 cluster: view.layout.cluster(),
                 node: local.me,
@@ -266,7 +268,7 @@ impl Running {
         let held = places().filter(|place| place.members().any(|node| node == local.me)).count();
         let primaries = places().filter(|place| place.replicas.first() == Some(&local.me)).count();
         let now_ms = local.peering.time.agreed_ms();
-        let keys = view.buckets().map(|bucket| {
+        let keys = view.layout.visible_buckets().filter_map(|(id, _)| view.bucket(*id)).map(|bucket| {
             // A thread that waits for a hung disk holds its partition.
             if local.peering.stalls.is_disk_hung() {
                 return bucket.bucket.keys_roughly();

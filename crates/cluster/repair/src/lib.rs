@@ -4,10 +4,11 @@
 //! step. `hints` delivers single keys, and `heal` replaces damaged records. `moves` takes partitions over and removes
 //! old ones. `upkeep` counts keys, scrubs records and drops expired values. `purge` removes their tombstones and those of
 //! deletions. `journal` keeps the values that lose a conflict. `global` does the work of all these between clusters.
-//! `handoff` empties a stand-in. `deleted` removes deleted buckets. `upgrade` ends a rolling upgrade.
+//! `handoff` empties a stand-in. `conversion` gives a bucket another policy. `deleted` removes deleted buckets. `upgrade` ends a rolling upgrade.
 
 mod anti_entropy;
 mod backup;
+mod conversion;
 mod deleted;
 mod global;
 mod handoff;
@@ -32,6 +33,7 @@ mod wholeness;
 
 pub use anti_entropy::LEAF_RECORDS;
 pub use backup::Backup;
+pub use conversion::{CONVERSION_SERVICE, ConversionProgress, Converter, SwitchCheck, drive_conversions};
 pub use global::{Global, Membership, OtherClusters, UnsentKeys};
 pub use journal::Journal;
 pub use moves::HeldPartitions;

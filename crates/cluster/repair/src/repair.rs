@@ -14,6 +14,7 @@ use slipring_wire::{Digests, HandOff, Inspect, Inspected, Invalidate, Pull, Repl
 
 use crate::anti_entropy::{AntiEntropy, unknown_bucket};
 use crate::backup::Backup;
+use crate::conversion::Converter;
 use crate::global::Global;
 use crate::handoff::Handoff;
 use crate::hints::Hints;
@@ -192,6 +193,12 @@ impl Repair {
             anti_entropy: Arc::clone(&self.anti_entropy),
             hints: Arc::clone(&self.hints),
         }
+    }
+
+    /// Creates the part of this node in conversions of buckets.
+    #[must_use]
+    pub fn converter(&self, requests: &Arc<Requests>) -> Converter {
+        Converter::new(Arc::clone(requests), Arc::clone(&self.shards), Arc::clone(&self.hints))
     }
 
     /// The conflict journal of this node.

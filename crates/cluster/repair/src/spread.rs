@@ -72,7 +72,7 @@ pub(crate) async fn spread(
 }
 
 /// Merges cells on one replica, and keeps hints for those that it has not stored.
-async fn store_on(
+pub(crate) async fn store_on(
     (local, hints): (&LocalNode, &Hints),
     node: NodeId,
     (bucket, epoch): (BucketId, u64),

@@ -2,6 +2,7 @@
 //!
 //! Requests on one partition run one at a time under a short lock. No task holds this lock while it waits.
 
+mod capture;
 pub mod changes;
 mod clear;
 mod count;
@@ -62,6 +63,7 @@ use slipring_tasks::{DiskSeries, lock, lock_unless_crowded};
 
 use crate::failure::{damaged, is_damage, stored, too_late};
 
+pub use capture::{Capture, DirtySet, PAUSE_MAX, switching};
 pub use clear::{Clearing, Page};
 use dead_cells::{Found, Headers};
 use eviction::Evictor;
@@ -106,6 +108,8 @@ pub struct Bucket {
     pub conflicts: Option<Arc<Notes>>,
     /// The keys whose header may disagree with their members.
     pub doubted: Arc<Notes>,
+    /// Its changes and its fence, while it is being converted.
+    pub capture: Arc<Capture>,
     /// `engine` with its own type. Absent in a strong bucket, whose collections are pages.
     packed: Option<Arc<PackedEngine>>,
     bits: u8,
@@ -180,6 +184,7 @@ impl Bucket {
             written,
             conflicts,
             doubted: Arc::default(),
+            capture: Arc::default(),
             packed,
             bits,
             partitions,

@@ -13,9 +13,10 @@ mod syncer;
 mod view;
 
 pub use bucket::{
-    Bucket, CellAddress, Clearing, Compared, DropTimes, Dropped, Executed, Fetching, Notes, Outline, Page,
-    Proposal, Proposed, Purpose, Refusal, ShardPage, SplicedRecord, StampClock, Taken, TtlChange,
-    UnfinishedFetch, Wiped, Writer, changes, dead_cells, first_of, keys_of, transaction,
+    Bucket, Capture, CellAddress, Clearing, Compared, DirtySet, DropTimes, Dropped, Executed, Fetching,
+    Notes, Outline, PAUSE_MAX, Page, Proposal, Proposed, Purpose, Refusal, ShardPage, SplicedRecord,
+    StampClock, Taken, TtlChange, UnfinishedFetch, Wiped, Writer, changes, dead_cells, first_of, keys_of,
+    switching, transaction,
 };
 pub use budget::{Backlog, Budget, Class, PIECE_RECORDS};
 pub use failure::{damaged, is_damage, stored, too_late};

@@ -118,6 +118,14 @@ impl Stores {
         self.synced(Waiter::Background).await
     }
 
+    /// As [`Stores::next_sync`], but it causes that sync.
+    ///
+    /// # Errors
+    /// `Unavailable`: the sync to disk failed.
+    pub async fn sync_now(&self) -> Result<(), Error> {
+        self.synced(Waiter::Client).await
+    }
+
     /// Returns once the unlogged writes up to now are on disk too. That takes a flush, so the caller must hold no lock.
     ///
     /// # Errors

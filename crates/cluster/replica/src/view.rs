@@ -128,6 +128,16 @@ impl View {
         self.buckets.get(id.0 as usize)?.as_ref()
     }
 
+    /// The id that a bucket has after its conversions. `None` while its requests must wait at a fence.
+    #[inline]
+    pub fn unfenced(&self, bucket: BucketId) -> Option<BucketId> {
+        let conversions = self.layout.conversions();
+        let current = conversions.current_id(bucket);
+        let is_paused = conversions.fenced() == Some(current)
+            && self.bucket(current).is_some_and(|known| known.bucket.capture.is_paused());
+        (!is_paused).then_some(current)
+    }
+
     /// The number of copies of each key that a bucket's policy asks for.
     pub fn replicas(&self, id: BucketId) -> u8 {
         self.layout.buckets().get(&id).map_or(0, |entry| entry.policy.replicas)
@@ -262,7 +272,7 @@ fn count(replicas: &[NodeId]) -> u8 {
 
 /// The active nodes with a copy of any partition. They leave the cluster only after a move, which waits for their handoff.
 fn stand_ins(layout: &Layout, bucket: &Bucket, places: &Places) -> Box<[NodeId]> {
-    if !bucket.spec.is_sloppy() {
+    if !bucket.spec.is_sloppy() || layout.conversions().fenced() == Some(bucket.id) {
         return Box::default();
     }
     let holders: BTreeSet<NodeId> = places.iter().flat_map(|place| &place.replicas).copied().collect();
@@ -275,6 +285,8 @@ fn places(layout: &Layout, me: NodeId, bucket: &Bucket) -> Vec<Place> {
     let nodes = |replicas: &[Replica]| -> SmallVec<[NodeId; 3]> {
         replicas.iter().map(|replica| replica.node).collect()
     };
+    // A late write of an earlier attempt could undo a newer one.
+    let attempt = layout.conversions().of_target(bucket.id).map_or(0, |conversion| conversion.attempt);
     let mut sets = BTreeMap::new();
     let place = |(holders, floors): (&Holders, Floors)| {
         let replicas = nodes(&holders.replicas);
@@ -291,7 +303,7 @@ fn places(layout: &Layout, me: NodeId, bucket: &Bucket) -> Vec<Place> {
             replicas,
             replica_set,
             next,
-            since: holders.since.max(floors.epoch),
+            since: holders.since.max(floors.epoch).max(attempt),
             held_since: holders.since,
             floors,
             is_global: bucket.spec.is_global(),

@@ -108,11 +108,45 @@ pub fn call<S: Service>(
     options: &CallOptions,
     ttl_start_ms: Option<u64>,
 ) -> Call<S::Response> {
-    let address = Address { arrival: &Arrival::at(&requests.local), bucket, key, position: None, options };
+    let arrival = &Arrival::at(&requests.local);
+    let Some(bucket) = arrival.view.unfenced(bucket) else {
+        return call_after_fence(requests, service, bucket, key.clone(), request, *options, ttl_start_ms);
+    };
+    let address = Address { arrival, bucket, key, position: None, options };
     let mut committers = Committers::default();
     let call = enter_with_future(requests, &mut committers, service, address, request, ttl_start_ms);
     committers.start(requests);
     call
+}
+
+/// As [`call`], once the fence of a conversion has ended.
+#[cold]
+pub(crate) fn call_after_fence<S: Service>(
+    requests: &Arc<Requests>,
+    service: &'static S,
+    bucket: BucketId,
+    key: Bytes,
+    request: S::Request,
+    mut options: CallOptions,
+    ttl_start_ms: Option<u64>,
+) -> Call<S::Response> {
+    // The task has no caller.
+    if let Err(error) = check_caller(service, bucket, &key, &request) {
+        return Call::Ready(Err(error));
+    }
+    let (client, answer) = oneshot::channel();
+    let tasks = &requests.local.peering.tasks;
+    let requests = Arc::clone(requests);
+    let later = slipring_tasks::Boxed::new(async move {
+        let response = match requests.pass_fence(bucket, &mut options).await {
+            Ok(bucket) => call(&requests, service, bucket, &key, request, &options, ttl_start_ms).await,
+            Err(error) => Err(error),
+        };
+        // A client that is gone needs no answer.
+        drop(client.send((response, None)));
+    });
+    tasks.spawn("request at a fence", later);
+    Call::Pending(Pending::new(answer))
 }
 
 // Not inlined, so a crate reuses the copy that one of its dependencies has compiled for the same service.

@@ -22,6 +22,7 @@ mod durability;
 mod entrance;
 mod execution;
 mod failure;
+mod fence;
 mod forward;
 mod hot_keys;
 mod in_flight;
@@ -70,6 +71,7 @@ pub use requests::strong::{Progress, ShardRequest};
 pub use requests::{HintSink, Requests};
 pub use search::first_here;
 pub use slipring_clients::{ClientMemory, Held};
+pub use slipring_ring::HIDDEN_DATABASE;
 pub use stand_ins::{check_handed_off, count_held, held_by, silent_stand_ins};
 pub use transaction::Transaction;
 pub use turn::{

@@ -1,7 +1,7 @@
 //! The place of a request's key.
 
 use slipring_model::{BucketId, Error, ErrorKind, Position};
-use slipring_replica::{BucketView, Place, View};
+use slipring_replica::{BucketView, Place, View, switching};
 
 /// The key that a request runs on, with its place in one view.
 #[derive(Clone, Copy)]
@@ -20,7 +20,7 @@ impl<'v> Target<'v> {
     #[inline(always)]
     pub(crate) fn of(view: &'v View, bucket: BucketId, position: Position) -> Result<Self, Error> {
         let Some((bucket, place)) = view.place(bucket, position) else {
-            return Err(Error::new(ErrorKind::Invalid, "there is no such bucket; create it first"));
+            return Err(missing(view, bucket));
         };
         Ok(Self { view, bucket, place, position })
     }
@@ -37,4 +37,12 @@ impl<'v> Target<'v> {
     pub(crate) fn at(self, position: Position) -> Self {
         Self::within(self.view, self.bucket, position)
     }
+}
+
+#[cold]
+fn missing(view: &View, bucket: BucketId) -> Error {
+    if view.layout.conversions().current_id(bucket) != bucket {
+        return switching();
+    }
+    Error::new(ErrorKind::Invalid, "there is no such bucket; create it first")
 }

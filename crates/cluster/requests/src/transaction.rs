@@ -28,6 +28,8 @@ use crate::target::Target;
 pub struct Transaction {
     requests: Arc<Requests>,
     bucket: BucketId,
+    /// Whether its requests were admitted for a strong bucket.
+    is_strong: bool,
     options: CallOptions,
     body: TransactionBody,
 }
@@ -35,7 +37,15 @@ pub struct Transaction {
 impl Transaction {
     /// Begins a transaction on a bucket.
     pub fn new(requests: Arc<Requests>, bucket: BucketId) -> Self {
-        Self { requests, bucket, options: CallOptions::default(), body: TransactionBody::default() }
+        let bucket = requests.local.routing.load().layout.conversions().current_id(bucket);
+        let is_strong = is_strong(&requests, bucket);
+        Self {
+            requests,
+            bucket,
+            is_strong,
+            options: CallOptions::default(),
+            body: TransactionBody::default(),
+        }
     }
 
     /// Uses these options for all requests. Call it before the first [`Transaction::add`].
@@ -117,7 +127,8 @@ impl Transaction {
         self.requests.hot_keys.note(service, (self.bucket, &key), request);
         let name = name_of(key);
         let view = self.requests.local.routing.load();
-        let target = Target::of(&view, self.bucket, Position::of(&name))?;
+        let target =
+            Target::of(&view, view.layout.conversions().current_id(self.bucket), Position::of(&name))?;
         match admit(
             &self.requests,
             target,
@@ -135,8 +146,22 @@ impl Transaction {
     }
 
     /// Runs all requests. Each answers its own call. If the transaction fails, all of them get the same error.
-    pub fn run(self) {
+    pub fn run(mut self) {
         let requests = Arc::clone(&self.requests);
+        let Some(bucket) = requests.unfenced(self.bucket) else {
+            return requests.local.peering.tasks.spawn("transaction at a fence", async move {
+                match self.requests.pass_fence(self.bucket, &mut self.options).await {
+                    Ok(_) => self.run(),
+                    Err(error) => self.body.answer(&self.requests, Err(error)),
+                }
+            });
+        };
+        if std::mem::replace(&mut self.bucket, bucket) != bucket
+            && self.is_strong
+            && !is_strong(&requests, bucket)
+        {
+            return self.body.answer(&requests, Err(slipring_replica::switching()));
+        }
         let mut committers = Committers::default();
         self.add_to(&mut committers);
         committers.start(&requests);
@@ -151,7 +176,7 @@ impl Transaction {
     }
 
     pub(crate) fn add_to(self, committers: &mut Committers) {
-        let Self { requests, bucket, options, body } = self;
+        let Self { requests, bucket, options, body, .. } = self;
         let position = body.names().next().map(|name| Position::of(name)).unwrap_or_default();
         let view = requests.local.routing.load();
         match Target::of(&view, bucket, position) {
@@ -163,4 +188,8 @@ impl Transaction {
             Err(error) => body.answer(&requests, Err(error)),
         }
     }
+}
+
+fn is_strong(requests: &Requests, bucket: BucketId) -> bool {
+    requests.local.routing.load().bucket(bucket).is_some_and(|known| known.bucket.spec.is_strong())
 }

@@ -14,7 +14,7 @@ use slipring_tasks::let_others_run;
 use crate::batching::mailbox::{Delivery, Mailbox};
 use crate::call::CallOptions;
 use crate::commit::Committers;
-use crate::entrance::{Address, ToMailbox, enter, enter_with_future};
+use crate::entrance::{Address, ToMailbox, call_after_fence, enter, enter_with_future};
 use crate::local_node::arrival::Arrival;
 use crate::requests::Requests;
 use crate::transaction::Transaction;
@@ -216,8 +216,12 @@ pub async fn call_shared<S: Service>(
     let mut batch = RequestBatch::new(Arc::clone(requests));
     let call = {
         let arrival = &Arrival::at(&requests.local);
-        let address = Address { arrival, bucket, key: &key, position: None, options: &options };
-        enter_with_future(requests, &mut batch.committers, service, address, request, ttl_start_ms)
+        if let Some(bucket) = arrival.view.unfenced(bucket) {
+            let address = Address { arrival, bucket, key: &key, position: None, options: &options };
+            enter_with_future(requests, &mut batch.committers, service, address, request, ttl_start_ms)
+        } else {
+            call_after_fence(requests, service, bucket, key, request, options, ttl_start_ms)
+        }
     };
     // The batch is empty before the first wait, so a cancelled caller drops no request.
     batch.start_shared().await;

@@ -1,17 +1,18 @@
-//! The part of a shard in backups and restores.
+//! The part of a shard in backups, restores and conversions.
 //!
 //! A backup notes a mark in the log, and then reads pages and the entries after the mark alternately. A splice names the version that
 //! it changes, so the pages and the entries up to any index after the last page are the shard at that index.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use slipring_model::{Error, ErrorKind, Position};
-use slipring_replica::{Class, PIECE_RECORDS, changes};
+use slipring_replica::{Bucket, Class, PIECE_RECORDS, changes};
 use slipring_ring::INTENTS_LEVEL;
-use slipring_service::keyspace::splice;
+use slipring_service::keyspace::{KeyCopy, splice};
 use slipring_service::{Cell, SavedRecord};
 use slipring_shard::{Body as EntryBody, Entry};
 use slipring_tasks::Boxed;
@@ -28,6 +29,8 @@ const ANSWER_BYTES: usize = 512 * 1024;
 const ANSWER_TIME: Duration = Duration::from_millis(500);
 /// The bytes of the log that the leader reads in one piece.
 const PIECE_BYTES: u64 = 256 * 1024;
+/// A conversion waits while the clock of its source lags by more. The target would end leases early by that lag.
+const LAG_MS_MAX: u64 = 20;
 /// The time that the leader has for one piece.
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -103,6 +106,35 @@ impl ShardBackup {
     /// Those of a write. The caller may send the records again.
     pub fn load(&self, records: Vec<SavedRecord>, revision: u64) -> Boxed<'_, Result<(), Error>> {
         Boxed::new(async move { admin::run(&self.0, AdminTask::Load { records, revision }).await.map(drop) })
+    }
+
+    /// Writes keys in an attempt of a conversion. Returns the number of parts whose key was gone.
+    ///
+    /// # Errors
+    /// Those of a write. Some keys may be written, also later within this attempt.
+    pub fn overwrite(&self, attempt: u64, keys: Vec<KeyCopy>) -> Boxed<'_, Result<u64, Error>> {
+        Boxed::new(
+            async move { Ok(admin::run(&self.0, AdminTask::Overwrite { attempt, keys }).await?.deleted) },
+        )
+    }
+
+    /// Reads this node's replica for a conversion, in a state that is not before the entry at `index`.
+    ///
+    /// # Errors
+    /// That of `read`. `Unavailable`: the replica is behind, or its clock is.
+    pub fn read<R>(&self, index: u64, read: impl FnOnce(&Bucket) -> Result<R, Error>) -> Result<R, Error> {
+        self.0.with(|replica, ctx| {
+            if !replica.is_readable() || replica.raft.applied().0.index < index {
+                return Err(no_leader());
+            }
+            let is_source = ctx.view.layout.conversions().of_source(ctx.bucket.id).is_some();
+            if is_source && self.0.lag_ms.load(Ordering::Relaxed) > LAG_MS_MAX {
+                return Err(Error::unavailable(
+                    "the clock of a shard is still catching up with the agreed time",
+                ));
+            }
+            read(ctx.bucket)
+        })
     }
 
     /// Tells the replicas which entries a reader still needs. Followers keep them too, because one of them may lead next.

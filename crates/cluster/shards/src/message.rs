@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_model::{BucketId, Error, Moment, Position};
 use slipring_service::SavedRecord;
+use slipring_service::keyspace::KeyCopy;
 use slipring_shard::{EntryId, Envelope};
 
 use crate::holds::LogHold;
@@ -129,6 +130,13 @@ pub(crate) enum AdminTask {
     },
     /// As `Revision`, after the removal of the key with this name if it has expired. Since version 13.
     RevisionOf(Bytes),
+    /// As `Revision`, after all writes that have begun. The target of a conversion also skips revisions. Since version 13.
+    Barrier,
+    /// Writes keys in an attempt of a conversion. `deleted` counts the parts whose key was gone. Since version 13.
+    Overwrite {
+        attempt: u64,
+        keys: Vec<KeyCopy>,
+    },
 }
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]

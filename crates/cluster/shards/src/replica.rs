@@ -7,6 +7,7 @@
 //! the disk, as after a crash.
 
 mod apply;
+mod conversion;
 mod leading;
 mod long_run;
 mod memory;

@@ -27,7 +27,7 @@ use crate::backup::ShardBackup;
 use crate::generations::Generations;
 use crate::host::ShardHost;
 use crate::job::Task;
-use crate::message::{Body, ShardId};
+use crate::message::{AdminTask, Body, ShardId};
 use crate::metrics::Metrics;
 use crate::node_heartbeats::{self, SleepTick};
 use crate::queues::Event;
@@ -119,7 +119,8 @@ impl Shards {
         for shard in
             before.iter().filter(|(id, _)| view.bucket(**id).is_none()).flat_map(|(_, shards)| shards)
         {
-            shard.end(no_bucket());
+            let is_converted = view.layout.conversions().current_id(shard.id.bucket) != shard.id.bucket;
+            shard.end(if is_converted { converted() } else { no_bucket() });
             self.wake_after(Arc::clone(shard), view.epoch());
         }
     }
@@ -189,6 +190,26 @@ impl Shards {
             let within = all.iter().filter(|shard| region.within(&shard.id.range()).next().is_some());
             try_join_all(within.map(|shard| admin::revision(shard))).await.map(drop)
         })
+    }
+
+    /// Returns once the leaders of a bucket have applied all writes that have begun, with their highest revision. A quorum bucket has 0.
+    ///
+    /// # Errors
+    /// A shard has no leader.
+    pub fn barrier(&self, bucket: BucketId) -> Boxed<'_, Result<u64, Error>> {
+        Boxed::new(async move {
+            let all = self.of(bucket).unwrap_or_default();
+            let outcomes =
+                try_join_all(all.iter().map(|shard| admin::run(shard, AdminTask::Barrier))).await?;
+            Ok(outcomes.iter().map(|outcome| outcome.revision).max().unwrap_or(0))
+        })
+    }
+
+    /// Whether a request on a strong bucket waits for its answer.
+    #[must_use]
+    pub fn has_in_flight(&self, bucket: BucketId) -> bool {
+        self.of(bucket)
+            .is_ok_and(|all| all.iter().any(|shard| shard.queues.lock().len() > 0 || shard.slot.is_locked()))
     }
 
     /// Deletes every key of a region that was acknowledged before the call. Returns their number.
@@ -470,6 +491,13 @@ impl ShardLeaders for Shards {
         let all = buckets.get(&bucket)?;
         Some(all.get(usize::from(position.shard(all.len() as u8)))?.leader()?.node)
     }
+}
+
+fn converted() -> Error {
+    Error::new(
+        ErrorKind::Conflict,
+        "the bucket was converted; read the keys again, and go on from their new revisions",
+    )
 }
 
 fn no_bucket() -> Error {

@@ -350,7 +350,7 @@ fn is_restore_after(entry: &Entry, revision: u64) -> bool {
 
 fn restored(revision: u64) -> Error {
     let message = format!(
-        "the bucket was restored from a backup after revision {revision}; read the keys again, and watch from the current revision"
+        "the bucket was converted, or restored from a backup after revision {revision}; read the keys again, and watch from the current revision"
     );
     Error::new(ErrorKind::Conflict, message)
 }

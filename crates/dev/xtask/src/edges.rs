@@ -84,6 +84,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "slipring-repair",
         &[
+            "types",
             "shards",
             "model",
             "ring",
@@ -121,6 +122,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "slipring-node",
         &[
+            "interchange",
             "shards",
             "clients",
             "traces",

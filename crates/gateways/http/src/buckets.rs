@@ -31,7 +31,7 @@ struct Creation {
     /// scope, quorum. With quorum = sloppy, other nodes stand in for absent replicas.
     /// With on_conflict = merge, the service resolves concurrent writes. All clusters of a federation have a
     /// global bucket. A strong bucket is linearizable; it has one shard by default, and a transaction stays in one
-    /// shard. consistency, shards and scope cannot change, and responses have them only for strong or global buckets.
+    /// shard. Responses have consistency, shards and scope only for strong or global buckets.
     /// `{ properties = { on_conflict.enum = ["latest", "siblings", "merge"], scope.enum = ["local", "global"],
     /// quorum.enum = ["strict", "sloppy"], consistency.enum = ["quorum", "strong"], shards.enum = [1, 2, 4, 8, 16, 32, 64] } }`
     #[serde(default)]
@@ -112,7 +112,7 @@ pub(super) struct ChangedBucket {
 /// - 200: The buckets.
 pub(super) async fn list(State(node): State<Node>) -> Json<BucketList> {
     let layout = node.layout();
-    let buckets = layout.buckets().iter().map(|(id, entry)| describe(&layout, *id, entry));
+    let buckets = layout.visible_buckets().map(|(id, entry)| describe(&layout, *id, entry));
     let databases = Some(layout.databases().count()).filter(|count| *count > 0);
     Json(BucketList { databases, buckets: buckets.collect() })
 }
@@ -151,12 +151,7 @@ pub(super) async fn create(
         .map_err(|error| Failure::invalid(format!("the body must describe a bucket: {error}")))?;
     let name: BucketName =
         creation.name.parse().map_err(|error| Failure::invalid(format!("name: {error}")))?;
-    let preset = creation.preset.as_deref().unwrap_or("durable");
-    let base = BucketPolicy::preset(preset).ok_or_else(|| {
-        Failure::invalid(format!(
-            "there is no preset \"{preset}\": choose durable, cache, everywhere or strong"
-        ))
-    })?;
+    let base = policy::preset(creation.preset.as_deref().unwrap_or("durable"))?;
     let policy = policy::changed(&base, creation.policy)?;
     if let Some(number) = creation.number {
         BucketLabels(&node).create(name.clone(), policy.clone(), number).await?;
@@ -198,7 +193,7 @@ pub(super) async fn change(
     let max_bytes = after.max_bytes();
     if is_empty || after != before.clone().with_replicas(after.replicas()).with_max_bytes(max_bytes) {
         return Err(Failure::invalid(
-            "only replicas and max_bytes can change; for another policy, create another bucket; nothing was changed",
+            "only replicas and max_bytes can change; for another policy, run `slipring bucket convert`; nothing was changed",
         ));
     }
     if max_bytes == before.max_bytes() {
@@ -288,7 +283,7 @@ fn check_consistency(policy: &BucketPolicy, fields: &serde_json::Map<String, Val
         };
         if fields.get(name).is_some_and(|value| text(value) != own) {
             return Err(Failure::invalid(format!(
-                "{name} is fixed when a bucket is created; create another bucket and copy the keys; nothing was changed"
+                "{name} changes only with `slipring bucket convert`; nothing was changed"
             )));
         }
     }

@@ -130,7 +130,7 @@ pub(super) async fn counts(State(node): State<Node>) -> Json<KeyCounts> {
         Err(error) => KeyCount::Failed { name: entry.name.clone(), problem: error.message.into_owned() },
     };
     let mut counting = Vec::new();
-    for bucket in layout.buckets() {
+    for bucket in layout.visible_buckets() {
         counting.push(count(bucket));
     }
     Json(KeyCounts { buckets: join_all(counting).await })

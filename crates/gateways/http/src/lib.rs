@@ -11,6 +11,7 @@ mod bytes_field;
 mod call_options;
 mod channels;
 mod connections;
+mod conversions;
 mod cors;
 mod dashboard;
 mod decoded;

@@ -6,6 +6,14 @@ use slipring_model::BucketPolicy;
 
 use super::failure::Failure;
 
+pub(super) fn preset(name: &str) -> Result<BucketPolicy, Failure> {
+    BucketPolicy::preset(name).ok_or_else(|| {
+        Failure::invalid(format!(
+            "there is no preset \"{name}\": choose durable, cache, everywhere or strong"
+        ))
+    })
+}
+
 /// A valid policy that differs from `base` in these fields.
 pub(super) fn changed(base: &BucketPolicy, changes: Map<String, Value>) -> Result<BucketPolicy, Failure> {
     let Ok(Value::Object(mut fields)) = serde_json::to_value(base) else {

@@ -17,8 +17,8 @@ use super::openapi::{self, Description};
 use super::routes::Routes;
 use super::watch_pages::WatchPages;
 use super::{
-    access, buckets, channels, dashboard, decoded, error_format, explorer, grpc, key_usage, layout, memory,
-    parameters, registry, services, status, tokens, users, watch,
+    access, buckets, channels, conversions, dashboard, decoded, error_format, explorer, grpc, key_usage,
+    layout, memory, parameters, registry, services, status, tokens, users, watch,
 };
 
 /// The routes in OpenAPI 3.1. `cargo xtask fix` derives the file from the handlers.
@@ -67,6 +67,12 @@ fn http_router(
     let cluster = Router::new()
         .route("/v1/authority", get(erased(tokens::authority)))
         .route("/v1/authority/replace", post(erased(tokens::replace_authority)))
+        .route(
+            "/v1/buckets/{bucket}/conversion",
+            get(erased(conversions::show))
+                .post(erased(conversions::begin))
+                .delete(erased(conversions::cancel)),
+        )
         .route("/v1/buckets/{bucket}/rename", post(erased(buckets::rename)))
         .route("/v1/buckets", get(erased(buckets::list)).post(erased(buckets::create)))
         .route(

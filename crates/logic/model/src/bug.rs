@@ -44,6 +44,10 @@ pub enum Bug {
     TrustTornLog,
     /// A vote counts before its sync is marked, so damage can take it unnoticed.
     VoteBeforeMark,
+    /// A conversion switches after a copy during which clients have still written.
+    SwitchWithoutFence,
+    /// The last copy of a conversion reads only one replica.
+    LastCopyFromOneReplica,
     /// The purge of a sloppy bucket waits only for the replicas.
     PurgeIgnoresStandIns,
     /// In a sloppy bucket, the deletion of a missing key leaves no tombstone.

@@ -10,6 +10,7 @@ mod backups;
 mod buckets;
 mod change;
 mod command;
+mod conversions;
 mod databases;
 mod global;
 mod history;
@@ -37,7 +38,8 @@ use slipring_model::{
 pub use backups::{BackupChange, BackupSchedule, Backups, FailedBackup, Restoring, TakenBackup};
 pub use change::{Change, Changes, Exposure, NodeChange, Plan, PlannedMove};
 pub use command::{Applied, Command, Keeper, Refused};
-pub use databases::{DATABASES_MAX, Databases, LabelChange, Labels};
+pub use conversions::{Conversion, ConversionChange, ConversionOutcome, Conversions};
+pub use databases::{DATABASES_MAX, Databases, HIDDEN_DATABASE, LabelChange, Labels};
 pub use global::{GlobalChange, Kinship, Lineage, Seat};
 pub use history::{Author, Record};
 pub use losses::giving_up;
@@ -148,6 +150,8 @@ pub struct Layout {
     /// The numbers by which Redis clients select buckets. Absent while each number is the id of its bucket.
     #[serde(default, skip_serializing_if = "Databases::is_empty")]
     databases: Databases,
+    #[serde(default, skip_serializing_if = "Conversions::is_empty")]
+    conversions: Conversions,
 }
 
 impl Layout {
@@ -186,6 +190,7 @@ impl Layout {
             backups: Backups::default(),
             keepers: BTreeSet::new(),
             databases: Databases::default(),
+            conversions: Conversions::default(),
         };
         layout.place(1, 1, &StandIns::new()).expect("one node can hold everything");
         layout
@@ -217,6 +222,8 @@ impl Layout {
             globals: Globals::default(),
             backups: Backups::default(),
             keepers: BTreeSet::new(),
+            buckets: self.visible_buckets().map(|(id, entry)| (*id, entry.clone())).collect(),
+            conversions: Conversions::default(),
             ..self.clone()
         }
     }
@@ -296,7 +303,9 @@ impl Layout {
     /// The bucket with this name.
     #[must_use]
     pub fn bucket_named(&self, name: &str) -> Option<(BucketId, &BucketEntry)> {
-        self.buckets.iter().find(|(_, entry)| entry.name.to_string() == name).map(|(id, entry)| (*id, entry))
+        self.visible_buckets()
+            .find(|(_, entry)| entry.name.to_string() == name)
+            .map(|(id, entry)| (*id, entry))
     }
 
     /// The one member with this name or address. If there is none, the one with an id that begins like this, from eight

@@ -12,6 +12,7 @@ mod changes;
 mod edits;
 mod entries;
 mod index;
+mod key_copy;
 mod members;
 mod memory;
 mod named;
@@ -32,6 +33,7 @@ pub use crate::cell::{ShardRecord, put_sized, take_sized};
 pub use changes::{KeyChange, Outcome};
 pub use edits::{Edit, Operand};
 pub use index::{Index, Indexer, Member};
+pub use key_copy::KeyCopy;
 pub use members::{KeyUse, MemberChange, MemberChanges, Members, Removal, Subkey, is_continued, revival};
 pub use named::NamedMembers;
 pub use paged_string::{PagedString, xor_into};
@@ -534,7 +536,7 @@ pub fn damaged() -> Error {
 #[must_use]
 pub fn undeclared() -> Error {
     let message = "in a quorum bucket, a script or command may use only the keys that it declares; nothing was done: declare the \
-                   key, or create a bucket with `slipring bucket create NAME --preset strong`";
+                   key, or run `slipring bucket convert NAME --preset strong`";
     Error::new(ErrorKind::Invalid, message)
 }
 

@@ -321,6 +321,8 @@ enum BucketCommand {
         #[arg(long, value_parser = slipring_client::grammar::number::<u32>())]
         number: Option<u32>,
     },
+    /// Change the kind, shards, engine or durability of a bucket while clients use it. Without options, show the progress.
+    Convert(crate::client::Convert),
     /// Rename a bucket. Its data and its number stay, and the rules of users do not change.
     Rename { name: String, new_name: String },
     /// List the buckets.
@@ -537,6 +539,7 @@ impl BucketCommand {
             Self::Create { name, preset, policy, number } => {
                 client.create_bucket(&name, &preset, &policy, number)
             }
+            Self::Convert(conversion) => conversion.run(client),
             Self::Rename { name, new_name } => client.rename_bucket(&name, &new_name),
             Self::Set { name, replicas, policy, force, waiting } => {
                 client.change_bucket(&name, (replicas, &policy), &force, &waiting)

@@ -18,14 +18,18 @@ use crate::sorted_set::{SortedSet, score_in, stored};
 /// # Errors
 /// A cell is malformed, or the members are too large for one transaction.
 pub fn index(keys: &Keyspace<'_>, kind: Kind, cells: &[Member]) -> Result<(), Error> {
-    change(keys, kind, cells).map_err(|fault| match fault {
-        Fault::Failed(error) => error,
-        Fault::Refused(_) => damaged(),
-    })
+    change(keys, &Bytes::new(), kind, cells).map_err(failure)
 }
 
-fn change(keys: &Keyspace<'_>, kind: Kind, cells: &[Member]) -> Done {
-    let key = &Bytes::new();
+/// The error of work that no client has asked for.
+pub(crate) fn failure(fault: Fault) -> Error {
+    match fault {
+        Fault::Failed(error) => error,
+        Fault::Refused(_) => damaged(),
+    }
+}
+
+pub(crate) fn change(keys: &Keyspace<'_>, key: &Bytes, kind: Kind, cells: &[Member]) -> Done {
     let mut all = cells
         .iter()
         .map(|cell| parts(&cell.subkey, &cell.value).map(|(member, value)| (member, value, cell)));
@@ -60,9 +64,18 @@ fn change(keys: &Keyspace<'_>, kind: Kind, cells: &[Member]) -> Done {
 
 /// Notes all members of a collection as new members of another key.
 pub(crate) fn copy(keys: &Keyspace<'_>, kind: Kind, from: &Bytes, to: &Bytes) -> Done {
-    let put = |member: &[u8], value: &[u8], expires_at| {
+    each_member(keys, from, kind, &mut |member, value, expires_at| {
         keys.put_members(to, vec![cell(kind, member, Some(value), expires_at)])
-    };
+    })
+}
+
+/// Calls `put` with each member of a collection, the value of its cell, and its expiry.
+pub(crate) fn each_member(
+    keys: &Keyspace<'_>,
+    from: &Bytes,
+    kind: Kind,
+    put: &mut dyn FnMut(&[u8], &[u8], Option<u64>) -> Result<(), Error>,
+) -> Done {
     let all = 0..usize::MAX;
     Ok(match kind {
         Kind::Hash => Hash::open(keys, from)?.each(all, put),

@@ -17,8 +17,7 @@ const LONG: u8 = 1;
 /// The error for a command that would use a list or a stream.
 #[must_use]
 pub fn needs_order() -> Error {
-    let message = "lists and streams need a strong bucket; nothing was done: create one with `slipring bucket create NAME --preset \
-                   strong` and SELECT its number";
+    let message = "lists and streams need a strong bucket; nothing was done: run `slipring bucket convert NAME --preset strong`";
     Error::new(ErrorKind::Invalid, message)
 }
 
@@ -34,6 +33,12 @@ pub(crate) fn subkey(kind: Kind, member: &[u8]) -> Subkey {
     // Files with the same SHA-1 digest are public, and someone may store both.
     let second = xxhash_rust::xxh3::xxh3_64(member).to_be_bytes();
     [&[kind as u8, LONG][..], &sha1_smol::Sha1::from(member).digest().bytes(), &second].concat().into()
+}
+
+/// Whether a subkey has only the hashes of its member.
+#[must_use]
+pub fn is_long_member(subkey: &[u8]) -> bool {
+    matches!(subkey, [_, LONG, ..])
 }
 
 /// The subkey of a member, and the change of its cell. A value of `None` removes it.

@@ -1,10 +1,11 @@
-//! Writes the records of a backup as new writes, in both kinds of bucket.
+//! Writes the records of a backup or a conversion as new writes, in both kinds of bucket.
 //!
-//! Invariant: a key that has a value keeps it. So a restore may repeat any records, and loses no write of a client.
+//! Invariant: in a restore, a key that has a value keeps it. So a restore may repeat any records, and loses no write of a client.
 
 use bytes::Bytes;
 use slipring_model::{Error, ErrorKind, Position, Timestamp, limits, record_name};
-use slipring_service::{Cell, Change, Kind, SavedRecord};
+use slipring_service::keyspace::KeyCopy;
+use slipring_service::{Bundle, Cell, Change, Kind, SavedRecord};
 
 use super::execution::CellAddress;
 use super::live::Difference;
@@ -12,6 +13,8 @@ use super::partition::{Edit, Partition};
 use super::write_set::WriteSet;
 use super::{Bucket, Refusal, decode};
 use crate::failure::too_late;
+
+const CLEARING: Change = Change::Clear { value: None, expires_at: None };
 
 /// A record after the load of its key.
 pub(super) struct Loaded {
@@ -95,9 +98,105 @@ impl Bucket {
         self.store_all(partition, &batch)?;
         Ok(cells)
     }
+
+    /// Replaces keys of one partition in the target of a conversion. Returns the name of each with the copy for other replicas,
+    /// unless it continues a key that is gone.
+    ///
+    /// # Errors
+    /// As [`Bucket::load`].
+    pub fn overwrite(
+        &self,
+        keys: &[KeyCopy],
+        address: &CellAddress<'_>,
+        now_ms: u64,
+        epoch: u64,
+    ) -> Result<Vec<(Bytes, Bytes)>, Refusal> {
+        let partition = &mut *self.enter(address.position)?;
+        partition.admit(epoch)?;
+        let wall_ms = (address.wall_ms)().ok_or_else(too_late)?;
+        let stamp = &|partition: &Partition, cell: &Cell<'_>| partition.next_stamp(wall_ms, cell);
+        let author = Author { address, stamp, now_ms, has_members: true };
+        let read = |name: &Bytes| Ok(self.cell(Position::of(name), name)?.map(Vec::from));
+        let mut copies = Vec::new();
+        let mut batch = WriteSet::default();
+        for key in keys {
+            let name = &key.header.name;
+            if batch.has(Position::of(name)) {
+                self.store_all(partition, &std::mem::take(&mut batch))?;
+            }
+            let stored = key.records().map(|record| read(&record.name)).collect::<Result<_, Error>>()?;
+            let Some(written) = partition.overwrite(key, stored, &author)? else { continue };
+            for Loaded { name, record, difference } in &written {
+                let Some(difference) = difference else { continue };
+                self.check_room(name, record.as_ref().map_or(0, Vec::len), difference, Some(address.others))?;
+                batch.add_record(Position::of(name), name, difference, record.as_deref());
+            }
+            let mut cells = written.iter().filter_map(|one| Some((&one.name[..], one.record.as_deref()?)));
+            let copy = match key.header.has_cells || written.len() > 1 {
+                true => Some(Bundle::encode_cells(cells)),
+                false => cells.next().map(|(_, cell)| Bytes::copy_from_slice(cell)),
+            };
+            copies.extend(copy.map(|copy| (name.clone(), copy)));
+        }
+        partition.trim_scratch();
+        self.store_all(partition, &batch)?;
+        Ok(copies)
+    }
+
+    /// Lets the dots of a converted bucket exceed those of its source, so that no old ETag covers a new write.
+    pub fn pass_counter(&self, floor: u64) {
+        for partition in &self.partitions {
+            let mut partition = partition.lock();
+            partition.counter = partition.counter.max(floor);
+        }
+    }
+
+    /// Returns once the writes that hold a partition now are stored.
+    pub fn wait_for_writes(&self) {
+        for partition in &self.partitions {
+            drop(slipring_tasks::lock(partition));
+        }
+    }
 }
 
 impl Partition {
+    /// Makes the records of one part of a key. `stored` has the present record for each. `None` if it continues a key that is gone.
+    pub(super) fn overwrite(
+        &mut self,
+        key: &KeyCopy,
+        stored: Vec<Option<Vec<u8>>>,
+        author: &Author<'_>,
+    ) -> Result<Option<Vec<Loaded>>, Error> {
+        let old = decode(stored.last().and_then(Option::as_deref))?;
+        if key.continues && key.header.is_live(author.now_ms) && old.value(author.now_ms).is_none() {
+            return Ok(None);
+        }
+        let had_cells = old.cleared().is_some();
+        drop(old);
+        let mut all = Vec::new();
+        // The header comes last. So its clearing spares these cells, and the next one covers them.
+        for (saved, record) in key.records().zip(stored) {
+            let is_header = saved.name == key.header.name;
+            let clears = is_header && had_cells;
+            let mut loaded = Loaded { name: saved.name.clone(), record, difference: None };
+            if saved.is_live(author.now_ms) && key.header.is_live(author.now_ms) {
+                let changes = saved.changes().map(|(change, kind)| match change {
+                    Change::Put { value, expires_at, seen: None } if clears && !key.continues => {
+                        (Change::Clear { value: Some(value), expires_at }, kind)
+                    }
+                    Change::Remove { seen: None } if clears && !key.continues => (CLEARING, kind),
+                    change => (change, kind),
+                });
+                self.write(&mut loaded, changes, is_header && saved.has_cells, author)?;
+            } else if !author.address.is_alone {
+                let removal = if clears { CLEARING } else { Change::Remove { seen: None } };
+                self.write(&mut loaded, std::iter::once((removal, Kind::String)), false, author)?;
+            }
+            all.push(loaded);
+        }
+        Ok(Some(all))
+    }
+
     /// Makes the records of one key. `stored` has the present record for each saved one.
     pub(super) fn load(
         &mut self,

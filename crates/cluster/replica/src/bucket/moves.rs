@@ -119,6 +119,7 @@ impl Bucket {
             engine: self.engine.clone(),
             written: self.written.clone(),
             doubted: self.doubted.clone(),
+            capture: self.capture.clone(),
             conflicts: self.conflicts.clone(),
             packed: self.packed.clone(),
             bits,

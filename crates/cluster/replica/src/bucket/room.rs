@@ -125,8 +125,12 @@ impl Bucket {
         }
     }
 
-    /// Checks that a new write to a global bucket can ever reach the other clusters.
+    /// Checks that a new write can still reach the target of a conversion, and the other clusters of a global bucket.
     fn check_deliverable(&self) -> Result<(), Error> {
+        // The leader of a shard rejects whole requests instead, and its upkeep goes on.
+        if !self.spec.is_strong() {
+            self.capture.check_unsealed()?;
+        }
         if self.written.as_ref().is_some_and(|written| written.is_closed()) {
             return Err(Error::unavailable(format!(
                 "this cluster was removed from its federation or has lost its votes, so no other cluster would get the write; \

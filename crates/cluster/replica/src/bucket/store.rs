@@ -156,6 +156,7 @@ impl Bucket {
                 partition.drop_indexes();
             }
         }
+        self.capture.note(writes, effects.len());
         if let Some(written) = &self.written {
             self.note_written(written, held, writes);
         }

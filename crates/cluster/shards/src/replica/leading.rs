@@ -181,8 +181,9 @@ impl Leading {
     /// Notes the changes of the next entry.
     pub(super) fn note(&mut self, ctx: &ReplicaContext<'_>, proposed: &mut Proposed, now_ms: u64) {
         let restore = ctx.view.layout.backups().restores.get(&ctx.bucket.id);
-        // The deadlines in a backup come from another clock.
-        if doubts_own_clock(ctx) && restore.is_none_or(|restore| restore.is_served) {
+        let is_target = ctx.view.layout.conversions().of_target(ctx.bucket.id).is_some();
+        // The deadlines in a backup or a conversion come from another clock.
+        if doubts_own_clock(ctx) && !is_target && restore.is_none_or(|restore| restore.is_served) {
             self.new_ttls.note(proposed, now_ms);
         }
         self.events = std::mem::take(&mut proposed.events);

@@ -18,7 +18,7 @@ use super::long_run::{self, run_apart, run_long};
 use super::receipts::{self, Earlier};
 use super::splices::OwnSplices;
 use super::watched_keys::{self, ExpiredFields};
-use super::{Replica, ReplicaContext};
+use super::{Replica, ReplicaContext, conversion};
 use crate::job::{Answers, Job, PeerJob, Task, unknown};
 use crate::message::{AdminOutcome, AdminTask, encode};
 use crate::queues::{Leader, Proof};
@@ -310,6 +310,7 @@ impl Replica {
         proposal: &mut Proposal<'_>,
         batch: &mut JobBatch,
     ) -> Result<Progress, Error> {
+        ctx.bucket.capture.check_unsealed()?;
         // A collection is broken until all its pages are there.
         if is_restoring(ctx) {
             let message = "a restore is filling the bucket; nothing was done: see `slipring backup status`";
@@ -391,7 +392,13 @@ fn run_admin_task(
             return Ok(Progress::Later);
         }
         AdminTask::Load { ref records, .. } => proposal.restore(records).map(|()| (0, None))?,
+        AdminTask::Barrier if !conversion::skip_revisions(ctx, proposal) => return Ok(Progress::Later),
+        AdminTask::Barrier => (0, None),
+        AdminTask::Overwrite { attempt, ref keys } => {
+            (conversion::overwrite(ctx, proposal, attempt, keys)?, None)
+        }
         AdminTask::Clear { from, to } => {
+            ctx.bucket.capture.check_unsealed()?;
             proposal.clear(from.max(*ctx.range().start())..=to.min(*ctx.range().end()))?
         }
     };

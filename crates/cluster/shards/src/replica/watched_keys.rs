@@ -86,6 +86,10 @@ impl Replica {
         let applied = self.raft.applied().1.revision;
         let mut absent = AbsentKeys::new();
         for (name, revision) in watched {
+            // The log has no deletions from before a conversion.
+            if *revision < ctx.view.layout.conversions().revision_floor(ctx.bucket.id) {
+                return Err(has_changed());
+            }
             match proposal.last_change(name)? {
                 // A change in this proposal may never be committed, or may only free the space of an old deletion.
                 Some(changed) if changed > applied && proposal.revision() > applied => {

@@ -54,7 +54,7 @@ impl v1::BucketsService for Buckets {
     ) -> Result<Response<v1::ListBucketsResponse>, Status> {
         check_observer()?;
         let layout = self.0.layout();
-        let buckets = layout.buckets().iter().map(|(id, entry)| {
+        let buckets = layout.visible_buckets().map(|(id, entry)| {
             described(layout.databases().number_of(*id), entry.name.to_string(), &entry.policy)
         });
         Ok(Response::new(v1::ListBucketsResponse { buckets: buckets.collect() }))

@@ -151,11 +151,11 @@ fn layout(layout: &Layout) -> v1::LayoutResponse {
         zone: entry.role.zone.clone(),
         weight: entry.role.weight,
     });
-    let buckets = layout.buckets().iter().map(|(id, entry)| {
+    let buckets = layout.visible_buckets().map(|(id, entry)| {
         described(layout.databases().number_of(*id), entry.name.to_string(), &entry.policy)
     });
     let mut tables: BTreeMap<TableId, Vec<BucketId>> = BTreeMap::new();
-    for (id, entry) in layout.buckets() {
+    for (id, entry) in layout.visible_buckets() {
         tables.entry(entry.table(*id)).or_default().push(*id);
     }
     v1::LayoutResponse {

@@ -81,8 +81,7 @@ fn sync(session: &mut Session, _command: &Command) {
             .error("ERR some members run an older release; upgrade them, or use `slipring export`");
     }
     let of_keys = layout
-        .buckets()
-        .iter()
+        .visible_buckets()
         .filter(|(id, entry)| entry.policy.service == "kv" && !session.node.is_application_bucket(**id));
     asked.snapshot = Some(Box::new(Snapshot {
         file: FileWriter::new(Vec::new(), io::empty()),

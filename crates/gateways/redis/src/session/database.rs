@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use slipring_model::{BucketId, Error, ErrorKind, limits};
-use slipring_node::{BucketLabels, Node};
+use slipring_node::{BucketConversions, BucketLabels, Node};
 use slipring_resp::decimal;
 use slipring_ring::Layout;
 use slipring_tasks::warn_limited;
@@ -31,7 +31,9 @@ pub(crate) struct Database {
     epoch: u64,
     /// Whether it is reserved, and has no bucket yet.
     is_unopened: bool,
-    /// The last failure to create that bucket.
+    /// A bucket that its commands may use, while a conversion has fenced it.
+    fenced: Option<BucketId>,
+    /// The last failure to create its bucket, or to pass the fence.
     failure: Option<(Instant, String)>,
     /// Whether the last `SELECT` has failed. Many clients go on as if it had not.
     is_unintended: bool,
@@ -49,7 +51,7 @@ impl Database {
     /// Whether [`Session::database_refusal`] may reject a command.
     #[inline(always)]
     pub(super) fn may_refuse(&self) -> bool {
-        self.is_unopened || self.is_unintended
+        self.failure.is_some() || self.is_unintended
     }
 }
 
@@ -121,7 +123,11 @@ impl Session {
     #[inline(always)]
     pub(super) fn prepare_database(&mut self, spec: &Spec) -> Option<Obstacle> {
         let is_current = self.database.epoch == BucketLabels(&self.node).epoch();
-        if is_current && !self.database.is_unopened { None } else { self.review_database(spec) }
+        if is_current && !self.database.is_unopened && self.database.fenced.is_none() {
+            None
+        } else {
+            self.review_database(spec)
+        }
     }
 
     #[cold]
@@ -134,7 +140,11 @@ impl Session {
             }
         }
         self.database.failure.take_if(|(at, _)| at.elapsed() > FAILURE_TIME);
-        let must_open = self.database.is_unopened && self.database.failure.is_none() && uses_bucket(spec);
+        // The conversion waits for a transaction that has begun.
+        let is_paused = !self.transaction.is_running()
+            && self.database.fenced.is_some_and(|bucket| !BucketConversions(&self.node).is_open(bucket));
+        let must_open =
+            (self.database.is_unopened || is_paused) && self.database.failure.is_none() && uses_bucket(spec);
         must_open.then_some(Obstacle::UnopenedDatabase)
     }
 
@@ -145,9 +155,14 @@ impl Session {
         }
     }
 
-    /// Creates the bucket of the selected database. No reply may be pending.
+    /// Creates the bucket of the selected database, or waits at its fence. No reply may be pending.
     pub(crate) async fn open_database(&mut self) {
-        let opened = open(&self.node, self.database.number).await;
+        let opened = match self.database.fenced.filter(|_| !self.database.is_unopened) {
+            Some(bucket) => {
+                BucketConversions(&self.node).pass_fence(bucket).await.map_err(|error| error_text(&error))
+            }
+            None => open(&self.node, self.database.number).await,
+        };
         self.database.failure = opened.err().map(|error| (Instant::now(), error));
         self.follow_database();
     }
@@ -161,8 +176,7 @@ impl Session {
                 self.database.number
             ));
         }
-        let (_, error) =
-            self.database.failure.as_ref().filter(|_| self.database.is_unopened && uses_bucket(spec))?;
+        let (_, error) = self.database.failure.as_ref().filter(|_| uses_bucket(spec))?;
         self.transaction.watched.has_failed |= spec.name == "watch";
         Some(error.clone())
     }
@@ -179,6 +193,16 @@ impl Session {
         }
         self.database.epoch = layout.epoch();
         self.database.is_unopened = found.is_none() && self.database.number < databases.count();
+        let is_of_service = |bucket: &BucketId| {
+            layout.buckets().get(bucket).is_some_and(|entry| {
+                self.node.own_bucket_name(&entry.policy.service) == Some(entry.name.to_string().as_str())
+            })
+        };
+        self.database.fenced =
+            layout.conversions().fenced().filter(|bucket| Some(*bucket) == found || is_of_service(bucket));
+        if !self.database.is_unopened && self.database.fenced.is_none() {
+            self.database.failure = None;
+        }
         // Requests for a deleted bucket fail with that reason.
         let deleted = Some(self.bucket).filter(|bucket| layout.was_deleted(*bucket));
         self.bucket = found.or(deleted).unwrap_or(NO_BUCKET);

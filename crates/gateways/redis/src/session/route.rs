@@ -35,7 +35,7 @@ pub(crate) enum Obstacle {
     Pause(&'static Spec),
     /// It has waited through a stall of the node, and must not run.
     Stale,
-    /// It is the first use of a reserved database, which needs a bucket.
+    /// It is the first use of a reserved database, which needs a bucket, or a conversion has fenced the bucket.
     UnopenedDatabase,
 }
 

@@ -47,7 +47,7 @@ impl View {
     /// The visible buckets. Cluster clients see only `selected`.
     pub(crate) fn buckets(self, node: &Node, selected: BucketId) -> Vec<BucketId> {
         match self {
-            Self::Plain => node.layout().buckets().keys().copied().collect(),
+            Self::Plain => node.layout().visible_buckets().map(|(id, _)| *id).collect(),
             Self::Cluster => vec![selected],
             Self::Sentinel => Vec::new(),
         }

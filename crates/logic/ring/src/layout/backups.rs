@@ -183,6 +183,7 @@ impl Layout {
                     self.create_bucket(index, name, policy)?;
                 }
                 let (bucket, _) = self.bucket_named(&name.to_string()).expect("it exists now");
+                self.check_not_converting(bucket)?;
                 if !self
                     .backups
                     .restores

@@ -17,7 +17,7 @@ impl Layout {
     ) -> Result<Applied, Refused> {
         policy.validate().map_err(Refused::Impossible)?;
         if let Some((id, entry)) = self.buckets.iter().find(|(_, entry)| entry.name == *name) {
-            return if entry.policy == *policy {
+            return if entry.policy == *policy && self.conversions.of_target(*id).is_none() {
                 Ok(Applied::Bucket(*id))
             } else {
                 Err(Refused::NameTaken { name: name.clone() })
@@ -49,6 +49,7 @@ impl Layout {
         max_bytes: Option<NonZeroU64>,
         expected_epoch: Option<u64>,
     ) -> Result<Applied, Refused> {
+        self.check_not_converting(bucket)?;
         let is_expected = self.check_epoch(expected_epoch);
         let deleted = || Refused::Impossible("the bucket was deleted".to_owned());
         let policy = &mut self.buckets.get_mut(&bucket).ok_or_else(deleted)?.policy;
@@ -75,17 +76,23 @@ impl Layout {
                 "the bucket \"{name}\" is database 0, in which Redis clients begin; give it another number with SWAPDB first"
             )));
         }
-        self.databases.remove(id);
+        self.check_not_converting(id)?;
         self.note_deletion(id, name);
+        self.remove_bucket(index, id)?;
+        self.epoch += 1;
+        Ok(Applied::Done)
+    }
+
+    pub(super) fn remove_bucket(&mut self, index: u64, id: BucketId) -> Result<(), Refused> {
+        self.databases.remove(id);
+        self.conversions.forget(id);
         self.buckets.remove(&id);
         self.copies_before.remove(&id);
         self.founders.remove(&id);
         self.with_edits.remove(&id);
         self.backups.restores.remove(&id);
         self.purges.floors.remove(&id);
-        self.refit(index)?;
-        self.epoch += 1;
-        Ok(Applied::Done)
+        self.refit(index)
     }
 
     /// Creates the tables that buckets need, and removes unused ones.

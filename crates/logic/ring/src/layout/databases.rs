@@ -14,6 +14,8 @@ use super::{Applied, INTENTS_LEVEL, Layout, Refused};
 
 /// The highest number that a user can choose, so that numbers for later buckets never run out.
 const NUMBER_MAX: u32 = 1 << 24;
+/// The number of the target of a conversion. No client selects it, and its keys have no events.
+pub const HIDDEN_DATABASE: u32 = u32::MAX;
 /// The most reserved databases. They leave room for as many other buckets.
 pub const DATABASES_MAX: u32 = limits::BUCKETS_MAX as u32 / 2;
 
@@ -94,7 +96,13 @@ impl Databases {
         self.renumbered.remove(&bucket);
     }
 
-    fn assign(&mut self, bucket: BucketId, number: u32) {
+    pub(super) fn with_hidden(&self, bucket: BucketId) -> Self {
+        let mut databases = self.clone();
+        databases.numbers.insert(bucket, HIDDEN_DATABASE);
+        databases
+    }
+
+    pub(super) fn assign(&mut self, bucket: BucketId, number: u32) {
         self.numbers.insert(bucket, number);
         self.next = self.next.max(number + 1);
     }
@@ -134,7 +142,7 @@ impl Layout {
     /// The bucket that Redis clients select with this number. `None` also for a reserved database before its first use.
     #[must_use]
     pub fn bucket_of_database(&self, number: u32) -> Option<BucketId> {
-        self.buckets.keys().copied().find(|bucket| self.databases.number_of(*bucket) == number)
+        self.visible_buckets().map(|(id, _)| *id).find(|bucket| self.databases.number_of(*bucket) == number)
     }
 
     pub(super) fn change_labels(&mut self, index: u64, change: &LabelChange) -> Result<Applied, Refused> {
@@ -268,7 +276,7 @@ impl Layout {
     }
 
     /// A restore continues by the labels with which it has begun.
-    fn check_not_restoring(&self, bucket: BucketId) -> Result<(), Refused> {
+    pub(super) fn check_not_restoring(&self, bucket: BucketId) -> Result<(), Refused> {
         if self.backups.restores.contains_key(&bucket) {
             return Err(Refused::Impossible(
                 "a restore fills the bucket; finish it first, see `slipring backup status`".to_owned(),

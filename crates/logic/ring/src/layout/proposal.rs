@@ -9,7 +9,7 @@ use serde::de::{DeserializeSeed, EnumAccess, VariantAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use slipring_model::BucketId;
 
-use super::{Applied, Author, Command, LabelChange, Layout, Refused, history};
+use super::{Applied, Author, Command, ConversionChange, LabelChange, Layout, Refused, history};
 
 /// The first protocol version whose cells merge by intent. Earlier releases cannot read these cells.
 pub const INTENTS_LEVEL: u8 = 13;
@@ -44,6 +44,14 @@ pub enum Amendment {
     /// Sets whether the shards of a bucket record the edits of collections, for an audit log with values.
     #[doc(hidden)]
     RecordEdits(BucketId, bool),
+    /// Takes a step in the conversion of a bucket.
+    #[doc(hidden)]
+    Convert {
+        /// The step.
+        change: ConversionChange,
+        /// The client that has asked for it.
+        author: Option<Author>,
+    },
     /// Applies a command that creates a bucket, and chooses its database number.
     #[doc(hidden)]
     CreateNumbered {
@@ -146,12 +154,10 @@ impl Layout {
                 });
             }
             Amendment::Relabel { change, author } => {
-                let before = self.epoch;
-                let applied = self.change_labels(index, change)?;
-                if let Some(author) = author {
-                    history::note(self, author, before);
-                }
-                return Ok(applied);
+                return self.change_by(author.as_ref(), |layout| layout.change_labels(index, change));
+            }
+            Amendment::Convert { change, author } => {
+                return self.change_by(author.as_ref(), |layout| layout.change_conversion(index, change));
             }
             Amendment::RecordEdits(bucket, true) => {
                 self.buckets.contains_key(bucket) && self.with_edits.insert(*bucket)
@@ -163,6 +169,19 @@ impl Layout {
         };
         self.epoch += u64::from(is_changed);
         Ok(Applied::Changed { epoch: self.epoch })
+    }
+
+    fn change_by(
+        &mut self,
+        author: Option<&Author>,
+        change: impl FnOnce(&mut Self) -> Result<Applied, Refused>,
+    ) -> Result<Applied, Refused> {
+        let before = self.epoch;
+        let applied = change(self)?;
+        if let Some(author) = author {
+            history::note(self, author, before);
+        }
+        Ok(applied)
     }
 
     /// Returns whether the layout has changed.

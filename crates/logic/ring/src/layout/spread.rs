@@ -80,6 +80,7 @@ impl Layout {
                     format!("bucket {} is named twice; give it one number of copies", spread.bucket.0);
                 return Err(Refused::Impossible(twice));
             }
+            self.check_not_converting(spread.bucket)?;
             self.respread_one(*spread)?;
         }
         Ok(())

@@ -46,6 +46,34 @@ impl SavedRecord {
         Self { name, ..Self::default() }
     }
 
+    /// A record with one value.
+    #[must_use]
+    pub fn single(name: Bytes, value: Bytes, expires_at: Option<u64>, kind: Kind) -> Self {
+        Self {
+            name,
+            writes: vec![SavedWrite { value: Some(value), expires_at, kind: kind as u8 }],
+            ..Self::default()
+        }
+    }
+
+    /// The value of its latest write; empty if there is none.
+    #[must_use]
+    pub fn value(&self) -> Bytes {
+        self.writes.last().and_then(|write| write.value.clone()).unwrap_or_default()
+    }
+
+    /// The expiry of its latest write.
+    #[must_use]
+    pub fn expires_at(&self) -> Option<u64> {
+        self.writes.last()?.expires_at
+    }
+
+    /// The kind of its latest write.
+    #[must_use]
+    pub fn kind(&self) -> Kind {
+        self.writes.last().map_or(Kind::String, |write| Kind::with_number(write.kind.into()))
+    }
+
     /// The record with a cell. It is removed if the cell has no value.
     #[must_use]
     pub fn of(name: &[u8], cell: &Cell<'_>) -> Self {

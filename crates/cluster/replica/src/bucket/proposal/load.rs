@@ -1,12 +1,12 @@
-//! The records of a backup, as changes of a shard.
+//! The records of a backup or a conversion, as changes of a shard.
 
-use slipring_model::{Error, record_name};
-use slipring_service::keyspace::OWN_RECORD_KEY;
+use slipring_model::{Error, Position, record_name};
+use slipring_service::keyspace::{KeyCopy, OWN_RECORD_KEY};
 use slipring_service::{Cell, SavedRecord};
 
 use super::{ADDRESS, Proposal, Purpose, Transaction};
 use crate::bucket::load::{Author, Loaded, keys_of};
-use crate::bucket::partition::Partition;
+use crate::bucket::partition::{Partition, decode};
 
 impl Proposal<'_> {
     /// Raises the revision above another one. Returns `false` if that needs a proposal without changes.
@@ -38,6 +38,32 @@ impl Proposal<'_> {
             keys.into_iter().try_for_each(|key| restore_key(transaction, key, &author))
         })
     }
+
+    /// Replaces a key, or some of its cells, in the target of a conversion. Returns `false` if that continues a key that is gone.
+    ///
+    /// # Errors
+    /// A record is damaged, or there is no room. Some cells may be removed.
+    pub fn overwrite(&mut self, key: &KeyCopy) -> Result<bool, Error> {
+        let now_ms = self.context.now_ms;
+        let stamp = self.stamp();
+        let stamp = &|_: &Partition, _: &Cell<'_>| stamp;
+        let author = Author { address: ADDRESS, stamp, now_ms, has_members: false };
+        // A shard needs no tombstones, so it removes these records itself.
+        for SavedRecord { name, .. } in key.records().filter(|record| !record.is_live(now_ms)) {
+            if decode(self.load(Position::of(name), name)?.as_deref())?.has_value() {
+                self.remove(Position::of(name), name)?;
+            }
+        }
+        self.transact(|transaction| {
+            let stored =
+                key.records().map(|record| transaction.read(&record.name)).collect::<Result<_, _>>()?;
+            let revision = transaction.partition.counter;
+            let Some(loaded) = transaction.partition.overwrite(key, stored, &author)? else {
+                return Ok(false);
+            };
+            put_loaded(transaction, loaded, revision).map(|()| true)
+        })
+    }
 }
 
 fn restore_key(
@@ -46,8 +72,18 @@ fn restore_key(
     author: &Author<'_>,
 ) -> Result<(), Error> {
     let stored = key.iter().map(|record| transaction.read(&record.name)).collect::<Result<_, _>>()?;
-    let mut revision = transaction.partition.counter;
-    for Loaded { name, record, difference } in transaction.partition.load(key, stored, author)? {
+    let revision = transaction.partition.counter;
+    let loaded = transaction.partition.load(key, stored, author)?;
+    put_loaded(transaction, loaded, revision)
+}
+
+/// Adds the records that were made after a revision.
+fn put_loaded(
+    transaction: &mut Transaction<'_>,
+    loaded: Vec<Loaded>,
+    mut revision: u64,
+) -> Result<(), Error> {
+    for Loaded { name, record, difference } in loaded {
         let Some(difference) = difference else { continue };
         transaction.put(&name, record.as_deref(), &difference)?;
         revision += 1;

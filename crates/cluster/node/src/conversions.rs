@@ -1,0 +1,137 @@
+//! The conversions of buckets, as operators begin, follow and cancel them. `repair` has their driver.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use slipring_accounts::{Right, check};
+use slipring_interchange::StateKind;
+use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind};
+use slipring_repair::{CONVERSION_SERVICE, ConversionProgress, Converter, drive_conversions};
+use slipring_requests::CallOptions;
+use slipring_ring::{ConversionChange, INTENTS_LEVEL};
+use slipring_service::RedisReply;
+use slipring_tasks::Boxed;
+
+use crate::application::Application;
+use crate::history::Edit;
+use crate::node::Node;
+
+/// The conversions of a cluster's buckets, for the gateways. Each change has the errors of [`Node::propose`].
+#[derive(Clone, Copy)]
+pub struct BucketConversions<'n>(pub &'n Node);
+
+impl<'n> BucketConversions<'n> {
+    /// Begins to convert a bucket. Does nothing if it has this policy, or is being converted to it.
+    pub fn begin(self, source: BucketId, policy: BucketPolicy) -> Boxed<'n, Result<(), Error>> {
+        Boxed::new(async move {
+            check(Right::Manage, None, &[], &[])?;
+            let node = self.0;
+            let layout = node.layout();
+            layout.check_level(INTENTS_LEVEL)?;
+            let has_policy =
+                |bucket| layout.buckets().get(&bucket).is_some_and(|entry| entry.policy == policy);
+            if has_policy(layout.conversions().of_source(source).map_or(source, |running| running.target)) {
+                return Ok(());
+            }
+            if node.is_application_bucket(source) || !is_converted(StateKind::of_service(&policy.service)) {
+                let message = format!(
+                    "the service \"{}\" manages its buckets itself, so they cannot be converted; `slipring bucket set` changes \
+                     their number of copies",
+                    policy.service
+                );
+                return Err(Error::new(ErrorKind::Conflict, message));
+            }
+            node.running.requests.check_policy(&policy)?;
+            node.running.requests.check_room_for_bucket()?;
+            let unchanged = |error| Error::unavailable(format!("{error}; nothing was changed"));
+            self.converter()?.probe_members().await.map_err(unchanged)?;
+            check_applications(node.clone(), source).await?;
+            let revision = node.running.shards.barrier(source).await.map_err(unchanged)?;
+            node.commit_edit(Edit::Conversion(ConversionChange::Begin { source, policy, revision }))
+                .await
+                .map(drop)
+        })
+    }
+
+    /// Ends the conversion of a bucket, which keeps its policy.
+    pub fn cancel(self, bucket: BucketId) -> Boxed<'n, Result<(), Error>> {
+        Boxed::new(async move {
+            check(Right::Manage, None, &[], &[])?;
+            let message =
+                "the bucket is not being converted; to undo a finished conversion, convert it again";
+            let running = self.0.layout().conversions().of_source(bucket).copied();
+            let target = running.ok_or(Error::new(ErrorKind::Conflict, message))?.target;
+            self.0.commit_edit(Edit::Conversion(ConversionChange::Cancel(target))).await.map(drop)
+        })
+    }
+
+    /// The progress of the conversion with this target.
+    pub fn progress(self, target: BucketId) -> Boxed<'n, Result<ConversionProgress, Error>> {
+        Boxed::new(async move { Ok(self.converter()?.progress(target, self.0.layout_group().leader).await) })
+    }
+
+    /// Whether requests on a bucket can run: it has this id still, and no fence pauses them.
+    #[must_use]
+    pub fn is_open(self, bucket: BucketId) -> bool {
+        self.0.running.requests.unfenced(bucket) == Some(bucket)
+    }
+
+    /// Waits at the fence of a bucket, for at most the request timeout. Returns the current id of the bucket.
+    pub fn pass_fence(self, bucket: BucketId) -> Boxed<'n, Result<BucketId, Error>> {
+        Boxed::new(
+            async move { self.0.running.requests.pass_fence(bucket, &mut CallOptions::default()).await },
+        )
+    }
+
+    pub(crate) fn start(self) {
+        let node = self.0.clone();
+        let converter = Arc::new(node.running.repair.converter(&node.running.requests));
+        node.add_application(&converter);
+        let check = Box::new(move |bucket| check_applications(node.clone(), bucket));
+        self.0.run_worker("conversion", drive_conversions(converter, check));
+    }
+
+    fn converter(self) -> Result<Arc<Converter>, Error> {
+        self.0.application().ok_or_else(|| Error::unavailable("the node stops; use another one"))
+    }
+}
+
+/// To an application, a conversion gives the name of one bucket to another.
+fn check_applications(node: Node, bucket: BucketId) -> BoxFuture<'static, Result<(), Error>> {
+    Box::pin(async move {
+        for application in node.running.applications() {
+            application.prepare_rename(bucket).await?;
+        }
+        Ok(())
+    })
+}
+
+/// Whether a conversion copies this kind of state.
+fn is_converted(kind: StateKind) -> bool {
+    use StateKind::*;
+    match kind {
+        Keys | CachedKeys | Functions | Queues | Locks | RateLimits | ServiceRecords => true,
+        // Files, signatures and votes outside of the bucket depend on its id or on its revisions.
+        UniqueNames | AuditLogs | Blobs | BlobSettings | OpenUploads => false,
+        // Its entries name the old id, and end with it.
+        ConflictJournal => false,
+        // These are in no bucket.
+        BucketPolicies | Users | KeyEvents | BackupSchedule | JoinTokens | S3Secrets | Federation
+        | Members | History | ScriptCache => false,
+    }
+}
+
+impl Application for Converter {
+    fn service(&self) -> &'static str {
+        CONVERSION_SERVICE
+    }
+
+    fn redis(self: Arc<Self>, _: &str, _: &[Bytes]) -> BoxFuture<'static, Result<RedisReply, Error>> {
+        Box::pin(async { Err(Error::new(ErrorKind::Invalid, "a conversion has no Redis commands")) })
+    }
+
+    fn answer(self: Arc<Self>, _: Bytes, data: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
+        Box::pin(async move { Converter::answer(&self, &data).await })
+    }
+}

@@ -1,0 +1,310 @@
+//! Keeps the target of a conversion equal to its source: compares dirty slots, and copies dirty records again.
+//!
+//! A run begins with all slots dirty. So the first copy, its resumption and the overflow of a dirty set are the same work.
+//!
+//! Invariant: a record is read after it has left the dirty set, and returns there if its copy fails.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::try_join;
+use slipring_model::{Error, Position, SLOT_COUNT, Slot, record_name};
+use slipring_replica::DirtySet;
+use slipring_service::SavedRecord;
+use slipring_service::keyspace::KeyCopy;
+use slipring_tasks::run_for;
+use tokio::time::Instant;
+
+use super::buckets::{Buckets, Scan, is_before};
+use super::message::{Changed, Selector, Task};
+use super::translate::{Begun, Ended, KeyTransfer, LargeKey, Record, Translation, header_of};
+
+/// The dirty records that are read together.
+const BATCH_NAMES: usize = 4096;
+/// The memory for what the driver remembers of large keys. It copies a forgotten key whole.
+const LARGE_KEYS_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// During the copy of a large key, the members hand over their dirty sets at this interval.
+const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The state of one run.
+pub(super) struct Copier<'c> {
+    pub(super) buckets: Buckets<'c>,
+    pub(super) translation: Translation,
+    dirty: DirtySet,
+    /// The rest of the slots that are being compared.
+    comparing: Option<Selector>,
+    next_batch: u64,
+    collected_at: Instant,
+    large_keys: LargeKeys,
+    /// The keys that the comparison has met.
+    pub(super) compared_keys: u64,
+}
+
+#[derive(Default)]
+struct LargeKeys {
+    by_name: BTreeMap<Bytes, LargeKey>,
+    bytes: usize,
+}
+
+impl LargeKeys {
+    fn take(&mut self, name: &Bytes) -> Option<LargeKey> {
+        self.by_name.remove(name).inspect(|key| self.bytes -= key.bytes(name))
+    }
+
+    /// The keys that clients write return soon after they were forgotten.
+    fn put(&mut self, name: Bytes, key: LargeKey) {
+        let bytes = key.bytes(&name);
+        while self.bytes > LARGE_KEYS_BYTES_MAX
+            && let Some(other) = self.by_name.keys().next().cloned()
+        {
+            self.take(&other);
+        }
+        self.bytes += bytes;
+        self.by_name.insert(name, key);
+    }
+}
+
+impl<'c> Copier<'c> {
+    pub(super) fn new(buckets: Buckets<'c>, translation: Translation) -> Self {
+        let mut dirty = DirtySet::default();
+        dirty.slots.extend(0..SLOT_COUNT);
+        Self {
+            buckets,
+            translation,
+            dirty,
+            comparing: None,
+            next_batch: 1,
+            collected_at: Instant::now(),
+            large_keys: LargeKeys::default(),
+            compared_keys: 0,
+        }
+    }
+
+    /// The slots that are left to compare.
+    pub(super) fn dirty_slots(&self) -> usize {
+        let begun = self.comparing.as_ref().map_or(0, |rest| rest.end().slot().0 - rest.start().slot().0 + 1);
+        (self.dirty.slots.len() + usize::from(begun)).min(SLOT_COUNT.into())
+    }
+
+    pub(super) fn dirty_names(&self) -> usize {
+        self.dirty.name_count()
+    }
+
+    /// Takes over the dirty sets of all members.
+    pub(super) async fn collect(&mut self) -> Result<(), Error> {
+        for Changed { names, slots } in self.buckets.ask_all(Task::Collect(self.next_batch)).await? {
+            self.dirty.slots.extend(slots);
+            self.mark_dirty(names);
+        }
+        self.next_batch += 1;
+        self.collected_at = Instant::now();
+        Ok(())
+    }
+
+    /// Copies the records that are dirty now.
+    pub(super) async fn copy_dirty(&mut self) -> Result<(), Error> {
+        let mut names = self.dirty.take_names();
+        while !names.is_empty() {
+            let rest = names.len().saturating_sub(BATCH_NAMES);
+            if let Err(error) = self.copy_names(names.split_at(rest).1).await {
+                self.mark_dirty(names);
+                return Err(error);
+            }
+            names.truncate(rest);
+        }
+        Ok(())
+    }
+
+    /// Compares one page of the dirty slots, and copies the keys that may differ.
+    pub(super) async fn compare_page(&mut self) -> Result<(), Error> {
+        let Some((start, end)) = self.next_range() else { return Ok(()) };
+        let scan = |bucket| Scan::new(bucket, vec![Selector::Range(start, end)], true);
+        let mut source_scan = scan(self.buckets.conversion.source);
+        let mut target_scan = scan(self.buckets.conversion.target);
+        let (mut source, mut target) =
+            try_join(self.buckets.next_page(&mut source_scan), self.buckets.next_page(&mut target_scan))
+                .await?;
+        let next = source.next.into_iter().chain(target.next).min();
+        source.records.retain(|record| is_before(record.position, next) && is_header(record));
+        target.records.retain(|record| is_before(record.position, next));
+        if !target.is_unanimous {
+            self.buckets.repair(&target.records).await?;
+        }
+        if !self.translation.to.is_strong() {
+            self.remove_orphans(&target.records).await?;
+        }
+        let mut present = BTreeMap::new();
+        for record in target.records.iter().filter(|record| is_header(record)) {
+            present.insert(record.name.clone(), SavedRecord::of(&record.name, &record.merged(None)?));
+        }
+        let now_ms = self.now_ms()?;
+        let mut keys = Vec::new();
+        let mut count = 0;
+        for record in &source.records {
+            self.large_keys.take(&record.name);
+            let copied = present.remove(&record.name).unwrap_or_default();
+            let key = self.translation.begin(record, None, BTreeSet::new(), now_ms)?;
+            count += u64::from(!matches!(&key, Begun::Whole(header) if header.writes.is_empty()));
+            if !matches!(&key, Begun::Whole(header) if header.writes == copied.writes && !copied.has_cells) {
+                keys.push((record.name.clone(), key));
+            }
+        }
+        for (name, _) in present.into_iter().filter(|(_, copied)| !copied.writes.is_empty()) {
+            self.large_keys.take(&name);
+            keys.push((name.clone(), Begun::Whole(SavedRecord::removed(name))));
+        }
+        self.copy_keys(keys, true).await?;
+        self.compared_keys += count;
+        let last = self.comparing.take().map_or(end, |rest| rest.end());
+        let next = next.or((end < last).then(|| Position(end.0 + 1)));
+        self.comparing = next.map(|next| Selector::Range(next, last));
+        Ok(())
+    }
+
+    /// The next positions to compare, within one partition.
+    fn next_range(&mut self) -> Option<(Position, Position)> {
+        let bits = self.buckets.converter.local.view().bits;
+        let partition_end = |position: Position| position.partition(bits).end(bits);
+        if self.comparing.is_none() {
+            let start = Slot(*self.dirty.slots.first()?).start();
+            let later = self.dirty.slots.split_off(&(partition_end(start).slot().0 + 1));
+            let slots = std::mem::replace(&mut self.dirty.slots, later);
+            self.comparing = Some(Selector::Range(start, Slot(*slots.last()?).end()));
+        }
+        self.comparing.as_ref().map(|rest| (rest.start(), rest.end().min(partition_end(rest.start()))))
+    }
+
+    /// Removes the cells whose header was lost in a crash of their coordinator. No clearing would cover them.
+    async fn remove_orphans(&mut self, records: &[Record]) -> Result<(), Error> {
+        let mut orphans = BTreeMap::<Bytes, Vec<&Record>>::new();
+        for record in records.iter().filter(|record| !is_header(record)) {
+            if record.merged(None)?.has_value() {
+                orphans.entry(header_of(&record.name)).or_default().push(record);
+            }
+        }
+        let mut scan =
+            Scan::new(self.buckets.conversion.target, orphans.keys().map(Selector::of_name).collect(), true);
+        while !scan.is_done() {
+            for header in self.buckets.next_page(&mut scan).await?.records {
+                let context = header.merged(None)?.context;
+                let cells = orphans.entry(header.name).or_default();
+                cells.retain(|record| {
+                    record
+                        .merged(None)
+                        .is_ok_and(|cell| cell.siblings.iter().any(|write| !context.covers(write.dot)))
+                });
+            }
+        }
+        let mut removals = Vec::new();
+        for (name, cells) in orphans.into_iter().filter(|(_, cells)| !cells.is_empty()) {
+            let cells = cells.iter().map(|cell| SavedRecord::removed(cell.name.clone())).collect();
+            removals.push(KeyCopy::part(SavedRecord::removed(name.clone()), cells, false, false));
+            self.copy_whole_again(name);
+        }
+        self.buckets.write(removals).await.map(drop)
+    }
+
+    async fn copy_names(&mut self, names: &[Bytes]) -> Result<(), Error> {
+        let mut changed = BTreeMap::<(Position, Bytes), BTreeSet<Bytes>>::new();
+        for name in names {
+            let header = header_of(name);
+            let cell = (header != name).then(|| name.clone());
+            changed.entry((Position::of(&header), header)).or_default().extend(cell);
+        }
+        let headers = changed.keys().map(|(position, name)| Selector::Name(*position, name.clone()));
+        let mut scan = Scan::new(self.buckets.conversion.source, headers.collect(), false);
+        while !scan.is_done() {
+            let page = self.buckets.next_page(&mut scan).await?;
+            let now_ms = self.now_ms()?;
+            let mut records = page.records.into_iter().peekable();
+            let mut keys = Vec::new();
+            while let Some(entry) = changed.first_entry().filter(|entry| is_before(entry.key().0, page.next))
+            {
+                let ((position, name), cells) = entry.remove_entry();
+                let absent = || Record { position, name: name.clone(), ..Record::default() };
+                let record = records.next_if(|record| record.name == name).unwrap_or_else(absent);
+                let known = self.large_keys.take(&name);
+                keys.push((name, self.translation.begin(&record, known, cells, now_ms)?));
+            }
+            self.copy_keys(keys, false).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads the cells of some keys page by page, and writes the keys.
+    async fn copy_keys(&mut self, keys: Vec<(Bytes, Begun)>, is_background: bool) -> Result<(), Error> {
+        let mut copies = Vec::new();
+        let mut transfers = BTreeMap::<Bytes, Box<KeyTransfer>>::new();
+        for (name, key) in keys {
+            match key {
+                // A quorum bucket has no record of its own.
+                Begun::Whole(_) if record_name::is_cell(&name) && !self.translation.to.is_strong() => {}
+                Begun::Whole(header) => copies.push(KeyCopy::of_header(header)),
+                Begun::Transfer(transfer) => _ = transfers.insert(name, transfer),
+            }
+        }
+        let selectors = transfers.values().flat_map(|transfer| transfer.selectors()).collect();
+        let mut scan = Scan::new(self.buckets.conversion.source, selectors, is_background);
+        let mut broken = BTreeSet::new();
+        loop {
+            let page = self.buckets.next_page(&mut scan).await?;
+            let now_ms = self.now_ms()?;
+            for record in page.records.iter().filter(|record| !is_header(record)) {
+                if let Some(transfer) = transfers.get_mut(&header_of(&record.name)) {
+                    transfer.add(&self.translation, record, now_ms)?;
+                }
+            }
+            let mut ended = Vec::new();
+            for (name, mut transfer) in std::mem::take(&mut transfers) {
+                if is_before(*Position::of(&name).of_cells().end(), page.next) {
+                    ended.push((name, run_for(transfer.bytes(), || transfer.end(&mut copies))?));
+                } else {
+                    transfer.flush(&mut copies);
+                    transfers.insert(name, transfer);
+                }
+            }
+            broken.extend(self.buckets.write(std::mem::take(&mut copies)).await?);
+            for (name, end) in ended {
+                if broken.remove(&name) {
+                    self.copy_whole_again(name);
+                    continue;
+                }
+                if matches!(end, Ended::Torn(_)) {
+                    self.mark_dirty([name.clone()]);
+                }
+                if let Ended::Copied(Some(key)) | Ended::Torn(Some(key)) = end {
+                    self.large_keys.put(name, key);
+                }
+            }
+            if scan.is_done() {
+                return Ok(());
+            }
+            if self.collected_at.elapsed() > COLLECT_INTERVAL {
+                self.collect().await?;
+            }
+        }
+    }
+
+    fn copy_whole_again(&mut self, header: Bytes) {
+        self.large_keys.take(&header);
+        self.mark_dirty([header]);
+    }
+
+    fn mark_dirty(&mut self, names: impl IntoIterator<Item = Bytes>) {
+        for name in names {
+            self.dirty.add(Position::of(&name), name);
+        }
+    }
+
+    /// The time by which values of the source have expired. A shard removes them by its own clock, and that makes them dirty.
+    fn now_ms(&self) -> Result<u64, Error> {
+        let time = &self.buckets.converter.local.peering.time;
+        time.check_agreed()?;
+        Ok(if self.translation.from.is_strong() { 0 } else { time.agreed_ms() })
+    }
+}
+
+fn is_header(record: &Record) -> bool {
+    !record_name::is_cell(&record.name) || header_of(&record.name) == record.name
+}

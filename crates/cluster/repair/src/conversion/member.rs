@@ -1,0 +1,326 @@
+//! The work of each member for a conversion, and the way of the driver's questions to it.
+//!
+//! Invariant: a member works only for the current attempt of a valid run.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, try_join_all};
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+use slipring_model::bucket::{EngineKind, OnFull};
+use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position, Room, limits};
+use slipring_replica::{Bucket, BucketView, CellAddress, Class, PAUSE_MAX, PIECE_RECORDS, View};
+use slipring_requests::{LocalNode, Requests};
+use slipring_ring::{Conversion, NodeState};
+use slipring_service::keyspace::KeyCopy;
+use slipring_shards::Shards;
+use slipring_tasks::Boxed;
+use slipring_wire::{Ack, ToApplication};
+use tokio::task::yield_now;
+use tokio::time::{sleep, timeout};
+
+use super::message::{
+    CONVERSION_SERVICE, Changed, ConversionProgress, Question, RawPage, Read, Selector, Task, decode, encode,
+};
+use crate::hints::Hints;
+use crate::spread::store_on;
+
+/// A page ends once it has so many bytes or records.
+const PAGE_BYTES: usize = 512 * 1024;
+const PAGE_RECORDS: usize = 4096;
+/// The time that a member has for a task, and for any other question.
+const TASK_TIMEOUT: Duration = Duration::from_secs(10);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A conversion fails while this much room is left, so that it takes none from clients.
+const HEADROOM_BYTES: u64 = 4 * 1024 * 1024;
+/// A request is in no table between two of its steps, so a member must be idle at several checks in a row.
+const IDLE_CHECKS: u32 = 3;
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Conversions on one node.
+pub struct Converter {
+    pub(super) local: LocalNode,
+    pub(super) requests: Arc<Requests>,
+    pub(super) shards: Arc<Shards>,
+    hints: Arc<Hints>,
+    /// The target that this node has filled last, and its progress.
+    pub(super) progress: Mutex<Option<(BucketId, ConversionProgress)>>,
+}
+
+impl Converter {
+    pub(crate) fn new(requests: Arc<Requests>, shards: Arc<Shards>, hints: Arc<Hints>) -> Self {
+        Self { local: requests.local.clone(), requests, shards, hints, progress: Mutex::default() }
+    }
+
+    /// Answers a question of a member.
+    ///
+    /// # Errors
+    /// `Invalid`: the conversion cannot succeed. After any other error, a later attempt may.
+    pub fn answer<'a>(&'a self, question: &'a [u8]) -> BoxFuture<'a, Result<Bytes, Error>> {
+        Box::pin(async move {
+            match decode(question)? {
+                Question::Probe => self.local.peering.check_may_serve().map(|()| Bytes::new()),
+                Question::Progress(target) => {
+                    let known = self.progress.lock().clone().filter(|(filled, _)| *filled == target);
+                    Ok(encode(&known.map(|(_, progress)| progress).unwrap_or_default()))
+                }
+                Question::Task { epoch, attempt, task } => {
+                    if !self.local.routing.at_least(epoch, self.local.timeouts.request).await {
+                        return Err(outdated());
+                    }
+                    self.local.peering.check_may_serve()?;
+                    let view = self.local.view();
+                    let running = view.layout.conversions().running();
+                    let is_current = |running: &&Conversion| {
+                        running.attempt == attempt && view.layout.is_valid_run(running.run)
+                    };
+                    self.work(&view, running.filter(is_current).ok_or_else(outdated)?, task).await
+                }
+            }
+        })
+    }
+
+    /// Checks that every member serves.
+    ///
+    /// # Errors
+    /// `Unavailable`, with the first one that does not.
+    pub fn probe_members(&self) -> Boxed<'_, Result<(), Error>> {
+        Boxed::new(async move { self.ask_all::<()>(&Question::Probe).await.map(drop) })
+    }
+
+    /// The progress of the conversion with this target, as its driver reports it.
+    pub fn progress(&self, target: BucketId, driver: Option<NodeId>) -> Boxed<'_, ConversionProgress> {
+        Boxed::new(async move {
+            let answer = match driver {
+                Some(driver) => self.ask(driver, &Question::Progress(target)).await,
+                None => Err(Error::unavailable("the layout group has no leader; see `slipring status`")),
+            };
+            answer.unwrap_or_else(|error| ConversionProgress {
+                problem: Some(error.to_string()),
+                ..Default::default()
+            })
+        })
+    }
+
+    pub(super) async fn ask_all<A: DeserializeOwned>(&self, question: &Question) -> Result<Vec<A>, Error> {
+        let mut answers = Vec::new();
+        for (node, entry) in self.local.view().layout.nodes() {
+            if entry.role.state != NodeState::Lost {
+                answers.push(self.ask(*node, question));
+            }
+        }
+        try_join_all(answers).await
+    }
+
+    pub(super) async fn ask<A: DeserializeOwned>(
+        &self,
+        node: NodeId,
+        question: &Question,
+    ) -> Result<A, Error> {
+        const SILENT: &str =
+            "it does not answer, and a conversion needs every member; start it, or remove it";
+        let patience = if matches!(question, Question::Task { .. }) { TASK_TIMEOUT } else { PROBE_TIMEOUT };
+        let data = encode(question);
+        let answer = if node == self.local.me {
+            timeout(patience, self.answer(&data)).await.unwrap_or_else(|_| Err(Error::unavailable(SILENT)))
+        } else {
+            let asked =
+                ToApplication { service: CONVERSION_SERVICE.to_owned(), question: Bytes::new(), data };
+            self.local.peering.ask(node, asked, patience).await.map_err(|reason| reason.or(SILENT))
+        };
+        decode(&answer.map_err(|error| Error::new(error.kind, format!("node {}: {error}", node.short())))?)
+    }
+
+    async fn work(&self, view: &View, conversion: &Conversion, task: Task) -> Result<Bytes, Error> {
+        let source = &view.bucket(conversion.source).ok_or_else(outdated)?.bucket;
+        let target = view.bucket(conversion.target).ok_or_else(outdated)?;
+        match task {
+            Task::Collect(number) => {
+                self.check_room(target)?;
+                let mut dirty = source.capture.batch(conversion.run, number).ok_or_else(outdated)?;
+                return Ok(encode(&Changed {
+                    names: dirty.take_names(),
+                    slots: dirty.slots.into_iter().collect(),
+                }));
+            }
+            Task::Read(read) => return Ok(encode(&self.read(view, read).await?)),
+            Task::Write(keys) => return Ok(encode(&self.write(view, target, &keys).await?)),
+            Task::Drain => timeout(PAUSE_MAX, self.drain(source.id)).await.map_err(|_| too_slow())?,
+            Task::Seal(fence) => {
+                if !source.capture.seal(fence) {
+                    return Err(too_slow());
+                }
+                // After a split, writes hold the locks of a later view.
+                self.local.view().bucket(source.id).ok_or_else(outdated)?.bucket.wait_for_writes();
+            }
+            Task::Sync => self.local.stores.sync_now().await?,
+        }
+        Ok(Bytes::new())
+    }
+
+    fn check_room(&self, BucketView { bucket, places, .. }: &BucketView) -> Result<(), Error> {
+        if bucket.spec.on_full() == OnFull::Evict
+            || bucket.engine.room(HEADROOM_BYTES) == Room::Ample
+            || !places.iter().any(|place| place.is_held_by(self.local.me))
+        {
+            return Ok(());
+        }
+        let remedy =
+            if bucket.spec.engine() == EngineKind::Disk { "add disk space" } else { "raise --memory-limit" };
+        let message = format!(
+            "it has no room for a second copy of the bucket; {remedy} or delete data, and convert again"
+        );
+        Err(Error::new(ErrorKind::Invalid, message))
+    }
+
+    async fn drain(&self, bucket: BucketId) {
+        let mut idle_checks = 0;
+        while idle_checks < IDLE_CHECKS {
+            sleep(IDLE_CHECK_INTERVAL).await;
+            let is_busy = self.requests.has_in_flight(bucket) || self.shards.has_in_flight(bucket);
+            idle_checks = if is_busy { 0 } else { idle_checks + 1 };
+        }
+    }
+
+    async fn read(
+        &self,
+        view: &View,
+        Read { bucket, selectors, is_background }: Read,
+    ) -> Result<RawPage, Error> {
+        let bucket = &view.bucket(bucket).ok_or_else(outdated)?.bucket;
+        let shard_of = |selector: &Selector| bucket.spec.shards().map(|count| selector.start().shard(count));
+        let mut shards: Vec<u8> = selectors.iter().filter_map(shard_of).collect();
+        shards.dedup();
+        let confirm = async |number: u8| {
+            let shard = self.shards.backup(bucket.id, number)?;
+            let index = shard.mark().await?.index;
+            Ok::<_, Error>((number, (shard, index)))
+        };
+        let confirmed = BTreeMap::from_iter(try_join_all(shards.into_iter().map(confirm)).await?);
+        let mut reader = PageReader { left: selectors.into(), page: RawPage::default(), bytes: 0 };
+        while !reader.left.is_empty() {
+            let mut piece = || {
+                let mut work = 0;
+                while let Some(selector) = reader.left.pop_front_if(|_| work < PIECE_RECORDS) {
+                    work += match shard_of(&selector).and_then(|number| confirmed.get(&number)) {
+                        Some((shard, index)) => shard.read(*index, |bucket| reader.read(bucket, selector))?,
+                        None => reader.read(bucket, selector)?,
+                    };
+                }
+                Ok::<(), Error>(())
+            };
+            if is_background {
+                self.local.stores.budget.run(Class::Asked, piece).await?;
+            } else {
+                piece()?;
+                yield_now().await;
+            }
+        }
+        Ok(reader.page)
+    }
+
+    async fn write(&self, view: &View, target: &BucketView, keys: &[KeyCopy]) -> Result<u64, Error> {
+        let time = &self.local.peering.time;
+        let position_of = |key: &KeyCopy| Position::of(&key.header.name);
+        let mut copies = Vec::new();
+        let mut rest = keys;
+        while let Some(position) = rest.first().map(position_of) {
+            let is_beside =
+                |key: &&KeyCopy| position_of(key).partition(view.bits) == position.partition(view.bits);
+            let piece;
+            (piece, rest) = rest.split_at(rest.iter().take(PIECE_RECORDS).take_while(is_beside).count());
+            let (_, place) = view.place(target.bucket.id, position).ok_or_else(outdated)?;
+            let actor = self.local.actor(target, place.mine.ok_or_else(outdated)?);
+            copies.extend({
+                let wall_ms = &|| Some(time.wall_ms());
+                let address =
+                    CellAddress { position, key: &[], actor, is_alone: false, others: Room::Ample, wall_ms };
+                target.bucket.overwrite(piece, &address, time.agreed_ms(), view.epoch())?
+            });
+            self.local.stores.syncer.mark_dirty();
+            if piece.len() == PIECE_RECORDS {
+                yield_now().await;
+            }
+        }
+        self.replicate(view, target.bucket.id, &copies, Some(self.local.me)).await?;
+        Ok((keys.len() - copies.len()) as u64)
+    }
+
+    /// Stores cells on all their replicas besides `origin`, because the new policy may read only one.
+    pub(super) async fn replicate(
+        &self,
+        view: &View,
+        bucket: BucketId,
+        copies: &[(Bytes, Bytes)],
+        origin: Option<NodeId>,
+    ) -> Result<(), Error> {
+        let mut shares = BTreeMap::<NodeId, Vec<&(Bytes, Bytes)>>::new();
+        for copy in copies {
+            let (_, place) = view.place(bucket, Position::of(&copy.0)).ok_or_else(outdated)?;
+            for node in place.members().filter(|node| Some(*node) != origin) {
+                shares.entry(node).or_default().push(copy);
+            }
+        }
+        let mut stores = Vec::new();
+        for (node, share) in &shares {
+            for rows in share.chunks(limits::BATCH_REQUESTS_MAX) {
+                stores.push(async move {
+                    let acks =
+                        store_on((&self.local, &self.hints), *node, (bucket, view.epoch()), rows).await;
+                    let refused =
+                        || Error::unavailable(format!("node {} has not stored some keys", node.short()));
+                    acks.iter().all(|ack| *ack == Ack::Stored).then_some(()).ok_or_else(refused)
+                });
+            }
+        }
+        try_join_all(stores).await.map(drop)
+    }
+}
+
+/// Fills one page.
+struct PageReader {
+    left: VecDeque<Selector>,
+    page: RawPage,
+    bytes: usize,
+}
+
+impl PageReader {
+    /// Reads the first records of a selector, and puts its rest back. Returns the work, in records.
+    fn read(&mut self, bucket: &Bucket, selector: Selector) -> Result<usize, Error> {
+        let position = selector.start();
+        let records = match selector {
+            Selector::Name(_, name) => {
+                Vec::from_iter(bucket.cell(position, &name)?.map(|record| (name, record)))
+            }
+            Selector::Range(_, end) => {
+                let piece = bucket.short_page(position..=end, PIECE_RECORDS)?;
+                if let Some(next) = piece.next {
+                    self.left.push_front(Selector::Range(next, end));
+                }
+                piece.records
+            }
+        };
+        let work = 1 + records.len();
+        self.bytes += records.iter().map(|(name, record)| name.len() + record.len()).sum::<usize>();
+        self.page.records.extend(records);
+        let next = self.left.front().map(Selector::start);
+        if (self.bytes >= PAGE_BYTES || self.page.records.len() >= PAGE_RECORDS) && next != Some(position) {
+            self.page.next = next;
+            self.left.clear();
+        }
+        Ok(work)
+    }
+}
+
+pub(super) fn outdated() -> Error {
+    Error::unavailable("the layout is changing")
+}
+
+pub(super) fn too_slow() -> Error {
+    Error::unavailable(
+        "the last copy did not fit into the pause; it is tried again, and fewer writes would help",
+    )
+}

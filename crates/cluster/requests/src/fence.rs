@@ -1,0 +1,64 @@
+//! Requests at the fence of a conversion: new ones wait, and then use the bucket that has taken the place of theirs.
+//!
+//! The owner of a turn waits before it adds requests, because it orders them by the kind of the bucket.
+
+use std::time::Duration;
+
+use slipring_model::{BucketId, Error};
+use slipring_replica::switching;
+
+use crate::call::CallOptions;
+use crate::in_flight::Entry;
+use crate::requests::Requests;
+
+/// The interval at which a waiting request checks whether the pause has ended by itself.
+const CHECK_INTERVAL: Duration = Duration::from_millis(25);
+
+impl Requests {
+    /// The current id of a bucket, unless its requests must wait.
+    #[must_use]
+    #[inline]
+    pub fn unfenced(&self, bucket: BucketId) -> Option<BucketId> {
+        self.local.routing.load().unfenced(bucket)
+    }
+
+    /// Waits until requests may use a bucket, and returns its current id. The wait counts against the timeout in `options`.
+    ///
+    /// # Errors
+    /// `Unavailable`: the fence has outlasted that timeout.
+    pub async fn pass_fence(&self, bucket: BucketId, options: &mut CallOptions) -> Result<BucketId, Error> {
+        let local = &self.local;
+        let timeout = options.deadline.unwrap_or(Duration::MAX).min(local.timeouts.request);
+        let deadline = local.now().after(timeout);
+        loop {
+            let view = local.view();
+            if let Some(current) = view.unfenced(bucket) {
+                return Ok(current);
+            }
+            local.routing.at_least(view.epoch() + 1, CHECK_INTERVAL).await;
+            let now = local.now();
+            if now >= deadline {
+                return Err(switching());
+            }
+            options.deadline = Some(deadline.since(now));
+        }
+    }
+
+    /// Whether a request on a quorum bucket waits for its answer.
+    #[must_use]
+    pub fn has_in_flight(&self, bucket: BucketId) -> bool {
+        let is_of_bucket = |entry: &mut Entry| {
+            let batch = match entry {
+                Entry::Read(read) => Some(&read.batch),
+                Entry::Write(write) => write.batch.as_ref(),
+                Entry::Forward(forward) => Some(&forward.batch),
+                Entry::Parked(batch) => Some(&**batch),
+            };
+            (batch.is_some_and(|batch| batch.params.bucket == bucket), false)
+        };
+        self.in_flight
+            .ids()
+            .into_iter()
+            .any(|id| matches!(self.in_flight.with(id, is_of_bucket), Some((true, _))))
+    }
+}

@@ -1,0 +1,307 @@
+//! The conversion of a bucket: a hidden target gets a copy of the source, and then takes its name and number.
+//!
+//! A *run* is one driver's copy, and lasts until a member restarts or a partition moves. An *attempt* ends at any failure, so that a late
+//! write cannot replace a newer one. A *fence* pauses the clients. Each of the three is named by the epoch at which it began.
+//!
+//! Invariant: the switch needs the current fence of a valid run. So no replica has reopened the source, or forgotten a change of it.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use slipring_model::{BucketId, BucketPolicy};
+
+use super::{Applied, BucketEntry, Layout, Refused};
+
+/// The revisions of a target begin so far above those of its source. A million writes a second take three days to close the gap.
+const REVISION_GAP: u64 = 1 << 38;
+/// The most characters of the reason for a failure.
+const REASON_CHARS_MAX: usize = 1024;
+
+/// The running conversion, and what the earlier ones have left.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Conversions {
+    running: Option<Conversion>,
+    /// The outcome of the last conversion of each existing bucket.
+    outcomes: BTreeMap<BucketId, ConversionOutcome>,
+    /// The current id for each former id of a converted bucket.
+    successors: BTreeMap<BucketId, BucketId>,
+    revision_floors: BTreeMap<BucketId, u64>,
+}
+
+/// A conversion that has not ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Conversion {
+    /// The bucket that clients use.
+    pub source: BucketId,
+    /// The hidden bucket with the new policy.
+    pub target: BucketId,
+    /// The current run.
+    pub run: u64,
+    /// The current attempt.
+    pub attempt: u64,
+    /// The fence, while there is one.
+    pub fence: Option<u64>,
+    /// The number of fences so far.
+    pub fences: u32,
+    /// [`Layout::starts`] at the beginning of the run.
+    starts: u64,
+}
+
+/// How a conversion has ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ConversionOutcome {
+    /// The bucket has its new policy.
+    Done,
+    /// An operator has cancelled it.
+    Cancelled,
+    /// The keys cannot be converted, for this reason.
+    Failed(String),
+}
+
+/// A change of [`Conversions`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ConversionChange {
+    /// Creates the target. Does nothing if the same conversion runs.
+    Begin {
+        /// The bucket.
+        source: BucketId,
+        /// Its new policy.
+        policy: BucketPolicy,
+        /// The highest revision of its shards.
+        revision: u64,
+    },
+    /// Begins a run of the conversion with this target, and lifts any fence.
+    Run(BucketId),
+    /// Begins another attempt of this run, and lifts any fence.
+    Retry(u64),
+    /// Raises a fence in this attempt.
+    Fence(u64),
+    /// Lifts any fence of this attempt.
+    Lift(u64),
+    /// Replaces the source by the target, under this fence.
+    Switch(u64),
+    /// Deletes this target.
+    Cancel(BucketId),
+    /// Deletes this target, for a reason.
+    Fail(BucketId, String),
+}
+
+impl Conversions {
+    pub(super) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// The conversion that has not ended.
+    #[must_use]
+    #[inline]
+    pub fn running(&self) -> Option<&Conversion> {
+        self.running.as_ref()
+    }
+
+    /// The running conversion, if it converts this bucket.
+    #[must_use]
+    #[inline]
+    pub fn of_source(&self, bucket: BucketId) -> Option<&Conversion> {
+        self.running().filter(|running| running.source == bucket)
+    }
+
+    /// The running conversion, if it fills this bucket.
+    #[must_use]
+    pub fn of_target(&self, bucket: BucketId) -> Option<&Conversion> {
+        self.running().filter(|running| running.target == bucket)
+    }
+
+    /// The source, while it has a fence.
+    #[must_use]
+    #[inline]
+    pub fn fenced(&self) -> Option<BucketId> {
+        self.running().filter(|running| running.fence.is_some()).map(|running| running.source)
+    }
+
+    /// The id that a bucket has after all its conversions.
+    #[must_use]
+    #[inline]
+    pub fn current_id(&self, bucket: BucketId) -> BucketId {
+        self.successors.get(&bucket).copied().unwrap_or(bucket)
+    }
+
+    /// The outcome of the last conversion of a bucket.
+    #[must_use]
+    pub fn outcome(&self, bucket: BucketId) -> Option<&ConversionOutcome> {
+        self.outcomes.get(&bucket)
+    }
+
+    /// The revisions and dot counters below this one are from before the bucket's last conversion.
+    #[must_use]
+    pub fn revision_floor(&self, bucket: BucketId) -> u64 {
+        self.revision_floors.get(&bucket).copied().unwrap_or(0)
+    }
+
+    pub(super) fn forget(&mut self, bucket: BucketId) {
+        self.outcomes.remove(&bucket);
+        self.revision_floors.remove(&bucket);
+        self.successors.retain(|_, current| *current != bucket);
+    }
+}
+
+impl Layout {
+    /// The conversions of buckets.
+    #[must_use]
+    #[doc(hidden)]
+    #[inline]
+    pub fn conversions(&self) -> &Conversions {
+        &self.conversions
+    }
+
+    /// The buckets without the target of a conversion.
+    #[doc(hidden)]
+    pub fn visible_buckets(&self) -> impl Iterator<Item = (&BucketId, &BucketEntry)> + Clone {
+        self.buckets.iter().filter(|(id, _)| self.conversions.of_target(**id).is_none())
+    }
+
+    /// Whether this is the current run, and both its buckets are still on the same processes.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn is_valid_run(&self, run: u64) -> bool {
+        let Some(running) = self.conversions.running() else { return false };
+        let has_stayed = |bucket| {
+            let table = self.table_of(bucket).and_then(|table| self.tables.get(&table));
+            table.into_iter().flatten().all(|holders| holders.next.is_none() && holders.since <= run)
+        };
+        running.run == run
+            && running.starts == self.starts()
+            && has_stayed(running.source)
+            && has_stayed(running.target)
+    }
+
+    pub(super) fn check_not_converting(&self, bucket: BucketId) -> Result<(), Refused> {
+        match self.conversions.of_source(bucket).or(self.conversions.of_target(bucket)) {
+            Some(running) => Err(self.busy_with(running)),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn change_conversion(
+        &mut self,
+        index: u64,
+        change: &ConversionChange,
+    ) -> Result<Applied, Refused> {
+        if let ConversionChange::Begin { source, policy, revision } = change {
+            return self.begin_conversion(index, *source, policy, *revision);
+        }
+        let outdated = || Refused::Impossible("the conversion has ended, or has begun again".to_owned());
+        let running = self.conversions.running.ok_or_else(outdated)?;
+        let epoch = self.epoch + 1;
+        let lifted = Conversion { fence: None, ..running };
+        self.conversions.running = match change {
+            ConversionChange::Run(target) if *target == running.target => {
+                Some(Conversion { run: epoch, attempt: epoch, starts: self.starts(), ..lifted })
+            }
+            ConversionChange::Retry(run) if *run == running.run => {
+                Some(Conversion { attempt: epoch, ..lifted })
+            }
+            ConversionChange::Fence(attempt) if *attempt == running.attempt && running.fence.is_none() => {
+                Some(Conversion { fence: Some(epoch), fences: running.fences.saturating_add(1), ..running })
+            }
+            ConversionChange::Lift(attempt) if *attempt == running.attempt => Some(lifted),
+            ConversionChange::Switch(fence)
+                if Some(*fence) == running.fence && self.is_valid_run(running.run) =>
+            {
+                self.switch(index, running)?;
+                None
+            }
+            ConversionChange::Cancel(target) if *target == running.target => {
+                self.conversions.outcomes.insert(running.source, ConversionOutcome::Cancelled);
+                self.remove_bucket(index, *target)?;
+                None
+            }
+            ConversionChange::Fail(target, reason) if *target == running.target => {
+                let reason = reason.chars().take(REASON_CHARS_MAX).collect();
+                self.conversions.outcomes.insert(running.source, ConversionOutcome::Failed(reason));
+                self.remove_bucket(index, *target)?;
+                None
+            }
+            _ => return Err(outdated()),
+        };
+        self.epoch = epoch;
+        Ok(Applied::Changed { epoch })
+    }
+
+    fn begin_conversion(
+        &mut self,
+        index: u64,
+        source: BucketId,
+        policy: &BucketPolicy,
+        revision: u64,
+    ) -> Result<Applied, Refused> {
+        if let Some(running) = self.conversions.running() {
+            let is_same = running.source == source
+                && self.buckets.get(&running.target).is_some_and(|target| target.policy == *policy);
+            return if is_same {
+                Ok(Applied::Changed { epoch: self.epoch })
+            } else {
+                Err(self.busy_with(running))
+            };
+        }
+        let gone = || {
+            Refused::Impossible("the bucket was deleted or converted; see `slipring bucket list`".to_owned())
+        };
+        let present = &self.buckets.get(&source).ok_or_else(gone)?.policy;
+        if present.is_global() || policy.is_global() {
+            return Err(Refused::Impossible(
+                "a conversion cannot begin or end with a global bucket, because it cannot pause other clusters; create another \
+                 bucket, and copy the keys with `slipring export` and `slipring import`"
+                    .to_owned(),
+            ));
+        }
+        if present.service != policy.service {
+            return Err(Refused::Impossible(
+                "a conversion keeps the service of a bucket; leave that field out".to_owned(),
+            ));
+        }
+        self.check_not_restoring(source)?;
+        let target = BucketId(self.next_bucket);
+        let mut names = (target.0..).map(|number| format!("converting-{number}"));
+        let name = names.find(|name| self.bucket_named(name).is_none()).expect("the buckets are few");
+        let databases = self.databases.with_hidden(target);
+        self.create_bucket(index, &name.parse().expect("the name is valid"), policy)?;
+        self.databases = databases;
+        let floor = revision.max(self.conversions.revision_floor(source)).saturating_add(REVISION_GAP);
+        self.conversions.revision_floors.insert(target, floor);
+        self.conversions.running = Some(Conversion {
+            source,
+            target,
+            run: self.epoch,
+            attempt: self.epoch,
+            fence: None,
+            fences: 0,
+            starts: self.starts(),
+        });
+        Ok(Applied::Changed { epoch: self.epoch })
+    }
+
+    fn switch(&mut self, index: u64, Conversion { source, target, .. }: Conversion) -> Result<(), Refused> {
+        let name = self.buckets.get(&source).expect("a source cannot be deleted").name.clone();
+        self.buckets.get_mut(&target).expect("a target cannot be deleted").name = name;
+        self.databases.assign(target, self.databases.number_of(source));
+        let Conversions { successors, outcomes, .. } = &mut self.conversions;
+        for current in successors.values_mut().filter(|current| **current == source) {
+            *current = target;
+        }
+        successors.insert(source, target);
+        outcomes.insert(target, ConversionOutcome::Done);
+        self.remove_bucket(index, source)
+    }
+
+    fn busy_with(&self, running: &Conversion) -> Refused {
+        let name = self.buckets.get(&running.source).map(|entry| entry.name.to_string()).unwrap_or_default();
+        Refused::Impossible(format!(
+            "the bucket \"{name}\" is being converted; nothing was changed: first run `slipring bucket convert {name} --wait`, or \
+             the same with --cancel"
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -335,10 +335,18 @@ def test_recovery_from_an_incomplete_replica_serves_no_mixed_collection() -> Non
         keys = [f"list{number}" for number in range(500)]
         for key in keys:
             db.rpush(key, *elements)
+        queues = [f"/v1/queues/mail{number}" for number in range(20)]
+
+        def send_messages() -> None:
+            for queue in queues:
+                assert http(lost, "POST", f"{queue}/send?bucket=ledger", data=b'{"body":"x"}')[0] < 300
+
+        send_messages()
         with busy(db):
             slipring("bucket", "set", "ledger", "--replicas", "3", node=lost)
             for node in left:
                 wait_until("the fetch has begun", lambda node=node: metric(node, "shard_pages_fetched_total") > 0)
+            send_messages()
             send(db, [("RPUSH", key, "b") for key in keys])
         lost.kill()
         remove = ("remove", "--lost", "--force", lost.peer)
@@ -350,6 +358,9 @@ def test_recovery_from_an_incomplete_replica_serves_no_mixed_collection() -> Non
         assert 0 < whole < len(keys), "the fetch must be unfinished"
         assert values.count([]) == len(keys) - whole
         assert [db.rpush(key, "c") for key in keys] == [len(value) + 1 for value in values]
+        counts = [json.loads(http(left[0], "GET", f"{queue}?bucket=ledger")[1])["waiting"] for queue in queues]
+        received = [http(left[0], "POST", f"{queue}/receive?bucket=ledger", data=b'{"count":9}')[1] for queue in queues]
+        assert 1 in counts and counts == [len(json.loads(answer)["messages"]) for answer in received]
 
 
 def test_backup_of_a_busy_bucket_restores_each_moment(tmp_path: Path) -> None:

@@ -77,8 +77,8 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "slipring-shards",
         &[
-            "model", "ring", "service", "shard", "types", "wire", "tasks", "storage", "accounts", "replica",
-            "requests",
+            "model", "ring", "service", "shard", "types", "queue", "wire", "tasks", "storage", "accounts",
+            "replica", "requests",
         ],
     ),
     (

@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use slipring_interchange::native::{SavedMessage, SavedQueue};
+use slipring_model::Error;
 
 use crate::header::Stats;
 use crate::record::{self, Record};
@@ -11,6 +12,27 @@ use crate::record::{self, Record};
 /// The counters in the value of a key. `None` if the key is no queue.
 pub fn stats_in(header: &[u8]) -> Option<Stats> {
     Stats::decode(header)
+}
+
+/// Passes the value of each cell of a queue to its argument.
+type Scan<'s> = &'s dyn Fn(&mut dyn FnMut(&[u8])) -> Result<(), Error>;
+
+/// The header with the counts of the stored messages, after a recovery has mixed versions of the queue.
+///
+/// # Errors
+/// That of the scan.
+pub fn recount(header: &[u8], scan: Scan<'_>) -> Result<Vec<u8>, Error> {
+    let mut stats = Stats { waiting: 0, leased: 0, dead: 0, ..Stats::decode(header).unwrap_or_default() };
+    scan(&mut |value| {
+        let Some(record) = Record::decode(value) else { return };
+        match record {
+            Record { is_dead: true, .. } => stats.dead += 1,
+            Record { lease: 0, .. } => stats.waiting += 1,
+            Record { .. } => stats.leased += 1,
+        }
+        stats.sent = stats.sent.max(record.sequence.saturating_add(1));
+    })?;
+    Ok(stats.encode())
 }
 
 /// Adds a stored cell of a queue.

@@ -1,6 +1,7 @@
 //! Finds the keys whose records an unfinished fetch has left in different versions, for an unsafe recovery.
 //!
 //! A long string has a checksum. A collection has none, so the revisions of its records must prove that they belong together.
+//! The messages of a queue do not depend on each other, so they stay, and the header counts them again.
 //!
 //! Invariant: a string or a collection that stays has a value that it once had on a leader.
 
@@ -9,8 +10,8 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use slipring_model::{Error, Position, record_name};
-use slipring_service::Kind;
 use slipring_service::keyspace::{OWN_RECORD_KEY, PagedString, ShardRecord, page_name};
+use slipring_service::{Kind, is_queue};
 
 use super::scan::PieceSize;
 use super::{Bucket, Refusal};
@@ -18,6 +19,9 @@ use crate::failure::is_damage;
 
 /// Takes the value of a collection's header, and a reader of its pages. Returns whether the reader has all of them.
 type PageWalk = fn(&[u8], &mut dyn FnMut(u64) -> Result<Option<Bytes>, Error>) -> Result<bool, Error>;
+
+/// Takes the value of a queue's header, and a scan of the values of its cells. Returns the header that fits them.
+type Recount = fn(&[u8], &dyn Fn(&mut dyn FnMut(&[u8])) -> Result<(), Error>) -> Result<Vec<u8>, Error>;
 
 /// What a replica knows about its records before the end of a fetch.
 #[derive(Clone, Debug)]
@@ -57,6 +61,7 @@ impl Bucket {
         range: &RangeInclusive<Position>,
         fetch: &UnfinishedFetch,
         walk: PageWalk,
+        recount: Recount,
         removed: &mut dyn FnMut(&[u8]),
     ) -> Result<(), Refusal> {
         let mut next = Some(*range.start());
@@ -69,7 +74,7 @@ impl Bucket {
                     (header, Some(_)) => _ = keys.entry(header.to_vec()).or_insert(None),
                     _ if record
                         .and_then(ShardRecord::decode)
-                        .is_none_or(|header| header.kind == Kind::String) => {}
+                        .is_none_or(|header| header.kind == Kind::String && !is_queue(header.value)) => {}
                     _ => _ = keys.insert(name.to_vec(), record.map(<[u8]>::to_vec)),
                 }
                 true
@@ -82,6 +87,9 @@ impl Bucket {
                 let is_whole = match record.as_deref().and_then(ShardRecord::decode) {
                     None => self.cell(Position::of(&name), &name).map(|header| header.is_some()),
                     Some(header) if header.kind == Kind::PagedString => self.is_whole_string(&name, &header),
+                    Some(header) if header.kind == Kind::String => {
+                        self.recount_queue(&name, &header, recount).map(|()| true)
+                    }
                     Some(header) => self.is_whole_collection(&name, &header, fetch, walk),
                 };
                 let removal = match is_whole {
@@ -129,6 +137,24 @@ impl Bucket {
             are_current &= fetch.is_current(&name, page.revision);
             Ok((are_old || are_current).then(|| Bytes::copy_from_slice(page.value)))
         })
+    }
+
+    fn recount_queue(&self, name: &[u8], header: &ShardRecord<'_>, recount: Recount) -> Result<(), Error> {
+        let value = recount(header.value, &|count| {
+            self.scan_members(name, Position::of(name).of_cells(), |_, record| {
+                if let Some(cell) = record.and_then(ShardRecord::decode)
+                    && Some(cell.revision) > header.cleared
+                {
+                    count(cell.value);
+                }
+                true
+            })
+        })?;
+        if value != header.value {
+            let record = ShardRecord { value: &value, ..*header }.to_vec();
+            self.store_uncounted(vec![self.write(name, Some(&record))], &[])?;
+        }
+        Ok(())
     }
 
     fn remove_records_of(&self, header: &[u8]) -> Result<(), Refusal> {

@@ -9,10 +9,12 @@
 use std::ops::RangeInclusive;
 
 use slipring_model::{Error, NodeId, Position, record_name};
+use slipring_queue::saved::recount;
 use slipring_replica::{Refusal, ShardPage, UnfinishedFetch, is_damage};
 use slipring_shard::EntryId;
 use slipring_storage::Unreadable;
 use slipring_tasks::block_in_place;
+use slipring_types::has_all_pages;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::{Replica, ReplicaContext};
@@ -175,7 +177,7 @@ impl Replica {
             whole_revision: self.gap.after,
             applied: self.gap.until + 1..=last,
         };
-        ctx.bucket.remove_torn_keys(&ctx.range(), &fetch, slipring_types::has_all_pages, &mut |name| {
+        ctx.bucket.remove_torn_keys(&ctx.range(), &fetch, has_all_pages, recount, &mut |name| {
             tracing::error!(
                 bucket = %ctx.bucket.name,
                 key = %record_name::key_of(name).escape_ascii(),

@@ -238,7 +238,12 @@ fn unfinished_fetch_leaves_only_strings_that_the_leader_had() {
         let rng = &mut Rng::with_seed(seed);
         let leader = Leader::random(rng, true);
         let fetch = UnfinishedFetch { missing: Some(ALL), whole_revision: 0, applied: 0..=u64::MAX };
-        leader.bucket.remove_torn_keys(&ALL, &fetch, walk, &mut |_| panic!("seed {seed}")).expect("it scans");
+        leader
+            .bucket
+            .remove_torn_keys(&ALL, &fetch, walk, |_, _| unreachable!("no queue"), &mut |_| {
+                panic!("seed {seed}")
+            })
+            .expect("it scans");
         let copy_of = |state: &Records| {
             let copy = bucket();
             copy.replace_range(ALL, state, &[]).expect("it is stored");
@@ -251,7 +256,9 @@ fn unfinished_fetch_leaves_only_strings_that_the_leader_had() {
         let ahead = &leader.states[rng.usize(21..25)];
         let last = rng.choice(ahead).map_or(Position(0), |(name, _)| Position::of(name));
         replica.replace_range(Position(0)..=last, ahead, &[]).expect("it is stored");
-        replica.remove_torn_keys(&ALL, &fetch, walk, &mut |_| removed += 1).expect("it scans");
+        replica
+            .remove_torn_keys(&ALL, &fetch, walk, |_, _| unreachable!("no queue"), &mut |_| removed += 1)
+            .expect("it scans");
         for key in KEYS.map(str::as_bytes) {
             let Some(string) = replica.whole_string(key).expect("no string is torn") else { continue };
             let had = |state| copy_of(state).whole_string(key).expect("no damage").as_ref() == Some(&string);
@@ -321,7 +328,9 @@ fn unfinished_fetch_leaves_only_collections_that_the_leader_had() {
             whole_revision: revision(stale),
             applied: revision(19) + 1..=revision(last),
         };
-        replica.remove_torn_keys(&ALL, &fetch, walk, &mut |_| {}).expect("it scans");
+        replica
+            .remove_torn_keys(&ALL, &fetch, walk, |_, _| unreachable!("no queue"), &mut |_| {})
+            .expect("it scans");
         assert!(!verdicts().contains(&Some(false)), "seed {seed}");
         kept += usize::from(verdicts().contains(&Some(true)));
     }

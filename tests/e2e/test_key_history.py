@@ -184,6 +184,22 @@ def test_values_stay_private_after_the_log_goes_on_without_them(alone: Cluster) 
     assert ask(node, "GET", "/v1/logs/_bucket.once/entries/1", None, login)[0] == 403
 
 
+def test_log_pauses_for_a_conversion(alone: Cluster) -> None:
+    (node,) = alone.nodes
+    slipring("bucket", "create", "turned", node=node)
+    enable = ("log", "enable", "--bucket", "turned", "--values")
+    _, *convert = slipring(*enable, node=node, check=False).stderr.split("`")[1].split()
+    slipring(*convert, node=node)
+    slipring(*enable, node=node)
+    slipring("put", "k", "before", "--bucket", "turned", node=node)
+    assert "log disable" in slipring(*convert, "--set", "shards=4", node=node, check=False).stderr
+    log(node, "disable", "--bucket", "turned")
+    slipring(*convert, "--set", "shards=4", node=node)
+    slipring(*enable, node=node)
+    slipring("put", "k", "after", "--bucket", "turned", node=node)
+    assert [change.get("value") for change in history(node, "turned", "k")] == ["before", None, None, "after"]
+
+
 def test_history_rebuilds_every_type(alone: Cluster, tmp_path: Path) -> None:
     (node,) = alone.nodes
     db = logged(alone, "types")

@@ -23,7 +23,8 @@ use tokio::time::sleep;
 
 use crate::journal::{Journal, JournalEntry};
 use crate::limits::{
-    BATCH_BYTES_MAX, BATCH_ENTRIES_MAX, BATCH_PARTS_MAX, FOLLOWED_BUCKETS_MAX, INTERVAL, JOURNAL_PAGE_ENTRIES,
+    BATCH_BYTES_MAX, BATCH_ENTRIES_MAX, BATCH_PARTS_MAX, ENDING_CHECKS_MAX, FOLLOWED_BUCKETS_MAX, INTERVAL,
+    JOURNAL_PAGE_ENTRIES,
 };
 use crate::metrics::{Incident, noted};
 use crate::name::{BUCKET_LOG_PREFIX, check_values, invalid, not_strong};
@@ -83,6 +84,10 @@ pub(crate) fn enable<'a>(store: &'a Store, name: &'a str, has_values: bool) -> B
     Boxed::new(async move {
         let bucket = store.node.bucket_named(name).ok_or_else(|| invalid("there is no such bucket"))?;
         let cluster = store.node.cluster();
+        if store.node.layout().conversions().of_source(bucket).is_some() {
+            let message = "the bucket is being converted; nothing was done: enable its log afterwards";
+            return Err(Error::new(ErrorKind::Conflict, message));
+        }
         let journal = store.journal(bucket);
         let has_journal = journal.is_some();
         if has_values && has_journal {
@@ -451,22 +456,27 @@ fn whole(shard: u8) -> Watched {
     Watched::prefix(Bytes::new()).in_shard(shard)
 }
 
-/// Rejects the renaming of a bucket with a log. The log has the bucket's name, and that name decides who may read it.
+/// Rejects the renaming or conversion of a bucket with a log. The log has the bucket's name, and that name decides who may read it.
 pub(crate) async fn check_unlogged(store: &Store, bucket: BucketId) -> Result<(), Error> {
     if store.bucket().is_none() {
         return Ok(());
     }
-    let orders = read_orders(store).await?;
     let cluster = store.node.cluster();
-    if orders
-        .value
-        .values()
-        .any(|order| order.cluster == cluster && order.bucket == bucket && order.until.is_none())
-    {
-        let message = "the bucket has an audit log under its name; nothing was changed: end that with `slipring log disable` first";
-        return Err(Error::new(ErrorKind::Conflict, message));
+    let mut problem =
+        "the audit log of the bucket is still ending; nothing was changed: try again in a moment";
+    // A conversion deletes the shards from which an ending log has yet to copy changes.
+    for _ in 0..ENDING_CHECKS_MAX {
+        let orders = read_orders(store).await?;
+        match orders.value.values().find(|order| order.cluster == cluster && order.bucket == bucket) {
+            None => return Ok(()),
+            Some(Order { until: Some(_), .. }) => sleep(INTERVAL).await,
+            Some(_) => {
+                problem = "the bucket has an audit log under its name; nothing was changed: end that with `slipring log disable` first";
+                break;
+            }
+        }
     }
-    Ok(())
+    Err(Error::new(ErrorKind::Conflict, problem))
 }
 
 /// Whether the log of a bucket contains values, or is about to.

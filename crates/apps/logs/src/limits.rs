@@ -20,3 +20,5 @@ pub(crate) const FOLLOWED_BUCKETS_MAX: usize = 64;
 pub(crate) const JOURNAL_PAGE_ENTRIES: u32 = 128;
 /// The interval at which the workers look for work.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(1);
+/// A rename or a conversion waits so many intervals for the end of a disabled log.
+pub(crate) const ENDING_CHECKS_MAX: usize = 6;

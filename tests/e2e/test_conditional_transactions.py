@@ -55,7 +55,7 @@ def test_policy_is_shown_and_cannot_change(strong, remote, sharded):
         ("cache", "shards=2"),
     ):
         assert (
-            "is fixed when a bucket is created"
+            "changes only with `slipring bucket convert`"
             in slipring("bucket", "set", name, "--set", field, node=node, check=False).stderr
         )
     slipring("bucket", "set", sharded, "--set", "shards=4", "--set", "consistency=strong", "--replicas", "3", node=node)

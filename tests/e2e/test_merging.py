@@ -330,7 +330,7 @@ def test_transaction_and_script_are_all_or_nothing(cluster):
     refused = [
         ("redis.call('GET', 'undeclared')", "only the keys that it declares"),
         ("redis.call('KEYS', '*')", "only the keys that it declares"),
-        ("redis.call('LPUSH', KEYS[2], 1)", "slipring bucket create NAME --preset strong"),
+        ("redis.call('LPUSH', KEYS[2], 1)", "slipring bucket convert NAME --preset strong"),
         ("while true do end", "stopped after"),
     ]
     for script, reason in refused:

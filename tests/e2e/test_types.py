@@ -303,7 +303,7 @@ def test_other_ports_refuse_a_collection_and_can_replace_it(cluster, client):
 def test_quorum_bucket_names_the_way_to_a_strong_one(cluster):
     wire = Wire(cluster.nodes[0].redis_port)
     for words in (["LPUSH", "l", 1], ["XADD", "x", "*", "f", "v"], ["FCALL", "f", 0], ["FUNCTION", "LIST"]):
-        assert "slipring bucket create NAME --preset strong" in error_of(wire.ask(*words))
+        assert "slipring bucket convert default --preset strong" in error_of(wire.ask(*words))
     assert error_of(together(wire, [["SET", "k", 1], ["LPUSH", "l", 1]])[-1]).startswith("EXECABORT")
     assert wire.ask("GET", "k") == NO_STRING
 

@@ -362,8 +362,8 @@ fn check(
             known.backup
         ),
         None if kind(policy) != kind(&saved.policy) => {
-            let founding = if bucket == BucketId(0) {
-                "found the cluster with the same --profile and --default-preset"
+            let founding = if catalogue.databases.number_of(bucket) == 0 {
+                "run `slipring bucket convert`, found the cluster with the same --profile and --default-preset"
             } else {
                 "delete it"
             };

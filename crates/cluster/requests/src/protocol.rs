@@ -54,11 +54,12 @@ impl Protocol {
         let first = positions.next().unwrap_or_default();
         let message = match self {
             Self::Quorum if positions.any(|other| other.slot() != first.slot()) => {
-                "the keys of a transaction must have the same hash tag, such as {user}; nothing was done"
+                "the keys of a transaction must have the same hash tag, such as {user}; nothing was done: rename them, or \
+                 run `slipring bucket convert NAME --preset strong`"
             }
             Self::Raft { shards } if positions.any(|other| other.shard(shards) != first.shard(shards)) => {
                 "the keys of the transaction are in different shards; nothing was done: give them the same hash tag, such \
-                 as {user}, or use a bucket with one shard"
+                 as {user}, or run `slipring bucket convert NAME --set shards=1`"
             }
             _ => return Ok(()),
         };
@@ -97,8 +98,8 @@ pub(crate) const fn runs_only_in_shards<S: Service>() -> bool {
 #[must_use]
 pub fn needs_strong(bucket: &dyn std::fmt::Display, work: &str) -> Error {
     let message = format!(
-        "{work} needs a strong bucket, and \"{bucket}\" is a quorum bucket; nothing was done: create one with \
-         `slipring bucket create NAME --preset strong`, and name it in the request"
+        "{work} needs a strong bucket, and \"{bucket}\" is a quorum bucket; nothing was done: run \
+         `slipring bucket convert {bucket} --preset strong`, or name another bucket"
     );
     Error::new(ErrorKind::Invalid, message)
 }

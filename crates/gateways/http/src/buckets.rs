@@ -193,7 +193,7 @@ pub(super) async fn change(
     let max_bytes = after.max_bytes();
     if is_empty || after != before.clone().with_replicas(after.replicas()).with_max_bytes(max_bytes) {
         return Err(Failure::invalid(
-            "only replicas and max_bytes can change; for another policy, run `slipring bucket convert`; nothing was changed",
+            "only replicas and max_bytes can change; for another policy, run `slipring bucket convert` or create another bucket; nothing was changed",
         ));
     }
     if max_bytes == before.max_bytes() {

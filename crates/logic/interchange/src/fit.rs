@@ -41,7 +41,7 @@ pub enum Misfit {
     #[error("database {0} has no bucket; add --bucket {0}=NAME, or choose databases with --databases")]
     NoBucket(u32),
     /// This type or command needs a strong bucket.
-    #[error("{0} needs a strong bucket; create one with `slipring bucket create NAME --preset strong`")]
+    #[error("{0} needs a strong bucket; run `slipring bucket convert NAME --preset strong`")]
     NeedsStrong(String),
     /// The bucket has no collections.
     #[error("a bucket with on_conflict=siblings has only strings")]
@@ -59,7 +59,9 @@ pub enum Misfit {
     #[error("Slipring cannot replay this form of {0}; import an RDB file or the running server")]
     Command(String),
     /// The keys of this command are in several shards or slots.
-    #[error("{0} has keys of several hash tags; use a strong bucket with one shard, or import an RDB file")]
+    #[error(
+        "{0} has keys of several hash tags; get a strong bucket with one shard from `slipring bucket convert`, or import an RDB file"
+    )]
     Apart(String),
     /// The bucket stores only the latest sibling.
     #[error("the older siblings of a key need a bucket with on_conflict=siblings")]

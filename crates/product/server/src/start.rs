@@ -489,8 +489,8 @@ fn note_ignored_preset(settings: &Settings, origins: &[Origin], node: &Node) {
     };
     if is_set && set != own {
         tracing::warn!(
-            "default_preset = {set} has no effect, because the cluster exists, and its bucket default has the preset {own}; create \
-             another bucket: slipring bucket create NAME --preset {set}"
+            "default_preset = {set} has no effect, because the cluster exists, and its bucket default has the preset {own}; change \
+             that: slipring bucket convert default --preset {set}"
         );
     }
 }

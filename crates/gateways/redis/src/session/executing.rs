@@ -46,8 +46,8 @@ impl Session {
             .get(&self.bucket)
             .map_or_else(|| self.database.number().to_string(), |entry| entry.name.to_string());
         format!(
-            "ERR {} needs a strong bucket of the service kv, and \"{bucket}\" is none; nothing was done: create one with `slipring \
-             bucket create NAME --preset strong` and SELECT its number, or found the cluster with `--profile redis`",
+            "ERR {} needs a strong bucket of the service kv, and \"{bucket}\" is none; nothing was done: run `slipring \
+             bucket convert {bucket} --preset strong`, or found the cluster with `--profile redis`",
             name.to_uppercase().replace('|', " ")
         )
     }

@@ -8,9 +8,10 @@ use slipring_node::Node;
 
 use crate::spec::{Spec, keys};
 
-const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot; nothing was done: give them the same hash \
+                          tag, or run `slipring bucket convert NAME --preset strong`";
 const CROSS_SHARD: &str = "CROSSSLOT Keys in request don't hash to the same shard; nothing was done: give them the same hash \
-                           tag, or use a bucket with one shard";
+                           tag, or run `slipring bucket convert NAME --set shards=1`";
 
 pub(crate) struct BucketRules {
     pub(super) grouping: Grouping,

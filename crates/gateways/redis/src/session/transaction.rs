@@ -22,7 +22,7 @@ pub(super) const QUEUE_BYTES_MAX: usize = slipring_model::limits::COMMAND_BYTES_
 
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 const WATCH_REFUSED: &str = "ERR WATCH needs a linearizable bucket, but this is a quorum bucket: the node watches no key, \
- and refuses the next transaction unless UNWATCH comes first; create a bucket with the preset strong";
+ and refuses the next transaction unless UNWATCH comes first; run `slipring bucket convert NAME --preset strong`";
 const MULTI_REFUSED: &str = "ERR the node refuses this transaction, because it refused a WATCH before; end it with EXEC or \
  DISCARD";
 const COMMAND_REFUSED: &str = "ERR the command was not run: the node refuses this transaction, because it refused a WATCH \

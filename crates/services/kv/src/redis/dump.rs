@@ -86,7 +86,7 @@ fn restore(call: &RedisCall<'_>) -> Made {
             InvalidPayload::Checksum => "ERR DUMP payload version or checksum are wrong",
             InvalidPayload::Value => "ERR Bad data format",
             InvalidPayload::Type => {
-                "ERR the payload is no string, and this bucket has only strings; use a strong bucket"
+                "ERR the payload is no string, and this bucket has only strings; run `slipring bucket convert NAME --preset strong`"
             }
         }),
         other => ok(other),

@@ -77,7 +77,7 @@ impl KeyIndex for KeySummary {
         }
         let message = format!(
             "counts, ranks, ranges and scripts need the key in memory, and it has more than {} MiB; nothing was done: divide the \
-             key, or use a strong bucket",
+             key, or run `slipring bucket convert NAME --preset strong`",
             bytes_max() >> 20
         );
         Err(Error::new(ErrorKind::Invalid, message))

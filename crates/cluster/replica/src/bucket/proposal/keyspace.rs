@@ -251,8 +251,8 @@ impl OutcomeWriter<'_> {
 impl Reader<'_, '_> {
     fn within_shard(&self, position: Position) -> Result<Position, Error> {
         if !self.shard.contains(&position) {
-            let message = "the request uses keys of several shards; nothing was done: give them the same hash tag, or use a \
-                           bucket with one shard";
+            let message = "the request uses keys of several shards; nothing was done: give them the same hash tag, or run \
+                           `slipring bucket convert NAME --set shards=1`";
             return Err(Error::new(ErrorKind::Invalid, message));
         }
         Ok(position)

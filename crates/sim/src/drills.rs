@@ -51,11 +51,15 @@ pub(crate) fn run(drill: Drill, seed: u64, mutant: Option<Mutant>) -> Report {
 }
 
 /// Fails with a story unless a promise is kept.
-fn require(is_kept: bool, rule: &'static str, story: impl FnOnce() -> String) -> Result<(), Violation> {
+pub(crate) fn require(
+    is_kept: bool,
+    rule: &'static str,
+    story: impl FnOnce() -> String,
+) -> Result<(), Violation> {
     if is_kept { Ok(()) } else { Err(Violation::new(rule, story())) }
 }
 
-fn node(world: &World, host: usize) -> Result<Node, Violation> {
+pub(crate) fn node(world: &World, host: usize) -> Result<Node, Violation> {
     world.node(host).ok_or_else(|| Violation::new("serving", format!("host {host} is down")))
 }
 
@@ -65,7 +69,7 @@ fn status(world: &mut World, host: usize) -> Result<Status, Violation> {
     status.ok_or_else(|| Violation::new("serving", format!("host {host} reports no status")))
 }
 
-fn become_whole(world: &mut World) -> Result<(), Violation> {
+pub(crate) fn become_whole(world: &mut World) -> Result<(), Violation> {
     let end_ms = world.journal.now_ms() + PATIENCE_MS;
     loop {
         let wholeness = status(world, 0)?.wholeness;

@@ -18,6 +18,7 @@ pub mod blobs;
 mod channels;
 pub mod check;
 pub mod collections;
+pub mod conversion;
 mod drills;
 mod faults;
 pub mod federation;

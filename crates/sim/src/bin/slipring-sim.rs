@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
+use slipring_model::Bug;
 use slipring_sim::{HUNTS, Mutant, Options, Plan, Report, run, run_all, run_all_strong, run_strong, shrink};
 
 /// Runs that shrinking a failure may take.
@@ -60,6 +61,15 @@ struct Cli {
     /// Plant a purge that ignores stand-ins, to see that the oracle catches it.
     #[arg(long, requires = "sloppy")]
     purge_ignores_stand_ins: bool,
+    /// Convert a bucket between its kinds while clients write, with a fault in each conversion.
+    #[arg(long, conflicts_with_all = ["sloppy", "clocks", "degraded", "federation", "global", "blobs", "logs", "merging", "collections", "strong", "plan", "hosts", "mutant", "figures"])]
+    convert: bool,
+    /// Plant a switch without the fence.
+    #[arg(long, requires = "convert")]
+    switch_without_fence: bool,
+    /// Plant a last copy from one replica.
+    #[arg(long, requires = "convert", conflicts_with = "switch_without_fence")]
+    copy_from_one_replica: bool,
     /// Let the clients use an audit log, under the faults of --strong.
     #[arg(long, conflicts_with_all = ["federation", "global", "collections", "strong", "figures"])]
     logs: bool,
@@ -94,8 +104,13 @@ struct Cli {
 }
 
 impl Cli {
-    fn bug(&self) -> Option<slipring_sim::sloppy::Bug> {
-        self.purge_ignores_stand_ins.then_some(slipring_sim::sloppy::Bug::PurgeIgnoresStandIns)
+    fn bug(&self) -> Option<Bug> {
+        let flags = [
+            (self.purge_ignores_stand_ins, Bug::PurgeIgnoresStandIns),
+            (self.switch_without_fence, Bug::SwitchWithoutFence),
+            (self.copy_from_one_replica, Bug::LastCopyFromOneReplica),
+        ];
+        flags.into_iter().find_map(|(is_set, bug)| is_set.then_some(bug))
     }
 
     fn run(&self, seed: u64, options: &Options) -> Report {
@@ -105,6 +120,7 @@ impl Cli {
             _ if self.global => slipring_sim::federation::global::run(seed, options.mutant),
             _ if self.clocks => slipring_sim::wrong_clocks::run(seed, None),
             _ if self.degraded => slipring_sim::degraded::run(seed, None),
+            _ if self.convert => slipring_sim::conversion::run(seed, self.bug()),
             _ if self.sloppy => slipring_sim::sloppy::run(seed, self.bug()),
             _ if self.merging => slipring_sim::merging::run(seed, None),
             _ if self.logs => slipring_sim::logs::run(seed, options),
@@ -192,6 +208,7 @@ fn many(cli: &Cli, options: &Options) -> Sum {
         }
         _ if cli.clocks => slipring_sim::wrong_clocks::run_all(seeds, cli.threads, each),
         _ if cli.degraded => slipring_sim::degraded::run_all(seeds, cli.threads, each),
+        _ if cli.convert => slipring_sim::conversion::run_all(seeds, cli.threads, cli.bug(), each),
         _ if cli.sloppy => slipring_sim::sloppy::run_all(seeds, cli.threads, cli.bug(), each),
         _ if cli.merging => slipring_sim::merging::run_all(seeds, cli.threads, each),
         _ if cli.logs => slipring_sim::logs::run_all(seeds, cli.threads, options, each),
@@ -281,6 +298,7 @@ fn tell(report: &Report, options: &Options, cli: &Cli) -> Result<(), String> {
         ("global", cli.global),
         ("blobs", cli.blobs),
         ("merging", cli.merging),
+        ("convert", cli.convert),
         ("sloppy", cli.sloppy),
         ("degraded", cli.degraded),
         ("clocks", cli.clocks),

@@ -2,6 +2,7 @@
 
 mod blobs;
 mod checkers;
+mod conversion;
 mod federation;
 mod logs;
 mod merging;

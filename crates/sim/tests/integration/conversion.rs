@@ -1,0 +1,24 @@
+//! Conversions of buckets under faults, and their planted bugs.
+
+use slipring_model::Bug;
+use slipring_sim::conversion::run;
+
+/// Each seed begins with another fault.
+#[test]
+fn conversions_lose_no_acknowledged_write() {
+    for report in (0..9).map(|seed| run(seed, None)) {
+        assert!(report.verdict.is_ok(), "{report}");
+    }
+}
+
+#[test]
+fn planted_bugs_are_caught() {
+    for bug in [Bug::SwitchWithoutFence, Bug::LastCopyFromOneReplica] {
+        // These seeds begin with replicas that differ.
+        let mut violations = (1..180).step_by(9).filter_map(|seed| run(seed, Some(bug)).verdict.err());
+        assert!(
+            violations.any(|violation| matches!(violation.checker, "no_lost_write" | "no_resurrection")),
+            "{bug:?}"
+        );
+    }
+}

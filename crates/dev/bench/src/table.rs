@@ -342,6 +342,15 @@ fn maintenance(table: &mut Table, parameters: &Parameters) {
             transfer::backup,
         );
     }
+    for (name, keys) in [("1m", MILLION), ("10m", 10 * MILLION)] {
+        let group = Group::new("convert", QUORUM_3).keys(keys).long();
+        table.add(
+            group,
+            name,
+            "a conversion to a strong bucket and back, while a client writes",
+            transfer::convert,
+        );
+    }
     let group = Group::new("moving", QUORUM_3).keys(MILLION).long();
     table.add(group, "quorum3", "a join, and the latency during a drain and a repair", moving::measure);
 

@@ -1,4 +1,4 @@
-//! Data on its way out of a node and back in: restarts, imports, exports, backups and restores.
+//! Data on its way out of a node and back in: restarts, imports, exports, backups, restores and conversions.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -116,6 +116,47 @@ pub(crate) fn backup(server: &mut Server, size: Size) -> Result<Figures> {
     let mut client = server.endpoint.client()?;
     client.ask(&["SELECT", "2"])?;
     expect_keys(&mut client, size.keys)?;
+    Ok(figures)
+}
+
+/// Converts the bucket to a strong one and back, while one client writes.
+pub(crate) fn convert(server: &mut Server, size: Size) -> Result<Figures> {
+    for_each_key(&server.nodes, size.keys, set)?;
+    let peak_mb =
+        || server.processes.ids().try_fold(0.0, |most, id| anyhow::Ok(f64::max(most, peak_bytes(id)? / 1e6)));
+    let mut client = server.endpoint.client()?;
+    let mut figures = Figures::default();
+    figures.add("peak memory of a node before, MB", peak_mb()?);
+    for preset in ["strong", "durable"] {
+        server.processes.wait_until_quiet()?;
+        let mut command = Command::new(&server.system.program);
+        command.args([
+            "bucket",
+            "convert",
+            "default",
+            "--preset",
+            preset,
+            "--wait",
+            "--node",
+            &server.first_node()?.url(),
+        ]);
+        let began = Instant::now();
+        let mut child = command.stdout(Stdio::null()).spawn()?;
+        let mut longest = Duration::ZERO;
+        let mut key = 0;
+        while child.try_wait()?.is_none() {
+            let sent = Instant::now();
+            client.ask(&["SET", &name(key), preset])?;
+            longest = longest.max(sent.elapsed());
+            key = (key + 1) % size.keys;
+            std::thread::sleep(INTERVAL);
+        }
+        ensure!(child.wait()?.success(), "the conversion to {preset} has failed");
+        figures.add(format!("to {preset}: s"), began.elapsed().as_secs_f64());
+        figures.add(format!("to {preset}: longest write, ms"), longest.as_secs_f64() * 1e3);
+        expect_keys(&mut client, size.keys)?;
+    }
+    figures.add("peak memory of a node after, MB", peak_mb()?);
     Ok(figures)
 }
 

@@ -9,9 +9,9 @@ use slipring_interchange::StateKind;
 use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind};
 use slipring_repair::{CONVERSION_SERVICE, ConversionProgress, Converter, drive_conversions};
 use slipring_requests::CallOptions;
-use slipring_ring::{ConversionChange, INTENTS_LEVEL};
+use slipring_ring::{Amendment, ConversionChange, Layout, Proposal};
 use slipring_service::RedisReply;
-use slipring_tasks::Boxed;
+use slipring_tasks::{Boxed, block_in_place};
 
 use crate::application::Application;
 use crate::history::Edit;
@@ -28,7 +28,6 @@ impl<'n> BucketConversions<'n> {
             check(Right::Manage, None, &[], &[])?;
             let node = self.0;
             let layout = node.layout();
-            layout.check_level(INTENTS_LEVEL)?;
             let has_policy =
                 |bucket| layout.buckets().get(&bucket).is_some_and(|entry| entry.policy == policy);
             if has_policy(layout.conversions().of_source(source).map_or(source, |running| running.target)) {
@@ -42,6 +41,10 @@ impl<'n> BucketConversions<'n> {
                 );
                 return Err(Error::new(ErrorKind::Conflict, message));
             }
+            // The layout's own objections come first, because they would outlast a wait for absent members.
+            let change = ConversionChange::Begin { source, policy: policy.clone(), revision: 0 };
+            let proposal = Proposal::Amendment(Amendment::Convert { change, author: None });
+            block_in_place(|| Layout::clone(&layout).apply_proposal(u64::MAX, &proposal))?;
             node.running.requests.check_policy(&policy)?;
             node.running.requests.check_room_for_bucket()?;
             let unchanged = |error| Error::unavailable(format!("{error}; nothing was changed"));

@@ -16,7 +16,7 @@ const SUBJECTS: &[(&str, &str)] = &[
         "redis",
         "batches blocking redelivery channels collection_events command_table later_commands redis_conf redis_tools commands differential entrances event_delivery \
          key_events large_requests long_scripts many_keys merging random_scripts redis_reports scan scripts server_state tracking \
-         databases transactions turns types",
+         conversion databases transactions turns types",
     ),
     (
         "clients",

@@ -78,3 +78,25 @@ async fn transaction_above_20_mib_changes_nothing() {
     assert_eq!(bucket.get("a").await, Ok(None));
     node.shutdown().await.expect("it stops");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn handle_follows_its_bucket_through_conversions() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (node, bucket) = start(&folder).await;
+    let mut count = 0;
+    for policy in [BucketPolicy::durable(), BucketPolicy::strong()] {
+        let id = node.bucket_named("default").expect("it keeps its name");
+        slipring_node::BucketConversions(&node).begin(id, policy).await.expect("it begins");
+        while node.layout().conversions().running().is_some() {
+            count += 1;
+            bucket.set(format!("key-{count}"), "value").await.expect("it waits at the fence");
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        assert!(!node.has_bucket(id));
+        for number in 1..=count {
+            assert_eq!(bucket.get(format!("key-{number}")).await, Ok(Some("value".into())));
+        }
+    }
+    bucket.watch(Watched::key("key-1".into())).await.expect("it is strong again");
+    node.shutdown().await.expect("it stops");
+}

@@ -112,6 +112,7 @@ pub fn place(replicas: &[u8], next: Option<&[u8]>) -> Place {
         next: next.map(|next| Box::new(NextPlace { replicas: nodes(next), quorum: quorum(next) })),
         since: 5,
         is_global: false,
+        is_sloppy: false,
         held_since: 5,
         floors: Default::default(),
     }

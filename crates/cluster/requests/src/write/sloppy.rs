@@ -14,6 +14,7 @@ use slipring_service::{Access, Cell, Cells};
 
 use crate::batch::Batch;
 use crate::in_flight::{WriteEntry, WrittenCell, WrittenCells};
+use crate::operation::run::ChangeMemory;
 use crate::requests::Requests;
 use crate::stand_ins;
 use crate::target::Target;
@@ -56,8 +57,8 @@ impl Requests {
         let empty = Cell::default();
         let mut cells = Cells::new(&empty, context.now_ms).before(dot);
         cells.expect_stand_ins(true);
-        let memory = self.change_memory();
-        self.run_counted((target.view, bucket.id), batch.only(), &context, &mut cells, &memory)?;
+        let memory = ChangeMemory::new(&self.clients);
+        batch.only().run(&self.runner(target.view, bucket.id, Some(&memory)), &context, &mut cells)?;
         let Some(change) = cells.header_change() else { return Ok(None) };
 
         if !self.is_in_time(batch.params.deadline) {

@@ -31,7 +31,9 @@ def inspect(node, *commands, bucket="app", login=()):
 def test_replies_keep_their_shape_and_their_bytes(node):
     client(node, "app").rpush(b"k\xff", "ä", b"\xff\r\n", "x" * 5000)
     key = encoded(b"k\xff")
-    elements, length, wrong, absent = inspect(node, ["LRANGE", key, "0", "-1"], ["llen", key], ["HLEN", key], "MEMORY USAGE no")
+    elements, length, wrong, absent = inspect(
+        node, ["LRANGE", key, "0", "-1"], ["llen", key], ["HLEN", key], "MEMORY USAGE no"
+    )
     assert elements == ["ä", encoded(b"\xff\r\n") | {"bytes": 3}, encoded(b"x" * 4096) | {"bytes": 5000}]
     assert length == 3 and wrong["error"].startswith("WRONGTYPE") and absent is None
     assert inspect(node, ["TYPE", key], bucket="default") == ["none"]
@@ -63,7 +65,9 @@ def test_commands_have_the_rights_of_their_user_and_token(node):
         admin.hset(key, "f", key)
     admin.execute_command("ACL", "SETUSER", "ada", "on", ">pw", "+scan", "+hscan", "~own:*")
     ada = ("-u", "ada:pw")
-    scanned, own, *denied = inspect(node, "SCAN 0 COUNT 1000", "HSCAN own:a 0", "HSCAN other 0", "TYPE own:a", login=ada)
+    scanned, own, *denied = inspect(
+        node, "SCAN 0 COUNT 1000", "HSCAN own:a 0", "HSCAN other 0", "TYPE own:a", login=ada
+    )
     assert sorted(scanned[1]) == ["own:a", "own:b"] and own == ["0", ["f", "own:a"]]
     assert [reply["error"].split()[0] for reply in denied] == ["NOPERM"] * 2
     assert inspect(node, "HSCAN other 0", login=ada)[0] == 403

@@ -47,7 +47,12 @@ export async function get(route, timeoutMs = TIMEOUT_MS) {
 
 /** Runs Redis commands. This is the page's only POST, and the node accepts no write in it. @param {string} bucket @param {unknown[][]} commands */
 export async function inspect(bucket, commands) {
-  const response = await send(path`v1/inspect/${bucket}`, TIMEOUT_MS, login?.authorization, JSON.stringify({ commands }));
+  const response = await send(
+    path`v1/inspect/${bucket}`,
+    TIMEOUT_MS,
+    login?.authorization,
+    JSON.stringify({ commands }),
+  );
   return response.json().catch(noAnswer);
 }
 

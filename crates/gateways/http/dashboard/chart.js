@@ -16,7 +16,8 @@ const STEP_MS_MIN = 2000;
 /** The choice of the time that the charts of a view cover. */
 export function spanForm() {
   const { view, parameters } = current();
-  const onchange = (/** @type {Event} */ event) => go(view.id, { minutes: /** @type {HTMLSelectElement} */ (event.target).value });
+  const onchange = (/** @type {Event} */ event) =>
+    go(view.id, { minutes: /** @type {HTMLSelectElement} */ (event.target).value });
   const name = (/** @type {string} */ minutes) => (minutes ? `${minutes} min` : "all");
   const field = choice("Span", "minutes", ["", ...SPANS_MINUTES.map(String)], parameters.get("minutes") ?? "", name);
   return html("form", { class: "corner", onchange }, field);
@@ -73,12 +74,17 @@ export function chart(series, format) {
     return svg(
       "g",
       { class: colour ?? `series-${index}` },
-  series.length <= 2 && svg("path", { class: "area", d: areas.join("") }),
+      series.length <= 2 && svg("path", { class: "area", d: areas.join("") }),
       svg("path", { class: "line", d: strokes.join("") }),
     );
   });
   const legend = series.map(({ name, value, colour }, index) =>
-    html("span", { class: `swatch ${colour ?? `series-${index}`}` }, `${name} `, html("strong", {}, format(last && value(last)))),
+    html(
+      "span",
+      { class: `swatch ${colour ?? `series-${index}`}` },
+      `${name} `,
+      html("strong", {}, format(last && value(last))),
+    ),
   );
   const label = series.map(({ name }, index) => `${name}: at most ${format(peaks[index])}`).join(". ");
   const plot = svg("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none" }, lines);

@@ -91,5 +91,7 @@ export function knownStatus() {
 /** The names of the buckets that can contain queues, locks and streams, if the user may see the status. */
 export function strongBuckets() {
   const services = ["kv", "lock", "queue"];
-  return cluster.status?.buckets.filter(({ shards, policy }) => shards && services.includes(policy.service)).map(({ name }) => name);
+  return cluster.status?.buckets
+    .filter(({ shards, policy }) => shards && services.includes(policy.service))
+    .map(({ name }) => name);
 }

@@ -20,10 +20,25 @@ const ENTRY_FIELDS_MAX = 20;
 
 /** The collections by their type. `length` is the command that counts. @type {Record<string, Collection>} */
 export const COLLECTIONS = {
-  hash: { length: "HLEN", nouns: ["field", "fields"], titles: ["Field", "Value"], read: (range) => scanned("HSCAN", range) },
-  list: { length: "LLEN", nouns: ["element", "elements"], titles: ["#Index", "Element"], read: (range) => ranked("LRANGE", range) },
+  hash: {
+    length: "HLEN",
+    nouns: ["field", "fields"],
+    titles: ["Field", "Value"],
+    read: (range) => scanned("HSCAN", range),
+  },
+  list: {
+    length: "LLEN",
+    nouns: ["element", "elements"],
+    titles: ["#Index", "Element"],
+    read: (range) => ranked("LRANGE", range),
+  },
   set: { length: "SCARD", nouns: ["member", "members"], titles: ["Member"], read: (range) => scanned("SSCAN", range) },
-  zset: { length: "ZCARD", nouns: ["member", "members"], titles: ["#Rank", "Member", "#Score"], read: (range) => ranked("ZRANGE", range) },
+  zset: {
+    length: "ZCARD",
+    nouns: ["member", "members"],
+    titles: ["#Rank", "Member", "#Score"],
+    read: (range) => ranked("ZRANGE", range),
+  },
   stream: { length: "XLEN", nouns: ["entry", "entries"], titles: ["Entry, the latest first", "Fields"], read: entries },
 };
 
@@ -33,8 +48,12 @@ export async function content(bucket, key, type, from, length) {
   if (!collection) return string(bucket, key);
   const { items, next } = await fitting(collection, { bucket, key, from, rows: PAGE_ITEMS });
   const last = length && ["list", "zset"].includes(type) ? String(Math.max(0, length - PAGE_ITEMS)) : undefined;
-  if (items.length === 0) return [note(`There are no ${from ? "further " : ""}${collection.nouns[1]}.`), pager("from", next)];
-  return [html("div", { class: `members ${type}` }, table("Content", collection.titles, items)), pager("from", next, last)];
+  if (items.length === 0)
+    return [note(`There are no ${from ? "further " : ""}${collection.nouns[1]}.`), pager("from", next)];
+  return [
+    html("div", { class: `members ${type}` }, table("Content", collection.titles, items)),
+    pager("from", next, last),
+  ];
 }
 
 /** A page, with fewer rows if the node rejects its reply as too large. @param {Collection} collection @param {Range} range @returns {Promise<Page<Children>>} */
@@ -83,7 +102,11 @@ async function entries({ bucket, key, from, rows }) {
     return [
       [shown(id), html("small", { class: "below" }, time(Number.parseInt(id, 10)))],
       [
-        html("dl", {}, fields.map(([name, value]) => [html("dt", {}, shown(name)), html("dd", {}, member(value))])),
+        html(
+          "dl",
+          {},
+          fields.map(([name, value]) => [html("dt", {}, shown(name)), html("dd", {}, member(value))]),
+        ),
         hidden > 0 && html("small", {}, `and ${counted(hidden, "more field")}`),
       ],
     ];

@@ -54,10 +54,10 @@ async function draw() {
   const [number, address, place] = [++drawing, location.hash, part("view")];
   const heading = () => html("h1", { class: view === views[0] && "unseen" }, view.title);
   if (shown.id !== view.id) {
-view.forget?.();
-place.replaceChildren(heading(), note("Loading…"));
-}
-place.ariaBusy = String(Boolean(view.isStill));
+    view.forget?.();
+    place.replaceChildren(heading(), note("Loading…"));
+  }
+  place.ariaBusy = String(Boolean(view.isStill));
   shown.id = view.id;
   isDrawing = true;
   try {
@@ -69,9 +69,9 @@ place.ariaBusy = String(Boolean(view.isStill));
     shown.address = address;
   } finally {
     if (number === drawing) {
-isDrawing = false;
-place.ariaBusy = "false";
-}
+      isDrawing = false;
+      place.ariaBusy = "false";
+    }
   }
 }
 

@@ -40,7 +40,8 @@ export async function record(status) {
     const answer = timeline.nodes.find(({ node }) => node === id);
     if (answer) append(answer);
     // During an upgrade, other nodes report only their present load.
-    else if (own?.load) append({ node: id, incarnation, samples: [{ load: own.load, tombstones: own.tombstones ?? 0 }] });
+    else if (own?.load)
+      append({ node: id, incarnation, samples: [{ load: own.load, tombstones: own.tombstones ?? 0 }] });
   }
   for (const [id, track] of tracks) {
     const kept = thinned(track);
@@ -89,7 +90,11 @@ export function points(span, step) {
     found.push({ at, nodes });
   }
   found.push({ at: recordedAt, nodes: latest });
-  return found.map(({ at, nodes }) => ({ at, nodes, all: nodes.size > 0 ? [...nodes.values()].reduce(added) : undefined }));
+  return found.map(({ at, nodes }) => ({
+    at,
+    nodes,
+    all: nodes.size > 0 ? [...nodes.values()].reduce(added) : undefined,
+  }));
 }
 
 /** The usage between the samples that enclose the `step` before `at`. @param {Sample[]} track @param {number} at @param {number} step */
@@ -137,9 +142,9 @@ function between({ load: old, cpu_ms: oldCpu }, { load: now, cpu_ms: cpu, reside
     writes: writes.map((count) => count / seconds),
     rejected: (now.rejected - old.rejected) / seconds,
     unknown: (now.unknown - old.unknown) / seconds,
-cores: typeof cpu === "number" && typeof oldCpu === "number" ? (cpu - oldCpu) / 1000 / seconds : undefined,
-resident: resident_bytes ?? undefined,
-tombstones,
+    cores: typeof cpu === "number" && typeof oldCpu === "number" ? (cpu - oldCpu) / 1000 / seconds : undefined,
+    resident: resident_bytes ?? undefined,
+    tombstones,
   };
 }
 

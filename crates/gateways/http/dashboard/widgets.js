@@ -100,7 +100,12 @@ export function bucketForm(value) {
     const { view, parameters } = current();
     go(view.id, bucket === value ? Object.fromEntries(parameters) : { bucket });
   };
-  return html("form", { class: "toolbar", onsubmit, onchange: onsubmit }, bucketField(value, strongBuckets()), html("button", {}, "Refresh"));
+  return html(
+    "form",
+    { class: "toolbar", onsubmit, onchange: onsubmit },
+    bucketField(value, strongBuckets()),
+    html("button", {}, "Refresh"),
+  );
 }
 
 /** @param {string} label @param {string} name @param {string[]} values @param {string} chosen @param {(value: string) => string} text */

@@ -13,7 +13,7 @@ import { badge, card, note, refused, table } from "../widgets.js";
 addView({
   id: "buckets",
   title: "Buckets",
-section: "Data",
+  section: "Data",
   async draw() {
     const { buckets } = knownStatus();
     const answer = await /** @type {Promise<Counts>} */ (get("v1/cluster/key-counts")).catch(refusal);

@@ -31,7 +31,7 @@ const KINDS = {
 addView({
   id: "events",
   title: "Events",
-section: "Cluster",
+  section: "Cluster",
   async draw() {
     /** @type {{ events: { at_ms: number, kind: string, subject: string }[] }} */
     const { events } = await get("v1/cluster/events");

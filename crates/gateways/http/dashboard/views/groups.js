@@ -25,34 +25,47 @@ addView({
     const stream = bytesParameter(parameters, "stream");
     const group = bytesParameter(parameters, "group");
     return [
-      note("The lag is the number of entries that a group has yet to read. Pending entries are read, but not acknowledged."),
+      note(
+        "The lag is the number of entries that a group has yet to read. Pending entries are read, but not acknowledged.",
+      ),
       bucketForm(bucket),
       card(
         stream ? ["Groups of ", line(stream)] : `Groups in ${bucket}`,
         await groups(bucket, stream, parameters.get("cursor")).catch(shownRefusal),
         stream && html("p", { class: "pages" }, html("a", { href: changed({ stream: "", group: "" }) }, "All streams")),
       ),
-      stream && group && card(["Consumers of ", line(group)], await consumers(bucket, stream, group).catch(shownRefusal)),
+      stream &&
+        group &&
+        card(["Consumers of ", line(group)], await consumers(bucket, stream, group).catch(shownRefusal)),
     ];
   },
 });
 
 /** @param {string} bucket @param {Uint8Array | undefined} only @param {string | null} position */
 async function groups(bucket, only, position) {
-  const { items, next } = only ? { items: [only], next: undefined } : await keyPage(bucket, position, ["TYPE", "stream"]);
+  const { items, next } = only
+    ? { items: [only], next: undefined }
+    : await keyPage(bucket, position, ["TYPE", "stream"]);
   /** @type {(unknown[][] | ApiError)[]} */
-  const replies = await pipeline(bucket, items.map((stream) => ["XINFO", "GROUPS", stream]));
+  const replies = await pipeline(
+    bucket,
+    items.map((stream) => ["XINFO", "GROUPS", stream]),
+  );
   /** @type {Group[]} */
-  const all = replies.flatMap((reply, at) => (reply instanceof ApiError ? [] : reply.map((flat) => ({ ...record(flat), stream: items[at] }))));
+  const all = replies.flatMap((reply, at) =>
+    reply instanceof ApiError ? [] : reply.map((flat) => ({ ...record(flat), stream: items[at] })),
+  );
   all.sort((one, other) => (other.lag ?? 0) - (one.lag ?? 0));
-  const rows = all.slice(0, ROWS_MAX).map(({ stream, name, consumers, pending, lag, "last-delivered-id": last }) => [
-    keyLink(bucket, stream),
-    html("a", { href: changed({ stream: toBase64(stream), group: toBase64(bytesOf(name)) }) }, shown(name)),
-    lag === null ? "unknown" : [bar(lag / (all[0]?.lag || 1)), count(lag)],
-    count(pending),
-    count(consumers),
-    shown(last),
-  ]);
+  const rows = all
+    .slice(0, ROWS_MAX)
+    .map(({ stream, name, consumers, pending, lag, "last-delivered-id": last }) => [
+      keyLink(bucket, stream),
+      html("a", { href: changed({ stream: toBase64(stream), group: toBase64(bytesOf(name)) }) }, shown(name)),
+      lag === null ? "unknown" : [bar(lag / (all[0]?.lag || 1)), count(lag)],
+      count(pending),
+      count(consumers),
+      shown(last),
+    ]);
   const error = replies.find((reply) => reply instanceof ApiError);
   const titles = ["Stream", "Group", "#Lag", "#Pending", "#Consumers", "Last delivered"];
   return [

@@ -37,7 +37,12 @@ addView({
     ]);
     return [
       toolbar(bucket, parameters),
-      html("div", { class: chosen && "browser" }, card(`Keys of ${bucket}`, keys), chosen && html("div", { class: "stack" }, chosen)),
+      html(
+        "div",
+        { class: chosen && "browser" },
+        card(`Keys of ${bucket}`, keys),
+        chosen && html("div", { class: "stack" }, chosen),
+      ),
     ];
   },
 });
@@ -74,7 +79,10 @@ async function list(bucket, parameters) {
   const match = parameters.get("match");
   const type = parameters.get("type");
   const cursor = parameters.get("cursor");
-  const filter = [...(match ? ["MATCH", WILDCARD.test(match) ? match : `${match}*`] : []), ...(type ? ["TYPE", type] : [])];
+  const filter = [
+    ...(match ? ["MATCH", WILDCARD.test(match) ? match : `${match}*`] : []),
+    ...(type ? ["TYPE", type] : []),
+  ];
   const query = JSON.stringify([bucket, cursor, filter]);
   if (kept?.query !== query) {
     const { items, next } = await keyPage(bucket, cursor, filter);
@@ -108,7 +116,10 @@ async function describe(bucket, keys) {
   /** @param {keyof Facts} name @param {(facts: Facts) => string | false | undefined} commandFor */
   const fill = async (name, commandFor) => {
     const asked = all.filter(commandFor);
-    const replies = await pipeline(bucket, asked.map((facts) => [...String(commandFor(facts)).split(" "), facts.key]));
+    const replies = await pipeline(
+      bucket,
+      asked.map((facts) => [...String(commandFor(facts)).split(" "), facts.key]),
+    );
     for (const [at, facts] of asked.entries()) {
       if (replies[at] instanceof ApiError) facts.error ??= replies[at];
       else Object.assign(facts, { [name]: replies[at] });
@@ -169,7 +180,11 @@ async function details(bucket, key, explanation, from) {
   return [
     card(
       title,
-      html("p", { class: "facts" }, summary.map((fact) => fact && html("span", {}, fact))),
+      html(
+        "p",
+        { class: "facts" },
+        summary.map((fact) => fact && html("span", {}, fact)),
+      ),
       await content(bucket, key, type, from, length).catch(shownRefusal),
     ),
     ofCopies,

@@ -15,13 +15,17 @@ addView({
   isStill: true,
   async draw(parameters) {
     const bucket = parameters.get("bucket") ?? "locks";
-    return [bucketForm(bucket), card(`Held locks in ${bucket}`, await list(bucket, parameters.get("cursor")).catch(shownRefusal))];
+    return [
+      bucketForm(bucket),
+      card(`Held locks in ${bucket}`, await list(bucket, parameters.get("cursor")).catch(shownRefusal)),
+    ];
   },
 });
 
 /** @param {string} bucket @param {string | null} position */
 async function list(bucket, position) {
-  if (!(await hasBucket(bucket))) return note(prose("There is no lock yet. `slipring lock NAME -- COMMAND` takes one."));
+  if (!(await hasBucket(bucket)))
+    return note(prose("There is no lock yet. `slipring lock NAME -- COMMAND` takes one."));
   const { items, next } = await keyPage(bucket, position, []);
   const rows = (await Promise.all(items.map((key) => row(bucket, key)))).filter((cells) => cells !== undefined);
   const titles = ["Lock", "Holder", "#Fencing token", "#Lease ends in"];

@@ -15,13 +15,17 @@ addView({
   isStill: true,
   async draw(parameters) {
     const bucket = parameters.get("bucket") ?? "queues";
-    return [bucketForm(bucket), card(`Queues in ${bucket}`, await list(bucket, parameters.get("cursor")).catch(shownRefusal))];
+    return [
+      bucketForm(bucket),
+      card(`Queues in ${bucket}`, await list(bucket, parameters.get("cursor")).catch(shownRefusal)),
+    ];
   },
 });
 
 /** @param {string} bucket @param {string | null} position */
 async function list(bucket, position) {
-  if (!(await hasBucket(bucket))) return note(prose("There is no queue yet. `slipring queue send NAME TEXT` creates one."));
+  if (!(await hasBucket(bucket)))
+    return note(prose("There is no queue yet. `slipring queue send NAME TEXT` creates one."));
   const { items, next } = await scanPage(position, async (cursor) => {
     /** @type {{ cursor: string, queues: Queue[] }} */
     const page = await get(path`v1/queues?bucket=${bucket}&cursor=${cursor}`);

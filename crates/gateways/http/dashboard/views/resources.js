@@ -32,8 +32,16 @@ addView({
     return [
       note("The process of each node. A CPU use of 100 % is one core."),
       spanForm(),
-      html("div", { class: "pair" }, card("CPU", chart(series("cores"), percent)), card("Resident memory", chart(series("resident"), size))),
-      card("By node", table("Resources by node", ["Node", "#CPU", "#Resident memory", "#Data in memory", "#Free disk"], rows)),
+      html(
+        "div",
+        { class: "pair" },
+        card("CPU", chart(series("cores"), percent)),
+        card("Resident memory", chart(series("resident"), size)),
+      ),
+      card(
+        "By node",
+        table("Resources by node", ["Node", "#CPU", "#Resident memory", "#Data in memory", "#Free disk"], rows),
+      ),
     ];
   },
 });

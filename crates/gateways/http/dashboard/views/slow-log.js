@@ -23,7 +23,11 @@ addView({
     const rows = commands.map(({ node, at_ms, duration_us, words_base64, address, client_name }) => [
       timeInSeconds(at_ms),
       duration(duration_us / 1000),
-      html("div", { class: "words" }, words_base64.map((word) => [line(fromBase64(word), WORD_CHARACTERS_MAX), " "])),
+      html(
+        "div",
+        { class: "words" },
+        words_base64.map((word) => [line(fromBase64(word), WORD_CHARACTERS_MAX), " "]),
+      ),
       nodeLabel(node, colours),
       [address, client_name && html("small", { class: "below" }, line(fromText(client_name), 30))],
     ]);
@@ -32,7 +36,9 @@ addView({
       card(
         "The latest first",
         html("button", { class: "corner", type: "button", onclick: redraw }, "Refresh"),
-        rows.length > 0 ? table("Slow log", ["Time", "#Duration", "Command", "Node", "Client"], rows) : note("No command was slow."),
+        rows.length > 0
+          ? table("Slow log", ["Time", "#Duration", "Command", "Node", "Client"], rows)
+          : note("No command was slow."),
         missing(silent_nodes),
       ),
     ];

@@ -11,7 +11,7 @@ import { card, nodeColours, nodeLabel, note, table } from "../widgets.js";
 addView({
   id: "traffic",
   title: "Traffic",
-section: "Load",
+  section: "Load",
   draw() {
     const colours = nodeColours();
     const rows = members(knownStatus()).map(({ id, own }) => {
@@ -35,8 +35,8 @@ section: "Load",
       rate,
     );
     return [
-note("The requests of clients on all nodes that answer."),
-spanForm(),
+      note("The requests of clients on all nodes that answer."),
+      spanForm(),
       html(
         "div",
         { class: "pair" },

@@ -135,11 +135,6 @@ impl<'a> Archiver<'a> {
             self.segment.summary.seen_ms = Some(now_ms());
         } else {
             self.close(|bucket| !layout.buckets().contains_key(&bucket));
-            // To a restore, a converted bucket is a new one, and no backup has it yet.
-            let mut known = self.segment.content.existing.keys().copied().map(BucketId);
-            if known.any(|bucket| layout.conversions().current_id(bucket) != bucket) {
-                self.segment.content.backup_due_ms = Some(now_ms());
-            }
         }
         let files = self.archive.files(&self.segment.summary.chain);
         let shard_count = self.shards.len();

@@ -141,8 +141,12 @@ fn due(backups: &Backups, wanted_ms: Option<u64>, now_ms: u64) -> Option<BackupS
     let schedule = backups.schedule.as_ref().filter(|_| backups.restores.is_empty())?;
     // A time far in the future came from a wrong clock, and must not stop the backups.
     let has_waited = |since_ms: u64, wait_ms: u64| now_ms.abs_diff(since_ms) >= wait_ms;
-    let is_wanted =
-        |last_ms: u64| wanted_ms.is_some_and(|wanted_ms| last_ms < wanted_ms && wanted_ms <= now_ms);
+    let is_wanted = |last_ms: u64| {
+        wanted_ms
+            .into_iter()
+            .chain(backups.converted_ms)
+            .any(|wanted_ms| last_ms < wanted_ms && wanted_ms <= now_ms)
+    };
     let is_due =
         backups.scheduled_ms.is_none_or(|last| has_waited(last, schedule.every_ms) || is_wanted(last))
             && backups

@@ -272,7 +272,7 @@ fn count(replicas: &[NodeId]) -> u8 {
 
 /// The active nodes with a copy of any partition. They leave the cluster only after a move, which waits for their handoff.
 fn stand_ins(layout: &Layout, bucket: &Bucket, places: &Places) -> Box<[NodeId]> {
-    if !bucket.spec.is_sloppy() || layout.conversions().fenced() == Some(bucket.id) {
+    if !bucket.spec.is_sloppy() {
         return Box::default();
     }
     let holders: BTreeSet<NodeId> = places.iter().flat_map(|place| &place.replicas).copied().collect();

@@ -86,6 +86,7 @@ pub(crate) fn admit<'s>(
     if epoch < place.since {
         return Err(Refusal::Stale);
     }
+    bucket.bucket.capture.check_unsealed()?;
     if !bucket.stand_ins.contains(&local.me) {
         return Err(
             Error::unavailable("this node gives its data away, so it stands in for no replica").into()

@@ -212,7 +212,8 @@ impl<'c> Driver<'c> {
             let (lifted, copied) = futures::join!(self.propose(ConversionChange::Lift(attempt)), last_copy);
             return copied.and(lifted).and(Err(too_slow()));
         };
-        self.propose(ConversionChange::Switch(fence?)).await?;
+        self.propose(ConversionChange::Switch { fence: fence?, at_ms: local.peering.time.agreed_ms() })
+            .await?;
         tracing::info!(
             bucket = self.target.0,
             pause_ms = began.elapsed().as_millis() as u64,

@@ -79,8 +79,13 @@ pub enum ConversionChange {
     Fence(u64),
     /// Lifts any fence of this attempt.
     Lift(u64),
-    /// Replaces the source by the target, under this fence.
-    Switch(u64),
+    /// Replaces the source by the target.
+    Switch {
+        /// The fence under which the last changes were copied.
+        fence: u64,
+        /// The agreed time, in Unix milliseconds.
+        at_ms: u64,
+    },
     /// Deletes this target.
     Cancel(BucketId),
     /// Deletes this target, for a reason.
@@ -205,10 +210,11 @@ impl Layout {
                 Some(Conversion { fence: Some(epoch), fences: running.fences.saturating_add(1), ..running })
             }
             ConversionChange::Lift(attempt) if *attempt == running.attempt => Some(lifted),
-            ConversionChange::Switch(fence)
+            ConversionChange::Switch { fence, at_ms }
                 if Some(*fence) == running.fence && self.is_valid_run(running.run) =>
             {
                 self.switch(index, running)?;
+                self.backups.converted_ms = Some(*at_ms);
                 None
             }
             ConversionChange::Cancel(target) if *target == running.target => {

@@ -36,10 +36,10 @@ fn labels_and_old_ids_follow_each_conversion() {
     assert_eq!(layout.visible_buckets().count(), 2);
     assert_eq!(layout.bucket_named("converting-2"), None);
     assert_eq!([2, u32::MAX].map(|number| layout.bucket_of_database(number)), [None; 2]);
-    apply(&mut layout, ConversionChange::Switch(fence)).expect("switched");
+    apply(&mut layout, ConversionChange::Switch { fence, at_ms: 0 }).expect("switched");
     let attempt = apply(&mut layout, begin(TARGET, BucketPolicy::durable())).expect("begun");
     let fence = apply(&mut layout, ConversionChange::Fence(attempt)).expect("fenced");
-    apply(&mut layout, ConversionChange::Switch(fence)).expect("switched");
+    apply(&mut layout, ConversionChange::Switch { fence, at_ms: 0 }).expect("switched");
     let (last, _) = layout.bucket_named("default").expect("it keeps its name");
     assert_eq!(layout.bucket_of_database(0), Some(last));
     assert_eq!([DEFAULT, TARGET].map(|old| layout.conversions().current_id(old)), [last; 2]);
@@ -58,7 +58,7 @@ fn late_switch_is_refused() {
     ] {
         let mut layout = layout.clone();
         apply(&mut layout, change).expect("applied");
-        assert!(apply(&mut layout, ConversionChange::Switch(fence)).is_err());
+        assert!(apply(&mut layout, ConversionChange::Switch { fence, at_ms: 0 }).is_err());
     }
     let NodeEntry { storage, addresses, versions, .. } = member(1);
     let restart = Command::UpdateNode {
@@ -73,7 +73,7 @@ fn late_switch_is_refused() {
     for command in [restart, Command::AddNode { node: node(2), entry: member(2) }] {
         let mut layout = layout.clone();
         layout.apply(10, &command).expect("applied");
-        assert!(apply(&mut layout, ConversionChange::Switch(fence)).is_err());
+        assert!(apply(&mut layout, ConversionChange::Switch { fence, at_ms: 0 }).is_err());
     }
 }
 

@@ -144,7 +144,7 @@ impl Replica {
             Some(false)
         };
         if log.bytes_between(before, last) > LONG_SEARCH_BYTES {
-            self.run_apart(ctx, search)
+            slipring_tasks::block_in_place(search)
         } else {
             search()
         }

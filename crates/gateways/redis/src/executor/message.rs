@@ -10,7 +10,7 @@ use slipring_service::keyspace::Waiter;
 use super::words::Words;
 use crate::spec::catalogue::Catalogue;
 
-#[derive(Clone, Serialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Request {
     pub(crate) task: Task,
     /// The command, or the keys and the arguments of a script.

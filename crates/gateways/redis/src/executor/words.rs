@@ -6,7 +6,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::{Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use slipring_resp::Command;
 
 #[derive(Clone)]
@@ -53,5 +53,12 @@ impl<const N: usize> From<[Bytes; N]> for Words {
 impl Serialize for Words {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(self.iter())
+    }
+}
+
+/// Every service's request needs this. It copies the words, so `codec` does not use it.
+impl<'d> Deserialize<'d> for Words {
+    fn deserialize<D: Deserializer<'d>>(deserializer: D) -> Result<Self, D::Error> {
+        Vec::<Bytes>::deserialize(deserializer).map(Self::from_iter)
     }
 }

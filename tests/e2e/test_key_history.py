@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 import redis
+from test_splices import send
 
 import strong
 from audit_logs import events, log, state
@@ -16,7 +17,6 @@ from backups import backup, contents, running
 from conftest import Cluster, Node, answered, slipring, wait_until
 from regions import ask
 from test_logs import BUCKET, saved, verify
-from test_splices import send
 
 pytestmark = pytest.mark.feature_66
 

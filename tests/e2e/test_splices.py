@@ -339,7 +339,7 @@ def test_recovery_from_an_incomplete_replica_serves_no_mixed_collection() -> Non
 
         def send_messages() -> None:
             for queue in queues:
-                assert http(lost, "POST", f"{queue}/send?bucket=ledger", data=b'{"body":"x"}')[0] < 300
+                assert http(lost, "POST", f"{queue}/send?bucket=ledger", data=b'{"messages":[{"body":"x"}]}')[0] == 200
 
         send_messages()
         with busy(db):

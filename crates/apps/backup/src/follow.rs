@@ -103,7 +103,7 @@ impl LogFollower {
         let last_ms = self.log.last.time_ms;
         self.caught_up_ms = now_ms.max(last_ms);
         self.log.until_ms = match self.reader {
-            LogReader::Backup => self.caught_up_ms,
+            LogReader::Backup | LogReader::History => self.caught_up_ms,
             LogReader::Schedule => now_ms.saturating_sub(COMMIT_MS).max(last_ms.saturating_sub(1)),
         };
         Ok(true)

@@ -41,7 +41,7 @@ def compressed(start, runs):
 
 
 def member(number):
-    return b"%04d" % number + VALUE[number * MEMBER_BYTES :][: MEMBER_BYTES - 4]
+    return b"%04d" % number + VALUE[number * MEMBER_BYTES : (number + 1) * MEMBER_BYTES - 4]
 
 
 LITERALS = {
@@ -53,6 +53,7 @@ LITERALS = {
     "$long_script": lambda: b"local a " + b"a = {} " * 100_000,
     "$library": lambda: f"#!lua name=greedy\n{FUNCTION} --{'x' * 900_000}".encode(),
     "$string_bomb": lambda: payload(b"\x00" + compressed(b"x", 60_000)),
+    "$longest_bomb": lambda: payload(b"\x00" + compressed(b"x", 254_000)),
     "$hash_bomb": lambda: payload(b"\x04\x08" + b"".join(b"\x01%d" % n + compressed(b"x", 8000) for n in range(8))),
     "$library_bomb": lambda: payload(b"\xf5" + compressed(b"#!lua name=bomb\n--x", 60_000)),
 }
@@ -71,6 +72,7 @@ def stream():
 
 FIXTURES = {
     "@str": lambda: [("SET", "@str", VALUE)],
+    "@sparse": lambda: [("SETRANGE", "@sparse", 16777215, "x")],
     "@short": lambda: [("SET", "@short", VALUE[:1000])],
     "@line": lambda: [("SET", "@line", VALUE[:2000])],
     "@hll": lambda: [("PFADD", "@hll", *range(5000))],
@@ -88,13 +90,13 @@ FIXTURES = {
 KEEPING = commands(f"""
     GET @str; GETEX @str; STRLEN @str; GETRANGE @str 0 -1; SUBSTR @str 0 -1; MGET < @str >; MGET < @short @short @short >
     SET @new $value GET; SETNX @new $value; SETEX @new 999 $value; PSETEX @new 999000 $value; APPEND @new $value
-    SETRANGE @new 16777215 x; MSET < % v >; MSETNX < {{g}}% v >; LCS @line @line IDX; LCS @str @str
+    MSET < % v >; MSETNX < {{g}}% v >; LCS @line @line IDX; LCS @str @str
     INCR @str; DECR @str; INCRBY @str 1; DECRBY @str 1; INCRBYFLOAT @str 1; CL.THROTTLE $name 9 1 60
-    SETBIT @new 134217727 1; GETBIT @str 0; BITCOUNT @str; BITPOS @str 1; BITOP OR @new < @str >
-    BITFIELD @new SET u8 134217720 1; BITFIELD_RO @str < GET i64 % >
+    GETBIT @str 0; BITCOUNT @str; BITPOS @str 1; BITOP OR @new < @str >
+    BITFIELD_RO @str < GET i64 % >
 
     EXISTS < % >; TOUCH < % >; TYPE @str; COPY @str @new; COPY @set @new; DUMP @str; DUMP @zset
-    SWAPDB 0 0
+    SWAPDB 0 0; RESTORE @new 0 $longest_bomb
     RESTORE @new 0 $string_bomb; RESTORE @new 0 $hash_bomb; EXPIRETIME @str; PEXPIRETIME @str; TTL @str; PTTL @str
     EXPIRE @str 99999; PEXPIRE @str 99999000; EXPIREAT @str {FAR}; PEXPIREAT @str {FAR}001; PERSIST @str
     OBJECT ENCODING @set; OBJECT REFCOUNT @str; OBJECT IDLETIME @str; OBJECT FREQ @str; MEMORY USAGE @zset SAMPLES 0
@@ -149,6 +151,12 @@ KEEPING = commands(f"""
     KEYS *; SCAN 0 COUNT 999999; RANDOMKEY; DBSIZE; CLUSTER COUNTKEYSINSLOT 7233; CLUSTER GETKEYSINSLOT 7233 999999
 """)
 
+# These create the longest string that fits a small node, and the longest one of all.
+SPARSE = commands("""
+    SETRANGE @new 16777215 x; SETBIT @new 134217727 1; BITFIELD @new SET u8 134217720 1
+    SETRANGE @new 67108863 x; SETBIT @new 536870911 1; BITFIELD @new SET u8 536870904 1
+""")
+
 # The node may keep the arguments of these. So the clients send them in turns, which leaves room for each input.
 RETAINED = commands("""
     SUBSCRIBE < % >; SUBSCRIBE $text; PSUBSCRIBE < %* >; SSUBSCRIBE < {g}% >; WATCH < {g}% >; CLIENT SETNAME $text
@@ -159,7 +167,7 @@ RETAINED = commands("""
 
 # These take the content out of their fixtures.
 CONSUMING = commands(f"""
-    GETSET @str $value; GETDEL @str; DEL @set < % >; UNLINK @zset < % >; RENAME @hash @new; RENAMENX @str @new
+    DEL @sparse; GETSET @str $value; GETDEL @str; DEL @set < % >; UNLINK @zset < % >; RENAME @hash @new; RENAMENX @str @new
     SMOVE @set @new $member; SPOP @set 999999; ZREMRANGEBYRANK @zset 1 -1; ZREMRANGEBYSCORE @zset 0 1
     ZREMRANGEBYLEX @zset - +; ZPOPMIN @zset 999999; ZPOPMAX @zset 999999; ZMPOP 1 @zset MIN COUNT 999999
     BZMPOP 0.1 1 @zset MAX COUNT 999999; LPOP @list 999999; RPOP @list 999999; LTRIM @list 0 0
@@ -192,7 +200,7 @@ CONSTANT = commands("""
     SENTINEL SET x quorum 1; SENTINEL SLAVES mymaster
 """)
 
-FORMS = KEEPING + RETAINED + CONSTANT + CONSUMING
+FORMS = KEEPING + SPARSE + RETAINED + CONSTANT + CONSUMING
 
 # These may run until a time limit stops them.
 ENDLESS = commands(f"""

@@ -9,6 +9,8 @@ import pathlib
 import random
 import re
 import socket
+import subprocess
+import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection
@@ -20,7 +22,7 @@ import redis
 import greedy_forms
 from confined import control_group
 from conftest import Cluster, Node, http, wait_until
-from greedy_forms import CONSUMING, ENDLESS, FIXTURES, FORMS, RETAINED, bulk
+from greedy_forms import CONSUMING, ENDLESS, FIXTURES, FORMS, RETAINED, SPARSE, bulk
 from operated import metric
 from strong import bucket, client
 from wire import Wire, error_of
@@ -50,6 +52,11 @@ def small_cluster(size, mib, flags=PATIENT):
             node.start()
         cluster.wait_until_whole()
         yield cluster
+
+
+def check_files_on_disk():
+    kind = subprocess.check_output(["stat", "--file-system", "--format=%T", tempfile.gettempdir()], text=True).strip()
+    assert kind != "tmpfs", "files in memory count against the limit of a node; set TMPDIR to a folder on a disk"
 
 
 def create(node, name, preset):
@@ -157,6 +164,7 @@ def is_idle(node):
 @pytest.mark.parametrize("preset", ["strong", "durable"])
 @pytest.mark.parametrize(("size", "mib"), [(1, 256), (1, 512), (3, 256)])
 def test_greedy_clients_get_their_reply_or_a_rejection(size, mib, preset):
+    check_files_on_disk()
     with small_cluster(size, mib) as cluster, ThreadPoolExecutor(CLIENTS) as threads:
         first = cluster.nodes[0]
         targets = []
@@ -205,6 +213,7 @@ class Tenant:
         self.number = bucket(node, name)["number"]
         self.wire = self.connect()
         self.filled = set()
+        self.is_strong = preset == "strong"
 
     def connect(self, form=()):
         if form[:1] == ("CLUSTER",):
@@ -221,11 +230,15 @@ class Tenant:
                 self.run(*words)
             self.filled.add(key)
 
-    def clean(self, form):
-        keys = [f"@new{number}" for number in range(CLIENTS) if "@new" in form]
+    def clean(self, form, clients):
+        keys = [f"@new{number}" for number in clients if "@new" in form]
         if form in CONSUMING:
             keys += self.filled & set(form)
             self.filled -= set(form)
+        if form in SPARSE and self.is_strong:
+            # Each DEL on its own would write the whole string into the log, for watchers.
+            self.run("EVAL", "redis.call('DEL', unpack(KEYS))", len(keys), *keys)
+            return
         for key in keys:
             self.run("DEL", key)
 
@@ -268,8 +281,8 @@ def send_from_all_clients(node, form, tenants, threads):
         # The clients may have left each other no room to reach the command.
         with contextlib.closing(tenants[0].connect(form)) as wire:
             outcomes[outcome_of(wire, requests[0])] += 1
-    for tenant in tenants:
-        tenant.clean(form)
+    for index, tenant in enumerate(tenants):
+        tenant.clean(form, range(index, CLIENTS, len(tenants)))
     return outcomes
 
 
@@ -277,6 +290,7 @@ def send_from_all_clients(node, form, tenants, threads):
 @pytest.mark.parametrize("preset", ["strong", "durable"])
 @pytest.mark.parametrize(("forms", "flags"), [(FORMS, PATIENT), (ENDLESS, HASTY)], ids=["large", "endless"])
 def test_greedy_form_of_each_command_gets_its_reply_or_a_rejection(forms, flags, preset):
+    check_files_on_disk()
     unclear = []
     with small_cluster(1, 256, (*flags, "--default-preset", preset)) as cluster, ThreadPoolExecutor(CLIENTS) as threads:
         [node] = cluster.nodes

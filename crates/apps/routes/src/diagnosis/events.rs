@@ -114,13 +114,19 @@ impl Observation {
     }
 
     fn compare_buckets(&self, before: &Self, add: &mut dyn FnMut(EventKind, String)) {
-        for (bucket, old) in before.layout.buckets() {
-            if !self.layout.buckets().contains_key(bucket) {
+        let current_id = |bucket: &slipring_model::BucketId| self.layout.conversions().current_id(*bucket);
+        for (bucket, old) in before.layout.visible_buckets() {
+            if !self.layout.buckets().contains_key(&current_id(bucket)) {
                 add(EventKind::BucketDeleted, old.name.to_string());
             }
         }
-        for (bucket, entry) in self.layout.buckets() {
-            match before.layout.buckets().get(bucket) {
+        for (bucket, entry) in self.layout.visible_buckets() {
+            match before
+                .layout
+                .visible_buckets()
+                .find(|(old, _)| current_id(old) == *bucket)
+                .map(|(_, old)| old)
+            {
                 None => add(EventKind::BucketCreated, entry.name.to_string()),
                 Some(old) if old.name == entry.name && old.policy == entry.policy => {}
                 Some(_) => add(EventKind::BucketChanged, entry.name.to_string()),

@@ -85,7 +85,9 @@ def differences(server, words, form, kind, in_redis):
         unknown = server.run(("NOSUCH", *words[1:]), form)
         expected = {aspect: unknown.get(aspect) for aspect in ("data", "events", "invalidated")}
     elif words in WITHOUT_PEER:
-        expected = {"reply": server.run(words, "direct")["reply"]}
+        direct = server.run(words, "direct")["reply"]
+        # A script calls its commands with RESP2, which has no verbatim strings.
+        expected = {"reply": "bytes" if (form, direct) == ("script", "=") else direct}
     else:
         expected = in_redis
     # The reply contains the error, where its text must be equal.

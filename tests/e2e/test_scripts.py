@@ -2,11 +2,12 @@
 
 import contextlib
 import json
+from contextlib import closing
 
 import pytest
 
 import strong
-from conftest import Cluster, http, wait_until
+from conftest import Cluster, Cluster, http, wait_until
 from wire import NO_STRING, OK, Wire, error_of
 
 LIBRARY = """#!lua name=counters
@@ -182,12 +183,13 @@ def test_script_shows_the_cluster_and_the_node_that_runs_it(ring):
     assert "ACL failure" in error_of(call_in_script(wires[0], "SLOWLOG", "GET"))
 
 
-def test_script_lists_the_keys_of_a_slot_with_its_own_writes(ring, number):
+def test_script_lists_the_keys_of_a_slot_with_its_own_writes():
     script = """redis.call('SET', KEYS[1], 1) redis.call('SET', 'elsewhere', 1)
         local slot = redis.call('CLUSTER', 'KEYSLOT', KEYS[1])
         return {redis.call('CLUSTER', 'COUNTKEYSINSLOT', slot), redis.call('CLUSTER', 'GETKEYSINSLOT', slot, 5)}"""
-    wire = Wire(ring.nodes[0].cluster_port, number)
-    assert wire.ask("EVAL", script, 1, "slotted") == [1, [b"slotted"]]
+    with closing(Cluster(1, ("--profile", "redis"))) as single:
+        wire = Wire(single.nodes[0].cluster_port)
+        assert wire.ask("EVAL", script, 1, "slotted") == [1, [b"slotted"]]
 
 
 def test_pubsub_in_a_script_lists_the_subscribers_of_all_nodes(ring, wires):

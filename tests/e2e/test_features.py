@@ -74,4 +74,4 @@ def test_read_repairs_a_copy_that_its_coordinator_cannot_reach():
             for path in paths:
                 assert http(b, "GET", f"{path}?read_acks=3")[:2] == (200, b"v")
             wait_until("the third copy has all keys", lambda: on_own_copy() == {200})
-            assert metric(b, "slipring_read_repairs_total") > 0
+            assert metric(b, "read_repairs_total") > 0

@@ -11,13 +11,15 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::port_tls::PortTls;
 use crate::ports::ClientPorts;
 
 /// Clients do not notice a shorter start: their connections wait in the queue of the system.
 const SILENCE: Duration = Duration::from_secs(1);
+/// Health checks meet every start, so only a longer one is worth a warning.
+const USUAL_START: Duration = Duration::from_secs(10);
 /// The most connections at a time, and the time limit of each.
 const CONNECTIONS_MAX: usize = 64;
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -62,6 +64,7 @@ pub(crate) fn unavailable(reason: &str) -> String {
 }
 
 async fn refuse_all(ClientPorts { redis, redis_cluster, http, sentinel }: &ClientPorts, tls: &PortTls) {
+    let began = Instant::now();
     sleep(SILENCE).await;
     let for_http = unavailable(REASON);
     let (for_redis, mut connections) = (format!("-LOADING {REASON}\r\n"), JoinSet::new());
@@ -77,7 +80,9 @@ async fn refuse_all(ClientPorts { redis, redis_cluster, http, sentinel }: &Clien
         };
         match accepted {
             Ok((stream, client)) => {
-                slipring_tasks::warn_limited!(%client, "a client is refused, because the node does not serve yet");
+                if began.elapsed() > USUAL_START {
+                    slipring_tasks::warn_limited!(%client, "a client is refused, because the node does not serve yet");
+                }
                 connections.spawn(timeout(PATIENCE, refuse(stream, tls.clone(), refusal.clone())));
             }
             Err(_) => sleep(SILENCE).await,

@@ -29,6 +29,9 @@ const BUFFER_BYTES: usize = 32 * 1024;
 /// How often an unknown token is checked, and the rest between two checks.
 const TOKEN_CHECKS: u32 = 10;
 const TOKEN_DELAY: Duration = Duration::from_millis(100);
+/// The same for the cluster of a node that joins.
+const CLUSTER_CHECKS: u32 = 100;
+const CLUSTER_DELAY: Duration = Duration::from_millis(10);
 
 /// A connection with the other side, after it has proven its id.
 pub(super) struct Secured {
@@ -127,6 +130,9 @@ impl Secured {
         if !hello.is_question {
             shared.inbox.dialled(&hello, self.peer.distrust.is_none());
         }
+        if hello.cluster.is_some() && to == Some(shared.hello.node) && self.peer.distrust.is_none() {
+            await_cluster(shared).await;
+        }
         let version = shared.check(&hello, hello.is_question)?;
         // An existing connection between the pair stays.
         to.map_or(Ok(()), |expected| check_expected(expected, shared.hello.node))?;
@@ -152,6 +158,16 @@ impl Secured {
             )));
         }
         Ok(greeting)
+    }
+}
+
+/// Members dial a new node before it has stored its admission. They would close a connection whose frames name no cluster.
+async fn await_cluster(shared: &Shared) {
+    for _ in 0..CLUSTER_CHECKS {
+        if shared.cluster.get().is_some() {
+            return;
+        }
+        sleep(CLUSTER_DELAY).await;
     }
 }
 

@@ -93,6 +93,8 @@ async fn meet(shared: &Shared, visit: Visit) -> Result<(Option<Proven>, Secured)
     let answered = match secured.incoming.next().await {
         Ok(first) if first == links::OPENING => Ok(None),
         Ok(first) => secured.answer(shared, &first).await.map(Some),
+        // If both nodes have dialled, the one that chooses closes its connection before the greeting.
+        Err(Failed::Unreachable(_)) if shared.is_member(secured.node()) => Err(Failed::Duplicate),
         Err(failed) => Err(failed),
     };
     match answered {

@@ -23,9 +23,10 @@ def test_each_feature_has_a_test():
 
 
 @pytest.mark.feature_13
-def test_log_in_json_has_fields():
-    with running(1, "--log-format", "json") as cluster:
-        lines = cluster.nodes[0].log.read_text().splitlines()
+def test_log_of_a_healthy_start_has_fields_and_no_dropped_frames():
+    with running(3, "--log-format", "json") as cluster:
+        lines = [line for node in cluster.nodes for line in node.log.read_text().splitlines()]
+        assert not [line for line in lines if "another cluster" in line]
         events = [json.loads(line) for line in lines if line.startswith("{")]
         founded = next(event for event in events if event["fields"]["message"] == "founded a new cluster")
         assert founded["level"] == "INFO" and founded["fields"]["cluster"] == cluster.status()["cluster"][:8]

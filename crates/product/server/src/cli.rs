@@ -510,6 +510,7 @@ impl Command {
             | Self::Conflicts(_)
             | Self::Limit(_)
             | Self::Log(_)
+            | Self::History(_)
             | Self::Names(_)
             | Self::Blob(_) => Reach::NearestRegion,
             Self::Queue(command) => command.reach(),

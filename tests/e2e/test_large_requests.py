@@ -7,6 +7,7 @@ import pytest
 
 import strong
 from conftest import Cluster, Node, http, slipring, wait_until
+from operated import ask
 from wire import OK, Wire, error_of
 
 MIB = 1 << 20
@@ -44,6 +45,7 @@ def test_client_reads_the_error_after_sending_too_much(tmp_path):
             with contextlib.closing(Wire(node.redis_port)) as wire:
                 wire.socket.sendall(request + b"\r\nSET after v\r\n")
                 assert reason in error_of(wire.read())
+        assert ask(node, "PUT", "/v1/kv/default/k", bytes(70 * MILLION))[0] == 413
         assert Wire(node.redis_port).ask("DBSIZE") == 0
     finally:
         node.kill()

@@ -78,6 +78,9 @@ def test_busy_shard_rejects_requests_and_foreign_kills(nodes, numbers):
     waiting = [Wire(node.redis_port, numbers[0]) for node in nodes]
     assert wire.ask("ACL", "SETUSER", "tenant", "on", ">secret", "~own:*", "+@all") == OK
     assert tenant.ask("AUTH", "tenant", "secret") == OK
+    worker = Wire(nodes[1].redis_port, numbers[0])
+    worker.send("BLPOP", "jobs", 0)
+    wait_until("the worker waits", lambda: b"blocked_clients:1" in waiting[1].ask("INFO", "clients"))
     wire.send("EVAL", ENDLESS, 1, "k")
     wait_until("the shard is busy", lambda: error_of(waiting[0].ask("GET", "k")))
     for other in waiting:
@@ -89,6 +92,7 @@ def test_busy_shard_rejects_requests_and_foreign_kills(nodes, numbers):
     assert not has_reply(wire)
     kill(waiting[1])
     assert ["killed" in error_of(wire.read()), wire.ask("DBSIZE")] == [True, 0]
+    assert [wire.ask("RPUSH", "jobs", "next"), worker.read()] == [1, [b"jobs", b"next"]]
     tenant.send("EVAL", ENDLESS, 1, "own:k")
     assert wire.ask("AUTH", "tenant", "secret") == OK
     kill(wire)

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use slipring_accounts::{KeyUse, Right, check, sees};
 use slipring_model::bucket::Durability;
 use slipring_model::{BucketId, Cursor, Error, Mutant, Position, record_name};
-use slipring_requests::{Counted, Region, ScanPage};
+use slipring_requests::{Counted, Region, ScanPage, ShardLeaders};
 use slipring_ring::{Amendment, Applied, Proposal};
 use slipring_shards::{Watch, Watched};
 use slipring_tasks::Boxed;
@@ -208,6 +208,13 @@ impl Node {
     #[doc(hidden)]
     pub fn waiter(&self) -> slipring_shards::WakeUp {
         self.running.shards.waiter()
+    }
+
+    /// Whether this node knows a leader for the shard of a key.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn has_shard_leader(&self, bucket: BucketId, key: &[u8]) -> bool {
+        self.running.shards.leader(bucket, Position::of(&record_name::of_key(key))).is_some()
     }
 
     /// This node's replicas of shards.

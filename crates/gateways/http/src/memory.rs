@@ -18,6 +18,8 @@ use crate::body::{IncomingBody, until_sent};
 
 /// The time limit for the rest of a refused body.
 const REFUSED_TIME: Duration = Duration::from_secs(5);
+/// The longest pause in the rest of a body that is too large.
+const TOO_LARGE_PAUSE: Duration = Duration::from_millis(500);
 
 /// A response of this size does not count, so that health checks succeed while the memory is full.
 const FREE_BYTES: usize = 1024;
@@ -51,12 +53,14 @@ pub(super) async fn hold(State(memory): State<ClientMemory>, request: Request, n
 }
 
 async fn receive(memory: &ClientMemory, body: Body, bytes_max: usize) -> Result<(Bytes, Held), Failure> {
-    let too_large = || {
+    let too_large = |rest| {
+        // The response does not wait, because a client may have announced bytes that it never sends.
+        slipring_tasks::spawn(discard(rest, TOO_LARGE_PAUSE));
         let message = format!("the request body is larger than {bytes_max} bytes; nothing was changed");
         Failure::new(StatusCode::PAYLOAD_TOO_LARGE, "invalid", message)
     };
     if body.size_hint().lower() > bytes_max as u64 {
-        return Err(too_large());
+        return Err(too_large(body.into_data_stream()));
     }
     let mut incoming = IncomingBody::new(memory);
     let mut chunks = body.into_data_stream();
@@ -64,12 +68,11 @@ async fn receive(memory: &ClientMemory, body: Body, bytes_max: usize) -> Result<
         let chunk =
             chunk.map_err(|_| Failure::invalid("the request body ended early; nothing was changed"))?;
         if incoming.bytes().len() + chunk.len() > bytes_max {
-            return Err(too_large());
+            return Err(too_large(chunks));
         }
         if !incoming.add(chunk) {
             drop(incoming);
-            // The refusal follows in any case.
-            let _ = tokio::time::timeout(REFUSED_TIME, discard(chunks)).await;
+            discard(chunks, REFUSED_TIME).await;
             return Err(memory.refusal().into());
         }
     }
@@ -78,12 +81,7 @@ async fn receive(memory: &ClientMemory, body: Body, bytes_max: usize) -> Result<
 
 /// Reads the rest of a refused body. Many clients read the response only after they have sent everything, and lose it if
 /// the connection closes before.
-async fn discard(mut chunks: BodyDataStream) {
-    let mut bytes = 0;
-    while let Some(Ok(chunk)) = chunks.next().await {
-        bytes += chunk.len();
-        if bytes > limits::VALUE_BYTES_MAX {
-            break;
-        }
-    }
+async fn discard(mut chunks: BodyDataStream, pause_max: Duration) {
+    let rest = async { while let Ok(Some(Ok(_))) = tokio::time::timeout(pause_max, chunks.next()).await {} };
+    let _is_late = tokio::time::timeout(REFUSED_TIME, rest).await;
 }

@@ -16,6 +16,7 @@ use crate::executor::RETRY_INTERVAL;
 use crate::executor::message::Response;
 use crate::input::Input;
 use crate::session::{Blocked, Session, login};
+use crate::spec::keys;
 
 const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
@@ -94,9 +95,13 @@ impl Wait {
             return true;
         }
         let result = session.try_again(&self.blocked).await;
-        // A pause of the node has used up the time of this attempt, but not that of the wait.
+        let has_leader = || {
+            let first_key = keys(self.blocked.spec, &self.blocked.command).next();
+            first_key.is_some_and(|key| session.node.has_shard_leader(session.bucket, key))
+        };
+        // A long script or a pause of the node has used up the time of this attempt, but not that of the wait.
         let is_interrupted = result.as_ref().is_err_and(|error| error.kind == ErrorKind::Unavailable)
-            && (is_waking(&session.node) || session.staleness.has_new_pause(&session.node));
+            && (has_leader() || is_waking(&session.node) || session.staleness.has_new_pause(&session.node));
         if is_interrupted || matches!(result, Ok(Response { blocked: Some(_), .. })) {
             return true;
         }

@@ -19,6 +19,8 @@ const INLINE_BYTES_MAX: usize = 256;
 const PAGED_KEY_BYTES_MAX: usize = 512;
 /// A change is small if the string is so many times longer.
 const SMALL_CHANGE_FACTOR: usize = 16;
+/// The smallest node can assemble a string of this length.
+const UNCHECKED_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The most bytes of an edit besides the changed ones.
 const EDIT_BYTES: usize = 8;
 
@@ -77,6 +79,10 @@ impl Keyspace<'_> {
         parts: &[(usize, Bytes)],
         expires_at: Option<u64>,
     ) -> Result<(), Error> {
+        // A few bytes can create a string that this node has no memory to read or to delete.
+        if length > UNCHECKED_BYTES_MAX {
+            self.cover_with(&self.state.borrow(), 2 * length)?;
+        }
         let edit_bytes = parts.iter().map(|(_, part)| EDIT_BYTES + part.len()).sum();
         let (kind, value) = if self.needs_pages(key, length, edit_bytes)? {
             (Kind::PagedString, self.write_in_pages(key, length, parts)?)

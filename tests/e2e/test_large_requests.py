@@ -39,7 +39,7 @@ def test_client_reads_the_error_after_sending_too_much(tmp_path):
     try:
         for request, reason in (
             (b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$70000000\r\n" + bytes(70 * MILLION), "at most 67108864 bytes"),
-            (b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$67108864\r\n" + bytes(64 * MIB), "OVERLOADED"),
+            (b"*5\r\n$4\r\nMSET" + (b"\r\n$1\r\nk\r\n$45000000\r\n" + bytes(45 * MILLION)) * 2, "OVERLOADED"),
             (b"*3000001\r\n$3\r\nDEL\r\n" + b"$1\r\nk\r\n" * 3 * MILLION, "at most 1048576 arguments"),
         ):
             with contextlib.closing(Wire(node.redis_port)) as wire:

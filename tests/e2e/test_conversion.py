@@ -202,9 +202,9 @@ def test_unfit_keys_leave_the_bucket_whole(node):
         assert contents(client) == before
         client.delete("odd")
     client.function_flush()
-    slipring("log", "enable", "unfit", node=node)
+    slipring("log", "enable", "--bucket", "unfit", node=node)
     assert "log disable" in refused(node, "convert unfit --preset durable")
-    slipring("log", "disable", "unfit", node=node)
+    slipring("log", "disable", "--bucket", "unfit", node=node)
     convert(node, "unfit --preset durable --wait")
     assert client.get("text") == b"stays"
 

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use slipring_model::bucket::{EngineKind, OnFull};
 use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position, Room, limits};
-use slipring_replica::{Bucket, BucketView, CellAddress, Class, PAUSE_MAX, PIECE_RECORDS, View};
+use slipring_replica::{Bucket, BucketView, CellAddress, Class, PAUSE_MAX, View};
 use slipring_requests::{LocalNode, Requests};
 use slipring_ring::{Conversion, NodeState};
 use slipring_service::keyspace::KeyCopy;
@@ -204,7 +204,7 @@ impl Converter {
         while !reader.left.is_empty() {
             let mut piece = || {
                 let mut work = 0;
-                while let Some(selector) = reader.left.pop_front_if(|_| work < PIECE_RECORDS) {
+                while let Some(selector) = reader.left.pop_front_if(|_| work < limits::SCAN_PIECE_RECORDS) {
                     work += match shard_of(&selector).and_then(|number| confirmed.get(&number)) {
                         Some((shard, index)) => shard.read(*index, |bucket| reader.read(bucket, selector))?,
                         None => reader.read(bucket, selector)?,
@@ -231,7 +231,8 @@ impl Converter {
             let is_beside =
                 |key: &&KeyCopy| position_of(key).partition(view.bits) == position.partition(view.bits);
             let piece;
-            (piece, rest) = rest.split_at(rest.iter().take(PIECE_RECORDS).take_while(is_beside).count());
+            (piece, rest) =
+                rest.split_at(rest.iter().take(limits::SCAN_PIECE_RECORDS).take_while(is_beside).count());
             let (_, place) = view.place(target.bucket.id, position).ok_or_else(outdated)?;
             let actor = self.local.actor(target, place.mine.ok_or_else(outdated)?);
             copies.extend({
@@ -241,7 +242,7 @@ impl Converter {
                 target.bucket.overwrite(piece, &address, time.agreed_ms(), view.epoch())?
             });
             self.local.stores.syncer.mark_dirty();
-            if piece.len() == PIECE_RECORDS {
+            if piece.len() == limits::SCAN_PIECE_RECORDS {
                 yield_now().await;
             }
         }
@@ -296,7 +297,7 @@ impl PageReader {
                 Vec::from_iter(bucket.cell(position, &name)?.map(|record| (name, record)))
             }
             Selector::Range(_, end) => {
-                let piece = bucket.short_page(position..=end, PIECE_RECORDS)?;
+                let piece = bucket.short_page(position..=end, limits::SCAN_PIECE_RECORDS)?;
                 if let Some(next) = piece.next {
                     self.left.push_front(Selector::Range(next, end));
                 }

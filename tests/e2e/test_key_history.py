@@ -38,7 +38,7 @@ def history(node: Node, bucket: str, key: str) -> list[Any]:
 
     def current() -> str:
         done = slipring("history", key, "--bucket", bucket, "--json", node=node, check=False)
-        assert "fails the check" not in done.stderr
+        assert "fails the check" not in done.stderr and '"type":"gap"' not in done.stdout
         return "" if done.stderr else str(done.stdout)
 
     return [json.loads(line) for line in wait_until("the log is current", current).split("\n")[1:-1]]
@@ -189,12 +189,12 @@ def test_log_pauses_for_a_conversion(alone: Cluster) -> None:
     slipring("bucket", "create", "turned", node=node)
     enable = ("log", "enable", "--bucket", "turned", "--values")
     _, *convert = slipring(*enable, node=node, check=False).stderr.split("`")[1].split()
-    slipring(*convert, node=node)
+    slipring(*convert, "--wait", node=node)
     slipring(*enable, node=node)
     slipring("put", "k", "before", "--bucket", "turned", node=node)
-    assert "log disable" in slipring(*convert, "--set", "shards=4", node=node, check=False).stderr
+    assert "log disable" in slipring(*convert, "--wait", "--set", "shards=4", node=node, check=False).stderr
     log(node, "disable", "--bucket", "turned")
-    slipring(*convert, "--set", "shards=4", node=node)
+    slipring(*convert, "--wait", "--set", "shards=4", node=node)
     slipring(*enable, node=node)
     slipring("put", "k", "after", "--bucket", "turned", node=node)
     assert [change.get("value") for change in history(node, "turned", "k")] == ["before", None, None, "after"]
@@ -250,6 +250,14 @@ def test_large_values_come_in_parts(alone: Cluster) -> None:
     with pytest.raises(redis.ResponseError, match="80 MiB"):
         db.hset("huge", "f", large * 3)
     assert not db.exists("huge")
+
+
+def test_burst_beyond_the_log_of_the_shard_leaves_no_gap(alone: Cluster) -> None:
+    db = logged(alone, "burst", shards=16)
+    db.set("{a}count", 0)
+    for _ in range(40):
+        send(db, [("SET", "{a}ballast", bytes(1 << 20)), ("INCR", "{a}count")])
+    assert [change.get("value") for change in history(alone.nodes[0], "burst", "{a}count")] == list(map(str, range(41)))
 
 
 def test_history_is_complete_after_kills() -> None:

@@ -97,7 +97,7 @@ pub(crate) fn enable<'a>(store: &'a Store, name: &'a str, has_values: bool) -> B
         }
         let mut from = match has_journal {
             true => check(Right::List, Some(bucket), &[], &[]).map(|()| Vec::new())?,
-            false => revisions(&store.node, bucket).await?,
+            false => revisions(&store.node, bucket, whole).await?,
         };
         let mut orders = read_orders(store).await?;
         let is_same = |order: &&Order| order.cluster == cluster && order.bucket == bucket;
@@ -124,8 +124,8 @@ pub(crate) fn enable<'a>(store: &'a Store, name: &'a str, has_values: bool) -> B
         if has_values {
             check_values(bucket, None)?;
             store.node.record_edits(bucket, true).await?;
-            // Earlier changes lack their edits.
-            from = revisions(&store.node, bucket).await?;
+            // Earlier changes lack their edits. These watches also make the shards keep the later ones.
+            from = revisions(&store.node, bucket, |shard| whole(shard).with_details()).await?;
         }
         let id = u64::from_le_bytes(store.node.random());
         if let Some(journal) = journal {
@@ -157,7 +157,7 @@ pub(crate) fn disable<'a>(store: &'a Store, name: &'a str) -> Boxed<'a, Result<(
         };
         order.until = Some(match order.has_journal {
             true => vec![journal_of(store, order)?.read(0, 0).await?.revision],
-            false => revisions(&store.node, order.bucket).await?,
+            false => revisions(&store.node, order.bucket, whole).await?,
         });
         orders.write(store, changed).await
     })
@@ -446,9 +446,9 @@ fn is_gone(node: &Node, order: &Order) -> bool {
     order.cluster != node.cluster() || node.layout().was_deleted(order.bucket)
 }
 
-async fn revisions(node: &Node, bucket: BucketId) -> Result<Vec<u64>, Error> {
+async fn revisions(node: &Node, bucket: BucketId, watched: fn(u8) -> Watched) -> Result<Vec<u64>, Error> {
     let shards = node.shard_count(bucket).ok_or_else(|| not_strong(node, bucket))?;
-    let watches = try_join_all((0..shards).map(|shard| node.watch(bucket, whole(shard)))).await?;
+    let watches = try_join_all((0..shards).map(|shard| node.watch(bucket, watched(shard)))).await?;
     Ok(watches.iter().map(Watch::revision).collect())
 }
 

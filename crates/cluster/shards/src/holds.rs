@@ -29,7 +29,7 @@ pub enum LogReader {
     Schedule,
     /// A backup, which needs the entries while it reads the shard.
     Backup,
-    /// An audit log with values. Only the leader knows its hold.
+    /// An audit log with values.
     History,
 }
 

@@ -162,6 +162,9 @@ impl Watch {
         if filter.is_prefix {
             check(Right::List, bucket, &[], &[])?;
         }
+        if depth == Depth::Details && after.is_none() {
+            details::hold_from_now(&shard).await?;
+        }
         let (caller, now) = (current_caller(), crate::admin::revision(&shard).await?);
         if let Some(after) = after.filter(|after| *after > now) {
             let message = format!(
@@ -277,7 +280,7 @@ pub(crate) async fn serve(
     }
 }
 
-async fn read_page(shard: &Shard, after: u64, filter: &Filter, depth: Depth) -> Result<Changes, Error> {
+async fn read_page(shard: &Arc<Shard>, after: u64, filter: &Filter, depth: Depth) -> Result<Changes, Error> {
     let mut entries = shard.with(|replica, ctx| entries_after(replica, ctx, after))?;
     let mut seen = after;
     let restore = entries.iter().position(|entry| {

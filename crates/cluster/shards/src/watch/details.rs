@@ -1,10 +1,11 @@
 //! Adds to a page of changes what their values do not tell: the edits of collections and long strings, and the cells of services.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use slipring_model::record_name;
+use slipring_model::{Error, record_name};
 use slipring_replica::changes;
 use slipring_service::keyspace::Operand::{Number, Text};
 use slipring_service::keyspace::{Edit, PagedString};
@@ -12,7 +13,7 @@ use slipring_service::{Cell, Kind};
 use slipring_shard::{Body, Entry};
 
 use super::{Changed, Changes, STRING_BYTES};
-use crate::backup::note_hold;
+use crate::backup::ShardBackup;
 use crate::holds::{LogHold, LogReader};
 use crate::message::Filter;
 use crate::shard::Shard;
@@ -46,14 +47,20 @@ impl Detail {
 }
 
 /// Keeps these entries and all later ones. The audit log asks for a page only after it has stored the previous one.
-pub(super) fn hold(shard: &Shard, entries: &[Entry]) {
+pub(super) fn hold(shard: &Arc<Shard>, entries: &[Entry]) {
     if let Some(first) = entries.first() {
         let saved_bytes = entries.iter().map(Entry::size).sum();
-        note_hold(
-            shard,
-            LogHold { reader: LogReader::History, after: Some(first.id.index - 1), saved_bytes },
-        );
+        let hold = LogHold { reader: LogReader::History, after: Some(first.id.index - 1), saved_bytes };
+        ShardBackup(Arc::clone(shard)).hold(hold);
     }
+}
+
+/// Keeps all future entries, because a burst of writes may come before the first page.
+pub(super) async fn hold_from_now(shard: &Arc<Shard>) -> Result<(), Error> {
+    let log = ShardBackup(Arc::clone(shard));
+    let after = Some(log.mark().await?.index);
+    log.hold(LogHold { reader: LogReader::History, after, saved_bytes: 0 });
+    Ok(())
 }
 
 pub(super) fn add(page: &mut Changes, entries: &[Entry], after: u64, filter: &Filter) {

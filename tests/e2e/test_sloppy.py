@@ -6,9 +6,9 @@ import signal
 import pytest
 import redis
 
-from backups import backup, refusal
+from backups import backup
 from conftest import Cluster, answered, freeze, http, slipring, wait_until
-from operated import metric, metrics, running
+from operated import ask, metric, metrics, running
 from purging import OFTEN, client, create, described, explain, states, wait_until_purged
 
 pytestmark = pytest.mark.feature_72
@@ -59,6 +59,17 @@ def start(nodes):
         node.wait()
 
 
+def backup_refusal(node, key):
+    """The error for the page of a backup that begins at a key. The command would retry for a minute."""
+    position = int(explain(node, key, BUCKET)["position"], 16)
+    varint = [position >> shift & 0x7F | 0x80 for shift in range(0, 63, 7)] + [position >> 63]
+    any_epoch, page = 0, 1
+    step = bytes([any_epoch, page, described(node, BUCKET)["number"], *varint])
+    status, body = ask(node, "POST", "/v1/backups/steps", step, {"Content-Type": "application/octet-stream"})
+    assert status == 503, body
+    return body.decode()
+
+
 def test_stand_ins_take_every_set_and_hand_it_off():
     with five_nodes() as five:
         one, other = (client(node, BUCKET) for node in five.stand_ins)
@@ -93,6 +104,9 @@ def test_stand_ins_take_every_set_and_hand_it_off():
         for command in ("status", "ok-to-stop"):
             told = slipring(command, node=node, check=False).stdout
             assert f"keys of the bucket {BUCKET} as a stand-in" in told, told
+
+        own = next(key for key in values if "value" in states(node, key, BUCKET))
+        assert "as a stand-in" in backup_refusal(node, own)
 
         start(five.replicas)
         five.wait_until_whole()
@@ -133,7 +147,7 @@ def test_late_stand_ins_revive_no_deleted_key(tmp_path):
             return {name.split('"')[1] for name in series if name.startswith("slipring_purge_waits_for{")}
 
         wait_until("the purge waits for both", lambda: awaited() == {five.ids[each] for each in five.stand_ins})
-        assert "away" in refusal("create", tmp_path, "--bucket", BUCKET, node=node)
+        assert "may hold all copies of a write" in backup_refusal(node, "{a}")
         assert states(node, "{a}del", BUCKET) == ["deleted"] * 3
 
         # One of the two holders is enough for the handoff, and for a backup.
@@ -146,11 +160,10 @@ def test_late_stand_ins_revive_no_deleted_key(tmp_path):
         wait_until_purged(five.nodes, *deleted, bucket=BUCKET)
         assert ours.exists(*deleted) == 0 and ours.mget("{a}kept", "{a}replaced") == [b"held", b"newer"]
 
-        slipring("bucket", "delete", BUCKET, node=node)
-        backup("restore", tmp_path, "--bucket", BUCKET, node=node)
-        ours = client(node, BUCKET)
+        backup("restore", tmp_path, "--bucket", BUCKET, "--as", "copy", node=node)
+        ours = client(node, "copy")
         assert sorted(ours.keys()) == [b"{a}kept", b"{a}replaced"]
-        assert described(node, BUCKET)["policy"]["quorum"] == "sloppy"
+        assert described(node, "copy")["policy"]["quorum"] == "sloppy"
         assert ours.flushdb()
 
 

@@ -2,12 +2,11 @@
 
 import contextlib
 import json
-from contextlib import closing
 
 import pytest
 
 import strong
-from conftest import Cluster, Cluster, http, wait_until
+from conftest import Cluster, http, wait_until
 from wire import NO_STRING, OK, Wire, error_of
 
 LIBRARY = """#!lua name=counters
@@ -187,7 +186,7 @@ def test_script_lists_the_keys_of_a_slot_with_its_own_writes():
     script = """redis.call('SET', KEYS[1], 1) redis.call('SET', 'elsewhere', 1)
         local slot = redis.call('CLUSTER', 'KEYSLOT', KEYS[1])
         return {redis.call('CLUSTER', 'COUNTKEYSINSLOT', slot), redis.call('CLUSTER', 'GETKEYSINSLOT', slot, 5)}"""
-    with closing(Cluster(1, ("--profile", "redis"))) as single:
+    with contextlib.closing(Cluster(1, ("--profile", "redis"))) as single:
         wire = Wire(single.nodes[0].cluster_port)
         assert wire.ask("EVAL", script, 1, "slotted") == [1, [b"slotted"]]
 

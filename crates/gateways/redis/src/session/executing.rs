@@ -134,10 +134,16 @@ impl Session {
         self.node.call(&EXECUTOR, self.bucket, key, requests, self.choices.options)
     }
 
+    /// Runs a command that has met a collection, and writes its reply.
+    pub(super) async fn execute_alone(&mut self, spec: &Spec, words: &[Bytes]) {
+        let result = self.attempt(spec, words, None).await;
+        self.write_response(Response::only(result), !spec.has(READONLY));
+    }
+
     /// Runs a command that has blocked once more.
     pub(crate) async fn try_again(&mut self, blocked: &Blocked) -> Result<Response, Error> {
         let waiting = Waiting { wake_up: &blocked.wake_up, is_retry: true };
-        Response::only(self.attempt(blocked.spec, &blocked.command, waiting).await)
+        Response::only(self.attempt(blocked.spec, &blocked.command, Some(waiting)).await)
     }
 
     /// Keeps only the keys of one kind.
@@ -242,7 +248,7 @@ impl Session {
         }
         let wake_up = self.node.waiter();
         let waiting = Waiting { wake_up: &wake_up, is_retry: false };
-        match Response::only(self.attempt(spec, command, waiting).await) {
+        match Response::only(self.attempt(spec, command, Some(waiting)).await) {
             Ok(mut nothing @ Response { blocked: Some(_), .. }) => {
                 let (timeout_ms, again) = nothing.blocked.take().unwrap_or_default();
                 // A copy, because the arguments would keep the whole input buffer in memory.
@@ -253,9 +259,9 @@ impl Session {
         }
     }
 
-    fn attempt(&self, spec: &Spec, words: &Command, waiting: Waiting<'_>) -> Call<Vec<Response>> {
+    fn attempt(&self, spec: &Spec, words: &[Bytes], waiting: Option<Waiting<'_>>) -> Call<Vec<Response>> {
         let key = keys(spec, words).next().cloned().unwrap_or_default();
-        self.send(key, vec![self.request_for(spec, words.iter().cloned().collect(), Some(waiting))])
+        self.send(key, vec![self.request_for(spec, words.iter().cloned().collect(), waiting)])
     }
 
     fn request_for(&self, spec: &Spec, words: Words, waiting: Option<Waiting<'_>>) -> Request {

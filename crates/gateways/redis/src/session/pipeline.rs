@@ -8,9 +8,10 @@ use std::pin::Pin;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use slipring_model::limits;
+use slipring_model::{Error, limits};
 use slipring_node::{Call, OpenSpan, RedisAnswer, RedisOutcome, Turn};
 use slipring_resp::Command;
+use slipring_service::{Lookup, RedisReply};
 use slipring_tasks::{Company, let_others_run};
 use tokio::time::Instant;
 
@@ -181,6 +182,16 @@ impl Pipeline {
     }
 }
 
+/// Whether the key-value service has found a key that it cannot use, for a command that works on any type.
+#[inline(always)]
+pub(super) fn has_met_collection(spec: &Spec, result: &Result<RedisOutcome, Error>) -> bool {
+    spec.is_of_any_kind()
+        && matches!(
+            result,
+            Ok(RedisOutcome { reply: RedisReply::Error(_), lookup: Some(Lookup::Found { .. }) })
+        )
+}
+
 impl Session {
     /// Adds the running command to the pipeline, with its deferred reply.
     pub(super) fn enqueue(&mut self, command: &mut Parsed, fate: Fate, span: Option<Box<OpenSpan>>) {
@@ -264,7 +275,7 @@ impl Session {
                 (reply.fate == Fate::Discarded).then(|| Box::new(take(&mut self.writer.counts)));
             let mut rest = None;
             if !self.try_write(&mut reply) {
-                rest = self.wait_and_write(reply.source, reply.spec).await;
+                rest = self.wait_and_write(reply.source, reply.spec, reply.words.as_slice()).await;
                 self.end_cohort(&mut cohort);
             }
             let words = reply.words.as_slice();
@@ -309,6 +320,10 @@ impl Session {
         match &mut reply.source {
             Source::Service(RedisAnswer::Posted(ticket)) => {
                 let Some(result) = self.pipeline.requests.mailbox().try_take(ticket) else { return false };
+                if has_met_collection(reply.spec, &result) {
+                    reply.source = Source::Service(RedisAnswer::Ready(result));
+                    return false;
+                }
                 self.write_outcome(result, reply.spec.has(WRITE));
             }
             Source::Batch { id, is_write } => {
@@ -330,12 +345,17 @@ impl Session {
     }
 
     /// Waits for a reply and writes it. Returns the rest of a reply that is written in parts.
-    async fn wait_and_write(&mut self, source: Source, spec: &Spec) -> Option<Source> {
+    async fn wait_and_write(&mut self, source: Source, spec: &Spec, words: &[Bytes]) -> Option<Source> {
         match source {
             Source::Written { .. } => unreachable!("a finished reply needs no wait"),
             Source::Service(answer) => {
                 let result = answer.wait(self.pipeline.requests.mailbox()).await;
-                self.write_outcome(result, spec.has(WRITE));
+                if has_met_collection(spec, &result) && self.rules.has_executor() {
+                    // The key is still busy, so no later command has used it.
+                    Box::pin(self.execute_alone(spec, words)).await;
+                } else {
+                    self.write_outcome(result, spec.has(WRITE));
+                }
             }
             Source::FanOut(fan_out) => return self.write_fan_out(spec, fan_out).await,
             Source::Elements(mut rest) => {

@@ -160,9 +160,16 @@ impl Session {
         };
         let prefers_executor = command.is_hot
             || self.transaction.uses_executor && spec.is_of_strings()
-            || spec.is_of_any_kind() && self.rules.has_executor()
+            || spec.is_of_any_kind() && self.expects_collection(spec)
             || self.rules.spares_values(spec, &command.words) && self.transaction.collected.is_none();
         if prefers_executor { Handler::Executor } else { Handler::Service(service) }
+    }
+
+    /// Whether a command for keys of any type goes straight to the executor.
+    ///
+    /// In a quorum bucket, a request on the header of a key costs much less. So `EXPIRE` and its like try that first.
+    fn expects_collection(&self, spec: &Spec) -> bool {
+        self.rules.has_executor() && (self.rules.has_pages || spec.is_one_request() || spec.name == "restore")
     }
 
     /// Returns `None` if the command must wait for the pending replies.
@@ -244,7 +251,7 @@ impl Session {
             && spec.is_of_strings()
             && command.is_small
             && keys(spec, &command.words).count() == 1;
-        is_hot_string.then_some(Handler::Executor)
+        (is_hot_string || spec.is_of_any_kind()).then_some(Handler::Executor)
     }
 
     /// On a busy node, each connection has one request at a time.

@@ -6,7 +6,7 @@ use slipring_node::{Arrival, RedisAnswer, RedisOutcome, RedisTarget, RedisTurn, 
 use slipring_service::RedisReply;
 use slipring_tasks::run_for;
 
-use super::pipeline::Source;
+use super::pipeline::{Source, has_met_collection};
 use super::{SMALL_BYTES, Session};
 use crate::reader::Parsed;
 use crate::reply;
@@ -40,7 +40,9 @@ impl Session {
             self.request(spec, service, arguments)
         };
         match answer {
-            RedisAnswer::Ready(result) => self.write_outcome(result, spec.has(WRITE)),
+            RedisAnswer::Ready(result) if !has_met_collection(spec, &result) => {
+                self.write_outcome(result, spec.has(WRITE))
+            }
             pending => {
                 self.note_request(spec, arguments);
                 self.pipeline.defer(Source::Service(pending));

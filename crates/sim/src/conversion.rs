@@ -78,7 +78,17 @@ pub fn run_all(seeds: Range<u64>, threads: usize, bug: Option<Bug>, each: impl F
 
 fn convert(world: &mut World, clients: &Clients, fault: Fault, rng: &mut Rng) -> Result<(), Violation> {
     become_whole(world)?;
-    let first = node(world, 0)?;
+    let driver = driver(world);
+    if fault == Fault::CutLink {
+        // Until both hosts have noticed the cut, their requests would hang and keep each fence from ending.
+        let [one, other] = [1, 2].map(|step| (driver + step) % HOSTS);
+        cut(world, one, &[other]);
+        let [one, other] = [node(world, one)?, node(world, other)?];
+        wait_until(world, "the link is down", |_| {
+            !one.is_connected(other.id()) && !other.is_connected(one.id())
+        })?;
+    }
+    let first = node(world, driver)?;
     let layout = first.layout();
     let (source, entry) = layout.bucket_named(BUCKET.name()).expect("every cluster has it");
     let policy = other_policy(&entry.policy, rng);
@@ -90,7 +100,7 @@ fn convert(world: &mut World, clients: &Clients, fault: Fault, rng: &mut Rng) ->
     clients.take_troubles();
     let asked = policy.clone();
     let begun = world
-        .run_task(0, PATIENCE_MS, async move { BucketConversions(&first).begin(source, asked).await })?;
+        .run_task(driver, PATIENCE_MS, async move { BucketConversions(&first).begin(source, asked).await })?;
     require(begun == Some(Ok(())), "serving", || format!("the conversion begins with {begun:?}"))?;
     let is_cancelled = disturb(world, clients, source, fault, rng)?;
     wait_until(world, "the conversion has ended", |world| {
@@ -135,9 +145,7 @@ fn disturb(
     fault: Fault,
     rng: &mut Rng,
 ) -> Result<bool, Violation> {
-    let is_driver =
-        |host: &usize| world.node(*host).is_some_and(|node| node.layout_group().leader == Some(node.id()));
-    let driver = (0..HOSTS).find(is_driver).unwrap_or(0);
+    let driver = driver(world);
     let member = (driver + 1) % HOSTS;
     let other = (driver + 2) % HOSTS;
     let has_fence =
@@ -148,12 +156,6 @@ fn disturb(
         let meets_fence = is_fenced && has_fence(world) && fault != Fault::None;
         world.journal.count("faults within a fence", meets_fence.into());
     }
-    let cut = |world: &World, one, peers: &[usize]| {
-        for peer in peers {
-            world.network.block(one, *peer);
-            world.network.block(*peer, one);
-        }
-    };
     match fault {
         Fault::None => return Ok(false),
         Fault::Cancel => {
@@ -161,7 +163,7 @@ fn disturb(
             let cancel = async move { BucketConversions(&asked).cancel(source).await };
             return Ok(world.run_task(member, PATIENCE_MS, cancel)? == Some(Ok(())));
         }
-        Fault::CutLink => cut(world, member, &[other]),
+        Fault::CutLink => {}
         Fault::IsolatedMember => {
             cut(world, member, &[driver, other]);
             let served = node(world, other)?;
@@ -189,6 +191,20 @@ fn disturb(
         clients.start(world, host)?;
     }
     Ok(false)
+}
+
+/// The host that leads the layout group.
+fn driver(world: &World) -> usize {
+    let leads =
+        |host: &usize| world.node(*host).is_some_and(|node| node.layout_group().leader == Some(node.id()));
+    (0..HOSTS).find(leads).unwrap_or(0)
+}
+
+fn cut(world: &World, host: usize, peers: &[usize]) {
+    for peer in peers {
+        world.network.block(host, *peer);
+        world.network.block(*peer, host);
+    }
 }
 
 fn wait_until(world: &mut World, what: &str, holds: impl FnMut(&mut World) -> bool) -> Result<(), Violation> {

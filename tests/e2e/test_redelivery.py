@@ -18,7 +18,7 @@ LARGE = b"x" * 6_000_000
 
 @pytest.fixture(scope="module")
 def cluster():
-    with strong_cluster(3, "--redeliver-pops") as cluster:
+    with strong_cluster(3, "--redeliver-pops", "--request-timeout-ms", "30000") as cluster:
         yield cluster
 
 
@@ -35,10 +35,10 @@ def test_delivered_elements_leave_nothing_behind(cluster):
 def test_overdue_element_returns_to_its_end(cluster, push, pop):
     port = cluster.nodes[0].redis_port
     with closing(Wire(port)) as wire:
-        wire.ask(push, "jobs", LARGE, "second", "third")
+        assert wire.ask(push, "jobs", LARGE, "second", "third") == 3
         with socket.create_connection(("127.0.0.1", port)) as worker:
             worker.sendall(f"{pop} jobs 0\r\n".encode())
-            assert worker.recv(1) == b"*"
+            assert worker.recv(200).startswith(b"*2")
         assert wire.ask(pop, "jobs", 0)[1] == b"second"
         [unsent] = wire.ask("KEYS", "slipring:unsent:*")
         [field] = wire.ask("HKEYS", unsent)

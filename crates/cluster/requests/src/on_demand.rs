@@ -27,8 +27,6 @@ use crate::target::Target;
 pub(crate) const MOMENT: Duration = Duration::from_millis(5);
 /// The longest run of a script. Other requests wait for the lock of its partition for two seconds at most.
 const SCRIPT_TIME_MAX: Duration = Duration::from_secs(1);
-/// The most long transactions that run at once for replicated keys. Each takes a thread and a processor.
-pub(crate) const LONG_RUNS_MAX: usize = 4;
 
 /// What happens to a transaction that needs more than a moment.
 #[derive(Clone, Copy, PartialEq, Eq)]

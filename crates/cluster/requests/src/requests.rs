@@ -34,6 +34,9 @@ use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind, Moment, NodeId, l
 use slipring_replica::too_late;
 use slipring_service::Access;
 
+/// The most long transactions that run at once for replicated keys. Each takes a thread and a processor.
+const LONG_RUNS_MAX: usize = 4;
+
 /// Stores hints: notes of replicas that lack the newest value of a key.
 pub trait HintSink: Send + Sync {
     /// Stores the hint that `target` lacks the newest value of `key`.
@@ -93,7 +96,7 @@ impl Requests {
             shared_batches: SharedBatches::default(),
             load: Load::default(),
             summarizing: tokio::sync::Mutex::default(),
-            long_runs: tokio::sync::Semaphore::new(crate::on_demand::LONG_RUNS_MAX),
+            long_runs: tokio::sync::Semaphore::new(LONG_RUNS_MAX),
         }
     }
 

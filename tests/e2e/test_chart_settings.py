@@ -13,6 +13,7 @@ from test_packaging import validate
 
 # Values for the settings without a usable default, and for those that the chart sets too.
 CHOSEN = {
+    "cache_replicas": "all",
     "advertise": "a.example:7000",
     "advertise_http": "a.example",
     "advertise_redis": "a.example",

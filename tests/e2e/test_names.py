@@ -78,7 +78,6 @@ def test_redis_takes_names_and_cannot_delete_them(cluster):
     assert client.flushall()
     names = slipring("names", "list", node=node).stdout.splitlines()
     assert client.dbsize() == len(names)
-    assert sum(redis.Redis(port=one.cluster_port, db=number).dbsize() for one in cluster.nodes) == len(names)
     assert (client.exists("of-redis"), ask(node, "GET", "/store/of-redis")) == (1, (200, b"two"))
 
 

@@ -231,6 +231,14 @@ def test_node_without_a_majority_names_no_master(nodes):
     assert error_of(ask(nodes[0].redis_port, "SENTINEL", "CKQUORUM", "mymaster")).startswith("NOQUORUM")
 
 
+def test_demoted_master_closes_the_connection_in_place_of_an_error(nodes):
+    with closing(Wire(nodes[0].redis_port)) as worker:
+        for node in nodes[1:]:
+            node.kill()
+        with pytest.raises(ConnectionError):
+            worker.ask("LPUSH", "jobs", "one")
+
+
 def addresses(nodes, mode):
     return {
         "plain": [nodes[1].redis],

@@ -17,12 +17,15 @@ use super::input::{Input, READ_BYTES, STRANGER_BYTES_MAX, Transfer, send_now};
 use super::reader::Reader;
 use super::reply::error_text;
 use super::server::reports::Closing;
-use super::session::{Obstacle, Part, SMALL_BYTES, Session, login, quota};
+use super::session::{Obstacle, Part, SMALL_BYTES, Session, View, login, quota};
 
 /// The time limit for the next byte in or out of a connection that holds memory.
 const STALL_TIME: Duration = Duration::from_secs(60);
 /// The same limit for a connection with a full input buffer and a client that reads no replies.
 const FULL_TIME: Duration = Duration::from_secs(10);
+
+/// A node that is cut off closes its connections within this time after the first request has failed.
+const DEMOTION_TIME: Duration = Duration::from_millis(1500);
 
 /// The time that a client has to log in, if it must.
 const LOGIN_TIME: Duration = Duration::from_secs(60);
@@ -424,6 +427,19 @@ async fn review_pause(
     Ok(())
 }
 
+/// Holds back errors about replicas until the node knows whether it is cut off. If it is, the connection ends without them.
+///
+/// Sentinel clients look for another master after a closed connection. An error can end them, as it ends a worker of Celery.
+async fn end_if_demoted(session: &mut Session, input: &mut Input) -> std::io::Result<()> {
+    let has_sentinel_clients =
+        session.view != View::Cluster && session.server.sentinel.settings().port.is_some();
+    if has_sentinel_clients && input.stops_within(DEMOTION_TIME).await {
+        session.publish_counts();
+        return Err(ErrorKind::ConnectionAborted.into());
+    }
+    Ok(())
+}
+
 /// Sends all finished replies. Reads commands while the client reads no replies, as many clients send a whole pipeline
 /// first.
 async fn flush(
@@ -431,6 +447,9 @@ async fn flush(
     input: &mut Input,
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> std::io::Result<()> {
+    if session.writer.counts.has_missed_replicas() {
+        Box::pin(end_if_demoted(session, input)).await?;
+    }
     // A client that has a reply must find its command in the statistics.
     session.writer.counts.output_bytes += session.writer.out.len() as u64;
     session.publish_counts();

@@ -127,6 +127,11 @@ impl Input {
         read.inspect(|bytes| self.has_ended = *bytes == 0)
     }
 
+    /// Waits at most `time` for the signal to close the connection. Returns whether it has come.
+    pub(super) async fn stops_within(&mut self, time: std::time::Duration) -> bool {
+        tokio::time::timeout(time, self.stopping.wait_for(|is_stopping| *is_stopping)).await.is_ok()
+    }
+
     /// Whether the node may read more while replies wait. Makes room for it.
     pub(super) fn can_read_ahead(&mut self, session: &mut Session) -> bool {
         self.has_ended |= *self.stopping.borrow();

@@ -141,6 +141,12 @@ impl Counts {
         }
     }
 
+    /// Whether a reply has one of the two error codes for replicas that do not answer.
+    #[inline]
+    pub(crate) fn has_missed_replicas(&self) -> bool {
+        self.error_count > 0 && ["NOREPLICAS", "UNKNOWN"].iter().any(|code| self.errors.contains_key(*code))
+    }
+
     pub(crate) fn add_error(&mut self, text: &[u8]) {
         self.error_count += 1;
         let word = text.split(|byte| *byte == b' ').next().unwrap_or_default();

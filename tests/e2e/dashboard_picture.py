@@ -58,9 +58,9 @@ def main():
         slipring("ok-to-stop", "--wait", node=first)
         for node in cluster.nodes:
             threading.Thread(target=use, args=(node, stop), daemon=True).start()
-        page.look(1280, 930)
+        page.look(1280, 965)
         page.ask("Emulation.setScrollbarsHidden", hidden=True)
-        page.open(first)
+        page.open(first, "overview?minutes=1")
         time.sleep(SECONDS)
         page.wait_for("The cluster is healthy", "#banner")
         (FOLDER / "dashboard.png").write_bytes(page.picture())

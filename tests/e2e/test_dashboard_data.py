@@ -183,6 +183,9 @@ def test_user_with_a_prefix_sees_only_its_data(nodes, page):
         assert "secret" not in page.wait_for(f"own:{name}")
     show_key(page, "tenants", "own:hash")
     assert page.rows("Content") == [["field", "own-value"]]
+    store.set("own:long", "v" * 2**20)
+    show_key(page, "tenants", "own:long")
+    assert page.text(".value") == "v" * 16_384 and "The first 16 KiB of 1 MiB" in page.text(".stack")
     show_key(page, "tenants", "secret:hash")
     assert "secret-value" not in page.wait_for("You may not see this")
     for title in ("Clients", "Slow log", "Events", "CPU and memory"):

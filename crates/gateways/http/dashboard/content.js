@@ -132,8 +132,23 @@ async function string(bucket, key) {
       siblings_hex.map((hex) => value(bytes(hex), hex.length / 2)),
     ];
   }
-  const bytes = new Uint8Array(await response.arrayBuffer().catch(noAnswer));
-  return value(bytes.subarray(0, VALUE_BYTES_MAX), bytes.length);
+  const begin = await beginning(response).catch(noAnswer);
+  return value(begin, Math.max(begin.length, Number(response.headers.get("Content-Length"))));
+}
+
+/** Receives only the part of a value that is shown. @param {Response} response */
+async function beginning(response) {
+  const reader = response.body?.getReader();
+  const bytes = new Uint8Array(VALUE_BYTES_MAX);
+  let length = 0;
+  while (length < bytes.length) {
+    const chunk = (await reader?.read())?.value?.subarray(0, bytes.length - length);
+    if (!chunk) break;
+    bytes.set(chunk, length);
+    length += chunk.length;
+  }
+  await reader?.cancel();
+  return bytes.subarray(0, length);
 }
 
 /** @param {Uint8Array} begin @param {number} length */

@@ -9,18 +9,23 @@ import { badge, card, nodeLabel, note, table } from "./widgets.js";
  * @typedef {{ dot: string, content: string, bytes: number, written_ms: number, expires_at: number | null, is_latest: boolean }} Version
  * @typedef {{ node: string, is_next: boolean, state: string, problem: string | null, kind: string | null, versions: Version[],
  *   members: number, has_more_members: boolean, purge_rounds_left: number | null, hints_for: string[] }} Copy
- * @typedef {{ slot: number, partition: number, shard: number | null, is_global: boolean, agree: boolean, replicas: Copy[] }} Explanation
+ * @typedef {{ slot: number, partition: number, shard: number | null, is_global: boolean, agree: boolean, replicas: Copy[],
+ *   stand_ins?: Copy[] }} Explanation
  */
 
 /** @param {Explanation} explanation */
-export function copies({ slot, partition, shard, is_global, agree, replicas }) {
+export function copies({ slot, partition, shard, is_global, agree, replicas, stand_ins = [] }) {
   const place = `Slot ${slot}, partition ${partition}${shard === null ? "" : `, shard ${shard}`}.`;
   const verdict = agree
     ? badge("good", "all replicas agree")
-    : badge("warn", replicas.some((copy) => copy.problem) ? "a copy is unknown" : "the replicas differ");
+    : badge(
+        "warn",
+        [...replicas, ...stand_ins].some((copy) => copy.problem) ? "a copy is unknown" : "the replicas differ",
+      );
   return card(
     ["Copies ", verdict],
     table("Copies", ["Replica", "State", "Versions", "Hints for"], replicas.map(row)),
+    stand_ins.length > 0 && table("Stand-ins", ["Stand-in", "State", "Versions", "Hints for"], stand_ins.map(row)),
     note(place, is_global && " Other regions have further copies."),
   );
 }

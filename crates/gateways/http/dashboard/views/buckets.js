@@ -10,6 +10,9 @@ import { badge, card, note, refused, table } from "../widgets.js";
 /** @import { Bucket } from "../cluster.js" */
 /** @typedef {{ buckets: { name: string, keys?: number, problem?: string }[] }} Counts */
 
+/** The services that have a view of their own. @type {Record<string, string>} */
+const VIEWS = { queue: "queues", lock: "locks", blobs: "blobs" };
+
 addView({
   id: "buckets",
   title: "Buckets",
@@ -21,7 +24,7 @@ addView({
     const rows = buckets.map((bucket) => {
       const { name, number, policy, copies, wanted_copies } = bucket;
       return [
-        html("a", { href: link("keys", { bucket: name }) }, name),
+        html("a", { href: link(VIEWS[policy.service] ?? "keys", { bucket: name }) }, name),
         number,
         kind(bucket),
         count(counts.find((other) => other.name === name)?.keys),

@@ -15,10 +15,7 @@ addView({
   isStill: true,
   async draw(parameters) {
     const bucket = parameters.get("bucket") ?? "locks";
-    return [
-      bucketForm(bucket),
-      card(`Held locks in ${bucket}`, await list(bucket, parameters.get("cursor")).catch(shownRefusal)),
-    ];
+    return [bucketForm(bucket), card("Held locks", await list(bucket, parameters.get("cursor")).catch(shownRefusal))];
   },
 });
 
@@ -37,7 +34,8 @@ async function row(bucket, key) {
   /** @type {Promise<Lock>} */
   const request = get(path`v1/locks/${toBase64(key)}?key_encoding=base64&bucket=${bucket}`);
   const lock = await request.catch(refusal);
-  if (lock instanceof ApiError && lock.status !== 403) throw lock;
+  // The node rejects a collection, and a key that the user may list but not read.
+  if (lock instanceof ApiError && ![400, 403].includes(lock.status)) throw lock;
   // A key without a token is ordinary data.
   if (lock instanceof ApiError || !lock.token) return undefined;
   return [line(key), lock.holder && line(fromText(lock.holder)), lock.token, duration(lock.left_ms)];

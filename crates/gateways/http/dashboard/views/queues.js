@@ -17,7 +17,7 @@ addView({
     const bucket = parameters.get("bucket") ?? "queues";
     return [
       bucketForm(bucket),
-      card(`Queues in ${bucket}`, await list(bucket, parameters.get("cursor")).catch(shownRefusal)),
+      card("Messages by queue", await list(bucket, parameters.get("cursor")).catch(shownRefusal)),
     ];
   },
 });

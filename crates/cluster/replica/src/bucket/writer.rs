@@ -15,6 +15,7 @@ use slipring_service::{Bundle, Cells, Context, Queried, Query, Rules};
 use slipring_tasks::DiskSeries;
 
 use super::store::{Guards, Held};
+use super::transaction::records::run_for_records;
 use super::transaction::steps::Mode;
 use super::transaction::{Ran, Runner, Step, Transaction, Uses};
 use super::write_set::{Mark, WriteSet};
@@ -153,7 +154,10 @@ impl<'b> Writer<'b> {
     ) -> Ran {
         self.bucket.make_room_for_summaries();
         let reach = if uses.has_one_key() { Reach::Slot } else { Reach::Partition };
-        self.begin(address.position, reach, epoch)?.execute_declared(address, context, uses, runner, &mut run)
+        let transaction = self.begin(address.position, reach, epoch)?;
+        run_for_records(uses.record_count(), || {
+            transaction.execute_declared(address, context, uses, runner, &mut run)
+        })
     }
 
     /// As [`Bucket::merge_and_look`].

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use slipring_tasks::block_in_place;
 use slipring_wire::{Message, Reply, Request};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
@@ -17,6 +18,7 @@ use crate::transport::Inbox;
 
 /// With so many unhandled bytes, the connection reads no more. The peer's credit limits the number of messages.
 const BYTES_MAX: usize = 4 * 1024 * 1024;
+const BYTES_PER_SECOND_MIN: usize = 1024 * 1024;
 /// After handling messages for so long, a task lets their answers leave.
 pub(super) const TIME_SLICE: Duration = Duration::from_millis(20);
 /// The pause between two time slices. After a mere yield, the runtime might not look at its sockets and timers.
@@ -76,6 +78,11 @@ impl Backlog {
         self.state.lock().busy_since.is_some_and(|since| since.elapsed() > limit)
     }
 
+    /// The time that a busy machine may need for the unhandled messages, if they consist of small cells.
+    pub(super) fn work_time(&self) -> Duration {
+        Duration::from_secs((self.state.lock().bytes / BYTES_PER_SECOND_MIN) as u64)
+    }
+
     /// Lets the task end after the last message.
     pub(super) fn end(&self) {
         self.state.lock().has_ended = true;
@@ -109,7 +116,10 @@ impl Backlog {
                     continue;
                 }
                 self.state.lock().busy_since = Some(now);
-                handle_until(&*inbox, &link, &mut messages, *slice_end.get_or_insert(now + TIME_SLICE));
+                let end = *slice_end.get_or_insert(now + TIME_SLICE);
+                let mut handle = || handle_until(&*inbox, &link, &mut messages, end);
+                // No other thread can take the task that this one has woken last, which may be that of a connection.
+                if bytes >= BYTES_MAX { block_in_place(handle) } else { handle() }
             }
             self.release(bytes);
         }

@@ -243,7 +243,7 @@ async fn watch(shared: &Shared, link: &Link, backlog: &Backlog) -> &'static str 
     let mut silence = Duration::ZERO;
     while silence < settings.silence {
         coarse_sleep(settings.ping).await;
-        if backlog.is_stuck_for(settings.silence * STUCK_SILENCES)
+        if backlog.is_stuck_for(settings.silence * STUCK_SILENCES + backlog.work_time())
             || backlog.is_stuck_for(settings.ping) && shared.inbox.is_hung()
         {
             return "one of its requests is stuck on this node";

@@ -12,7 +12,7 @@ use slipring_storage::PackCache;
 use super::super::dead_cells::Headers;
 use super::super::{Bucket, Partition, Purpose, not_a_cell};
 use super::Transaction;
-use super::records::{Records, check_size, record_beside, touch};
+use super::records::{Records, check_size, record_beside, run_for_records, touch};
 use crate::failure::damaged;
 
 /// The copy of the header of a key, or the bundle of several records at one instant.
@@ -23,7 +23,9 @@ pub fn copy(bucket: &Bucket, position: Position, key: &Bytes, more: &Scope) -> R
     let _unchanged = bucket.partition(position);
     let mut records = Records::new();
     // The write of these records may have happened, so their copy cannot be rejected.
-    touch(bucket, &mut records, &mut 0, position, key, more, &Reservation::default())?;
+    run_for_records(more.names.len(), || {
+        touch(bucket, &mut records, &mut 0, position, key, more, &Reservation::default())
+    })?;
     let cells = records.iter().filter_map(|(name, touched)| Some((&name[..], touched.record.as_deref()?)));
     Ok(Some(Bundle::encode_cells(cells)))
 }

@@ -97,7 +97,7 @@ impl Transaction<'_> {
     ) -> Result<ReadSet, Error> {
         let bucket = self.bucket;
         let packs = &mut self.writes.packs;
-        let mut reads = ReadSet::with_room_for(uses.keys.iter().map(|key| 1 + key.subkeys.len()).sum());
+        let mut reads = ReadSet::with_room_for(uses.record_count());
         for key in &uses.keys {
             let position = match key.name == address.key {
                 true => address.position,

@@ -26,6 +26,13 @@ pub(in crate::bucket) struct Touched {
     pub(in crate::bucket) difference: Option<Difference>,
 }
 
+/// Runs work on so many records. If it takes long, other threads run the tasks of this one.
+#[inline]
+pub(in crate::bucket) fn run_for_records<R>(count: usize, work: impl FnOnce() -> R) -> R {
+    const MANY_RECORDS: usize = 4096;
+    if count < MANY_RECORDS { work() } else { slipring_tasks::block_in_place(work) }
+}
+
 /// Reads the records of a key that a request uses. `at` is in the partition that must have them.
 pub(super) fn touch(
     bucket: &Bucket,

@@ -104,6 +104,11 @@ impl Uses {
         self.keys.iter().filter(|key| key.is_whole).map(|key| &key.name)
     }
 
+    /// The number of its headers and named members.
+    pub(in crate::bucket) fn record_count(&self) -> usize {
+        self.keys.iter().map(|key| 1 + key.subkeys.len()).sum()
+    }
+
     pub(in crate::bucket) fn has_one_key(&self) -> bool {
         self.keys.len() == 1
     }

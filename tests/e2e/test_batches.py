@@ -64,7 +64,8 @@ def test_command_over_a_limit_fails_alone(cluster, numbers, kind):
     for node in cluster.nodes:
         wire, key = Wire(node.redis_port, numbers[kind]), f"alone{node.index}"
         add = ["HINCRBY", key, "n", 1]
-        large = ["EVAL", "redis.call('HINCRBY', KEYS[1], 'n', 100) return string.rep('x', 19 * 2^20)", 1, key]
+        reply = "local t, s = {}, ('x'):rep(2^20) for i = 1, 73 do t[i] = s end return t"
+        large = ["EVAL", f"redis.call('HINCRBY', KEYS[1], 'n', 100) {reply}", 1, key]
         replies = pipeline(wire, [add, add, large, add, ["HGET", key, "n"]])
         assert "nothing was done" in error_of(replies.pop(2))
         assert replies == [1, 2, 3, b"3"]

@@ -207,7 +207,7 @@ def test_transaction_publishes_key_events(strong):
 
 def test_bad_transaction_changes_nothing(strong, sharded):
     node, first = strong.nodes[2], put("untouched", "x")
-    before = txn(node, put("text", "x"), put("largest", str(2**63 - 1)), put("large", "x" * 30_000))["revision"]
+    before = txn(node, put("text", "x"), put("largest", str(2**63 - 1)), put("large", "x" * 90_000))["revision"]
     for operations, advice in [
         ([add("text", 1)], "write an integer"),
         ([add("largest", 1)], "exceeds 64 bits"),

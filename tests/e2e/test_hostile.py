@@ -46,7 +46,7 @@ def lives(node):
     (b"x" * 200_000, b"too big inline request"),
     (b"*" + b"1" * 100_000, b"invalid multibulk length"),
     (b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", b"not HTTP"),
-    (b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$20000000\r\n" + b"v" * 100, b"invalid bulk length"),
+    (b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$70000000\r\n" + b"v" * 100, b"invalid bulk length"),
     (b"*2\r\n$3\r\nGET\r\n$5000\r\n" + b"k" * 5000 + b"\r\n", b"longer than 4096"),
     (b"PING\r\n", b"+PONG"),
 ], ids=lambda value: "")

@@ -193,7 +193,7 @@ def test_large_transaction_answers_every_command(node):
 
 
 def test_transaction_beyond_its_memory_has_no_effect(node):
-    value = bytes(8 * 1024 * 1024)
+    value = bytes(12 * 1024 * 1024)
     with connect(node.redis) as connection:
         ask(connection, "DEL", "first")
         assert ask(connection, "MULTI") == b"+OK\r\n"

@@ -52,7 +52,7 @@ def fund(cluster: Cluster, *users: str) -> str:
     found = balances(node)
     richest = str(max(found, key=found.get))
     for user in users:
-        redis.Redis(port=node.redis_port).execute_command("ACL", "SETUSER", user, "on", ">secret", "+@read", "~*")
+        redis.Redis(port=node.redis_port).execute_command("ACL", "SETUSER", user, "on", ">secret", "+get", "+@write")
         credits(node, "transfer", "100", "--from", richest[:13], "--to", f"user:{user}")
     return richest
 
@@ -66,7 +66,7 @@ def test_only_the_owner_pays_and_only_what_it_has(earning: Cluster) -> None:
     node = earning.nodes[0]
     of_node = fund(earning, "ada", "bob")
     order = {"id": "rent", "from": "user:ada", "to": "user:bob", "amount": 60}
-    token = slipring("user", "token", "ada", "--read-only", node=node).stdout.strip()
+    token = slipring("user", "token", "ada", "--prefix", "app:", node=node).stdout.strip()
     for stranger in (login("bob"), {}, {"Authorization": f"Bearer {token}"}):
         assert pay(node, stranger, order)[0] == 403
     assert pay(node, login("ada"), order | {"from": of_node})[0] == 403

@@ -185,6 +185,7 @@ def test_no_http_route_forgets_the_check(secured):
         "/v1/layout/plan": {"partitions": 512}, "/v1/channels/{key}": {"message": "x"}, "/v1/services/{service}/{bucket}/{key}": "Get",
         "/v1/inspect/{bucket}": {"commands": [["TYPE", "k"]]},
         "/v1/buckets/{bucket}/conversion": {"preset": "strong"},
+        "/v1/credits/transfers": {"id": "a", "to": "user:admin", "amount": 1},
         "/v1/txn/{bucket}": {"then": [{"op": "get", "key": "k"}]},
         "/v1/federation/join": {"token": "x"}, "/v1/federation/remove": {"clusters": ["x"]},
         "/v1/limits/{key}": {"rate": "1/1s"}, "/cache/{key}": {"value": 1, "duration": "9s"}, "/v1/users/{name}": {"rules": ["on"]},

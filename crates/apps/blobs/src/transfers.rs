@@ -58,7 +58,9 @@ impl Accounts {
         Boxed::new(async move {
             let only = match check(Right::Observe, None, &[], &[]) {
                 Ok(()) => None,
-                Err(forbidden) => Some(own_account().ok_or(forbidden)?),
+                Err(forbidden) => Some(
+                    own_account().filter(|_| check(Right::Read, None, &[], &[]).is_ok()).ok_or(forbidden)?,
+                ),
             };
             let log = self.log()?;
             let book = SystemNote::<Book>::read(&log, BOOK).await?;
@@ -81,6 +83,9 @@ impl Accounts {
         amount: u64,
     ) -> Boxed<'a, Result<Receipt, Error>> {
         Boxed::new(async move {
+            check(Right::Write, None, &[], &[]).map_err(|_| {
+                rejected(ErrorKind::Forbidden, "a transfer needs the permissions for SET and DEL")
+            })?;
             let user = current_caller().map(|caller| caller.name().to_owned());
             let from = match from {
                 Some(from) => self.resolve(from)?,

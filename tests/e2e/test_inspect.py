@@ -82,6 +82,13 @@ def test_commands_have_the_rights_of_their_user_and_token(node):
         assert http(node, "GET", f"/v1/cluster/{route}", *ada)[0] == 200
 
 
+def test_list_of_queues_skips_other_keys(node):
+    client(node, "app").sadd("tags", "a")
+    assert http(node, "POST", "/v1/queues/jobs/send?bucket=app", data=b'{"messages": [{"body": "a"}]}')[0] == 200
+    listed = json.loads(http(node, "GET", "/v1/queues?bucket=app")[1])
+    assert [queue["name"] for queue in listed["queues"]] == ["jobs"]
+
+
 def test_list_of_clients_is_bounded(node):
     with contextlib.ExitStack() as stack:
         for _ in range(110):

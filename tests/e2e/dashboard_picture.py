@@ -18,7 +18,8 @@ from purging import create
 
 FOLDER = ROOT / "docs" / "operate"
 NODES = [("ada", "east"), ("bob", "east"), ("cleo", "north"), ("dan", "north"), ("eve", "west"), ("finn", "west")]
-SECONDS = 40
+# The charts show one minute.
+SECONDS = 62
 KEYS = 5000
 
 

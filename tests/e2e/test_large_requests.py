@@ -34,6 +34,12 @@ def check(reply, expected):
     assert is_expected, error_of(reply)
 
 
+def wait_for_copy(wire, preset, key):
+    """A cache acknowledges a write before its second replica has it."""
+    if preset == "cache":
+        wait_until("the node reads the key", lambda: wire.ask("EXISTS", key) == 1)
+
+
 def test_client_reads_the_error_after_sending_too_much(tmp_path):
     node = Node(tmp_path, 0, extra=("--clients-memory", "64MiB")).start()
     try:
@@ -59,6 +65,7 @@ def test_largest_value_passes_through_each_node(largest, preset):
             assert wire.ask("SET", "{k}a", largest) == OK
         assert wires[1].ask("RENAME", "{k}a", "{k}b") == OK
         for wire in wires:
+            wait_for_copy(wire, preset, "{k}b")
             check(wire.ask("GET", "{k}b"), largest)
         assert "exceeds maximum allowed size" in error_of(wires[0].ask("APPEND", "{k}b", "x"))
         assert wires[0].ask("DEL", "{k}b") == 1
@@ -68,6 +75,7 @@ def test_largest_value_passes_through_each_node(largest, preset):
         assert wires[1].ask("EXEC") == [1] * 64
         assert wires[2].ask("RENAME", "{h}a", "{h}b") == OK
         for wire in wires:
+            wait_for_copy(wire, preset, "{h}b")
             check(wire.ask("HVALS", "{h}b"), [largest[:MIB]] * 64)
         assert strong.elections(cluster) == elections
 
@@ -77,6 +85,7 @@ def test_command_has_a_million_arguments(preset):
     with roomy_cluster(3, preset) as (cluster, wires):
         elections = strong.elections(cluster)
         assert wires[1].ask("HSET", "hash", *range(MILLION)) == MILLION // 2
+        wait_for_copy(wires[2], preset, "hash")
         assert wires[2].ask("HGET", "hash", MILLION - 2) == b"999999"
         assert wires[2].ask("MSET", *range(140_000)) == OK
         assert wires[1].ask("DEL", *range(MILLION)) == 70_000

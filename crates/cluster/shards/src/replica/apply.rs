@@ -26,6 +26,8 @@ const RESERVE_SHARE: u64 = 16;
 const LOG_BYTES_MAX: u64 = 4 * limits::SHARD_LOG_BYTES;
 /// A replica on a busy machine may apply only so many changes in a tick.
 const CHANGES_PER_TICK: usize = 1000;
+/// It may store only so many bytes in a tick. The election timeout covers the bytes of a usual message.
+const BYTES_PER_TICK: usize = 1024 * 1024;
 /// From this size on, an entry takes as long as a proposal may. Only then is it worth moving the other tasks to a cold thread.
 const LONG_ENTRY_TICKS: u32 = 4;
 /// The most ticks by which a large entry delays the election after a leader has fallen silent.
@@ -37,7 +39,8 @@ pub(super) fn ticks_for(entry: &Entry) -> u32 {
         // A change has at least one byte, so the changes of a short entry need no count.
         Body::Changes { changes, .. } if changes.len() >= CHANGES_PER_TICK => {
             let count = changes::each(changes).filter(|change| !change.is_blank()).count();
-            (count / CHANGES_PER_TICK).min(ENTRY_TICKS_MAX) as u32
+            let large_bytes = changes.len().saturating_sub(limits::GATHERED_BYTES_MAX);
+            (count / CHANGES_PER_TICK + large_bytes / BYTES_PER_TICK).min(ENTRY_TICKS_MAX) as u32
         }
         _ => 0,
     }

@@ -75,6 +75,10 @@ impl Incoming {
                 FAILURE => return Err(Failed::Unreachable(reason())),
                 _ => self.pieces.extend_from_slice(&frame),
             }
+            // Each doubling would copy all pieces while the connection is silent. Unused pages take no memory.
+            if kind == PIECE && self.pieces.len() > limits::GATHERED_BYTES_MAX {
+                self.pieces.reserve_exact(self.bytes_max - self.pieces.len());
+            }
             if kind == LAST_PIECE {
                 return Ok(Some(std::mem::take(&mut self.pieces).into()));
             }

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use slipring_model::{ErrorKind, SizeLimits};
-use slipring_tasks::{coarse_sleep, let_others_run};
+use slipring_tasks::{LARGE_BYTES, coarse_sleep, let_others_run};
 use slipring_wire::{Frame, Message, Reply};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Shared;
@@ -83,7 +84,7 @@ fn check_open(shared: &Shared, link: &Link) -> Result<(), String> {
     }
 }
 
-async fn write(shared: &Shared, link: &Link, backlog: &Backlog, outgoing: &mut Outgoing) -> String {
+async fn write(shared: &Shared, link: &Arc<Link>, backlog: &Arc<Backlog>, outgoing: &mut Outgoing) -> String {
     loop {
         if let Err(reason) = check_open(shared, link) {
             return reason;
@@ -92,11 +93,11 @@ async fn write(shared: &Shared, link: &Link, backlog: &Backlog, outgoing: &mut O
             link.work.notified().await;
             continue;
         };
-        let frame = encode(link, backlog, Frame::new(shared.cluster(), next.credit, next.messages));
+        let frame = Frame::new(shared.cluster(), next.credit, next.messages);
         let sent = if next.is_long {
-            write_long(shared, link, outgoing, frame).await
+            write_long(shared, link, backlog, outgoing, frame).await
         } else {
-            outgoing.send(frame).await
+            outgoing.send(encode(link, backlog, frame)).await
         };
         if let Err(failed) = sent {
             return failed.reason();
@@ -134,16 +135,27 @@ fn encode(link: &Link, backlog: &Backlog, mut frame: Frame) -> Bytes {
 /// Sends a frame in pieces, and before each piece the messages that overtake it.
 async fn write_long(
     shared: &Shared,
-    link: &Link,
+    link: &Arc<Link>,
+    backlog: &Arc<Backlog>,
     outgoing: &mut Outgoing,
-    mut rest: Bytes,
+    frame: Frame,
 ) -> Result<(), Failed> {
+    let mut rest = if frame.messages.iter().any(|message| message.weight() >= LARGE_BYTES) {
+        let own = (Arc::clone(link), Arc::clone(backlog));
+        let mut encoding = spawn_blocking(move || encode(&own.0, &own.1, frame));
+        loop {
+            tokio::select! {
+                encoded = &mut encoding => break encoded.map_err(|panic| panic.to_string())?,
+                () = link.work.notified() => write_overtaking(shared, link, outgoing, link.take_between_pieces()).await?,
+            }
+        }
+    } else {
+        encode(link, backlog, frame)
+    };
     while !rest.is_empty() {
         let next = link.take_between_pieces();
         if !next.messages.is_empty() || next.credit > 0 {
-            outgoing
-                .send(Frame::new(shared.cluster(), next.credit, next.messages).encode_as(link.version))
-                .await?;
+            write_overtaking(shared, link, outgoing, next).await?;
         }
         if link.version < PIECES_VERSION {
             return outgoing.send(rest).await;
@@ -153,7 +165,16 @@ async fn write_long(
     Ok(())
 }
 
-async fn read(shared: &Shared, link: &Link, backlog: &Backlog, incoming: &mut Incoming) -> String {
+async fn write_overtaking(
+    shared: &Shared,
+    link: &Link,
+    outgoing: &mut Outgoing,
+    next: crate::link::Outgoing,
+) -> Result<(), Failed> {
+    outgoing.send(Frame::new(shared.cluster(), next.credit, next.messages).encode_as(link.version)).await
+}
+
+async fn read(shared: &Shared, link: &Arc<Link>, backlog: &Backlog, incoming: &mut Incoming) -> String {
     let mut reads = 0;
     let mut last_wait = Instant::now();
     let mut slice_end = None;
@@ -175,7 +196,14 @@ async fn read(shared: &Shared, link: &Link, backlog: &Backlog, incoming: &mut In
         }
         if unhandled.len() == 0 {
             match next_messages(shared, link, backlog, incoming) {
-                Ok(messages) => unhandled = messages.into_iter(),
+                Ok(Received::Messages(messages)) => unhandled = messages.into_iter(),
+                Ok(Received::LargeFrame(bytes)) => {
+                    if let Err(reason) = read_large(shared, link, backlog, bytes).await {
+                        return reason;
+                    }
+                    last_wait = Instant::now();
+                    continue;
+                }
                 Err(reason) => return reason,
             }
         }
@@ -205,25 +233,76 @@ async fn read(shared: &Shared, link: &Link, backlog: &Backlog, incoming: &mut In
     }
 }
 
-/// The next messages for this task. Empty if none has arrived.
+/// The next work of the task that reads.
+enum Received {
+    /// Empty if none has arrived.
+    Messages(Vec<Message>),
+    LargeFrame(Bytes),
+}
+
 fn next_messages(
     shared: &Shared,
     link: &Link,
     backlog: &Backlog,
     incoming: &mut Incoming,
-) -> Result<Vec<Message>, String> {
+) -> Result<Received, String> {
     while let Some(bytes) = incoming.take().map_err(|failed| failed.reason())? {
-        let messages = backlog.take_blocking(open_frame(shared, link, bytes)?);
+        if bytes.len() >= LARGE_BYTES {
+            return Ok(Received::LargeFrame(bytes));
+        }
+        let frame = Frame::decode_as(link.version, bytes).map_err(|error| error.to_string())?;
+        let messages = backlog.take_blocking(open_frame(shared, link, frame)?);
         if !messages.is_empty() {
-            return Ok(messages);
+            return Ok(Received::Messages(messages));
         }
     }
-    Ok(Vec::new())
+    Ok(Received::Messages(Vec::new()))
+}
+
+/// Decodes and handles a frame on another thread, so that the connection keeps sending.
+async fn read_large(
+    shared: &Shared,
+    link: &Arc<Link>,
+    backlog: &Backlog,
+    bytes: Bytes,
+) -> Result<(), String> {
+    let version = link.version;
+    let frame = run_apart(shared, link, move || Frame::decode_as(version, bytes)).await?;
+    check_open(shared, link)?;
+    let messages =
+        backlog.take_blocking(open_frame(shared, link, frame.map_err(|error| error.to_string())?)?);
+    let count = messages.len();
+    if count > 0 {
+        let inbox = Arc::clone(&shared.inbox);
+        let peer = link.peer.node;
+        run_apart(shared, link, move || inbox.messages(peer, &mut messages.into_iter())).await?;
+        link.handled(count);
+    }
+    Ok(())
+}
+
+/// Runs work in place of reading. That time is not the peer's silence.
+async fn run_apart<R: Send + 'static>(
+    shared: &Shared,
+    link: &Link,
+    work: impl FnOnce() -> R + Send + 'static,
+) -> Result<R, String> {
+    let mut running = spawn_blocking(work);
+    loop {
+        link.heard();
+        let began = Instant::now();
+        let ended = timeout(shared.settings.ping, &mut running).await;
+        if began.elapsed() > shared.settings.silence {
+            return Err(PAUSED.to_owned());
+        }
+        if let Ok(result) = ended {
+            return result.map_err(|panic| panic.to_string());
+        }
+    }
 }
 
 /// Takes the credit of a frame, and rejects its unknown requests. Returns the other messages.
-fn open_frame(shared: &Shared, link: &Link, bytes: Bytes) -> Result<Vec<Message>, String> {
-    let frame = Frame::decode_as(link.version, bytes).map_err(|error| error.to_string())?;
+fn open_frame(shared: &Shared, link: &Link, frame: Frame) -> Result<Vec<Message>, String> {
     if shared.cluster.get().is_some_and(|ours| *ours != frame.cluster) {
         return Err("a frame came from another cluster".to_owned());
     }

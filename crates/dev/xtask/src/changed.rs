@@ -80,6 +80,7 @@ const READERS: &[(&str, &[Reader])] = &[
     ("docs/reference/redis-commands.md", &[Reader::Package(PRODUCT)]),
     ("docs/reference/settings.md", &[Reader::Step(Step::Interfaces)]),
     ("docs/start/", &[Reader::Module("test_first_day")]),
+    ("docs/start/first-program.md", &[Reader::Module("test_first_program")]),
     ("docs/use/library.md", &[Reader::Step(Step::DocExamples)]),
     ("docs/use/merging.md", &[Reader::Package("slipring-merges")]),
     ("docs/use/transports.md", &[Reader::Step(Step::DocExamples)]),

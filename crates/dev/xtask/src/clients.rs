@@ -13,7 +13,8 @@ use xtask::tools;
 use crate::e2e;
 
 /// The tests, and the variable with the names of the clients.
-const TESTS: [&str; 2] = ["tests/e2e/test_matrix.py", "tests/e2e/test_programs.py"];
+const TESTS: [&str; 3] =
+    ["tests/e2e/test_first_program.py", "tests/e2e/test_matrix.py", "tests/e2e/test_programs.py"];
 const ALL: (&str, &str) = ("SLIPRING_CLIENTS", "all");
 
 /// Each program in Go, and the file that names the version of its library.

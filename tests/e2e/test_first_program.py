@@ -1,0 +1,60 @@
+"""The manual's first programs run as they are written, except for the port, with the libraries of `tests/clients`."""
+
+import re
+import shutil
+import subprocess
+import sys
+
+import pytest
+import redis
+
+from conftest import COMMAND_TIMEOUT, ROOT, Node, answered
+from matrix import BUILT, SOURCES, chosen
+
+PAGE = (ROOT / "docs" / "start" / "first-program.md").read_text()
+# For each client of the matrix: the language of its code block, the file, and the command that runs it.
+PROGRAMS = {
+    "redis-py-5": ("python", "first.py", [sys.executable]),
+    "ioredis-5": ("javascript", "first.mjs", ["node"]),
+    "go-redis-9.18": ("go", "first.go", ["go", "run"]),
+    "jedis-8": ("java", "First.java", ["java", "-cp", BUILT / "java" / "lib" / "*"]),
+}
+
+
+def block(language):
+    (text,) = re.findall(rf"^```{language}\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
+    return text
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    flags = re.search(r"slipring start (.*) &", block("sh"))[1].split()
+    node = Node(tmp_path_factory.mktemp("node"), 0, extra=flags)
+    try:
+        node.start()
+        yield node
+    finally:
+        node.kill()
+
+
+@pytest.mark.parametrize("client", [client for client in PROGRAMS if client in chosen()])
+def test_program_prints_what_its_page_says(node, tmp_path, client):
+    language, file, command = PROGRAMS[client]
+    if language == "go":
+        if not (BUILT / client).exists():
+            pytest.skip(f"{client} is not installed; `cargo xtask clients` needs Go 1.21 or later for it")
+        for name in ("go.mod", "go.sum"):
+            shutil.copy(SOURCES / "go-redis" / name, tmp_path)
+    if language == "javascript":
+        (tmp_path / "node_modules").symlink_to(BUILT / "node" / "node_modules")
+    source = block(language)
+    assert source.count("6379") == 1, "the program must name its port, so that it reaches only this node"
+    (tmp_path / file).write_text(source.replace("6379", str(node.redis_port)))
+    store = redis.Redis(port=node.redis_port)
+    answered(store.flushdb)
+
+    shown = subprocess.check_output([*command, file], cwd=tmp_path, text=True, timeout=COMMAND_TIMEOUT)
+
+    assert shown == block("text")
+    assert store.get("visits") == b"1"
+    assert store.llen("jobs") == 0

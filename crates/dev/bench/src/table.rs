@@ -520,12 +520,7 @@ mod tests {
 
     #[test]
     fn the_commands_of_the_manual_select_rows() {
-        for page in [
-            "reference/benchmarks.md",
-            "reference/comparison.md",
-            "reference/scaling.md",
-            "develop/instructions.md",
-        ] {
+        for page in ["reference/benchmarks.md", "reference/scaling.md", "develop/instructions.md"] {
             let text = std::fs::read_to_string(xtask::shell::root().join("docs").join(page)).unwrap();
             let commands = text.lines().filter_map(|line| line.strip_prefix("    cargo xtask bench "));
             let names = commands

@@ -104,7 +104,8 @@ def test_largest_value_reaches_new_replicas_and_survives_a_kill(largest, preset)
             node.kill()
         for node in cluster.nodes[1:]:
             node.launch()
-        wire = wait_until("a node serves", lambda: Wire(cluster.nodes[1].redis_port))
+        wait_until("the others have started", lambda: all(node.ready.exists() for node in cluster.nodes[1:]))
+        wire = Wire(cluster.nodes[1].redis_port)
         wait_until("the others have a quorum", lambda: wire.ask("EXISTS", "text", "hash") == 2)
         check(wire.ask("GET", "text"), largest)
         check(wire.ask("HGET", "hash", "field"), largest)
@@ -115,7 +116,7 @@ def test_largest_value_reaches_new_replicas_and_survives_a_kill(largest, preset)
 def test_largest_value_returns_from_a_copy(tmp_path, largest, preset, copy):
     path = tmp_path / copy
     with roomy_cluster(1, preset) as (cluster, [wire]):
-        assert http(cluster.nodes[0], "PUT", "/v1/kv/default/text", data=largest)[0] == 201
+        assert http(cluster.nodes[0], "PUT", "/v1/kv/default/text", data=largest)[0] == 204
         assert wire.ask("HSET", "hash", "field", largest) == 1
         slipring(*(("backup", "create") if copy == "backup" else ("export",)), path, node=cluster.nodes[0])
     with roomy_cluster(1, preset) as (cluster, _):

@@ -363,6 +363,35 @@ def test_recovery_from_an_incomplete_replica_serves_no_mixed_collection() -> Non
         assert 1 in counts and counts == [len(json.loads(answer)["messages"]) for answer in received]
 
 
+def test_recovery_from_a_stale_replica_keeps_old_collections_and_mixes_none() -> None:
+    with running(5) as cluster:
+        number = create(cluster, "ledger", "shards=1")
+        lost = leader(cluster, "ledger")
+        stale, other = [node for node in cluster.nodes if node is not lost and metric(node, "shard_replicas")]
+        db = client(lost, number)
+        keys = [f"list{number}" for number in range(500)]
+        send(db, [("RPUSH", key, b"a" * 600, b"a" * 150_000) for key in keys])
+        wait_until_whole(cluster)
+        stale.kill()
+        send(db, [("LSET", key, 1, b"b" * 150_000) for key in keys])
+        with busy(db):
+            stale.start()
+            wait_until("the fetch has begun", lambda: metric(stale, "shard_pages_fetched_total") > 0)
+            send(db, [("LSET", key, 0, "c" * 600) for key in keys[::2]])
+        other.kill()
+        lost.kill()
+        for node in (lost, other):
+            remove = ("remove", "--lost", "--force", node.peer)
+            wait_until("it is given up", lambda words=remove: not slipring(*words, node=stale, check=False).returncode)
+        db = client(stale, number)
+        answered(lambda: db.get("absent"))
+        found = [b"".join(element[:1] for element in db.lrange(key, 0, -1)) for key in keys]
+        assert set(found) <= {b"", b"aa", b"ab", b"cb"}
+        # Only one key can lie on the border of the fetched range.
+        assert found[1::2].count(b"") <= 1
+        assert {b"", b"aa", b"ab"} <= set(found), "the fetch must be unfinished"
+
+
 def test_backup_of_a_busy_bucket_restores_each_moment(tmp_path: Path) -> None:
     with running(1) as cluster:
         (node,) = cluster.nodes

@@ -380,6 +380,19 @@ def test_conversion_without_room_gives_its_memory_back():
         assert client.dbsize() == 100
 
 
+def test_value_that_is_too_large_for_a_cache_is_named():
+    with running(1) as cluster:
+        (node,) = cluster.nodes
+        client = strong.client(node, 0)
+        write(client, {"huge": "x" * 1_200_000, "small": "x"})
+        convert(node, "default --preset cache --set max_bytes=1MiB")
+        progress = lambda: slipring("bucket", "convert", "default", node=node).stdout
+        wait_until("the progress names the key", lambda: '"huge" does not fit' in progress())
+        client.delete("huge")
+        convert(node, "default --wait")
+        assert client.exists("small")
+
+
 def test_schedule_saves_a_converted_bucket_at_once(tmp_path):
     with running(1) as cluster:
         (node,) = cluster.nodes

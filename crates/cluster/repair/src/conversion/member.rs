@@ -11,7 +11,7 @@ use futures::future::{BoxFuture, try_join_all};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use slipring_model::bucket::{EngineKind, OnFull};
-use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position, Room, limits};
+use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position, Room, limits, record_name};
 use slipring_replica::{Bucket, BucketView, CellAddress, Class, PAUSE_MAX, View};
 use slipring_requests::{LocalNode, Requests};
 use slipring_ring::{Conversion, NodeState};
@@ -239,7 +239,8 @@ impl Converter {
                 let wall_ms = &|| Some(time.wall_ms());
                 let address =
                     CellAddress { position, key: &[], actor, is_alone: false, others: Room::Ample, wall_ms };
-                target.bucket.overwrite(piece, &address, time.agreed_ms(), view.epoch())?
+                let written = target.bucket.overwrite(piece, &address, time.agreed_ms(), view.epoch());
+                written.map_err(|refusal| name_largest_key(refusal.into(), piece))?
             });
             self.local.stores.syncer.mark_dirty();
             if piece.len() == limits::SCAN_PIECE_RECORDS {
@@ -314,6 +315,23 @@ impl PageReader {
         }
         Ok(work)
     }
+}
+
+/// A cache has no room for a value above a certain size, so the operator needs to know its key.
+fn name_largest_key(error: Error, keys: &[KeyCopy]) -> Error {
+    let longest_value = |key: &&KeyCopy| {
+        key.records()
+            .flat_map(|record| &record.writes)
+            .map(|write| write.value.as_ref().map(Bytes::len))
+            .max()
+    };
+    let Some(largest) = keys.iter().max_by_key(longest_value).filter(|_| error.kind == ErrorKind::Overloaded)
+    else {
+        return error;
+    };
+    let key = record_name::key_of(&largest.header.name).escape_ascii().to_string();
+    let advice = "if this lasts, delete the key, or cancel with --cancel and give the bucket more room";
+    Error::new(error.kind, format!("the key \"{key:.200}\" does not fit ({error}); {advice}"))
 }
 
 pub(super) fn outdated() -> Error {

@@ -15,7 +15,7 @@ from test_rendezvous import check_clusters_find_each_other
 
 pytestmark = pytest.mark.feature_32
 
-LIBP2P = ("--transport", "libp2p", "--membership", "local")
+LIBP2P = ("--transport", "libp2p", "--membership", "local", "--partition-bits", "4", "--request-timeout-ms", "10000")
 
 
 @pytest.fixture

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use slipring::StartError;
 use slipring::prelude::*;
 use slipring::transport::{PeerStream, StreamTransport};
+use slipring::{Settings, StartError};
 use slipring_node::MemberState;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, duplex, split};
 use tokio::sync::mpsc;
@@ -37,7 +37,8 @@ impl Switch {
         let (listener, incoming) = mpsc::channel(1);
         self.listeners.lock().insert(address.to_owned(), listener);
         let pipes = Pipes { switch: Arc::clone(self), incoming: incoming.into() };
-        Node::builder(folder.join(address)).transport(address, pipes)
+        let settings = Settings { partition_bits: 4, ..Settings::default() };
+        Node::builder(folder.join(address)).settings(settings).transport(address, pipes)
     }
 
     async fn relay(

@@ -349,6 +349,8 @@ async fn ten_thousand_garbage_connections_cost_little() {
     let (node, member) = (honest(1).await, honest(2).await);
     meet(&node, &member);
     wait_until("the member is connected", || node.transport.is_connected(member.node)).await;
+    // Otherwise the member would take the node for a guest, and disconnect it after 10 s.
+    meet(&member, &node);
     for number in 0..10_000_u32 {
         let Ok(mut stranger) = TcpStream::connect(&node.address).await else { continue };
         // TLS ends such a connection at once, possibly before it has read everything. A half hello just stays.

@@ -19,6 +19,7 @@ CHOSEN = {
     "advertise_redis": "a.example",
     "advertise_redis_cluster": "a.example",
     "announce": ["registry://a.example:1/a", "registry://b.example:1/b"],
+    "rendezvous": ["registry://a.example:1/a"],
     "bind": "::",
     "clients_memory": 1_000_000_000,
     "cluster_key_file": "/files/cluster",

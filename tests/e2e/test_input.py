@@ -64,7 +64,7 @@ def test_flag_variable_and_file_share_each_grammar(tmp_path, name, text, value):
 def test_empty_variables_count_as_missing(tmp_path):
     clean = json.loads(run("config", "--json")[0])
     empty = {one["variable"]: "" for one in clean} | {"SLIPRING_NODE": "", "SLIPRING_CONFIG": ""}
-    assert settings(**empty) == settings() | {"join": [""], "announce": [""]}
+    assert settings(**empty) == settings() | {"join": [""], "announce": [""], "rendezvous": [""]}
     (tmp_path / "a.toml").write_text('memory_limit = 1000000000\njoin = "a"\ntls_cert = ""\n')
     found = settings("--config", tmp_path / "a.toml", **empty)
     assert (found["memory_limit"], found["join"]) == ("1000000000", [""])

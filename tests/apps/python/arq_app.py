@@ -43,7 +43,10 @@ def main(run):
 
     def enqueue(number):
         delay = workload.DELAY_SECONDS if workload.is_delayed(number) else None
-        return run(pool.enqueue_job("square", number, _defer_by=delay))
+        job = run(pool.enqueue_job("square", number, _defer_by=delay))
+        # redis-py reports a closed connection during WATCH as a conflict, and arq then returns None.
+        assert job is not None, "arq has not enqueued the job"
+        return job
 
     if workload.STOP_FILE:
         threading.Thread(target=supervise, daemon=True).start()

@@ -257,12 +257,17 @@ impl Partition {
             };
             made.push((name, self.record(&difference).map(<[u8]>::to_vec), difference));
         };
-        // A restored member leaves its collection as it is.
-        let kind = if !changes.is_empty() && matches!(change, Some(Write { change: Change::Put { .. }, .. }))
-        {
-            header.kind()
-        } else {
-            Kind::String
+        // A restored member leaves its collection as it is. But a new value replaces a collection that lies in its header.
+        let keeps_kind = |value: &[u8]| {
+            header.cleared().is_some() || header.value(0).is_none_or(|old| *old.bytes == *value)
+        };
+        let kind = match &change {
+            Some(Write { change: Change::Put { value, .. }, .. })
+                if !changes.is_empty() && keeps_kind(value) =>
+            {
+                header.kind()
+            }
+            _ => Kind::String,
         };
         let edit = |change| Edit { kind, ..address.write(change, stamp) };
         for (name, change) in changes_of_others {

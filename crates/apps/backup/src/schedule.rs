@@ -97,9 +97,10 @@ async fn take_backups(node: &Node, read_key: ReadKey, mut archived: watch::Recei
         if archiving::duty(node).is_some() {
             drop(tokio::time::timeout(ARCHIVER_PATIENCE, archived.wait_for(|state| state.has_run)).await);
         }
-        let wanted_ms = archived.borrow().backup_due_ms;
-        let Some(schedule) = due(node.layout().backups(), wanted_ms, node.wall_ms()).filter(|_| leads(node))
-        else {
+        let now_ms = node.wall_ms();
+        let wishes = [archived.borrow().backup_due_ms, node.layout().conversions().switched_ms()];
+        let wanted_ms = wishes.into_iter().flatten().filter(|at_ms| *at_ms <= now_ms).max();
+        let Some(schedule) = due(node.layout().backups(), wanted_ms, now_ms).filter(|_| leads(node)) else {
             continue;
         };
         retry = retry.filter(|retry| retry.schedule == schedule);
@@ -136,17 +137,13 @@ async fn take_backups(node: &Node, read_key: ReadKey, mut archived: watch::Recei
     }
 }
 
-/// The archived logs need a backup that starts at `wanted_ms` or later.
+/// Archived logs or a converted bucket need a backup that starts at `wanted_ms` or later.
 fn due(backups: &Backups, wanted_ms: Option<u64>, now_ms: u64) -> Option<BackupSchedule> {
     let schedule = backups.schedule.as_ref().filter(|_| backups.restores.is_empty())?;
     // A time far in the future came from a wrong clock, and must not stop the backups.
     let has_waited = |since_ms: u64, wait_ms: u64| now_ms.abs_diff(since_ms) >= wait_ms;
-    let is_wanted = |last_ms: u64| {
-        wanted_ms
-            .into_iter()
-            .chain(backups.converted_ms)
-            .any(|wanted_ms| last_ms < wanted_ms && wanted_ms <= now_ms)
-    };
+    let is_wanted =
+        |last_ms: u64| wanted_ms.is_some_and(|wanted_ms| last_ms < wanted_ms && wanted_ms <= now_ms);
     let is_due =
         backups.scheduled_ms.is_none_or(|last| has_waited(last, schedule.every_ms) || is_wanted(last))
             && backups

@@ -22,9 +22,6 @@ pub struct Backups {
     pub last: Option<TakenBackup>,
     /// The start of the last good backup to the target of the schedule, in Unix milliseconds.
     pub scheduled_ms: Option<u64>,
-    /// The Unix millisecond at which the last conversion ended. To a restore its bucket is new, so the schedule takes a backup.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub converted_ms: Option<u64>,
     /// The last failure of the schedule, unless a backup to its target has succeeded since.
     pub failure: Option<FailedBackup>,
     /// The buckets that a restore has begun to fill.

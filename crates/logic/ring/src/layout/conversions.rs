@@ -27,6 +27,7 @@ pub struct Conversions {
     /// The current id for each former id of a converted bucket.
     successors: BTreeMap<BucketId, BucketId>,
     revision_floors: BTreeMap<BucketId, u64>,
+    switched_ms: Option<u64>,
 }
 
 /// A conversion that has not ended.
@@ -95,6 +96,13 @@ pub enum ConversionChange {
 impl Conversions {
     pub(super) fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// The Unix millisecond at which the last conversion ended. To a restore its bucket is new, so the schedule takes a backup.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn switched_ms(&self) -> Option<u64> {
+        self.switched_ms
     }
 
     /// The conversion that has not ended.
@@ -214,7 +222,7 @@ impl Layout {
                 if Some(*fence) == running.fence && self.is_valid_run(running.run) =>
             {
                 self.switch(index, running)?;
-                self.backups.converted_ms = Some(*at_ms);
+                self.conversions.switched_ms = Some(*at_ms);
                 None
             }
             ConversionChange::Cancel(target) if *target == running.target => {

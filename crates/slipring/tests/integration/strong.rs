@@ -68,10 +68,10 @@ async fn watch_after_a_transaction_has_only_later_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn transaction_above_20_mib_changes_nothing() {
+async fn transaction_above_80_mib_changes_nothing() {
     let folder = tempfile::tempdir().expect("a folder");
     let (node, bucket) = start(&folder).await;
-    let half = Bytes::from(vec![0; 11 << 20]);
+    let half = Bytes::from(vec![0; 41 << 20]);
     let txn = Txn::new().then(Operation::put("a", half.clone())).then(Operation::put("b", half));
     let error = bucket.txn(txn).await.expect_err("it is refused");
     assert!(error.kind == ErrorKind::Invalid && error.message.contains("split it"), "{error}");

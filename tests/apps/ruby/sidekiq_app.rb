@@ -7,7 +7,9 @@ require "sidekiq/api"
 
 PORT = Integer(ENV.fetch("APP_PORT"))
 SENTINELS = ENV["APP_SENTINELS"]&.split&.map { |host| { host: host, port: PORT } }
-ADDRESS = (SENTINELS ? { url: "redis://mymaster", sentinels: SENTINELS } : { url: "redis://127.0.0.1:#{PORT}/0" }).freeze
+# The scheduler drops a due job if it cannot push it, and by default it reconnects only once.
+FAILOVER = { url: "redis://mymaster", sentinels: SENTINELS, reconnect_attempts: 5 }.freeze
+ADDRESS = (SENTINELS ? FAILOVER : { url: "redis://127.0.0.1:#{PORT}/0" }).freeze
 JOBS = (0...50).to_a.freeze
 DELAY_SECONDS = 2
 PATIENCE_SECONDS = 120

@@ -151,7 +151,7 @@ const MODULES: &[(&str, &str)] = &[
         "security",
         "small_file validity pem_files pinned secret authority tls client_authority certificate token credentials issued local client_tls",
     ),
-    ("service", "cell order losers query bundle codec redis key_event keyspace contract cells"),
+    ("service", "cell order cell/sloppy losers query bundle codec redis key_event keyspace contract cells"),
     (
         "sim",
         "bin history journal plan violation check network pure report workload guest host ledger shrink world operator supervisor faults recovery run time forming drills conversion pairs kit fields limits channels strong collections logs federation merging sloppy blobs hunt",

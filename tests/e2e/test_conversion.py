@@ -237,13 +237,13 @@ def test_old_etags_fail_and_rights_stay(node):
 
 
 def test_locks_queues_and_waiters_outlast_new_shards(node):
-    client = create(node, "work --preset strong")
+    client = create(node, "jobs --preset strong")
     client.function_load(LIBRARY)
     client.rpush("list", *range(5000))
     client.xadd("stream", {"a": 1})
     client.xgroup_create("stream", "group", 0)
     client.xreadgroup("group", "reader", {"stream": ">"})
-    lock, queue = "/v1/locks/held?bucket=work", "/v1/queues/mail/{}?bucket=work"
+    lock, queue = "/v1/locks/held?bucket=jobs", "/v1/queues/mail/{}?bucket=jobs"
     token = call(node, "POST", lock, {"ttl_ms": "1m"})["token"]
     call(node, "POST", queue.format("send"), {"messages": [{"body": "first"}, {"body": "second"}]})
     (leased,) = call(node, "POST", queue.format("receive"), {})["messages"]
@@ -252,12 +252,12 @@ def test_locks_queues_and_waiters_outlast_new_shards(node):
         transaction.watch("absent")
         popped = threads.submit(client.blpop, "jobs", 60)
         acquired = threads.submit(call, node, "POST", lock, {"ttl_ms": "1m", "wait_ms": "30s"})
-        watched = threads.submit(http, node, "GET", f"/v1/watch/work/held?after={token}")
+        watched = threads.submit(http, node, "GET", f"/v1/watch/jobs/held?after={token}")
         wait_until("a client blocks", lambda: client.info("clients")["blocked_clients"])
-        convert(node, "work --set shards=4 --wait")
+        convert(node, "jobs --set shards=4 --wait")
         assert contents(client) == before
         assert b"converted" in watched.result()[1]
-        assert b"converted" in http(node, "GET", f"/v1/watch/work/held?after={token}")[1]
+        assert b"converted" in http(node, "GET", f"/v1/watch/jobs/held?after={token}")[1]
         transaction.multi()
         with pytest.raises(redis.WatchError):
             transaction.set("absent", 1).execute()

@@ -1,7 +1,8 @@
-"""With `--redeliver-pops`, an element returns to its list if the reply to its pop has not left the node."""
+"""With `--redeliver-pops`, an element returns to its list if a failure may have kept it from its worker."""
 
 import contextlib
 import socket
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
@@ -47,6 +48,30 @@ def test_overdue_element_returns_to_its_end(cluster, push, pop):
         wire.ask("HDEL", unsent, field)
         assert [len(wire.ask(pop, "jobs", 0)[1]) for _ in range(2)] == [len(LARGE), len("third")]
         assert wire.ask("KEYS", "*") == []
+
+
+def test_silent_worker_is_confirmed(cluster):
+    node = cluster.nodes[0]
+    with closing(Wire(node.redis_port)) as worker:
+        worker.ask("LPUSH", "jobs", "long")
+        assert worker.ask("BRPOP", "jobs", 0)[1] == b"long"
+        wait_until("no element is kept", lambda: not strong.client(node, 0).keys())
+
+
+def test_job_returns_if_its_worker_could_not_record_it(cluster):
+    """Celery writes a popped job into a hash, and forgets the job if that fails."""
+    node = cluster.nodes[0]
+    with closing(Wire(node.redis_port)) as worker:
+        worker.ask("LPUSH", "jobs", "unrecorded")
+        assert worker.ask("BRPOP", "jobs", 0)[1] == b"unrecorded"
+        time.sleep(0.1)
+        node.kill()
+    node.start()
+    wait_until_led(cluster)
+    client = strong.client(node, 0)
+    assert client.keys("slipring:unsent:*")
+    wait_until("the job returns", lambda: client.brpop("jobs", 1) == (b"jobs", b"unrecorded"))
+    wait_until("no element is kept", lambda: not client.keys())
 
 
 def pop_until_closed(node, received):

@@ -11,8 +11,14 @@ if workload.SENTINELS:
     app.conf.broker_url, app.conf.result_backend = (
         ";".join(f"sentinel://{host}:{workload.PORT}/{database}" for host in workload.SENTINELS) for database in (1, 2)
     )
-    # By default, a job that a worker had reserved on a broken connection returns after an hour.
-    app.conf.broker_transport_options = {"master_name": "mymaster", "visibility_timeout": 10}
+    # By default, a job that a worker had reserved on a broken connection returns after an hour. The search for such jobs
+    # runs every 100 s, and a search that was cut off blocks the next for 300 s.
+    app.conf.broker_transport_options = {
+        "master_name": "mymaster",
+        "visibility_timeout": 10,
+        "unacked_restore_throttle": 1,
+        "unacked_mutex_expire": 10,
+    }
     app.conf.result_backend_transport_options = {"master_name": "mymaster"}
     app.conf.task_acks_late = True
 

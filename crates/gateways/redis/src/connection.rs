@@ -27,6 +27,9 @@ const FULL_TIME: Duration = Duration::from_secs(10);
 /// A node that is cut off closes its connections within this time after the first request has failed.
 const DEMOTION_TIME: Duration = Duration::from_millis(1500);
 
+/// A worker has so long to record a popped job.
+const HANDOVER_TIME: Duration = Duration::from_secs(1);
+
 /// The time that a client has to log in, if it must.
 const LOGIN_TIME: Duration = Duration::from_secs(60);
 const TOO_LARGE_BEFORE_LOGIN: &str = "ERR Protocol error: unauthenticated bulk length; log in first";
@@ -233,6 +236,12 @@ async fn run_all(
             }
             session.yield_before_sending().await;
             settle(session, input, stream).await?;
+            if !session.unsent.is_empty() {
+                if let Some(last) = session.meter.command {
+                    session.show(last);
+                }
+                Box::pin(hand_over(session, input, stream)).await?;
+            }
             // The bytes received during the flush may contain whole commands.
             if input.buffer.len() != unparsed {
                 continue;
@@ -254,11 +263,16 @@ async fn run_all(
         }
         if session.writer.out.len() >= limits::REPLY_BYTES_MAX {
             settle(session, input, stream).await?;
+            // A pipeline may never end.
+            if !session.unsent.is_empty() && !reader.is_empty() {
+                Box::pin(session.confirm_delivery()).await;
+            }
         }
     }
     quota::end_refusals(session);
     if session.is_closing {
         settle(session, input, stream).await?;
+        Box::pin(session.confirm_delivery()).await;
         while let Some(snapshot) = session.choices.replication.snapshot.take() {
             session.choices.replication.snapshot = Box::pin(snapshot.step(session)).await;
             session.recount();
@@ -377,6 +391,7 @@ async fn wait(
 ) -> std::io::Result<()> {
     loop {
         flush(session, input, stream).await?;
+        session.confirm_delivery().await;
         let goes_on = wait.step(session, input, stream).await?;
         review_pause(session, input, stream).await?;
         if !goes_on {
@@ -482,9 +497,27 @@ async fn flush(
         session.writer.out = Vec::new();
     }
     session.recount();
-    if !session.unsent.is_empty() {
-        Box::pin(session.confirm_delivery()).await;
+    Ok(())
+}
+
+/// Confirms the popped elements in the sent replies when the client goes on, or after `HANDOVER_TIME`.
+///
+/// Celery records a popped job through another connection, and drops the job if that write fails. It pops again only afterwards.
+async fn hand_over(
+    session: &mut Session,
+    input: &mut Input,
+    stream: &mut (impl AsyncRead + Unpin),
+) -> std::io::Result<()> {
+    let awaits_pushes = session.pushes.tracking.is_some() || session.registration.client.may_be_silent();
+    if input.buffer.is_empty() && !awaits_pushes {
+        input.make_room(0, READ_BYTES.0);
+        if let Ok(read) = tokio::time::timeout(HANDOVER_TIME, input.read_or_stop(stream, true)).await {
+            read?;
+        }
+        session.writer.counts.input_bytes += input.buffer.len() as u64;
     }
+    session.confirm_delivery().await;
+    session.begin();
     Ok(())
 }
 

@@ -127,6 +127,7 @@ impl Node {
     }
 
     /// Data that expired before this Unix millisecond may be deleted for good. `None` while too few clocks confirm the time.
+    #[doc(hidden)]
     #[must_use]
     pub fn confirmed_ms(&self) -> Option<u64> {
         self.running.local.peering.time.drop_ms()

@@ -181,6 +181,7 @@ impl Builder {
     }
 
     /// The copies of each key in the bucket `cache`, if this node founds the cluster. `None` keeps those of the preset.
+    #[doc(hidden)]
     #[must_use]
     pub fn cache_replicas(mut self, replicas: Option<u8>) -> Self {
         self.cache_replicas = replicas;
@@ -189,6 +190,7 @@ impl Builder {
 
     /// Reserves the Redis databases below `count`, if this node founds the cluster. At its first use, each gets a bucket with the
     /// policy of `default`.
+    #[doc(hidden)]
     #[must_use]
     pub fn databases(mut self, count: u32) -> Self {
         self.databases = count;
@@ -197,6 +199,7 @@ impl Builder {
 
     /// The time for which a script or a command on collections may run on this node, up to an hour. A quorum bucket allows at
     /// most half of the request timeout, and one second for a script.
+    #[doc(hidden)]
     #[must_use]
     pub fn script_timeout(mut self, timeout: Duration) -> Self {
         self.script_timeout = timeout.min(Duration::from_millis(limits::SCRIPT_TIMEOUT_MS_MAX));
@@ -344,6 +347,7 @@ impl Builder {
     }
 
     /// Sends gossip over the connections between members, in place of datagrams.
+    #[doc(hidden)]
     #[must_use]
     pub fn gossip_over_connections(mut self) -> Self {
         self.gossip = Some(GossipCarrier::Connections);

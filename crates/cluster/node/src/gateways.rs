@@ -30,6 +30,7 @@ impl Node {
     ///
     /// # Errors
     /// Those of [`Self::call`].
+    #[doc(hidden)]
     pub async fn call_with_ttl<S: Service>(
         &self,
         service: &'static S,

@@ -75,6 +75,7 @@ impl Transaction {
 
     /// Declares that the deadline in the last request is a TTL added to `start_ms`. A strong bucket then counts that TTL
     /// on the clock of its shard, from the moment at which the request runs.
+    #[doc(hidden)]
     pub fn last_counts_from(&mut self, start_ms: u64) {
         if let Some(step) = self.body.steps.len().checked_sub(1) {
             self.body.conditions.ttl_starts.push(TtlStart { step, time_ms: start_ms });

@@ -497,6 +497,7 @@ impl<'c> Cells<'c> {
     }
 
     /// The bytes of all values that the request has written so far.
+    #[doc(hidden)]
     #[must_use]
     #[inline]
     pub fn written_bytes(&self) -> usize {

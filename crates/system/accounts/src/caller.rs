@@ -69,6 +69,7 @@ impl Caller {
     }
 
     /// A caller that may read and list. A port uses it for one request, after it has found that the data is public.
+    #[doc(hidden)]
     #[must_use]
     pub fn public(address: &str) -> Self {
         static READER: LazyLock<Arc<User>> =
@@ -163,6 +164,7 @@ impl Caller {
     }
 
     /// Whether the user may receive the events of a key. For a user without any key, only its channels count.
+    #[doc(hidden)]
     #[must_use]
     pub fn sees_events(&self, bucket: BucketId, key: &[u8]) -> bool {
         self.sees(bucket, key) || !self.user.selectors().any(Selector::has_keys)

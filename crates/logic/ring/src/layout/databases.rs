@@ -140,6 +140,7 @@ impl Layout {
     }
 
     /// The bucket that Redis clients select with this number. `None` also for a reserved database before its first use.
+    #[doc(hidden)]
     #[must_use]
     pub fn bucket_of_database(&self, number: u32) -> Option<BucketId> {
         self.visible_buckets().map(|(id, _)| *id).find(|bucket| self.databases.number_of(*bucket) == number)

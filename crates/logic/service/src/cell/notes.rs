@@ -92,6 +92,7 @@ impl Sibling<'_> {
     }
 
     /// Whether this write has changed only the TTL.
+    #[doc(hidden)]
     #[must_use]
     pub fn is_ttl(&self) -> bool {
         self.is(Role::Ttl)

@@ -32,12 +32,14 @@ impl Sibling<'_> {
 
 impl Cell<'_> {
     /// The Unix time in milliseconds at which the value of the cell expires.
+    #[doc(hidden)]
     #[must_use]
     pub fn deadline(&self) -> Option<u64> {
         self.deadline_with(self.base())
     }
 
     /// The Unix time in milliseconds at which one of its siblings expires.
+    #[doc(hidden)]
     #[must_use]
     #[inline]
     pub fn deadline_of(&self, sibling: &Sibling<'_>) -> Option<u64> {

@@ -25,6 +25,7 @@ mod release;
 mod runs;
 mod sbom;
 mod simulation;
+mod soak;
 mod sources;
 mod step;
 mod subjects;
@@ -135,6 +136,8 @@ enum Task {
     Processes(processes::Options),
     /// Record clients of a strong bucket under kills, pauses and cuts, and check their history twice. Arguments go to pytest.
     Histories(Passed),
+    /// Run all features together in two regions, through an upgrade, faults and a restore. Needs root.
+    Soak(soak::Options),
     /// Measure Slipring, alone or against other binaries and stores; see `cargo xtask bench --help`.
     Bench(Passed),
     /// Start nodes on this machine and leave them running until Ctrl-C.
@@ -174,6 +177,7 @@ fn main() -> ExitCode {
         Task::Mutants { packages } => mutants::run(&packages),
         Task::Processes(options) => build::release().and_then(|binary| processes::run(&options, &binary)),
         Task::Histories(passed) => with_test_binary(|binary| histories::run(binary, &passed.arguments)),
+        Task::Soak(options) => build::release().and_then(|binary| soak::run(&options, &binary)?.verdict()),
         Task::Bench(passed) => bench("bench", &passed),
         Task::Cluster(passed) => bench("cluster", &passed),
         Task::Package { binary } => package::run(binary).map(drop),

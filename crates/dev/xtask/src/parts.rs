@@ -1,4 +1,4 @@
-//! The parts of the full run. Each should take at most 30 minutes on two slow cores, once the builds before it are done.
+//! The parts of the full run. Each but the soak should take at most 30 minutes on two slow cores, once the builds before it are done.
 //!
 //! Invariant: every step of the usual run, every seed and every slow test is in exactly one part.
 
@@ -43,6 +43,7 @@ pub(crate) fn all(packages: &[Package]) -> Vec<Part> {
     }
     add("build-last-release", &[Step::BuildLastRelease]);
     add("upgrade", &[Step::Upgrade]);
+    add("soak", &[Step::Soak]);
     add("processes", &[Step::Storms, Step::Histories]);
     add("time-bounds", &[Step::TimeBounds]);
     add("clients", &[Step::Clients]);

@@ -14,8 +14,8 @@ use crate::lint::{self, Language};
 use crate::release::{self, LAST_RELEASE};
 use crate::simulation::Scenario;
 use crate::{
-    apps, book, circles, clients, edges, fuzz, histories, install, modules, package, processes, sources,
-    subjects, tidy,
+    apps, book, circles, clients, edges, fuzz, histories, install, modules, package, processes, soak,
+    sources, subjects, tidy,
 };
 
 /// The package of the binary and of the public library.
@@ -78,6 +78,7 @@ pub(crate) enum Step {
         subject: &'static str,
     },
     Upgrade,
+    Soak,
     Storms,
     Histories,
     /// The benchmark rows that fail beyond a bound of real time.
@@ -138,6 +139,7 @@ impl Step {
                 format!("tests of release {}: {subject}", LAST_RELEASE.number)
             }
             Self::Upgrade => "rolling upgrade".into(),
+            Self::Soak => "soak".into(),
             Self::Storms => "process storms".into(),
             Self::Histories => "histories of strong buckets".into(),
             Self::TimeBounds => "bounds of real time".into(),
@@ -161,7 +163,7 @@ impl Step {
             | Self::TimeBounds
             | Self::Clients
             | Self::Applications => &[Self::Tools, Self::BuildRelease],
-            Self::Upgrade => &[Self::Tools, Self::BuildRelease, Self::BuildLastRelease],
+            Self::Upgrade | Self::Soak => &[Self::Tools, Self::BuildRelease, Self::BuildLastRelease],
             Self::WorkspaceTests => &[Self::Tools, Self::BuildTests],
             Self::PackageTests(_) | Self::SlowTests { .. } | Self::Sources => &[Self::Tools],
             Self::Simulation { .. } => &[Self::BuildSimulator],
@@ -233,6 +235,7 @@ impl Step {
                 release::end_to_end(&release_binary, &e2e::in_parallel(files), flaky)
             }
             Self::Upgrade => release::upgrade(LAST_RELEASE.commit, &release_binary),
+            Self::Soak => soak::run(&soak::FULL, &release_binary),
             Self::Storms => one_test(processes::storms(&release_binary)),
             Self::Histories => histories::run(&release_binary, &[]),
             Self::TimeBounds => {

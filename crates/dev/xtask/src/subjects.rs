@@ -33,7 +33,7 @@ const SUBJECTS: &[(&str, &str)] = &[
     ),
     (
         "replication",
-        "clocks conflicts exchanges expiry faults flushing half_alive history order pauses purge sloppy",
+        "clocks conflicts exchanges expiry faults flushing half_alive history order pauses purge sloppy soak_checkers",
     ),
     (
         "strong",

@@ -301,6 +301,24 @@ def test_writing_clients_get_no_error(three, record_property):
     record_property("figure", f"longest write in 5 conversions: {max(one.longest for one in writers) * 1000:.0f} ms")
 
 
+def test_slot_of_many_pages_keeps_its_latest_writes(node):
+    client = create(node, "crowded")
+    values = {f"{{tag}}{number}": b"old" for number in range(40_000)}
+    keys = list(values)
+    write(client, values)
+
+    def change(number):
+        changed = dict.fromkeys(keys[number % 2000 :: 2000], b"%d" % number)
+        client.mset(changed)
+        values.update(changed)
+
+    for preset in ("strong", "durable"):
+        with repeating(change):
+            convert(node, f"crowded --preset {preset} --wait")
+        assert client.mget(keys) == [values[key] for key in keys]
+        keys.reverse()
+
+
 @pytest.mark.parametrize("line", ["--preset strong", "--set durability=fsync"])
 def test_conversion_resumes_after_each_kill(three, line):
     client = strong.client(three.nodes[0], 0)

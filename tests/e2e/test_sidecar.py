@@ -94,6 +94,8 @@ def test_kubernetes_example_serves_all_protocols_over_tls(tmp_path):
             assert slipring(*probe.replace("127.0.0.1:7379", proxy.http).split()).stdout == "ready\n"
             client, large = redis.Redis(port=proxy.redis_port), bytes(range(256)) * 8192
             assert client.set("large", large) and client.get("large") == large
+            with open(f"/proc/{proxy.process.pid}/status") as status:
+                assert int(status.read().partition("RssAnon:")[2].split()[0]) < 20 * 1024
             admin.config_set("requirepass", "other")
             wait_until("the program lacks a login", lambda: http(proxy, "GET", "/v1/layout")[0] == 401)
             proxy.process.terminate()

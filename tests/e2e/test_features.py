@@ -2,10 +2,13 @@
 
 import contextlib
 import json
+import os
 import re
+import subprocess
 
 import pytest
 import redis
+import yaml
 
 from backups import running
 from conftest import ROOT, Node, features, http, slipring, wait_until
@@ -19,7 +22,39 @@ RUST_TESTS = ROOT / "crates" / "slipring" / "tests"
 def test_each_feature_has_a_test():
     files = [*(ROOT / "tests" / "e2e").glob("test_*.py"), *RUST_TESTS.rglob("*.rs")]
     tested = {int(number) for file in files for number in re.findall(r"\bfeature_(\d+)", file.read_text())}
-    assert tested == set(features())
+    assert tested == set(features()) == set(range(1, 75))
+
+
+@pytest.mark.feature_73
+def test_contribution_guide_names_real_tasks_and_files():
+    guide = (ROOT / "CONTRIBUTING.md").read_text()
+    assert "(CONTRIBUTING.md)" in (ROOT / "README.md").read_text() and "(CODE_OF_CONDUCT.md)" in guide
+    xtask = (ROOT / "crates/dev/xtask/src/main.rs").read_text()
+    tasks = re.findall(r"cargo xtask (\w+)", guide)
+    assert tasks and [task for task in tasks if f"Task::{task.title()}" not in xtask] == []
+    files = re.findall(r"]\(([^)#]+)", guide + (ROOT / "CODE_OF_CONDUCT.md").read_text())
+    files += re.findall(r"\b(?:crates|tests)/[\w/.]+\w", guide)
+    assert [file for file in files if not (ROOT / file).exists()] == []
+
+
+@pytest.mark.feature_74
+def test_release_needs_the_tests_and_the_number_of_the_binary():
+    def jobs(path):
+        return yaml.safe_load((ROOT / path).read_text())["jobs"]
+
+    def scripts(job):
+        return [step["run"] for step in job["steps"] if "run" in step]
+
+    release = jobs(".github/workflows/release.yml")
+    assert release["draft"]["needs"] == ["test", "package"]
+    assert ".ci/run" in scripts(jobs(release["test"]["uses"])["test"])
+    assert "cargo xtask package" in scripts(release["package"])
+    (comparison,) = [script for script in scripts(release["package"]) if "GITHUB_REF_NAME" in script]
+    version = slipring("--version").stdout.split()[1]
+    for tag, code in ((f"v{version}", 0), ("v0.1.0", 1)):
+        variables = os.environ | {"GITHUB_REF_NAME": tag}
+        done = subprocess.run(["sh", "-c", comparison], cwd=ROOT, env=variables, check=False)
+        assert done.returncode == code, tag
 
 
 @pytest.mark.feature_13

@@ -74,6 +74,7 @@ def test_invalid_flags_name_the_next_step(flags, advice):
     assert done.returncode == 1 and advice in done.stderr
 
 
+@pytest.mark.feature_22
 def test_kubernetes_example_serves_all_protocols_over_tls(tmp_path):
     text = (ROOT / "packaging" / "sidecar" / "deployment.yaml").read_text()
     kubernetes_validate.validate(yaml.safe_load(text), KUBERNETES[-1], strict=True)

@@ -10,6 +10,7 @@ from backups import backup
 from conftest import Cluster, answered, freeze, http, slipring, wait_until
 from operated import ask, metric, metrics, running
 from purging import OFTEN, client, create, described, explain, states, wait_until_purged
+from test_clocks import WrongCluster
 
 pytestmark = pytest.mark.feature_72
 
@@ -165,6 +166,23 @@ def test_late_stand_ins_revive_no_deleted_key(tmp_path):
         assert sorted(ours.keys()) == [b"{a}kept", b"{a}replaced"]
         assert described(node, "copy")["policy"]["quorum"] == "sloppy"
         assert ours.flushdb()
+
+
+def test_stand_ins_return_after_a_month():
+    with contextlib.closing(WrongCluster(*["+0"] * 5)) as cluster:
+        five = Five(cluster)
+        five.kill(five.replicas)
+        held = client(five.stand_ins[0], BUCKET)
+        assert held.mset({"{a}kept": "held", "{a}deleted": "held"}) and held.set("{a}expired", "held", ex=86_400)
+        five.kill(five.stand_ins)
+        start(five.replicas)
+        ours = client(five.replicas[0], BUCKET)
+        assert answered(lambda: ours.delete("{a}deleted")) == 0
+        for node in five.nodes:
+            cluster.set(node, "+31d")
+        start(five.stand_ins)
+        five.wait_until_whole()
+        assert ours.mget("{a}kept", "{a}deleted", "{a}expired") == [b"held", None, None]
 
 
 def test_full_stand_in_rejects_writes_and_keeps_the_earlier_ones():

@@ -60,8 +60,9 @@ enum Reader {
 /// The beginnings of paths, and their readers. Every matching row applies.
 const READERS: &[(&str, &[Reader])] = &[
     (".cargo/mutants.toml", &[]),
-    (".github/workflows/", &[Reader::Step(Step::Lint(Language::Workflow))]),
+    (".github/workflows/", &[Reader::Step(Step::Lint(Language::Workflow)), Reader::Module("test_features")]),
     ("CHANGELOG.md", &[Reader::Module("test_releases")]),
+    ("CONTRIBUTING.md", &[Reader::Module("test_features")]),
     ("README.md", &[Reader::Module("test_first_day")]),
     ("biome.json", &[Reader::Step(Step::Lint(Language::Web))]),
     ("book.toml", &[Reader::Step(Step::Book)]),

@@ -216,6 +216,20 @@ def test_lost_majority_and_hanging_node_are_reported(page):
         page.wait_for("This node does not answer", "#banner")
 
 
+def test_banner_tells_whether_stand_ins_accept_writes(page):
+    with contextlib.closing(Cluster(4, LOCAL)) as cluster:
+        own, last, *others = cluster.nodes
+        create(cluster.nodes, "carts", "--set", "quorum=sloppy")
+        page.open(own, "buckets")
+        page.wait_for("sloppy quorum")
+        for node in others:
+            node.kill()
+        assert page.wait_for("Stand-ins accept plain writes to: carts.", "#banner").count("carts") == 1
+        last.kill()
+        wait_until("writes may fail", lambda: re.search(r"keys in: [^.]*carts", page.text("#banner")))
+        assert "Stand-ins" not in page.text("#banner")
+
+
 def test_ring_shows_partitions_that_move(page):
     with contextlib.closing(Cluster(3, LOCAL)) as cluster:
         first = cluster.nodes[0]

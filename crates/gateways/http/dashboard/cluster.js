@@ -14,7 +14,8 @@ import { ApiError, get, refusal } from "./api.js";
  * @typedef {{ shard: number, leader: string | null, term: number, revision: number, bytes: number,
  *   replicas: { node: string, is_voter: boolean, is_whole: boolean, lag: number }[] }} Shard
  * @typedef {{ service: string, replicas: number | string, read_acks: number | null, write_acks: number | null, engine: string,
- *   durability: string, on_conflict: string, ttl_ms: number | null, scope?: string, on_full?: string }} Policy
+ *   durability: string, on_conflict: string, ttl_ms: number | null, scope?: string, on_full?: string,
+ *   quorum?: string }} Policy
  * @typedef {{ number: number, name: string, copies: number, wanted_copies: number, policy: Policy, shards?: Shard[] }} Bucket
  * @typedef {{ cluster: string, node: string, epoch: number, partitions: number, nodes: Member[], buckets: Bucket[],
  *   moving: number, under_replicated: number, layout_leader: string | null, layout_voters: string[], clocks_agree: boolean,

@@ -42,11 +42,19 @@ function detail({ nodes, wholeness, under_replicated }) {
 /** @param {Status} status @returns {Generator<Finding>} */
 function* ofCluster(status) {
   if (status.rival) yield bad("This node serves no client.", sentence(status.rival));
-  const exposed = status.buckets.filter((bucket) => mayLackQuorum(status, bucket)).map((bucket) => bucket.name);
+  const lacking = status.buckets.filter((bucket) => mayLackQuorum(status, bucket));
+  const covered = lacking.filter((bucket) => hasStandIns(status, bucket)).map((bucket) => bucket.name);
+  const exposed = lacking.map((bucket) => bucket.name).filter((name) => !covered.includes(name));
   if (exposed.length > 0) {
     yield bad(
       `Too few replicas may be left for keys in: ${exposed.join(", ")}.`,
       "Start the nodes that do not answer.",
+    );
+  }
+  if (covered.length > 0) {
+    yield bad(
+      `Stand-ins accept plain writes to: ${covered.join(", ")}. Reads may be stale, and they or other commands may fail.`,
+      "Start the nodes that do not answer, so that the writes are handed off.",
     );
   }
   const voters = status.nodes.filter((node) => node.own && status.layout_voters.includes(node.id));
@@ -71,6 +79,13 @@ function mayLackQuorum({ nodes }, { copies, policy }) {
   const majority = Math.floor(copies / 2) + 1;
   const needed = Math.min(copies, Math.max(policy.read_acks ?? majority, policy.write_acks ?? majority));
   return silent > copies - needed;
+}
+
+/** Whether a bucket is sloppy, and enough nodes answer for its writes. @param {Status} status @param {Bucket} bucket */
+function hasStandIns({ nodes }, { copies, policy }) {
+  const answering = nodes.filter((node) => node.own && node.state === "active" && node.weight > 0).length;
+  const needed = Math.min(copies, policy.write_acks ?? Math.floor(copies / 2) + 1);
+  return policy.quorum === "sloppy" && nodes.length > copies && answering >= needed;
 }
 
 /** @param {Member} node @returns {Generator<Finding>} */

@@ -57,7 +57,8 @@ addView({
 
 /** @param {Bucket} bucket */
 function kind({ policy, shards }) {
-  const base = shards ? `strong, ${counted(shards.length, "shard")}` : policy.on_full === "evict" ? "cache" : "quorum";
+  const quorum = policy.quorum === "sloppy" ? "sloppy quorum" : "quorum";
+  const base = shards ? `strong, ${counted(shards.length, "shard")}` : policy.on_full === "evict" ? "cache" : quorum;
   return [base, policy.scope === "global" && "global", policy.service !== "kv" && policy.service]
     .filter(Boolean)
     .join(", ");

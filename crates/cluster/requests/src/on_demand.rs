@@ -145,8 +145,8 @@ impl Requests {
 
 fn too_long(limit: Duration) -> Error {
     let message = format!(
-        "the script or command was stopped after {} ms; nothing was done: let it do less at once, or use a \
-         strong bucket, which allows more time",
+        "the script or command was stopped after {} ms; nothing was done: let it do less at once, or allow more \
+         time with `slipring bucket convert NAME --preset strong`",
         limit.as_millis()
     );
     Error::new(ErrorKind::Invalid, message)

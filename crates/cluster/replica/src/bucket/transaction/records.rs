@@ -80,8 +80,8 @@ pub(super) fn record_beside(
 pub(super) fn position_beside(bucket: &Bucket, at: Position, name: &[u8]) -> Result<Position, Error> {
     let position = Position::of(name);
     if position.partition(bucket.bits) != at.partition(bucket.bits) {
-        let message =
-            "the keys of a transaction must have the same hash tag, such as {user}; nothing was done";
+        let message = "the keys of a transaction must have the same hash tag, such as {user}; nothing was done: rename them, or \
+             run `slipring bucket convert NAME --preset strong`";
         return Err(Error::new(ErrorKind::Invalid, message));
     }
     Ok(position)

@@ -17,6 +17,7 @@ use super::member::{Converter, outdated};
 use super::message::{Question, RawPage, Read, Selector, Task};
 use super::translate::{Record, WRITE_WEIGHT_MAX, weight};
 
+#[derive(Clone, Copy)]
 pub(super) struct Buckets<'c> {
     pub(super) converter: &'c Converter,
     /// As at the beginning of the current attempt.
@@ -37,10 +38,10 @@ pub(super) struct Page {
 
 impl Scan {
     /// Two ranges must be equal or apart.
-    pub(super) fn new(bucket: BucketId, mut selectors: Vec<Selector>, is_background: bool) -> Self {
+    pub(super) fn new(bucket: BucketId, mut selectors: Vec<Selector>) -> Self {
         selectors.sort_by_key(|selector| (selector.start(), Reverse(selector.end())));
         selectors.dedup_by(|later, kept| matches!(kept, Selector::Range(_, end) if later.end() <= *end));
-        Self(Read { bucket, selectors, is_background })
+        Self(Read { bucket, selectors })
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -74,8 +75,18 @@ impl Buckets<'_> {
         Question::Task { epoch: self.converter.local.view().epoch(), attempt: self.conversion.attempt, task }
     }
 
+    /// The first records of a range within one partition.
+    pub(super) async fn first_page(
+        &self,
+        bucket: BucketId,
+        start: Position,
+        end: Position,
+    ) -> Result<Page, Error> {
+        self.next_page(&mut Scan::new(bucket, vec![Selector::Range(start, end)])).await
+    }
+
     pub(super) async fn next_page(&self, scan: &mut Scan) -> Result<Page, Error> {
-        let Read { bucket, is_background, .. } = scan.0;
+        let bucket = scan.0.bucket;
         let view = self.converter.local.view();
         let asks_one =
             Bug::LastCopyFromOneReplica.is_planted() && view.layout.conversions().fenced().is_some();
@@ -93,7 +104,7 @@ impl Buckets<'_> {
                 shares.entry(*node).or_default().push(selector.clone());
             }
         }
-        let read = |(node, selectors)| self.ask(node, Task::Read(Read { bucket, selectors, is_background }));
+        let read = |(node, selectors)| self.ask(node, Task::Read(Read { bucket, selectors }));
         let mut answers: Vec<RawPage> =
             try_join_all(shares.into_iter().map(read).collect::<Vec<_>>()).await?;
         answers.dedup();

@@ -8,15 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::try_join;
+use futures::future::{OptionFuture, join, try_join};
 use slipring_model::{Error, Position, SLOT_COUNT, Slot, record_name};
 use slipring_replica::DirtySet;
+use slipring_ring::Conversion;
 use slipring_service::SavedRecord;
 use slipring_service::keyspace::KeyCopy;
 use slipring_tasks::run_for;
 use tokio::time::Instant;
 
-use super::buckets::{Buckets, Scan, is_before};
+use super::buckets::{Buckets, Page, Scan, is_before};
 use super::message::{Changed, Selector, Task};
 use super::translate::{Begun, Ended, KeyTransfer, LargeKey, Record, Translation, header_of};
 
@@ -116,16 +117,42 @@ impl<'c> Copier<'c> {
         Ok(())
     }
 
-    /// Compares one page of the dirty slots, and copies the keys that may differ.
-    pub(super) async fn compare_page(&mut self) -> Result<(), Error> {
-        let Some((start, end)) = self.next_range() else { return Ok(()) };
-        let scan = |bucket| Scan::new(bucket, vec![Selector::Range(start, end)], true);
-        let mut source_scan = scan(self.buckets.conversion.source);
-        let mut target_scan = scan(self.buckets.conversion.target);
-        let (mut source, mut target) =
-            try_join(self.buckets.next_page(&mut source_scan), self.buckets.next_page(&mut target_scan))
-                .await?;
-        let next = source.next.into_iter().chain(target.next).min();
+    /// Compares the dirty slots page by page, until about this time. Reads the next page of the source while it writes.
+    pub(super) async fn compare_until(&mut self, deadline: Instant) -> Result<(), Error> {
+        let buckets = self.buckets;
+        let Conversion { source, target, .. } = buckets.conversion;
+        // This page must not outlast the call, or it could replace the newer copy of a dirty record.
+        let mut page_ahead = None;
+        while let Some((start, end)) = self.next_range() {
+            let read_target = buckets.first_page(target, start, end);
+            let (source_page, target_page) = match page_ahead {
+                Some(page) => (page, read_target.await?),
+                None => try_join(buckets.first_page(source, start, end), read_target).await?,
+            };
+            let next = source_page.next.into_iter().chain(target_page.next).min();
+            let has_time = Instant::now() < deadline;
+            let read_ahead = next.filter(|_| has_time).map(|next| buckets.first_page(source, next, end));
+            let (compared, read) =
+                join(self.compare_page(source_page, target_page, next), OptionFuture::from(read_ahead)).await;
+            compared?;
+            let last = self.comparing.take().map_or(end, |rest| rest.end());
+            let next = next.or((end < last).then(|| Position(end.0 + 1)));
+            self.comparing = next.map(|next| Selector::Range(next, last));
+            page_ahead = read.transpose()?;
+            if page_ahead.is_none() && Instant::now() >= deadline {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies the keys before `next` in which two pages may differ.
+    async fn compare_page(
+        &mut self,
+        mut source: Page,
+        mut target: Page,
+        next: Option<Position>,
+    ) -> Result<(), Error> {
         source.records.retain(|record| is_before(record.position, next) && is_header(record));
         target.records.retain(|record| is_before(record.position, next));
         if !target.is_unanimous {
@@ -154,11 +181,8 @@ impl<'c> Copier<'c> {
             self.large_keys.take(&name);
             keys.push((name.clone(), Begun::Whole(SavedRecord::removed(name))));
         }
-        self.copy_keys(keys, true).await?;
+        self.copy_keys(keys).await?;
         self.compared_keys += count;
-        let last = self.comparing.take().map_or(end, |rest| rest.end());
-        let next = next.or((end < last).then(|| Position(end.0 + 1)));
-        self.comparing = next.map(|next| Selector::Range(next, last));
         Ok(())
     }
 
@@ -184,7 +208,7 @@ impl<'c> Copier<'c> {
             }
         }
         let mut scan =
-            Scan::new(self.buckets.conversion.target, orphans.keys().map(Selector::of_name).collect(), true);
+            Scan::new(self.buckets.conversion.target, orphans.keys().map(Selector::of_name).collect());
         while !scan.is_done() {
             for header in self.buckets.next_page(&mut scan).await?.records {
                 let context = header.merged(None)?.context;
@@ -213,7 +237,7 @@ impl<'c> Copier<'c> {
             changed.entry((Position::of(&header), header)).or_default().extend(cell);
         }
         let headers = changed.keys().map(|(position, name)| Selector::Name(*position, name.clone()));
-        let mut scan = Scan::new(self.buckets.conversion.source, headers.collect(), false);
+        let mut scan = Scan::new(self.buckets.conversion.source, headers.collect());
         while !scan.is_done() {
             let page = self.buckets.next_page(&mut scan).await?;
             let now_ms = self.now_ms()?;
@@ -227,13 +251,13 @@ impl<'c> Copier<'c> {
                 let known = self.large_keys.take(&name);
                 keys.push((name, self.translation.begin(&record, known, cells, now_ms)?));
             }
-            self.copy_keys(keys, false).await?;
+            self.copy_keys(keys).await?;
         }
         Ok(())
     }
 
     /// Reads the cells of some keys page by page, and writes the keys.
-    async fn copy_keys(&mut self, keys: Vec<(Bytes, Begun)>, is_background: bool) -> Result<(), Error> {
+    async fn copy_keys(&mut self, keys: Vec<(Bytes, Begun)>) -> Result<(), Error> {
         let mut copies = Vec::new();
         let mut transfers = BTreeMap::<Bytes, Box<KeyTransfer>>::new();
         for (name, key) in keys {
@@ -245,7 +269,7 @@ impl<'c> Copier<'c> {
             }
         }
         let selectors = transfers.values().flat_map(|transfer| transfer.selectors()).collect();
-        let mut scan = Scan::new(self.buckets.conversion.source, selectors, is_background);
+        let mut scan = Scan::new(self.buckets.conversion.source, selectors);
         let mut broken = BTreeSet::new();
         loop {
             let page = self.buckets.next_page(&mut scan).await?;

@@ -166,10 +166,7 @@ impl<'c> Driver<'c> {
         copier.copy_dirty().await?;
         let took = began.elapsed();
         let was_compared = copier.dirty_slots() == 0;
-        let compare_until = Instant::now() + COMPARE_TIME.max(took / 4);
-        while copier.dirty_slots() > 0 && Instant::now() < compare_until {
-            copier.compare_page().await?;
-        }
+        copier.compare_until(Instant::now() + COMPARE_TIME.max(took / 4)).await?;
         // The reason for a lifted fence stays on show until the next one.
         let mut problem = self.progress.problem.take().filter(|_| was_compared && began < self.next_fence_at);
         if has_overflowed {

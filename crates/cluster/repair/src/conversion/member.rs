@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use slipring_model::bucket::{EngineKind, OnFull};
 use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position, Room, limits, record_name};
-use slipring_replica::{Bucket, BucketView, CellAddress, Class, PAUSE_MAX, View};
+use slipring_replica::{Bucket, BucketView, CellAddress, PAUSE_MAX, View};
 use slipring_requests::{LocalNode, Requests};
 use slipring_ring::{Conversion, NodeState};
 use slipring_service::keyspace::KeyCopy;
@@ -185,11 +185,7 @@ impl Converter {
         }
     }
 
-    async fn read(
-        &self,
-        view: &View,
-        Read { bucket, selectors, is_background }: Read,
-    ) -> Result<RawPage, Error> {
+    async fn read(&self, view: &View, Read { bucket, selectors }: Read) -> Result<RawPage, Error> {
         let bucket = &view.bucket(bucket).ok_or_else(outdated)?.bucket;
         let shard_of = |selector: &Selector| bucket.spec.shards().map(|count| selector.start().shard(count));
         let mut shards: Vec<u8> = selectors.iter().filter_map(shard_of).collect();
@@ -202,22 +198,15 @@ impl Converter {
         let confirmed = BTreeMap::from_iter(try_join_all(shards.into_iter().map(confirm)).await?);
         let mut reader = PageReader { left: selectors.into(), page: RawPage::default(), bytes: 0 };
         while !reader.left.is_empty() {
-            let mut piece = || {
-                let mut work = 0;
-                while let Some(selector) = reader.left.pop_front_if(|_| work < limits::SCAN_PIECE_RECORDS) {
-                    work += match shard_of(&selector).and_then(|number| confirmed.get(&number)) {
-                        Some((shard, index)) => shard.read(*index, |bucket| reader.read(bucket, selector))?,
-                        None => reader.read(bucket, selector)?,
-                    };
-                }
-                Ok::<(), Error>(())
-            };
-            if is_background {
-                self.local.stores.budget.run(Class::Asked, piece).await?;
-            } else {
-                piece()?;
-                yield_now().await;
+            let mut work = 0;
+            while let Some(selector) = reader.left.pop_front_if(|_| work < limits::SCAN_PIECE_RECORDS) {
+                work += match shard_of(&selector).and_then(|number| confirmed.get(&number)) {
+                    Some((shard, index)) => shard.read(*index, |bucket| reader.read(bucket, selector))?,
+                    None => reader.read(bucket, selector)?,
+                };
             }
+            // The rests of background work would spare clients little: until the switch, each of their writes is copied too.
+            yield_now().await;
         }
         Ok(reader.page)
     }

@@ -40,8 +40,6 @@ pub(super) struct Read {
     pub(super) bucket: BucketId,
     /// In order, and without overlaps. Each lies within one partition.
     pub(super) selectors: Vec<Selector>,
-    /// Whether the work rests in favour of clients. Changed records must not wait, or the clients would outrun the copy.
-    pub(super) is_background: bool,
 }
 
 #[derive(Clone, Serialize, Deserialize)]

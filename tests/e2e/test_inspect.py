@@ -1,4 +1,4 @@
-"""The routes behind the dashboard's data: reading commands, clients, slow logs and the timeline."""
+"""The routes for Redis commands, and for the dashboard's clients, slow logs and timeline."""
 
 import base64
 import contextlib
@@ -98,3 +98,27 @@ def test_list_of_clients_is_bounded(node):
         (own,) = json.loads(http(node, "GET", "/v1/cluster/clients")[1])["nodes"]
         assert own["connections"] >= 110 and len(own["clients"]) == 100
         assert max(len(fields["name"]) for fields in own["clients"]) == 1024
+
+
+@pytest.mark.feature_68
+def test_route_for_collections_has_the_replies_and_the_rights_of_redis(node):
+    def run(line, *login):
+        command, key, *arguments = line.split()
+        body = {"command": command, "arguments_base64": [encoded(word.encode())["base64"] for word in arguments]}
+        status, reply, _ = http(node, "POST", f"/v1/collections/app/{key}", *login, data=json.dumps(body).encode())
+        return reply if status == 200 else status
+
+    assert run("RPUSH far:list a b") == b":2\r\n"
+    assert run("blpop far:list 1") == b"*2\r\n$8\r\nfar:list\r\n$1\r\na\r\n"
+    assert run("BLPOP far:empty 0") == run("BLPOP far:empty 3600") == b"*-1\r\n"
+    for line in ("HLEN far:list", "HSET far:a f", "HSET far:a f v g", "BLPOP far:a far:list 1", "DEL far:list", "NO k"):
+        assert run(line) == 400, line
+
+    client(node).execute_command("ACL", "SETUSER", "far", "on", ">pw", "+hset", "+hlen", "~far:*")
+    user = ("-u", "far:pw")
+    assert run("HSET far:a f v", *user) == b":1\r\n"
+    assert run("HSET near f v", *user) == run("HGET far:a f", *user) == 403
+    for limits, read in ((b'{"read_only": true}', b":1\r\n"), (b'{"bucket": "default"}', 403)):
+        token = json.loads(http(node, "POST", "/v1/users/far/tokens", data=limits)[1])["token"]
+        bearer = ("-H", f"Authorization: Bearer {token}")
+        assert (run("HSET far:a g v", *bearer), run("HLEN far:a", *bearer)) == (403, read)

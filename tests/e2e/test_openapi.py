@@ -29,6 +29,7 @@ REQUESTS = [
     ("GET /v1/kv/{default}", None, 200),
     ("GET /v1/explain/{default}/{k}", None, 200),
     ("POST /v1/inspect/{default}", {"commands": [["SCAN", "0"], ["TYPE", {"base64": "_w"}]]}, 200),
+    ("POST /v1/collections/{default}/{tags}", {"command": "SADD", "arguments_base64": ["_w"]}, 200),
     ("GET /v1/cluster/large-keys/{default}", None, 200),
     ("GET /v1/cluster/ok-to-stop?strict=true", None, 503),
     ("GET /clusters?details=true", None, 200),

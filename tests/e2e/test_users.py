@@ -183,6 +183,7 @@ def test_no_http_route_forgets_the_check(secured):
     bodies = {
         "/v1/buckets": {"name": "planted"}, "/v1/buckets/{bucket}": {"replicas": 1}, "/v1/layout/changes": {"partitions": 512}, "/kv": {"key": "k", "value": 1},
         "/v1/layout/plan": {"partitions": 512}, "/v1/channels/{key}": {"message": "x"}, "/v1/services/{service}/{bucket}/{key}": "Get",
+        "/v1/collections/{bucket}/{key}": {"command": "HLEN", "arguments_base64": []},
         "/v1/inspect/{bucket}": {"commands": [["TYPE", "k"]]},
         "/v1/buckets/{bucket}/conversion": {"preset": "strong"},
         "/v1/credits/transfers": {"id": "a", "to": "user:admin", "amount": 1},

@@ -3,6 +3,7 @@
 mod backups;
 pub mod blobs;
 mod body;
+pub mod collections;
 mod compatibility;
 mod diagnosis;
 pub mod envoy;
@@ -47,6 +48,7 @@ pub fn routes(node: &Node, domains: impl Into<envoy::Domains>) -> Vec<Routes> {
 pub fn routes_in(dialect: Dialect, node: &Node, domains: envoy::Domains) -> Vec<Routes> {
     vec![
         kv::routes(node),
+        collections::http::routes(),
         limiter::routes(node),
         lock::routes(node),
         queue::routes(node),
@@ -66,7 +68,8 @@ pub fn routes_in(dialect: Dialect, node: &Node, domains: envoy::Domains) -> Vec<
 #[cfg(test)]
 mod tests {
     /// The OpenAPI documents, and the sources with their routes.
-    const ROUTES: [(&str, &str); 13] = [
+    const ROUTES: [(&str, &str); 14] = [
+        (include_str!("collections/http/openapi.json"), include_str!("collections/http.rs")),
         (include_str!("transfers/openapi.json"), include_str!("transfers.rs")),
         (include_str!("backups/openapi.json"), include_str!("backups.rs")),
         (include_str!("blobs/openapi.json"), include_str!("blobs.rs")),

@@ -6,6 +6,7 @@ mod bucket;
 mod choice;
 mod client;
 mod failover;
+mod idle;
 mod names;
 #[cfg(test)]
 mod tests;

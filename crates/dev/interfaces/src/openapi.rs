@@ -21,9 +21,10 @@ use crate::tree::{Place, Tree};
 use schema::{Direction, Schemas, merge};
 
 /// The modules of `slipring-apps` with a router. Each has its document in its folder.
-const APPLICATIONS: [&str; 13] = [
+const APPLICATIONS: [&str; 14] = [
     "backups",
     "blobs",
+    "collections/http",
     "compatibility",
     "diagnosis",
     "federation",

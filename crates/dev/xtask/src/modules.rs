@@ -14,7 +14,7 @@ use crate::crates::{self, Crate};
 const MODULES: &[(&str, &str)] = &[
     (
         "routes",
-        "replies kv txn limiter body target waiting lock queue regions names logs federation diagnosis transfers backups blobs envoy compatibility",
+        "replies kv txn limiter body target waiting lock queue regions collections names logs federation diagnosis transfers backups blobs envoy compatibility",
     ),
     (
         "backup",

@@ -22,7 +22,7 @@ mod time_slice;
 mod write;
 
 pub use commands::{InvalidCommand, install};
-pub use executor::local::run_command;
+pub use executor::local::{run_command, values as reply_values};
 pub use port::{Port, serve};
 pub use reference::command_reference;
 pub use server::Changes;

@@ -24,13 +24,29 @@ async fn feature_68_client_moves_to_the_cluster_that_remains() {
     assert_eq!(bucket.get("").await.unwrap_err().kind, ErrorKind::Invalid);
     assert_eq!(client.bucket("missing").get("a").await.unwrap_err().kind, ErrorKind::Invalid);
     assert_eq!(client.get("free", Reading::Local).await, Ok(None));
+    assert_eq!(
+        [bucket.set_if_absent("k", "1").await, bucket.set_if_absent("k", "2").await],
+        [Ok(true), Ok(false)]
+    );
+    assert_eq!(bucket.compare_and_set("k", "1", "3").await, Ok(true));
+    assert_eq!(bucket.replace("k", "4").await, Ok(Some("3".into())));
+    assert_eq!([bucket.take("k").await, bucket.take("k").await], [Ok(Some("4".into())), Ok(None)]);
+
+    let hash = bucket.hash("ada");
+    let binary = Bytes::from_static(b"\xff\r\n");
+    assert_eq!(hash.set(binary.clone(), "").await, Ok(true));
+    assert_eq!(hash.entries().await, Ok(vec![(binary, "".into())]));
+    assert_eq!(bucket.members("ada").len().await.unwrap_err().kind, ErrorKind::Invalid);
+    let scores = bucket.sorted_set("scores");
+    assert_eq!(scores.insert_all([("ada", 7.0), ("grace", 9.5)]).await, Ok(2));
+    assert_eq!(scores.highest(0..1).await, Ok(vec![("grace".into(), 9.5)]));
 
     nodes.sort_by_key(|node| client.current() != Some(&address(node)));
     let [used, other] = nodes;
     used.shutdown().await.unwrap();
     // A spawned task also shows that the futures of the client are `Send`.
     let sum = tokio::spawn(async move {
-        client.bucket("default").get("visits").await?;
+        assert_eq!(hash.len().await, Ok(0));
         client.bucket("default").add("visits", 2).await
     });
     assert_eq!(sum.await.unwrap(), Ok(2));

@@ -2,12 +2,16 @@
 
 #![expect(clippy::missing_errors_doc, reason = "the type says them once")]
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use slipring_kv::{Request, Response};
+use serde_json::json;
+use slipring_http::base64;
+use slipring_kv::{Condition, Expiry, Request, Response};
 use slipring_model::{Error, limits};
 use slipring_service::{Access, Service};
+use slipring_tasks::Boxed;
 
 use super::client::{Nearest, escaped, invalid, not_of_a_node};
 use super::failover::Effect;
@@ -25,20 +29,20 @@ use crate::target::{milliseconds, wrong_response};
 /// - `Invalid`: the cluster has no such bucket, or the key or the value is not allowed.
 /// - `Forbidden`: the login is wrong, or lacks a right.
 #[derive(Clone)]
-pub struct RemoteBucket<'c> {
-    client: &'c Nearest,
+pub struct RemoteBucket {
+    client: Arc<Nearest>,
     escaped_name: String,
 }
 
 impl Nearest {
     /// The bucket with this name. Its first request fails if it does not exist.
     #[must_use]
-    pub fn bucket(&self, name: &str) -> RemoteBucket<'_> {
-        RemoteBucket { client: self, escaped_name: escaped(name.as_bytes()) }
+    pub fn bucket(&self, name: &str) -> RemoteBucket {
+        RemoteBucket { client: Arc::new(self.share()), escaped_name: escaped(name.as_bytes()) }
     }
 }
 
-impl RemoteBucket<'_> {
+impl RemoteBucket {
     /// Runs one request of a service on a key. The request and its response travel as JSON.
     pub async fn call<S: Service>(
         &self,
@@ -87,6 +91,39 @@ impl RemoteBucket<'_> {
         self.write(key.as_ref(), value.as_ref(), &format!("?ttl_ms={}", milliseconds(ttl))).await
     }
 
+    /// Writes a value, and returns the previous one.
+    pub async fn replace(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<Option<Bytes>, Error> {
+        Ok(self.write_if(key.as_ref(), value.as_ref(), Condition::Always).await?.1)
+    }
+
+    /// Writes a value if this cluster knows none. Returns whether it did.
+    pub async fn set_if_absent(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<bool, Error> {
+        Ok(self.write_if(key.as_ref(), value.as_ref(), Condition::IfAbsent).await?.0)
+    }
+
+    /// Writes a value if this cluster has the expected one. Returns whether it did.
+    pub async fn compare_and_set(
+        &self,
+        key: impl AsRef<[u8]>,
+        expected: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<bool, Error> {
+        let condition = Condition::IfEquals(Bytes::copy_from_slice(expected.as_ref()));
+        Ok(self.write_if(key.as_ref(), value.as_ref(), condition).await?.0)
+    }
+
+    /// Deletes a value, and returns it.
+    pub async fn take(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
+        match of_string(self.call(&KV, key, Request::Take).await?)? {
+            Response::Value(found) => Ok(found.map(|found| found.value)),
+            _ => Err(wrong_response()),
+        }
+    }
+
     /// Deletes a value. Returns whether the key had one.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
         match of_string(self.call(&KV, key, Request::Delete { seen: None }).await?)? {
@@ -101,6 +138,41 @@ impl RemoteBucket<'_> {
             Response::Integer(sum) => Ok(sum),
             Response::NotANumber => Err(invalid("the value is not a 64-bit integer; nothing was changed")),
             Response::Overflow => Err(invalid("the sum exceeds 64 bits; nothing was changed")),
+            _ => Err(wrong_response()),
+        }
+    }
+
+    /// Runs a Redis command on a collection, and returns its reply in RESP2.
+    pub(crate) fn run_command<'a>(
+        &'a self,
+        effect: Effect,
+        command: &str,
+        key: &'a [u8],
+        arguments: &[Bytes],
+    ) -> Boxed<'a, Result<Bytes, Error>> {
+        let arguments: Vec<String> = arguments.iter().map(|argument| base64::encode(argument)).collect();
+        let body = json!({ "command": command, "arguments_base64": arguments }).to_string();
+        Boxed::new(async move {
+            let path = format!("/v1/collections/{}", self.place(key)?);
+            let answer = self.client.ask(effect, "POST", &path, body.as_bytes()).await?;
+            if answer.status == 200 { Ok(answer.body) } else { Err(answer.rejection()) }
+        })
+    }
+
+    /// Returns whether the condition held. Without a condition, also returns the previous value.
+    async fn write_if(
+        &self,
+        key: &[u8],
+        value: &[u8],
+        condition: Condition,
+    ) -> Result<(bool, Option<Bytes>), Error> {
+        let value = Bytes::copy_from_slice(value);
+        let returns_previous = matches!(condition, Condition::Always);
+        let request =
+            Request::Set { value, expiry: Expiry::Default, condition, returns_previous, seen: None };
+        match of_string(self.call(&KV, key, request).await?)? {
+            Response::Written { done, previous, .. } => Ok((done, previous)),
+            Response::TooLarge => Err(invalid("the value is too large; nothing was changed")),
             _ => Err(wrong_response()),
         }
     }

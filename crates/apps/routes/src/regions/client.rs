@@ -5,21 +5,21 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use axum::http::{Request, Response};
+use axum::http::{Request, Response, Version};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use slipring_http::base64;
-use slipring_http_client::{Limits, NoResponse, send, send_over};
+use slipring_http_client::{Duplex, Limits, NoResponse, connect, send_over};
 use slipring_input::address::{self, HTTP_PORT};
 use slipring_model::limits::VALUE_BYTES_MAX;
 use slipring_model::{Error, ErrorKind};
 use slipring_node::security::{system_authorities, trusting};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::failover::{Effect, Failover, Outcome, error_field, nearest};
+use super::idle::IdleConnections;
 
 const PROBE_PATH: &str = "/readyz";
 const LIMITS: Limits = Limits {
@@ -34,13 +34,14 @@ const CHOICE_LASTS: Duration = Duration::from_secs(30);
 
 /// A client of several clusters of one federation. It uses the nearest that answers, and the next one if that fails.
 ///
-/// `put` and `get` serve unique names, and [`Nearest::bucket`] serves keys. Each request opens a connection.
+/// `put` and `get` serve unique names, and [`Nearest::bucket`] serves keys.
 pub struct Nearest {
-    ports: Vec<Port>,
+    ports: Arc<[Port]>,
     tls: Option<TlsConnector>,
     authorization: Option<String>,
     /// The index of the port in use, and the end of that choice.
-    choice: Mutex<Option<(usize, Instant)>>,
+    choice: Arc<Mutex<Option<(usize, Instant)>>>,
+    idle: Arc<IdleConnections>,
 }
 
 pub(super) struct Port {
@@ -65,12 +66,13 @@ impl Nearest {
     /// # Errors
     /// `Invalid`: there is no address, or one is malformed.
     pub fn new(urls: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Self, Error> {
-        let ports: Vec<Port> =
+        let ports: Arc<[Port]> =
             urls.into_iter().map(|url| Port::parse(url.as_ref())).collect::<Result<_, _>>()?;
         if ports.is_empty() {
             return Err(invalid("the client needs the address of at least one node"));
         }
-        let client = Self { ports, tls: None, authorization: None, choice: Mutex::default() };
+        let client =
+            Self { ports, tls: None, authorization: None, choice: Arc::default(), idle: Arc::default() };
         // A system without authorities is no error, because the program may name its own.
         let system = client.ports.iter().any(|port| port.is_secure).then(system_authorities);
         Ok(Self { tls: system.and_then(|file| connector(&file).ok()), ..client })
@@ -81,7 +83,7 @@ impl Nearest {
     /// # Errors
     /// `Invalid`: the file cannot be used.
     pub fn trusting(self, file: impl AsRef<Path>) -> Result<Self, Error> {
-        Ok(Self { tls: Some(connector(file.as_ref())?), ..self })
+        Ok(Self { tls: Some(connector(file.as_ref())?), idle: Arc::default(), ..self })
     }
 
     /// Logs in as a user. Each cluster has users of its own, so all need this one.
@@ -95,6 +97,17 @@ impl Nearest {
     #[must_use]
     pub fn current(&self) -> Option<&str> {
         self.choice.lock().and_then(|(index, _)| self.ports.get(index)).map(|port| port.url.as_str())
+    }
+
+    /// A client with the same choice of a node, and the same connections.
+    pub(super) fn share(&self) -> Self {
+        Self {
+            ports: Arc::clone(&self.ports),
+            tls: self.tls.clone(),
+            authorization: self.authorization.clone(),
+            choice: Arc::clone(&self.choice),
+            idle: Arc::clone(&self.idle),
+        }
     }
 
     /// Sends a request to the nearest port, and to others as far as its effect allows.
@@ -111,6 +124,7 @@ impl Nearest {
                 self.choose(failover.remaining()).await.expect("a request ends at its last address");
             let (outcome, result) = self.attempt(port, effect, method, path, body).await;
             if result.is_err() {
+                self.idle.close(&port.url);
                 // The next request measures again.
                 *self.choice.lock() = Some((index, Instant::now()));
             }
@@ -170,15 +184,37 @@ impl Nearest {
         path: &str,
         body: &[u8],
     ) -> Result<Response<Bytes>, NoResponse> {
-        let unsent = |error: &dyn std::fmt::Display| NoResponse::NotConnected(error.to_string());
+        let is_probe = path == PROBE_PATH;
         let mut request = Request::builder().method(method).uri(format!("{}{path}", port.prefix));
         // In a probe, the check of a password would count as distance.
-        if let Some(login) = self.authorization.as_ref().filter(|_| path != PROBE_PATH) {
+        if let Some(login) = self.authorization.as_ref().filter(|_| !is_probe) {
             request = request.header("authorization", login);
         }
         let request = request.body(body.to_vec()).map_err(|error| unsent(&error))?;
+        // An open connection would make its node look nearer than the others.
+        let open = if is_probe { None } else { self.idle.take(&port.url).await };
+        let mut stream = match open {
+            Some(stream) => stream,
+            None => self.connect(port).await?,
+        };
+        let response = send_over(&mut stream, &port.host, request, &LIMITS).await?;
+        // A rejection may arrive before the whole body is sent.
+        let is_complete = response.status().is_success() || body.is_empty();
+        let is_closing = response
+            .headers()
+            .get("connection")
+            .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"close"));
+        if is_complete && response.version() == Version::HTTP_11 && !is_closing && !is_probe {
+            self.idle.put(&port.url, stream);
+        }
+        Ok(response)
+    }
+
+    async fn connect(&self, port: &Port) -> Result<Box<dyn Duplex>, NoResponse> {
+        let stream = connect(&port.host, LIMITS.connect).await?;
+        stream.set_nodelay(true).map_err(|error| unsent(&error))?;
         if !port.is_secure {
-            return send(&port.host, request, &LIMITS).await;
+            return Ok(Box::new(stream));
         }
         let tls = self
             .tls
@@ -186,9 +222,9 @@ impl Nearest {
             .ok_or_else(|| unsent(&"the system trusts no authority: name one with `trusting`"))?;
         let name = port.host.rsplit_once(':').map_or("", |(name, _)| name.trim_matches(['[', ']']));
         let name = ServerName::try_from(name.to_owned()).map_err(|error| unsent(&error))?;
-        let opening = async { tls.connect(name, TcpStream::connect(&port.host).await?).await };
-        let stream = timeout(LIMITS.connect, opening).await.map_err(|error| unsent(&error))?;
-        send_over(stream.map_err(|error| unsent(&error))?, &port.host, request, &LIMITS).await
+        let stream =
+            timeout(LIMITS.connect, tls.connect(name, stream)).await.map_err(|error| unsent(&error))?;
+        Ok(Box::new(stream.map_err(|error| unsent(&error))?))
     }
 }
 
@@ -231,6 +267,10 @@ impl Answer<'_> {
         error_field(&self.body, "message")
             .unwrap_or_else(|| format!("the response has status {}", self.status))
     }
+}
+
+fn unsent(reason: &dyn std::fmt::Display) -> NoResponse {
+    NoResponse::NotConnected(reason.to_string())
 }
 
 fn connector(file: &Path) -> Result<TlsConnector, Error> {

@@ -22,11 +22,8 @@ async fn cluster(distance: Duration, status: u16) -> (String, Arc<AtomicU16>) {
             drop(stream.read(&mut request).await);
             let status = if request.starts_with(b"GET /readyz") { 200 } else { shared.load(Relaxed) };
             tokio::time::sleep(distance).await;
-            drop(
-                stream
-                    .write_all(format!("HTTP/1.1 {status} X\r\ncontent-length: 0\r\n\r\n").as_bytes())
-                    .await,
-            );
+            let response = format!("HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
+            drop(stream.write_all(response.as_bytes()).await);
         }
     });
     (address, status)
@@ -61,9 +58,33 @@ async fn only_a_read_moves_on_after_an_unknown_outcome() {
         let bucket = client.bucket("carts");
         assert_eq!(bucket.set("a", "").await.unwrap_err().kind, ErrorKind::OutcomeUnknown);
         assert_eq!(bucket.add("a", 1).await.unwrap_err().kind, ErrorKind::OutcomeUnknown);
+        assert_eq!(bucket.list("a").pop_front().await.unwrap_err().kind, ErrorKind::OutcomeUnknown);
         assert_eq!(client.current(), Some(&*near));
         far_status.store(200, Relaxed);
         assert_eq!(bucket.get("a").await, Ok(Some("".into())));
+    }
+}
+
+#[tokio::test]
+async fn connection_is_reused_until_the_node_closes_it() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let bucket = Nearest::new([listener.local_addr().unwrap().to_string()]).unwrap().bucket("carts");
+    for _connection in 0..2 {
+        let node = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            for _request in 0..3 {
+                assert!(stream.read(&mut [0; 1024]).await.unwrap() > 0);
+                stream.write_all(b"HTTP/1.1 204 X\r\n\r\n").await.unwrap();
+            }
+            stream
+        };
+        let program = async {
+            for _request in 0..3 {
+                bucket.set("a", "").await.unwrap();
+            }
+        };
+        let (stream, ()) = tokio::join!(node, program);
+        drop(stream);
     }
 }
 

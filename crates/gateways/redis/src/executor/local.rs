@@ -1,9 +1,10 @@
-//! Commands for collections from inside the process, for the handles of the library.
+//! Commands for collections without a Redis connection, for the handles of the library.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use slipring_model::{BucketId, Error, ErrorKind};
+use slipring_node::accounts::{current_caller, with_all_rights};
 use slipring_node::{CallOptions, Node};
 use slipring_resp::{Digits, Element, Elements};
 use tokio::time::{Instant, timeout};
@@ -13,24 +14,47 @@ use super::words::Words;
 use super::{EXECUTOR, RETRY_INTERVAL, TABLE};
 use crate::spec::flags::{BLOCKING, READONLY};
 
-/// Runs a valid command on the key that is its first argument. Returns the strings, numbers and absent values of its reply.
+/// The commands of the handles. Each uses only the key that is its first argument.
+const COMMANDS: &str = "hdel hget hgetall hincrby hlen hscan hset sadd scard sismember smembers srem sscan \
+                        blpop lindex llen lpop lpush lrange lset ltrim rpop rpush zadd zcard zcount zincrby \
+                        zpopmax zpopmin zrange zrangebyscore zrank zrem zrevrange zrevrank zscan zscore";
+
+/// Runs a command on the key that is its first argument, with the permissions of the current caller. Returns its reply in RESP2.
 ///
-/// A blocking command waits as it would on a Redis port.
+/// A blocking command waits for its timeout, but at most for `wait_max`.
 ///
 /// # Errors
-/// `Invalid` for an error in the reply, or if the bucket does not have the command. Also those of any request.
+/// `Invalid` for an error reply, or if the handles or the bucket do not have the command. Also those of any request.
 pub async fn run_command(
     node: &Node,
     bucket: BucketId,
     words: Vec<Bytes>,
     options: CallOptions,
-) -> Result<Vec<Option<Bytes>>, Error> {
+    wait_max: Duration,
+) -> Result<Bytes, Error> {
     let invalid = |message: String| Error::new(ErrorKind::Invalid, message);
-    node.check_collections(bucket)
-        .map_err(|problem| invalid(format!("the bucket has no collections, because {problem}")))?;
     let table = TABLE.get().ok_or_else(|| invalid("the node has no Redis commands".to_owned()))?;
     let words = Words::from_iter(words);
     let spec = table.catalogue.find(&words);
+    if !COMMANDS.split(' ').any(|offered| offered == spec.name) {
+        return Err(invalid(format!("the command must be one of: {COMMANDS}; nothing was done")));
+    }
+    // Further arguments of `BLPOP` would be further keys.
+    if !spec.accepts(words.len()) || (spec.has(BLOCKING) && words.len() != 3) {
+        return Err(invalid(format!("wrong number of arguments for {}; nothing was done", spec.name)));
+    }
+    if let Some(caller) = current_caller()
+        && spec.check(&caller, Some(bucket), &words).is_err()
+    {
+        let message = format!(
+            "the user \"{}\" may not run {} on this key. `slipring user list` shows the permissions",
+            caller.name(),
+            spec.name
+        );
+        return Err(Error::new(ErrorKind::Forbidden, message));
+    }
+    node.check_collections(bucket)
+        .map_err(|problem| invalid(format!("the bucket has no collections, because {problem}")))?;
     let key = words.get(1).cloned().unwrap_or_default();
     let wake_up = spec.has(BLOCKING).then(|| node.waiter());
     let began = Instant::now();
@@ -44,13 +68,17 @@ pub async fn run_command(
             is_reported: false,
         };
         let request = Request { task, words: words.clone(), is_resp3: false, is_read: spec.has(READONLY) };
-        let response =
-            Response::only(node.call(&EXECUTOR, bucket, key.clone(), vec![request], options).await)?;
-        let left = response
-            .blocked
-            .and_then(|(limit_ms, _)| Duration::from_millis(limit_ms).checked_sub(began.elapsed()));
+        // The node would also demand the permissions of `GET` or `SET`.
+        let call = with_all_rights(|| node.call(&EXECUTOR, bucket, key.clone(), vec![request], options));
+        let response = Response::only(call.await)?;
+        let left = response.blocked.and_then(|(limit_ms, _)| {
+            Duration::from_millis(limit_ms).min(wait_max).checked_sub(began.elapsed())
+        });
         let (Some(left), Some(wake_up)) = (left, &wake_up) else {
-            return values(&response.reply).map_err(invalid);
+            if response.reply.starts_with(b"-") {
+                values(&response.reply).map_err(invalid)?;
+            }
+            return Ok(response.reply);
         };
         // The next attempt follows in either case.
         let _ = timeout(left.min(RETRY_INTERVAL), wake_up.next()).await;
@@ -59,7 +87,10 @@ pub async fn run_command(
 }
 
 /// The values in a reply of RESP2, without the arrays around them.
-pub(crate) fn values(reply: &Bytes) -> Result<Vec<Option<Bytes>>, String> {
+///
+/// # Errors
+/// The text of an error in the reply.
+pub fn values(reply: &Bytes) -> Result<Vec<Option<Bytes>>, String> {
     let mut values = Vec::new();
     for element in Elements::of(reply) {
         match element {

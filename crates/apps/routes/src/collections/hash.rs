@@ -7,7 +7,7 @@ use super::{Key, Page, text};
 
 /// Fields with values. In a quorum bucket, concurrent writes to different fields all survive.
 #[derive(Clone)]
-pub struct Hash(pub(super) Key);
+pub struct Hash(#[doc(hidden)] pub Key);
 
 impl Hash {
     /// The value of a field.

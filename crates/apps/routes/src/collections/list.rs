@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use slipring_model::Error;
+use tokio::time::Instant;
 
 use super::{Key, index, text};
 
 /// Values in a row, with cheap changes at both ends. Only strong buckets have lists.
 #[derive(Clone)]
-pub struct List(pub(super) Key);
+pub struct List(#[doc(hidden)] pub Key);
 
 impl List {
     /// Adds a value at the front. Returns the new length.
@@ -33,12 +34,19 @@ impl List {
         Ok(self.0.run("rpop", []).await?.value())
     }
 
-    /// Takes the first value, and waits for one for so long. A value can be lost if the future is dropped: a [`Queue`](crate::Queue)
+    /// Takes the first value, and waits for one for so long. A value can be lost if the future is dropped: a [`Queue`](crate::queue::Queue)
     /// gives it out again.
     pub async fn wait_front(&self, wait: Duration) -> Result<Option<Bytes>, Error> {
-        // A time of 0 would mean no limit, and commands refuse one that overflows.
-        let seconds = wait.as_secs_f64().clamp(0.001, u32::MAX.into());
-        Ok(self.0.run("blpop", [text(seconds)]).await?.value())
+        let began = Instant::now();
+        // A remote node ends a long wait early.
+        loop {
+            // A time of 0 would mean no limit, and commands refuse one that overflows.
+            let seconds = wait.saturating_sub(began.elapsed()).as_secs_f64().clamp(0.001, u32::MAX.into());
+            let value = self.0.run("blpop", [text(seconds)]).await?.value();
+            if value.is_some() || began.elapsed() >= wait {
+                return Ok(value);
+            }
+        }
     }
 
     /// The value at an index.

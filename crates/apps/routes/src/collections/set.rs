@@ -7,7 +7,7 @@ use super::{Key, Page};
 
 /// Members without an order. In a quorum bucket, an insertion wins over a concurrent removal.
 #[derive(Clone)]
-pub struct Set(pub(super) Key);
+pub struct Set(#[doc(hidden)] pub Key);
 
 impl Set {
     /// Adds a member. Returns whether it is new.

@@ -9,7 +9,7 @@ use super::{Key, Page, Reply, index, parse, text};
 
 /// Members in the order of their scores, and then of their bytes. A score of NaN is refused.
 #[derive(Clone)]
-pub struct SortedSet(pub(super) Key);
+pub struct SortedSet(#[doc(hidden)] pub Key);
 
 impl SortedSet {
     /// Adds a member, or changes its score. Returns whether it is new.

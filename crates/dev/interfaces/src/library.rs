@@ -17,12 +17,22 @@ const INTERNAL: [&str; 4] = ["Engine", "Peering", "Requests", "TransportFactory"
 /// A hidden module, which is public only because the built-in services are in other crates.
 const HIDDEN: &str = "slipring::service::keyspace";
 
-/// All entries of a checkout.
-pub(crate) fn offered(tree: &Tree) -> BTreeSet<String> {
-    describe(tree, &OFFERED)
+/// Whether a description covers what programs reach only through `#[doc(hidden)]`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    Documented,
+    All,
 }
 
-fn describe(tree: &Tree, crates: &[&str]) -> BTreeSet<String> {
+/// All entries of a checkout. A hidden item is offered only if it is `recorded`, as those of release 0.1.2 are.
+pub(crate) fn offered(tree: &Tree, recorded: &str) -> BTreeSet<String> {
+    let all = describe(tree, &OFFERED, Scope::All);
+    let mut entries = describe(tree, &OFFERED, Scope::Documented);
+    entries.extend(recorded.lines().filter_map(|line| all.get(line)).cloned());
+    entries
+}
+
+fn describe(tree: &Tree, crates: &[&str], scope: Scope) -> BTreeSet<String> {
     let mut paths: Vec<(String, Place)> =
         crates.iter().filter_map(|name| Some(((*name).to_owned(), tree.root(name)?))).collect();
     let (mut lines, mut reached, mut described) = (BTreeSet::new(), Vec::new(), BTreeSet::new());
@@ -30,6 +40,9 @@ fn describe(tree: &Tree, crates: &[&str]) -> BTreeSet<String> {
         for (name, inner) in tree.exports(place) {
             if let Some(module) = inner.filter(|_| format!("{path}::{name}") == HIDDEN) {
                 described.extend(tree.exports(module).into_iter().filter_map(|(_, item)| item));
+                continue;
+            }
+            if scope == Scope::Documented && tree.hides(place, &name) {
                 continue;
             }
             lines.insert(format!("{path}::{name}"));
@@ -44,7 +57,12 @@ fn describe(tree: &Tree, crates: &[&str]) -> BTreeSet<String> {
             continue;
         }
         for (module, item) in tree.item_with_impls(place) {
-            let found = signature::of(item);
+            let found = match scope {
+                Scope::All => signature::of(item),
+                Scope::Documented => {
+                    signature::documented(item).map(|item| signature::of(&item)).unwrap_or_default()
+                }
+            };
             lines.extend(found.lines);
             let is_offered = |path: &&Vec<String>| !path.iter().any(|name| INTERNAL.contains(&name.as_str()));
             reached
@@ -59,11 +77,15 @@ mod tests {
     use super::*;
 
     fn entries(source: &str) -> Vec<String> {
+        entries_beside(source, "")
+    }
+
+    fn entries_beside(source: &str, recorded: &str) -> Vec<String> {
         let folder = tempfile::tempdir().expect("a folder");
         std::fs::write(folder.path().join("lib.rs"), source).expect("written");
         let mut tree = Tree::default();
-        tree.add_crate("x", &folder.path().join("lib.rs")).expect("valid");
-        describe(&tree, &["x"]).into_iter().collect()
+        tree.add_crate("slipring", &folder.path().join("lib.rs")).expect("valid");
+        offered(&tree, recorded).into_iter().collect()
     }
 
     #[test]
@@ -78,9 +100,18 @@ mod tests {
             "Status implements Clone",
             "Status is a struct",
             "Status.epoch: NonZeroU8",
-            "x::Node",
+            "slipring::Node",
         ];
         assert_eq!(entries(source), expected.map(signature::tight));
+    }
+
+    #[test]
+    fn hidden_item_is_offered_only_if_it_is_recorded() {
+        let source = "pub struct S(#[doc(hidden)] pub a::Inner); mod a { pub struct Inner(u8); }
+            #[doc(hidden)] pub use a::Inner; impl S { #[doc(hidden)] pub fn f() -> a::Inner {} }";
+        assert_eq!(entries(source), ["S is a struct", "slipring::S"]);
+        let kept = entries_beside(source, "Gone is a struct\nInner is a struct");
+        assert_eq!(kept, ["Inner is a struct", "S is a struct", "slipring::S"]);
     }
 
     fn keeps_all_entries(before: &str, after: &str) -> bool {

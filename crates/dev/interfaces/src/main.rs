@@ -68,8 +68,9 @@ fn main() -> Result<()> {
 }
 
 fn offered(binary: &Path, node: &Node, checkout: &Path, tree: &Tree) -> Result<Vec<Record>> {
+    let recorded = std::fs::read_to_string(root().join("tests/offered/library.txt"))?;
     Ok(vec![
-        Record { name: "library", entries: library::offered(tree) },
+        Record { name: "library", entries: library::offered(tree, &recorded) },
         Record { name: "grpc", entries: proto::offered(checkout)? },
         Record { name: "commands", entries: commands::offered(binary)? },
         Record { name: "redis", entries: node.redis()? },

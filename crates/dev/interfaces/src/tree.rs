@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use quote::ToTokens;
 use serde_json::Value;
-use syn::{Ident, Item, Type, UseTree, Visibility};
+use syn::{Attribute, Ident, Item, Type, UseTree, Visibility};
 use xtask::shell::output;
 
 /// The most re-exports between a name and its item.
@@ -140,6 +140,19 @@ impl Tree {
         exports
     }
 
+    /// Whether a module exports this name with `#[doc(hidden)]`.
+    pub(crate) fn hides(&self, place: Place, name: &str) -> bool {
+        let Place::Module(module) = place else { return false };
+        self.items(module).iter().any(|item| match item {
+            Item::Mod(inner) => is_hidden(&inner.attrs) && inner.ident == name,
+            Item::Use(import) => {
+                is_hidden(&import.attrs)
+                    && imports(&import.tree, Vec::new()).iter().any(|(imported, _)| imported == name)
+            }
+            _ => false,
+        })
+    }
+
     /// An item and the blocks that implement something for it, each with its module.
     pub(crate) fn item_with_impls(&self, place: Place) -> Vec<(usize, &Item)> {
         let Place::Item { module, index } = place else { return Vec::new() };
@@ -198,6 +211,11 @@ impl Tree {
     fn module(&self, id: usize) -> &Module {
         self.modules.get(id).expect("a place names a module of its tree")
     }
+}
+
+pub(crate) fn is_hidden(attributes: &[Attribute]) -> bool {
+    let mut docs = attributes.iter().filter(|attribute| attribute.path().is_ident("doc"));
+    docs.any(|doc| doc.parse_args::<Ident>().is_ok_and(|word| word == "hidden"))
 }
 
 fn read(file: &Path) -> Result<Vec<Item>> {

@@ -11,12 +11,38 @@ use syn::{
 };
 
 use super::future;
+use crate::tree::is_hidden;
 
 /// The lines of an item, and the paths that they name.
 #[derive(Default)]
 pub(super) struct Described {
     pub(super) lines: Vec<String>,
     pub(super) paths: Vec<Vec<String>>,
+}
+
+/// An item without its `#[doc(hidden)]` members. `None` if the whole item is hidden.
+///
+/// Hidden variants and required methods stay, because programs must match or implement them.
+pub(super) fn documented(item: &Item) -> Option<Item> {
+    let mut item = item.clone();
+    let attributes = match &mut item {
+        Item::Struct(item) => {
+            for field in item.fields.iter_mut().filter(|field| is_hidden(&field.attrs)) {
+                field.vis = Visibility::Inherited;
+            }
+            &item.attrs
+        }
+        Item::Impl(item) => {
+            item.items.retain(|member| !matches!(member, ImplItem::Fn(method) if is_hidden(&method.attrs)));
+            &item.attrs
+        }
+        Item::Trait(item) => {
+            item.items.retain(|member| !matches!(member, TraitItem::Fn(method) if method.default.is_some() && is_hidden(&method.attrs)));
+            &item.attrs
+        }
+        _ => return Some(item),
+    };
+    if is_hidden(attributes) { None } else { Some(item) }
 }
 
 /// Describes an item.

@@ -2,6 +2,7 @@
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::bail;
 use slipring_model::limits;
@@ -58,6 +59,14 @@ pub(crate) fn bucket_share(memory: u64) -> u64 {
 pub(crate) fn blocked_threads() -> usize {
     let share = |memory: u64| usize::try_from((memory.max(BYTES_MIN) - LOADED_BYTES) / THREAD_BYTES).ok();
     bytes().and_then(share).unwrap_or(BLOCKED_MAX).min(BLOCKED_MAX)
+}
+
+/// The time after which an idle thread ends. Until then, the allocator keeps its pages, even if other threads have freed their content.
+///
+/// Idle threads take turns, so a few blocking calls in each second keep dozens of them alive for ever unless this is short.
+pub(crate) fn idle_thread_time() -> Duration {
+    let is_small = bytes().is_some_and(|memory| memory < BYTES_TO_SPARE);
+    if is_small { Duration::from_millis(20) } else { Duration::from_secs(10) }
 }
 
 /// The default limit of clients. A write is copied on its way, so it takes about three times the memory that counts.

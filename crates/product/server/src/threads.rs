@@ -66,6 +66,7 @@ impl Threads {
         let runtime = Builder::new_multi_thread()
             // The threads beyond the limit serve the requests that need no disk.
             .max_blocking_threads(blocked + blocked / 3)
+            .thread_keep_alive(crate::machine_memory::idle_thread_time())
             .worker_threads(workers.saturating_add(1))
             .on_thread_park(move || of_hook.idle())
             .enable_all()

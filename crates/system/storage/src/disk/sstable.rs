@@ -27,6 +27,8 @@ pub(super) const VALUES: &str = "values";
 pub(super) const DAMAGED: &[u8] = &[0];
 /// The library ends a block of records at this size.
 const BLOCK_BYTES: u64 = 4096;
+/// A block of the index has room for at least so many keys. The last key of each stays in memory while the table is open.
+const INDEX_BLOCK_KEYS_MIN: usize = 16;
 /// The bytes that a record takes in a table besides its key and its value, at most.
 const RECORD_OVERHEAD_BYTES: u64 = 16;
 
@@ -76,7 +78,9 @@ pub(super) enum Value {
 /// A new table. Keys must ascend.
 pub(super) struct TableWriter<'f> {
     folder: &'f TableFolder,
-    blocks: Writer,
+    /// Absent only while a setting changes, which consumes it.
+    blocks: Option<Writer>,
+    index_block_bytes: u32,
     values: Option<ValueWriter>,
     files: Files,
     /// The sum of [`Entry::bytes`] so far.
@@ -109,7 +113,14 @@ impl TableFolder {
             .use_partitioned_filter()
             .use_data_block_compression(compression);
         restrict(&files.table);
-        Ok(TableWriter { folder: self, blocks, values: None, files, bytes: 0 })
+        Ok(TableWriter {
+            folder: self,
+            blocks: Some(blocks),
+            index_block_bytes: 0,
+            values: None,
+            files,
+            bytes: 0,
+        })
     }
 
     fn files(&self, id: u64, is_in_manifest: bool) -> Files {
@@ -244,7 +255,7 @@ fn block_bytes(record: &InternalValue) -> u64 {
     bytes + index_bytes(key, bytes)
 }
 
-/// The share of a record in the indexes of a table. With a long key, it is twice as large as the record.
+/// An upper bound for the share of a record in the indexes of a table. With a long key, it is twice as large as the record.
 pub(super) fn index_bytes(key_bytes: u64, record_bytes: u64) -> u64 {
     // An index repeats the last key of each block, and has an index of its own.
     let index = key_bytes * record_bytes.min(BLOCK_BYTES) / BLOCK_BYTES;
@@ -292,7 +303,8 @@ impl TableWriter<'_> {
     /// Syncs the files and their names. Returns `None` if the table is empty.
     pub(super) fn finish(self) -> Result<Option<Sstable>> {
         let value_file_bytes = self.values.map_or(Ok(0), ValueWriter::finish)?;
-        self.blocks.finish()?.map(|_| self.folder.load(self.files, value_file_bytes)).transpose()
+        let blocks = self.blocks.expect("no setting is being changed");
+        blocks.finish()?.map(|_| self.folder.load(self.files, value_file_bytes)).transpose()
     }
 
     fn separates(&self, record: &[u8]) -> bool {
@@ -301,7 +313,13 @@ impl TableWriter<'_> {
 
     fn push(&mut self, record: InternalValue) -> Result<()> {
         self.bytes += block_bytes(&record);
-        self.blocks.write(record)
+        let index_block_bytes =
+            (INDEX_BLOCK_KEYS_MIN * record.key.user_key.len()).max(BLOCK_BYTES as usize) as u32;
+        if index_block_bytes != self.index_block_bytes {
+            self.index_block_bytes = index_block_bytes;
+            self.blocks = self.blocks.take().map(|blocks| blocks.use_meta_partition_size(index_block_bytes));
+        }
+        self.blocks.as_mut().expect("no setting is being changed").write(record)
     }
 
     fn push_pointer(&mut self, key: &[u8], pointer: ValuePointer) -> Result<()> {

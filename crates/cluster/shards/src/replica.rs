@@ -333,7 +333,9 @@ impl Replica {
 
     /// Stores the effects of the machine in one batch, and keeps its messages for later.
     fn persist(&mut self, ctx: &ReplicaContext<'_>) -> Result<(), Error> {
-        self.take_effects(ctx).apply(ctx.disk())
+        let saved_bytes = |effect: &Effect| if let Effect::Save(entry) = effect { entry.size() } else { 0 };
+        let bytes = self.effects.iter().map(saved_bytes).sum();
+        long_run::copy_entries(ctx, bytes, || self.take_effects(ctx).apply(ctx.disk()))
     }
 
     /// Returns the writes for the effects of the machine. The caller must store them.
@@ -398,10 +400,14 @@ impl Replica {
 
     fn send(&mut self, ctx: &ReplicaContext<'_>) {
         for (to, mut envelope, indices) in std::mem::take(&mut self.outbox) {
+            let mut bytes = 0;
             if let (Message::Append { entries, .. }, Some(indices)) = (&mut envelope.message, indices) {
                 *entries = indices.map_while(|index| self.entry(ctx, index)).collect();
+                bytes = entries.iter().map(Entry::size).sum();
             }
-            ctx.shard.host.send(to, ctx.shard.id, &Body::Raft(envelope));
+            long_run::copy_entries(ctx, bytes, || {
+                ctx.shard.host.send(to, ctx.shard.id, &Body::Raft(envelope))
+            });
         }
     }
 

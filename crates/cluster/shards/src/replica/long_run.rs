@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use slipring_model::{Error, ErrorKind, Moment};
 use slipring_requests::LocalNode;
-use slipring_tasks::{block_in_place, is_crowded, warn_limited};
+use slipring_tasks::{LARGE_BYTES, block_in_place, is_crowded, warn_limited};
 
 use super::propose::JobBatch;
 use super::{Replica, ReplicaContext};
@@ -135,6 +135,19 @@ pub(super) fn run_apart<R>(ctx: &ReplicaContext<'_>, batch: &mut JobBatch, run: 
     }
     drop(queues);
     block_in_place(run)
+}
+
+/// Stores or sends entries of so many bytes. For large ones, the timer must run meanwhile and send the heartbeats.
+#[inline]
+pub(super) fn copy_entries<R>(ctx: &ReplicaContext<'_>, bytes: u64, copy: impl FnOnce() -> R) -> R {
+    if bytes < LARGE_BYTES as u64 || is_crowded() {
+        return copy();
+    }
+    // The step has made progress, so the disk does not hang yet.
+    if let Some(keepalive) = &mut ctx.shard.queues.lock().keepalive {
+        keepalive.until = keepalive.until.max(ctx.local.now().after(GRACE));
+    }
+    block_in_place(copy)
 }
 
 fn too_long(ctx: &ReplicaContext<'_>, limit: Duration) -> Error {

@@ -215,6 +215,13 @@ pub trait Service: Send + Sync + 'static {
         let _ = (request, by_ms);
     }
 
+    /// The length of a value that the request builds, if that can far exceed the request itself. A node without memory for it
+    /// rejects the request before it runs.
+    fn expanded_bytes(&self, request: &Self::Request) -> usize {
+        let _ = request;
+        0
+    }
+
     /// How many bytes a response holds outside of its own value, such as those of a string. They count as memory of
     /// clients while the response waits for its client.
     fn response_bytes(&self, response: &Self::Response) -> usize {

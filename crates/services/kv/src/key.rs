@@ -117,7 +117,6 @@ impl<'c> Key<'c> for Cells<'c> {
     }
 
     fn write_parts(&mut self, length: usize, parts: Vec<(usize, Bytes)>, expires_at: Option<u64>) {
-        // The budget counts the string only afterwards. Zeroed pages take no memory until they are written.
         let mut string = vec![0; length];
         let old = Cells::value(self).map(|value| value.bytes).unwrap_or_default();
         if let Some(start) = string.get_mut(..old.len()) {

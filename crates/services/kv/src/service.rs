@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use slipring_formats::hyperloglog::Registers;
-use slipring_model::Error;
+use slipring_formats::rdb;
+use slipring_model::{Error, limits};
 use slipring_service::{Access, Cells, Context, Footprint, KeyEvent, Lookup, RedisCommand, Service};
 
 use crate::bits::BitOperation;
@@ -124,6 +125,18 @@ impl Service for Kv {
             _ => return None,
         };
         Some(expires_at.map_or(Lookup::Missing, |expires_at| Lookup::Found { expires_at }))
+    }
+
+    #[inline]
+    fn expanded_bytes(&self, request: &Request) -> usize {
+        let bytes = match request {
+            Request::SetRange { offset, part } if !part.is_empty() => offset.checked_add(part.len() as u64),
+            Request::Bits { operations } => operations.iter().map(|operation| operation.bytes()).max(),
+            Request::Restore { payload, .. } => rdb::decompressed_string_bytes(payload),
+            _ => None,
+        };
+        // A longer value is never built, and has an error of its own.
+        bytes.filter(|bytes| *bytes <= limits::VALUE_BYTES_MAX as u64).unwrap_or(0) as usize
     }
 
     #[inline]

@@ -220,6 +220,11 @@ impl<'c> Call<'c> {
         }
     }
 
+    /// Counts one more copy of the collected members, which the command is about to make.
+    pub(crate) fn hold_copy_of_collected(&self) -> Result<(), Error> {
+        self.keys.hold_for_command(self.collected_bytes.get())
+    }
+
     /// A copy of a member that stays in memory until the command ends.
     pub(crate) fn collect(&self, member: &[u8]) -> Result<Bytes, Error> {
         self.collected_bytes.set(self.collected_bytes.get() + member.len() + MEMBER_BYTES);

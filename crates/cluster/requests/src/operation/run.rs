@@ -60,6 +60,9 @@ impl CellRunner<'_> {
         cells: &mut Cells<'_>,
         output: &mut Output<S::Response>,
     ) -> Result<(), Error> {
+        if let Some(changes) = self.changes {
+            changes.prepare(contain(S::NAME, || service.expanded_bytes(request))?)?;
+        }
         let execute = || {
             cells.follow(service);
             let response = &*output.response.insert(service.execute(context, request.clone(), cells));
@@ -126,6 +129,16 @@ impl<'r> ChangeMemory<'r> {
     #[inline]
     pub(crate) fn new(clients: &'r Clients) -> Self {
         Self { reservation: Reservation::new(Some(clients.budget.execution())), bytes: Cell::new(0) }
+    }
+
+    /// Holds the memory for a value that the next request is about to build.
+    #[inline(always)]
+    fn prepare(&self, value_bytes: usize) -> Result<(), Error> {
+        if value_bytes == 0 {
+            return Ok(());
+        }
+        let bytes = limits::TRANSACTION_BYTES_MAX.min(self.bytes.get().saturating_add(value_bytes));
+        self.reservation.resize(COPIES_OF_VALUE * bytes)
     }
 
     /// Adds the changes of one request, or withdraws them.

@@ -13,6 +13,9 @@ use super::value::{Invalid, Value, require};
 use super::write_value::{self, Outline};
 use super::writer::Writer;
 
+/// The most bytes of the length of a string, the version and the checksum.
+const STRING_OVERHEAD_BYTES: usize = 9 + 2 + 8;
+
 /// The payload of a value. Redis 7.0 loads it, but a hash with expiring fields needs Redis 7.4.
 ///
 /// The value must keep the rules in the documentation of [`Value`]. The payload omits `active_ms` of consumers.
@@ -22,6 +25,10 @@ pub fn dump(value: &Value) -> Vec<u8> {
     let kind = outline.kind(value);
     let version = if kind == code::EXPIRING_HASH { REDIS_7_4 } else { REDIS_7_0 };
     let mut writer = Writer(vec![kind]);
+    if let Value::String(string) = value {
+        // Otherwise the checksum would double the buffer.
+        writer.0.reserve_exact(string.len() + STRING_OVERHEAD_BYTES);
+    }
     for part in [write_value::head, write_value::body, write_value::tail] {
         part(&mut writer, &outline, value);
     }
@@ -58,6 +65,13 @@ pub fn restore(payload: &[u8], bytes_max: usize) -> Result<Value, Invalid> {
     // Only the reader of a file makes pieces.
     let value = read_value::read(&mut reader, kind, dialect, &mut |_| Err(Invalid::TooLarge))?;
     require(!value.is_void()).map(|()| value)
+}
+
+/// The length that a payload announces for its value, if that is a compressed string. The payload may be invalid.
+pub fn decompressed_string_bytes(payload: &[u8]) -> Option<u64> {
+    let mut reader = Reader::new(payload.strip_prefix(&[code::STRING, code::COMPRESSED])?, 0);
+    let _compressed_bytes = reader.number().ok()?;
+    reader.number().ok()
 }
 
 fn seal(mut writer: Writer, version: u16) -> Vec<u8> {

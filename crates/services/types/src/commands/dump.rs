@@ -19,7 +19,9 @@ use crate::stream::{Id, Stream, words_of};
 const DECODED_BYTES_MIN: usize = 32 * 1024;
 
 pub(super) fn dump(call: &Call<'_>, key: &Bytes, kind: Kind) -> Done<RedisReply> {
-    Ok(RedisReply::Text(rdb::dump(&value_of(call, key, kind)?).into()))
+    let value = value_of(call, key, kind)?;
+    call.hold_copy_of_collected()?;
+    Ok(RedisReply::Text(rdb::dump(&value).into()))
 }
 
 /// Decodes a payload. Compression hides the size of its value, so the limit doubles until the value fits.

@@ -200,7 +200,10 @@ def test_keys_move_between_kinds_of_bucket_within_the_rights(plain, dial):
     slipring("queue", "send", "--bucket", "jobs", "mail", "hello", node=plain)
     assert "is a queue" in error_of(client.ask("MOVE", "mail", 0))
     copies = ("DUMP mail", "GETDEL mail", "RENAME mail other", "RENAMENX mail other", "COPY mail other")
-    for line in (*copies, "APPEND mail x", "SETRANGE mail 0 x", "SETBIT mail 0 1", "BITFIELD mail SET u8 0 1"):
+    reads = ("GET mail", "GETEX mail PXAT 1", "GETSET mail x", "SET mail x GET")
+    assert ask(client, "MGET mail") == [[NO_STRING]] and http(plain, "GET", "/v1/kv/jobs/mail")[0] == 400
+    assert client.ask("SCAN", 0, "TYPE", "queue", "COUNT", 1000)[1] == [b"mail"]
+    for line in (*copies, *reads, "APPEND mail x", "SETRANGE mail 0 x", "SETBIT mail 0 1", "BITFIELD mail SET u8 0 1"):
         script = client.ask("EVAL", "return redis.call(unpack(ARGV))", 0, *line.split())
         for reply in (script, *ask(client, line), *ask(client, f"MULTI|{line}|EXEC")[-1]):
             assert "WRONGTYPE" in error_of(reply)

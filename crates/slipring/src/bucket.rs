@@ -131,6 +131,9 @@ impl Bucket {
     /// Those of every method.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>, Error> {
         match self.call(&KV, key, Request::Get).await? {
+            Response::Value(Some(found)) if slipring_service::is_queue(&found.value) => {
+                Err(refusal(&Response::OTHER_KIND))
+            }
             Response::Value(found) => Ok(found.map(|found| found.value)),
             other => Err(refusal(&other)),
         }
@@ -291,7 +294,7 @@ fn refusal(response: &Response) -> Error {
         Response::NotANumber => "the value is not a 64-bit integer".to_owned(),
         Response::Overflow => "the sum exceeds 64 bits".to_owned(),
         other if *other == Response::OTHER_KIND => {
-            "the key is a hash, list, set, sorted set or stream".to_owned()
+            "the key is a hash, list, set, sorted set or stream, or a queue".to_owned()
         }
         other => format!("unexpected response {other:?}; please report this bug"),
     };

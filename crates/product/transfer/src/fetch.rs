@@ -62,7 +62,7 @@ impl Measured<'_> {
     pub(crate) fn elements(&self) -> u64 {
         match self.kind.as_str() {
             "none" => 0,
-            "string" => 1,
+            "string" | "queue" => 1,
             _ => self.size.max(1),
         }
     }
@@ -305,7 +305,7 @@ impl Fetcher {
     }
 }
 
-/// Rejects the header of a queue with messages, which the Redis port shows as a string.
+/// Rejects the header of a queue with messages, which the Redis port cannot return.
 pub(crate) fn check_whole(piece: &Piece) -> Result<(), Misfit> {
     let Value::String(text) = &piece.value else { return Ok(()) };
     match stats_in(text) {
@@ -322,6 +322,7 @@ pub(crate) fn on(name: &'static str, key: &Bytes) -> Command {
 fn size_command(kind: &str) -> Option<&'static str> {
     let commands = [
         ("string", "STRLEN"),
+        ("queue", "STRLEN"),
         ("list", "LLEN"),
         ("set", "SCARD"),
         ("zset", "ZCARD"),

@@ -23,6 +23,10 @@ pub fn execute<'c>(context: &Context, request: Request, own: &mut impl Key<'c>) 
         Request::Get => Response::Value(own.found()),
         // These would pass a queue on without its messages, or damage the header that leads to them.
         Request::CopyTo { .. }
+        | Request::GetAll
+        | Request::GetAndExpire { .. }
+        | Request::Set { returns_previous: true, .. }
+        | Request::Replace { .. }
         | Request::Take
         | Request::Append { .. }
         | Request::SetRange { .. }

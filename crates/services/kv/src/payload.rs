@@ -17,8 +17,8 @@ pub enum InvalidPayload {
 }
 
 /// The payload of a string.
-pub(crate) fn encode(value: &[u8]) -> Vec<u8> {
-    rdb::dump(&Value::String(Bytes::copy_from_slice(value)))
+pub(crate) fn encode(value: Bytes) -> Vec<u8> {
+    rdb::dump(&Value::String(value))
 }
 
 /// The string in a payload.
@@ -51,7 +51,7 @@ mod tests {
     #[test]
     fn payload_has_the_bytes_of_redis() {
         for (value, payload) in PAYLOADS {
-            assert_eq!(encode(value), payload, "{value:?}");
+            assert_eq!(encode(value.into()), payload, "{value:?}");
             assert_eq!(decode(payload).as_deref(), Ok(value));
         }
         let value = ["a".repeat(40), "bc".repeat(4)].concat();
@@ -62,13 +62,13 @@ mod tests {
     fn value_of_any_length_survives() {
         for length in [0, 63, 64, 0x3fff, 0x4000, 100_000] {
             let value = vec![b'x'; length];
-            assert_eq!(decode(&encode(&value)), Ok(value), "{length}");
+            assert_eq!(decode(&encode(value.clone().into())), Ok(value), "{length}");
         }
     }
 
     #[test]
     fn damaged_payload_is_refused() {
-        let payload = encode(b"hello");
+        let payload = encode("hello".into());
         for at in 0..payload.len() {
             let mut damaged = payload.clone();
             damaged[at] ^= 1;

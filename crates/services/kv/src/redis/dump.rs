@@ -3,7 +3,7 @@
 use slipring_service::redis_flags::{DANGEROUS, DENYOOM, DIFFERS, GENERIC, OVERWRITES, READS, VARYING};
 use slipring_service::{RedisCall, RedisCommand, RedisReply, is_queue};
 
-use super::{Made, SYNTAX, ask, command, error, ok, read};
+use super::{Made, QUEUE, SYNTAX, ask, command, error, ok, read};
 use crate::Kv;
 use crate::payload::{self, InvalidPayload};
 use crate::request::{Expiry, Request, Response};
@@ -16,7 +16,7 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         |_| {
             read(|found| match found {
                 Some(found) if is_queue(&found.value) => QUEUE,
-                Some(found) => RedisReply::Text(payload::encode(&found.value).into()),
+                Some(found) => RedisReply::Text(payload::encode(found.value).into()),
                 None => RedisReply::Null,
             })
         },
@@ -31,8 +31,6 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
     ),
 ];
 
-const QUEUE: RedisReply =
-    error("WRONGTYPE the key is a queue, which no payload can contain; copy it with `slipring export`");
 const BUSY: RedisReply = error("BUSYKEY Target key name already exists.");
 
 /// Options that are checked and then ignored: the option, its greatest value, and the error for a wrong one.

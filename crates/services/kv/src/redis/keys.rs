@@ -1,7 +1,7 @@
 //! Commands for keys of any type.
 
-use slipring_service::RedisCommand;
 use slipring_service::redis_flags::{DELETES, DIFFERS, FAST, GENERIC, LOOKS, MULTI_SHARD, SUM, VARYING};
+use slipring_service::{RedisCommand, is_queue};
 
 use super::{Made, ask, changed, command, error, read, value};
 use crate::Kv;
@@ -86,7 +86,13 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         "type",
         "key",
         GENERIC | LOOKS | FAST,
-        |_| read(|found| Word(if found.is_some() { "string" } else { "none" })),
+        |_| {
+            read(|found| match found {
+                Some(found) if is_queue(&found.value) => Word("queue"),
+                Some(_) => Word("string"),
+                None => Word("none"),
+            })
+        },
         ("1.0.0", "Returns the type of a value."),
     ),
     command(

@@ -7,10 +7,10 @@ use slipring_service::redis_flags::{
     ADDS, ALL_OR_NONE, ALL_SUCCEEDED, DENYOOM, DIFFERS, FAST, INSERTS, LOOKS, MINIMUM, MULTI_SHARD,
     OVERWRITES, READS, READS_AND_UPDATES, STRINGS, TAKES, UPDATES,
 };
-use slipring_service::{RedisCall, RedisCommand, RedisReply};
+use slipring_service::{RedisCall, RedisCommand, RedisReply, is_queue};
 
 use super::set::instant;
-use super::{Made, ask, changed, command, error, integer, ok, previous, read, refusal, value};
+use super::{Made, QUEUE, ask, changed, command, error, integer, ok, previous, read, refusal, value};
 use crate::Kv;
 use crate::request::{Condition, Expiry, Found, Request, Response};
 
@@ -39,7 +39,13 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         },
         ("1.0.0", "Subtracts from a whole number."),
     ),
-    command("get", "key", GETS | FAST, |_| ask(Request::Get, value), ("1.0.0", "Returns a value.")),
+    command(
+        "get",
+        "key",
+        GETS | FAST,
+        |_| ask(Request::Get, |response| if has_queue(&response) { QUEUE } else { value(response) }),
+        ("1.0.0", "Returns a value."),
+    ),
     command(
         "getdel",
         "key",
@@ -82,7 +88,11 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         GETS | FAST | MULTI_SHARD,
         |_| {
             ask(Request::Get, |response| {
-                if response == Response::OTHER_KIND { RedisReply::Null } else { value(response) }
+                if response == Response::OTHER_KIND || has_queue(&response) {
+                    RedisReply::Null
+                } else {
+                    value(response)
+                }
             })
         },
         ("1.0.0", "Returns the values of several keys."),
@@ -160,6 +170,11 @@ const SETS: u64 = STRINGS | OVERWRITES | DENYOOM;
 
 pub(super) fn set(value: Bytes, expiry: Expiry, condition: Condition, returns_previous: bool) -> Request {
     Request::Set { value, expiry, condition, returns_previous, seen: None }
+}
+
+/// Whether a read has found the header of a queue. A client would take that for the whole key.
+fn has_queue(response: &Response) -> bool {
+    matches!(response, Response::Value(Some(found)) if is_queue(&found.value))
 }
 
 fn insert(call: &RedisCall<'_>) -> Made {

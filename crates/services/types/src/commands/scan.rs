@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use slipring_model::{Cursor, Error, Pattern, Position, record_name};
+use slipring_service::is_queue;
 
 use crate::call::{Call, Keyword};
 use crate::fault::{Done, SYNTAX, ensure};
@@ -151,7 +152,8 @@ fn find_keys(
 }
 
 fn has_kind(call: &Call<'_>, key: &Bytes, kind: &str) -> Result<bool, Error> {
-    Ok(call.keys.get(key)?.is_some_and(|header| header.kind.name() == kind))
+    let Some(header) = call.keys.get(key)? else { return Ok(false) };
+    Ok(kind == if is_queue(&header.value) { "queue" } else { header.kind.name() })
 }
 
 fn pattern(word: &[u8]) -> Done<Pattern> {

@@ -334,6 +334,19 @@ def test_transaction_without_room_for_its_replies_has_no_effect(tmp_path, preset
         node.kill()
 
 
+@pytest.mark.parametrize("preset", ["strong", "durable"])
+def test_memory_usage_counts_a_large_field_among_small_ones(tmp_path, preset):
+    node = Node(tmp_path, 0, extra=("--default-preset", preset, *PATIENT)).start()
+    try:
+        to = client(node, 0)
+        for count in (1, 100, 20_000):
+            for name in "abcd":
+                to.hset(f"{name}{count}", mapping={**dict.fromkeys(range(count), "x" * 50), name: PAGE})
+                assert MIB + 50 * count < to.memory_usage(f"{name}{count}") < MIB + 80 * count + 200
+    finally:
+        node.kill()
+
+
 def heap_bytes(node):
     status = pathlib.Path(f"/proc/{node.process.pid}/status").read_text()
     return int(re.search(r"RssAnon:\s*(\d+)", status)[1]) * 1024

@@ -340,12 +340,6 @@ impl Tree {
         Ok(())
     }
 
-    /// An estimate of the stored bytes, from the first leaf.
-    pub(crate) fn bytes(&self, pages: &Pages<'_>) -> Result<usize, Error> {
-        let leaf = first_leaf(pages, Node::Borrowed(self.root()))?;
-        Ok(leaf.len().saturating_mul(self.len) / Entries::of(&leaf).count().max(1))
-    }
-
     #[inline(always)]
     pub(crate) fn root(&self) -> &[u8] {
         self.stored_root.as_deref().unwrap_or(&self.own_root)

@@ -9,6 +9,7 @@ use super::dump;
 use crate::call::Call;
 use crate::fault::Done;
 use crate::hash::Hash;
+use crate::node::{Node, children, height};
 use crate::pages::Pages;
 use crate::set::Set;
 use crate::sorted_set::SortedSet;
@@ -16,6 +17,23 @@ use crate::tree::Tree;
 
 /// Redis keeps a list in one piece up to so many bytes.
 const LIST_PIECE_BYTES: usize = 8 * 1024;
+
+/// An estimate reads about so many bytes of each kind of node.
+const SAMPLE_BYTES: usize = 256 * 1024;
+
+/// Some leaves of a tree, of which an estimate has read the first ones.
+#[derive(Default)]
+struct Sample {
+    entries: usize,
+    read_entries: usize,
+    read_bytes: usize,
+}
+
+impl Sample {
+    fn bytes(&self) -> usize {
+        self.read_bytes.saturating_mul(self.entries) / self.read_entries.max(1)
+    }
+}
 
 /// Makes the reply about a collection of some kind.
 pub(super) type Describe = fn(&Call<'_>, &Bytes, Kind) -> Done<RedisReply>;
@@ -39,7 +57,42 @@ fn trees<'c>(call: &Call<'c>, key: &Bytes, kind: Kind) -> Done<(Pages<'c>, [Tree
 
 fn bytes(call: &Call<'_>, key: &Bytes, kind: Kind) -> Done<usize> {
     let (pages, trees) = trees(call, key, kind)?;
-    Ok(trees.iter().map(|tree| tree.bytes(&pages)).sum::<Result<usize, Error>>()?)
+    Ok(trees.iter().map(|tree| estimate_bytes(tree, &pages)).sum::<Result<usize, Error>>()?)
+}
+
+/// The bytes of the leaves of a tree. It is exact for a small tree.
+fn estimate_bytes(tree: &Tree, pages: &Pages<'_>) -> Result<usize, Error> {
+    if height(tree.root()) == 0 {
+        return Ok(tree.root().len());
+    }
+    // A large entry has a leaf of its own. A common sample would miss a few of them among many small entries.
+    let mut single = Sample::default();
+    let mut shared = Sample::default();
+    let mut inner_bytes = 0;
+    let mut unread = Vec::new();
+    let mut node = Node::Borrowed(tree.root());
+    loop {
+        for child in children(&node)? {
+            if height(&node) > 1 {
+                unread.push(child.page);
+                continue;
+            }
+            let sample = if child.count == 1 { &mut single } else { &mut shared };
+            sample.entries += child.count;
+            if sample.read_bytes < SAMPLE_BYTES {
+                sample.read_entries += child.count;
+                sample.read_bytes += pages.get(child.page)?.len();
+            }
+        }
+        let seen_entries = single.entries + shared.entries;
+        match unread.pop() {
+            Some(page) if inner_bytes < SAMPLE_BYTES || seen_entries == 0 => node = pages.get(page)?,
+            _ => {
+                return Ok((single.bytes() + shared.bytes()).saturating_mul(tree.len()) / seen_entries.max(1));
+            }
+        }
+        inner_bytes += node.len();
+    }
 }
 
 fn usage(call: &Call<'_>, key: &Bytes, kind: Kind) -> Done<RedisReply> {

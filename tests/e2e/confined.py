@@ -1,8 +1,8 @@
 """Nodes in control groups of their own, with a limit of memory."""
 
 import contextlib
-import os
 import pathlib
+import uuid
 
 import pytest
 
@@ -21,7 +21,7 @@ def control_group(node):
     """Yields a function that makes the next starts of the node run with so many MiB. Kills the node at the end."""
     root = pathlib.Path("/sys/fs/cgroup")
     is_old = (root / "memory").is_dir()
-    group = (own_group(root / "memory") if is_old else root) / f"slipring-test-{os.getpid()}-{node.index}"
+    group = (own_group(root / "memory") if is_old else root) / f"slipring-test-{uuid.uuid4()}"
     limit = group / ("memory.limit_in_bytes" if is_old else "memory.max")
     try:
         group.mkdir()

@@ -246,8 +246,13 @@ impl Bucket {
             (_, false) if is_in_memory => Err(no_room(
                 "the buckets in memory have reached their limit on this node: delete data, or raise --memory-limit",
             )),
-            (Room::Spent, _) => Err(no_room("this node's disk is full: add space")),
-            _ => Err(no_room("this node's disk is nearly full: delete data, or add space")),
+            // The client may be connected to another node, which has room.
+            (Room::Spent, _) => {
+                Err(no_room("a replica's disk is full: see `slipring status`, and add space"))
+            }
+            _ => Err(no_room(
+                "a replica's disk is nearly full: see `slipring status`, and delete data or add space",
+            )),
         }
     }
 }
@@ -319,6 +324,15 @@ mod tests {
         assert_eq!(here(Room::Scarce, &put("value")), FULL);
         assert_eq!(bucket.live(PartitionId(0), 1, 0), 0);
         assert!(here(Room::Ample, &put("value")).is_ok(), "there is room again");
+    }
+
+    #[test]
+    fn rejection_does_not_blame_the_node_of_the_client() {
+        let bucket = open(Arc::new(FaultyEngine::new()), BucketSpec::durable());
+        let error = bucket
+            .admit_without_room(&Demand::default(), Purpose::Consume, Room::Spent, Room::Ample)
+            .expect_err("the disk is full");
+        assert!(error.to_string().contains("a replica's disk is full: see `slipring status`"), "{error}");
     }
 
     #[test]

@@ -26,13 +26,14 @@ from upgrading_regions import has_switched
 
 MINUTES = int(os.environ.get("SOAK_MINUTES", "60"))
 SEED = int(os.environ.get("SOAK_SEED", "1"))
-FAULT_S = min(20, 4 + MINUTES)
+FAULT_S = min(20, 4 + 2 * MINUTES)
 SAMPLE_S = 5
 SAMPLES_PER_PROGRESS = 6
 # In a shorter run, Raft logs and caches are still filling when the comparison begins.
 GROWTH_MINUTES_MIN = 30
-# Audit logs grow by design, and the Raft logs of small writes need hours to reach their limit.
-GROWTH_MAX = {"memory-mib": 32, "disk-mib": 32, "open-files": 16, "backups-mib": 64, "tombstones": 500}
+# Audit logs grow by design, and Raft logs of small writes need hours to reach their limit.
+# The backups vary by a few chains. Without pruning, they would gain 20 MiB each minute.
+GROWTH_MAX = {"memory-mib": 32, "disk-mib": 32, "open-files": 16, "backups-mib": 192, "tombstones": 500}
 # The faults of the soak damage no data, so these counters must stay at zero.
 INCIDENTS = (
     'slipring_logs_incidents_total{reason="fork"}',
@@ -40,6 +41,14 @@ INCIDENTS = (
     "slipring_backup_damage_total",
     "slipring_shard_differences_total",
 )
+# These counters must rise on some node, or the soak has missed a mechanism.
+EXERCISED = {
+    "slipring_tombstones_purged_total",
+    "slipring_hints_delivered_total",
+    "slipring_handed_off_keys_total",
+    "slipring_global_purge_rounds_total",
+}
+BACKUP_AGE_MAX_S = 300
 STRONG = ("--preset", "strong")
 # With two copies, the loss of one node already needs a stand-in.
 SLOPPY = ("--set", "quorum=sloppy", "--set", "replicas=2")
@@ -56,6 +65,7 @@ class Soak:
         self.targets = {region: folder / region.name for region in members}
         self.faults = Faults(members, report, FAULT_S)
         self.workloads = []
+        self.risen = set()
         self.threads = []
         self.stop = threading.Event()
 
@@ -127,6 +137,9 @@ class Soak:
         with self.report.checking(fault.__name__):
             fault()
         self.recover()
+        with self.report.checking("backups"):
+            for region in self.regions:
+                wait_for_backup(region, time.time() - BACKUP_AGE_MAX_S)
 
     def recover(self):
         """Waits until the regions are healthy, each workload makes progress, and the replicas have converged."""
@@ -156,9 +169,10 @@ class Soak:
         for node in self.nodes:
             found = metrics(node)
             self.report.sample("tombstones", f"node {node.index}", found["slipring_tombstones_waiting"])
-            for series, value in found.items():
-                if value and series.startswith(INCIDENTS):
-                    self.report.violation("metrics", f"node {node.index} has {series} {value}")
+            risen = {series for series, value in found.items() if value}
+            for series in risen.intersection(INCIDENTS) - self.risen:
+                self.report.violation("metrics", f"node {node.index} has {series} {found[series]}")
+            self.risen |= risen
 
     def monitor(self):
         samples = 0
@@ -187,15 +201,14 @@ class Soak:
 
     def check_growth(self):
         if MINUTES < GROWTH_MINUTES_MIN:
-            self.report.say(f"growth is not checked in a run of under {GROWTH_MINUTES_MIN} minutes")
-            return
+            self.report.say(f"growth is no violation in a run of under {GROWTH_MINUTES_MIN} minutes")
         # The other nodes begin again at each restart or replacement.
         lasting = {name for region in self.regions for name in (region.name, f"node {region.node.index}")}
         for quantity, most in GROWTH_MAX.items():
             for source in sorted(lasting & set(self.report.samples[quantity])):
                 grown = growth([value for _, value in self.report.samples[quantity][source]])
                 self.report.say(f"growth of {quantity} of {source}: {grown:+.0f}")
-                if grown > most:
+                if grown > most and MINUTES >= GROWTH_MINUTES_MIN:
                     self.report.violation("growth", f"{quantity} of {source} has grown by more than {most}")
 
     def finish(self):
@@ -218,7 +231,8 @@ class Soak:
         self.report.event("wait for the purge")
         with self.report.checking("purge"):
             wait_until("no tombstone is left", lambda: tombstones(self.nodes) == 0)
-            assert all(metric(region.node, "tombstones_purged_total") for region in self.regions), "none was purged"
+        for series in sorted(EXERCISED - self.risen):
+            self.report.violation("metrics", f"{series} has stayed at zero under the workloads")
         for node in self.nodes:
             if "panicked" in node.log.read_text(errors="replace"):
                 self.report.violation("nodes", f"{node.log} contains a panic")
@@ -233,10 +247,7 @@ class Soak:
         """Restores the scheduled backup of a region into a new cluster, and compares both."""
         self.report.event(f"restore {region.name}")
         target = self.targets[region]
-        wait_until(
-            "the schedule has saved the last write",
-            lambda: 1000 * metric(region.node, "backup_last_timestamp_seconds") > stopped_ms,
-        )
+        wait_for_backup(region, stopped_ms / 1000)
         backup("schedule", "--off", node=region.node)
         backup("verify", target)
         own = [workload for workload in self.workloads if region in workload.regions]
@@ -254,6 +265,11 @@ class Soak:
                 # This moment needs an earlier backup and the archived Raft log.
                 backup("restore", target, "--bucket", "bank", "--as", "replayed", "--at", stopped_ms, node=node)
                 compare(region.node, "bank", node, "replayed")
+
+
+def wait_for_backup(region, since):
+    """Waits for a good scheduled backup that began after a Unix time."""
+    wait_until(f"{region.name} has a new backup", lambda: metric(region.node, "backup_last_timestamp_seconds") > since)
 
 
 def compare(node, bucket, other_node, other_bucket):
@@ -284,4 +300,5 @@ def test_nothing_is_lost_and_nothing_grows(tmp_path):
         finally:
             soak.stop_workloads()
             report.summary()
+    report.say(f"the nodes and their clients took {sum(os.times()[:4]) / report.now():.2f} CPUs on average")
     assert not report.violations, f"see {report.folder / 'soak.log'}"

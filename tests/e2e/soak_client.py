@@ -49,7 +49,15 @@ class Session:
             connection.connect()
             return connection
         except (Failed, *BROKEN) as error:
-            raise Failed(REJECTED, f"not sent: {error}") from error
+            raise Failed(REJECTED, f"no connection: {error}") from error
+
+    def drop_closed_connection(self):
+        """Avoids an unknown outcome after each restart, which would weaken the checks."""
+        try:
+            if self.connection:
+                self.connection.can_read()
+        except BROKEN:
+            self.close()
 
     def redis(self, *command):
         self.connection = self.connection or self.connect()
@@ -125,6 +133,7 @@ class Workload:
         op.began = self.report.now()
         session = self.random.choice([one for one in sessions if one.avoided_until <= op.began] or sessions)
         op.node = session.node.index
+        session.drop_closed_connection()
         try:
             op.result = request(session)
         except Exception as error:  # noqa: BLE001

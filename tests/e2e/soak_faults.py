@@ -26,7 +26,8 @@ from regions import cut_off
 MIB = 1024 * 1024
 # Buffers and caches follow these sizes. On a large machine they would grow for hours.
 DISK_MIB = 768
-MEMORY_MIB = 1024
+# Below 1 GiB, the allocator returns freed memory at once, so the resident size shows even a small leak.
+MEMORY_MIB = 960
 FLAGS = (
     *("--partition-bits", "4"),
     *("--request-timeout-ms", "5000"),
@@ -153,8 +154,8 @@ class Faults:
         with contextlib.ExitStack() as fillers:
             for node in nodes:
                 fillers.callback((node.data / FILLER).unlink)
-                fill_disk(node.data / FILLER)
-                wait_until("the node notices its full disk", lambda node=node: metric(node, "disk_room"))
+                # A node frees space as its disk fills, so one attempt may not be enough.
+                wait_until("the node reports a full disk", lambda node=node: fill_disk(node))
             self.hold()
 
     def fill_majority(self):
@@ -177,23 +178,30 @@ class Faults:
     def convert(self):
         """Converts a quorum bucket into a strong one, or back, and kills a node meanwhile."""
         region = self.regions[0]
-        is_strong = described(region.node, CONVERTED)["policy"].get("consistency") == "strong"
-        preset = "durable" if is_strong else "strong"
+
+        def is_strong():
+            return described(region.node, CONVERTED)["policy"].get("consistency") == "strong"
+
+        was_strong = is_strong()
+        preset = "durable" if was_strong else "strong"
         self.report.event(f"convert a bucket to {preset}")
         command(region.node, "bucket", "convert", CONVERTED, "--preset", preset)
         time.sleep(self.random.uniform(0, 3))
         self.kill([self.random.choice(region.nodes[1:])])
         slipring("bucket", "convert", CONVERTED, "--wait", node=region.node)
+        assert is_strong() != was_strong, "the bucket has kept its kind"
 
 
-def fill_disk(path):
-    with path.open("wb", buffering=0) as file:
+def fill_disk(node):
+    """Takes all free space. Returns whether the node has noticed."""
+    with (node.data / FILLER).open("ab", buffering=0) as file:
         try:
             while True:
                 file.write(bytes(MIB))
         except OSError as error:
             if error.errno != errno.ENOSPC:
                 raise
+    return metric(node, "disk_room") > 0
 
 
 def stored_bytes(node):

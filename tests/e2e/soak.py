@@ -50,6 +50,8 @@ EXERCISED = {
 }
 BACKUP_AGE_MAX_S = 300
 STRONG = ("--preset", "strong")
+# A single shard would leave one of the four nodes without a replica.
+SHARDED = (*STRONG, "--set", "shards=4")
 # With two copies, the loss of one node already needs a stand-in.
 SLOPPY = ("--set", "quorum=sloppy", "--set", "replicas=2")
 LOG = "payments"
@@ -79,7 +81,7 @@ class Soak:
 
     def begin(self):
         self.report.event("start the workloads on the last release")
-        buckets = {"bank": STRONG, "work": STRONG, CONVERTED: (), "world": ("--set", "scope=global")}
+        buckets = {"bank": STRONG, "work": SHARDED, CONVERTED: (), "world": ("--set", "scope=global")}
         for name, policy in buckets.items():
             slipring("bucket", "create", name, *policy, node=self.home.node)
         command(self.home.node, "blob", "create-bucket", "files")

@@ -1,6 +1,6 @@
 """The nodes of the soak and their faults.
 
-The first node of each region is never restarted or filled after the upgrade, because both would hide a leak.
+The rounds never restart or fill the first node of a region, because both would hide a leak.
 """
 
 import contextlib

@@ -5,6 +5,7 @@ Run by `cargo xtask soak`, which builds the last release too.
 
 import contextlib
 import os
+import re
 import shutil
 import threading
 import time
@@ -235,6 +236,13 @@ class Soak:
             wait_until("no tombstone is left", lambda: tombstones(self.nodes) == 0)
         for series in sorted(EXERCISED - self.risen):
             self.report.violation("metrics", f"{series} has stayed at zero under the workloads")
+        self.check_node_logs()
+
+    def check_node_logs(self):
+        for region in self.regions:
+            gone = re.findall(r"no longer a member peer=(\w+)", region.node.log.read_text(errors="replace"))
+            if len(set(gone)) < len(gone):
+                self.report.violation("nodes", f"{region.node.log} keeps reporting the same former members")
         for node in self.nodes:
             if "panicked" in node.log.read_text(errors="replace"):
                 self.report.violation("nodes", f"{node.log} contains a panic")

@@ -281,8 +281,10 @@ impl Transport for TlsTransport {
     fn set_peers(&self, addresses: BTreeMap<NodeId, String>) {
         let mut peers = self.0.peers.lock();
         for (node, peer) in peers.iter_mut().filter(|(node, _)| !addresses.contains_key(node)) {
-            tracing::info!(peer = %node.short(), "no longer a member");
-            peer.address = None;
+            // A former member stays in the map, and each round of the purge changes the layout.
+            if peer.address.take().is_some() {
+                tracing::info!(peer = %node.short(), "no longer a member");
+            }
             if let Some(dialler) = peer.dialler.take() {
                 dialler.abort();
             }

@@ -20,6 +20,8 @@ const LIST_PIECE_BYTES: usize = 8 * 1024;
 
 /// An estimate reads about so many bytes of each kind of node.
 const SAMPLE_BYTES: usize = 256 * 1024;
+/// One huge entry must not stand for all others.
+const SAMPLE_ENTRIES_MIN: usize = 8;
 
 /// Some leaves of a tree, of which an estimate has read the first ones.
 #[derive(Default)]
@@ -79,7 +81,7 @@ fn estimate_bytes(tree: &Tree, pages: &Pages<'_>) -> Result<usize, Error> {
             }
             let sample = if child.count == 1 { &mut single } else { &mut shared };
             sample.entries += child.count;
-            if sample.read_bytes < SAMPLE_BYTES {
+            if sample.read_bytes < SAMPLE_BYTES || sample.read_entries < SAMPLE_ENTRIES_MIN {
                 sample.read_entries += child.count;
                 sample.read_bytes += pages.get(child.page)?.len();
             }

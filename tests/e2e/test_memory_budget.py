@@ -275,8 +275,8 @@ def send_from_all_clients(node, form, tenants, threads):
         for wire in wires:
             stack.callback(wire.close)
         outcomes = collections.Counter((map if form in RETAINED else threads.map)(outcome_of, wires, requests))
+    wait_until(f"the budget is free after {form}", lambda: node.process.poll() is not None or is_idle(node))
     assert node.process.poll() is None, f"{form} has ended the node: {node.tail()}"
-    wait_until(f"the budget is free after {form}", lambda: is_idle(node))
     if all(outcome.startswith("OVERLOADED") for outcome in outcomes):
         # The clients may have left each other no room to reach the command.
         with contextlib.closing(tenants[0].connect(form)) as wire:

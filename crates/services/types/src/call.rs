@@ -220,6 +220,11 @@ impl<'c> Call<'c> {
         }
     }
 
+    /// Counts a list that is about to grow to this length. It exists twice while it grows.
+    pub(crate) fn hold_for_list<T>(&self, length: usize) -> Result<(), Error> {
+        self.keys.hold_for_command(2 * length * size_of::<T>())
+    }
+
     /// Counts one more copy of the collected members, which the command is about to make.
     pub(crate) fn hold_copy_of_collected(&self) -> Result<(), Error> {
         self.keys.hold_for_command(self.collected_bytes.get())

@@ -137,6 +137,8 @@ impl<'k> Hash<'k> {
         field: &Field,
         expires_at: Option<u64>,
     ) -> Result<(), Error> {
+        // A copy of the value stays until the hash is saved. In a quorum bucket, a repeated name adds another one.
+        self.pages.keys.hold_for_command(field.value.len())?;
         self.put(name, &field.value, expires_at)?;
         self.pages.note_intent(&field.value, Intent::ttl());
         Ok(())

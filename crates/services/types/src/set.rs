@@ -84,6 +84,7 @@ impl<'k> Set<'k> {
 
     /// Fills an empty set. The members must differ.
     pub(crate) fn fill(&mut self, members: &[Bytes]) -> Result<(), Error> {
+        self.pages.keys.prepare_changes(members.iter().map(Bytes::len).sum())?;
         for member in members {
             self.pages.note_member(member, Some(&[]), None);
             self.pages.note_edit("add", &[("member", Text(member))]);

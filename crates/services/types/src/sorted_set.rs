@@ -110,6 +110,8 @@ impl<'k> SortedSet<'k> {
 
     /// Fills an empty set. The members must differ.
     pub(crate) fn fill(&mut self, members: &[Scored]) -> Result<(), Error> {
+        // Each member is in both trees.
+        self.pages.keys.prepare_changes(members.iter().map(|(member, _)| 2 * member.len()).sum())?;
         for (member, score) in members {
             self.pages.note_member(member, Some(&stored(*score)), None);
             self.pages.note_edit("add", &[("member", Text(member)), ("score", Score(*score))]);

@@ -4,7 +4,7 @@
 
 use std::cell::Cell;
 
-use slipring_model::Error;
+use slipring_model::{Error, limits};
 
 use super::{HELD_BYTES_MAX, Keyspace, State};
 
@@ -41,6 +41,11 @@ impl Keyspace<'_> {
     pub fn hold_for_command(&self, bytes: usize) -> Result<(), Error> {
         self.memory.command.set(self.memory.command.get() + bytes);
         self.cover(&self.state.borrow())
+    }
+
+    /// Reserves the memory for changes of so many bytes, before a command builds them. They count only once when they arrive.
+    pub fn prepare_changes(&self, bytes: usize) -> Result<(), Error> {
+        self.cover_with(&self.state.borrow(), COPIES_OF_CHANGE * bytes.min(limits::TRANSACTION_BYTES_MAX))
     }
 
     /// The number of keys in memory.

@@ -159,14 +159,19 @@ fn write(keys: &Keyspace<'_>, key: &Bytes, value: Value, expires_at: Option<u64>
             keys.note(key, EventClass::New, "new");
             keys.put(key, Header { value, ..Header::default() })?;
         }
-        Value::List(elements) => List::open(keys, key)
-            .and_then(|mut list| Ok(list.splice(0..0, &elements).and_then(|()| list.save(""))?))?,
+        Value::List(elements) => {
+            keys.prepare_changes(elements.iter().map(Bytes::len).sum())?;
+            let mut list = List::open(keys, key)?;
+            list.splice(0..0, &elements)?;
+            list.save("")?;
+        }
         Value::Set(members) => {
             Set::open(keys, key).and_then(|mut set| Ok(set.fill(&members).and_then(|()| set.save(""))?))?
         }
         Value::SortedSet(members) => SortedSet::open(keys, key)
             .and_then(|mut set| Ok(set.fill(&members).and_then(|()| set.save(""))?))?,
         Value::Hash(fields) => {
+            keys.prepare_changes(fields.iter().map(|field| field.name.len() + field.value.len()).sum())?;
             let mut hash = Hash::open(keys, key)?;
             for field in
                 fields.iter().filter(|field| field.expires_at.is_none_or(|at| at > keys.context.now_ms))

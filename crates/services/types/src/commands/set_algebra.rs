@@ -113,6 +113,7 @@ fn combine(
     operation: Operation,
     mut visit: impl FnMut(&[u8]) -> Result<bool, Error>,
 ) -> Done {
+    call.hold_for_list::<Set<'_>>(keys.len())?;
     let mut sets: Vec<Set<'_>> = keys.iter().map(|key| Set::open(call.keys, key)).collect::<Done<_>>()?;
     if operation == Operation::Union {
         let mut seen = BTreeSet::new();

@@ -115,6 +115,7 @@ fn sort(call: &mut Call<'_>, may_store: bool) -> Done {
             result.into_iter().map(Option::unwrap_or_default).collect::<Vec<_>>(),
         );
         list.pages.exists = existed;
+        call.keys.prepare_changes(values.iter().map(Bytes::len).sum())?;
         list.splice(0..0, &values)?;
         list.save("sortstore")?;
     }

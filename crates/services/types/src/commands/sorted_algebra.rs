@@ -133,6 +133,7 @@ fn inputs<'c>(call: &Call<'c>, at: usize) -> Done<Vec<Input<'c>>> {
         };
         Ok(Input { members, weight: 1.0 })
     };
+    call.hold_for_list::<Input<'_>>(count)?;
     call.some(at + 1, count).iter().map(open).collect()
 }
 

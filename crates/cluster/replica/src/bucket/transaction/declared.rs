@@ -97,6 +97,9 @@ impl Transaction<'_> {
     ) -> Result<ReadSet, Error> {
         let bucket = self.bucket;
         let packs = &mut self.writes.packs;
+        // A decoded record takes far more than its name, even if it is absent.
+        let decoded_bytes =
+            uses.record_count() * size_of::<Stored<'_>>() + uses.keys.len() * size_of::<DeclaredKey<'_>>();
         let mut reads = ReadSet::with_room_for(uses.record_count());
         for key in &uses.keys {
             let position = match key.name == address.key {
@@ -109,7 +112,7 @@ impl Transaction<'_> {
                 reads.load(bucket, header, subkey, packs)?;
                 check_size(bucket, reads.bytes())?;
                 // The keyspace has a second copy of each value.
-                memory.resize(2 * reads.bytes())
+                memory.resize(decoded_bytes + 2 * reads.bytes())
             };
             load(None)?;
             for subkey in &key.subkeys {

@@ -18,6 +18,7 @@ READERS: dict[bytes, tuple[str, ...]] = {
     b"zset": ("ZRANGE", "0", "-1", "WITHSCORES"),
     b"list": ("LRANGE", "0", "-1"),
     b"stream": ("XRANGE", "-", "+"),
+    b"queue": ("GETRANGE", "0", "-1"),
 }
 
 

@@ -100,6 +100,7 @@ def test_largest_value_reaches_new_replicas_and_survives_a_kill(largest, preset)
             cluster.join(ROOMY)
         cluster.wait_until_whole()
         strong.wait_until_whole(cluster)
+        assert "a reply is dropped" not in cluster.nodes[0].log.read_text()
         for node in cluster.nodes:
             node.kill()
         for node in cluster.nodes[1:]:

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus_client::registry::Registry;
-use slipring_model::{Moment, NodeId};
+use slipring_model::{Error, ErrorKind, Moment, NodeId};
 use slipring_ring::Layout;
 use slipring_tasks::{Boxed, Tasks, warn_limited};
 use slipring_transport::{SendError, Transport};
@@ -123,7 +123,13 @@ impl Peering {
         if let Reply::Failed { message, .. } = &reply {
             self.metrics.note_refused(to, message);
         }
+        let is_page = matches!(reply, Reply::Page(_));
         if !self.send(to, Message::Reply { id, reply }) {
+            // Pages of large values fill the queue. The peer would wait for several timeouts before it asks again.
+            if is_page && !self.takes_more(to) {
+                let error = Error::new(ErrorKind::Overloaded, "too many pages wait for this peer; ask again");
+                return self.answer(to, id, error.into());
+            }
             self.metrics.replies_dropped.inc();
             warn_limited!(peer = %to.short(), "a reply is dropped, because the peer is gone or its queue is full");
         }

@@ -23,10 +23,14 @@ const CREDIT_WINDOW: u32 = 16 * 1024;
 pub(crate) const PIECE_BYTES: usize = 128 * 1024;
 /// The most urgent messages that wait for one peer.
 const URGENT_MESSAGES_MAX: usize = 16 * limits::SHARDS_MAX;
-/// A queue that is full of large values still takes so many messages of this size. A write with a dropped acknowledgement would
+/// A full queue still takes so many messages of this size. A write with a dropped acknowledgement would
 /// wait for its timeout.
 const RESERVE_MESSAGES: usize = 2048;
 const RESERVE_MESSAGE_BYTES: usize = 1024;
+/// Messages of one piece always get this fraction (a quarter) of the queue's bytes, even if large values have filled it.
+const SMALL_SHARE: usize = 4;
+/// No message counts for more. Otherwise the largest value would fill the queue alone, and writes of other keys would be rejected.
+const COUNTED_BYTES_MAX: usize = limits::PEER_QUEUE_BYTES_MAX / 2;
 /// With so many messages held behind a large one, no more overtake it. This bounds the search.
 const HELD_MESSAGES_MAX: usize = 1024;
 
@@ -54,13 +58,38 @@ pub(crate) struct Link {
 struct Queue {
     messages: VecDeque<Message>,
     urgent: VecDeque<Message>,
-    bytes: usize,
+    bytes: QueuedBytes,
     bytes_max: usize,
     outstanding: u32,
     /// Set while a message of several pieces travels.
     overtaking: Option<Overtaking>,
     /// The number of messages at the front that may not overtake it.
     held: usize,
+}
+
+#[derive(Default)]
+struct QueuedBytes {
+    /// Those of messages that fit into one piece.
+    small: usize,
+    large: usize,
+}
+
+impl QueuedBytes {
+    fn add(&mut self, weight: usize) {
+        *self.sum_for(weight) += weight.min(COUNTED_BYTES_MAX);
+    }
+
+    fn remove(&mut self, weight: usize) {
+        *self.sum_for(weight) -= weight.min(COUNTED_BYTES_MAX);
+    }
+
+    fn sum_for(&mut self, weight: usize) -> &mut usize {
+        if weight > PIECE_BYTES { &mut self.large } else { &mut self.small }
+    }
+
+    fn total(&self) -> usize {
+        self.small + self.large
+    }
 }
 
 /// The content of the next frame.
@@ -98,7 +127,7 @@ impl Queue {
                 continue;
             }
             bytes += weight;
-            self.bytes -= weight;
+            self.bytes.remove(weight);
             self.outstanding += 1;
             messages.extend(self.messages.remove(self.held));
         }
@@ -106,7 +135,15 @@ impl Queue {
     }
 
     fn is_full(&self) -> bool {
-        self.messages.len() >= limits::PEER_QUEUE_MESSAGES_MAX || self.bytes >= self.bytes_max
+        self.messages.len() >= limits::PEER_QUEUE_MESSAGES_MAX || self.bytes.total() >= self.bytes_max
+    }
+
+    fn has_room_for(&self, weight: usize) -> bool {
+        let fits_share = weight <= PIECE_BYTES
+            && self.bytes.small < self.bytes_max / SMALL_SHARE
+            && self.messages.len() < limits::PEER_QUEUE_MESSAGES_MAX;
+        let fits_reserve = weight <= RESERVE_MESSAGE_BYTES && self.messages.len() < RESERVE_MESSAGES;
+        !self.is_full() || fits_share || fits_reserve
     }
 }
 
@@ -134,13 +171,12 @@ impl Link {
             return Err(SendError::NotConnected);
         }
         let weight = message.weight();
-        let fits_reserve = weight <= RESERVE_MESSAGE_BYTES && queue.messages.len() < RESERVE_MESSAGES;
-        if queue.is_full() && !fits_reserve {
+        if !queue.has_room_for(weight) {
             drop(queue);
             PeerIncident::QueueFull.note(format_args!("node {}", self.peer.node.short()));
             return Err(SendError::Overloaded);
         }
-        queue.bytes += weight;
+        queue.bytes.add(weight);
         queue.messages.push_back(message);
         // With earlier messages in the queue, the writer is awake or waits for credit.
         let is_first = queue.messages.len() == 1;
@@ -181,16 +217,16 @@ impl Link {
     /// Removes requests that are still queued. Returns their ids.
     pub(crate) fn withdraw(&self, ids: &BTreeSet<u64>) -> BTreeSet<u64> {
         let mut queue = self.queue.lock();
-        let (mut withdrawn, mut bytes) = (BTreeSet::new(), 0);
-        queue.messages.retain(|message| match message {
+        let Queue { messages, bytes, .. } = &mut *queue;
+        let mut withdrawn = BTreeSet::new();
+        messages.retain(|message| match message {
             Message::Request { id, .. } if ids.contains(id) => {
                 withdrawn.insert(*id);
-                bytes += message.weight();
+                bytes.remove(message.weight());
                 false
             }
             _ => true,
         });
-        queue.bytes -= bytes;
         // Messages that were not examined may have moved to the front.
         queue.held = 0;
         withdrawn
@@ -200,7 +236,7 @@ impl Link {
     pub(crate) fn close_and_drain(&self) -> BTreeSet<u64> {
         self.close();
         let mut queue = self.queue.lock();
-        queue.bytes = 0;
+        queue.bytes = QueuedBytes::default();
         let request = |message| match message {
             Message::Request { id, .. } => Some(id),
             Message::Reply { .. } => None,
@@ -232,7 +268,7 @@ impl Link {
                 queue.overtaking = Some(overtaking);
             }
             bytes += weight;
-            queue.bytes -= weight;
+            queue.bytes.remove(weight);
             queue.outstanding += 1;
             messages.extend(queue.messages.pop_front());
         }
@@ -441,7 +477,7 @@ mod tests {
                 arrived.extend(ids(&outgoing));
             }
             assert!(!arrived.is_sorted(), "seed {seed} has no overtaking");
-            assert_eq!(link.queue.lock().bytes, 0);
+            assert_eq!(link.queue.lock().bytes.total(), 0);
             for subject in 0..6 {
                 let is_about = |id: &&u64| sent[*id] == subject;
                 assert!(arrived.iter().filter(is_about).eq(sent.keys().filter(is_about)), "seed {seed}");
@@ -453,9 +489,21 @@ mod tests {
     fn large_values_leave_room_for_some_small_messages() {
         let link = Link::new(link().peer, true, PROTOCOL_VERSION, PIECE_BYTES);
         link.push(about(3, 0, PIECE_BYTES)).expect("room");
+        assert_eq!(link.push(about(4, 2, PIECE_BYTES)), Err(SendError::Overloaded));
+        link.push(about(4, 2, PIECE_BYTES / SMALL_SHARE)).expect("room in the share");
         assert_eq!(link.push(about(4, 2, RESERVE_MESSAGE_BYTES)), Err(SendError::Overloaded));
         while link.push(message(0)).is_ok() {}
         assert_eq!(link.queue.lock().messages.len(), RESERVE_MESSAGES);
+    }
+
+    #[test]
+    fn it_takes_two_of_the_largest_values_to_fill_the_queue() {
+        let link = link();
+        let largest = about(3, 0, limits::VALUE_BYTES_MAX);
+        link.push(largest.clone()).expect("room");
+        assert!(!link.is_full());
+        link.push(largest).expect("room");
+        assert!(link.is_full());
     }
 
     #[test]
@@ -476,7 +524,7 @@ mod tests {
         assert_eq!(link.withdraw(&BTreeSet::from([2, 9])), BTreeSet::from([2]));
         assert_eq!(link.take().expect("the rest").messages, [request(1), request(3), message(2)]);
         assert_eq!(link.withdraw(&BTreeSet::from([1])), BTreeSet::new(), "it has left");
-        assert_eq!(link.queue.lock().bytes, 0);
+        assert_eq!(link.queue.lock().bytes.total(), 0);
     }
 
     #[test]

@@ -6,31 +6,51 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use slipring_requests::{ClientMemory, Held};
 use slipring_service::keyspace::{Wait, Waiter};
 
 /// A waiter that has not asked again for so many ticks is gone.
 const LIFE_TICKS: u64 = 30;
+/// The memory for one key of a waiter, besides its name. Most of it is a node of the key's set.
+const KEY_BYTES: usize = 600;
 
-#[derive(Default)]
+struct Entry {
+    wait: Wait,
+    /// The tick of its request.
+    tick: u64,
+    _memory: Held,
+}
+
 pub(crate) struct Waiters {
     /// By the name of a header, and by whether they are exclusive.
     by_key: BTreeMap<(Bytes, bool), BTreeSet<Waiter>>,
-    /// Each with the tick of its request.
-    all: BTreeMap<Waiter, (Wait, u64)>,
+    all: BTreeMap<Waiter, Entry>,
+    memory: ClientMemory,
     ticks: u64,
 }
 
 impl Waiters {
+    pub(crate) fn new(memory: ClientMemory) -> Self {
+        Self { by_key: BTreeMap::new(), all: BTreeMap::new(), memory, ticks: 0 }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.all.is_empty()
     }
 
+    /// A waiter without room gets no wake-up.
     pub(crate) fn add(&mut self, wait: Wait) {
         self.remove(&wait.waiter);
+        let bytes: usize = wait.names.iter().map(|name| KEY_BYTES + name.len()).sum();
+        let mut memory = self.memory.held();
+        // Waits on very many keys must leave room for the usual ones.
+        if bytes > self.memory.available() / 2 || !memory.try_set(bytes) {
+            return;
+        }
         for name in &wait.names {
             self.by_key.entry((name.clone(), wait.is_exclusive)).or_default().insert(wait.waiter);
         }
-        self.all.insert(wait.waiter, (wait, self.ticks));
+        self.all.insert(wait.waiter, Entry { wait, tick: self.ticks, _memory: memory });
     }
 
     /// Removes the waiters that a change of a key wakes: all that only read, and the oldest of the others if it can take data. Its own
@@ -45,13 +65,13 @@ impl Waiters {
     pub(crate) fn tick(&mut self) {
         self.ticks += 1;
         if self.ticks.is_multiple_of(LIFE_TICKS / 3) {
-            let old = self.all.iter().filter(|(_, (_, tick))| tick + LIFE_TICKS < self.ticks);
+            let old = self.all.iter().filter(|(_, entry)| entry.tick + LIFE_TICKS < self.ticks);
             old.map(|(waiter, _)| *waiter).collect::<Vec<_>>().iter().for_each(|waiter| self.remove(waiter));
         }
     }
 
     fn remove(&mut self, waiter: &Waiter) {
-        let Some((wait, _)) = self.all.remove(waiter) else { return };
+        let Some(Entry { wait, .. }) = self.all.remove(waiter) else { return };
         for key in wait.names.into_iter().map(|name| (name, wait.is_exclusive)) {
             if self.by_key.get_mut(&key).is_some_and(|waiters| waiters.remove(waiter) && waiters.is_empty()) {
                 self.by_key.remove(&key);
@@ -77,7 +97,7 @@ mod tests {
 
     #[test]
     fn change_wakes_all_readers_and_the_oldest_taker() {
-        let mut waiters = Waiters::default();
+        let mut waiters = Waiters::new(ClientMemory::new(1 << 20));
         let waits = [
             wait(3, &["a"], true),
             wait(2, &["a", "b"], true),
@@ -93,8 +113,18 @@ mod tests {
     }
 
     #[test]
+    fn wide_waits_stay_within_the_pool_and_leave_room() {
+        let memory = ClientMemory::new(12 * KEY_BYTES);
+        let mut waiters = Waiters::new(memory.clone());
+        (0..9).for_each(|since_ms| waiters.add(wait(since_ms, &["a", "b", "c", "d", "e"], false)));
+        waiters.add(wait(9, &["a"], false));
+        assert_eq!(woken(&mut waiters, "a", true), [0, 9]);
+        assert_eq!(memory.bytes(), 0);
+    }
+
+    #[test]
     fn waiter_that_stops_asking_is_forgotten() {
-        let mut waiters = Waiters::default();
+        let mut waiters = Waiters::new(ClientMemory::new(1 << 20));
         waiters.add(wait(1, &["a"], true));
         for _ in 0..2 * LIFE_TICKS {
             waiters.add(wait(2, &["a"], true));

@@ -33,6 +33,7 @@ pub struct MemoryBudget {
     execution: ClientMemory,
     buckets: ClientMemory,
     shards: ClientMemory,
+    waiters: ClientMemory,
 }
 
 impl MemoryBudget {
@@ -45,6 +46,7 @@ impl MemoryBudget {
             execution: root.child(Owner::Node, bytes, clients_bytes / HEADROOM_SHARE),
             buckets: root.child(Owner::Node, bytes / 3 * 2, 0),
             shards: root.child(Owner::Node, bytes / 8, 0),
+            waiters: ClientMemory::new(bytes / 8),
             root,
         }
     }
@@ -77,6 +79,12 @@ impl MemoryBudget {
     #[must_use]
     pub fn shards(&self) -> &ClientMemory {
         &self.shards
+    }
+
+    /// The pool in which the leaders of shards keep blocked clients. It lies outside the limit, so a full budget delays no wake-up.
+    #[must_use]
+    pub fn waiters(&self) -> &ClientMemory {
+        &self.waiters
     }
 
     /// Counts a large record as a part of a running request, until its last clone is dropped.

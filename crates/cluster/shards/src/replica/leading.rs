@@ -73,7 +73,7 @@ impl Replica {
             new_ttls: NewTtls::new(shard.id.of),
             compared: *ctx.range().start(),
             has_compared_all: false,
-            waiters: Waiters::default(),
+            waiters: Waiters::new(shard.host.requests().clients.budget.waiters().clone()),
             ticks: 0,
         });
         let commit = self.raft.commit();

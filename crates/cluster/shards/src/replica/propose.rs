@@ -95,7 +95,10 @@ impl Replica {
         let (may_read, may_write) = (is_free(true), is_free(false) && self.raft.accepts_changes());
         let may_write = may_write
             && ctx.shard.holds.lock().admits_writes(self.raft.log(), ctx.shard.id.of, ctx.local.now());
+        // A step can take long. A job that has arrived meanwhile may rely on a later layout, such as the end of a restore.
+        let is_current = || ctx.local.view().epoch() == ctx.view.epoch();
         let take = |queue: &mut VecDeque<Job>, may: bool| -> VecDeque<Job> {
+            let may = may && !queue.is_empty() && is_current();
             queue.drain(..if may { queue.len().min(REQUESTS_MAX) } else { 0 }).collect()
         };
         let reads = take(&mut queues.reads, may_read);
@@ -112,7 +115,8 @@ impl Replica {
             self.propose(ctx, writes, false, answers);
         }
         let queues = ctx.shard.queues.lock();
-        has_run && (!queues.reads.is_empty() || self.raft.accepts_changes() && !queues.writes.is_empty())
+        let has_jobs = !queues.reads.is_empty() || self.raft.accepts_changes() && !queues.writes.is_empty();
+        has_jobs && (has_run || !is_current())
     }
 
     fn propose(

@@ -1,5 +1,7 @@
 //! The parameters of a request. Requests with equal parameters can share a batch.
 
+use std::time::Duration;
+
 use slipring_model::{BucketId, Bug, Moment, Mutant, NodeId};
 use slipring_peering::{PeerDeadline, Peering};
 use slipring_service::Access;
@@ -86,7 +88,11 @@ impl RequestParams {
     pub(crate) fn deadline_for(&self, peering: &Peering, to: NodeId, now: Moment) -> Option<PeerDeadline> {
         match self.access == Access::Read || Mutant::RestartDeadline.is_planted() {
             true => Some(None),
-            false => peering.known_deadline(to, self.deadline, now),
+            false => {
+                // A delay on the way there must not use up the time for the answer.
+                let left = Duration::from_millis(self.time_left_ms(now).into());
+                peering.known_deadline(to, self.deadline.min(now.after(left)), now)
+            }
         }
     }
 }

@@ -326,6 +326,7 @@ def test_first_use_without_a_majority_has_no_effect(dial):
         node, *others = cluster.nodes
         for other in others:
             other.kill()
+        wait_until("new connections stay open", lambda: node.log.read_text().count("closes Redis connections") == 5)
         client = dial(node.redis_port, 4)
         for reply in ask(client, "SET k v|FLUSHDB|GET k"):
             assert "database 4 has no bucket yet" in error_of(reply)

@@ -42,6 +42,18 @@ def has_reply(wire):
     return bool(select.select([wire.socket], [], [], 0.05)[0])
 
 
+def wait_until_busy(node, number=0):
+    """A request in the batch of the script waits for its end, so each probe has its own connection."""
+    probes = []
+
+    def is_rejected():
+        probes.append(Wire(node.redis_port, number))
+        probes[-1].send("GET", "k")
+        return any(error_of(probe.read()) for probe in probes if has_reply(probe))
+
+    wait_until("the shard is busy", is_rejected)
+
+
 def kill(wire, command="SCRIPT"):
     wait_until("a script is killed", lambda: wire.ask(command, "KILL") == OK)
 
@@ -82,7 +94,7 @@ def test_busy_shard_rejects_requests_and_foreign_kills(nodes, numbers):
     worker.send("BLPOP", "jobs", 0)
     wait_until("the worker waits", lambda: b"blocked_clients:1" in waiting[1].ask("INFO", "clients"))
     wire.send("EVAL", ENDLESS, 1, "k")
-    wait_until("the shard is busy", lambda: error_of(waiting[0].ask("GET", "k")))
+    wait_until_busy(nodes[0], numbers[0])
     for other in waiting:
         other.send("SET", "late", "v")
     for other in waiting:
@@ -123,9 +135,9 @@ def test_long_script_neither_ends_its_node_nor_delays_a_stop():
     flags = ("--default-preset", "strong", "--request-timeout-ms", "1000", "--script-timeout-ms", "600000")
     with contextlib.closing(Cluster(1, flags)) as cluster:
         [node] = cluster.nodes
-        wire, other = Wire(node.redis_port), Wire(node.redis_port)
+        wire = Wire(node.redis_port)
         assert wire.ask("EVAL", LASTING.replace("< 3", "< 18"), 1, "k") == 1
         wire.send("EVAL", ENDLESS, 1, "k")
-        wait_until("the shard is busy", lambda: error_of(other.ask("GET", "k")))
+        wait_until_busy(node)
         assert node.terminate() == 0
         assert "nothing was done" in error_of(wire.read())

@@ -13,6 +13,7 @@ from operated import metric
 from strong import client, create, leader, wait_until_whole
 from test_bounds import confine, node, value  # noqa: F401
 from test_extremes import slow_disk
+from test_memory_budget import small_cluster
 from test_room import RESERVE, SmallDisks
 
 MIB = 1024 * 1024
@@ -84,8 +85,8 @@ def test_large_shard_catches_up_with_bounded_memory(node, confine):  # noqa: F81
     size, patient = 8192, ("--request-timeout-ms", "30000")
     count = LARGE_MIB * MIB // size
     confine(256)
-    # The default cache follows the memory of the machine, and would grow with each page that the founder reads.
-    with contextlib.closing(Cluster(1, (*patient, "--disk-cache", "16MiB"))) as cluster:
+    # Without a limit, the caches follow the memory of the machine, and grow with each page that the founder reads.
+    with small_cluster(1, 512, patient) as cluster:
         number, founder = create(cluster, "strong"), cluster.nodes[0]
         db = client(founder, number)
         for first in range(0, count, 128):

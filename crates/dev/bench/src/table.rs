@@ -83,7 +83,8 @@ fn loads(table: &mut Table) {
         // Filling the sorted set takes the time of a round.
         table.load(group.rounds(group.rounds - 1), Write("ZADD z {key} m:{key}"), ZADD, BOTH);
         table.load(group, SET, LPUSH, &[CONCURRENT]);
-        table.load(group, SET, XADD, &[CONCURRENT]);
+        // Kvrocks rejects this form of the command.
+        table.load(group.peers(VALKEY_OR_REDIS), SET, XADD, &[CONCURRENT]);
         table.load(group, SET, EVAL, &[CONCURRENT]);
     }
 

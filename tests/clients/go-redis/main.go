@@ -38,7 +38,9 @@ func connect(mode, addresses, database string) (redis.UniversalClient, error) {
 	}
 	number, err := strconv.Atoi(database)
 	if mode == "sentinel" {
-		return redis.NewFailoverClient(&redis.FailoverOptions{MasterName: "mymaster", SentinelAddrs: nodes, DB: number}), err
+		// By default, the client dials a dead Sentinel for four seconds before it asks another.
+		return redis.NewFailoverClient(&redis.FailoverOptions{MasterName: "mymaster", SentinelAddrs: nodes, DB: number,
+			DialerRetries: 1}), err
 	}
 	return redis.NewClient(&redis.Options{Addr: nodes[0], DB: number, ClientName: "matrix",
 		TLSConfig: authority, Username: user, Password: password}), err

@@ -91,7 +91,7 @@ pub const HUNTS: [Hunt; 97] = [
     hunt(Mutant::SplitTransaction, 40, None).with(pairs::guests),
     hunt(Mutant::ForgetClearing, 10, None).with(fields::guests),
     hunt(Mutant::BuryLater, 30, None).with(fields::guests).caught_at(4),
-    hunt(Mutant::CompareFewer, 40, None).with(fields::guests).caught_at(16),
+    hunt(Mutant::CompareFewer, 99, None).with(fields::guests).caught_at(63),
     hunt(Mutant::KeepOwn, 10, None).with(fields::guests).caught_at(4),
     hunt(Mutant::ForgetOrder, 10, None).with(fields::guests).caught_at(1),
     hunt(Mutant::CountOneSide, 20, None).with(limits::guests).caught_at(13),

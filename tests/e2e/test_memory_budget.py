@@ -448,3 +448,22 @@ def test_mget_reads_large_values_in_windows():
             to.mget(["page"] * 2000)
         # Each value that is read in vain counts. Only those of the last window may be.
         assert 0 < metric(node, "clients_memory_refused_total") - before <= 16
+
+
+@needs_root
+def test_client_without_a_wake_up_gets_its_element_at_the_deadline():
+    # The leader has no room to remember a wait on so many keys, and the timeout precedes the first retry.
+    keys, timeout = range(12_000), 0.9
+    with small_cluster(1, 256, ("--default-preset", "strong")) as cluster:
+        waiter, writer = (Wire(cluster.nodes[0].redis_port, 0) for _ in range(2))
+
+        def pushed_in_time():
+            writer.ask("DEL", 7)
+            deadline = time.monotonic() + timeout
+            waiter.send("BLPOP", *keys, timeout)
+            wait_until("it waits", lambda: b"blocked_clients:1" in writer.ask("INFO") or time.monotonic() > deadline)
+            is_in_time = writer.ask("RPUSH", 7, "a") == 1 and time.monotonic() < deadline
+            reply = waiter.read()
+            return is_in_time and [reply]
+
+        assert wait_until("an element arrives during the wait", pushed_in_time) == [[b"7", b"a"]]

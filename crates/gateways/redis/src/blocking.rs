@@ -58,9 +58,11 @@ impl Wait {
                 !session.is_closing
             }
             () = sleep_until(self.deadline.map_or(self.retry_at, |deadline| deadline.min(self.retry_at))) => {
-                let is_over = self.deadline.is_some_and(|deadline| deadline <= Instant::now());
+                let is_over = self.is_over();
                 self.retry_at = Instant::now() + RETRY_INTERVAL;
-                if is_over { self.end(session, None) } else { Mutant::NeverAskAgain.is_planted() || self.try_again(session).await }
+                // A wake-up can be lost, so the command also runs once more before it times out.
+                let found_nothing = Mutant::NeverAskAgain.is_planted() || self.try_again(session).await;
+                if found_nothing && is_over { self.end(session, None) } else { found_nothing }
             }
             () = self.blocked.wake_up.next() => self.try_again(session).await,
         };
@@ -68,6 +70,10 @@ impl Wait {
             session.registration.client.activity.blocked.lock().take();
         }
         Ok(goes_on)
+    }
+
+    fn is_over(&self) -> bool {
+        self.deadline.is_some_and(|deadline| deadline <= Instant::now())
     }
 
     /// Ends the wait with an error, or as a timeout does.
@@ -94,14 +100,19 @@ impl Wait {
         if session.server.pause.holds(self.blocked.spec) {
             return true;
         }
+        let is_last = self.is_over();
         let result = session.try_again(&self.blocked).await;
         let has_leader = || {
             let first_key = keys(self.blocked.spec, &self.blocked.command).next();
             first_key.is_some_and(|key| session.node.has_shard_leader(session.bucket, key))
         };
         // A long script or a pause of the node has used up the time of this attempt, but not that of the wait.
+        // A rejected last attempt has taken nothing, so the client gets its usual timeout.
         let is_interrupted = result.as_ref().is_err_and(|error| error.kind == ErrorKind::Unavailable)
-            && (has_leader() || is_waking(&session.node) || session.staleness.has_new_pause(&session.node));
+            && (is_last
+                || has_leader()
+                || is_waking(&session.node)
+                || session.staleness.has_new_pause(&session.node));
         if is_interrupted || matches!(result, Ok(Response { blocked: Some(_), .. })) {
             return true;
         }

@@ -286,7 +286,7 @@ def test_deletion_through_any_node_waits_for_the_archive(tmp_path):
             assert client(node, f"{name}-copy").dbsize() == 10
 
 
-def test_broken_archive_keeps_the_bucket_until_the_schedule_ends(node, tmp_path):
+def test_broken_archive_only_delays_a_deletion(node, tmp_path):
     target = tmp_path / "volume"
     target.mkdir()
     bucket = strong_bucket(node, "ledger")
@@ -294,12 +294,15 @@ def test_broken_archive_keeps_the_bucket_until_the_schedule_ends(node, tmp_path)
     schedule(node, target)
     target.rename(tmp_path / "away")
     bucket.set("key", "last")
-    rejected = slipring("bucket", "delete", "ledger", node=node, check=False)
-    assert rejected.returncode != 0 and "schedule --off" in rejected.stderr
-    assert bucket.get("key") == b"last"
+    moment = quiet_moment()
     slipring("bucket", "delete", "carts", node=node)
-    backup("schedule", "--off", node=node)
+    assert "may not be archived" not in node.log.read_text()
     slipring("bucket", "delete", "ledger", node=node)
+    wait_until("the node warns", lambda: "may not be archived" in node.log.read_text())
+    (tmp_path / "away").rename(target)
+    assert "covers" in refusal("restore", target, "--bucket", "ledger", "--at", moment, node=node)
+    backup("restore", target, "--bucket", "ledger", node=node)
+    assert client(node, "ledger").get("key") == b"first"
 
 
 def test_restore_ends_a_watch_that_has_seen_no_change(node, tmp_path):

@@ -1,6 +1,7 @@
 //! Delays the deletion of a strong bucket until its log is archived, because the deletion removes that log.
 //!
-//! Invariant: the target has every write that was acknowledged before the request to delete, or the bucket stays.
+//! Invariant: the target has every write that was acknowledged before the request to delete, or the node logs a warning. A broken
+//! target never prevents a deletion, which may be the only way to free a full disk.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -104,21 +105,20 @@ impl Application for Deletions {
             self.pending().push(PendingDeletion { bucket, asked_at: Instant::now(), archived });
             match timeout(FLUSH_TIMEOUT, done).await {
                 Ok(Ok(())) => Ok(Bytes::new()),
-                _ => Err(not_archived()),
+                _ => Err(Error::unavailable("the last writes to the bucket are not archived yet")),
             }
         })
     }
 
     fn prepare_deletion(self: Arc<Self>, bucket: BucketId) -> Answer<()> {
         Box::pin(async move {
-            timeout(FLUSH_TIMEOUT, self.wait_for_archive(bucket)).await.map_err(|_| not_archived())
+            if timeout(FLUSH_TIMEOUT, self.wait_for_archive(bucket)).await.is_err() {
+                tracing::warn!(
+                    bucket = bucket.0,
+                    "deleting a bucket whose last writes may not be archived; check the target of the backup schedule"
+                );
+            }
+            Ok(())
         })
     }
-}
-
-fn not_archived() -> Error {
-    Error::unavailable(
-        "the backup schedule cannot archive the last writes to the bucket; nothing was changed. Stop its writers, check the \
-         target and `slipring status`, and try again. To give those writes up, run `slipring backup schedule --off` first",
-    )
 }

@@ -18,7 +18,8 @@ READERS: dict[bytes, tuple[str, ...]] = {
     b"zset": ("ZRANGE", "0", "-1", "WITHSCORES"),
     b"list": ("LRANGE", "0", "-1"),
     b"stream": ("XRANGE", "-", "+"),
-    b"queue": ("GETRANGE", "0", "-1"),
+    # The Redis port cannot read a queue. Compare it over HTTP.
+    b"queue": ("EXISTS",),
 }
 
 

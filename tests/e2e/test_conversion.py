@@ -198,8 +198,10 @@ def test_unfit_keys_leave_the_bucket_whole(node):
     ):
         add()
         before = contents(client)
+        queues = call(node, "GET", "/v1/queues?bucket=unfit")
         assert message in refused(node, f"convert unfit --preset durable {target} --wait")
         assert contents(client) == before
+        assert call(node, "GET", "/v1/queues?bucket=unfit") == queues
         client.delete("odd")
     client.function_flush()
     slipring("log", "enable", "--bucket", "unfit", node=node)
@@ -248,6 +250,7 @@ def test_locks_queues_and_waiters_outlast_new_shards(node):
     call(node, "POST", queue.format("send"), {"messages": [{"body": "first"}, {"body": "second"}]})
     (leased,) = call(node, "POST", queue.format("receive"), {})["messages"]
     before = contents(client)
+    counters = call(node, "GET", "/v1/queues/mail?bucket=jobs")
     with ThreadPoolExecutor(3) as threads, client.pipeline() as transaction:
         transaction.watch("absent")
         popped = threads.submit(client.blpop, "jobs", 60)
@@ -256,6 +259,7 @@ def test_locks_queues_and_waiters_outlast_new_shards(node):
         wait_until("a client blocks", lambda: client.info("clients")["blocked_clients"])
         convert(node, "jobs --set shards=4 --wait")
         assert contents(client) == before
+        assert call(node, "GET", "/v1/queues/mail?bucket=jobs") == counters
         assert b"converted" in watched.result()[1]
         assert b"converted" in http(node, "GET", f"/v1/watch/jobs/held?after={token}")[1]
         transaction.multi()

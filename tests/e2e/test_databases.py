@@ -200,7 +200,10 @@ def test_keys_move_between_kinds_of_bucket_within_the_rights(plain, dial):
     slipring("queue", "send", "--bucket", "jobs", "mail", "hello", node=plain)
     assert "is a queue" in error_of(client.ask("MOVE", "mail", 0))
     copies = ("DUMP mail", "GETDEL mail", "RENAME mail other", "RENAMENX mail other", "COPY mail other")
-    reads = ("GET mail", "GETEX mail PXAT 1", "GETSET mail x", "SET mail x GET")
+    reads = ("GET mail", "GETEX mail PXAT 1", "GETSET mail x", "SET mail x GET", "GETEX mail", "STRLEN mail")
+    reads += ("GETRANGE mail 0 -1", "SUBSTR mail 0 -1", "BITCOUNT mail", "BITPOS mail 1", "BITOP OR other mail")
+    for reply in ask(client, "LCS mail other|LCS other mail"):
+        assert "must contain string values" in error_of(reply)
     assert ask(client, "MGET mail") == [[NO_STRING]] and http(plain, "GET", "/v1/kv/jobs/mail")[0] == 400
     assert client.ask("SCAN", 0, "TYPE", "queue", "COUNT", 1000)[1] == [b"mail"]
     for line in (*copies, *reads, "APPEND mail x", "SETRANGE mail 0 x", "SETBIT mail 0 1", "BITFIELD mail SET u8 0 1"):
@@ -216,6 +219,14 @@ def test_keys_move_between_kinds_of_bucket_within_the_rights(plain, dial):
     for reply in ask(client, "MOVE set 0|COPY set set DB 0|SWAPDB 0 2|SWAPDB 0 1"):
         assert "NOPERM" in error_of(reply)
     assert ask(dial(plain.redis_port), "DBSIZE|SELECT 1|DBSIZE|SELECT 2|DBSIZE")[::2] == [0, 0, 2]
+
+
+def test_compatibility_routes_reject_a_queue():
+    with running(1, "--default-preset", "strong") as cluster:
+        (node,) = cluster.nodes
+        slipring("queue", "send", "--bucket", "default", "mail", "hello", node=node)
+        status, reply, _ = http(node, "GET", "/kv/mail")
+        assert status == 400 and b"/v1/queues" in reply
 
 
 def test_profile_is_a_set_of_settings():

@@ -8,6 +8,7 @@ import socketserver
 import threading
 
 import pytest
+import redis
 
 from backups import running, write
 from conftest import http, slipring
@@ -54,6 +55,25 @@ def test_ways_that_cannot_carry_a_queue_name_it(node, tmp_path):
     assert json.loads(old.run("export", path, "--skip-unfit", "--json").stdout)["unfit"][0]["count"] == 1
     new.run(*live, "--skip-unfit")
     assert new.do("DBSIZE") == 0 and new.do("FCALL", "greet", 0) == b"hello"
+
+
+def test_empty_queue_travels_through_the_redis_port(node):
+    old, new = Bucket(node), Bucket(node)
+    queue = Queue(node, old.name)
+    live = ("import", f"redis://{node.redis}/{old.number}", "--once")
+    queue.post("send", messages=[{"body": "only", "attempts": 1}])
+    # The message is waiting, then leased, then dead.
+    assert '"mails"' in failure(new, *live)
+    (message,) = queue.post("receive", lease_ms="1h")["messages"]
+    assert '"mails"' in failure(new, *live)
+    queue.post("release", receipts=[message["receipt"]])
+    assert '"mails"' in failure(new, *live)
+    (message,) = queue.post("receive", lease_ms="1h", dead=True)["messages"]
+    queue.post("acknowledge", receipts=[message["receipt"]])
+    with pytest.raises(redis.ResponseError, match="is a queue"):
+        old.do("MOVE", "mails", 0)
+    new.run(*live)
+    assert Queue(node, new.name).drain() == queue.drain()
 
 
 def test_siblings_arrive_or_are_named(node, tmp_path):

@@ -19,6 +19,7 @@ use serde_json::value::RawValue;
 use slipring_http::{Failure, Routes, bucket_of, erased, grpc, parse_json};
 use slipring_kv::Found;
 use slipring_node::{CallOptions, Node};
+use slipring_service::is_queue;
 
 use crate::kv::ttl::Ttl;
 use crate::kv::{Condition, KV, Request, Response as Outcome};
@@ -102,9 +103,15 @@ impl Target<'_> {
     }
 
     async fn read(self) -> Result<Option<Found>, Failure> {
+        let Self { node, bucket, .. } = self;
         let Outcome::Value(found) = self.call(Request::Get).await? else {
             return Err(Failure::wrong_response());
         };
+        if found.as_ref().is_some_and(|found| is_queue(&found.value))
+            && node.layout().bucket_named(bucket).is_some_and(|(_, entry)| entry.policy.is_strong())
+        {
+            return Err(crate::kv::strings::no_string().into());
+        }
         Ok(found)
     }
 

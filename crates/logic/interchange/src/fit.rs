@@ -89,6 +89,7 @@ pub enum Misfit {
 impl From<Skip> for Misfit {
     fn from(skip: Skip) -> Self {
         match skip {
+            Skip::Type(name) if name == "queue" => Self::NeedsJson("queues"),
             Skip::Type(name) => Self::Type(name),
             Skip::TooLong(_) => Self::TooLarge,
         }

@@ -178,6 +178,7 @@ impl Fetcher {
                 |reason| Fetched::Record(Record::Skipped { database, key: measured.key.clone(), reason });
             match measured.kind.as_str() {
                 "none" => each(Fetched::Absent(measured.key.clone()))?,
+                "queue" => small.push(measured),
                 kind if size_command(kind).is_none() => {
                     each(skipped(Skip::Type(kind.escape_debug().collect())))?
                 }
@@ -199,6 +200,11 @@ impl Fetcher {
         }
         for Measured { key, kind, size } in large {
             match self.expiry(database, key)? {
+                // DUMP has rejected the queue, because it has messages.
+                Some(_) if kind == "queue" => {
+                    let reason = Skip::Type(kind);
+                    each(Fetched::Record(Record::Skipped { database, key: key.clone(), reason }))?;
+                }
                 Some(expires_at) => {
                     pages::read(&mut self.server, (database, key, expires_at), (&kind, size), each)?
                 }
@@ -322,7 +328,6 @@ pub(crate) fn on(name: &'static str, key: &Bytes) -> Command {
 fn size_command(kind: &str) -> Option<&'static str> {
     let commands = [
         ("string", "STRLEN"),
-        ("queue", "STRLEN"),
         ("list", "LLEN"),
         ("set", "SCARD"),
         ("zset", "ZCARD"),

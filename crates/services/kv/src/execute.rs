@@ -31,7 +31,13 @@ pub fn execute<'c>(context: &Context, request: Request, own: &mut impl Key<'c>) 
         | Request::Append { .. }
         | Request::SetRange { .. }
         | Request::Bits { .. }
-            if own.is_strong() && own.value().is_some_and(|value| is_queue(&value.bytes)) =>
+        | Request::GetWith { .. }
+            if has_queue(own) =>
+        {
+            Response::OTHER_KIND
+        }
+        Request::Combine { keys, .. } | Request::GetWith { keys }
+            if keys.iter().any(|key| has_queue(own.other(key))) =>
         {
             Response::OTHER_KIND
         }
@@ -103,6 +109,10 @@ pub fn execute<'c>(context: &Context, request: Request, own: &mut impl Key<'c>) 
 /// Runs a request that needs a causal context. A key without one matches none.
 fn on_cell<'c>(own: &mut impl Key<'c>, run: impl FnOnce(&mut Cells<'c>) -> Response) -> Response {
     own.cells().map_or(Response::Conflict, run)
+}
+
+fn has_queue<'c>(key: &impl Key<'c>) -> bool {
+    key.is_strong() && key.value().is_some_and(|value| is_queue(&value.bytes))
 }
 
 /// Whether a request would take a collection for a string. The others replace or delete a key of any kind.

@@ -13,7 +13,7 @@ mod strings;
 use std::sync::LazyLock;
 
 use slipring_service::redis_flags::Flags;
-use slipring_service::{RedisCall, RedisCommand, RedisReply, RedisRequest};
+use slipring_service::{RedisCall, RedisCommand, RedisReply, RedisRequest, is_queue};
 
 pub use keys::RECORD_BYTES;
 
@@ -68,6 +68,14 @@ fn read(reply: impl FnOnce(Option<Found>) -> RedisReply + Send + Sync + 'static)
     ask(Request::Get, |response| match response {
         Response::Value(found) => reply(found),
         other => refusal(&other),
+    })
+}
+
+/// As [`read`], for a command that would take the header of a queue for a string.
+fn read_string(reply: impl FnOnce(Option<Found>) -> RedisReply + Send + Sync + 'static) -> Made {
+    read(|found| match found {
+        Some(found) if is_queue(&found.value) => QUEUE,
+        found => reply(found),
     })
 }
 

@@ -5,6 +5,10 @@ use slipring_model::{Error, ErrorKind};
 
 /// Turns the response for a collection or a queue into an error.
 pub(crate) fn of_string(response: Response) -> Result<Response, Error> {
+    if response == Response::OTHER_KIND { Err(no_string()) } else { Ok(response) }
+}
+
+pub(crate) fn no_string() -> Error {
     let message = "the key is a hash, list, set, sorted set or stream, or a queue; nothing was done: use it on the Redis port, or under /v1/queues";
-    if response == Response::OTHER_KIND { Err(Error::new(ErrorKind::Invalid, message)) } else { Ok(response) }
+    Error::new(ErrorKind::Invalid, message)
 }

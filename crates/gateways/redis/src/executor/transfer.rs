@@ -6,6 +6,7 @@ use bytes::Bytes;
 use slipring_model::{Error, ErrorKind};
 use slipring_resp::{Command, decimal};
 use slipring_scripts::sha1_hex;
+use slipring_service::is_queue;
 use slipring_service::keyspace::Keyspace;
 use slipring_types::{Client, Effects};
 
@@ -21,6 +22,12 @@ pub(crate) const ABSENT: &[u8] = b":0\r\n";
 /// A dump would lack those cells.
 const HAS_CELLS: &str = "-ERR the key is a queue, or has other data of a service; nothing was done: copy it with `slipring export` \
                          and `slipring import`\r\n";
+
+/// Whether a key is a queue, even an empty one, or has cells of another service.
+fn belongs_to_service(keys: &Keyspace<'_>, key: &Bytes) -> Result<bool, Error> {
+    let Some(header) = keys.get(key)? else { return Ok(false) };
+    Ok(is_queue(&header.value) || keys.has_service_cells(key)?)
+}
 
 impl Step {
     /// Appends the reply. Returns the expiry of a key that it has read.
@@ -51,9 +58,7 @@ impl Step {
             read(&mut dump).map(|expires_at| fingerprint(&dump, expires_at))
         };
         match self {
-            Self::Read if keys.get(key)?.is_some() && keys.has_service_cells(key)? => {
-                reply.extend_from_slice(HAS_CELLS.as_bytes())
-            }
+            Self::Read if belongs_to_service(keys, key)? => reply.extend_from_slice(HAS_CELLS.as_bytes()),
             Self::Read => return read(reply),
             Self::Copy => {
                 call("restore", words, reply)?;

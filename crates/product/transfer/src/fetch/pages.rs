@@ -44,7 +44,6 @@ pub(super) fn read(
         "zset" => pages.scan("ZSCAN", |_, words| scores(&words)),
         "hash" => pages.scan("HSCAN", |pages, words| pages.fields(&words)),
         "stream" => pages.stream((0, 0)),
-        "queue" => pages.queue_header(),
         _ => pages.page(|_| on("GET", key)).map(|reply| reply.map(|text| Value::String(text.bytes()))),
     };
     match last.with_context(|| format!("cannot read the key {}", quoted(key)))? {
@@ -73,13 +72,6 @@ pub(crate) fn first_id(server: &mut Server, database: u32, key: &Bytes) -> anyho
 }
 
 impl Pages<'_> {
-    /// The counters of a queue, which `GET` rejects. They tell whether it has messages.
-    fn queue_header(&mut self) -> anyhow::Result<Option<Value>> {
-        let key = self.key;
-        let header = self.page(|_| command([&"GETRANGE", key, &"0", &"-1"]))?.map(Reply::bytes);
-        Ok(header.filter(|header| !header.is_empty()).map(Value::String))
-    }
-
     /// Stops at `length`, because a writer may append faster than the pages come.
     fn list(&mut self, length: u64) -> anyhow::Result<()> {
         let (key, mut start) = (self.key, 0);

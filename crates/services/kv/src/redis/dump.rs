@@ -1,7 +1,7 @@
 //! DUMP and RESTORE, which move values from and to other servers.
 
 use slipring_service::redis_flags::{DANGEROUS, DENYOOM, DIFFERS, GENERIC, OVERWRITES, READS, VARYING};
-use slipring_service::{RedisCall, RedisCommand, RedisReply, is_queue};
+use slipring_service::{QUEUE_MARK, RedisCall, RedisCommand, RedisReply, is_queue};
 
 use super::{Made, QUEUE, SYNTAX, ask, command, error, ok, read};
 use crate::Kv;
@@ -15,7 +15,7 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         GENERIC | READS | VARYING,
         |_| {
             read(|found| match found {
-                Some(found) if is_queue(&found.value) => QUEUE,
+                Some(found) if has_messages(&found.value) => QUEUE,
                 Some(found) => RedisReply::Text(payload::encode(found.value).into()),
                 None => RedisReply::Null,
             })
@@ -30,6 +30,13 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         ("2.6.0", "Writes a value from DUMP. A quorum bucket takes no list and no stream."),
     ),
 ];
+
+/// Whether a value is the header of a queue with messages. A copy of an empty queue needs only its header.
+fn has_messages(value: &[u8]) -> bool {
+    // The first counters are those of waiting, leased and dead messages.
+    let mut counters = value.iter().skip(QUEUE_MARK.len()).take(size_of::<[u64; 3]>());
+    is_queue(value) && counters.any(|byte| *byte != 0)
+}
 
 const BUSY: RedisReply = error("BUSYKEY Target key name already exists.");
 

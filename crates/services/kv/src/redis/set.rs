@@ -5,7 +5,7 @@ use slipring_service::redis_flags::{DENYOOM, DIFFERS, FAST, READS_AND_UPDATES, S
 use slipring_service::{RedisCall, RedisCommand, RedisReply};
 
 use super::strings::set;
-use super::{Made, SYNTAX, ask, command, error, ok, previous, read, value};
+use super::{Made, SYNTAX, ask, command, error, ok, previous, read_string, value};
 use crate::Kv;
 use crate::request::{Condition, Expiry, PAST, Request};
 
@@ -127,8 +127,10 @@ fn get_and_expire(call: &RedisCall<'_>) -> Made {
     let now_ms = call.now_ms();
     match options.expiry(call, "ERR invalid expire time in 'getex' command") {
         // Redis checks the time only if the key has a value.
-        Err(invalid) => read(move |found| found.map_or(RedisReply::Null, |_| invalid)),
-        Ok(None) => ask(Request::Get, value),
+        Err(invalid) => read_string(move |found| found.map_or(RedisReply::Null, |_| invalid)),
+        Ok(None) => {
+            read_string(|found| found.map_or(RedisReply::Null, |found| RedisReply::Text(found.value)))
+        }
         Ok(Some(Expiry::At(at))) if at <= now_ms => {
             ask(Request::GetAndExpire { expiry: Expiry::At(PAST) }, value)
         }

@@ -10,7 +10,7 @@ use slipring_service::redis_flags::{
 use slipring_service::{RedisCall, RedisCommand, RedisReply, is_queue};
 
 use super::set::instant;
-use super::{Made, QUEUE, ask, changed, command, error, integer, ok, previous, read, refusal, value};
+use super::{Made, QUEUE, ask, changed, command, error, integer, ok, previous, read_string, refusal, value};
 use crate::Kv;
 use crate::request::{Condition, Expiry, Found, Request, Response};
 
@@ -152,7 +152,7 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         "strlen",
         "key",
         STRINGS | LOOKS | FAST,
-        |_| read(|found| RedisReply::Integer(found.map_or(0, |found| found.value.len() as i64))),
+        |_| read_string(|found| RedisReply::Integer(found.map_or(0, |found| found.value.len() as i64))),
         ("2.2.0", "Returns the length of a value."),
     ),
     command(
@@ -199,7 +199,7 @@ fn decimal(response: Response) -> RedisReply {
 
 fn range(call: &RedisCall<'_>) -> Made {
     let (from, to) = (call.integer(0)?, call.integer(1)?);
-    read(move |found| {
+    read_string(move |found| {
         let value = found.map(|found| found.value).unwrap_or_default();
         let part = value.slice(within(value.len(), from, to));
         // A waiting reply counts with its own length, so a short one must not keep the value alive.

@@ -59,7 +59,7 @@ pub use key_usage::{HotKeyReport, LargeKeyPage};
 pub use node::{Force, Node};
 pub use plan::Proposal;
 pub use service_table::{RedisAnswer, RedisOutcome, RedisTarget, RedisTurn, ServiceCommand};
-pub use settings::Settings;
+pub use settings::{SettingError, Settings, check_settings};
 pub use shard_status::{ReplicaStatus, ShardStatus};
 pub use slipring_accounts as accounts;
 pub use slipring_bootstrap::{Losses, RecoverError, Remains, Rival, StartError, recover};

@@ -1,5 +1,6 @@
 //! Settings that an operator may change. Components (engines, transport, clock) go to the builder.
 
+use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -88,32 +89,86 @@ impl Default for Settings {
     }
 }
 
+/// An error that concerns one setting, so that the caller can tell where it was set.
+#[derive(Debug)]
+pub struct SettingError {
+    name: &'static str,
+    message: String,
+}
+
+impl SettingError {
+    /// Reads "`name` `problem`".
+    pub fn new(name: &'static str, problem: impl fmt::Display) -> Self {
+        Self { name, message: format!("{name} {problem}") }
+    }
+
+    /// Reads "`name` = `value` `problem`". A text appears in quotes.
+    pub fn of_value(name: &'static str, value: impl fmt::Debug, problem: impl fmt::Display) -> Self {
+        Self::new(name, format_args!("= {value:?} {problem}"))
+    }
+
+    /// Only names the setting, as the context of another error.
+    pub fn naming(name: &'static str) -> Self {
+        Self { name, message: name.to_owned() }
+    }
+
+    /// The name of the setting.
+    pub fn name(&self) -> &'static str {
+        self.name
+    }
+}
+
+impl fmt::Display for SettingError {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for SettingError {}
+
+/// As [`Settings::validate`], whose released signature has only a text as its error.
+///
+/// # Errors
+/// The first field that lies outside its range.
+pub fn check_settings(settings: &Settings) -> Result<(), SettingError> {
+    let ranges = [
+        ("request_timeout_ms", settings.request_timeout_ms, 50, 60_000),
+        ("hedge_ms", settings.hedge_ms, 1, settings.request_timeout_ms),
+        ("exchange_interval_ms", settings.exchange_interval_ms, 100, 3_600_000),
+        ("sync_interval_ms", settings.sync_interval_ms, 1, 10_000),
+        ("expiry_interval_ms", settings.expiry_interval_ms, 10, 3_600_000),
+        ("scrub_interval_ms", settings.scrub_interval_ms, 10, 3_600_000),
+        ("background_share", u64::from(settings.background_share), 1, 100),
+        (
+            "replace_after_ms",
+            settings.replace_after_ms,
+            off_or(1_000, settings.replace_after_ms),
+            2_592_000_000,
+        ),
+        ("partition_bits", u64::from(settings.partition_bits), 1, u64::from(limits::PARTITION_BITS_MAX)),
+        ("weight", u64::from(settings.weight), 1, u64::from(limits::WEIGHT_MAX)),
+    ];
+    let outside = |name: &'static str, value: u64, low: u64, high: u64| {
+        SettingError::of_value(name, value, format!("must lie in {low}..={high}"))
+    };
+    for (name, value, low, high) in ranges {
+        if !(low..=high).contains(&value) {
+            return Err(outside(name, value, low, high));
+        }
+    }
+    if settings.zone.is_empty() || settings.zone.len() > limits::ZONE_BYTES_MAX {
+        return Err(SettingError::new("zone", format!("must have 1 to {} bytes", limits::ZONE_BYTES_MAX)));
+    }
+    settings.membership.validate().map_err(|error| outside(error.field, error.value, error.low, error.high))
+}
+
 impl Settings {
     /// Checks every field against its range.
     ///
     /// # Errors
     /// A sentence with the name and the range of the field.
     pub fn validate(&self) -> Result<(), String> {
-        let ranges = [
-            ("request_timeout_ms", self.request_timeout_ms, 50, 60_000),
-            ("hedge_ms", self.hedge_ms, 1, self.request_timeout_ms),
-            ("exchange_interval_ms", self.exchange_interval_ms, 100, 3_600_000),
-            ("sync_interval_ms", self.sync_interval_ms, 1, 10_000),
-            ("expiry_interval_ms", self.expiry_interval_ms, 10, 3_600_000),
-            ("scrub_interval_ms", self.scrub_interval_ms, 10, 3_600_000),
-            ("background_share", u64::from(self.background_share), 1, 100),
-            ("replace_after_ms", self.replace_after_ms, off_or(1_000, self.replace_after_ms), 2_592_000_000),
-            ("partition_bits", u64::from(self.partition_bits), 1, u64::from(limits::PARTITION_BITS_MAX)),
-            ("weight", u64::from(self.weight), 1, u64::from(limits::WEIGHT_MAX)),
-        ];
-        let outside = ranges.iter().find(|(_, value, low, high)| !(low..=high).contains(&value));
-        match outside {
-            Some((name, value, low, high)) => Err(format!("{name} = {value} must lie in {low}..={high}")),
-            None if self.zone.is_empty() || self.zone.len() > limits::ZONE_BYTES_MAX => {
-                Err(format!("zone must have 1 to {} bytes", limits::ZONE_BYTES_MAX))
-            }
-            None => self.membership.validate().map_err(|error| error.to_string()),
-        }
+        check_settings(self).map_err(|error| error.to_string())
     }
 
     pub(crate) fn timeouts(&self, script: Duration) -> Timeouts {

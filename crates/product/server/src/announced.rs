@@ -10,6 +10,7 @@ use std::num::NonZeroU16;
 
 use anyhow::bail;
 use slipring_input::address::{self, Address};
+use slipring_node::SettingError;
 use slipring_ring::Addresses;
 
 use crate::settings::Settings;
@@ -19,13 +20,15 @@ fn is_unspecified(address: IpAddr) -> bool {
 }
 
 /// The address in a setting, or `None` if the setting is empty.
-fn place(name: &str, text: &str) -> anyhow::Result<Option<Address>> {
+fn place(name: &'static str, text: &str) -> anyhow::Result<Option<Address>> {
     match (!text.is_empty()).then(|| address::parse(text)).transpose() {
-        Err(problem) => bail!("{name} = \"{text}\" {problem}"),
-        Ok(Some(place)) if place.ip().is_some_and(is_unspecified) => bail!(
-            "{name} = \"{text}\" is an unspecified address, which other machines cannot reach; use a real address or a \
+        Err(problem) => bail!(SettingError::of_value(name, text, problem)),
+        Ok(Some(place)) if place.ip().is_some_and(is_unspecified) => bail!(SettingError::of_value(
+            name,
+            text,
+            "is an unspecified address, which other machines cannot reach; use a real address or a \
              host name"
-        ),
+        )),
         Ok(place) => Ok(place),
     }
 }
@@ -71,11 +74,15 @@ pub(crate) fn check(settings: &Settings, bind: IpAddr) -> anyhow::Result<()> {
     // The node does not guess: a machine may get a second address later, and the address inside a container is often
     // unreachable.
     if peer.is_none() && is_unspecified(bind) {
-        bail!(
-            "bind = {bind} listens on all addresses of this machine, so the node does not know which one others can \
+        bail!(SettingError::of_value(
+            "bind",
+            bind,
+            format!(
+                "listens on all addresses of this machine, so the node does not know which one others can \
              reach; set it with --advertise HOST:{}, or bind to one address",
-            settings.peer_port
-        );
+                settings.peer_port
+            )
+        ));
     }
     Ok(())
 }

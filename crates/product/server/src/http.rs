@@ -147,7 +147,7 @@ impl HttpPort {
         (outcome, self.check_tls(status, response.body()).map(|()| response))
     }
 
-    /// Fails if a response says that the port needs TLS.
+    /// Fails if a response says that the port needs TLS. Released nodes send no kind with it, so these words are protocol.
     pub(crate) fn check_tls(&self, status: u16, body: &[u8]) -> anyhow::Result<()> {
         if status == 400 && body.starts_with(b"this port needs TLS") {
             bail!(

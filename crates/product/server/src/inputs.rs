@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Context, bail};
 use slipring_client::output::note;
 use slipring_discovery::Sources;
-use slipring_node::{ClusterSecret, StartError};
+use slipring_node::{ClusterSecret, SettingError, StartError};
 use slipring_storage::DataDir;
 
 use crate::limit_files::{self, LimitFiles};
@@ -34,7 +34,7 @@ impl Inputs {
         Ok(Self {
             secret: settings.cluster_secret()?,
             password: initial_password::read(&settings.initial_password_file)
-                .context("initial_password_file")?,
+                .context(SettingError::naming("initial_password_file"))?,
             limits: limit_files::read(&settings.limits)?,
         })
     }
@@ -50,13 +50,16 @@ impl Inputs {
 
 /// The sources for joining, and those for announcements alone. Some keep a key in `folder`.
 pub(crate) fn sources(settings: &Settings, folder: Option<&Path>) -> anyhow::Result<(Sources, Sources)> {
-    let seeds = Sources::read(&settings.join, folder).context("join")?;
-    Ok((seeds, Sources::read_for_announcing(&settings.announce, folder).context("announce")?))
+    let seeds = Sources::read(&settings.join, folder).context(SettingError::naming("join"))?;
+    Ok((
+        seeds,
+        Sources::read_for_announcing(&settings.announce, folder).context(SettingError::naming("announce"))?,
+    ))
 }
 
 /// The sources at which the clusters of a federation find each other.
 pub(crate) fn rendezvous(settings: &Settings, folder: Option<&Path>) -> anyhow::Result<Sources> {
-    Sources::read(&settings.rendezvous, folder).context("rendezvous")
+    Sources::read(&settings.rendezvous, folder).context(SettingError::naming("rendezvous"))
 }
 
 /// Checks all that a start checks, besides the ports, the stores and other nodes. Changes nothing.

@@ -3,6 +3,7 @@
 use std::io::IsTerminal;
 
 use slipring_client::output::{note, visible};
+use slipring_node::SettingError;
 use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
@@ -63,5 +64,8 @@ pub(crate) fn filter(settings: &Settings) -> anyhow::Result<Targets> {
             .with_default(LevelFilter::INFO)
             .with_target("openraft", LevelFilter::ERROR));
     }
-    parts.join(",").parse().map_err(|error| anyhow::anyhow!("log = \"{log}\" is not a valid filter: {error}"))
+    parts
+        .join(",")
+        .parse()
+        .map_err(|error| SettingError::of_value("log", log, format!("is not a valid filter: {error}")).into())
 }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::Context;
-use slipring_node::TransportFactory;
+use slipring_node::{SettingError, TransportFactory};
 use slipring_transport::{StreamTransport, TlsTransport, tcp};
 use tokio::net::{TcpListener, UdpSocket};
 
@@ -48,10 +48,11 @@ pub(crate) async fn bind(settings: &Settings) -> anyhow::Result<Ports> {
         let address = SocketAddr::new(settings.bind, port);
         let listener = TcpListener::bind(address).await;
         if listener.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable) {
-            anyhow::bail!(
-                "bind = {} is no address of this machine; behind NAT, set the outer one with --advertise",
-                address.ip()
-            );
+            anyhow::bail!(SettingError::of_value(
+                "bind",
+                address.ip(),
+                "is no address of this machine; behind NAT, set the outer one with --advertise"
+            ));
         }
         listener.with_context(|| {
             format!("cannot listen on {address} for {users}; if another process uses the port, set another one with --{flag}, or 0 for any free port")

@@ -18,7 +18,9 @@ use slipring_apps::federation::check_region;
 use slipring_http::HostName;
 use slipring_model::{BucketPolicy, NodeId, copies, limits};
 use slipring_node::security::{TlsFiles, read_small_text};
-use slipring_node::{ClientLimits, ClusterSecret, MembershipSettings, UserLimits};
+use slipring_node::{
+    ClientLimits, ClusterSecret, MembershipSettings, SettingError, UserLimits, check_settings,
+};
 use slipring_ring::DATABASES_MAX;
 use slipring_storage::DataDir;
 use slipring_telemetry::{Collector, INTERVALS_MS, SHARES};
@@ -81,7 +83,11 @@ impl Settings {
     pub(crate) fn default_policy(&self) -> anyhow::Result<BucketPolicy> {
         let preset = &self.default_preset;
         BucketPolicy::preset(preset).with_context(|| {
-            format!("default_preset = \"{preset}\" must be durable or strong, or else cache or everywhere")
+            SettingError::of_value(
+                "default_preset",
+                preset,
+                "must be durable or strong, or else cache or everywhere",
+            )
         })
     }
 
@@ -90,11 +96,11 @@ impl Settings {
         match copies::parse(&self.cache_replicas) {
             Ok(replicas @ (1..=limits::REPLICAS_MAX | copies::ON_ALL_NODES)) => Ok(Some(replicas)),
             _ if self.cache_replicas.is_empty() => Ok(None),
-            _ => bail!(
-                "cache_replicas = {} must be 1 to {}, or all",
-                self.cache_replicas,
-                limits::REPLICAS_MAX
-            ),
+            _ => bail!(SettingError::of_value(
+                "cache_replicas",
+                format_args!("{}", self.cache_replicas),
+                format!("must be 1 to {}, or all", limits::REPLICAS_MAX)
+            )),
         }
     }
 
@@ -105,7 +111,11 @@ impl Settings {
             "peer-ring" => Ok(Dialect::PeerRing),
             "dnd" => Ok(Dialect::Dnd),
             "disperse" => Ok(Dialect::Disperse),
-            other => bail!("dialect = \"{other}\" must be slipring, peer-ring, dnd or disperse"),
+            other => bail!(SettingError::of_value(
+                "dialect",
+                other,
+                "must be slipring, peer-ring, dnd or disperse"
+            )),
         }
     }
 
@@ -114,9 +124,10 @@ impl Settings {
             return Ok(None);
         }
         let id = self.follow.parse().map_err(|error| {
-            anyhow::anyhow!(
-                "follow = {:?} must be the full id of a node, as slipring status gives it: {error}",
-                self.follow
+            SettingError::of_value(
+                "follow",
+                &self.follow,
+                format!("must be the full id of a node, as slipring status gives it: {error}"),
             )
         })?;
         Ok(Some(id))
@@ -177,7 +188,7 @@ impl Settings {
             "lan" => MembershipSettings::lan(),
             "wan" => MembershipSettings::wan(),
             "local" => MembershipSettings::local(),
-            other => bail!("membership = \"{other}\" must be lan, wan or local"),
+            other => bail!(SettingError::of_value("membership", other, "must be lan, wan or local")),
         };
         let or_preset = |own: u64, preset: u64| if own == 0 { preset } else { own };
         Ok(MembershipSettings {
@@ -192,19 +203,30 @@ impl Settings {
     /// The collector for traces and metrics, if one is set.
     pub(crate) fn collector(&self) -> anyhow::Result<Option<Collector>> {
         if !SHARES.contains(&self.trace_share) {
-            bail!("trace_share = {} must be 0 to 1", self.trace_share);
+            bail!(SettingError::of_value(
+                "trace_share",
+                format_args!("{}", self.trace_share),
+                "must be 0 to 1"
+            ));
         }
         if !INTERVALS_MS.contains(&self.otlp_interval_ms) {
-            bail!("otlp_interval_ms = {} must be 100 to 3,600,000", self.otlp_interval_ms);
+            bail!(SettingError::of_value(
+                "otlp_interval_ms",
+                self.otlp_interval_ms,
+                "must be 100 to 3,600,000"
+            ));
         }
         let url = Some(&self.otlp).filter(|url| !url.is_empty());
-        url.map(|url| url.parse().context("otlp")).transpose()
+        url.map(|url| url.parse().context(SettingError::naming("otlp"))).transpose()
     }
 
     /// The additional host names for HTTP clients.
     pub(crate) fn http_hosts(&self) -> anyhow::Result<Vec<HostName>> {
         let hosts = self.http_host.iter().map(|host| host.trim().parse());
-        hosts.collect::<Result<_, _>>().map_err(|error| anyhow::anyhow!("http_host: {error}"))
+        hosts
+            .collect::<Result<_, _>>()
+            .map_err(|error| anyhow::anyhow!("{error}"))
+            .context(SettingError::naming("http_host"))
     }
 
     /// The domains of the S3 port, in lower case.
@@ -212,16 +234,23 @@ impl Settings {
         let read = |text: &String| {
             let name = text.trim().parse::<HostName>().ok().and_then(|host| host.name());
             name.filter(|name| !name.split('.').any(str::is_empty)).with_context(|| {
-                format!("s3_domain: \"{text}\" must be a host name without a port or a wildcard, such as s3.example.com")
+                format!("\"{text}\" must be a host name without a port or a wildcard, such as s3.example.com")
             })
         };
-        self.s3_domain.iter().map(read).collect()
+        self.s3_domain
+            .iter()
+            .map(read)
+            .collect::<anyhow::Result<_>>()
+            .context(SettingError::naming("s3_domain"))
     }
 
     /// The origins of web pages that may send requests.
     pub(crate) fn http_origins(&self) -> anyhow::Result<Vec<slipring_http::Origin>> {
         let origins = self.http_origin.iter().map(|origin| origin.trim().parse());
-        origins.collect::<Result<_, _>>().map_err(|error| anyhow::anyhow!("http_origin: {error}"))
+        origins
+            .collect::<Result<_, _>>()
+            .map_err(|error| anyhow::anyhow!("{error}"))
+            .context(SettingError::naming("http_origin"))
     }
 
     /// Whether other machines can reach the client ports.
@@ -235,7 +264,7 @@ impl Settings {
         let client_authorities = set(&self.tls_client_ca);
         match (set(&self.tls_cert), set(&self.tls_key)) {
             _ if !["required", "optional", "auto"].contains(&self.tls.as_str()) => {
-                bail!("tls = \"{}\" must be required, optional or auto", self.tls)
+                bail!(SettingError::of_value("tls", &self.tls, "must be required, optional or auto"))
             }
             (None, None) if client_authorities.is_none() && self.is_tls_automatic() => Ok(None),
             _ if self.is_tls_automatic() => {
@@ -285,8 +314,10 @@ impl Settings {
             (Some(port), _) => Ok(port),
             (None, 0) => Ok(0),
             (None, port) => port.checked_add(CLUSTER_PORT_OFFSET).with_context(|| {
-                format!(
-                    "redis_port = {port} plus {CLUSTER_PORT_OFFSET} is not a valid port; set redis_cluster_port"
+                SettingError::of_value(
+                    "redis_port",
+                    port,
+                    format!("plus {CLUSTER_PORT_OFFSET} is not a valid port; set redis_cluster_port"),
                 )
             }),
         }
@@ -297,10 +328,17 @@ impl Settings {
         let name = &self.sentinel_master;
         // Spaces and commas separate the name from other fields, in events and in INFO.
         if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',') {
-            bail!("sentinel_master = {name:?} must be one word of ASCII without commas, such as mymaster");
+            bail!(SettingError::of_value(
+                "sentinel_master",
+                name,
+                "must be one word of ASCII without commas, such as mymaster"
+            ));
         }
         if self.sentinel_anonymous && port.is_none() {
-            bail!("sentinel_anonymous applies only to the Sentinel port; set sentinel_port too");
+            bail!(SettingError::new(
+                "sentinel_anonymous",
+                "applies only to the Sentinel port; set sentinel_port too"
+            ));
         }
         let mut sentinel = slipring_redis::SentinelSettings::default();
         sentinel.master_name.clone_from(name);
@@ -313,27 +351,42 @@ impl Settings {
     fn validate(&self) -> anyhow::Result<()> {
         let cluster_port = self.redis_cluster_port()?;
         if cluster_port == self.redis_port && cluster_port != 0 {
-            bail!("redis_cluster_port and redis_port are both {cluster_port}; set different ports");
+            bail!(SettingError::new(
+                "redis_cluster_port",
+                format!("and redis_port are both {cluster_port}; set different ports")
+            ));
         }
-        self.node()?.validate().map_err(anyhow::Error::msg)?;
+        check_settings(&self.node()?)?;
         if !(open_files::CLIENTS_MIN..=limits::CONNECTIONS_MAX).contains(&self.connections) {
             let (least, most) = (open_files::CLIENTS_MIN, limits::CONNECTIONS_MAX);
-            bail!("connections = {} must be {least} to {most}", self.connections);
+            bail!(SettingError::of_value(
+                "connections",
+                self.connections,
+                format!("must be {least} to {most}")
+            ));
         }
         for (name, seconds, most) in [
             ("tcp_keepalive_s", self.tcp_keepalive_s, KEEPALIVE_SECONDS_MAX),
             ("redis_timeout_s", self.redis_timeout_s, TIMEOUT_SECONDS_MAX),
         ] {
             if seconds > most {
-                bail!("{name} = {seconds} must be 0 to {most}");
+                bail!(SettingError::of_value(name, seconds, format!("must be 0 to {most}")));
             }
         }
         if !SCRIPT_TIMEOUTS_MS.contains(&self.script_timeout_ms) {
-            bail!("script_timeout_ms = {} must lie in {SCRIPT_TIMEOUTS_MS:?}", self.script_timeout_ms);
+            bail!(SettingError::of_value(
+                "script_timeout_ms",
+                self.script_timeout_ms,
+                format!("must lie in {SCRIPT_TIMEOUTS_MS:?}")
+            ));
         }
         let least = limits::CLIENT_MEMORY_BYTES_MIN;
         if self.clients_memory.0 != 0 && bytes_of(self.clients_memory.0) < least {
-            bail!("clients_memory = {} must be at least {least} (64MiB), or 0", self.clients_memory);
+            bail!(SettingError::of_value(
+                "clients_memory",
+                format_args!("{}", self.clients_memory),
+                format!("must be at least {least} (64MiB), or 0")
+            ));
         }
         let sizes = [
             ("memory_limit", self.memory_limit),
@@ -342,33 +395,43 @@ impl Settings {
         ];
         for (name, size) in sizes {
             if (1..ROOM_BYTES_MIN).contains(&size.0) {
-                bail!("{name} = {size} must be at least {ROOM_BYTES_MIN} (1MiB), or 0");
+                bail!(SettingError::of_value(
+                    name,
+                    format_args!("{size}"),
+                    format!("must be at least {ROOM_BYTES_MIN} (1MiB), or 0")
+                ));
             }
         }
         if !self.region.is_empty() {
-            check_region(&self.region)
-                .map_err(|rule| anyhow::anyhow!("region = {:?} is invalid: {rule}", self.region))?;
+            check_region(&self.region).map_err(|rule| {
+                SettingError::of_value("region", &self.region, format!("is invalid: {rule}"))
+            })?;
         }
         if !is_name(&self.name) {
-            bail!(
-                "name = {:?} must have at most {NAME_BYTES_MAX} letters, digits, dots, hyphens and underscores",
-                self.name
-            );
+            bail!(SettingError::of_value(
+                "name",
+                &self.name,
+                format!("must have at most {NAME_BYTES_MAX} letters, digits, dots, hyphens and underscores")
+            ));
         }
         let address = self.bind;
         if !address.is_loopback() && !self.insecure && !self.requires_tls()? {
-            bail!(
-                "bind = {address} would accept clients from other machines without encryption; add --tls auto, or --tls-cert \
+            bail!(SettingError::of_value(
+                "bind",
+                address,
+                "would accept clients from other machines without encryption; add --tls auto, or --tls-cert \
                  and --tls-key without --tls optional, use 127.0.0.1, or add --insecure if you trust the whole network"
-            );
+            ));
         }
         if let Some(expected) = self.expect.0.filter(|expected| expected.get() > 1)
             && self.join.iter().all(|source| source.trim().is_empty())
         {
-            bail!(
-                "expect = {expected} needs the addresses of the other nodes; add --join with the same addresses on all \
+            bail!(SettingError::of_value(
+                "expect",
+                expected,
+                "needs the addresses of the other nodes; add --join with the same addresses on all \
                  nodes"
-            );
+            ));
         }
         announced::check(self, address)?;
         self.default_policy()?;
@@ -376,7 +439,11 @@ impl Settings {
         self.dialect()?;
         profiles::check(&self.profile)?;
         if self.databases > DATABASES_MAX {
-            bail!("databases = {} must be at most {DATABASES_MAX}", self.databases);
+            bail!(SettingError::of_value(
+                "databases",
+                self.databases,
+                format!("must be at most {DATABASES_MAX}")
+            ));
         }
         self.tls_files()?;
         self.http_hosts()?;
@@ -387,15 +454,17 @@ impl Settings {
         self.redis_conf.check(self)?;
         match self.transport.as_str() {
             "libp2p" if !cfg!(feature = "libp2p") => {
-                bail!(
-                    "transport = \"libp2p\" is not in this build: use a package, or build with --features libp2p"
-                )
+                bail!(SettingError::of_value(
+                    "transport",
+                    "libp2p",
+                    "is not in this build: use a package, or build with --features libp2p"
+                ))
             }
             "tcp" | "libp2p" => {}
-            other => bail!("transport = {other:?} must be tcp or libp2p"),
+            other => bail!(SettingError::of_value("transport", other, "must be tcp or libp2p")),
         }
         if !["text", "json"].contains(&self.log_format.as_str()) {
-            bail!("log_format = \"{}\" must be text or json", self.log_format);
+            bail!(SettingError::of_value("log_format", &self.log_format, "must be text or json"));
         }
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! Profiles: named sets of ordinary settings. Every other source overrides them.
 
 use anyhow::bail;
+use slipring_node::SettingError;
 
 use super::list::Layer;
 
@@ -80,7 +81,7 @@ pub(super) fn add(flags: &Layer, file: &mut Layer) -> Vec<&'static str> {
 pub(super) fn check(profile: &str) -> anyhow::Result<()> {
     let names: Vec<&str> = PROFILES.iter().map(|(name, _)| *name).collect();
     if !profile.is_empty() && !names.contains(&profile) {
-        bail!("profile = {profile:?} must be {}", names.join(" or "));
+        bail!(SettingError::of_value("profile", profile, format!("must be {}", names.join(" or "))));
     }
     Ok(())
 }

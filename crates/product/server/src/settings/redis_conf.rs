@@ -13,6 +13,7 @@ use anyhow::{bail, ensure};
 use slipring_client::grammar::HOST;
 use slipring_input::address::REDIS_PORT;
 use slipring_model::{KeyEvents, limits};
+use slipring_node::SettingError;
 use slipring_ring::DATABASES_MAX;
 use slipring_storage::DataDir;
 
@@ -105,7 +106,10 @@ impl RedisConf {
         let has_password_file = !settings.initial_password_file.as_os_str().is_empty();
         ensure!(
             !has_password_file || !self.users.need_login,
-            "initial_password_file and the Redis configuration both set the login of the user default; remove one of them"
+            SettingError::new(
+                "initial_password_file",
+                "and the Redis configuration both set the login of the user default; remove one of them"
+            )
         );
         if let Some(place) = &self.closed_at {
             bail!(

@@ -9,6 +9,7 @@ use serde_json::Value;
 use slipring_client::grammar::{Grammar, PORT};
 use slipring_input::{Problem, number};
 use slipring_model::limits;
+use slipring_node::SettingError;
 
 pub(super) const TOKEN: Grammar<TokenText> =
     Grammar { placeholder: "TOKEN", read: |text| Ok(TokenText(text.trim().to_owned())) };
@@ -68,12 +69,11 @@ impl Origin {
         Self { name, value, source, help: help.trim(), group, variable, place }
     }
 
-    /// Adds the source to an error that begins with the name of a setting.
+    /// Adds the source to an error that concerns one setting.
     pub(crate) fn blame(origins: &[Self], error: anyhow::Error) -> anyhow::Error {
-        let text = format!("{error:#}");
-        let name = text.split([' ', ':']).next();
+        let name = error.downcast_ref::<SettingError>().map(SettingError::name);
         match origins.iter().find(|origin| Some(origin.name) == name && !origin.place.is_empty()) {
-            Some(origin) => anyhow::anyhow!("{text} (set by {})", origin.place),
+            Some(origin) => anyhow::anyhow!("{error:#} (set by {})", origin.place),
             None => error,
         }
     }

@@ -10,7 +10,7 @@ use slipring_node::CallOptions;
 use slipring_node::accounts::{current_caller, with_all_rights};
 use slipring_tasks::Boxed;
 
-use crate::error::{BlobError, wrong_answer};
+use crate::error::{BlobError, CallError, wrong_answer};
 use crate::files::FileId;
 use crate::host::BlobHost;
 use crate::ledger::Tally;
@@ -45,8 +45,13 @@ impl Records {
     }
 
     pub(crate) async fn call(&self, request: Request) -> Result<Answer, BlobError> {
+        Ok(self.try_call(request).await?)
+    }
+
+    /// As [`Records::call`], but the error keeps the catalog's refusal.
+    pub(crate) async fn try_call(&self, request: Request) -> Result<Answer, CallError> {
         match self.ask(request).await? {
-            Answer::Refused(refusal) => Err(refusal.into()),
+            Answer::Refused(refusal) => Err(CallError::Refused(refusal)),
             answer => Ok(answer),
         }
     }
@@ -82,8 +87,9 @@ impl Records {
         extent: ExtentId,
         planned: Vec<ShardId>,
         coding: Coding,
-    ) -> Result<(), BlobError> {
-        let Answer::Unnamed(unnamed) = self.call(Request::Switch { extent, planned, coding }).await? else {
+    ) -> Result<(), CallError> {
+        let Answer::Unnamed(unnamed) = self.try_call(Request::Switch { extent, planned, coding }).await?
+        else {
             return Err(wrong_answer().into());
         };
         self.host.peers.remove(self.bucket, unnamed).await;

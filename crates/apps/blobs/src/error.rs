@@ -67,6 +67,27 @@ impl From<Refusal> for BlobError {
     }
 }
 
+/// A failed change of the records, for callers that act on a refusal that [`BlobError`] has no variant for.
+pub(crate) enum CallError {
+    Refused(Refusal),
+    Failed(Error),
+}
+
+impl From<Error> for CallError {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
+impl From<CallError> for BlobError {
+    fn from(error: CallError) -> Self {
+        match error {
+            CallError::Refused(refusal) => refusal.into(),
+            CallError::Failed(error) => error.into(),
+        }
+    }
+}
+
 impl From<BlobError> for Error {
     fn from(error: BlobError) -> Self {
         let kind = match error {

@@ -7,7 +7,7 @@ use slipring_erasure::Plan;
 use slipring_model::{Error, ErrorKind};
 
 use crate::catalog::Records;
-use crate::error::BlobError;
+use crate::error::CallError;
 use crate::fetcher::Fetcher;
 use crate::message::Purpose;
 use crate::sender::Sender;
@@ -28,12 +28,14 @@ pub(crate) async fn run(
     plan: &Plan,
     purpose: Purpose,
     pace: Pace,
-) -> Result<(), BlobError> {
+) -> Result<(), CallError> {
     let offered =
         Sender::offer(records, extent, plan, purpose, old.content.bytes / plan.code.data() as u64).await;
     let sender = offered.map_err(|mut refusals| refusals.swap_remove(0).1)?;
     let planned = sender.planned();
-    records.call(Request::Plan { extent, present: old.ids().collect(), planned: planned.clone() }).await?;
+    records
+        .try_call(Request::Plan { extent, present: old.ids().collect(), planned: planned.clone() })
+        .await?;
     match write(records, (extent, old), sender, pace).await {
         Ok(coding) => {
             let count = planned.len() as u64;

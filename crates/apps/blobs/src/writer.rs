@@ -17,7 +17,7 @@ use slipring_tasks::Boxed;
 use tokio::time::Instant;
 
 use crate::catalog::{Records, current_actor};
-use crate::error::{BlobError, wrong_answer};
+use crate::error::{BlobError, CallError, wrong_answer};
 use crate::limits::{ATTRIBUTES_BYTES_MAX, BATCH_STRIPES, BLOB_BYTES_MAX, INLINE_BYTES_MAX};
 use crate::message::Purpose;
 use crate::metrics::Incident;
@@ -270,10 +270,11 @@ impl Writer {
             if let Err(error) =
                 mover::run(&self.records, (extent, &coding), &plan, Purpose::Ordinary, Pace::Full).await
             {
-                if error == Refusal::Outdated.into() {
+                if matches!(error, CallError::Refused(Refusal::Outdated)) {
                     // A new plan would defeat that of the leader in turn, and neither would ever end.
                     self.wait_for_move(&coding, LEADER_SLOWER * began.elapsed()).await?;
                 }
+                let error = BlobError::from(error);
                 // The blob is not acknowledged, so even shards that are lost mean only that the upload has failed.
                 failure = Error::unavailable(format!(
                     "a shard of the blob has failed, and so has its repair ({error}); nothing was changed"

@@ -61,13 +61,13 @@ fn swapdb<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, (
 
 async fn swap(session: &mut Session, command: &Command) -> Result<(), String> {
     check_view(session, "SWAPDB")?;
-    let [first, second] = [1, 2].map(|at| number(&argument(command, at)));
-    for (parsed, place) in [(first, "first"), (second, "second")] {
-        if parsed.is_err_and(|error| error != OUT_OF_RANGE) {
+    let [first, second] = [1, 2].map(|at| argument(command, at));
+    for (word, place) in [(&first, "first"), (&second, "second")] {
+        if decimal(word).is_none_or(|index| i32::try_from(index).is_err()) {
             return Err(format!("ERR invalid {place} DB index"));
         }
     }
-    let (first, second) = (first?, second?);
+    let (first, second) = (number(&first)?, number(&second)?);
     for number in [first, second] {
         database::check(&session.node.layout(), number)?;
     }

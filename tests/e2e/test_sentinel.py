@@ -10,7 +10,7 @@ import pytest
 import redis
 
 import strong
-from conftest import SOON, Cluster, free_port, slipring, wait_until
+from conftest import SOON, Cluster, Node, free_port, slipring, wait_until
 from matrix import BUILT, Program, StepError, chosen
 from wire import OK, Wire, error_of
 
@@ -237,6 +237,18 @@ def test_demoted_master_closes_the_connection_in_place_of_an_error(nodes):
             node.kill()
         with pytest.raises(ConnectionError):
             worker.ask("LPUSH", "jobs", "one")
+
+
+def test_connections_stay_open_while_nodes_join():
+    with closing(Cluster(1, ("--profile", "redis"))) as cluster:
+        first = cluster.nodes[0]
+        worker = Wire(first.redis_port, 0)
+        worker.send("BLPOP", "jobs", 0)
+        cluster.started += [Node(cluster.folder, index, first.peer).launch() for index in (1, 2)]
+        cluster.nodes = [node.wait() for node in cluster.started]
+        cluster.wait_until_whole()
+        assert ask(first.redis_port, "RPUSH", "jobs", "a") == 1
+        assert worker.read() == [b"jobs", b"a"]
 
 
 def addresses(nodes, mode):

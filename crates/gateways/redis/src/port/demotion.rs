@@ -13,17 +13,29 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// for operators and for buckets that need no majority.
 const ROUNDS: u32 = 5;
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
+/// A new member counts as unreachable until it has started and connected. In a small cluster, that looks like a lost majority.
+const JOIN_GRACE: Duration = Duration::from_secs(10);
 
 /// Owns the stop signal of a port's connections. Dropping it closes them too.
 pub(super) struct Demotion {
     closing: watch::Sender<bool>,
     next_check: Instant,
     rounds_left: u32,
+    served_at: Instant,
+    /// The number of members at `served_at`.
+    members: usize,
 }
 
 impl Demotion {
     pub(super) fn new() -> Self {
-        Self { closing: watch::Sender::new(false), next_check: Instant::now(), rounds_left: 0 }
+        let now = Instant::now();
+        Self {
+            closing: watch::Sender::new(false),
+            next_check: now,
+            rounds_left: 0,
+            served_at: now,
+            members: 0,
+        }
     }
 
     /// The signal for new connections. At `true`, they answer the commands that they have read, and close.
@@ -36,9 +48,13 @@ impl Demotion {
         loop {
             sleep_until(self.next_check).await;
             self.next_check = Instant::now() + CHECK_INTERVAL;
+            // Counted first, so that a member who joins during the check is still new at the next one.
+            let members = node.layout().nodes().len();
             if node.serves() {
                 self.rounds_left = ROUNDS;
-            } else if self.rounds_left > 0 {
+                self.served_at = Instant::now();
+                self.members = members;
+            } else if self.rounds_left > 0 && !self.awaits_new_member(node) {
                 break;
             }
         }
@@ -48,6 +64,10 @@ impl Demotion {
         self.rounds_left -= 1;
         self.next_check = Instant::now() + ROUND_INTERVAL;
         std::mem::replace(&mut self.closing, watch::Sender::new(false)).send_replace(true);
+    }
+
+    fn awaits_new_member(&self, node: &Node) -> bool {
+        node.layout().nodes().len() > self.members && self.served_at.elapsed() < JOIN_GRACE
     }
 }
 

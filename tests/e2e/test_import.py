@@ -238,6 +238,11 @@ def test_export_cannot_control_a_terminal(node):
     assert "No space left" in bucket.run("export", "/dev/full", check=False).stderr
 
 
+def test_address_without_a_scheme_keeps_its_password_secret(node):
+    error = slipring("import", "ada:secret@localhost:6379", node=node, check=False).stderr
+    assert "redis://" in error and "secret" not in error
+
+
 def test_both_commands_use_the_login_and_tls(source, tmp_path):
     (authority, certificate, key), password = issue(tmp_path, "node"), tmp_path / "password"
     password.write_text("a long secret phrase\n")

@@ -121,6 +121,16 @@ impl Import {
 
     fn url(&self) -> anyhow::Result<Option<Url<'_>>> {
         let Some(text) = self.source.to_str().filter(|text| text.contains("://")) else {
+            // The error for a missing file would repeat the password.
+            let is_login = self
+                .source
+                .to_str()
+                .and_then(|text| text.rsplit_once('@'))
+                .is_some_and(|(login, _)| login.contains(':'));
+            ensure!(
+                !is_login || self.source.exists(),
+                "the source is no file; the address of a server must begin with redis:// or rediss://"
+            );
             let is_for_server =
                 self.once || self.scan || self.source_ca.is_some() || self.source_password_file.is_some();
             ensure!(

@@ -184,6 +184,7 @@ impl Client {
                 exposure.without_copy
             );
         }
+        say!("each bucket has {} partitions; these counts cover all buckets", plan.partitions_after);
         if let Some(objection) = &proposal.objection {
             say!("the cluster refuses this without --force: {objection}");
         }

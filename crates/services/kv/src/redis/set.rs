@@ -23,7 +23,7 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
          PXAT unix-time-milliseconds | KEEPTTL]",
         DIFFERS | STRINGS | READS_AND_UPDATES | DENYOOM | VARIABLE,
         set_with_options,
-        ("1.0.0", "Writes a value. NX is no lock: while replicas fail, two clients may succeed."),
+        ("1.0.0", "Writes a value. NX is a lock only in a strong bucket."),
     ),
 ];
 

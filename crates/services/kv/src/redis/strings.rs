@@ -102,7 +102,7 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         "(key value)...",
         DIFFERS | SETS | MULTI_SHARD | ALL_SUCCEEDED,
         |call| ask(Request::set(call.bytes(0)), ok),
-        ("1.0.1", "Writes several values, not atomically."),
+        ("1.0.1", "Writes several values, atomically only within a shard of a strong bucket."),
     ),
     command(
         "msetnx",
@@ -135,7 +135,7 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         insert,
         (
             "1.0.0",
-            "Writes a value if its key has none. No lock: while replicas fail, two clients may succeed.",
+            "Writes a value if its key has none. It is a lock only in a strong bucket.",
         ),
     ),
     command(

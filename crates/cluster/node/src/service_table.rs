@@ -2,6 +2,7 @@
 //!
 //! JSON requests and Redis commands become typed requests here.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -251,10 +252,8 @@ impl<S: Service> Bound<S> {
 impl<S: Service> Runner for Bound<S> {
     fn run(&self, requests: &Arc<Requests>, target: RedisTarget<'_>, call: &RedisCall<'_>) -> RedisAnswer {
         let RedisTarget { bucket, options, transaction, turn } = target;
-        let made = self.contain(|| (self.command.run)(call));
-        let (request, reply) = match made {
-            // A request can be large, so it stays in its place.
-            Ok(Ok(RedisRequest { ref request, reply })) => (request, reply),
+        let (request, reply) = match self.contain(|| (self.command.run)(call)) {
+            Ok(Ok(RedisRequest { request, reply })) => (request, reply),
             Ok(Err(reply)) => return RedisAnswer::Ready(Ok(RedisOutcome { reply, lookup: None })),
             Err(error) => return RedisAnswer::Ready(Err(error)),
         };
@@ -262,7 +261,7 @@ impl<S: Service> Runner for Bound<S> {
         let finish = move |response| Self { service, command }.outcome(response, reply);
         match (transaction, turn) {
             (Some(transaction), _) => {
-                let answer = transaction.add(service, key.clone(), request.clone());
+                let answer = transaction.add(service, key.clone(), request);
                 if let Some(start_ms) = call.ttl_start_ms() {
                     transaction.last_counts_from(start_ms);
                 }
@@ -270,6 +269,7 @@ impl<S: Service> Runner for Bound<S> {
             }
             (None, Some(RedisTurn { turn, arrival, position })) => {
                 let address = Address { arrival, bucket, key, position, options };
+                let request = Cow::Owned(request);
                 slipring_requests::call_in_batch(turn, service, address, request, call.ttl_start_ms(), finish)
             }
             (None, None) => Delivery::of(
@@ -278,7 +278,7 @@ impl<S: Service> Runner for Bound<S> {
                     service,
                     bucket,
                     key,
-                    request.clone(),
+                    request,
                     options,
                     call.ttl_start_ms(),
                 ),

@@ -12,6 +12,7 @@ mod steady;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -61,6 +62,13 @@ impl AgreedTime {
     #[must_use]
     pub fn now(&self) -> Moment {
         Moment::default().after(self.began.elapsed())
+    }
+
+    /// Whether [`Self::now`] is before a deadline. This takes half as many instructions as that comparison.
+    #[must_use]
+    #[inline]
+    pub fn is_before(&self, deadline: Moment) -> bool {
+        self.began.checked_add(Duration::from_micros(deadline.0)).is_none_or(|end| Instant::now() < end)
     }
 
     /// The agreed time, in Unix milliseconds.
@@ -116,6 +124,7 @@ impl AgreedTime {
 
     /// Whether a node with other members may rely on its time.
     #[must_use]
+    #[inline]
     pub fn is_compared(&self) -> bool {
         self.is_compared.load(Ordering::Acquire)
     }

@@ -34,6 +34,7 @@ pub struct PeerRooms {
 impl PeerRooms {
     /// Whether every peer has ample room.
     #[must_use]
+    #[inline]
     pub fn are_ample(&self) -> bool {
         !self.has_scarce.load(Ordering::Acquire)
     }

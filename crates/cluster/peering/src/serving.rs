@@ -8,7 +8,7 @@ use crate::peering::Peering;
 impl Peering {
     /// Whether this node may serve its copies: the cluster counts on it, and its disk does not hang.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn may_serve(&self) -> bool {
         self.is_agreed() && !self.stalls.is_disk_hung()
     }
@@ -16,11 +16,14 @@ impl Peering {
     /// Whether the cluster counts on this node. It must have agreed to its start, and the node's clock must be compared. A
     /// node that is the only member needs neither. A dispute always prevents it.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn is_agreed(&self) -> bool {
-        let is_agreed = self.starts.is_agreed() && self.time.is_compared()
-            || self.layout.borrow().as_ref().is_some_and(|layout| layout.nodes().len() == 1);
+        let is_agreed = self.starts.is_agreed() && self.time.is_compared() || self.is_only_member();
         is_agreed && !self.disputes.has_any()
+    }
+
+    fn is_only_member(&self) -> bool {
+        self.layout.borrow().as_ref().is_some_and(|layout| layout.nodes().len() == 1)
     }
 
     /// Checks that this node may serve its copies.

@@ -82,6 +82,7 @@ impl Starts {
 
     /// Whether the cluster has agreed to this node's start.
     #[must_use]
+    #[inline]
     pub fn is_agreed(&self) -> bool {
         self.is_agreed.load(Ordering::Acquire)
     }

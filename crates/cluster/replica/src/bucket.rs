@@ -539,15 +539,17 @@ impl Bucket {
     }
 
     /// Returns `result` unchanged. Notes damage for repair.
-    #[inline]
+    #[inline(always)]
     fn noting<R>(&self, position: Position, key: &[u8], result: Result<R, Error>) -> Result<R, Error> {
-        result.inspect_err(|error| {
-            if is_damage(error) {
-                self.note_damage(position, key);
-            }
-        })
+        if let Err(error) = &result
+            && is_damage(error)
+        {
+            self.note_damage(position, key);
+        }
+        result
     }
 
+    #[cold]
     fn note_damage(&self, position: Position, key: &[u8]) {
         self.troubles.fetch_add(1, Ordering::Release);
         let mut damaged = self.damaged.lock();
@@ -616,7 +618,7 @@ impl Bucket {
         !address.is_alone && self.has_forgotten()
     }
 
-    #[inline]
+    #[inline(always)]
     fn mutex(&self, position: Position) -> &Mutex<Partition> {
         let index = position.partition(self.bits).index();
         self.partitions.get(index).expect("a bucket has every partition")

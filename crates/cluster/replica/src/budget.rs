@@ -137,6 +137,7 @@ impl Budget {
     }
 
     /// Notes that this node serves a client's request or a part of one.
+    #[inline]
     pub fn serves(&self) {
         // Usually the flag is set already. Writing it only on a change leaves its cache line shared between processors.
         if !self.has_served.load(Ordering::Relaxed) {

@@ -5,6 +5,7 @@ use slipring_service::InvalidCell;
 
 /// Converts an error of an engine to the error that clients get.
 #[must_use]
+#[cold]
 pub fn stored(error: slipring_storage::Error) -> Error {
     use slipring_storage::Error as Storage;
     let kind = match &error {
@@ -21,6 +22,7 @@ pub fn stored(error: slipring_storage::Error) -> Error {
 
 /// The error for a stored record that is not a valid cell.
 #[must_use]
+#[cold]
 pub fn damaged(error: InvalidCell) -> Error {
     Error::new(
         ErrorKind::Corrupt,
@@ -29,8 +31,8 @@ pub fn damaged(error: InvalidCell) -> Error {
 }
 
 /// The error for a write that has waited until its deadline.
-#[cold]
 #[must_use]
+#[cold]
 pub fn too_late() -> Error {
     Error::unavailable("the write has waited for longer than its time limit; nothing was done: try again")
 }

@@ -91,6 +91,7 @@ impl Syncer {
     }
 
     /// Notes a write, so that a sync follows within the interval.
+    #[inline]
     pub fn mark_dirty(&self) {
         if !self.is_dirty.load(Ordering::SeqCst) {
             self.is_dirty.store(true, Ordering::SeqCst);

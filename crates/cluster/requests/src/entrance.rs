@@ -203,7 +203,7 @@ pub(crate) fn enter<S: Service, C: ReplyTo<S::Response>>(
                 let waiting = requests.accept(requests.can_answer_now(target, access));
                 let (recipient, answer) = reply.later();
                 let client = Some(Client::Here(recipient));
-                list.push(|| Typed::new(service, name.clone(), request.into_owned(), client, Some(waiting)));
+                list.push(Typed::new(service, name.clone(), request.into_owned(), client, Some(waiting)));
                 return answer;
             }
             quorum.start_earlier(requests);
@@ -215,7 +215,7 @@ pub(crate) fn enter<S: Service, C: ReplyTo<S::Response>>(
             let mut output = Output::new(Counting::IfLarge);
             match requests.execute_at_once(target, arrival, service, name, borrowed, &mut output) {
                 Ok(()) => {
-                    requests.publish(&output.events);
+                    requests.publish(output.events.as_ref());
                     requests.metrics.answered_alone.inc();
                     return reply.now(Ok(output.response.expect("a request that succeeds has a response")));
                 }

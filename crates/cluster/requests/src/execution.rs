@@ -50,7 +50,7 @@ impl Requests {
     /// Whether a write may still begin. Otherwise its client may have written a newer value since, which the write would replace.
     #[inline]
     pub(crate) fn is_in_time(&self, deadline: Moment) -> bool {
-        let is_in_time = self.local.now() < deadline;
+        let is_in_time = self.local.peering.time.is_before(deadline);
         if !is_in_time {
             self.metrics.count_late();
         }
@@ -104,7 +104,8 @@ impl Requests {
         let bucket = &target.bucket.bucket;
         let mut context = LocalNode::context_at(arrival.agreed_ms(), &bucket.spec);
         if service.access(request) == Access::Read {
-            let actor = self.local.actor(target.bucket, target.place.mine.ok_or(Refusal::Stale)?);
+            let Some(assignment) = target.place.mine else { return Err(Refusal::Stale) };
+            let actor = self.local.actor(target.bucket, assignment);
             self.local.stores.budget.serves();
             return bucket.inspect((target.position, name, actor), view.epoch(), |cell, random| {
                 context.random = random;

@@ -177,8 +177,8 @@ pub(crate) trait Operation: Send + Sync {
     }
 
     /// Takes the events of the last run.
-    fn take_events(&mut self) -> Events {
-        Events::new()
+    fn take_events(&mut self) -> Option<Events> {
+        None
     }
 
     /// Appends the encoded request, for its coordinator.
@@ -210,7 +210,7 @@ pub(crate) struct Typed<S: Service, C = Channel<<S as Service>::Response>> {
 }
 
 impl<S: Service, C> Typed<S, C> {
-    #[inline]
+    #[inline(always)]
     pub(crate) fn new(
         service: &'static S,
         key: Bytes,
@@ -407,8 +407,8 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
         self.service.is_script(&self.request)
     }
 
-    fn take_events(&mut self) -> Events {
-        std::mem::take(&mut self.output.events)
+    fn take_events(&mut self) -> Option<Events> {
+        self.output.events.take()
     }
 
     fn encode(&self, bytes: &mut Vec<u8>) -> Result<(), Error> {
@@ -426,7 +426,7 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
         self.output.response = Some(response);
         self.output.held = None;
         // The other coordinator has published its events.
-        self.output.events.clear();
+        self.output.events = None;
         Ok(())
     }
 

@@ -112,19 +112,20 @@ impl Requests {
     pub(crate) fn can_answer_now(&self, target: Target<'_>, access: Access) -> bool {
         let (peering, spec) = (&self.local.peering, &target.bucket.bucket.spec);
         let waits_for_disk = access != Access::Read && spec.durability() == Durability::Fsync;
-        // The only copy in memory is as good as ever while the disk hangs.
-        let may_serve =
-            || if spec.engine() == EngineKind::Memory { peering.is_agreed() } else { peering.may_serve() };
         let is_alone = match access {
             Access::Read => target.place.alone().is_some(),
             _ => self.tenures.is_uncontested(target.place),
         };
-        is_alone && !waits_for_disk && may_serve()
+        if !is_alone || waits_for_disk {
+            return false;
+        }
+        // The only copy in memory is as good as ever while the disk hangs.
+        if spec.engine() == EngineKind::Memory { peering.is_agreed() } else { peering.may_serve() }
     }
 
     #[inline(always)]
-    pub(crate) fn publish(&self, events: &Events) {
-        if !events.is_empty() {
+    pub(crate) fn publish(&self, events: Option<&Events>) {
+        if let Some(events) = events.filter(|events| !events.is_empty()) {
             self.publish_each(events);
         }
     }
@@ -139,7 +140,7 @@ impl Requests {
     }
 
     /// The parameters of a request. Its time limit counts from `began`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn params(
         &self,
         bucket: BucketId,
@@ -276,7 +277,7 @@ impl Requests {
 
     pub(crate) fn answer_in_place(&self, operation: &mut dyn Operation, result: Result<(), Error>) {
         match &result {
-            Ok(()) => self.publish(&operation.take_events()),
+            Ok(()) => self.publish(operation.take_events().as_ref()),
             Err(error) => self.metrics.count_error(error),
         }
         operation.answer(result, &self.local.peering, &self.clients.memory);

@@ -103,7 +103,7 @@ impl<T: Send + 'static> Turn<T> {
     where
         F: FnOnce(S::Response) -> Result<T, Error> + Send + Sync + 'static,
     {
-        call_in_batch(self, service, address, request, None, convert)
+        call_in_batch(self, service, address, Cow::Borrowed(request), None, convert)
     }
 
     /// Starts all requests that wait. The turn is empty afterwards.
@@ -128,7 +128,7 @@ pub fn call_in_batch<S: Service, T: Send + 'static, F>(
     turn: &mut Turn<T>,
     service: &'static S,
     address: Address<'_>,
-    request: &S::Request,
+    request: Cow<'_, S::Request>,
     ttl_start_ms: Option<u64>,
     convert: F,
 ) -> Delivery<T>
@@ -137,7 +137,7 @@ where
 {
     let RequestBatch { requests, committers } = &mut turn.batch;
     let reply = ToMailbox { mailbox: &turn.mailbox, convert };
-    enter(requests, committers, service, address, Cow::Borrowed(request), ttl_start_ms, reply)
+    enter(requests, committers, service, address, request, ttl_start_ms, reply)
 }
 
 /// As [`Turn::call`], without a clone of the request. The answer goes to `mailbox`.

@@ -151,6 +151,7 @@ impl Traces {
 }
 
 /// The context of the request that the current task runs, if it is recorded.
+#[inline]
 pub fn current() -> Option<TraceContext> {
     CURRENT.try_with(|context| *context).ok()
 }

@@ -78,7 +78,8 @@ impl Changes {
 
     /// Whether any client tracks keys.
     #[must_use]
-    #[inline]
+    // Each write asks, through a crate that is built without optimization.
+    #[inline(never)]
     pub fn has_clients(&self) -> bool {
         !self.0.is_empty()
     }

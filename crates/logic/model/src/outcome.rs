@@ -37,11 +37,14 @@ pub struct Error {
 
 impl Error {
     /// An error of `kind` with a message for people.
+    // Otherwise the compiler expects each check to fail half of the time, and inlines nothing behind a few of them.
+    #[cold]
     pub fn new(kind: ErrorKind, message: impl Into<Cow<'static, str>>) -> Self {
         Self { kind, message: message.into() }
     }
 
     /// An `Unavailable` error: nothing happened, and a later attempt may work.
+    #[cold]
     pub fn unavailable(message: impl Into<Cow<'static, str>>) -> Self {
         Self::new(ErrorKind::Unavailable, message)
     }

@@ -58,9 +58,11 @@ impl Position {
     /// also divide a key with many cells.
     #[must_use]
     pub fn of(name: &[u8]) -> Self {
-        if record_name::is_plain(name) {
-            return Self::of_key(name);
-        }
+        if record_name::is_plain(name) { Self::of_key(name) } else { Self::of_escaped(name) }
+    }
+
+    #[inline(never)]
+    fn of_escaped(name: &[u8]) -> Self {
         let (header, subkey) = record_name::split(name);
         let position = Self::of_key(&record_name::key_of(header));
         subkey.map_or(position, |subkey| position.of_cell(subkey))

@@ -37,6 +37,7 @@ impl Timestamp {
 
     /// The earliest timestamp of a wall-clock millisecond.
     #[must_use]
+    #[inline]
     pub fn from_unix_ms(ms: u64) -> Self {
         Self(ms.min(Self::LATEST.unix_ms()) << 16)
     }

@@ -87,6 +87,20 @@ struct Beside<'c> {
     others: Others<'c>,
 }
 
+impl Beside<'_> {
+    fn written_bytes(&self) -> usize {
+        self.changes.values().map(value_bytes).chain(self.others.values().map(Cells::written_bytes)).sum()
+    }
+}
+
+#[inline]
+fn value_bytes(change: &Change) -> usize {
+    match change {
+        Change::Put { value, .. } | Change::Clear { value: Some(value), .. } => value.len(),
+        _ => 0,
+    }
+}
+
 impl<'c> Cells<'c> {
     /// A view on `cell` at `now_ms` (Unix milliseconds).
     #[must_use]
@@ -342,7 +356,7 @@ impl<'c> Cells<'c> {
     }
 
     /// Writes a register in place of all siblings. The cells with subkeys stay.
-    #[inline]
+    #[inline(always)]
     pub fn put(&mut self, value: impl Into<Bytes>, expires_at: Option<u64>) {
         self.write(value.into(), expires_at, None);
     }
@@ -352,7 +366,7 @@ impl<'c> Cells<'c> {
         self.write(value.into(), expires_at, Some(seen));
     }
 
-    #[inline]
+    #[inline(always)]
     fn write(&mut self, value: Bytes, expires_at: Option<u64>, seen: Option<VersionVector>) {
         self.intent = None;
         self.change = Some(match self.has_old_cells() {
@@ -362,11 +376,11 @@ impl<'c> Cells<'c> {
     }
 
     /// Whether the key is gone or is a collection, and may leave cells. They must not return with a new header.
-    #[inline]
+    #[inline(always)]
     fn has_old_cells(&self) -> bool {
         let is_gone = || !self.shows_cells() || self.cell.kind() != Kind::String;
         matches!(self.change, Some(Change::Clear { .. } | Change::End))
-            || self.cell.cleared().is_some() && is_gone()
+            || self.cell.siblings.iter().any(|sibling| sibling.cleared.is_some()) && is_gone()
     }
 
     /// Adds to the value, which must be absent or an integer. Keeps the time to live.
@@ -499,16 +513,9 @@ impl<'c> Cells<'c> {
     /// The bytes of all values that the request has written so far.
     #[doc(hidden)]
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn written_bytes(&self) -> usize {
-        let value_bytes = |change: &Change| match change {
-            Change::Put { value, .. } | Change::Clear { value: Some(value), .. } => value.len(),
-            _ => 0,
-        };
-        let header = self.change.as_ref().map_or(0, value_bytes);
-        let Some(beside) = &self.beside else { return header };
-        let cells: usize = beside.changes.values().map(value_bytes).sum();
-        header + cells + beside.others.values().map(Self::written_bytes).sum::<usize>()
+        self.change.as_ref().map_or(0, value_bytes) + self.beside.as_deref().map_or(0, Beside::written_bytes)
     }
 
     fn sets_any_expiry(&self) -> bool {

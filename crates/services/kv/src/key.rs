@@ -75,7 +75,7 @@ impl<'c> Key<'c> for Cells<'c> {
     #[inline]
     fn found(&self) -> Option<Found> {
         let value = Cells::value(self)?;
-        Some(Found { value: Bytes::from(value.bytes.into_owned()), expires_at: value.expires_at })
+        Some(Found { value: Box::<[u8]>::from(value.bytes).into(), expires_at: value.expires_at })
     }
 
     fn integer(&self) -> Result<Option<i64>, ()> {
@@ -90,7 +90,7 @@ impl<'c> Key<'c> for Cells<'c> {
         Cells::is_strong(self)
     }
 
-    #[inline]
+    #[inline(always)]
     fn has_collection(&self) -> bool {
         Cells::has_collection(self)
     }
@@ -99,7 +99,7 @@ impl<'c> Key<'c> for Cells<'c> {
         Cells::other(self, key)
     }
 
-    #[inline]
+    #[inline(always)]
     fn put(&mut self, value: Bytes, expires_at: Option<u64>) {
         Cells::put(self, value, expires_at);
     }

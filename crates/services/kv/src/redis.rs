@@ -82,7 +82,8 @@ fn read_string(reply: impl FnOnce(Option<Found>) -> RedisReply + Send + Sync + '
 /// Replies with the value, or null.
 fn value(response: Response) -> RedisReply {
     match response {
-        Response::Value(found) => found.map_or(RedisReply::Null, |found| RedisReply::Text(found.value)),
+        Response::Value(Some(found)) => RedisReply::Text(found.value),
+        Response::Value(None) => RedisReply::Null,
         other => refusal(&other),
     }
 }

@@ -25,7 +25,7 @@ impl Service for Kv {
     const NAME: &'static str = "kv";
     const KNOWS_KINDS: bool = true;
 
-    #[inline]
+    #[inline(always)]
     fn access(&self, request: &Request) -> Access {
         match request {
             Request::Get | Request::GetAll | Request::Age | Request::GetWith { .. } => Access::Read,
@@ -50,7 +50,7 @@ impl Service for Kv {
         forwarded::decode(Self::NAME, &bytes)
     }
 
-    #[inline]
+    #[inline(always)]
     fn footprint(&self, request: &Request) -> Footprint {
         match request {
             Request::CopyTo { key, .. } => Footprint::Keys(vec![key.clone()]),
@@ -59,7 +59,7 @@ impl Service for Kv {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn names_time(&self, request: &Request) -> bool {
         match request {
             Request::Set { expiry, .. }

@@ -246,6 +246,7 @@ pub fn with_all_rights<R>(work: impl FnOnce() -> R) -> R {
 
 /// Whether the current work is the request of a caller.
 #[must_use]
+#[inline]
 pub fn has_caller() -> bool {
     CALLER.try_with(|_| ()).is_ok()
 }

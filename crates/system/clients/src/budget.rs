@@ -139,8 +139,12 @@ impl<'p> Reservation<'p> {
     ///
     /// # Errors
     /// `Overloaded`: there is no room. The reservation stays as it was.
-    #[inline]
+    #[inline(always)]
     pub fn resize(&self, bytes: usize) -> Result<(), Error> {
+        if bytes <= FREE_BYTES && self.held.borrow().is_none() { Ok(()) } else { self.resize_held(bytes) }
+    }
+
+    fn resize_held(&self, bytes: usize) -> Result<(), Error> {
         let mut held = self.held.borrow_mut();
         let Some(pool) = self.pool.filter(|_| bytes > FREE_BYTES) else {
             *held = None;

@@ -53,11 +53,13 @@ struct Pipeline {
 
 impl Load {
     /// Counts a request until the returned value is dropped.
+    #[inline]
     pub fn add(&self) -> Waiting {
         Waiting { _reference: Arc::clone(&self.requests) }
     }
 
     /// Whether a client that waits for answers should send no more requests until it has them.
+    #[inline]
     pub fn is_high(&self) -> bool {
         Arc::strong_count(&self.requests) > REQUESTS_UNSLOWED_MAX
     }

@@ -96,6 +96,7 @@ impl MemoryEngine {
     }
 
     /// Applies a write to its shard. Returns the change of the bytes in use.
+    #[inline(always)]
     fn change(&self, shard: &mut Shard, Write { at, record }: &Write<'_>) -> i64 {
         let before = match record {
             Some(record) => shard.set((at.position, at.key), record, self.growth),
@@ -126,6 +127,7 @@ impl MemoryEngine {
     }
 
     /// The shard for a write. A shard that does not exist has no record to remove.
+    #[inline(always)]
     fn shard_for(&self, Write { at, record }: &Write<'_>) -> Option<&Mutex<Shard>> {
         let add = |_| self.buckets.get_or_add(at.bucket).get_or_add(self.shard_index(at.position));
         self.shard_of(at).or_else(|| record.map(add))

@@ -123,7 +123,7 @@ impl PackedEngine {
     ///
     /// # Errors
     /// Those of `apply`, and any disk error.
-    #[inline]
+    #[inline(always)]
     pub fn apply_with(
         &self,
         writes: &[Write<'_>],

@@ -48,7 +48,7 @@ thread_local! {
 ///
 /// Of several large values at once, only one has this advantage. A thread for each of them would take the processors from
 /// all other requests.
-#[inline]
+#[inline(always)]
 pub fn run_for<R>(bytes: usize, work: impl FnOnce() -> R) -> R {
     if bytes < LARGE_BYTES { work() } else { run_large(work) }
 }

@@ -167,7 +167,14 @@ impl Bucket {
 
 impl Partition {
     /// Notes the change of a record. Only headers count as keys.
+    #[inline(always)]
     pub(super) fn note(&mut self, live: &Live, (at, name): (Position, &[u8]), was: Counts, is: Counts) {
+        if was.is_live != is.is_live || was.is_tombstone != is.is_tombstone || was.end.or(is.end).is_some() {
+            self.update_counts(live, at, name, was, is);
+        }
+    }
+
+    fn update_counts(&mut self, live: &Live, at: Position, name: &[u8], was: Counts, is: Counts) {
         let is_counted = self.uncounted.is_none_or(|from| at < from);
         if record_name::is_cell(name) {
             live.note_cell(is);

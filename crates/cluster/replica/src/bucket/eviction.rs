@@ -49,6 +49,8 @@ const RECORDS_AT_ONCE: usize = 2048;
 const NAMES_MAX: usize = 10_000;
 /// The keys that are prefetched together.
 const PREFETCH_KEYS: usize = 32;
+/// An index with fewer keys stays in the processor's cache, so it needs no prefetch.
+const CACHED_KEYS: u64 = 32 * 1024;
 
 /// The sizes of the keys of one cache, in the order of their use.
 pub(super) struct Evictor {
@@ -120,7 +122,12 @@ impl Evictor {
 
     /// Loads the entries of keys into the processor's cache, so that their waits for memory overlap. Skips parts that are locked.
     pub(super) fn prefetch(&self, positions: &[Position]) {
-        for positions in positions.chunks(PREFETCH_KEYS).filter(|positions| positions.len() > 1) {
+        let [first, _, ..] = positions else { return };
+        let sample = self.part(group(*first)).try_read().map(|part| part.keys());
+        if sample.is_some_and(|keys| keys * (self.parts.len() as u64) < CACHED_KEYS) {
+            return;
+        }
+        for positions in positions.chunks(PREFETCH_KEYS) {
             // A lock waits for all earlier loads, so none lies between the lookups.
             let mut parts = SmallVec::<[_; PREFETCH_KEYS]>::new();
             for position in positions {
@@ -142,6 +149,7 @@ impl Evictor {
 
     /// Makes room for a record of `bytes` that grows by `growth`, given the room that the node's memory has. Returns `false` if
     /// the record is too large for this cache.
+    #[inline(always)]
     pub(super) fn make_room(&self, bytes: u64, growth: u64, room: Room) -> bool {
         let bytes_max = self.bytes_max.load(Ordering::Relaxed);
         if bytes > self.largest(bytes_max) {
@@ -149,7 +157,7 @@ impl Evictor {
         }
         let limit = self.limit.load(Ordering::Relaxed);
         match room {
-            Room::Ample if limit == bytes_max => {}
+            Room::Ample if limit == bytes_max => return true,
             Room::Ample => {
                 // Each part of the index has its own share of the limit, and some parts are fuller than others.
                 let parts = self.parts.len() as u64;
@@ -217,10 +225,11 @@ impl Evictor {
     fn part(&self, group: Position) -> &RwLock<Index> {
         // A node holds only some ranges of positions, so all bits choose the part.
         let mixed = (group.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as usize;
-        self.parts.get(mixed % self.parts.len()).expect("the remainder is less than the length")
+        self.parts.get((mixed * self.parts.len()) >> 16).expect("the factor has 16 bits")
     }
 
     /// Notes that the records of a position have changed their size.
+    #[inline]
     fn resize(&self, position: Position, before: u64, after: u64) {
         let (group, mut given_up) = (group(position), Vec::new());
         let mut part = self.part(group).write();
@@ -330,6 +339,7 @@ impl Evictor {
     /// Applies writes to the engine, and notes the sizes of their records. A pack counts as one record.
     ///
     /// `replaced_bytes` is the length of the record that a single write replaces, if the caller has read it.
+    #[inline(always)]
     pub(super) fn write(
         &self,
         bucket: &Bucket,
@@ -344,20 +354,22 @@ impl Evictor {
         applied.map_err(stored)
     }
 
-    #[inline]
+    #[inline(always)]
     fn apply(
         &self,
         engine: &dyn Engine,
         writes: &[Write<'_>],
         replaced_bytes: Option<usize>,
     ) -> Result<(), slipring_storage::Error> {
+        // The repair of a damaged record reports 0 as well.
+        if let ([Write { at, record }], Some(bytes @ 1..)) = (writes, replaced_bytes) {
+            engine.apply(writes)?;
+            self.resize(at.position, size(at.key.len() + bytes), size_of(at.key, *record));
+            return Ok(());
+        }
         let mut before = SmallVec::<[u64; 4]>::new();
         for Write { at, .. } in writes {
-            match replaced_bytes {
-                Some(bytes @ 1..) => before.push(size(at.key.len() + bytes)),
-                // The repair of a damaged record reports 0 as well.
-                _ => engine.read(*at, &mut |record| before.push(size_of(at.key, record)))?,
-            }
+            engine.read(*at, &mut |record| before.push(size_of(at.key, record)))?;
         }
         engine.apply(writes)?;
         for (Write { at, record }, before) in writes.iter().zip(&before) {

@@ -18,7 +18,7 @@ impl LargeRecords {
     }
 
     /// Notes the size of a record.
-    #[inline]
+    #[inline(always)]
     pub(super) fn note(&self, at: Position, bytes: usize) {
         let none = || (0..SLOT_COUNT).map(|_| AtomicBool::new(false)).collect();
         if bytes >= LARGE_BYTES
@@ -29,6 +29,7 @@ impl LargeRecords {
     }
 
     /// Runs a read at a position, as [`run_for`] does if the record may be large.
+    #[inline(always)]
     pub(super) fn read<R>(&self, at: Position, read: impl FnOnce() -> R) -> R {
         let is_set = |slot: &AtomicBool| slot.load(Ordering::Relaxed);
         let may_be_large =

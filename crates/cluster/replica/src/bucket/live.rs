@@ -38,7 +38,7 @@ impl Counts {
         Self { digest, ..Self::without_digest(cell) }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn without_digest(cell: &Cell<'_>) -> Self {
         let is_live = cell.has_value();
         let is_tombstone = !is_live && !cell.siblings.is_empty() && cell.is_spent();

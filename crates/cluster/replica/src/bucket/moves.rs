@@ -146,6 +146,7 @@ impl Bucket {
 }
 
 impl Partition {
+    #[inline]
     pub(super) fn admit(&self, epoch: u64) -> Result<(), Refusal> {
         if self.is_over || epoch < self.fence && !Mutant::IgnoreFence.is_planted() {
             return Err(Refusal::Stale);

@@ -143,6 +143,7 @@ impl Bucket {
     }
 
     /// As [`Bucket::admit`], for a request that changes one record.
+    #[inline(always)]
     pub(super) fn check_room(
         &self,
         key: &[u8],

@@ -122,6 +122,7 @@ impl WriteSet {
     }
 
     /// Replaces or removes a record of a quorum bucket, with any effect.
+    #[inline(always)]
     pub(super) fn add(&mut self, position: Position, name: &[u8], record: Option<&[u8]>, effect: Effect) {
         let name = append(&mut self.bytes, name);
         let record = record.map(|record| append(&mut self.bytes, record));
@@ -229,7 +230,7 @@ impl WriteSet {
 }
 
 /// Appends bytes to a buffer, and returns their place.
-#[inline]
+#[inline(always)]
 pub(super) fn append(buffer: &mut Vec<u8>, bytes: &[u8]) -> Range<usize> {
     let start = buffer.len();
     buffer.extend_from_slice(bytes);

@@ -201,6 +201,7 @@ impl<'b> Writer<'b> {
         Ok(Transaction::begin(self.bucket, partition, &mut self.writes))
     }
 
+    #[inline(always)]
     fn admit(&mut self, position: Position, epoch: u64) -> Result<Locked<'_>, Refusal> {
         self.lock(position, Reach::Record)?;
         let partition = self.locked.partition(position.partition(self.bucket.bits));
@@ -212,10 +213,14 @@ impl<'b> Writer<'b> {
     }
 
     /// Locks the partition of an item. Ends the batch first if the item would have to wait, or could miss one of its changes.
-    #[inline]
+    #[inline(always)]
     fn lock(&mut self, position: Position, reach: Reach) -> Result<(), Error> {
         let id = position.partition(self.bucket.bits);
         if !self.locked.is_empty() {
+            if let Some(partition) = self.bucket.mutex(position).try_lock() {
+                self.locked.push((id, partition));
+                return Ok(());
+            }
             if self.locked.iter().any(|(locked, _)| *locked == id) {
                 let is_independent = match reach {
                     Reach::Record => !self.writes.has(position),
@@ -225,9 +230,6 @@ impl<'b> Writer<'b> {
                 if is_independent {
                     return Ok(());
                 }
-            } else if let Some(partition) = self.bucket.mutex(position).try_lock() {
-                self.locked.push((id, partition));
-                return Ok(());
             }
             self.end_batch();
         }
@@ -235,6 +237,7 @@ impl<'b> Writer<'b> {
         Ok(())
     }
 
+    #[inline(always)]
     fn end_item(&mut self) {
         self.items.end += 1;
         let has_room = self.is_batching

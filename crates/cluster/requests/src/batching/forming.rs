@@ -53,7 +53,7 @@ impl Forming {
 
     /// Makes a request a member of a batch. The caller must add its operation to the list. Returns `None` if `choose` finds no
     /// coordinator.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn join(
         &mut self,
         target: Target<'_>,

@@ -38,11 +38,10 @@ impl Kind {
 
 impl dyn List {
     /// Adds an operation of the kind of this list.
-    #[inline]
-    pub(crate) fn push<T: Operation + 'static>(&mut self, operation: impl FnOnce() -> T) {
+    #[inline(always)]
+    pub(crate) fn push<T: Operation + 'static>(&mut self, operation: T) {
         let list = (self as &mut dyn Any).downcast_mut::<Vec<Option<T>>>();
-        // With the room reserved first, the operation is built in its place.
-        list.expect("a list has one kind").extend(std::iter::once_with(|| Some(operation())));
+        list.expect("a list has one kind").push(Some(operation));
     }
 }
 

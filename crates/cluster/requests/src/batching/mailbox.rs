@@ -119,7 +119,7 @@ impl<T> Mailbox<T> {
     }
 
     /// Makes a place for one more answer.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn expect<F>(&self, convert: F) -> (Letter<T, F>, Ticket) {
         let mut slots = self.0.lock();
         let number = slots.first + slots.slots.len() as u64;
@@ -150,7 +150,7 @@ impl<T> Mailbox<T> {
     }
 
     /// Takes the next answer of a ticket, if it has come. From then on, the caller counts its memory.
-    #[inline]
+    #[inline(always)]
     pub fn try_take(&self, ticket: &mut Ticket) -> Option<Result<T, Error>> {
         let (answer, _held) = self.0.lock().take(ticket.0.clone().next()?)?;
         ticket.0.start += 1;
@@ -171,7 +171,7 @@ impl<T> Slots<T> {
         numbers
     }
 
-    #[inline]
+    #[inline(always)]
     fn take(&mut self, number: u64) -> Option<Answer<T>> {
         let slot = Some(self.slot(number)).filter(|slot| matches!(slot, Slot::Filled(_)))?;
         let Slot::Filled(answer) = std::mem::replace(slot, Slot::Taken) else { return None };
@@ -188,7 +188,7 @@ impl<T> Slots<T> {
 }
 
 impl<T, F> Letter<T, F> {
-    #[inline]
+    #[inline(always)]
     fn deliver(&self, mut answer: Answer<T>) {
         let mut slots = self.slots.lock();
         if let (Ok(converted), Some(held)) = &mut answer
@@ -215,6 +215,7 @@ where
     T: Send + 'static,
     F: FnOnce(R) -> Result<T, Error> + Send + Sync + 'static,
 {
+    #[inline(always)]
     fn receive(mut self, (response, held): Answer<R>) {
         let Some(convert) = self.convert.take() else { return };
         self.deliver((response.and_then(convert), held));

@@ -157,7 +157,7 @@ impl Joining<'_> {
     fn add_transaction(&mut self, transaction: QuorumTransaction) {
         self.may_share &= transaction.fits_batch();
         let params = self.params(Access::ReadModifyWrite).for_transaction(&transaction);
-        self.join(params, Kind::of::<QuorumTransaction>()).push(|| transaction);
+        self.join(params, Kind::of::<QuorumTransaction>()).push(transaction);
     }
 
     fn params(&self, access: Access) -> RequestParams {

@@ -26,6 +26,7 @@ pub(crate) fn can_share(Target { view, place, .. }: Target<'_>, params: &Request
 
 /// Makes a request a member of a batch. The caller must add its operation to the list. Returns `None` if no replica can
 /// coordinate the request.
+#[inline(always)]
 pub(crate) fn join<'g>(
     requests: &Requests,
     batches: &'g mut Forming,

@@ -38,6 +38,8 @@ pub(crate) struct QuorumCommitter {
     is_batching: bool,
     /// The type of the previous request, if that was a write to the only copy on disk.
     previous_write: Option<TypeId>,
+    /// Whether the last such write has followed another one. The next one then likely begins a pipeline, and waits for its rest.
+    was_pipelined: bool,
     /// See [`begin_sequence`](crate::begin_sequence).
     is_sequence: bool,
 }
@@ -70,12 +72,17 @@ impl QuorumCommitter {
         kind: Kind,
     ) -> Option<&mut dyn List> {
         let Admitted { requests, target, options, .. } = admitted;
-        let [shared_reads, shared_writes] = requests.shared_batches.here();
+        let shared = |is_read: bool| {
+            let [reads, writes] = requests.shared_batches.here();
+            if is_read { reads } else { writes }
+        };
         let is_only_copy = target.place.alone().is_some();
+        let was_pipelined = std::mem::replace(&mut self.was_pipelined, self.previous_write.is_some());
         let may_join = (!is_only_copy
             || self.previous_write.is_some()
+            || was_pipelined && !params.is_transaction
             || params.is_sequence
-            || shared_writes.try_next())
+            || shared(false).try_next())
             && can_share(target, &params)
             && options.deadline.is_none_or(|timeout| timeout >= TIMEOUT_MIN)
             && slipring_traces::current().is_none();
@@ -89,7 +96,7 @@ impl QuorumCommitter {
         }
         let batches = self.batches_for(&params);
         if batches.len() == 0 && !params.is_sequence {
-            if params.is_read { shared_reads } else { shared_writes }.lend(batches);
+            shared(params.is_read).lend(batches);
         }
         // Writes can wait for the disk. So the reads start as well, because some may be those of other callers.
         if batches.len() >= limits::BATCH_REQUESTS_MAX {
@@ -164,7 +171,7 @@ impl QuorumCommitter {
         if !self.gains_from_batch(target, !params.is_read) || !transaction.fits_batch() {
             self.start(requests);
         } else if let Some(list) = self.join(admitted, params, Kind::of::<QuorumTransaction>()) {
-            list.push(|| transaction);
+            list.push(transaction);
             // A full batch starts at once, so that it takes no time from the timeout of the next request.
             if is_only_copy && self.batches_for(&params).len() >= LOCAL_TRANSACTIONS_MAX {
                 self.start_earlier(requests);

@@ -31,7 +31,8 @@ pub(crate) struct CellRunner<'r> {
 /// The results of the last run of a request. They stay in their place, because each layer would copy a returned response.
 pub(crate) struct Output<R> {
     pub(crate) response: Option<R>,
-    pub(crate) events: Events,
+    /// Absent unless clients receive events.
+    pub(crate) events: Option<Events>,
     /// The memory of a response that was made on this node.
     pub(super) held: Option<Held>,
     pub(super) counting: Counting,
@@ -70,7 +71,7 @@ impl CellRunner<'_> {
             if selected.are_on()
                 && (service.access(request) != Access::Read || selected.has(EventClass::Missing))
             {
-                output.events = events_of(service, (self.bucket, name), (request, response), cells);
+                output.events = Some(events_of(service, (self.bucket, name), (request, response), cells));
             }
         };
         contain(S::NAME, execute).inspect_err(|_| cells.withdraw())?;
@@ -91,7 +92,7 @@ impl CellRunner<'_> {
 impl<R> Output<R> {
     #[inline(always)]
     pub(crate) fn new(counting: Counting) -> Self {
-        Self { response: None, events: Events::new(), held: None, counting }
+        Self { response: None, events: None, held: None, counting }
     }
 
     /// Holds the memory for the response, or drops the response.

@@ -70,7 +70,7 @@ impl<S: Service> Reader for Of<S> {
     ) -> Result<(), Error> {
         let request = self.0.decode_request(request)?;
         let list = lists.choose(self.0.access(&request), Kind::of::<Typed<S>>());
-        list.push(|| Typed::<S>::new(self.0, key, request, Some(Client::Peer(client)), None));
+        list.push(Typed::<S>::new(self.0, key, request, Some(Client::Peer(client)), None));
         Ok(())
     }
 

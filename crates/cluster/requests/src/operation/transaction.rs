@@ -98,8 +98,11 @@ impl Operation for QuorumTransaction {
         self.steps.iter().any(|step| step.is_script())
     }
 
-    fn take_events(&mut self) -> Events {
-        self.events.drain(..).chain(self.steps.iter_mut().flat_map(|step| step.take_events())).collect()
+    fn take_events(&mut self) -> Option<Events> {
+        for events in self.steps.iter_mut().filter_map(|step| step.take_events()) {
+            self.events.extend(events);
+        }
+        (!self.events.is_empty()).then(|| std::mem::take(&mut self.events))
     }
 
     fn as_transaction(&mut self) -> Option<&mut Self> {

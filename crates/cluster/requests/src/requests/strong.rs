@@ -420,8 +420,8 @@ impl ShardRequest {
     }
 
     pub(crate) fn publish_events(&mut self, requests: &Requests) {
-        requests.publish(&self.events);
-        self.steps.iter_mut().for_each(|step| requests.publish(&step.take_events()));
+        requests.publish(Some(&self.events));
+        self.steps.iter_mut().for_each(|step| requests.publish(step.take_events().as_ref()));
     }
 }
 

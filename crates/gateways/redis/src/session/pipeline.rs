@@ -34,6 +34,8 @@ pub(super) struct Pipeline {
     /// Collects the requests that have not started. It runs before each wait for a reply.
     pub(super) requests: Turn<RedisOutcome>,
     replies: VecDeque<PendingReply>,
+    /// The length of the last pipeline. The next one gets room for as many replies, because growth would copy them.
+    usual_replies: usize,
     /// The source of the reply to the running command, if its handler has not written one.
     pub(super) deferred: Option<Source>,
     /// The words of that command, if its request has taken them.
@@ -129,6 +131,7 @@ impl Pipeline {
         Self {
             requests,
             replies: VecDeque::new(),
+            usual_replies: 0,
             deferred: None,
             shared_words: None,
             in_flight: InFlight::default(),
@@ -194,8 +197,12 @@ pub(super) fn has_met_collection(spec: &Spec, result: &Result<RedisOutcome, Erro
 
 impl Session {
     /// Adds the running command to the pipeline, with its deferred reply.
+    #[inline]
     pub(super) fn enqueue(&mut self, command: &mut Parsed, fate: Fate, span: Option<Box<OpenSpan>>) {
         let is_tracked = self.tracks_reads();
+        if self.pipeline.replies.capacity() == 0 {
+            self.pipeline.replies.reserve(self.pipeline.usual_replies);
+        }
         self.pipeline.replies.push_back(PendingReply {
             source: self.pipeline.deferred.take().expect("the command has deferred its reply"),
             spec: command.spec,
@@ -244,6 +251,7 @@ impl Session {
 
     /// Starts the pending requests together with those of other connections. All replies must be settled before the next command.
     pub(crate) async fn start_requests(&mut self) {
+        self.pipeline.usual_replies = self.pipeline.replies.len().min(limits::PIPELINE_IN_FLIGHT_MAX);
         self.submit_batches();
         self.pipeline.requests.run_shared().await;
     }
@@ -255,7 +263,7 @@ impl Session {
         self.pipeline.in_flight.clear();
         self.pipeline.batches.clear();
         if self.pipeline.replies.capacity() > REPLIES_KEPT {
-            self.pipeline.replies.shrink_to(REPLIES_KEPT);
+            self.pipeline.replies.shrink_to_fit();
         }
         if !self.transaction.is_running() {
             self.pipeline.request_memory = RequestMemory::default();

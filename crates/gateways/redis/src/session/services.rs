@@ -30,7 +30,10 @@ impl Session {
         let arguments = command.words.get(spec.keys.first as usize..).unwrap_or_default();
         let answer = if command.is_small && !self.transaction.is_running() {
             // The connection has looked for a stall just before the burst, and the request's deadline counts from its arrival.
-            let arrival = arrival.get_or_insert_with(|| self.pipeline.requests.arrival());
+            let arrival = match arrival {
+                Some(known) => known,
+                None => arrival.insert(self.pipeline.requests.arrival()),
+            };
             let turn =
                 Some(RedisTurn { turn: &mut self.pipeline.requests, arrival, position: command.position });
             let target =
@@ -102,6 +105,7 @@ impl Session {
     }
 
     /// Notes a pending request, whose key is the first of its arguments.
+    #[inline(always)]
     pub(super) fn note_request(&mut self, spec: &Spec, arguments: &[Bytes]) {
         let destination = self.destination(spec);
         if let Some(key) = arguments.first() {

@@ -85,13 +85,9 @@ impl<'a> Cell<'a> {
         if !self.siblings.iter().all(is_plain) {
             return false;
         }
-        let (content, expires_at) = (Content::Register(Cow::Borrowed(value)), *expires_at);
-        out.extend_from_slice(&[FORMAT, 1]);
-        put_sibling(
-            out,
-            &Sibling { dot, stamp, expires_at, content, baselines: Vec::new(), cleared: None },
-            true,
-        );
+        put_register_head(out, dot, stamp, *expires_at, 0);
+        put_number(out, value.len() as u64);
+        out.extend_from_slice(value);
         self.put_context_beside(dot, out);
         true
     }
@@ -123,14 +119,8 @@ impl<'a> Cell<'a> {
             _ => return false,
         };
         let has_cleared = has_cells || cleared.is_some();
-        out.extend_from_slice(&[FORMAT, 1]);
-        put_dot(out, dot);
-        out.extend_from_slice(&stamp.0.to_le_bytes());
-        let expiry = if expires_at.is_some() { HAS_EXPIRY } else { 0 };
-        out.push(REGISTER + expiry + HAS_BASELINES + if has_cleared { HAS_CLEARED } else { 0 });
-        if let Some(at) = expires_at {
-            put_number(out, *at);
-        }
+        let flags = HAS_BASELINES + if has_cleared { HAS_CLEARED } else { 0 };
+        put_register_head(out, dot, stamp, *expires_at, flags);
         put_baselines(out, &[note]);
         if has_cleared {
             put_vector(out, cleared.unwrap_or(&VersionVector::default()));
@@ -146,9 +136,11 @@ impl<'a> Cell<'a> {
     fn put_context_beside(&self, dot: Dot, out: &mut Vec<u8>) {
         let extra =
             || self.context.iter().filter(|seen| seen.actor != dot.actor || seen.counter > dot.counter);
-        let count = extra().count();
-        put_number(out, count as u64);
-        extra().take(count).for_each(|dot| put_dot(out, dot));
+        if extra().next().is_none() {
+            return put_number(out, 0);
+        }
+        put_number(out, extra().count() as u64);
+        extra().for_each(|dot| put_dot(out, dot));
     }
 
     /// A 64-bit digest of the cell's siblings and context.
@@ -271,6 +263,18 @@ fn put_sibling(out: &mut impl Output, sibling: &Sibling<'_>, with_contents: bool
         }
         Content::Sum(sum) => put_number(out, zigzag(*sum)),
         Content::Tombstone | Content::Expired => {}
+    }
+}
+
+/// Begins a cell whose only sibling is a register. `flags` announce the parts that follow the expiry.
+#[inline(always)]
+fn put_register_head(out: &mut Vec<u8>, dot: Dot, stamp: Timestamp, expires_at: Option<u64>, flags: u8) {
+    out.extend_from_slice(&[FORMAT, 1]);
+    put_dot(out, dot);
+    out.extend_from_slice(&stamp.0.to_le_bytes());
+    out.push(REGISTER + flags + if expires_at.is_some() { HAS_EXPIRY } else { 0 });
+    if let Some(at) = expires_at {
+        put_number(out, at);
     }
 }
 

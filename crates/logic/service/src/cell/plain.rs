@@ -5,6 +5,7 @@
 //! Invariant: for bytes that [`Cell::encode`] writes, each result equals that of the decoded cell.
 
 use std::borrow::Cow;
+use std::mem::ManuallyDrop;
 
 use slipring_model::{Dot, Timestamp, VersionVector};
 use xxhash_rust::xxh3::xxh3_64;
@@ -94,11 +95,16 @@ impl<'a> PlainCell<'a> {
 #[inline(always)]
 pub fn with_cell(record: Option<&[u8]>, mut with: impl FnMut(&Cell<'_>)) -> Result<(), InvalidCell> {
     // Each cell is built in a place of its own. A common one would cost a copy.
-    let (plain, other);
-    let cell = match PlainCell::of(record.unwrap_or_default()) {
+    let (borrowed, other);
+    let cell: &Cell<'_> = match PlainCell::of(record.unwrap_or_default()) {
+        Some(found @ PlainCell { others: [0], .. }) => {
+            // With a single actor the cell owns no memory, and its drop would only search for some.
+            borrowed = ManuallyDrop::new(found.cell());
+            &borrowed
+        }
         Some(found) => {
-            plain = found.cell();
-            &plain
+            other = found.cell();
+            &other
         }
         None => {
             other = record.map_or_else(|| Ok(Cell::default()), Cell::decode)?;

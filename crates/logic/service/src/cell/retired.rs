@@ -29,8 +29,12 @@ impl Retired {
 
     /// The same context with fewer entries, if there is one.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn shorten(&self, context: &VersionVector) -> Option<VersionVector> {
+        if context.len() > 1 { self.shorten_several(context) } else { None }
+    }
+
+    fn shorten_several(&self, context: &VersionVector) -> Option<VersionVector> {
         let is_repeated =
             |last: &&Actor| context.iter().filter(|dot| is_until(dot.actor, **last)).count() > 1;
         let mut all = self.last.iter().filter(is_repeated).map(|last| Dot::all_until(*last)).peekable();

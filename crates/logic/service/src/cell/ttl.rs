@@ -84,7 +84,7 @@ impl Cell<'_> {
     }
 
     /// The time from which a sibling can be dropped, unless it is dropped already.
-    #[inline]
+    #[inline(always)]
     fn due_at(&self, sibling: &Sibling<'_>) -> Option<u64> {
         match sibling.content {
             Content::Register(_) => self.deadline_of(sibling),
@@ -96,9 +96,12 @@ impl Cell<'_> {
 
     /// The Unix time in milliseconds at which the first of the values expires.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn first_end(&self) -> Option<u64> {
-        self.siblings.iter().filter_map(|sibling| self.due_at(sibling)).min()
+        match &*self.siblings {
+            [only] => self.due_at(only),
+            several => several.iter().filter_map(|sibling| self.due_at(sibling)).min(),
+        }
     }
 
     /// Whether the latest value has expired at `now_ms`.

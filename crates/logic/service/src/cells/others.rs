@@ -38,7 +38,7 @@ impl<'c> Cells<'c> {
     /// Whether this key or another one in the footprint is a collection of Redis.
     #[must_use]
     #[doc(hidden)]
-    #[inline]
+    #[inline(always)]
     pub fn has_collection(&self) -> bool {
         if self.kind() != Kind::String {
             return true;

@@ -23,6 +23,8 @@ pub(super) struct Health {
     pub(super) space: DiskSpace,
     /// The reason why the engine refuses writes, if it does.
     stopped: ArcSwapOption<Error>,
+    /// Set before `stopped`, and never reset. Each write asks for room, and this is much cheaper to read.
+    has_ever_stopped: AtomicBool,
     pub(super) accesses: Accesses,
     /// Whether the store has reported a damaged table.
     has_damage: AtomicBool,
@@ -37,6 +39,7 @@ impl Health {
             dir: dir.to_owned(),
             space: DiskSpace::of(dir),
             stopped: ArcSwapOption::empty(),
+            has_ever_stopped: AtomicBool::new(false),
             accesses: Accesses::default(),
             has_damage: AtomicBool::new(false),
             compaction_failure: ArcSwapOption::empty(),
@@ -50,6 +53,9 @@ impl Health {
 
     /// Which writes are accepted, given the answer for the disk's free space.
     pub(super) fn room(&self, by_space: impl FnOnce(&DiskSpace) -> Room) -> Room {
+        if !self.has_ever_stopped.load(Ordering::SeqCst) {
+            return by_space(&self.space);
+        }
         match self.stopped.load().as_deref() {
             None => by_space(&self.space),
             Some(Error::Full { .. }) => Room::Spent,
@@ -141,6 +147,7 @@ impl Health {
         if matches!(cause, Error::NoRoom { .. } | Error::Overloaded { .. }) {
             return;
         }
+        self.has_ever_stopped.store(true, Ordering::SeqCst);
         self.stopped.rcu(|before| match before {
             Some(before) if !before.passes() || cause.passes() => Some(Arc::clone(before)),
             _ => Some(Arc::new(cause.clone())),

@@ -13,6 +13,7 @@ pub(super) const SUM_BYTES: usize = 4;
 pub(super) const PLACE_BYTES: usize = 12;
 
 /// Appends the stored form of a key.
+#[inline(always)]
 pub(super) fn push_key(at: RecordKey<'_>, bytes: &mut Vec<u8>) {
     bytes.extend_from_slice(&at.bucket.0.to_be_bytes());
     bytes.extend_from_slice(&at.position.0.to_be_bytes());
@@ -44,6 +45,7 @@ pub(super) fn end_key(bucket: BucketId, last: Position) -> Vec<u8> {
 }
 
 /// Appends a record with its checksum.
+#[inline(always)]
 pub(super) fn seal(record: &[u8], bytes: &mut Vec<u8>) {
     assert!(
         (record.len() as u64) < journal::RECORD_BYTES_MAX - SUM_BYTES as u64,

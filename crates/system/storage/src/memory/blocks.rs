@@ -71,7 +71,7 @@ impl Place {
 
 impl Blocks {
     /// The key and the record.
-    #[inline]
+    #[inline(always)]
     pub(super) fn get(&self, place: Place) -> (Key<'_>, &[u8]) {
         let block = self.block(place);
         let parts = match place.offset() {

@@ -41,7 +41,7 @@ impl Prefix {
 }
 
 impl<'k> Key<'k> {
-    #[inline]
+    #[inline(always)]
     pub(super) fn is(self, key: &[u8]) -> bool {
         // An empty slice may point to unmapped memory, for which the masked load in `memcmp` takes hundreds of cycles.
         if key.is_empty() {

@@ -306,7 +306,7 @@ impl Run {
     }
 
     /// The index of a record, or the index at which to insert it.
-    #[inline]
+    #[inline(always)]
     fn find(&self, at: At<'_>) -> Result<usize, usize> {
         let index = match self.last.get() {
             (position, index) if position == at.0 => index,

@@ -83,6 +83,7 @@ impl Index {
     }
 
     /// The size of a key, unless it was given up.
+    #[inline(always)]
     pub(super) fn size(&self, position: Position) -> Option<u64> {
         self.find(position).filter(|(_, entry)| entry.list.is_resident()).map(|(_, entry)| entry.bytes)
     }
@@ -194,7 +195,7 @@ impl Index {
         hot > new && new_bytes <= self.new_share
     }
 
-    fn keys(&self) -> u64 {
+    pub(super) fn keys(&self) -> u64 {
         self.sum(List::New).1 + self.sum(List::Hot).1
     }
 

@@ -276,3 +276,12 @@ def test_context_of_a_deleted_value_is_refused(remote):
     context = remote("Kv/Get", key=b"gone").context
     assert remote("Kv/Delete", key=b"gone", context=context).deleted
     assert is_unchanged(refused(remote, "Kv/Put", key=b"gone", value=b"late", context=context), grpc.StatusCode.ABORTED)
+
+
+def test_get_of_a_queue_rejects_the_transaction(strong):
+    node = strong.nodes[0]
+    slipring("queue", "send", "mails", "hello", "--bucket", "default", node=node)
+    body = json.dumps({"then": [get("mails"), delete("mails")]}).encode()
+    status, error, _ = http(node, "POST", "/v1/txn/default", data=body)
+    assert status == 400 and b"reads a queue" in error
+    assert json.loads(http(node, "GET", "/v1/queues/mails?bucket=default")[1])["waiting"] == 1

@@ -66,6 +66,8 @@ pub enum Refusal {
     NotANumber(usize),
     /// The sum of the operation with this index exceeds 64 bits.
     Overflow(usize),
+    /// The operation with this index reads a queue, whose messages are not in its value.
+    Queue(usize),
 }
 
 impl Outcome {
@@ -112,6 +114,9 @@ impl fmt::Display for Refusal {
             ),
             Self::Overflow(index) => {
                 write!(f, "the sum of the operation at index {index} exceeds 64 bits; add a smaller amount")
+            }
+            Self::Queue(index) => {
+                write!(f, "the operation at index {index} reads a queue; receive its messages instead")
             }
         }?;
         f.write_str("; nothing was changed")

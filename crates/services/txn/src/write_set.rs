@@ -1,6 +1,6 @@
-//! Runs a transaction on a write_set of its keys, and then writes the write_set to the cells.
+//! Runs a transaction on a write set of its keys, and then applies the write set to the cells.
 //!
-//! Cells always show the values from before the request, so later operations read earlier changes from the write_set.
+//! Cells always show the values from before the request, so later operations read earlier changes from the write set.
 //!
 //! Invariant: a refused transaction changes no cell, and every other one changes each key at most once.
 
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use slipring_model::limits::TRANSACTION_BYTES_MAX;
-use slipring_service::{Cells, Context, integer};
+use slipring_service::{Cells, Context, integer, is_queue};
 
 use crate::outcome::{Found, Outcome, Refusal, Reply};
 use crate::request::{cells_of, check};
@@ -53,7 +53,10 @@ fn holds(condition: &Condition, cells: &mut Cells<'_>) -> bool {
 impl WriteSet<'_, '_> {
     fn run(&mut self, index: usize, Operation { key, action }: Operation) -> Result<Reply, Refusal> {
         Ok(match action {
-            Action::Get => Reply::Value(self.get(&key)),
+            Action::Get => match self.get(&key) {
+                Some(found) if is_queue(&found.value) => return Err(Refusal::Queue(index)),
+                found => Reply::Value(found),
+            },
             Action::Put { value, ttl_ms } => {
                 self.put(key, value, self.expiry(ttl_ms));
                 Reply::Stored

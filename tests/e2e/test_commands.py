@@ -193,6 +193,9 @@ def test_careless_managing_commands_get_the_errors_of_redis(raw, typed, seed):
         is_explained = isinstance(theirs, str) and theirs.endswith("cluster support disabled")
         if not is_same and not is_explained:
             differences.append((command, ours, theirs))
+        if name == "select" and kind(ours) == "error":
+            # Unlike Redis, a node would now reject FLUSHDB. test_databases.py checks that.
+            raw(2 + seed % 2, "SELECT", "0")
     assert differences == []
 
 

@@ -83,7 +83,7 @@ pub use slipring_replica::DiskWaits;
 pub use slipring_requests::{
     Address, Arrival, Call, CallOptions, DURATION_BUCKETS, Delivery as RequestDelivery, Durations, Gateway,
     Mailbox, Pending, Region, RequestGroup, ScanPage, Ticket, Transaction, Turn, add_transaction,
-    begin_sequence, duration_bucket, submit_to_batch,
+    begin_sequence, duration_bucket, prefetch_window, submit_to_batch,
 };
 pub use slipring_security as security;
 pub use slipring_shards::{Changed, WakeUp, Watch, Watched};

@@ -122,6 +122,14 @@ impl<T: Send + 'static> Turn<T> {
 
 // Programs can reach each method of `Turn`, so the calls that only gateways need are functions.
 
+/// Prefetches the keys of a pipeline. A batch prefetches its own keys, so this does nothing if the last pipeline was all batched.
+pub fn prefetch_window<T>(turn: &mut Turn<T>, bucket: BucketId, positions: &[Position]) {
+    let RequestBatch { requests, committers } = &mut turn.batch;
+    if std::mem::take(&mut committers.quorum.joined) < positions.len() {
+        Arrival::at(&requests.local).prefetch(bucket, positions);
+    }
+}
+
 /// As [`Turn::call`]. With `ttl_start_ms`, the expiry time in the request is a TTL added to that time.
 #[inline(always)]
 pub fn call_in_batch<S: Service, T: Send + 'static, F>(

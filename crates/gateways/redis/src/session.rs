@@ -34,7 +34,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use slipring_model::{BucketId, Error, ErrorKind, Position};
-use slipring_node::{CallOptions, ConnectionRate, Held, Node, Region, Seat};
+use slipring_node::{CallOptions, ConnectionRate, Held, Node, Region, Seat, prefetch_window};
 use slipring_resp::Command;
 
 pub(crate) use super::admit::wrong_arity;
@@ -193,9 +193,9 @@ impl Session {
     }
 
     /// Announces the keys of the next commands, so that the CPU loads their records side by side.
-    pub(crate) fn prefetch(&self, positions: &[Position]) {
+    pub(crate) fn prefetch(&mut self, positions: &[Position]) {
         if positions.len() > 1 {
-            self.pipeline.requests.arrival().prefetch(self.bucket, positions);
+            prefetch_window(&mut self.pipeline.requests, self.bucket, positions);
         }
     }
 

@@ -42,6 +42,8 @@ pub(crate) struct QuorumCommitter {
     was_pipelined: bool,
     /// See [`begin_sequence`](crate::begin_sequence).
     is_sequence: bool,
+    /// The requests that have joined a batch since the caller's last [`prefetch_window`](crate::prefetch_window).
+    pub(crate) joined: usize,
 }
 
 impl QuorumCommitter {
@@ -90,6 +92,7 @@ impl QuorumCommitter {
         if !may_join {
             return None;
         }
+        self.joined = self.joined.wrapping_add(1);
         // Each type has batches of its own, so the only copy would reorder writes of different types.
         if previous.is_some_and(|previous| previous != kind.id) {
             self.start_earlier(requests);

@@ -69,7 +69,9 @@ impl Cell<'_> {
         }
         let prefix = self.placeholder().unwrap_or_default();
         let mut bytes = total.to_bytes(self.kind_of_sums());
-        bytes.splice(..0, prefix.iter().copied());
+        if !prefix.is_empty() {
+            bytes.splice(..0, prefix.iter().copied());
+        }
         let kind = match total {
             Amount::Integer(total) if prefix.is_empty() && self.kind_of_sums() != Kind::SortedSet => {
                 ValueKind::Counter(total)
@@ -172,7 +174,16 @@ impl Cell<'_> {
     }
 
     /// The register or tombstone that wins among the siblings.
+    #[inline]
     pub(crate) fn base(&self) -> Option<&Sibling<'_>> {
+        match &*self.siblings {
+            // A counter asks many times for each increment.
+            [only] if only.is_sum() && !only.is(Role::Placeholder) => None,
+            _ => self.choose_base(),
+        }
+    }
+
+    fn choose_base(&self) -> Option<&Sibling<'_>> {
         let order = |sibling: &&Sibling<'_>| (!sibling.is(Role::Emptied), sibling.stamp, sibling.dot);
         let latest = self.siblings.iter().filter(|sibling| sibling.is_candidate()).max_by_key(order);
         if latest

@@ -35,6 +35,9 @@ impl Cell<'_> {
     #[doc(hidden)]
     #[must_use]
     pub fn deadline(&self) -> Option<u64> {
+        if self.siblings.iter().all(|sibling| sibling.expires_at.is_none()) {
+            return None;
+        }
         self.deadline_with(self.base())
     }
 
@@ -71,8 +74,10 @@ impl Cell<'_> {
     }
 
     /// Whether a sibling was dropped under its present deadline.
+    #[inline]
     pub(super) fn is_dropped(&self, sibling: &Sibling<'_>) -> bool {
-        let covers = |dropped_at| self.deadline_of(sibling).is_some_and(|deadline| deadline <= dropped_at);
+        let Some(deadline) = self.deadline_of(sibling) else { return false };
+        let covers = |dropped_at| deadline <= dropped_at;
         // Increments end with the value beneath them.
         let beneath = || self.base().filter(|_| sibling.is_sum())?.dropped_at();
         sibling.dropped_at().is_some_and(covers) || sibling.is_sum() && beneath().is_some_and(covers)

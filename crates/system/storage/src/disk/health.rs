@@ -125,6 +125,9 @@ impl Health {
     /// # Errors
     /// The reason why nothing can be written now.
     pub(super) fn check(&self) -> Result<(), Error> {
+        if !self.has_ever_stopped.load(Ordering::SeqCst) {
+            return Ok(());
+        }
         match self.stopped.load().as_deref() {
             None => Ok(()),
             Some(Error::Full { place }) => Err(Error::NoRoom { place: place.clone() }),

@@ -70,7 +70,9 @@ impl Memtable {
         let values = writes.iter().filter_map(|write| write.record);
         let longest_zeros = values.filter(|value| is_zeros(value)).map(|value| value.len() + 1).max();
         let zeros = vec![0; longest_zeros.unwrap_or(0)];
-        let mut encoded = SmallVec::<[Write<'_>; USUAL_WRITES]>::with_capacity(writes.len());
+        // `with_capacity` would copy the whole inline array.
+        let mut encoded = SmallVec::<[Write<'_>; USUAL_WRITES]>::new();
+        encoded.reserve(writes.len());
         let mut bytes = 0;
         let mut indexed = 0;
         for write in writes {
@@ -116,6 +118,9 @@ impl Memtable {
     pub(super) fn prefetch(&self, bucket: BucketId, positions: &mut SmallVec<[Position; PREFETCH_RECORDS]>) {
         let mut found = SmallVec::<[usize; PREFETCH_RECORDS]>::new();
         self.records.prefetch_with(bucket, positions, |index| found.push(index));
+        if found.len() == positions.len() {
+            return positions.clear();
+        }
         for index in found.iter().rev() {
             positions.swap_remove(*index);
         }

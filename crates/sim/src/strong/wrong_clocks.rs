@@ -119,8 +119,10 @@ fn set_clocks(world: &mut World, hosts: &[usize], ahead_ms: i64) {
 }
 
 fn restart(world: &mut World, hosts: &[usize], rng: &mut Rng) -> Result<(), Violation> {
+    // A leader whose log ends at a torn write must wait for an absent voter, which may have the only other copy of an entry.
+    let may_lose_power = (0..world.hosts.len()).all(|host| world.node(host).is_some());
     for host in hosts {
-        world.kill(*host, rng.bool());
+        world.kill(*host, rng.bool() && may_lose_power);
     }
     world.run_for(rng.u64(100..2 * LEASE_MS))?;
     for host in hosts {

@@ -143,6 +143,9 @@ def value_of(do, key):
                 assert "unknown command" in str(error)
                 times = [-1] * len(fields)
             return {name: (value, time) for (name, value), time in zip(fields.items(), times, strict=True)}
+        case b"queue":
+            # No Redis command reads its messages.
+            return "queue"
         case _:
             return stream_of(do, key)
 

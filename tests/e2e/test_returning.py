@@ -135,7 +135,7 @@ def test_a_directory_that_was_rolled_back_is_found_out_and_joins_empty_as_a_new_
     wait_for_writes(three)
     three.nodes.remove(victim)
     assert_intact(three)
-    assert "fewer copies" in slipring("ok-to-stop", node=asked, check=False).stdout
+    assert "copies are missing" in slipring("ok-to-stop", node=asked, check=False).stdout
 
     join_as_new(three, victim)
     several = slipring("remove", "--lost", victim.peer, node=asked, check=False)

@@ -27,7 +27,7 @@ use crate::reply;
 use crate::spec::Spec;
 use crate::spec::flags::WRITE;
 
-/// An idle connection keeps the memory for so many pending replies.
+/// An idle connection frees its queue if that has room for more replies.
 const REPLIES_KEPT: usize = 32;
 
 pub(super) struct Pipeline {

@@ -32,12 +32,12 @@ pub fn execute<'c>(context: &Context, request: Request, own: &mut impl Key<'c>) 
         | Request::SetRange { .. }
         | Request::Bits { .. }
         | Request::GetWith { .. }
-            if has_queue(own) =>
+            if own.is_strong() && has_queue(own) =>
         {
             Response::OTHER_KIND
         }
         Request::Combine { keys, .. } | Request::GetWith { keys }
-            if keys.iter().any(|key| has_queue(own.other(key))) =>
+            if own.is_strong() && keys.iter().any(|key| has_queue(own.other(key))) =>
         {
             Response::OTHER_KIND
         }
@@ -112,7 +112,7 @@ fn on_cell<'c>(own: &mut impl Key<'c>, run: impl FnOnce(&mut Cells<'c>) -> Respo
 }
 
 fn has_queue<'c>(key: &impl Key<'c>) -> bool {
-    key.is_strong() && key.value().is_some_and(|value| is_queue(&value.bytes))
+    key.value().is_some_and(|value| is_queue(&value.bytes))
 }
 
 /// Whether a request would take a collection for a string. The others replace or delete a key of any kind.

@@ -133,10 +133,7 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         "key value",
         DIFFERS | STRINGS | INSERTS | DENYOOM | FAST,
         insert,
-        (
-            "1.0.0",
-            "Writes a value if its key has none. It is a lock only in a strong bucket.",
-        ),
+        ("1.0.0", "Writes a value if its key has none. It is a lock only in a strong bucket."),
     ),
     command(
         "setrange",

@@ -11,6 +11,7 @@ use fastrand::Rng;
 use futures::future::BoxFuture;
 use slipring_model::{BucketPolicy, Bug};
 use slipring_node::Builder;
+use slipring_storage::Engine;
 
 use super::aborts::Aborts;
 use super::leases::Leases;
@@ -88,7 +89,12 @@ fn course(world: &mut World, leases: &Leases) -> Result<(), Violation> {
     if !restarted.is_empty() {
         let stopped_ms = world.journal.now_ms();
         restart(world, restarted, &mut rng)?;
-        await_grants(world, leases)?;
+        if restarted.iter().any(|host| world.host(*host).disks.cells.torn_tails() > 0) {
+            // The absent voter may have the last copy of a torn entry, so a shard may grant no lease until it is back.
+            run_until_granted(world, leases)?;
+        } else {
+            await_grants(world, leases)?;
+        }
         if restarted == hosts && error_ms < 0 {
             // No node remembers the time. A slow clock may be the right one, unless it shows a time before the stop.
             let gap_ms = world.journal.now_ms() - stopped_ms + LEASE_MS;
@@ -119,10 +125,8 @@ fn set_clocks(world: &mut World, hosts: &[usize], ahead_ms: i64) {
 }
 
 fn restart(world: &mut World, hosts: &[usize], rng: &mut Rng) -> Result<(), Violation> {
-    // A leader whose log ends at a torn write must wait for an absent voter, which may have the only other copy of an entry.
-    let may_lose_power = (0..world.hosts.len()).all(|host| world.node(host).is_some());
     for host in hosts {
-        world.kill(*host, rng.bool() && may_lose_power);
+        world.kill(*host, rng.bool());
     }
     world.run_for(rng.u64(100..2 * LEASE_MS))?;
     for host in hosts {
@@ -133,13 +137,22 @@ fn restart(world: &mut World, hosts: &[usize], rng: &mut Rng) -> Result<(), Viol
 
 fn await_grants(world: &mut World, leases: &Leases) -> Result<(), Violation> {
     let since_ms = world.journal.now_ms();
+    if run_until_granted(world, leases)? {
+        return Ok(());
+    }
+    Err(Violation::new("progress", format!("some lease was not granted after {since_ms}")))
+}
+
+/// Returns whether each lease was granted in time.
+fn run_until_granted(world: &mut World, leases: &Leases) -> Result<bool, Violation> {
+    let since_ms = world.journal.now_ms();
     while !leases.are_granted_since(since_ms) {
         if world.journal.now_ms() > since_ms + GRANTING_MS {
-            return Err(Violation::new("progress", format!("some lease was not granted after {since_ms}")));
+            return Ok(false);
         }
         world.run_for(100)?;
     }
-    Ok(())
+    Ok(true)
 }
 
 impl Guest for Clients {

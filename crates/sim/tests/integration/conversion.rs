@@ -11,6 +11,13 @@ fn conversions_lose_no_acknowledged_write() {
     }
 }
 
+/// A host learns of the cancellation before the leader of a shard does, and forwards a write to it.
+#[test]
+fn cancellation_within_the_fence_rejects_no_request() {
+    let report = run(199, None);
+    assert!(report.verdict.is_ok(), "{report}");
+}
+
 #[test]
 fn planted_bugs_are_caught() {
     for bug in [Bug::SwitchWithoutFence, Bug::LastCopyFromOneReplica] {

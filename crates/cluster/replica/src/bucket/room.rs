@@ -127,7 +127,7 @@ impl Bucket {
 
     /// Checks that a new write can still reach the target of a conversion, and the other clusters of a global bucket.
     fn check_deliverable(&self) -> Result<(), Error> {
-        // The leader of a shard rejects whole requests instead, and its upkeep goes on.
+        // The leader of a shard defers whole requests instead, and its upkeep goes on.
         if !self.spec.is_strong() {
             self.capture.check_unsealed()?;
         }

@@ -49,7 +49,7 @@ pub(super) struct JobBatch {
     pub(super) done: Vec<Job>,
     /// They need the next proposal of writes.
     later: Vec<Job>,
-    /// They need another leader.
+    /// They need another leader, or a later layout.
     parked: Vec<Job>,
     receipts: Vec<u8>,
 }
@@ -57,7 +57,7 @@ pub(super) struct JobBatch {
 /// Why a request has no outcome yet. It has had no effect.
 enum Deferral {
     NextProposal,
-    OtherLeader,
+    NextTick,
 }
 
 impl JobBatch {
@@ -239,6 +239,12 @@ impl Replica {
     ) {
         batch.running = job.of_peer();
         let ran = match &mut job.task {
+            // The sender has passed the fence of a conversion, so it knows of its end before this node does.
+            Task::Pipeline(_) | Task::Admin { task: AdminTask::Clear { .. }, .. }
+                if ctx.bucket.capture.check_unsealed().is_err() =>
+            {
+                Err(Deferral::NextTick)
+            }
             Task::Pipeline(pipeline) => {
                 let mut outcomes = job.peer.is_some().then(|| pipeline.begin_response());
                 let ran = self.run_pipeline(ctx, pipeline, outcomes.as_mut(), proposal, batch);
@@ -268,7 +274,7 @@ impl Replica {
             Ok(Ok(())) => batch.done.push(job),
             Ok(Err(error)) => answers.give(job, Err(error)),
             Err(Deferral::NextProposal) => batch.later.push(job),
-            Err(Deferral::OtherLeader) => batch.parked.push(job),
+            Err(Deferral::NextTick) => batch.parked.push(job),
         }
     }
 
@@ -314,7 +320,6 @@ impl Replica {
         proposal: &mut Proposal<'_>,
         batch: &mut JobBatch,
     ) -> Result<Progress, Error> {
-        ctx.bucket.capture.check_unsealed()?;
         // A collection is broken until all its pages are there.
         if is_restoring(ctx) {
             let message = "a restore is filling the bucket; nothing was done: see `slipring backup status`";
@@ -350,7 +355,7 @@ impl Replica {
             Ok(_) => Err(Deferral::NextProposal),
             // The next tick sees the damage, and hands the lead over. Another voter has the record, even if it is away for now.
             Err(error) if is_damage(&error) && self.raft.log().voters().members.len() > 1 => {
-                Err(Deferral::OtherLeader)
+                Err(Deferral::NextTick)
             }
             Err(error) => Ok(Err(error)),
         }
@@ -402,7 +407,6 @@ fn run_admin_task(
             (conversion::overwrite(ctx, proposal, attempt, keys)?, None)
         }
         AdminTask::Clear { from, to } => {
-            ctx.bucket.capture.check_unsealed()?;
             proposal.clear(from.max(*ctx.range().start())..=to.min(*ctx.range().end()))?
         }
     };

@@ -221,6 +221,18 @@ def test_keys_move_between_kinds_of_bucket_within_the_rights(plain, dial):
     assert ask(dial(plain.redis_port), "DBSIZE|SELECT 1|DBSIZE|SELECT 2|DBSIZE")[::2] == [0, 0, 2]
 
 
+def test_string_that_resembles_a_queue_stays_a_string_in_a_quorum_bucket(plain, dial):
+    client = dial(plain.redis_port)
+    value = b"\0queue\x01" + b"\x01" * 40
+    assert client.ask("SET", "lookalike", value) == OK
+    for name, reply in {"GET": value, "MGET": [value], "STRLEN": 47, "TYPE": ("+", "string")}.items():
+        assert client.ask(name, "lookalike") == reply
+        assert client.ask("EVAL", "return redis.call(ARGV[1], KEYS[1])", 1, "lookalike", name) == reply
+    assert b"lookalike" in client.ask("SCAN", 0, "TYPE", "string", "COUNT", 1000)[1]
+    assert client.ask("RESTORE", "lookalike", 0, client.ask("DUMP", "lookalike"), "REPLACE") == OK
+    assert ask(client, "MOVE lookalike 1|SELECT 1|GETDEL lookalike") == [1, OK, value]
+
+
 def test_compatibility_routes_reject_a_queue():
     with running(1, "--default-preset", "strong") as cluster:
         (node,) = cluster.nodes

@@ -28,6 +28,10 @@ impl Bucket {
         Self { node, id, options: CallOptions::default() }
     }
 
+    fn is_strong(&self) -> bool {
+        self.node.shard_count(self.node.layout().conversions().current_id(self.id)).is_some()
+    }
+
     /// The same bucket with other options for each call, such as the number of acknowledgements.
     ///
     /// A call fails if its key has fewer copies. Nothing is done then. In a strong bucket, `read_acks: Some(1)` asks for local
@@ -131,7 +135,7 @@ impl Bucket {
     /// Those of every method.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>, Error> {
         match self.call(&KV, key, Request::Get).await? {
-            Response::Value(Some(found)) if slipring_service::is_queue(&found.value) => {
+            Response::Value(Some(found)) if slipring_service::is_queue(&found.value) && self.is_strong() => {
                 Err(refusal(&Response::OTHER_KIND))
             }
             Response::Value(found) => Ok(found.map(|found| found.value)),

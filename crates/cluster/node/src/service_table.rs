@@ -224,7 +224,11 @@ impl ServiceCommand {
         // A time to live counts from the same time at which the request runs.
         let arrival = target.turn.as_ref().map(|turn| turn.arrival);
         let now_ms = || arrival.map_or_else(|| requests.local.peering.time.agreed_ms(), Arrival::agreed_ms);
-        self.runner.run(requests, target, &RedisCall::new(key, rest, &now_ms))
+        let is_strong = match arrival {
+            Some(arrival) => arrival.is_strong(target.bucket),
+            None => requests.local.routing.load().is_strong(target.bucket),
+        };
+        self.runner.run(requests, target, &RedisCall::new(key, rest, &now_ms).with_strong(is_strong))
     }
 }
 

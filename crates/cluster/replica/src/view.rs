@@ -128,6 +128,12 @@ impl View {
         self.buckets.get(id.0 as usize)?.as_ref()
     }
 
+    /// Whether a bucket exists and is strong.
+    #[inline]
+    pub fn is_strong(&self, id: BucketId) -> bool {
+        self.bucket(id).is_some_and(|known| known.bucket.spec.is_strong())
+    }
+
     /// The id that a bucket has after its conversions. `None` while its requests must wait at a fence.
     #[inline]
     pub fn unfenced(&self, bucket: BucketId) -> Option<BucketId> {

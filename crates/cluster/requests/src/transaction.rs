@@ -192,5 +192,5 @@ impl Transaction {
 }
 
 fn is_strong(requests: &Requests, bucket: BucketId) -> bool {
-    requests.local.routing.load().bucket(bucket).is_some_and(|known| known.bucket.spec.is_strong())
+    requests.local.routing.load().is_strong(bucket)
 }

@@ -46,13 +46,26 @@ pub struct RedisCall<'a> {
     pub arguments: &'a [Bytes],
     now_ms: &'a dyn Fn() -> u64,
     ttl_start_ms: std::cell::OnceCell<u64>,
+    is_strong: bool,
 }
 
 impl<'a> RedisCall<'a> {
     /// A call at the time that `now_ms` returns.
     #[must_use]
     pub fn new(key: &'a Bytes, arguments: &'a [Bytes], now_ms: &'a dyn Fn() -> u64) -> Self {
-        Self { key, arguments, now_ms, ttl_start_ms: std::cell::OnceCell::new() }
+        Self { key, arguments, now_ms, ttl_start_ms: std::cell::OnceCell::new(), is_strong: false }
+    }
+
+    /// Sets whether the key is in a strong bucket. By default it is not.
+    #[must_use]
+    pub fn with_strong(self, is_strong: bool) -> Self {
+        Self { is_strong, ..self }
+    }
+
+    /// Whether the key is in a strong bucket, where other services may share it.
+    #[must_use]
+    pub fn is_strong(&self) -> bool {
+        self.is_strong
     }
 
     /// The argument at an index; 0 is the one after the key. Empty if it is absent.

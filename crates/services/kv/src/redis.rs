@@ -72,10 +72,33 @@ fn read(reply: impl FnOnce(Option<Found>) -> RedisReply + Send + Sync + 'static)
 }
 
 /// As [`read`], for a command that would take the header of a queue for a string.
-fn read_string(reply: impl FnOnce(Option<Found>) -> RedisReply + Send + Sync + 'static) -> Made {
-    read(|found| match found {
-        Some(found) if is_queue(&found.value) => QUEUE,
-        found => reply(found),
+fn read_string(
+    call: &RedisCall<'_>,
+    reply: impl FnOnce(Option<Found>) -> RedisReply + Send + Sync + 'static,
+) -> Made {
+    get_or(
+        call,
+        || QUEUE,
+        |response| match response {
+            Response::Value(found) => reply(found),
+            other => refusal(&other),
+        },
+    )
+}
+
+/// Reads a key, with another reply for a queue. Only a strong bucket has queues: elsewhere the same bytes are a string.
+fn get_or(
+    call: &RedisCall<'_>,
+    for_queue: impl FnOnce() -> RedisReply + Send + Sync + 'static,
+    reply: impl FnOnce(Response) -> RedisReply + Send + Sync + 'static,
+) -> Made {
+    // A closure that captured the kind of the bucket would need an allocation.
+    if !call.is_strong() {
+        return ask(Request::Get, reply);
+    }
+    ask(Request::Get, |response| match &response {
+        Response::Value(Some(found)) if is_queue(&found.value) => for_queue(),
+        _ => reply(response),
     })
 }
 

@@ -37,6 +37,13 @@ impl Arrival {
         self.agreed_ms
     }
 
+    /// Whether a bucket exists and is strong.
+    #[must_use]
+    #[inline]
+    pub fn is_strong(&self, bucket: BucketId) -> bool {
+        self.view.is_strong(bucket)
+    }
+
     /// Unix milliseconds by this node's own clock.
     #[inline]
     pub(crate) fn wall_ms(&self, local: &LocalNode) -> u64 {

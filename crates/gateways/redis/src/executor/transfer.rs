@@ -26,7 +26,7 @@ const HAS_CELLS: &str = "-ERR the key is a queue, or has other data of a service
 /// Whether a key is a queue, even an empty one, or has cells of another service.
 fn belongs_to_service(keys: &Keyspace<'_>, key: &Bytes) -> Result<bool, Error> {
     let Some(header) = keys.get(key)? else { return Ok(false) };
-    Ok(is_queue(&header.value) || keys.has_service_cells(key)?)
+    Ok(!keys.merges && is_queue(&header.value) || keys.has_service_cells(key)?)
 }
 
 impl Step {

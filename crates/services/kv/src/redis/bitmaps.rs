@@ -194,7 +194,7 @@ fn is_in_bits(call: &RedisCall<'_>, at: usize) -> Result<bool, RedisReply> {
 fn count(call: &RedisCall<'_>) -> Made {
     let span = counted(call);
     // Redis checks the range only if the key has a value.
-    read_string(move |found| match (found, span) {
+    read_string(call, move |found| match (found, span) {
         (None, _) => RedisReply::Integer(0),
         (_, Err(invalid)) => invalid,
         (Some(found), Ok(span)) => {
@@ -223,7 +223,7 @@ fn position(call: &RedisCall<'_>) -> Made {
         _ => return Err(error("ERR The bit argument must be 1 or 0.")),
     };
     let span = searched(call);
-    read_string(move |found| match (found, span) {
+    read_string(call, move |found| match (found, span) {
         (None, _) => RedisReply::Integer(if is_one { -1 } else { 0 }),
         (_, Err(invalid)) => invalid,
         (Some(found), Ok(span)) => RedisReply::Integer(first(&found.value, is_one, &span)),

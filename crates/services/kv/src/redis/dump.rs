@@ -13,9 +13,10 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         "dump",
         "key",
         GENERIC | READS | VARYING,
-        |_| {
-            read(|found| match found {
-                Some(found) if has_messages(&found.value) => QUEUE,
+        |call| {
+            let is_strong = call.is_strong();
+            read(move |found| match found {
+                Some(found) if is_strong && has_messages(&found.value) => QUEUE,
                 Some(found) => RedisReply::Text(payload::encode(found.value).into()),
                 None => RedisReply::Null,
             })

@@ -86,9 +86,10 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         "type",
         "key",
         GENERIC | LOOKS | FAST,
-        |_| {
-            read(|found| match found {
-                Some(found) if is_queue(&found.value) => Word("queue"),
+        |call| {
+            let is_strong = call.is_strong();
+            read(move |found| match found {
+                Some(found) if is_strong && is_queue(&found.value) => Word("queue"),
                 Some(_) => Word("string"),
                 None => Word("none"),
             })

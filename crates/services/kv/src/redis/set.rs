@@ -127,9 +127,9 @@ fn get_and_expire(call: &RedisCall<'_>) -> Made {
     let now_ms = call.now_ms();
     match options.expiry(call, "ERR invalid expire time in 'getex' command") {
         // Redis checks the time only if the key has a value.
-        Err(invalid) => read_string(move |found| found.map_or(RedisReply::Null, |_| invalid)),
+        Err(invalid) => read_string(call, move |found| found.map_or(RedisReply::Null, |_| invalid)),
         Ok(None) => {
-            read_string(|found| found.map_or(RedisReply::Null, |found| RedisReply::Text(found.value)))
+            read_string(call, |found| found.map_or(RedisReply::Null, |found| RedisReply::Text(found.value)))
         }
         Ok(Some(Expiry::At(at))) if at <= now_ms => {
             ask(Request::GetAndExpire { expiry: Expiry::At(PAST) }, value)

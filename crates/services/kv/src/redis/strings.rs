@@ -7,10 +7,12 @@ use slipring_service::redis_flags::{
     ADDS, ALL_OR_NONE, ALL_SUCCEEDED, DENYOOM, DIFFERS, FAST, INSERTS, LOOKS, MINIMUM, MULTI_SHARD,
     OVERWRITES, READS, READS_AND_UPDATES, STRINGS, TAKES, UPDATES,
 };
-use slipring_service::{RedisCall, RedisCommand, RedisReply, is_queue};
+use slipring_service::{RedisCall, RedisCommand, RedisReply};
 
 use super::set::instant;
-use super::{Made, QUEUE, ask, changed, command, error, integer, ok, previous, read_string, refusal, value};
+use super::{
+    Made, QUEUE, ask, changed, command, error, get_or, integer, ok, previous, read_string, refusal, value,
+};
 use crate::Kv;
 use crate::request::{Condition, Expiry, Found, Request, Response};
 
@@ -39,13 +41,7 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         },
         ("1.0.0", "Subtracts from a whole number."),
     ),
-    command(
-        "get",
-        "key",
-        GETS | FAST,
-        |_| ask(Request::Get, |response| if has_queue(&response) { QUEUE } else { value(response) }),
-        ("1.0.0", "Returns a value."),
-    ),
+    command("get", "key", GETS | FAST, |call| get_or(call, || QUEUE, value), ("1.0.0", "Returns a value.")),
     command(
         "getdel",
         "key",
@@ -86,14 +82,14 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         "mget",
         "key...",
         GETS | FAST | MULTI_SHARD,
-        |_| {
-            ask(Request::Get, |response| {
-                if response == Response::OTHER_KIND || has_queue(&response) {
-                    RedisReply::Null
-                } else {
-                    value(response)
-                }
-            })
+        |call| {
+            get_or(
+                call,
+                || RedisReply::Null,
+                |response| {
+                    if response == Response::OTHER_KIND { RedisReply::Null } else { value(response) }
+                },
+            )
         },
         ("1.0.0", "Returns the values of several keys."),
     ),
@@ -149,7 +145,9 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         "strlen",
         "key",
         STRINGS | LOOKS | FAST,
-        |_| read_string(|found| RedisReply::Integer(found.map_or(0, |found| found.value.len() as i64))),
+        |call| {
+            read_string(call, |found| RedisReply::Integer(found.map_or(0, |found| found.value.len() as i64)))
+        },
         ("2.2.0", "Returns the length of a value."),
     ),
     command(
@@ -167,11 +165,6 @@ const SETS: u64 = STRINGS | OVERWRITES | DENYOOM;
 
 pub(super) fn set(value: Bytes, expiry: Expiry, condition: Condition, returns_previous: bool) -> Request {
     Request::Set { value, expiry, condition, returns_previous, seen: None }
-}
-
-/// Whether a read has found the header of a queue. A client would take that for the whole key.
-fn has_queue(response: &Response) -> bool {
-    matches!(response, Response::Value(Some(found)) if is_queue(&found.value))
 }
 
 fn insert(call: &RedisCall<'_>) -> Made {
@@ -196,7 +189,7 @@ fn decimal(response: Response) -> RedisReply {
 
 fn range(call: &RedisCall<'_>) -> Made {
     let (from, to) = (call.integer(0)?, call.integer(1)?);
-    read_string(move |found| {
+    read_string(call, move |found| {
         let value = found.map(|found| found.value).unwrap_or_default();
         let part = value.slice(within(value.len(), from, to));
         // A waiting reply counts with its own length, so a short one must not keep the value alive.

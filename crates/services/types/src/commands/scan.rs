@@ -153,7 +153,7 @@ fn find_keys(
 
 fn has_kind(call: &Call<'_>, key: &Bytes, kind: &str) -> Result<bool, Error> {
     let Some(header) = call.keys.get(key)? else { return Ok(false) };
-    Ok(kind == if is_queue(&header.value) { "queue" } else { header.kind.name() })
+    Ok(kind == if !call.keys.merges && is_queue(&header.value) { "queue" } else { header.kind.name() })
 }
 
 fn pattern(word: &[u8]) -> Done<Pattern> {

@@ -128,7 +128,7 @@ impl KvCommand {
         let keys = call.keys;
         let (key, rest) = arguments.split_first().ok_or(SYNTAX)?;
         let RedisRequest { request, reply } =
-            match (self.row.run)(&RedisCall::new(key, rest, &|| call.now_ms())) {
+            match (self.row.run)(&RedisCall::new(key, rest, &|| call.now_ms()).with_strong(!keys.merges)) {
                 Ok(parsed) => parsed,
                 Err(reply) => return Ok(reply),
             };

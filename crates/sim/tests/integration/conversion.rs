@@ -16,6 +16,7 @@ fn conversions_lose_no_acknowledged_write() {
 fn cancellation_within_the_fence_rejects_no_request() {
     let report = run(199, None);
     assert!(report.verdict.is_ok(), "{report}");
+    assert!(report.to_string().contains(" 1 cancelled conversions"), "choose another seed: {report}");
 }
 
 #[test]

@@ -183,6 +183,10 @@ impl<'c> Cells<'c> {
     /// The value exists and is not an integer.
     #[expect(clippy::result_unit_err, reason = "the caller words the error in its own protocol")]
     pub fn integer(&self) -> Result<Option<i64>, ()> {
+        // An increment needs no digits.
+        if let Some(sum) = self.cell.only_sum() {
+            return Ok(Some(sum));
+        }
         match self.value() {
             None => Ok(None),
             Some(Value { kind: ValueKind::Counter(total), .. }) => Ok(Some(total)),

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use slipring_model::{Dot, Mutant};
 
 use super::amount::Amount;
-use super::notes::Role;
+use super::notes::{Note, Role};
 use super::{Cell, Content, Kind, Sibling};
 
 /// The value of a cell at one instant.
@@ -49,6 +49,17 @@ impl Cell<'_> {
     fn only_register(&self) -> Option<(&Sibling<'_>, &[u8])> {
         match &*self.siblings {
             [only @ Sibling { content: Content::Register(bytes), .. }] => Some((only, bytes)),
+            _ => None,
+        }
+    }
+
+    /// The number, if the cell is a single running sum with no TTL and no baseline. Most counters are.
+    #[inline]
+    pub(crate) fn only_sum(&self) -> Option<i64> {
+        match &*self.siblings {
+            [only @ Sibling { content: Content::Sum(sum), expires_at: None, .. }] => {
+                (only.notes(Note::Origin).count() == only.baselines.len()).then_some(*sum)
+            }
             _ => None,
         }
     }

@@ -37,6 +37,10 @@ impl Sibling<'_> {
     }
 
     pub(super) fn set_sum(&mut self, sum: &Amount) {
+        if let Amount::Integer(sum) = sum {
+            self.content = Content::Sum(*sum);
+            return;
+        }
         let mut words = sum.to_words().into_iter();
         self.content = Content::Sum(words.next().unwrap_or(0));
         self.baselines.extend(words.map(|word| Note::Digits.of(word)));

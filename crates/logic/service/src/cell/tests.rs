@@ -64,6 +64,13 @@ fn a_deleted_value_does_not_come_back_by_merging() {
 }
 
 #[test]
+fn counter_is_a_single_sum_until_another_replica_increments_it() {
+    let first = write(&Cell::default(), &Change::Add(5), dot(1, 1), 10);
+    assert_eq!(write(&first, &Change::Add(2), dot(1, 2), 11).only_sum(), Some(7));
+    assert_eq!(write(&first, &Change::Add(2), dot(2, 1), 11).only_sum(), None);
+}
+
+#[test]
 fn increments_on_two_replicas_add_up() {
     let start = write(&Cell::default(), &put("10"), dot(1, 1), 10);
     let left = write(&start, &Change::Add(1), dot(1, 2), 11);
@@ -366,6 +373,15 @@ proptest! {
         let merged = a.clone().merge(b);
         prop_assert!(merged.context.descends(&a.context));
         prop_assert_eq!(merged.digest() == a.digest(), own(&merged) == own(&a));
+    }
+
+    #[test]
+    fn single_sum_equals_the_resolved_value(steps in steps(), now_ms: u64) {
+        for cell in (0..=steps.len()).flat_map(|end| play(&steps[..end])) {
+            if let Some(sum) = cell.only_sum() {
+                prop_assert_eq!(text(&cell, now_ms), Some(sum.to_string()));
+            }
+        }
     }
 
     #[test]

@@ -23,7 +23,7 @@ const KV: Service =
     Service { get: "/slipring.v1.Kv/Get", set: "/slipring.v1.Kv/Put", bucket: Some("default") };
 
 /// These settings make counts repeatable: one thread for requests, no hedged reads, and no background work that depends on time.
-const CALLGRIND: [&str; 15] = [
+const CALLGRIND: [&str; 17] = [
     "SLIPRING_WORKERS=1",
     "SLIPRING_REQUEST_TIMEOUT_MS=60000",
     "SLIPRING_HEDGE_MS=60000",
@@ -36,10 +36,13 @@ const CALLGRIND: [&str; 15] = [
     "--instr-atstart=no",
     "--compress-strings=no",
     "--fair-sched=yes",
-    // No setting slows the ticks of the layout group, or the search for leftovers of moves. They are most of the background
-    // work, so the count pauses inside them. These options disable the count elsewhere, unless the last one follows them.
+    // No setting slows the ticks of the layout group, the search for leftovers of moves, or the scans of a shard's leader.
+    // They are most of the background work, and the scans come in bursts, so the count pauses inside them. These options
+    // disable the count elsewhere, unless the last one follows them.
     "--toggle-collect=openraft::core::raft_core::RaftCore*::main::{{closure}}",
     "--toggle-collect=*HeldPartitions::leftovers",
+    "--toggle-collect=*Bucket>::brief_page",
+    "--toggle-collect=*pages::sum_of",
     "--collect-atstart=yes",
 ];
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::Context;
 use slipring_client::output::{note, say};
-use slipring_discovery::Sources;
+use slipring_discovery::{Discovery, Sources};
 use slipring_node::Node;
 use slipring_ring::Addresses;
 use slipring_storage::MetaStore;

@@ -143,6 +143,17 @@ pub struct Header {
     pub written_at_ms: u64,
 }
 
+/// The expiry of the key in the header of a hash in a strong bucket. The header itself may expire earlier, with the last field.
+///
+/// The header ends with a flag of one byte, and then this time or 0 in LEB128. So it can be read from the end.
+#[must_use]
+pub fn expiry_of_hash(header: &[u8]) -> Option<u64> {
+    let (highest, rest) = header.split_last()?;
+    let lower = rest.iter().rev().take_while(|byte| **byte >= 0x80);
+    let at = lower.fold(u64::from(*highest), |at, byte| at << 7 | u64::from(byte & 0x7f));
+    (at > 0).then_some(at)
+}
+
 /// A client that waits for a change of keys. Older ones come first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Waiter {

@@ -156,8 +156,8 @@ fn holds<'c>(condition: &Condition, own: &impl Key<'c>) -> bool {
 
 fn expires_at<'c>(context: &Context, expiry: Expiry, own: &impl Key<'c>) -> Option<u64> {
     match expiry {
-        Expiry::Default => fresh_expiry(context),
-        Expiry::Keep => own.value().and_then(|value| value.expires_at),
+        Expiry::Keep if own.value().is_some() => own.expires_at(),
+        Expiry::Keep | Expiry::Default => fresh_expiry(context),
         Expiry::At(at) => Some(at),
     }
 }

@@ -5,7 +5,8 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use slipring_service::{Cells, Change};
+use slipring_service::keyspace::expiry_of_hash;
+use slipring_service::{Cells, Change, Kind};
 
 use crate::payload::{self, InvalidPayload};
 use crate::request::Found;
@@ -37,6 +38,8 @@ pub trait Key<'c> {
     /// The value, for a response.
     fn found(&self) -> Option<Found>;
     fn integer(&self) -> Result<Option<i64>, ()>;
+    /// The expiry of the key itself, whatever its kind.
+    fn expires_at(&self) -> Option<u64>;
     fn written_at_ms(&self) -> u64;
     fn is_strong(&self) -> bool;
     /// Whether this key or another one is a collection that the request cannot use.
@@ -80,6 +83,15 @@ impl<'c> Key<'c> for Cells<'c> {
 
     fn integer(&self) -> Result<Option<i64>, ()> {
         Cells::integer(self)
+    }
+
+    fn expires_at(&self) -> Option<u64> {
+        let value = Cells::value(self)?;
+        if self.is_strong() && self.kind() == Kind::Hash {
+            expiry_of_hash(&value.bytes)
+        } else {
+            value.expires_at
+        }
     }
 
     fn written_at_ms(&self) -> u64 {

@@ -17,7 +17,7 @@ pub(crate) const PAST: u64 = 0;
 pub enum Expiry {
     /// The bucket's time to live. No expiry if the bucket has none.
     Default,
-    /// The expiry of the previous value.
+    /// The expiry of the previous value. A new key gets the bucket's time to live.
     Keep,
     /// This time, in milliseconds since the Unix epoch.
     At(u64),

@@ -135,6 +135,16 @@ fn expiry_can_be_set_kept_and_removed() {
 }
 
 #[test]
+fn new_key_has_no_expiry_to_keep_and_gets_that_of_its_bucket() {
+    let mut k = Key { now_ms: 1_000, default_ttl_ms: Some(100), ..Key::default() };
+    k.set_until(Expiry::Keep);
+    assert_eq!(k.expires_at(), Some(1_100));
+    k.ask(Request::Persist);
+    k.set_until(Expiry::Keep);
+    assert_eq!(k.expires_at(), None);
+}
+
+#[test]
 fn write_keeps_the_expiry_only_on_request() {
     let mut k = Key { now_ms: 1_000, ..Key::default() };
     k.set_until(Expiry::At(5_000));

@@ -64,6 +64,7 @@ impl<'k> Hash<'k> {
             let (last_ms, _) = split_number(&last);
             self.pages.expires_at = Some(self.expires_at.map_or(last_ms, |own_ms| own_ms.min(last_ms)));
         }
+        // `expiry_of_hash` relies on these being the last bytes.
         let numbers = [self.table.is_large.into(), self.expires_at.unwrap_or(0)];
         let header = (self.len()? > 0).then(|| Tree::header(&[&self.table.tree, &self.ends], &numbers));
         self.pages.save(header, event)

@@ -9,7 +9,7 @@ use slipring_formats::rdb::{Invalid, Value};
 use slipring_kv::{Found, InvalidPayload, Key, Stored, Written};
 use slipring_model::Error;
 use slipring_resp::Digits;
-use slipring_service::keyspace::{Header, Intent, PagedString};
+use slipring_service::keyspace::{Header, Intent, PagedString, expiry_of_hash};
 use slipring_service::{Cells, Kind, integer};
 
 use super::{dump, keys};
@@ -189,6 +189,15 @@ impl Key<'static> for OpenKey<'_, '_> {
 
     fn integer(&self) -> Result<Option<i64>, ()> {
         self.string().map(|value| integer(value).ok_or(())).transpose()
+    }
+
+    fn expires_at(&self) -> Option<u64> {
+        let header = self.header.as_ref()?;
+        if self.is_strong() && header.kind == Kind::Hash {
+            expiry_of_hash(&header.value)
+        } else {
+            header.expires_at
+        }
     }
 
     fn written_at_ms(&self) -> u64 {

@@ -7,6 +7,7 @@ import time
 
 import pytest
 
+import strong
 from backups import backup, begin, contents, end, failure, refusal, running
 from conftest import answered, slipring, wait_until
 from operated import metric
@@ -317,3 +318,32 @@ def test_restore_ends_a_watch_that_has_seen_no_change(node, tmp_path):
         assert event["type"] == "error" and "restored from a backup" in str(event), event
     resumed = slipring("watch", "quiet", "--bucket", "ledger", "--after", str(revision), node=node, check=False)
     assert resumed.returncode != 0 and "restored from a backup" in resumed.stderr
+
+
+def test_restore_to_a_moment_reports_a_renamed_bucket(tmp_path):
+    with running(1) as cluster:
+        (node,) = cluster.nodes
+        (bucket,) = create([node], "live", "--preset", "strong")
+        schedule(node, tmp_path)
+        before = quiet_moment()
+        slipring("bucket", "rename", "live", "previous", node=node)
+        bucket.set("key", "late")
+        wait_until_covered(quiet_moment(), tmp_path)
+        wait_until_covered(quiet_moment(), tmp_path)
+        for name, moment, is_renamed in [("early", str(before), False), ("late", "latest", True)]:
+            restored = backup("restore", tmp_path, "--bucket", "live", "--as", name, "--at", moment, node=node)
+            assert ("the renaming of the bucket live to previous" in str(restored["skipped"])) == is_renamed
+        assert client(node, "late").get("key") == b"late"
+
+
+def test_restored_bucket_serves_at_once(tmp_path):
+    with running(3) as cluster:
+        node = cluster.nodes[0]
+        (bucket,) = create([node], "saved", "--preset", "strong", "--set", "shards=4")
+        for key in range(20):
+            answered(lambda key=key: bucket.set(key, 1))
+        backup("create", tmp_path, node=node)
+        for number in range(8):
+            restored = backup("restore", tmp_path, "--bucket", "saved", "--as", f"copy{number}", node=node)
+            copy = strong.client(node, restored["buckets"][0]["number"])
+            assert [copy.get(key) for key in range(20)] == [b"1"] * 20

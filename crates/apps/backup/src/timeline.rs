@@ -129,7 +129,7 @@ impl Timeline {
         buckets
     }
 
-    /// The last segment that began between a backup and a moment. A change of database numbers begins a segment.
+    /// The last segment that began between a backup and a moment. A change of names or database numbers begins a segment.
     pub(crate) fn segment_at(&self, backup: &Manifest, at_ms: u64) -> Option<&Manifest> {
         self.segments_of(backup)
             .rfind(|segment| began_after(segment, backup) && segment.summary.started_ms <= at_ms)

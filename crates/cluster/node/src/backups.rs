@@ -208,7 +208,10 @@ impl Node {
                 }
                 Step::Finish(buckets, users) => {
                     self.users().add_missing(users).await?;
-                    encode(&self.commit(Command::Backup(BackupChange::End(buckets))).await.map(|_| ())?)
+                    self.commit(Command::Backup(BackupChange::End(buckets))).await?;
+                    // The leader of a shard rejects clients until it knows of the end.
+                    self.await_members().await;
+                    encode(&())
                 }
             })
         })

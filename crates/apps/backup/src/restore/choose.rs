@@ -65,7 +65,7 @@ pub(super) fn choose(
 }
 
 /// For a restore of all buckets to a moment: removes those that were deleted by then, gives the others their numbers of that
-/// moment, and names those that the backup lacks.
+/// moment, and names those that the backup lacks. Any restore to a moment names the buckets that were renamed by then.
 pub(super) fn keep_buckets_of_moment(
     manifest: &mut Manifest,
     timeline: &Timeline,
@@ -73,11 +73,23 @@ pub(super) fn keep_buckets_of_moment(
     selection: &Selection,
 ) -> Omissions {
     let mut omissions = Omissions::default();
-    let at_ms = match selection.moment.filter(|_| selection.buckets.is_empty()) {
+    let at_ms = match selection.moment {
         None => return omissions,
         Some(Moment::At(at_ms)) => at_ms,
         Some(Moment::Latest) => u64::MAX,
     };
+    let segment = timeline.segment_at(manifest, at_ms);
+    for SavedBucket { number, name, .. } in selection.of(manifest) {
+        let later = segment.and_then(|segment| segment.content.existing.get(number));
+        if let Some(later) = later.filter(|later| *later != name) {
+            omissions.skipped.push(format!(
+                "the renaming of the bucket {name} to {later}; a restore uses the names in the backup"
+            ));
+        }
+    }
+    if !selection.buckets.is_empty() {
+        return omissions;
+    }
     for (number, name) in timeline.newer_buckets(manifest, at_ms) {
         let text = format!(
             "the bucket {name}, which is newer than the backup; if a later backup has it, restore it with --bucket {name}"
@@ -88,7 +100,7 @@ pub(super) fn keep_buckets_of_moment(
             false => omissions.skipped.push(text),
         }
     }
-    if let Some(segment) = timeline.segment_at(manifest, at_ms) {
+    if let Some(segment) = segment {
         manifest.content.databases = segment.content.databases.clone();
     }
     let id = &manifest.summary.id;

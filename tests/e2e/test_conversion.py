@@ -428,3 +428,46 @@ def test_schedule_saves_a_converted_bucket_at_once(tmp_path):
     with running(1, "--default-preset", "strong") as cluster:
         backup("restore", tmp_path, node=cluster.nodes[0])
         assert contents(strong.client(cluster.nodes[0], 0)) == before
+
+
+def test_flush_scan_and_count_outlast_the_switch(three):
+    client = strong.client(three.nodes[1], 0)
+
+    def fill_and_flush(number):
+        keys = [f"{number}:{index}" for index in range(20)]
+        client.mset(dict.fromkeys(keys, 1))
+        # Both read a single copy, which may lag.
+        assert len(client.keys(f"{number}:*")) <= 20 and client.dbsize() <= 40
+        assert client.flushdb() and client.exists(*keys) == 0
+
+    with repeating(fill_and_flush):
+        for preset in ["strong", "durable"] * 5:
+            convert(three.nodes[0], f"default --preset {preset} --wait")
+
+
+@pytest.mark.parametrize("preset", ["strong", "durable"])
+def test_ttl_of_fields_never_passes_to_the_key(node, preset, tmp_path):
+    client = create(node, f"fields-{preset} --preset {preset}")
+
+    def export_and_import():
+        slipring("export", str(tmp_path / "keys.jsonl"), "--bucket", f"fields-{preset}", node=node)
+        client.delete("k")
+        slipring("import", str(tmp_path / "keys.jsonl"), "--bucket", f"fields-{preset}", node=node)
+        (tmp_path / "keys.jsonl").unlink()
+
+    changes = [
+        lambda: client.set("k", "v", keepttl=True),
+        lambda: client.pipeline().set("k", "v", keepttl=True).execute(),
+        lambda: client.pipeline().hlen("k").set("k", "v", keepttl=True).execute(),
+        lambda: client.eval("return redis.call('SET', KEYS[1], 'v', 'KEEPTTL')", 1, "k"),
+        lambda: client.copy("k", "{k}copy") and client.rename("{k}copy", "k"),
+        export_and_import,
+    ]
+    for (index, change), expiry in itertools.product(enumerate(changes), [-1, 4_000_000_000_123]):
+        client.delete("k")
+        client.hset("k", "field", b"\xff" * 3)
+        client.execute_command("HEXPIRE", "k", 3600, "FIELDS", 1, "field")
+        if expiry > 0:
+            client.pexpireat("k", expiry)
+        change()
+        assert client.pexpiretime("k") == expiry, index

@@ -1,9 +1,11 @@
 //! Requests on many keys of a bucket: scans, counts, clearings, and the watches of strong buckets.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use bytes::Bytes;
 use slipring_accounts::{KeyUse, Right, check, sees};
 use slipring_model::bucket::Durability;
-use slipring_model::{BucketId, Cursor, Error, Mutant, Position, record_name};
+use slipring_model::{BucketId, Cursor, Error, ErrorKind, Mutant, Position, record_name};
 use slipring_requests::{Counted, Region, ScanPage, ShardLeaders};
 use slipring_ring::{Amendment, Applied, Proposal};
 use slipring_shards::{Watch, Watched};
@@ -35,11 +37,13 @@ impl Node {
     ) -> Result<ScanPage, Error> {
         check(Right::List, Some(bucket), &[], &[])?;
         self.check_no_application(bucket)?;
-        let bucket = BucketConversions(self).pass_fence(bucket).await?;
-        self.running.shards.confirm_leaders(bucket, region).await?;
-        let mut page = self.running.ranges.scan(bucket, region, cursor, count).await?;
-        page.keys.retain(|key| sees(bucket, key) || Mutant::UncheckedHttpScan.is_planted());
-        Ok(page)
+        let scan = |bucket| async move {
+            self.running.shards.confirm_leaders(bucket, region).await?;
+            let mut page = self.running.ranges.scan(bucket, region, cursor, count).await?;
+            page.keys.retain(|key| sees(bucket, key) || Mutant::UncheckedHttpScan.is_planted());
+            Ok(page)
+        };
+        self.across_conversion(bucket, scan).await
     }
 
     /// The number of keys of a bucket in a region, over all nodes, without expired ones. A region contains whole
@@ -59,9 +63,7 @@ impl Node {
     /// Like [`Node::count`], but with the internal keys of an application.
     pub(crate) async fn count_stored(&self, bucket: BucketId, region: &Region) -> Result<u64, Error> {
         check(Right::List, Some(bucket), &[], &[])?;
-        let bucket = BucketConversions(self).pass_fence(bucket).await?;
-        self.running.shards.confirm_leaders(bucket, region).await?;
-        self.running.ranges.count(bucket, region, Counted::Keys).await
+        self.count_some(bucket, region, Counted::Keys).await
     }
 
     /// The number of keys as in [`Node::count`] that will expire.
@@ -69,9 +71,15 @@ impl Node {
     /// # Errors
     /// `Unavailable`: no replica of a partition answers.
     pub async fn count_ending(&self, bucket: BucketId, region: &Region) -> Result<u64, Error> {
-        let bucket = BucketConversions(self).pass_fence(bucket).await?;
-        self.running.shards.confirm_leaders(bucket, region).await?;
-        self.running.ranges.count(bucket, region, Counted::Ending).await
+        self.count_some(bucket, region, Counted::Ending).await
+    }
+
+    async fn count_some(&self, bucket: BucketId, region: &Region, counted: Counted) -> Result<u64, Error> {
+        let count = |bucket| async move {
+            self.running.shards.confirm_leaders(bucket, region).await?;
+            self.running.ranges.count(bucket, region, counted).await
+        };
+        self.across_conversion(bucket, count).await
     }
 
     /// Deletes every key of a bucket that was acknowledged before the call. Returns the number of these keys.
@@ -92,10 +100,32 @@ impl Node {
     pub async fn clear_region(&self, bucket: BucketId, region: &Region) -> Result<u64, Error> {
         check(Right::Clear, Some(bucket), &[(b"*", KeyUse::WRITES)], &[])?;
         self.check_no_application(bucket)?;
-        let bucket = BucketConversions(self).pass_fence(bucket).await?;
-        match self.shard_count(bucket).is_some() {
-            true => self.running.shards.clear(bucket, region).await,
-            false => self.running.ranges.clear(bucket, region).await,
+        let deleted = &AtomicU64::new(0);
+        let clear = |bucket| match self.shard_count(bucket).is_some() {
+            true => self.running.shards.clear(bucket, region, deleted),
+            false => self.running.ranges.clear(bucket, region, deleted),
+        };
+        self.across_conversion(bucket, clear).await?;
+        Ok(deleted.load(Ordering::Relaxed))
+    }
+
+    /// Runs work of many steps. A conversion does not wait for such work, so it begins again if its bucket is replaced.
+    async fn across_conversion<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        bucket: BucketId,
+        work: impl Fn(BucketId) -> F,
+    ) -> Result<T, Error> {
+        let before = BucketConversions(self).pass_fence(bucket).await?;
+        let first = match work(before).await {
+            Ok(done) => return Ok(done),
+            Err(error) => error,
+        };
+        match BucketConversions(self).pass_fence(before).await {
+            // A rejection of the second attempt must not hide the effects of the first.
+            Ok(after) if after != before => work(after)
+                .await
+                .map_err(|second| if first.kind == ErrorKind::OutcomeUnknown { first } else { second }),
+            _ => Err(first),
         }
     }
 

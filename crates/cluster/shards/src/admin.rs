@@ -1,6 +1,7 @@
 //! Requests on a whole shard: its revision, and the deletion of its keys.
 
 use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use slipring_model::{Error, ErrorKind, Position};
@@ -29,7 +30,7 @@ pub(crate) async fn revision_of(shard: &Shard, name: Bytes) -> Result<u64, Error
 pub(crate) async fn clear(
     shard: &Shard,
     range: RangeInclusive<Position>,
-    deleted: &mut u64,
+    deleted: &AtomicU64,
 ) -> Result<(), Error> {
     let mut next = Some(*range.start());
     while let Some(from) = next {
@@ -38,7 +39,7 @@ pub(crate) async fn clear(
                 format!("{}; some keys may be gone and others left: clear the bucket again", error.message);
             Error::new(ErrorKind::OutcomeUnknown, message)
         })?;
-        *deleted += outcome.deleted;
+        deleted.fetch_add(outcome.deleted, Ordering::Relaxed);
         next = outcome.next.filter(|next| *next > from);
     }
     Ok(())

@@ -212,20 +212,24 @@ impl Shards {
             .is_ok_and(|all| all.iter().any(|shard| shard.queues.lock().len() > 0 || shard.slot.is_locked()))
     }
 
-    /// Deletes every key of a region that was acknowledged before the call. Returns their number.
+    /// Deletes every key of a region that was acknowledged before the call. Adds their number to `deleted`.
     ///
     /// # Errors
     /// `Unavailable`: nothing was done. `OutcomeUnknown`: some keys may be gone.
-    pub fn clear<'a>(&'a self, bucket: BucketId, region: &'a Region) -> Boxed<'a, Result<u64, Error>> {
+    pub fn clear<'a>(
+        &'a self,
+        bucket: BucketId,
+        region: &'a Region,
+        deleted: &'a AtomicU64,
+    ) -> Boxed<'a, Result<(), Error>> {
         Boxed::new(async move {
             self.confirm_leaders(bucket, region).await?;
-            let mut deleted = 0;
             for shard in self.of(bucket)? {
                 for range in region.within(&shard.id.range()).collect::<Vec<_>>() {
-                    admin::clear(&shard, range, &mut deleted).await?;
+                    admin::clear(&shard, range, deleted).await?;
                 }
             }
-            Ok(deleted)
+            Ok(())
         })
     }
 

@@ -269,7 +269,9 @@ pub fn bucket_of(node: &Node, name: &str) -> Result<BucketId, Failure> {
 }
 
 pub(super) fn no_such(name: &str) -> Failure {
-    Failure::not_found(format!("there is no bucket \"{name}\"; create it with POST /v1/buckets"))
+    Failure::not_found(format!(
+        "there is no bucket \"{name}\"; create it with POST /v1/buckets or `slipring bucket create`"
+    ))
 }
 
 /// Refuses another consistency or number of shards. The check of the whole policy would blame other fields for it.

@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -59,12 +60,17 @@ struct Told {
 }
 
 impl Ranges {
-    /// Deletes every key of a region that was acknowledged before. Returns the number of deleted keys.
+    /// Deletes every key of a region that was acknowledged before. Adds their number to `deleted`.
     ///
     /// # Errors
     /// `Unavailable`: too few replicas of a partition can be reached; nothing was done. `OutcomeUnknown`: replicas were
     /// lost during the clearing; some keys may be gone.
-    pub fn clear<'a>(&'a self, bucket: BucketId, region: &'a Region) -> Boxed<'a, Result<u64, Error>> {
+    pub fn clear<'a>(
+        &'a self,
+        bucket: BucketId,
+        region: &'a Region,
+        deleted: &'a AtomicU64,
+    ) -> Boxed<'a, Result<(), Error>> {
         Boxed::new(async move {
             let view = self.local.view();
             let pieces = region.pieces(view.bits, Position(0), usize::MAX);
@@ -74,39 +80,52 @@ impl Ranges {
             }
             // A key that no replica has would get no tombstone, and return with its handoff.
             check_handed_off(&self.local, &view, bucket).await?;
-            let mut waiting =
-                pieces.into_iter().map(|piece| self.clear_range(bucket, *piece.start(), *piece.end()));
+            let mut waiting = pieces
+                .into_iter()
+                .map(|piece| self.clear_range(bucket, *piece.start(), *piece.end(), deleted));
             let mut under_way: FuturesUnordered<_> = waiting.by_ref().take(PARTITIONS_AT_ONCE).collect();
-            let mut count = 0;
             while let Some(cleared) = under_way.next().await {
-                count += cleared?;
+                cleared?;
                 under_way.extend(waiting.next());
             }
-            Ok(count)
+            Ok(())
         })
     }
 
-    /// Clears a range, page by page. Returns the number of deleted keys.
-    async fn clear_range(&self, bucket: BucketId, start: Position, to: Position) -> Result<u64, Error> {
-        let (mut next, mut count, mut attempts) = (Some(start), 0, 0);
+    /// Clears a range, page by page.
+    async fn clear_range(
+        &self,
+        bucket: BucketId,
+        start: Position,
+        to: Position,
+        deleted: &AtomicU64,
+    ) -> Result<(), Error> {
+        let mut next = Some(start);
+        let mut attempts = 0;
         let mut deadline = self.local.now().after(self.local.timeouts.request);
         while let Some(from) = next {
             match self.clear_page(bucket, (from, to), attempts).await {
                 Ok(cleared) => {
-                    (count, next, attempts) = (count + cleared.count, cleared.next, 0);
+                    deleted.fetch_add(cleared.count, Ordering::Relaxed);
+                    next = cleared.next;
+                    attempts = 0;
                     deadline = self.local.now().after(self.local.timeouts.request);
                     tokio::task::yield_now().await;
                 }
                 Err(error) => {
                     attempts += 1;
-                    if !may_pass(&error) || attempts >= ATTEMPTS_MIN && self.local.now() >= deadline {
+                    let is_converted = self.local.view().layout.conversions().current_id(bucket) != bucket;
+                    if is_converted
+                        || !may_pass(&error)
+                        || attempts >= ATTEMPTS_MIN && self.local.now() >= deadline
+                    {
                         return Err(partly(&error));
                     }
                     tokio::time::sleep(AGAIN_AFTER).await;
                 }
             }
         }
-        Ok(count)
+        Ok(())
     }
 
     /// Lets one replica of a range clear a page of it. Each attempt uses another replica.

@@ -287,6 +287,9 @@ def test_numbers_outlast_restart_restore_and_export(tmp_path, dial):
     with running(1, *PROFILE) as cluster:
         (node,) = cluster.nodes
         assert "the number 40" in refused(node, f"import {file} --databases 0,40")
+        before = numbers(node)
+        assert "16 keys would fit" in slipring("import", file, "--databases", "all", "--check", node=node).stdout
+        assert numbers(node) == before
         slipring("import", file, "--databases", "all", node=node)
         assert databases(node) == expected
 

@@ -310,3 +310,21 @@ def test_unusable_source_is_refused(node, source):
     itself = bucket.run("import", f"redis://{node.redis}/{bucket.number}", "--replace", check=False)
     assert "its own source" in itself.stderr and bucket.do("GET", "key") == b"value"
     assert "--merge needs a file" in slipring("import", shard.url, "--merge", node=node, check=False).stderr
+
+
+@pytest.mark.parametrize("extra", [(), ("--scan",)], ids=["replica", "scan"])
+def test_ttl_of_the_bucket_applies_and_is_no_difference(node, source, extra):
+    server = source("redis-7.0", "--repl-diskless-sync", "no")
+    bucket = Bucket(node, "strong", "--set", "ttl_ms=1h")
+    server.do("HSET", "large", *range(3000))
+    server.do("SET", "small", 1)
+    for key in ("own", "persisted"):
+        server.do("SET", key, 1, "PXAT", LATER)
+    with Following(bucket, server.url, *extra) as following:
+        following.expect("following")
+        server.do("HSET", "large", "new", 1)
+        server.do("PERSIST", "persisted")
+        assert following.switch_over()["ok"]
+    for key in ("large", "small", "persisted"):
+        assert 3000 < bucket.do("TTL", key) <= 3600, key
+    assert bucket.do("PEXPIRETIME", "own") == LATER and bucket.do("HLEN", "large") == 1501

@@ -51,6 +51,12 @@ impl Digest {
         is_as_lasting && (self.sum, self.count) == (other.sum, other.count)
     }
 
+    /// Takes the expiry of a copy, unless the key has its own.
+    #[must_use]
+    pub fn or_expiry_of(self, copy: &Self) -> Self {
+        Self { expires_at: self.expires_at.or(copy.expires_at), ..self }
+    }
+
     fn stream(&mut self, stream: &Stream, piece: &Piece) {
         stream.entries.iter().for_each(|entry| self.item(("entry", entry)));
         if !piece.is_last {

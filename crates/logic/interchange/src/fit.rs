@@ -32,6 +32,8 @@ pub struct Bucket {
     pub shards: Option<u8>,
     /// Whether it keeps concurrent values, which rules out collections.
     pub has_siblings: bool,
+    /// The TTL of keys that are written without one.
+    pub ttl_ms: Option<u64>,
 }
 
 /// The reason why a key or a command cannot be imported or exported.
@@ -71,8 +73,10 @@ pub enum Misfit {
         "{0} travel only in JSON lines; export their bucket in that format, from a node of 0.1.3 or later"
     )]
     NeedsJson(&'static str),
-    /// A custom service has stored cells under the key.
-    #[error("the cells of a custom service travel only in backups; use `slipring backup`")]
+    /// A custom service has stored cells under the key, or a string has replaced only the header of a queue.
+    #[error(
+        "the cells of a custom service or of an overwritten queue travel only in backups; use `slipring backup`"
+    )]
     NeedsBackup,
     /// The user may not read the key.
     #[error("the user may not read some keys; use another --user")]

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 use anyhow::{Context, bail, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
 use slipring_client::output::note;
 use slipring_interchange::{Bucket, Misfit};
 
@@ -34,12 +34,12 @@ impl FromStr for Databases {
 impl Databases {
     /// Uses each reserved database once, so that it has a bucket.
     pub(crate) fn open(&self, client: &dyn Cluster, cluster: &mut Server) -> anyhow::Result<()> {
-        for number in 0..client.reserved_databases()? {
-            if !matches!(self, Self::These(numbers) if !numbers.contains(&number)) {
-                cluster.key_count(number)?;
-            }
-        }
-        Ok(())
+        self.reserved(client)?.into_iter().try_for_each(|number| cluster.key_count(number).map(drop))
+    }
+
+    fn reserved(&self, client: &dyn Cluster) -> anyhow::Result<Vec<u32>> {
+        let is_chosen = |number: &u32| !matches!(self, Self::These(numbers) if !numbers.contains(number));
+        Ok((0..client.reserved_databases()?).filter(is_chosen).collect())
     }
 
     /// The same choice as values of `--bucket`. A reserved database without a bucket is empty, and is left out.
@@ -79,6 +79,8 @@ pub(crate) struct Buckets {
     pub(crate) warnings: Vec<String>,
     /// The numbers of the buckets that evict keys, whose replicas differ on purpose.
     pub(crate) caches: Vec<u32>,
+    /// The numbers of the buckets that a check only assumes. Any command would create them.
+    pub(crate) planned: Vec<u32>,
 }
 
 impl Buckets {
@@ -94,6 +96,7 @@ impl Buckets {
             ignores_others: selected.is_some(),
             warnings: Vec::new(),
             caches: Vec::new(),
+            planned: Vec::new(),
         };
         for option in options {
             let (database, name) = match option.split_once('=') {
@@ -114,6 +117,24 @@ impl Buckets {
             }
         }
         Ok(buckets)
+    }
+
+    /// Adds the buckets that [`Databases::open`] would create. They get the policy of `default`.
+    pub(crate) fn plan(&mut self, client: &dyn Cluster, databases: &Databases) -> anyhow::Result<()> {
+        let known = client.bucket_list()?;
+        let find = |field: &str, value: Value| known.iter().find(|bucket| bucket.get(field) == Some(&value));
+        let policy = find("name", json!("default")).and_then(|default| default.get("policy"));
+        for number in databases.reserved(client)? {
+            if find("number", json!(number)).is_none() {
+                self.add(
+                    number,
+                    &format!("db{number} (new)"),
+                    &json!({ "number": number, "policy": policy }),
+                )?;
+                self.planned.push(number);
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn of(&self, database: u32) -> Result<&Bucket, Misfit> {
@@ -151,6 +172,7 @@ impl Buckets {
             id: found.get("id").and_then(Value::as_u64).unwrap_or(number).try_into()?,
             shards: (policy("consistency") == "strong").then(|| policy("shards").as_u64().unwrap_or(1) as u8),
             has_siblings: policy("on_conflict") == "siblings",
+            ttl_ms: policy("ttl_ms").as_u64(),
         };
         if policy("on_full") == "evict" {
             self.warnings.push(format!("bucket \"{name}\" evicts keys when it is full"));

@@ -110,7 +110,7 @@ impl Mirror<'_> {
         for (database, bucket) in self.buckets.all() {
             let mut scan = Scan::of_source(&mut self.source.server)?;
             while let Some(keys) = scan.next(&mut self.source.server, database)? {
-                let differing = self.differing((database, bucket), &keys, &mut found.report)?;
+                let differing = self.differing((database, bucket), &keys, remedy, &mut found.report)?;
                 self.settle((database, bucket), &differing, remedy, &mut found.differences)?;
                 self.progress.0.inc(keys.len() as u64);
             }
@@ -150,7 +150,9 @@ impl Mirror<'_> {
             return self.copy(place.0, keys, &mut |_| Extent::Whole).map(drop);
         }
         // A key may have expired between the reads of its two copies.
-        self.differing(place, keys, &mut Report::default())?.iter().for_each(|key| differences.add(key));
+        self.differing(place, keys, remedy, &mut Report::default())?
+            .iter()
+            .for_each(|key| differences.add(key));
         Ok(())
     }
 
@@ -159,8 +161,11 @@ impl Mirror<'_> {
         &mut self,
         (database, bucket): (u32, &Bucket),
         keys: &[Bytes],
+        remedy: Remedy,
         report: &mut Report,
     ) -> anyhow::Result<Vec<Bytes>> {
+        // The bucket's TTL is no difference. But a stale expiry looks the same, so such a key is copied while that is possible.
+        let accepts_ttl = bucket.ttl_ms.is_some() && remedy == Remedy::Report;
         let now_ms = now_ms();
         let wanted = digests(&mut self.source, (database, bucket), keys, now_ms)?;
         let storable: Vec<Bytes> = keys.iter().filter(|key| key.len() <= KEY_BYTES_MAX).cloned().collect();
@@ -170,6 +175,7 @@ impl Mirror<'_> {
             let wanted = wanted.map_err(|misfit| report.reject(misfit, &key)).unwrap_or_default();
             report.keys += u64::from(wanted != Digest::default());
             let stored = stored.get(&key).map_or(Some(Digest::default()), |stored| stored.clone().ok());
+            let wanted = stored.filter(|_| accepts_ttl).map_or(wanted, |stored| wanted.or_expiry_of(&stored));
             if !stored.is_some_and(|stored| stored.matches(&wanted, self.source.tolerance_ms())) {
                 differing.push(key);
             }

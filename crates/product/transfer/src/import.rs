@@ -94,8 +94,14 @@ impl Import {
         let buckets = match &self.databases {
             Some(databases) => {
                 ensure!(database.is_none(), "the source names a database; remove that, or --databases");
-                databases.open(client, &mut Server::cluster(client, &self.redis, limit)?)?;
-                Buckets::find(client, &databases.as_options(client)?, None)?
+                if !self.check {
+                    databases.open(client, &mut Server::cluster(client, &self.redis, limit)?)?;
+                }
+                let mut buckets = Buckets::find(client, &databases.as_options(client)?, None)?;
+                if self.check {
+                    buckets.plan(client, databases)?;
+                }
+                buckets
             }
             None => Buckets::find(client, &self.bucket, database)?,
         };
@@ -322,6 +328,9 @@ impl Run<'_> {
 
     fn check_buckets(&mut self) -> anyhow::Result<()> {
         for (_, bucket) in self.buckets.all().filter(|_| !self.options.replace && !self.options.merge) {
+            if self.buckets.planned.contains(&bucket.number) {
+                continue;
+            }
             let (name, count) = (&bucket.name, self.cluster.key_count(bucket.number)?);
             let keys = counted(count, "key", "keys");
             ensure!(

@@ -36,11 +36,7 @@ impl Patch<'_> {
     /// After an error, the key may be in any state, and the caller must copy it whole.
     pub(crate) fn apply(&mut self, extent: Extent) -> anyhow::Result<()> {
         let Measured { key, kind, .. } = self.wanted;
-        let expires_at = self.source.expiry(self.database, key)?.context("the source has lost the key")?;
-        self.run(match expires_at {
-            Some(ms) => command([&"PEXPIREAT", key, &ms.to_string()]),
-            None => on("PERSIST", key),
-        })?;
+        let expires_at = self.copy_expiry()?;
         let stored_kind = self.target.server.ask(self.bucket.number, on("TYPE", key))?.text();
         ensure!(stored_kind == *kind, "the key has another type");
         let names = match extent {
@@ -57,6 +53,21 @@ impl Patch<'_> {
         // If the copy has expired meanwhile, the patch has created a new key without the other members, and without an expiry.
         ensure!(self.target.expiry(self.bucket.number, key)? == Some(expires_at), "the key has expired");
         Ok(())
+    }
+
+    /// Returns the expiry that the copy has now. As in a whole copy, a key without one gets the TTL of its bucket.
+    fn copy_expiry(&mut self) -> anyhow::Result<Option<u64>> {
+        let key = self.wanted.key;
+        let expires_at = self.source.expiry(self.database, key)?.context("the source has lost the key")?;
+        match (expires_at, self.bucket.ttl_ms) {
+            (Some(ms), _) => self.run(command([&"PEXPIREAT", key, &ms.to_string()]))?,
+            (None, None) => self.run(on("PERSIST", key))?,
+            (None, Some(ttl_ms)) => {
+                self.run(command([&"PEXPIRE", key, &ttl_ms.to_string()]))?;
+                return self.target.expiry(self.bucket.number, key)?.context("the key has expired");
+            }
+        }
+        Ok(expires_at)
     }
 
     fn copy_members(&mut self, names: &[Bytes]) -> anyhow::Result<()> {

@@ -83,7 +83,7 @@ fn replay_has_old_commands_and_postponed_times() {
 #[test]
 fn command_fits_only_a_bucket_that_can_run_it() {
     let check = |shards, line| {
-        Bucket { name: "b".into(), number: 0, id: 0, shards, has_siblings: false }
+        Bucket { name: "b".into(), number: 0, id: 0, shards, has_siblings: false, ttl_ms: None }
             .check_command(&logged(line).words)
     };
     assert_eq!((check(None, "rename {a}1 {a}2"), check(Some(1), "rename a b")), (Ok(()), Ok(())));

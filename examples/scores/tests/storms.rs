@@ -9,8 +9,12 @@ use slipring_sim::{Answer, Exchange, Rng, Scenario, Simulation};
 /// Several players. After many attempts a player rarely beats the own best score, and only then can a score
 /// be lost.
 const PLAYERS: u32 = 8;
-/// Replicas raise a score concurrently only within short moments. More replicas make this more likely.
+/// More hosts than copies, so that some requests are forwarded.
 const HOSTS: usize = 5;
+/// With majorities, one replica at a time raises a score, apart from rare moments.
+const MAJORITY: u8 = 2;
+/// With a single acknowledgement, both sides of a partition raise it.
+const ONE: u8 = 1;
 
 /// Clients raise scores. At the end, each player's best score must be at least the best one that was
 /// acknowledged before the read.
@@ -64,22 +68,26 @@ fn name(player: u32) -> Bytes {
     format!("player {player}").into()
 }
 
-fn simulation(service: &'static Scores) -> Simulation<Contest> {
+fn simulation(service: &'static Scores, acks: u8) -> Simulation<Contest> {
     Simulation::of(Contest(service)).hosts(HOSTS).bucket(BucketPolicy {
         durability: Durability::Fsync,
         on_conflict: OnConflict::Siblings,
+        read_acks: Some(acks),
+        write_acks: Some(acks),
         ..BucketPolicy::durable()
     })
 }
 
 #[test]
 fn no_acknowledged_score_is_lost() {
-    simulation(&SCORES).seeds(0..30).run();
+    for acks in [MAJORITY, ONE] {
+        simulation(&SCORES, acks).seeds(0..30).run();
+    }
 }
 
 #[test]
 fn the_careless_service_is_found_out() {
-    let report = simulation(&CARELESS).seeds(0..500).first_failure().expect("the bug is found");
+    let report = simulation(&CARELESS, ONE).seeds(0..30).first_failure().expect("the bug is found");
     println!("{report}");
     assert!(report.story().contains("was acknowledged"), "{report}");
 }

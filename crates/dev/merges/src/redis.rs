@@ -82,6 +82,10 @@ fn uses_of(commands: &[Vec<Bytes>]) -> Uses {
 
 /// Whether a request looks at all members of a key, and so does not rely on its header to know that it exists.
 pub(crate) fn counts_members(replica: &Replica, request: &str, key: &str) -> bool {
+    // A flush is no command on keys, and deletes each header that it finds.
+    if request.starts_with("FLUSH") {
+        return false;
+    }
     let mut uses = uses_of(&encode(request));
     uses.widen(&replica.bucket, replica.context.now_ms);
     uses.whole().any(|name| *name == tagged(key))

@@ -42,7 +42,7 @@ fn examples() -> Vec<Vec<u8>> {
 }
 
 fuzz_target!(init: seeds::plant(examples()), |bytes: &[u8]| {
-    let bucket = Bucket { name: String::new(), number: 0, shards: Some(4), has_siblings: false };
+    let bucket = Bucket { name: String::new(), number: 0, id: 0, shards: Some(4), has_siblings: false, ttl_ms: None };
     let mut writer = FileWriter::new(Vec::new(), Cursor::new(Vec::new()));
     let (mut steps, mut changes, mut keys) = (Steps::default(), Changes::default(), 0);
     let _ = aof::read::<Box<dyn Error>>(&mut &bytes[..], &mut |item| {

@@ -97,7 +97,7 @@ impl Transaction {
 
     /// Adds a request. It sees the changes of the requests before it. The answer comes after [`Transaction::run`].
     ///
-    /// Requests with the footprint [`Footprint::First`] or with a query are refused.
+    /// Requests with the footprint `Footprint::First` or with a query are refused.
     pub fn add<S: Service>(
         &mut self,
         service: &'static S,

@@ -173,7 +173,7 @@ def test_values_stay_private_after_the_log_goes_on_without_them(alone: Cluster) 
     db.set("k", "early")
     log(node, "disable", "--bucket", "once")
     enable = ("log", "enable", "--bucket", "once")
-    wait_until("it begins again", lambda: slipring(*enable, node=node, check=False).returncode == 0)
+    slipring(*enable, node=node)
     assert "log disable" in slipring(*enable, "--values", node=node, check=False).stderr
     db.set("k", "late")
     found = [(change["type"], change.get("value")) for change in history(node, "once", "k")]

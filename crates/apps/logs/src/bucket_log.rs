@@ -83,6 +83,8 @@ struct Follower<'f> {
 pub(crate) fn enable<'a>(store: &'a Store, name: &'a str, has_values: bool) -> Boxed<'a, Result<(), Error>> {
     Boxed::new(async move {
         let bucket = store.node.bucket_named(name).ok_or_else(|| invalid("there is no such bucket"))?;
+        // Wait before the revisions are read, so that the new log cannot begin before the old one's end.
+        is_logged_once_settled(store, bucket).await?;
         let cluster = store.node.cluster();
         if store.node.layout().conversions().of_source(bucket).is_some() {
             let message = "the bucket is being converted; nothing was done: enable its log afterwards";
@@ -108,12 +110,7 @@ pub(crate) fn enable<'a>(store: &'a Store, name: &'a str, has_values: bool) -> B
                 return Err(Error::new(ErrorKind::Conflict, message));
             }
             Some(Order { until: None, .. }) => return Ok(()),
-            Some(_) => {
-                return Err(Error::new(
-                    ErrorKind::Conflict,
-                    "the log is still ending; nothing was done: try again in a moment",
-                ));
-            }
+            Some(_) => return Err(still_ending()),
             None if orders.value.len() >= FOLLOWED_BUCKETS_MAX => {
                 return Err(invalid(format!(
                     "at most {FOLLOWED_BUCKETS_MAX} buckets can have a log, so disable another one"
@@ -458,25 +455,32 @@ fn whole(shard: u8) -> Watched {
 
 /// Rejects the renaming or conversion of a bucket with a log. The log has the bucket's name, and that name decides who may read it.
 pub(crate) async fn check_unlogged(store: &Store, bucket: BucketId) -> Result<(), Error> {
+    // A conversion deletes the shards from which an ending log has yet to copy changes.
+    if is_logged_once_settled(store, bucket).await? {
+        let message = "the bucket has an audit log under its name; nothing was changed: end that with `slipring log disable` first";
+        return Err(Error::new(ErrorKind::Conflict, message));
+    }
+    Ok(())
+}
+
+/// Whether a bucket has a log. Waits until a disabled one has copied its last changes.
+async fn is_logged_once_settled(store: &Store, bucket: BucketId) -> Result<bool, Error> {
     if store.bucket().is_none() {
-        return Ok(());
+        return Ok(false);
     }
     let cluster = store.node.cluster();
-    let mut problem =
-        "the audit log of the bucket is still ending; nothing was changed: try again in a moment";
-    // A conversion deletes the shards from which an ending log has yet to copy changes.
     for _ in 0..ENDING_CHECKS_MAX {
         let orders = read_orders(store).await?;
         match orders.value.values().find(|order| order.cluster == cluster && order.bucket == bucket) {
-            None => return Ok(()),
             Some(Order { until: Some(_), .. }) => sleep(INTERVAL).await,
-            Some(_) => {
-                problem = "the bucket has an audit log under its name; nothing was changed: end that with `slipring log disable` first";
-                break;
-            }
+            order => return Ok(order.is_some()),
         }
     }
-    Err(Error::new(ErrorKind::Conflict, problem))
+    Err(still_ending())
+}
+
+fn still_ending() -> Error {
+    Error::new(ErrorKind::Conflict, "the log is still ending; nothing was done: try again in a moment")
 }
 
 /// Whether the log of a bucket contains values, or is about to.

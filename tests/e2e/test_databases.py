@@ -178,6 +178,7 @@ def test_numbers_and_names_can_be_chosen(plain, dial):
         "create other --number 7": '"work" has the number 7',
         "create other --number 4000000000": "at most",
         "rename cache work": "exists",
+        "rename cache locks": "reserved",
         "rename cache A/b": "a-z",
         "rename jobs other": "no bucket",
         "rename default other": "name no bucket",

@@ -66,13 +66,23 @@ impl<'n> BucketLabels<'n> {
             check(Right::Manage, None, &[], &[])?;
             check(Right::Govern, None, &[], &[])?;
             let node = self.0;
-            let old =
-                node.layout().buckets().get(&bucket).map(|entry| entry.name.to_string()).unwrap_or_default();
+            let (old, own_name) = node
+                .layout()
+                .buckets()
+                .get(&bucket)
+                .map(|entry| (entry.name.to_string(), node.own_bucket_name(&entry.policy.service)))
+                .unwrap_or_default();
             // The service would begin again in a new bucket, and grant a lock twice, for example.
             if node.is_application_bucket(bucket) || node.running.services.is_own_bucket(&old) {
                 let message = format!(
                     "the bucket \"{old}\" cannot be renamed, because its service finds it by this name"
                 );
+                return Err(Error::new(ErrorKind::Conflict, message));
+            }
+            let new = name.to_string();
+            // Its service would take the bucket over, and the rule above would forbid the way back.
+            if node.running.services.is_own_bucket(&new) && own_name != Some(&new) {
+                let message = format!("the name \"{name}\" is reserved for a service; choose another name");
                 return Err(Error::new(ErrorKind::Conflict, message));
             }
             for application in node.running.applications() {

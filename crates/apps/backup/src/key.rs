@@ -1,7 +1,7 @@
 //! The encryption of files: AES-256-GCM, with a key of its own for each file.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
-use aws_lc_rs::{digest, hmac, rand};
+use aws_lc_rs::{digest, hmac};
 
 const SALT_BYTES: usize = 32;
 
@@ -49,7 +49,8 @@ fn nonce() -> Nonce {
 
 pub(crate) fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
-    rand::fill(&mut bytes).expect("the system has random numbers");
+    // The generator of `aws_lc_rs` would first gather entropy from CPU jitter, which delays a command by a tenth of a second.
+    getrandom::fill(&mut bytes).expect("the system has random numbers");
     bytes
 }
 

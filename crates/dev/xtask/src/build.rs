@@ -1,4 +1,4 @@
-//! The two kinds of build.
+//! The kinds of build.
 //!
 //! Tests share one build, with the flag that the simulator needs and the features of the whole workspace. Releases and lints
 //! are built without any flag, as on a user's machine. They have a folder of their own, so that neither replaces the other.
@@ -52,6 +52,12 @@ pub fn run(program: &str, arguments: &[&str]) -> Result<()> {
 #[must_use]
 pub fn path_for_tests(program: &str) -> PathBuf {
     target().join("debug").join(program)
+}
+
+/// Builds an optimized simulator with the checks of the tests' build. Returns its path.
+pub fn fast_simulator() -> Result<PathBuf> {
+    cargo(&["build", "--profile=seeds", "--package", SIMULATOR, SIMULATOR_CLI, "--bin", SIMULATOR])?;
+    Ok(target().join("seeds").join(SIMULATOR))
 }
 
 /// Builds the binary that users build. Returns its path.

@@ -62,6 +62,7 @@ pub(crate) fn all(packages: &[Package]) -> Vec<Part> {
     add("build-fuzz", &[Step::BuildFuzzTargets]);
     add("fuzz", &[Step::Fuzzing]);
 
+    add("build-sim", &[Step::BuildFastSimulator]);
     for scenario in SCENARIOS {
         for (index, seeds) in scenario.further_seeds().enumerate() {
             add(&format!("sim-{}-{}", scenario.name, index + 1), &[Step::Simulation { scenario, seeds }]);

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use anyhow::Result;
 use xtask::build::{self, SIMULATOR};
+use xtask::shell::run_with;
 
 /// One kind of simulator run.
 #[derive(Debug, PartialEq, Eq)]
@@ -42,9 +43,17 @@ impl Scenario {
         starts.map(|start| start..self.seeds.min(start + self.seeds_per_part))
     }
 
+    /// Whether only the full run has these seeds. They are so many that a build of their own saves time.
+    pub(crate) fn are_further(&self, seeds: &Range<u64>) -> bool {
+        seeds.end > self.usual_seeds
+    }
+
     pub(crate) fn run(&self, seeds: &Range<u64>) -> Result<()> {
         let first = seeds.start.to_string();
         let count = (seeds.end - seeds.start).to_string();
-        build::run(SIMULATOR, &[&["--from", &first, "--seeds", &count], self.flags].concat())
+        let simulator =
+            if self.are_further(seeds) { build::fast_simulator()? } else { build::for_tests(SIMULATOR)? };
+        let arguments = [&["--from", &first, "--seeds", &count], self.flags].concat();
+        run_with(&simulator.to_string_lossy(), &arguments, &[])
     }
 }

@@ -29,6 +29,7 @@ pub(crate) enum Step {
     Tools,
     BuildBinary,
     BuildSimulator,
+    BuildFastSimulator,
     BuildTests,
     BuildRelease,
     BuildLastRelease,
@@ -99,6 +100,7 @@ impl Step {
             Self::Tools => "tools".into(),
             Self::BuildBinary => "binary".into(),
             Self::BuildSimulator => "build of the simulator".into(),
+            Self::BuildFastSimulator => "optimized build of the simulator".into(),
             Self::BuildTests => "build of tests".into(),
             Self::BuildRelease => "release build, installed from git".into(),
             Self::BuildLastRelease => format!("build of release {}", LAST_RELEASE.number),
@@ -166,6 +168,9 @@ impl Step {
             Self::Upgrade | Self::Soak => &[Self::Tools, Self::BuildRelease, Self::BuildLastRelease],
             Self::WorkspaceTests => &[Self::Tools, Self::BuildTests],
             Self::PackageTests(_) | Self::SlowTests { .. } | Self::Sources => &[Self::Tools],
+            Self::Simulation { scenario, seeds } if scenario.are_further(seeds) => {
+                &[Self::BuildFastSimulator]
+            }
             Self::Simulation { .. } => &[Self::BuildSimulator],
             Self::Fuzzing => &[Self::BuildFuzzTargets],
             _ => &[],
@@ -186,6 +191,7 @@ impl Step {
             Self::Tools => one_test(tools::install().and_then(|()| e2e::prepare())),
             Self::BuildBinary => one_test(build::for_tests(PRODUCT)),
             Self::BuildSimulator => one_test(build::for_tests(SIMULATOR)),
+            Self::BuildFastSimulator => one_test(build::fast_simulator()),
             Self::BuildTests => {
                 one_test(cargo(&["test", "--workspace", SIMULATOR_CLI, "--tests", "--no-run"]))
             }

@@ -12,6 +12,9 @@ use indicatif::{ProgressBar, ProgressStyle};
 use slipring_model::Bug;
 use slipring_sim::{HUNTS, Mutant, Options, Plan, Report, run, run_all, run_all_strong, run_strong, shrink};
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Runs that shrinking a failure may take.
 const SHRINK_TRIES: usize = 60;
 /// The lines around the figures in a Markdown file.

@@ -30,6 +30,8 @@ use clients::Clients;
 
 /// The time in which a cluster without faults must do any step, in milliseconds.
 const SETTLING_MS: u64 = 120_000;
+/// A disk that has failed a write declines shards until its next test write, which is at most so far off.
+const DISK_PROBE_MS: u64 = 3_000;
 
 struct Cluster<'w> {
     world: &'w mut World,
@@ -92,6 +94,7 @@ impl Cluster<'_> {
 
     /// An upload that stays open during a sweep of every node must succeed. After it, the disks have only the shards of blobs.
     fn check_garbage(&mut self) -> Result<(), Violation> {
+        self.run_for(DISK_PROBE_MS)?;
         let uploading = Arc::clone(&self.clients).upload_slowly(self.blobs(1)?);
         self.run_task(1, uploading)?.map_err(|story| Violation::new("open_upload_stays", story))?;
         let clients = Arc::clone(&self.clients);

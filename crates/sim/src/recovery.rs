@@ -21,7 +21,7 @@ const PATIENCE_MS: u64 = 3_000;
 const STARTING_MS: u64 = 1_500;
 
 /// Whether a node that is left knows that none can lead, and no node knows a leader. A node that led before the loss
-/// continues to call itself the leader.
+/// continues to call itself the leader, and a follower names its last leader even if that has resigned.
 pub(crate) fn is_majority_lost(world: &World) -> bool {
     let is_retired = |node: &NodeId| world.ledger.retired().contains(node);
     let can_decide = |group: &GroupStatus| {
@@ -30,7 +30,7 @@ pub(crate) fn is_majority_lost(world: &World) -> bool {
     !world.ledger.retired().is_empty()
         && world
             .layout_groups()
-            .all(|group| group.leader.as_ref().is_none_or(is_retired) || !can_decide(&group))
+            .all(|group| group.deciding().as_ref().is_none_or(is_retired) || !can_decide(&group))
         && world.layout_groups().any(|group| !can_decide(&group))
 }
 

@@ -192,11 +192,14 @@ impl World {
         self.journal.note(format_args!("host {host} dies; {lost} records are lost"));
         self.journal.count("process deaths", 1);
         self.journal.count("records lost", lost as u64);
+        let number = self.host(host).number();
         if loses_power {
             self.journal.count("power losses", 1);
             self.ledger.lose_unsynced(host);
-            let number = self.host(host).number();
             self.shard_views.lose_unsynced(number);
+        } else if self.ledger.is_disk_failing(host) {
+            // A replica stores its commit index after it has applied the entries. If that write fails, a leader commits them again.
+            self.shard_views.lose_commit_index(number);
         }
     }
 

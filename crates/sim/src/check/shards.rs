@@ -107,6 +107,11 @@ impl ShardViews {
         self.last.retain(|(other, _), _| *other != host);
     }
 
+    /// Forgets how far a host has applied its logs. Its terms must still stay.
+    pub(crate) fn lose_commit_index(&mut self, host: usize) {
+        self.last.range_mut((host, 0)..(host + 1, 0)).for_each(|(_, view)| view.applied = 0);
+    }
+
     fn broken_rule(&mut self, before: Option<View>, view: View) -> Option<String> {
         let View { shard, term, applied, .. } = view;
         if let Some(before) = before.filter(|before| before.life == view.life)

@@ -62,3 +62,8 @@ fn swapped_disk_is_filled_and_pinned_blobs_stay() {
         assert!(kept(seed).counts.into_iter().any(|(name, _)| name == drill), "no {drill}");
     }
 }
+
+#[test]
+fn disk_that_was_read_only_until_the_end_takes_an_upload() {
+    kept(440);
+}

@@ -46,3 +46,9 @@ fn survivor_waits_for_no_voter_that_has_left() {
     let report = kept(892, &with_plan(include_str!("../../plans/voter_has_left_behind_a_cut.json")));
     assert_eq!(report.counts.get("majorities recovered"), Some(&1), "{report}");
 }
+
+#[test]
+fn majority_is_recovered_beside_a_survivor_with_old_voters() {
+    let report = kept(817, &Options::default());
+    assert_eq!(report.counts.get("majorities recovered"), Some(&1), "{report}");
+}

@@ -66,3 +66,10 @@ fn recovery_continues_after_the_terms_of_lost_voters() {
     let report = kept(442, &with_plan(include_str!("../../plans/recovered_has_missed_a_term.json"), 3));
     assert_eq!(report.counts.get("majorities recovered"), Some(&1));
 }
+
+#[test]
+fn disk_fails_before_it_stores_the_commit_index() {
+    for seed in [484, 861] {
+        assert!(kept(seed, &Options::default()).counts.contains_key("disk failures"));
+    }
+}

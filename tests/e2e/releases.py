@@ -37,8 +37,9 @@ STRONG_BUCKETS = ("strong", "sharded")
 KEY_BUCKETS = ("default", "world", *STRONG_BUCKETS)
 # No tombstone purge begins within an hour.
 RARELY = ("--exchange-interval-ms", "3600000")
-# The files of a data directory in format 1.
-WAL = "data/*log/*.log"
+# The files of a data directory.
+WAL = "data/*log/*"
+WAL_OF_FORMAT_1 = "data/*log/*.log"
 TABLES = "data/records/keyspaces/1/tables/*"
 # A value that only the last Raft entry of the bucket `strong` contains.
 UNAPPLIED = "committed, but not applied"
@@ -240,20 +241,31 @@ def write_first_data(case):
 
 
 def write_and_flush(case):
-    """Moves all data so far into tables, with tombstones. A node flushes once it has 16 MiB and writes pause."""
+    """Moves all data so far into tables, with tombstones."""
     for bucket in KEY_BUCKETS:
         keys = case.keys(case.nodes[0], bucket)
         stored_keys.bury(keys, "flushed")
         keys.set("doomed", "in a table")
         change_samples(keys, "before the flush")
     case.converge()
-    segments = [path for node in case.nodes for path in node.data.glob(WAL)]
+    # A segment of the WAL may stay for its Raft entries, so only a new table shows the flush.
+    tables = {path for node in case.nodes for path in node.data.glob(TABLES)}
     for node in dict.fromkeys([case.nodes[0], case.nodes[-1]]):
-        filler = Keys(connect(node, "default"), {})
-        for _ in range(17):
-            filler.set("filler", "x" * 2**20)
-        filler.delete("filler")
-    wait_until("the WAL is flushed", lambda: not any(path.exists() for path in segments))
+        flush(case, node)
+    wait_until("the WAL is flushed", lambda: all(set(node.data.glob(TABLES)) - tables for node in case.nodes))
+
+
+def flush(case, node):
+    """A node flushes once it has 16 MiB and writes pause, and at a stop after changes in a strong bucket."""
+    if case.folder.name == "sealed":
+        # Encrypted filler would stay in a segment, and does not compress.
+        stop(node)
+        start([node])
+        return
+    filler = Keys(connect(node, "default"), {})
+    for _ in range(17):
+        filler.set("filler", "x" * 2**20)
+    filler.delete("filler")
 
 
 def change_samples(keys, label):
@@ -283,7 +295,6 @@ def write_single_node(case):
         (case.folder / "key").write_text(DISK_KEY)
     start([node])
     write_first_data(case)
-    # A clean stop adds a megabyte to the meta store, which does not compress if it is encrypted.
     if case.folder.name == "stopped":
         stop(node)
         start([node])

@@ -23,6 +23,7 @@ from releases import (
     TABLES,
     UNAPPLIED,
     WAL,
+    WAL_OF_FORMAT_1,
     Case,
     conflicts,
     contains,
@@ -265,7 +266,20 @@ def open_case(release, tmp_path):
 
 
 def test_archive_contains_unfinished_work(open_case):
-    """The files themselves show the unapplied entry, the missed writes, and data that is only in a WAL or a table."""
+    """The files themselves show the last entry, the missed writes, and data that no table has yet."""
+    first, second, stale, west = open_case("regions").nodes
+    for text in (UNAPPLIED, "missed by a replica", "undelivered from east"):
+        for node in (first, second):
+            assert contains(node, WAL, text)
+            assert not contains(node, TABLES, text)
+        for node in (stale, west):
+            assert not contains(node, WAL, text)
+    assert all(contains(node, TABLES, "Palermo") for node in (first, second, stale, west))
+
+
+@pytest.mark.parametrize("release", ["0.1.2"], indirect=True)
+def test_archive_of_format_1_contains_an_unapplied_entry(open_case):
+    """In this format, the WAL also shows what is applied, and keeps nothing that a table has."""
     case = open_case("regions")
     first, second, stale, west = case.nodes
     raft_log = case.expected["services"]["Buckets"]["strong"]["number"] | 1 << 31
@@ -341,6 +355,7 @@ def test_regions_of_a_release_keep_every_kind_of_data(open_case):
     case.converge()
 
 
+@pytest.mark.parametrize("release", ["0.1.2"], indirect=True)
 @pytest.mark.parametrize("name", ["stopped", "sealed", "regions"])
 def test_kills_until_the_old_wal_is_gone_keep_every_kind_of_data(open_case, name):
     case = open_case(name)
@@ -356,7 +371,7 @@ def test_kills_until_the_old_wal_is_gone_keep_every_kind_of_data(open_case, name
         # The archive has no strong bucket in the second region.
         slipring("bucket", "create", "strong", "--preset", "strong", node=case.nodes[-1])
     for node in case.nodes:
-        while any(node.data.glob(WAL)):
+        while any(node.data.glob(WAL_OF_FORMAT_1)):
             # Only a change in a strong bucket makes a stop flush.
             wait_until("it is written", partial(stored_keys.connect(node, "strong").set, "passing", 1, px=1))
             killer.stop(node)

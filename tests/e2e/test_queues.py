@@ -127,6 +127,33 @@ def test_queue_shares_a_strong_bucket_with_other_keys(cluster):
     assert field("body", queue.receive(count=9)) == ["3"]
 
 
+def test_overwritten_queue_leaves_no_messages(cluster, tmp_path):
+    node = cluster.nodes[0]
+    made = slipring("bucket", "create", "reused", "--preset", "strong", "--json", node=node)
+    client = redis.Redis(port=node.redis_port, db=json.loads(made.stdout)["number"])
+    Queue(node, "kept", "reused").send("1")
+    assert client.expire("kept", 1000) and client.persist("kept") and not client.setnx("kept", "text")
+    client.set("source", "text")
+    overwrites = {
+        "set": lambda key: client.set(key, "text"),
+        "mset": lambda key: client.mset({key: "text", "source": "text"}),
+        "multi": lambda key: client.pipeline().set(key, "te").append(key, "xt").execute(),
+        "script": lambda key: client.eval("redis.call('SET', KEYS[1], 'text')", 1, key),
+        "copy": lambda key: client.copy("source", key, replace=True),
+        "bitop": lambda key: client.bitop("OR", key, "source"),
+        "restore": lambda key: client.restore(key, 0, client.dump("source"), replace=True),
+        "http": lambda key: slipring("put", "--bucket", "reused", key, "text", node=node),
+    }
+    for key, overwrite in overwrites.items():
+        Queue(node, key, "reused").send("1", "2")
+        overwrite(key)
+        assert client.get(key) == b"text", key
+    # An export fails if a string still has messages.
+    exported = slipring("export", str(tmp_path / "keys.jsonl"), "--bucket", "reused", node=node)
+    assert f"exported {len(overwrites) + 2} keys" in exported.stdout
+    assert field("body", Queue(node, "kept", "reused").receive(count=9)) == ["1"]
+
+
 def test_grpc_moves_the_largest_batch(cluster):
     one, other = Client(cluster.nodes[0]), Client(cluster.nodes[1])
     one.again("Queues/GetStats", queue="large")

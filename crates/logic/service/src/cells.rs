@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use slipring_model::{Actor, Dot, VersionVector};
 
-use crate::cell::{Cell, Content, Intent, Kind, Value, ValueKind};
+use crate::cell::{Cell, Content, Intent, Kind, Value, ValueKind, is_queue};
 use crate::order::{Rules, value_of};
 use crate::query::{Cursor, Queried};
 use others::Others;
@@ -359,15 +359,41 @@ impl<'c> Cells<'c> {
         matches!(self.change, Some(Change::Remove { .. } | Change::Clear { .. } | Change::End))
     }
 
-    /// Writes a register in place of all siblings. The cells with subkeys stay.
+    /// Writes a register in place of all siblings. The cells with subkeys stay, unless the key is a collection or a queue.
     #[inline(always)]
     pub fn put(&mut self, value: impl Into<Bytes>, expires_at: Option<u64>) {
-        self.write(value.into(), expires_at, None);
+        self.overwrite(value.into(), expires_at, None);
+    }
+
+    /// Writes the header of a queue, which keeps its messages.
+    #[doc(hidden)]
+    pub fn put_queue_header(&mut self, header: impl Into<Bytes>, expires_at: Option<u64>) {
+        self.write(header.into(), expires_at, None);
     }
 
     /// Writes a register in place of the siblings that the writer has seen. The others remain.
     pub fn put_having_seen(&mut self, seen: VersionVector, value: impl Into<Bytes>, expires_at: Option<u64>) {
-        self.write(value.into(), expires_at, Some(seen));
+        self.overwrite(value.into(), expires_at, Some(seen));
+    }
+
+    #[inline(always)]
+    fn overwrite(&mut self, value: Bytes, expires_at: Option<u64>, seen: Option<VersionVector>) {
+        if self.may_have_cells() {
+            self.clear_queue();
+        }
+        self.write(value, expires_at, seen);
+    }
+
+    /// Nothing could reach or delete the messages of a queue without its header.
+    fn clear_queue(&mut self) {
+        if self.is_strong() && self.value().is_some_and(|value| is_queue(&value.bytes)) {
+            self.change = Some(Change::Clear { value: None, expires_at: None });
+        }
+    }
+
+    #[inline(always)]
+    fn may_have_cells(&self) -> bool {
+        self.cell.siblings.iter().any(|sibling| sibling.cleared.is_some())
     }
 
     #[inline(always)]
@@ -383,8 +409,7 @@ impl<'c> Cells<'c> {
     #[inline(always)]
     fn has_old_cells(&self) -> bool {
         let is_gone = || !self.shows_cells() || self.cell.kind() != Kind::String;
-        matches!(self.change, Some(Change::Clear { .. } | Change::End))
-            || self.cell.siblings.iter().any(|sibling| sibling.cleared.is_some()) && is_gone()
+        matches!(self.change, Some(Change::Clear { .. } | Change::End)) || self.may_have_cells() && is_gone()
     }
 
     /// Adds to the value, which must be absent or an integer. Keeps the time to live.

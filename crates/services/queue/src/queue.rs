@@ -43,7 +43,7 @@ pub(crate) fn run(now_ms: u64, request: Request, cells: &mut Cells<'_>) -> Resul
     };
     if queue.stats != before {
         // A Redis client may have given the key an expiry.
-        queue.cells.put(queue.stats.encode(), header.and_then(|header| header.expires_at));
+        queue.cells.put_queue_header(queue.stats.encode(), header.and_then(|header| header.expires_at));
     }
     Ok(response)
 }
@@ -109,7 +109,7 @@ impl Queue<'_, '_> {
         }
         self.stats.sent = self.stats.sent.max(saved.sent);
         self.stats.acknowledged = self.stats.acknowledged.max(saved.acknowledged);
-        self.cells.put(self.stats.encode(), saved.expires_at);
+        self.cells.put_queue_header(self.stats.encode(), saved.expires_at);
         Ok(Response::Done)
     }
 

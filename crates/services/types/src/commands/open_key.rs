@@ -10,7 +10,7 @@ use slipring_kv::{Found, InvalidPayload, Key, Stored, Written};
 use slipring_model::Error;
 use slipring_resp::Digits;
 use slipring_service::keyspace::{Header, Intent, PagedString, expiry_of_hash};
-use slipring_service::{Cells, Kind, integer};
+use slipring_service::{Cells, Kind, integer, is_queue};
 
 use super::{dump, keys};
 use crate::call::Call;
@@ -147,7 +147,10 @@ impl<'k, 'c> OpenKey<'k, 'c> {
     }
 
     fn write(&self, value: Bytes, expires_at: Option<u64>, intent: Intent) -> Done {
-        if self.header.as_ref().is_some_and(|header| header.kind != Kind::String) {
+        let has_parts = |header: &Header| {
+            header.kind != Kind::String || !self.call.keys.merges && is_queue(&header.value)
+        };
+        if self.header.as_ref().is_some_and(has_parts) {
             self.call.keys.remove(self.key)?;
         }
         let header = Header { kind: Kind::String, value, expires_at, written_at_ms: 0 };

@@ -83,6 +83,7 @@ struct Follower<'f> {
 pub(crate) fn enable<'a>(store: &'a Store, name: &'a str, has_values: bool) -> Boxed<'a, Result<(), Error>> {
     Boxed::new(async move {
         let bucket = store.node.bucket_named(name).ok_or_else(|| invalid("there is no such bucket"))?;
+        check(Right::List, Some(bucket), &[], &[])?;
         // Wait before the revisions are read, so that the new log cannot begin before the old one's end.
         is_logged_once_settled(store, bucket).await?;
         let cluster = store.node.cluster();
@@ -97,10 +98,7 @@ pub(crate) fn enable<'a>(store: &'a Store, name: &'a str, has_values: bool) -> B
                 "the log of a bucket of blobs has their hashes, and cannot have their bytes",
             ));
         }
-        let mut from = match has_journal {
-            true => check(Right::List, Some(bucket), &[], &[]).map(|()| Vec::new())?,
-            false => revisions(&store.node, bucket, whole).await?,
-        };
+        let mut from = if has_journal { Vec::new() } else { revisions(&store.node, bucket, whole).await? };
         let mut orders = read_orders(store).await?;
         let is_same = |order: &&Order| order.cluster == cluster && order.bucket == bucket;
         match orders.value.get(name).filter(is_same) {

@@ -187,13 +187,10 @@ impl<'a> Archiver<'a> {
             }
         }
         let numbers = self.segment.content.buckets.iter().map(|saved| BucketId(saved.number));
+        let names = layout.visible_buckets().map(|(_, entry)| &entry.name);
         let is_over = !broken.is_empty()
             || !has_same_buckets
-            || !layout.visible_buckets().map(|(_, entry)| &entry.name).eq(self
-                .segment
-                .content
-                .existing
-                .values())
+            || !names.eq(self.segment.content.existing.values())
             || *layout.databases() != self.segment.content.databases
             || layout.requires_intents() && !self.session.is_current()
             || !numbers.eq(archived_buckets(layout).into_keys())

@@ -189,6 +189,13 @@ def test_numbers_and_names_can_be_chosen(plain, dial):
         assert reason in refused(plain, f"bucket {line}")
 
 
+def test_bucket_of_a_service_may_take_its_reserved_name(plain, dial):
+    slipring("bucket", "create", "rates", "--set", "service=limiter", "--number", "7", node=plain)
+    assert dial(plain.redis_port, 7).ask("CL.THROTTLE", "ada", 0, 1, 3600)[0] == 0
+    slipring("bucket", "rename", "rates", "limits", node=plain)
+    assert dial(plain.redis_port).ask("CL.THROTTLE", "ada", 0, 1, 3600)[0] == 1
+
+
 def test_keys_move_between_kinds_of_bucket_within_the_rights(plain, dial):
     slipring("bucket", "create", "jobs", "--preset", "strong", node=plain)
     client = dial(plain.redis_port, 2)

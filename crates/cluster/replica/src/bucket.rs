@@ -44,7 +44,7 @@ mod writer;
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -114,6 +114,8 @@ pub struct Bucket {
     packed: Option<Arc<PackedEngine>>,
     bits: u8,
     partitions: Box<[Mutex<Partition>]>,
+    /// Usually 0, which spares a read the lock of its partition.
+    closed_partitions: AtomicUsize,
     /// The numbers of keys with a value. Expired values count until the node removes them.
     live: Live,
     /// Whether `live` includes the keys that existed when the bucket was opened.
@@ -188,6 +190,7 @@ impl Bucket {
             packed,
             bits,
             partitions,
+            closed_partitions: AtomicUsize::new(0),
             live,
             is_counted,
             damaged,
@@ -531,9 +534,14 @@ impl Bucket {
         self.noting(position, key, read)
     }
 
-    /// Announces that the records at these positions are read soon.
+    /// Announces that the records at these positions are read or changed soon.
     pub fn prefetch(&self, positions: &[Position]) {
         positions.iter().for_each(|at| hint_all(self.mutex(*at)));
+        self.prefetch_reads(positions);
+    }
+
+    /// As [`Bucket::prefetch`], for reads alone. They lock no partition.
+    pub fn prefetch_reads(&self, positions: &[Position]) {
         self.evictor.iter().for_each(|evictor| evictor.prefetch(positions));
         self.engine.prefetch(self.id, positions);
     }

@@ -2,6 +2,7 @@
 
 use std::ops::Bound;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -56,12 +57,21 @@ impl From<Refusal> for Error {
 impl Bucket {
     /// Starts or stops refusing every request on a partition.
     pub fn close(&self, partition: PartitionId, is_closed: bool) {
-        self.partition(partition.start(self.bits)).is_closed = is_closed;
+        let mut partition = self.partition(partition.start(self.bits));
+        if std::mem::replace(&mut partition.is_closed, is_closed) == is_closed {
+            return;
+        }
+        if is_closed {
+            self.closed_partitions.fetch_add(1, SeqCst);
+        } else {
+            self.closed_partitions.fetch_sub(1, SeqCst);
+        }
     }
 
     /// Whether a partition refuses requests because the node is emptying it.
+    #[inline]
     pub fn is_closed(&self, partition: PartitionId) -> bool {
-        self.partition(partition.start(self.bits)).is_closed
+        self.closed_partitions.load(SeqCst) > 0 && self.partition(partition.start(self.bits)).is_closed
     }
 
     /// Removes some records of a partition, from a position on, if `is_left` returns `true` under the partition's lock.
@@ -112,6 +122,8 @@ impl Bucket {
             let ids = (index * parts..(index + 1) * parts).map(|part| PartitionId(part as u16));
             ids.map(|id| Mutex::new(partition.successor(id, bits))).collect::<Vec<_>>()
         });
+        let partitions: Box<[_]> = partitions.collect();
+        let closed_partitions = partitions.iter().filter(|partition| partition.lock().is_closed).count();
         Self {
             id: self.id,
             name: self.name.clone(),
@@ -123,7 +135,8 @@ impl Bucket {
             conflicts: self.conflicts.clone(),
             packed: self.packed.clone(),
             bits,
-            partitions: partitions.collect(),
+            partitions,
+            closed_partitions: closed_partitions.into(),
             live: self.live.clone(),
             is_counted: self.is_counted.clone(),
             damaged: self.damaged.clone(),
@@ -210,6 +223,10 @@ mod tests {
         let merge = |position| bucket.merge(position, b"k", &cell(), 1);
         bucket.close(PartitionId(0), true);
         assert!(bucket.is_closed(PartitionId(0)) && !bucket.is_closed(PartitionId(1)));
+        for is_closed in [false, true, true, false, false] {
+            bucket.close(PartitionId(1), is_closed);
+            assert_eq!([0, 1].map(|at| bucket.is_closed(PartitionId(at))), [true, is_closed]);
+        }
         let Err(Refusal::Failed(error)) = merge(LOW) else { panic!("the partition accepted a cell") };
         assert_eq!(error.kind, ErrorKind::Unavailable);
         assert!(merge(HIGH).is_ok());

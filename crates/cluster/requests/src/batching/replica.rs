@@ -66,9 +66,10 @@ impl Copies {
         let keys = keys.rows().ok_or_else(malformed)?;
         let positions = positions(&keys);
         let view = self.local.routing.load();
-        if let Some(known) = view.bucket(*bucket) {
-            known.bucket.prefetch(&positions);
-        }
+        // In a loop without locks, the cache misses of these checks overlap.
+        let known = positions.iter().try_fold(None, |_, at| held(&view, *bucket, *at).map(Some))?;
+        let Some(known) = known else { return Ok(Some(Reply::DigestMany(Vec::new()))) };
+        known.bucket.prefetch_reads(&positions);
         digests.reserve(keys.len() - digests.len());
         let header = Scope::default();
         let mut slice = TimeSlice::default();
@@ -76,7 +77,7 @@ impl Copies {
             if slice.is_over() {
                 return Ok(None);
             }
-            digests.push(transaction::digest(&held(&view, *bucket, *at)?.bucket, *at, key, &header)?);
+            digests.push(transaction::digest(&known.bucket, *at, key, &header)?);
         }
         let now = self.local.routing.load();
         positions.iter().try_for_each(|at| check_fence(&now, *bucket, *at, *epoch))?;

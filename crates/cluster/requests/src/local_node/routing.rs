@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::{ArcSwap, Guard};
+use arc_swap::{ArcSwap, Cache, Guard};
 use slipring_consensus::{LayoutGroup, PROPOSAL_PATIENCE, ProposeError};
 use slipring_replica::View;
 use slipring_ring::{Applied, Command, Proposal};
@@ -34,6 +34,11 @@ impl Routing {
     #[must_use]
     pub fn load(&self) -> Guard<Arc<View>> {
         self.view.load()
+    }
+
+    /// For a loop that needs the view again and again. While that stays the same, a load only compares two pointers.
+    pub(crate) fn cached(&self) -> Cache<&ArcSwap<View>, Arc<View>> {
+        Cache::new(&self.view)
     }
 
     /// Sets the view for new requests. Its fences must be in force before [`Routing::adopted`] is called.

@@ -95,7 +95,8 @@ pub(super) fn answer(
     digests: Option<&[CellDigest]>,
 ) {
     let bucket = &target.bucket.bucket;
-    bucket.prefetch(&batch.positions);
+    bucket.prefetch_reads(&batch.positions);
+    let mut view = requests.local.routing.cached();
     let context = requests.local.context(&bucket.spec);
     let mut slice = TimeSlice::default();
     for index in 0..batch.len() {
@@ -110,7 +111,7 @@ pub(super) fn answer(
         let digest = digests.and_then(|all| all.get(index));
         // The layout is checked after the read, because the node may remove a copy as soon as it has a newer layout.
         if let Some(result) = run_if_equal(requests, target.at(position), &context, operation, digest)
-            && requests.still_holds(epoch, (bucket.id, position))
+            && view.load().place(bucket.id, position).is_some_and(|(_, place)| place.still_counts(epoch))
         {
             requests.answer_member(&mut batch, index, result);
         } else if let Some(differing) = batch.take(index) {

@@ -138,7 +138,7 @@ const MODULES: &[(&str, &str)] = &[
     ("samples", "layouts"),
     (
         "server",
-        "huge_pages give_back limit_files machine_memory open_files audit_log table owner panics local_socket threads initial_password port_tls certificate http announced+settings log reload join_token disk_key data_dir declared inputs ports s3_port loading reachable client demo shell sidecar top transfer recover start cli",
+        "huge_pages warm_up give_back limit_files machine_memory open_files audit_log table owner panics local_socket threads initial_password port_tls certificate http announced+settings log reload join_token disk_key data_dir declared inputs ports s3_port loading reachable client demo shell sidecar top transfer recover start cli",
     ),
     ("shard", "voters log message raft"),
     (

@@ -44,6 +44,7 @@ mod table;
 mod threads;
 mod top;
 mod transfer;
+mod warm_up;
 
 use std::process::ExitCode;
 

@@ -45,6 +45,7 @@ use crate::reload::{Configuration, Reload, Resize};
 use crate::s3_port::S3Port;
 use crate::settings::{Origin, Settings};
 use crate::threads::Threads;
+use crate::warm_up::WarmUp;
 
 /// The time limit for the cluster's agreement to a start, and the interval of checks.
 const AGREEMENT_PATIENCE: Duration = Duration::from_secs(5);
@@ -104,6 +105,7 @@ async fn serve(
     let inputs = Inputs::read(settings)?;
     let mut connections = connections(settings)?;
     let directory = crate::data_dir::claim(settings)?;
+    let warm_up = WarmUp::begin();
     let ports = ports::bind(settings).await?;
     let (addresses, listens) = (announced::addresses(settings, &ports.listens()?)?, ports.peer.local_addr()?);
     let s3 = S3Port::new(ports.s3, &addresses, &mut connections)?;
@@ -141,6 +143,7 @@ async fn serve(
         error = seeds.refused() => Err(error),
         () = stop.next() => Ok(None),
     };
+    drop(warm_up);
     let Ok(Some(node)) = started else {
         // With --expect, a node is registered before it serves.
         seeds.withdraw().await;

@@ -99,8 +99,9 @@ def test_a_directory_that_cannot_be_used_is_named(tmp_path):
     a_file = tmp_path / "file"
     a_file.write_text("not a directory")
     common = ("--redis-port", "0", "--http-port", "0", "--peer-port", "0")
-    done = slipring("start", "--data", a_file, *common, check=False)
-    assert done.returncode == 1 and f"{a_file} is a file" in done.stderr and "panicked" not in done.stderr
+    for data in (a_file, a_file / "below"):
+        done = slipring("start", "--data", data, *common, check=False)
+        assert done.returncode == 1 and f"{a_file} is a file" in done.stderr and "panicked" not in done.stderr
 
 
 def test_damage_is_named_and_never_served(tmp_path):

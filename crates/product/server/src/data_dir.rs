@@ -15,6 +15,12 @@ const LINE_INTERVAL: Duration = Duration::from_secs(5);
 /// Locks the data directory, and migrates it if it has an earlier format.
 pub(crate) fn claim(settings: &Settings) -> anyhow::Result<DataDir> {
     let path = &settings.data;
+    if let Some(file) = path.ancestors().skip(1).find(|parent| parent.is_file()) {
+        anyhow::bail!(
+            "{} is a file, so it cannot contain the data directory; set another one with --data",
+            file.display()
+        );
+    }
     let style =
         ProgressStyle::with_template("{bar:30} {human_pos} of at most {human_len} records, {eta} left")?;
     let mut shown: Option<(ProgressBar, Instant)> = None;

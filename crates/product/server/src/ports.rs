@@ -55,7 +55,7 @@ pub(crate) async fn bind(settings: &Settings) -> anyhow::Result<Ports> {
             ));
         }
         listener.with_context(|| {
-            format!("cannot listen on {address} for {users}; if another process uses the port, set another one with --{flag}, or 0 for any free port")
+            format!("cannot listen on {address} for {users}; if this node or another process uses the port, set another one with --{flag}, or 0 for any free port")
         })
     };
     let mut peer = listen("peers", "peer-port", settings.peer_port).await?;

@@ -354,7 +354,8 @@ impl KeyTransfer {
         if self.generation.kind == Kind::String
             && pages.iter().any(|cell| cell.revision <= self.header.revision)
         {
-            return Err(unfit(&self.header.name, "is a queue, which needs a strong bucket"));
+            let problem = "is a queue, which needs a strong bucket, or has messages of a former queue, which DEL removes";
+            return Err(unfit(&self.header.name, problem));
         } else if pages.iter().any(|page| page.revision > self.header.revision) {
             return Ok(None);
         }

@@ -25,6 +25,15 @@ const PAGE_TIME: Duration = Duration::from_millis(500);
 /// The time that a replica has for a page, with its exchanges.
 const PATIENCE: Duration = Duration::from_secs(10);
 
+/// The order in which the replicas of a position are asked.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Order {
+    /// The same on every node, so that a repeated write reaches the replica that has made the first one.
+    Layout,
+    /// A read of this node's copy spares each record the way between two nodes.
+    OwnFirst,
+}
+
 /// Backups and restores of quorum buckets on one node.
 pub struct Backup {
     pub(crate) local: LocalNode,
@@ -45,7 +54,9 @@ impl Backup {
             while let Some(from) = page.next.filter(|_| bytes < PAGE_BYTES / 2 && began.elapsed() < PAGE_TIME)
             {
                 let question = |epoch| Save { bucket, epoch, from };
-                let mut part = self.on_replica((bucket, from), question, |save| self.save(save)).await?;
+                let mut part = self
+                    .on_replica((bucket, from), Order::OwnFirst, question, |save| self.save(save))
+                    .await?;
                 bytes += part.records.iter().map(SavedRecord::bytes).sum::<usize>();
                 page.records.append(&mut part.records);
                 page.next = part.next;
@@ -65,7 +76,8 @@ impl Backup {
             let fill = async |records: &[SavedRecord]| {
                 let Some(first) = records.first() else { return Ok(0) };
                 let question = |epoch| Load { bucket, epoch, records: records.to_vec() };
-                self.on_replica((bucket, position(first)), question, |load| self.load(load)).await
+                self.on_replica((bucket, position(first)), Order::Layout, question, |load| self.load(load))
+                    .await
             };
             let runs =
                 records.chunk_by(|one, next| position(one).partition(bits) == position(next).partition(bits));
@@ -187,17 +199,22 @@ impl Backup {
         }
     }
 
-    /// Asks the replicas of a position in their order, until one answers.
+    /// Asks the replicas of a position in turn, until one answers.
     async fn on_replica<Q: Question, F: Future<Output = Result<Q::Answer, Error>>>(
         &self,
         (bucket, position): (BucketId, Position),
+        order: Order,
         question: impl Fn(u64) -> Q,
         answer_here: impl Fn(Q) -> F,
     ) -> Result<Q::Answer, Error> {
         let (local, view) = (&self.local, self.local.view());
         let (_, place) = view.place(bucket, position).ok_or_else(unknown_bucket)?;
         let mut failure = Error::unavailable("no replica of some keys is up; see `slipring status`");
-        for node in place.replicas.iter().filter(|node| **node == local.me || local.peering.is_up(**node)) {
+        let mut replicas = place.replicas.to_vec();
+        if order == Order::OwnFirst {
+            replicas.sort_by_key(|node| *node != local.me);
+        }
+        for node in replicas.iter().filter(|node| **node == local.me || local.peering.is_up(**node)) {
             let answer = match *node == local.me {
                 true => answer_here(question(view.epoch())).await,
                 false => {

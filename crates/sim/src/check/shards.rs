@@ -1,7 +1,8 @@
 //! The invariants of Raft for the replicas of shards, checked after every tick.
 //!
 //! A term has one leader, and that leader has every committed entry. Equal applied indexes mean equal terms and revisions.
-//! The term and the applied index of a replica never fall within its life, unless a power loss takes unsynced writes.
+//! The term and the applied index of a replica never fall within its life, unless a power loss takes unsynced writes,
+//! or a disk fails to store the last commit index.
 //!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice" (2014), figure 3.2.
 
@@ -35,6 +36,8 @@ pub(crate) struct View {
 pub(crate) struct ShardViews {
     /// The last view of each host and shard.
     last: BTreeMap<(usize, u8), View>,
+    /// The applied index of each host and shard before it last rose.
+    applied_before: BTreeMap<(usize, u8), u64>,
     /// The leader of each shard and term.
     leaders: BTreeMap<(u8, u64), NodeId>,
     /// The term and the revision of each shard and applied index.
@@ -88,6 +91,10 @@ impl ShardViews {
         if before == Some(view) {
             return Ok(());
         }
+        let applied_before = before.filter(|before| before.life == view.life).map(|before| before.applied);
+        if applied_before != Some(view.applied) {
+            self.applied_before.insert((host, view.shard), applied_before.unwrap_or(0));
+        }
         if before.is_none_or(|before| before.role() != view.role()) {
             journal.note(format_args!("host {host}: {view:?}"));
         }
@@ -107,9 +114,11 @@ impl ShardViews {
         self.last.retain(|(other, _), _| *other != host);
     }
 
-    /// Forgets how far a host has applied its logs. Its terms must still stay.
+    /// Forgets the last rise of each applied index of a host. Its earlier progress and its terms must stay.
     pub(crate) fn lose_commit_index(&mut self, host: usize) {
-        self.last.range_mut((host, 0)..(host + 1, 0)).for_each(|(_, view)| view.applied = 0);
+        for (replica, view) in self.last.range_mut((host, 0)..(host + 1, 0)) {
+            view.applied = self.applied_before.get(replica).copied().unwrap_or(0);
+        }
     }
 
     fn broken_rule(&mut self, before: Option<View>, view: View) -> Option<String> {
@@ -173,6 +182,19 @@ mod tests {
         assert!(!may_follow(0, View { applied: 0, ..follower }));
         assert!(!may_follow(0, View { term: 1, ..follower }));
         assert!(may_follow(0, View { life: 1, term: 0, applied: 0, ..follower }));
+    }
+
+    #[test]
+    fn failed_disk_takes_back_only_the_last_step() {
+        let may_return_at = |applied| {
+            let (mut views, journal) = (ShardViews::default(), Journal::default());
+            for applied in [3, 5, 7, 7] {
+                assert!(views.note(0, View { applied, ..leader() }, &journal).is_ok());
+            }
+            views.lose_commit_index(0);
+            views.note(0, View { applied, ..leader() }, &journal).is_ok()
+        };
+        assert_eq!([4, 5, 7].map(may_return_at), [false, true, true]);
     }
 
     #[test]

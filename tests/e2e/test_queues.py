@@ -133,7 +133,11 @@ def test_overwritten_queue_leaves_no_messages(cluster, tmp_path):
     client = redis.Redis(port=node.redis_port, db=json.loads(made.stdout)["number"])
     Queue(node, "kept", "reused").send("1")
     assert client.expire("kept", 1000) and client.persist("kept") and not client.setnx("kept", "text")
+    assert client.pipeline().expire("kept", 1000).persist("kept").setnx("kept", "text").execute() == [1, 1, 0]
+    assert client.eval("return redis.call('EXPIRE', KEYS[1], 1000) + redis.call('PERSIST', KEYS[1])", 1, "kept") == 2
+    assert not client.msetnx({"absent": "text", "kept": "text"})
     client.set("source", "text")
+    assert not client.copy("source", "kept") and not client.renamenx("source", "kept")
     overwrites = {
         "set": lambda key: client.set(key, "text"),
         "mset": lambda key: client.mset({key: "text", "source": "text"}),

@@ -9,6 +9,7 @@ import time
 import pytest
 import redis
 
+from backups import backup
 from conftest import PATIENCE, Cluster, Node, answered, freeze, http, slipring, wait_until
 from test_extremes import slow_disk
 
@@ -116,6 +117,20 @@ def test_hung_disk_is_reported_and_runs_no_write_late(hanging):
     wait_until_ok_to_stop(cluster)
     assert http(hung, "GET", "/readyz")[0] == 200
     assert set(each(client(hung), "GET")) == {b"newer"}
+
+
+def test_backup_through_a_node_with_a_hung_disk_is_complete(hanging, tmp_path):
+    cluster, setting, _ = hanging
+    healthy, _, hung = cluster.nodes
+    set_all(client(healthy), "older")
+    setting.write_text("600000")
+    set_all(client(healthy), "newer")
+    target = tmp_path / "backups"
+    backup("create", target, "--bucket", "default", node=hung)
+    setting.unlink()
+    wait_until_ok_to_stop(cluster)
+    backup("restore", target, "--bucket", "default", "--as", "copy", node=healthy)
+    assert set(each(client(healthy, db=2), "GET")) == {b"newer"}
 
 
 def test_only_node_refuses_while_its_disk_hangs(tmp_path):

@@ -128,6 +128,21 @@ def test_database_numbers_change_only_after_the_upgrade(earlier):
     assert [strong.client(node, 1).get("key") for node in earlier.nodes] == [b"value"] * 3
 
 
+def test_export_rejects_the_messages_that_an_overwrite_has_left(tmp_path):
+    with contextlib.closing(Earlier(1)) as earlier:
+        (node,) = earlier.nodes
+        number = strong.create(earlier, "jobs")
+        slipring("queue", "send", "--bucket", "jobs", "mail", "hello", node=node)
+        strong.client(node, number).set("other", "text")
+        strong.client(node, number).set("mail", "text")
+        renew(node, earlier)
+        export = ("export", str(tmp_path / "keys.jsonl"), "--bucket", "jobs")
+        rejected = slipring(*export, node=node, check=False)
+        assert rejected.returncode == 1 and "mail" in rejected.stderr, rejected.stderr
+        assert strong.client(node, number).getdel("mail") == b"text"
+        assert "exported 1 key" in slipring(*export, node=node).stdout
+
+
 def test_upgraded_nodes_may_go_back_until_the_last_one_is_upgraded(earlier):
     first, second, last = earlier.nodes
     for node in (first, second):

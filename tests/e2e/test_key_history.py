@@ -17,6 +17,7 @@ from backups import backup, contents, running
 from conftest import Cluster, Node, answered, slipring, wait_until
 from regions import ask
 from test_logs import BUCKET, saved, verify
+from test_queues import Queue
 
 pytestmark = pytest.mark.feature_66
 
@@ -230,6 +231,19 @@ def test_history_has_messages_and_consumer_groups(alone: Cluster) -> None:
     *_, read, acknowledged = history(node, "jobs", "x")
     assert {"op": "deliver", "group": "g", "consumer": "c", "id": "1-1"} in read["edits"]
     assert acknowledged["edits"] == [{"op": "acknowledge", "group": "g", "id": "1-1"}]
+
+
+def test_history_shows_that_an_empty_queue_replaced_a_full_one(alone: Cluster) -> None:
+    (node,) = alone.nodes
+    db = logged(alone, "replaced")
+    empty = Queue(node, "empty", "replaced")
+    empty.send("done")
+    empty("acknowledge", receipts=[message["receipt"] for message in empty.receive()])
+    Queue(node, "full", "replaced").send("waiting")
+    db.expire("full", 1000)
+    db.restore("full", 0, db.dump("empty"), replace=True)
+    changes = history(node, "replaced", "full")
+    assert [[edit["op"] for edit in change.get("edits", [])] for change in changes] == [["set"], [], ["clear"]]
 
 
 def test_large_values_come_in_parts(alone: Cluster) -> None:

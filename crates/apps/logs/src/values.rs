@@ -55,6 +55,11 @@ impl Content {
                 }
                 if !is_key_value && !detail.cells.is_empty() {
                     edits = Some(cell_edits(&detail.cells));
+                } else if is_empty_queue(value) {
+                    // It may have replaced a full queue, whose messages end without a change of their cells.
+                    let mut list = Vec::new();
+                    Edit::append(&mut list, "clear", &[]);
+                    edits = Some(list.into());
                 }
             }
         }
@@ -97,6 +102,10 @@ impl Content {
     fn set(&mut self, field: &str, value: impl Into<Value>) {
         self.fields.insert(field.to_owned(), value.into());
     }
+}
+
+fn is_empty_queue(header: &[u8]) -> bool {
+    saved::stats_in(header).is_some_and(|stats| [stats.waiting, stats.leased, stats.dead] == [0; 3])
 }
 
 fn message_edits(cells: &[(Bytes, Option<Bytes>)]) -> Bytes {

@@ -87,6 +87,9 @@ pub struct Budget {
 /// State that all queues share.
 #[derive(Default)]
 struct Seen {
+    /// The end of the last piece, which has reset `has_served`.
+    last_piece: Option<Instant>,
+    /// The earliest possible time of the last request.
     last_served: Option<Instant>,
     /// The current recovery of this node: the start of its first piece and the end of its last one.
     recovery: Option<(Instant, Instant)>,
@@ -177,13 +180,16 @@ impl Budget {
         (began, ended): (Instant, Instant),
     ) -> Option<Duration> {
         let mut seen = self.seen.lock();
-        if self.has_served.swap(false, Ordering::Relaxed) {
-            seen.last_served = Some(ended);
+        let previous_piece = seen.last_piece.replace(ended);
+        let has_served = self.has_served.swap(false, Ordering::Relaxed);
+        if has_served {
+            // Requests do not read the clock, so the flag may be hours old on a node without background work.
+            seen.last_served = previous_piece;
         }
         if class == Class::Recovery {
             seen.recovers((began, ended));
         }
-        if seen.last_served.is_none_or(|served| ended - served >= QUIET_AFTER) {
+        if !has_served && seen.last_served.is_none_or(|served| ended - served >= QUIET_AFTER) {
             account.owed = Duration::ZERO;
             return None;
         }
@@ -256,18 +262,31 @@ mod tests {
     }
 
     #[test]
+    fn request_of_unknown_age_causes_only_one_rest() {
+        let (budget, mut account) = (Budget::new(10, 2), Account::default());
+        let now = Instant::now();
+        for at in [now, now + QUIET_AFTER * 2] {
+            budget.serves();
+            assert_eq!(rests(&budget, &mut account, at), Some(PIECE * 4));
+            assert_eq!(rests(&budget, &mut account, at + PIECE * 5), None);
+        }
+    }
+
+    #[test]
     fn short_rests_are_added_up_and_long_rests_are_limited() {
         let (budget, mut account) = (Budget::new(60, 1), Account::default());
         let now = Instant::now();
+        rests(&budget, &mut account, now);
         budget.serves();
         let each = PIECE * 40 / 60;
         assert_eq!(rests(&budget, &mut account, now), None);
         assert_eq!(rests(&budget, &mut account, now), None);
         assert_eq!(rests(&budget, &mut account, now), Some(each * 3));
         let slow = Budget::new(1, 1);
-        slow.serves();
-        let longest =
-            CLASSES.map(|class| slow.rest(&mut Account::default(), class, (now, now + QUIET_AFTER)));
+        let longest = CLASSES.map(|class| {
+            slow.serves();
+            slow.rest(&mut Account::default(), class, (now, now + QUIET_AFTER))
+        });
         assert_eq!(longest, [RECOVERY_REST.0, ASKED_REST, LONGEST_REST].map(Some));
     }
 

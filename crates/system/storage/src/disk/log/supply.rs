@@ -15,6 +15,8 @@ pub(super) const SEGMENT_BYTES_MIN: u64 = 64 * 1024;
 const GROWTH: u64 = 8;
 /// Zeros are written page by page. Larger writes get larger pages in the system's cache, which make each sync dearer.
 const PAGE: [u8; 4096] = [0; 4096];
+/// Commits queue behind a sync of zeros, so it must be short. Still, the zeros must advance faster than the commits.
+const ZEROS_PER_SYNC: u64 = 256 * 1024;
 
 /// The recent use of the WAL.
 #[derive(Clone, Copy)]
@@ -56,8 +58,7 @@ impl Supply {
             file
         } else {
             let zeros = if demand.is_synced_often && has_room { capacity } else { 0 };
-            let mut offsets = (0..zeros).step_by(PAGE.len());
-            folder.create(Kind::Spare, |file| offsets.try_for_each(|offset| file.write(offset, &PAGE)))?
+            folder.create(Kind::Spare, |file| write_zeros(file, zeros))?
         };
         let name = folder.new_name(Kind::Segment { salt: RandomState::new().hash_one(0) as u32 });
         let marked = file.write(0, &end_marker(name, 0)).and_then(|()| file.sync());
@@ -82,4 +83,14 @@ impl Supply {
         }
         Ok(())
     }
+}
+
+fn write_zeros(file: &LogFile, length: u64) -> Result<(), Error> {
+    for offset in (0..length).step_by(PAGE.len()) {
+        if offset > 0 && offset.is_multiple_of(ZEROS_PER_SYNC) {
+            file.sync()?;
+        }
+        file.write(offset, &PAGE)?;
+    }
+    Ok(())
 }

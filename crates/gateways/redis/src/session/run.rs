@@ -219,7 +219,10 @@ impl Session {
         if self.pipeline.deferred.is_none() {
             // This must come before any wait, because the reply is not counted until then.
             if !self.has_room() && !confirms() {
-                self.take_back(before, fate == Fate::Ran && spec.has(WRITE | MAY_WRITE));
+                let is_write = fate == Fate::Ran && spec.has(WRITE | MAY_WRITE);
+                if !(is_write && self.has_room_for_reply(is_write)) {
+                    self.take_back(before, is_write);
+                }
             }
             if self.choices.reply_mode.is_silent() && !confirms() {
                 self.drop_reply(before);

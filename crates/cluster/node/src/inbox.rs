@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use parking_lot::RwLock;
+use parking_lot::{ReentrantMutex, ReentrantMutexGuard, RwLock};
 use slipring_bootstrap::Bootstrap;
 use slipring_consensus::AnswerError;
 use slipring_model::{Error, NodeId, TraceContext};
@@ -24,7 +24,11 @@ use crate::running::Running;
 
 /// The receiver of the transport's messages. It is empty until the node has its parts.
 #[derive(Default)]
-pub(crate) struct Receiver(RwLock<Stage>);
+pub(crate) struct Receiver {
+    stage: RwLock<Stage>,
+    /// Reentrant, because a transport may call its inbox while it is created.
+    opening: ReentrantMutex<()>,
+}
 
 /// The progress of the node's start. Weak references let the node end while the transport still exists.
 #[derive(Clone, Default)]
@@ -80,16 +84,29 @@ fn check_start(peering: &Peering, stores: &Stores, proof: &StartProof) -> Reply 
 }
 
 impl Receiver {
+    /// Makes other threads wait with their messages and connections, which a node without its parts would drop. The peer would
+    /// learn that only from a timeout.
+    pub(crate) fn pause(&self) -> ReentrantMutexGuard<'_, ()> {
+        self.opening.lock()
+    }
+
     pub(crate) fn start(&self, node: &Arc<Starting>) {
-        *self.0.write() = Stage::Starting(Arc::downgrade(node));
+        *self.stage.write() = Stage::Starting(Arc::downgrade(node));
     }
 
     pub(crate) fn run(&self, node: &Arc<Running>) {
-        *self.0.write() = Stage::Running(Arc::downgrade(node));
+        *self.stage.write() = Stage::Running(Arc::downgrade(node));
     }
 
     fn node(&self) -> Option<Present> {
-        match &*self.0.read() {
+        self.present().or_else(|| {
+            drop(self.opening.lock());
+            self.present()
+        })
+    }
+
+    fn present(&self) -> Option<Present> {
+        match &*self.stage.read() {
             Stage::Opening => None,
             Stage::Starting(node) => node.upgrade().map(Present::Starting),
             Stage::Running(node) => node.upgrade().map(Present::Running),
@@ -405,5 +422,30 @@ impl Running {
         Error::unavailable(format!(
             "this layout group and that of node {short} were recovered apart from each other"
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn pause_holds_up_only_other_threads() {
+        let receiver = Receiver::default();
+        let deliver = || receiver.messages(NodeId([1; 32]), &mut std::iter::empty());
+        let (done, delivered) = std::sync::mpsc::channel();
+        std::thread::scope(|scope| {
+            let paused = receiver.pause();
+            deliver();
+            scope.spawn(|| {
+                deliver();
+                done.send(()).unwrap();
+            });
+            assert!(delivered.recv_timeout(Duration::from_millis(50)).is_err());
+            drop(paused);
+            delivered.recv().unwrap();
+        });
     }
 }

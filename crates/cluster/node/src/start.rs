@@ -104,6 +104,7 @@ pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
         hello: own.hello(identity.membership.map(|membership| membership.cluster)),
         credentials: Arc::clone(&trust.credentials),
     };
+    let paused = receiver.pause();
     let transport = transport(greeting, Arc::clone(&receiver) as Arc<dyn Inbox>)?;
     let time = AgreedTime::new(clock, own.id, own.incarnation == FIRST_START);
     let tasks = Tasks::new(&mut registry);
@@ -124,6 +125,7 @@ pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
         peering,
     });
     receiver.start(&starting);
+    drop(paused);
     let founding = Founding {
         cluster: draws.cluster,
         key: draws.key,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -21,6 +22,9 @@ use slipring_wire::{
 
 use crate::adopt::mark_as_older_copy;
 use crate::running::Running;
+
+/// The longest wait for the node's parts. Without a limit, a transport whose creation waits for such a thread would never start.
+const OPENING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The receiver of the transport's messages. It is empty until the node has its parts.
 #[derive(Default)]
@@ -100,7 +104,7 @@ impl Receiver {
 
     fn node(&self) -> Option<Present> {
         self.present().or_else(|| {
-            drop(self.opening.lock());
+            drop(self.opening.try_lock_for(OPENING_TIMEOUT));
             self.present()
         })
     }
@@ -426,26 +430,4 @@ impl Running {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::*;
-
-    #[test]
-    fn pause_holds_up_only_other_threads() {
-        let receiver = Receiver::default();
-        let deliver = || receiver.messages(NodeId([1; 32]), &mut std::iter::empty());
-        let (done, delivered) = std::sync::mpsc::channel();
-        std::thread::scope(|scope| {
-            let paused = receiver.pause();
-            deliver();
-            scope.spawn(|| {
-                deliver();
-                done.send(()).unwrap();
-            });
-            assert!(delivered.recv_timeout(Duration::from_millis(50)).is_err());
-            drop(paused);
-            delivered.recv().unwrap();
-        });
-    }
-}
+mod tests;

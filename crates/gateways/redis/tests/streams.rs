@@ -66,6 +66,10 @@ async fn port() -> (Port, watch::Sender<bool>) {
 }
 
 async fn port_of(limits: ClientLimits) -> (Port, watch::Sender<bool>) {
+    port_on(node_of(limits).await)
+}
+
+async fn node_of(limits: ClientLimits) -> Node {
     let meta = MetaStore::with_backend(FaultyFile::new()).expect("a new file");
     let transport: Arc<dyn Transport> = Arc::new(NoPeers);
     let builder = Node::builder(
@@ -87,7 +91,10 @@ async fn port_of(limits: ClientLimits) -> (Port, watch::Sender<bool>) {
         .clock(Arc::new(TestClock { began: Instant::now() }))
         .entropy(Entropy::seeded(1))
         .disk_waits(DiskWaits::Inline { delay_ms: Default::default() });
-    let node = builder.start().await.expect("a node alone starts");
+    builder.start().await.expect("a node alone starts")
+}
+
+fn port_on(node: Node) -> (Port, watch::Sender<bool>) {
     let (stopping, is_stopping) = watch::channel(false);
     (Port::new(node, is_stopping).expect("valid commands"), stopping)
 }
@@ -202,6 +209,19 @@ async fn client_that_reads_last_is_answered_up_to_its_share() {
         sends_all_first(&port, memory_bytes / 2).await,
         "the memory of the other connection is free again"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_get_their_replies_while_the_memory_is_full() {
+    let node = node_of(ClientLimits::default()).await;
+    let (port, _stopping) = port_on(node.clone());
+    let (mut stream, value) = (connect(&port, 4096), "v".repeat(900));
+    exchange(&mut stream, &format!("SELECT 1\r\nSET k {value}\r\n"), "+OK\r\n+OK\r\n").await;
+    let mut held = node.client_memory().held();
+    held.set(node.client_memory().bytes_max());
+    // Each reply is small enough to run, and together they outgrow the buffer that is not counted.
+    let replies = format!("$900\r\n{value}\r\n").repeat(60);
+    exchange(&mut stream, &"GETEX k EX 100\r\n".repeat(60), &replies).await;
 }
 
 #[tokio::test(start_paused = true)]

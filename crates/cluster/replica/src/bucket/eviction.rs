@@ -45,6 +45,9 @@ const SHRUNK_BYTES_MAX: u64 = 4 * 1024 * 1024;
 const KEYS_AT_ONCE: usize = 64;
 /// One request removes at most so many records of one key.
 const RECORDS_AT_ONCE: usize = 2048;
+/// The records of one write to the engine. The buffers for more would grow through the allocator's large size classes, and each of
+/// these touches a new huge page.
+const BATCH_RECORDS: usize = 512;
 /// The most names of removed keys that wait until the node publishes them. Events of further keys are lost.
 const NAMES_MAX: usize = 10_000;
 /// The keys that are prefetched together.
@@ -190,7 +193,6 @@ impl Evictor {
         let mut leaving = self.leaving.lock();
         if is_leaving {
             leaving.insert(position);
-            self.choose(&[position]);
         } else {
             leaving.remove(&position);
         }
@@ -415,6 +417,23 @@ impl Evictor {
         partition: &mut Partition,
         position: Position,
     ) -> Result<(), Error> {
+        let end = (0..RECORDS_AT_ONCE / BATCH_RECORDS)
+            .map(|_| self.evict_batch(bucket, partition, position))
+            .find(|has_more| !matches!(has_more, Ok(true)));
+        // Also after an error, because a partly removed key takes no write.
+        if self.has_leaving.load(Ordering::Relaxed) && self.leaving.lock().contains(&position) {
+            self.choose(&[position]);
+        }
+        end.transpose().map(drop)
+    }
+
+    /// Returns whether the key may have more records.
+    fn evict_batch(
+        &self,
+        bucket: &Bucket,
+        partition: &mut Partition,
+        position: Position,
+    ) -> Result<bool, Error> {
         let (mut batch, mut keys) = (WriteSet::default(), 0);
         let mut remove = |batch: &mut WriteSet, position, name: &[u8], record: Option<&[u8]>| {
             if let Some(cell) = bucket.decode(position, name, record) {
@@ -427,10 +446,10 @@ impl Evictor {
         };
         let visit = &mut |position, name: &[u8], record: Option<&[u8]>| {
             remove(&mut batch, position, name, record);
-            batch.len() < RECORDS_AT_ONCE
+            batch.len() < BATCH_RECORDS
         };
         bucket.engine.scan(bucket.id, position.of_cells(), None, visit).map_err(stored)?;
-        let has_more = batch.len() >= RECORDS_AT_ONCE;
+        let has_more = batch.len() >= BATCH_RECORDS;
         if has_more {
             let mut headers: BTreeSet<&[u8]> =
                 batch.records().map(|(_, name, _)| record_name::split(name).0).collect();
@@ -447,7 +466,7 @@ impl Evictor {
         }
         bucket.store_all(partition, &batch)?;
         self.evicted.fetch_add(keys, Ordering::Relaxed);
-        Ok(())
+        Ok(has_more)
     }
 }
 

@@ -142,6 +142,20 @@ fn large_key_goes_in_pieces_and_takes_no_write_until_then() {
     assert!(write(1));
     let cells = transaction::records::cells_of(&bucket, &key, &mut 0).expect("read");
     assert_eq!((cells.len(), bucket.evicted()), (1, 1));
+
+    for count in [BATCH_RECORDS, RECORDS_AT_ONCE].into_iter().flat_map(|edge| edge - 2..edge + 2) {
+        bucket.resize(NonZeroU64::new(32 << 20));
+        bucket.take_evicted();
+        assert!(write(count));
+        bucket.resize(NonZeroU64::new(1 << 10));
+        (0..2).for_each(|_| bucket.evict_some().expect("a piece"));
+        let cells = transaction::records::cells_of(&bucket, &key, &mut 0).expect("read");
+        assert_eq!(
+            (cells.len(), bucket.take_evicted(), bucket.is_resizing()),
+            (0, 1, false),
+            "{count} cells"
+        );
+    }
 }
 
 #[test]

@@ -300,6 +300,9 @@ impl Transport for TlsTransport {
                 peer.dialler = Some(slipring_tasks::spawn(dialler));
             }
         }
+        drop(peers);
+        // A member that has connected earlier is still a guest, and its first large message would end the connection.
+        self.0.let_members_through();
     }
 
     fn set_cluster(&self, cluster: ClusterId) {

@@ -197,3 +197,15 @@ async fn removed_peer_is_disconnected_and_may_return() {
     one.transport.set_peers(BTreeMap::from([(other.node, other.address.clone())]));
     wait_until("it is connected again", || one.transport.is_connected(other.node)).await;
 }
+
+#[tokio::test]
+async fn peer_may_send_much_as_soon_as_it_is_known_as_a_member() {
+    let (one, other) = pair().await;
+    other.transport.set_peers(BTreeMap::from([(one.node, one.address.clone())]));
+    let large = vec![7; 4 * slipring_model::limits::GUEST_BYTES_MAX as usize];
+    one.transport.send(other.node, Message::request(1, Request::Layout(large.into()))).expect("it is queued");
+    let counts =
+        || [&other.seen.messages, &other.seen.disconnected].map(|count| count.load(Ordering::SeqCst));
+    wait_until("it has arrived or is lost", || counts() != [0, 0]).await;
+    assert_eq!(counts(), [1, 0]);
+}

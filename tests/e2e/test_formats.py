@@ -34,6 +34,7 @@ from releases import (
     wal_writes,
 )
 from stored_services import Functions, Names, call
+from test_extremes import slow_disk
 
 FORMATS = sorted(int(path.name.split(".")[0]) for path in ARCHIVES.glob("*.tar.xz"))
 # A directory gets this format once its cluster can no longer return to 0.1.2.
@@ -186,7 +187,12 @@ class Killer:
 
     def start(self):
         """Starts the nodes again and again, until all serve with a WAL of segments."""
+        environment, setting = slow_disk(self.nodes[0].data.parent)
+        # With fast syncs, all stages can pass between two looks at the directory.
+        setting.write_text("20 syncs")
         for node in self.nodes:
+            libraries = f"{environment['LD_PRELOAD']} {node.environment.get('LD_PRELOAD', '')}"
+            node.environment = node.environment | environment | {"LD_PRELOAD": libraries}
             node.launch()
         while not all(node.ready.exists() and any(node.data.glob("data/*log/*.seg")) for node in self.nodes):
             for node in self.nodes:
@@ -195,6 +201,7 @@ class Killer:
                     node.launch()
         for node in self.nodes:
             node.kill()
+        setting.unlink()
         start(self.nodes)
 
     def stop(self, node):

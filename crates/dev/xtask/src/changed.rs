@@ -107,7 +107,7 @@ const READERS: &[(&str, &[Reader])] = &[
     ("tests/e2e/s3_sdks.py", &[Reader::Part("apps")]),
     ("tests/e2e/sentinel_drill.py", &[Reader::Part("apps")]),
     ("tests/e2e/slow.txt", &[Reader::Module("conftest")]),
-    ("tests/e2e/slow_disk.c", &[Reader::Part("e2e-overload")]),
+    ("tests/e2e/slow_disk.c", &[Reader::Part("e2e-overload"), Reader::Module("test_formats")]),
     ("tests/e2e/soak", &[Reader::Part("soak")]),
     // These two check that each file has a subject, and that each feature has a test.
     ("tests/e2e/test_", &[Reader::Package("xtask"), Reader::Module("test_features")]),

@@ -162,6 +162,7 @@ def test_a_member_of_one_cluster_is_refused_by_another(nodes):
     wait_until("the member logs the reason", lambda: "belongs to cluster" in member.log.read_text())
     assert len(status(other)["nodes"]) == 1
     founder.start()
+    member.wait()
     the_one_cluster([founder, member])
 
 

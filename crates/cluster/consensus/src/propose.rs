@@ -65,7 +65,7 @@ impl LayoutGroup {
         Box::pin(async move {
             // Members of an older release could not read it.
             if let Some(layout) = self.layout().borrow().as_ref() {
-                layout.check_level(proposal.level())?;
+                layout.can_read_proposal(&proposal)?;
             }
             let proposed = self.group.propose(proposal, patience).await;
             result(

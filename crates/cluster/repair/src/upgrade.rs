@@ -1,11 +1,12 @@
-//! Ends a rolling upgrade: when the last member supports cells that merge by intent, the cluster requires them.
+//! Ends a rolling upgrade: when the last member supports a protocol version, the cluster makes it the minimum, unless a member
+//! holds the upgrade.
 //!
 //! Global buckets also wait for the other clusters (`global/upgrade.rs`).
 
 use std::time::Duration;
 
 use slipring_requests::LocalNode;
-use slipring_ring::{Amendment, INTENTS_LEVEL, Proposal};
+use slipring_ring::{Amendment, INTENTS_LEVEL, Layout, NEWEST_LEVEL, Proposal};
 use slipring_tasks::coarse_sleep;
 
 /// The interval between two looks at the members' versions.
@@ -13,11 +14,15 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the node stops.
 pub(crate) async fn run(local: LocalNode) {
-    while !local.view().layout.requires_intents() {
-        if local.view().level >= INTENTS_LEVEL && local.routing.group().is_leader() {
-            match local.routing.submit(Proposal::Amendment(Amendment::RequireIntents)).await {
+    while !local.view().layout.has_used(NEWEST_LEVEL) {
+        if let Some(step) = next_step(&local.view().layout)
+            && local.routing.group().is_leader()
+        {
+            let proposal = Proposal::Amendment(step);
+            let protocol = proposal.level();
+            match local.routing.submit(proposal).await {
                 Ok(_) => tracing::info!(
-                    protocol = INTENTS_LEVEL,
+                    protocol,
                     "all members are upgraded; nodes of earlier releases can no longer join or start"
                 ),
                 Err(error) => {
@@ -28,4 +33,11 @@ pub(crate) async fn run(local: LocalNode) {
         coarse_sleep(INTERVAL).await;
     }
     std::future::pending().await
+}
+
+fn next_step(layout: &Layout) -> Option<Amendment> {
+    if layout.level() >= NEWEST_LEVEL {
+        return Some(Amendment::FinishUpgrade { ends_hold: false, author: None });
+    }
+    (layout.level() >= INTENTS_LEVEL && !layout.has_used(INTENTS_LEVEL)).then_some(Amendment::RequireIntents)
 }

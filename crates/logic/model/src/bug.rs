@@ -52,6 +52,10 @@ pub enum Bug {
     PurgeIgnoresStandIns,
     /// In a sloppy bucket, the deletion of a missing key leaves no tombstone.
     DeleteOnlySeen,
+    /// A write that replaces a value leaves the acknowledged increments that its coordinator has missed.
+    OverwriteKeepsIncrements,
+    /// `SWAPDB` commits without a fence, so a node with an older layout still uses the former numbers.
+    SwapWithoutFence,
 }
 
 #[cfg(feature = "mutants")]

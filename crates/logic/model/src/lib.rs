@@ -8,6 +8,7 @@ mod bug;
 mod causality;
 pub mod copies;
 mod cursor;
+mod feature;
 mod floor;
 mod identity;
 mod key_events;
@@ -30,6 +31,8 @@ pub use bucket::{BucketId, BucketName, BucketPolicy, BucketSpec};
 pub use bug::Bug;
 pub use causality::{Actor, Dot, VersionVector};
 pub use cursor::Cursor;
+#[doc(hidden)]
+pub use feature::Feature;
 pub use floor::{Floor, Floors};
 pub use identity::{AuthorityId, ClusterId, InvalidId, NodeId, Signature, StorageId, TokenId};
 pub use key_events::{EventClass, KeyEvents, UnknownClass};

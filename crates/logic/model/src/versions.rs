@@ -2,6 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The first version at which an upgrade can be held. Every release since then supports at least two versions.
+const FIRST_HELD: u8 = 13;
+
 /// The protocol versions that a node supports: all from the oldest to the newest.
 ///
 /// The default applies to nodes that announce no range.
@@ -17,6 +20,28 @@ pub struct Versions {
 impl Versions {
     /// The versions of a node that announces none.
     pub const UNANNOUNCED: Self = Self { oldest: 2, newest: 2 };
+
+    /// The range that a node with these versions registers while it holds an upgrade: only the version before its newest.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn held(self) -> Self {
+        let held = Self { oldest: self.newest.saturating_sub(1), newest: self.newest.saturating_sub(1) };
+        if held.is_held() && self.oldest <= held.oldest { held } else { self }
+    }
+
+    /// Whether this is the result of [`Versions::held`].
+    #[must_use]
+    #[doc(hidden)]
+    pub fn is_held(self) -> bool {
+        self.oldest == self.newest && self.newest >= FIRST_HELD
+    }
+
+    /// The range after the end of any hold.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn released(self) -> Self {
+        if self.is_held() { Self { newest: self.newest.saturating_add(1), ..self } } else { self }
+    }
 
     /// Whether the oldest is not newer than the newest.
     #[must_use]

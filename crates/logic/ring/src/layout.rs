@@ -26,6 +26,7 @@ mod split;
 mod spread;
 mod table;
 mod trust;
+mod upgrades;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,7 +45,7 @@ pub use global::{GlobalChange, Kinship, Lineage, Seat};
 pub use history::{Author, Record};
 pub use losses::giving_up;
 pub use node::{Addresses, NodeEntry, NodeState, Role, is_older, start_statement};
-pub use proposal::{Amendment, INTENTS_LEVEL, Proposal};
+pub use proposal::{Amendment, INTENTS_LEVEL, NEWEST_LEVEL, Proposal};
 pub use purges::{LEVEL as PURGE_LEVEL, Round};
 pub use spread::{Spread, TableId};
 pub use table::{Holders, Move, MoveId, Replica};
@@ -164,8 +165,9 @@ impl Layout {
         if cache.level() > founder.1.versions.newest {
             cache.on_full = OnFull::Refuse;
         }
-        // A new cluster has no earlier release to go back to, so its first write already merges by intent.
-        let floor = if founder.1.versions.newest >= INTENTS_LEVEL { INTENTS_LEVEL } else { cache.level() };
+        // A new cluster has no earlier release to go back to, so it uses every feature from its first write.
+        let newest = founder.1.versions.newest;
+        let floor = if newest >= INTENTS_LEVEL { newest.min(NEWEST_LEVEL) } else { cache.level() };
         let cache = BucketEntry::new(name("cache"), cache);
         let mut layout = Self {
             epoch: 1,

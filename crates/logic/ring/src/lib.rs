@@ -7,6 +7,8 @@ mod objections;
 mod placement;
 mod succession;
 
+#[doc(hidden)]
+pub use layout::NEWEST_LEVEL;
 pub use layout::{
     Addresses, Applied, Author, BucketEntry, Change, Changes, Command, Exposure, GlobalChange, Holders,
     Keeper, Kinship, Layout, Lineage, Move, MoveId, NodeChange, NodeEntry, NodeLoad, NodeState, NotOneMember,

@@ -454,7 +454,15 @@ impl Layout {
     #[doc(hidden)]
     pub fn check_level(&self, needed: u8) -> Result<(), Refused> {
         let level = self.level();
-        if level < needed { Err(Refused::Level { needed, level }) } else { Ok(()) }
+        if level >= needed {
+            return Ok(());
+        }
+        // The previous release applies the same log, and cannot tell a hold. It never meets a command above its own version.
+        self.check_installed(needed)?;
+        Err(Refused::Impossible(
+            "the upgrade is held, and the previous release could not read that; run `slipring upgrade finish` first"
+                .to_owned(),
+        ))
     }
 
     /// Whether the cluster has already used commands of this level, so that nodes without it cannot join any more.
@@ -502,7 +510,8 @@ impl Layout {
     }
 
     fn add_node(&mut self, index: u64, node: NodeId, entry: &NodeEntry) -> Result<Applied, Refused> {
-        self.can_be_read_by(entry.versions)?;
+        let versions = self.registered(entry.versions);
+        self.can_be_read_by(versions)?;
         if let Some(known) = self.nodes.get(&node) {
             return if known.storage == entry.storage {
                 Ok(Applied::Node { raft_id: known.raft_id })
@@ -514,7 +523,7 @@ impl Layout {
             return Err(Refused::Impossible(format!("a cluster has at most {} nodes", limits::NODES_MAX)));
         }
         let before = self.nodes.iter().map(|(node, entry)| (*node, entry.role.clone())).collect();
-        self.nodes.insert(node, NodeEntry { raft_id: index, ..entry.clone() });
+        self.nodes.insert(node, NodeEntry { raft_id: index, versions, ..entry.clone() });
         self.replace_all(index, before, &StandIns::new())?;
         Ok(Applied::Node { raft_id: index })
     }
@@ -557,6 +566,7 @@ impl Layout {
         if entry.is_rolled_back(incarnation, boot) {
             return Err(Refused::RolledBack { registered: entry.incarnation, incarnation });
         }
+        let versions = self.registered(versions);
         self.can_be_read_by(versions)?;
         let entry = self.nodes.get_mut(&node).ok_or(Refused::UnknownNode { node })?;
         if (entry.incarnation, entry.boot) != (incarnation, boot) {

@@ -13,6 +13,8 @@ use super::{Applied, Author, Command, ConversionChange, LabelChange, Layout, Ref
 
 /// The first protocol version whose cells merge by intent. Earlier releases cannot read these cells.
 pub const INTENTS_LEVEL: u8 = 13;
+/// The protocol version that an upgrade to this release makes the cluster's minimum.
+pub const NEWEST_LEVEL: u8 = 14;
 
 /// Any change to the layout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -70,6 +72,14 @@ pub enum Amendment {
         /// The client that has asked for it.
         author: Option<Author>,
     },
+    /// Makes [`NEWEST_LEVEL`] the cluster's minimum.
+    #[doc(hidden)]
+    FinishUpgrade {
+        /// Whether it also ends a hold. Otherwise a hold refuses it.
+        ends_hold: bool,
+        /// The client that has asked for it.
+        author: Option<Author>,
+    },
 }
 
 impl Proposal {
@@ -77,6 +87,7 @@ impl Proposal {
     #[must_use]
     pub fn level(&self) -> u8 {
         match self {
+            Self::Amendment(Amendment::FinishUpgrade { .. }) => NEWEST_LEVEL,
             Self::Amendment(_) => INTENTS_LEVEL,
             Self::Command(command) => command.level(),
         }
@@ -116,6 +127,20 @@ impl Layout {
         self.with_edits.contains(&bucket)
     }
 
+    /// As [`Layout::can_read`], for any proposal.
+    ///
+    /// # Errors
+    /// A member runs an earlier release, or holds the upgrade.
+    #[doc(hidden)]
+    pub fn can_read_proposal(&self, proposal: &Proposal) -> Result<(), Refused> {
+        match proposal {
+            Proposal::Amendment(Amendment::FinishUpgrade { ends_hold: true, .. }) => {
+                self.check_installed(proposal.level())
+            }
+            _ => self.check_level(proposal.level()),
+        }
+    }
+
     /// As [`Layout::apply`], for any proposal.
     ///
     /// # Errors
@@ -124,6 +149,8 @@ impl Layout {
     pub fn apply_proposal(&mut self, index: u64, proposal: &Proposal) -> Result<Applied, Refused> {
         match proposal {
             Proposal::Command(command) => self.apply(index, command),
+            // This checks the versions of the members itself, because it may end their hold.
+            Proposal::Amendment(amendment @ Amendment::FinishUpgrade { .. }) => self.amend(index, amendment),
             Proposal::Amendment(amendment) => {
                 self.apply_at_level(proposal.level(), |next| next.amend(index, amendment))
             }
@@ -158,6 +185,10 @@ impl Layout {
             }
             Amendment::Convert { change, author } => {
                 return self.change_by(author.as_ref(), |layout| layout.change_conversion(index, change));
+            }
+            Amendment::FinishUpgrade { ends_hold, author } => {
+                return self
+                    .change_by(author.as_ref(), |layout| layout.finish_upgrade(NEWEST_LEVEL, *ends_hold));
             }
             Amendment::RecordEdits(bucket, true) => {
                 self.buckets.contains_key(bucket) && self.with_edits.insert(*bucket)

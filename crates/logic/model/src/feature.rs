@@ -1,0 +1,39 @@
+//! The table of version gates: the protocol version that each new kind of message or stored state needs.
+//!
+//! A node uses a feature only once that version is the cluster's minimum (`Layout::uses`). The versions of the members are not
+//! enough, because a member may return to its earlier release until then.
+
+/// Something that the previous release cannot read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+#[doc(hidden)]
+pub enum Feature {
+    /// The layout records the former ids, names and numbers of buckets.
+    LabelHistory,
+    /// `SWAPDB` and renaming pause their buckets on all nodes.
+    LabelFences,
+    /// `slipring backup rewind`.
+    Rewind,
+    /// The options and the reported state of a backup schedule that release 0.1.3 lacks.
+    ScheduleOptions,
+    /// Concurrent `ZADD GT` and `ZADD LT` merge to the highest or the lowest score.
+    ExtremeScores,
+    /// A cell that exceeds a frame travels in parts.
+    CellsInParts,
+}
+
+impl Feature {
+    /// The first protocol version with this feature.
+    #[must_use]
+    #[inline]
+    pub const fn level(self) -> u8 {
+        match self {
+            Self::LabelHistory
+            | Self::LabelFences
+            | Self::Rewind
+            | Self::ScheduleOptions
+            | Self::ExtremeScores
+            | Self::CellsInParts => 14,
+        }
+    }
+}

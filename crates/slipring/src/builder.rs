@@ -182,6 +182,14 @@ impl Builder {
         self.step(move |builder| builder.replace_self(replace_self))
     }
 
+    /// Keeps the cluster from writing anything that the previous release cannot read, so that its nodes can return to it.
+    ///
+    /// The layout stores the hold, so it outlasts restarts. Only `slipring upgrade finish` ends it.
+    #[must_use]
+    pub fn hold_upgrade(self, holds: bool) -> Self {
+        self.step(move |builder| builder.hold_upgrade(holds))
+    }
+
     /// Runs `service` on the buckets that name it in their policy.
     #[must_use]
     pub fn service<S: Service>(self, service: &'static S) -> Self {

@@ -73,6 +73,19 @@ impl Archive {
         Ok(ids)
     }
 
+    /// The readable backups of a cluster, the newest first.
+    pub(crate) fn backups_of(&self, cluster: &str) -> Result<Vec<Summary>, Error> {
+        let mut backups = Vec::new();
+        for id in self.ids()?.iter().rev() {
+            match self.summary(id) {
+                Ok(summary) if summary.cluster == cluster => backups.push(summary),
+                Err(error @ Error::Target(_)) => return Err(error),
+                Ok(_) | Err(_) => {}
+            }
+        }
+        Ok(backups)
+    }
+
     /// One backup, or all. There is at least one.
     pub(crate) fn chosen(&self, id: Option<&str>) -> Result<Vec<String>, Error> {
         let (mut ids, target) = (self.ids()?, self.target.address());

@@ -44,7 +44,7 @@ pub(crate) fn archived_buckets(layout: &Layout) -> BTreeMap<BucketId, BucketEntr
         policy.is_strong()
             && policy.service != blobs::SERVICE
             && !layout.backups().restores.contains_key(bucket)
-            && layout.conversions().of_target(*bucket).is_none()
+            && !layout.is_hidden(*bucket)
     });
     buckets
 }
@@ -316,6 +316,7 @@ impl<'a> Archiver<'a> {
         summary.started_ms = catalogue.now_ms;
         summary.seen_ms = Some(catalogue.now_ms);
         self.segment.content.databases = catalogue.databases;
+        self.segment.content.history = catalogue.history;
         self.segment.content.existing =
             catalogue.buckets.into_iter().map(|(bucket, entry)| (bucket.0, entry.name)).collect();
         self.began_at = Instant::now();

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use slipring_model::bucket::OnFull;
-use slipring_model::{BucketId, Position};
+use slipring_model::{BucketId, Feature, Position};
 use slipring_node::backup::{Catalogue, LogReader, SavedPage, Step};
 use slipring_ring::{BackupChange, BucketEntry, TakenBackup};
 
@@ -35,6 +35,8 @@ const NOTE_INTERVAL: Duration = Duration::from_millis(250);
 const NOTE_DELAY_FACTOR: u32 = 20;
 /// A shard is read so often if its log outruns the backup, or its snapshot expires.
 const SHARD_ATTEMPTS: usize = 3;
+/// A backup begins again so often because a bucket was replaced. It keeps the files that it has written.
+const RESTARTS_MAX: usize = 8;
 /// The most bytes of the log between two pages of a shard. Without this limit, fast writers would leave no time for pages.
 const LOG_BYTES_PER_PAGE: u64 = 4 * 1024 * 1024;
 /// The time for which a step is repeated once a bucket has failed. The same outage often concerns many buckets.
@@ -70,6 +72,18 @@ struct Taking<'t> {
     /// The time and the number of files at which the progress is noted next.
     note: (Instant, usize),
     written_blob_bytes: u64,
+    /// A time before the start that the manifest names.
+    began: Instant,
+    may_restart: bool,
+}
+
+/// The end of the reading.
+#[derive(PartialEq, Eq)]
+enum Saved {
+    /// Each bucket is saved, or has its gap.
+    All,
+    /// A conversion or a rewind has replaced a bucket that is not saved yet.
+    Outdated,
 }
 
 /// The place of a part in the manifest.
@@ -91,26 +105,34 @@ pub fn create(
     scope: &Scope,
     progress: &mut dyn Progress,
 ) -> Result<Taken, Error> {
-    match attempt(archive, cluster, scope, None, progress) {
-        Err(error @ Error::Damaged { .. }) => {
-            progress.warn(&format!(
-                "{error}, so this backup is a full one; check the earlier ones with `slipring backup verify`"
-            ));
-            attempt(archive, cluster, scope, Some(error), progress)
+    let mut damage = None;
+    let mut restarts = 0;
+    loop {
+        match attempt(archive, cluster, scope, damage.as_ref(), restarts < RESTARTS_MAX, progress) {
+            Ok(Some(taken)) => return Ok(taken),
+            Ok(None) => restarts += 1,
+            Err(error @ Error::Damaged { .. }) if damage.is_none() => {
+                progress.warn(&format!(
+                    "{error}, so this backup is a full one; check the earlier ones with `slipring backup verify`"
+                ));
+                damage = Some(error);
+            }
+            Err(error) => return Err(error),
         }
-        done => done,
     }
 }
 
-/// After `damage`, it builds on no earlier backup.
+/// After `damage`, it builds on no earlier backup. Returns `None` if it `may_restart`, and a bucket has got another id.
 fn attempt(
     archive: &Archive,
     cluster: &mut dyn Cluster,
     scope: &Scope,
-    damage: Option<Error>,
+    damage: Option<&Error>,
+    may_restart: bool,
     progress: &mut dyn Progress,
-) -> Result<Taken, Error> {
+) -> Result<Option<Taken>, Error> {
     let mut session = Session::new(cluster);
+    let began = Instant::now();
     let catalogue = session.catalogue()?;
     scope.check(&catalogue)?;
     let unfinished = archive.unfinished()?;
@@ -146,6 +168,8 @@ fn attempt(
         manifest: Manifest { summary, content: first_content(&catalogue, base.as_ref(), scope) },
         note: (Instant::now(), 0),
         written_blob_bytes: 0,
+        began,
+        may_restart,
     };
     taking.run(&base.iter().flat_map(Manifest::files).cloned().collect())
 }
@@ -230,6 +254,7 @@ fn first_content(catalogue: &Catalogue, base: Option<&Manifest>, scope: &Scope) 
         buckets: catalogue.buckets.iter().map(saved).collect(),
         key_events: catalogue.key_events,
         databases: catalogue.databases.clone(),
+        history: catalogue.history.clone(),
         schedule: catalogue.backups.schedule.clone(),
         ..Content::default()
     }
@@ -237,11 +262,15 @@ fn first_content(catalogue: &Catalogue, base: Option<&Manifest>, scope: &Scope) 
 
 impl Taking<'_> {
     /// `old` has the files that earlier backups have written.
-    fn run(mut self, old: &BTreeSet<FileName>) -> Result<Taken, Error> {
+    fn run(mut self, old: &BTreeSet<FileName>) -> Result<Option<Taken>, Error> {
         self.manifest.summary.format = self.session.format();
         // Pruning finds the files of a chain through its manifests.
         self.archive.write(UNFINISHED, &self.manifest)?;
-        let verified = self.save_buckets().and_then(|()| {
+        let saved = self.save_buckets();
+        if matches!(saved, Ok(Saved::Outdated)) {
+            return self.write_note().map(|()| None);
+        }
+        let verified = saved.and_then(|_| {
             self.count_bytes(old);
             read_back(self.files, &self.manifest, self.progress)
         });
@@ -262,22 +291,30 @@ impl Taking<'_> {
         if let Err(error) = self.tidy_up(&taken.summary) {
             self.progress.warn(&format!("the backup is stored, but it is not noted everywhere: {error}"));
         }
-        Ok(taken)
+        Ok(Some(taken))
     }
 
-    fn save_buckets(&mut self) -> Result<(), Error> {
+    fn save_buckets(&mut self) -> Result<Saved, Error> {
         let mut index = 0;
         while let Some(saved) = self.manifest.content.buckets.get(index) {
             // After a failure, the session may have learned that an upgrade has ended.
             self.manifest.summary.format = self.session.format();
             let first = At { index, bucket: BucketId(saved.number), shard: 0 };
             match self.save_bucket(first) {
-                Ok(()) => {}
+                Ok(()) => {
+                    let elapsed_ms = self.began.elapsed().as_millis() as u64 + 1;
+                    self.bucket(first).read_ms = Some(self.manifest.summary.started_ms + elapsed_ms);
+                }
                 Err(error @ (Error::Damaged { .. } | Error::Target(_))) => return Err(error),
                 Err(error @ (Error::Cluster(_) | Error::Refused(_))) => {
                     self.session.limit_patience(PATIENCE_AFTER_GAP);
                     // This ends the backup if no node answers at all.
-                    if !self.session.catalogue()?.buckets.contains_key(&first.bucket) {
+                    let now = self.session.catalogue()?;
+                    let current = now.history.current_id(first.bucket);
+                    if current != first.bucket && self.may_restart {
+                        return Ok(Saved::Outdated);
+                    }
+                    if !now.buckets.contains_key(&current) && !self.may_be_converted(first, &now) {
                         let name = self.manifest.content.buckets.remove(index).name;
                         self.progress.warn(&format!("the bucket {name} was deleted during the backup"));
                         continue;
@@ -287,7 +324,13 @@ impl Taking<'_> {
             }
             index += 1;
         }
-        Ok(())
+        Ok(Saved::All)
+    }
+
+    /// Whether a bucket that is gone has a namesake. A node of the previous release does not tell a conversion from a deletion.
+    fn may_be_converted(&mut self, at: At, now: &Catalogue) -> bool {
+        let name = &self.bucket(at).name;
+        now.level < Feature::LabelHistory.level() && now.buckets.values().any(|entry| entry.name == *name)
     }
 
     fn save_bucket(&mut self, first: At) -> Result<(), Error> {

@@ -3,8 +3,9 @@
 //! Checksums would stop nearly all inputs, so each input also gets the right ones. It is the first two lines of a manifest, the
 //! content of a file with records, or that of a file with entries of a log.
 
-use slipring_model::{BucketPolicy, record_name};
+use slipring_model::{BucketId, BucketPolicy, record_name};
 use slipring_node::backup::{LogMark, SavedEntry};
+use slipring_ring::BucketEntry;
 use slipring_service::{SavedRecord, SavedWrite};
 
 use crate::archive::{Archive, FINISHED};
@@ -115,10 +116,14 @@ fn encoded(items: &[impl serde::Serialize]) -> Vec<u8> {
 fn example_manifest() -> Vec<u8> {
     let file = FileName { hash: hash(b""), bytes: 9 };
     let parts = vec![Part { layers: vec![layer(&file)], log: Some(log(&file)), blobs: None }];
-    let (name, policy) = ("orders".parse().expect("a name"), BucketPolicy::strong());
+    let entry = BucketEntry {
+        name: "orders".parse().expect("a name"),
+        policy: BucketPolicy::strong(),
+        made_with: None,
+    };
     let content = Content {
         users: [("ada".to_owned(), "on".to_owned())].into(),
-        buckets: vec![SavedBucket { number: 2, name, policy, parts, gap: None, first_saved_ms: None }],
+        buckets: vec![SavedBucket::new(BucketId(2), &entry, parts)],
         ..Content::default()
     };
     let summary = Summary {

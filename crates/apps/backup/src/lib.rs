@@ -3,7 +3,7 @@
 //! Reading order: a `target` keeps `files`, which have the records of `layers`. A `manifest` names the layers of one backup, and the
 //! `archive` is all backups in a target. `create` and `restore` talk to a `cluster`, and `schedule` runs on each node.
 //! `blobs` saves and restores the buckets that have those. Between backups, the `archiver` saves the logs of strong buckets, and
-//! the `timeline` joins them with a backup. `verify` and `prune` need no cluster.
+//! the `timeline` joins them with a backup. `moment` finds the buckets of a past time, for a restore or a `rewind`. `verify` and `prune` need no cluster.
 //!
 //! All calls block their thread.
 
@@ -20,10 +20,12 @@ pub mod fuzzing;
 mod key;
 mod layers;
 mod manifest;
+mod moment;
 mod omissions;
 mod prune;
 mod replay;
 mod restore;
+mod rewind;
 mod schedule;
 mod splices;
 mod target;

@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
+use slipring_blobs::steps::SERVICE as BLOBS;
 use slipring_model::{BucketId, BucketName, BucketPolicy, KeyEvents};
 use slipring_node::backup::{Catalogue, LogMark};
-use slipring_ring::{BackupSchedule, BucketEntry, Databases};
+use slipring_ring::{BackupSchedule, BucketEntry, BucketHistory, Databases};
 
 use crate::error::{Error, time};
 use crate::files::FileName;
@@ -77,6 +78,8 @@ pub(crate) struct Content {
     pub(crate) schedule: Option<BackupSchedule>,
     #[serde(default, skip_serializing_if = "Databases::is_empty")]
     pub(crate) databases: Databases,
+    #[serde(default, skip_serializing_if = "BucketHistory::is_empty")]
+    pub(crate) history: BucketHistory,
     /// In a segment: a log has begun anew, and needs a backup that starts at this Unix millisecond or later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) backup_due_ms: Option<u64>,
@@ -98,6 +101,34 @@ pub(crate) struct SavedBucket {
     /// The start of the first backup in the chain that has the bucket.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) first_saved_ms: Option<u64>,
+    /// It has no write from after this Unix millisecond. `None` before release 0.1.4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) read_ms: Option<u64>,
+    /// In the restore of a moment: its name in the backup.
+    #[serde(skip)]
+    pub(crate) saved_name: Option<BucketName>,
+    /// In the restore of a moment: what has become of it by then.
+    #[serde(skip)]
+    pub(crate) fate: Fate,
+    /// In the restore of a moment: the earlier backup from which it has its parts.
+    #[serde(skip)]
+    pub(crate) origin: Option<Origin>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Fate {
+    #[default]
+    Present,
+    /// Its data lives on under another id.
+    Converted,
+    /// It was deleted or rewound, or did not exist yet.
+    Absent,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Origin {
+    pub(crate) chain: String,
+    pub(crate) started_ms: u64,
 }
 
 /// The reason why a backup does not have all of a bucket.
@@ -110,6 +141,9 @@ pub(crate) enum Gap {
     Failed(String),
     /// So many blobs could not be read. `names` has the first ones.
     LostBlobs { names: Vec<String>, count: usize },
+    /// In the restore of a moment: every backup has read it afterwards.
+    #[serde(skip)]
+    ReadLater,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -278,13 +312,27 @@ impl SavedBucket {
             parts,
             gap: None,
             first_saved_ms: None,
+            read_ms: None,
+            saved_name: None,
+            fate: Fate::Present,
+            origin: None,
         }
+    }
+
+    /// Whether a log can lead it to a moment.
+    pub(crate) fn has_log(&self) -> bool {
+        self.policy.is_strong() && self.policy.service != BLOBS
+    }
+
+    /// Whether its backup has all of it, and no write from after a moment. Earlier releases noted only the start of a backup.
+    pub(crate) fn is_saved_before(&self, backup: &Summary, at_ms: u64) -> bool {
+        self.saved_parts().len() == self.parts.len() && self.read_ms.unwrap_or(backup.started_ms) <= at_ms
     }
 
     /// The parts that a restore may use. Those of a bucket that was not read are only the base of the next increment.
     pub(crate) fn saved_parts(&self) -> &[Part] {
         match self.gap {
-            Some(Gap::Skipped | Gap::Failed(_)) => &[],
+            Some(Gap::Skipped | Gap::Failed(_) | Gap::ReadLater) => &[],
             Some(Gap::LostBlobs { .. }) | None => &self.parts,
         }
     }

@@ -53,6 +53,9 @@ impl Omissions {
             Some(Gap::Failed(cause)) => {
                 self.missing.push(format!("the bucket {name}, which the backup could not read: {cause}"))
             }
+            Some(Gap::ReadLater) => self.missing.push(format!(
+                "the bucket {name}, which no backup had read before that moment; restore it without --at, or choose a later moment"
+            )),
             Some(Gap::LostBlobs { names, count }) => {
                 let lost = |blob| {
                     format!("the blob \"{blob}\" in the bucket {name}, which the backup could not read")

@@ -7,6 +7,7 @@ mod choose;
 mod fill;
 mod functions;
 mod numbers;
+mod relabel;
 mod settings;
 mod strings;
 
@@ -20,10 +21,10 @@ use crate::archive::Archive;
 use crate::blobs;
 use crate::cluster::{Cluster, Progress, Session};
 use crate::error::{Error, time};
-use crate::manifest::{Manifest, SavedBucket};
+use crate::manifest::{Fate, Manifest, SavedBucket};
 use crate::omissions::Omissions;
 use crate::timeline::Timeline;
-use choose::{choose, keep_buckets_of_moment};
+use choose::choose;
 use fill::{Source, fill};
 
 /// The revisions that a restore skips if the clock is of no use: those of 12 days at a million changes a second.
@@ -45,7 +46,7 @@ pub enum Moment {
 pub struct Selection {
     /// The id of the backup. By default, that of an unfinished restore, or else the last one that fits.
     pub backup: Option<String>,
-    /// The names of the buckets in the backup. Without any: all buckets, and the users.
+    /// The names of the buckets in the backup, or at the moment. Without any: all buckets, and the users.
     pub buckets: Vec<String>,
     /// The name under which the only bucket is restored.
     pub name: Option<BucketName>,
@@ -98,17 +99,46 @@ pub struct RestoredBucket {
     pub is_continued: bool,
     /// The Unix millisecond to which it was restored, if a moment was chosen and it is strong.
     pub at_ms: Option<u64>,
+    /// If a moment was chosen and it has no log: the start of its backup. It has every write before that Unix millisecond.
+    pub saved_ms: Option<u64>,
 }
 
-/// A bucket to restore.
-struct Planned<'p> {
-    saved: &'p SavedBucket,
-    /// Its new name.
+/// The keys to restore into one bucket.
+pub(crate) struct Planned<'p> {
+    /// The name of the bucket.
     name: BucketName,
     restoring: Restoring,
     sources: Vec<Source<'p>>,
     /// The revision at which its shards continue.
     revision: u64,
+}
+
+impl<'p> Planned<'p> {
+    pub(crate) fn new(
+        archive: &'p Archive,
+        timeline: &'p Timeline,
+        manifest: &'p Manifest,
+        saved: &'p SavedBucket,
+        restoring: Restoring,
+        catalogue: &Catalogue,
+    ) -> Self {
+        let chain = saved.origin.as_ref().map_or(&manifest.summary.chain, |origin| &origin.chain);
+        let mut sources = Vec::new();
+        for (shard, part) in saved.saved_parts().iter().enumerate() {
+            let runs = timeline.runs(manifest, saved, shard, restoring.at_ms.unwrap_or(0));
+            let logs = runs.iter().map(|run| (archive.files(run.chain), run.log)).collect();
+            sources.push(Source { files: archive.files(chain), part, logs });
+        }
+        let logs = sources.iter().flat_map(|source| &source.logs);
+        let saved_revision = logs.map(|(_, log)| log.last.revision).max().unwrap_or(0);
+        let revision = first_revision(saved_revision, manifest.summary.started_ms, catalogue.now_ms);
+        Self { name: saved.name.clone(), restoring, sources, revision }
+    }
+
+    pub(crate) fn empty(bucket: &BucketEntry, restoring: Restoring, catalogue: &Catalogue) -> Self {
+        let revision = first_revision(0, 0, catalogue.now_ms);
+        Self { name: bucket.name.clone(), restoring, sources: Vec::new(), revision }
+    }
 }
 
 /// Restores buckets that are new or empty.
@@ -128,16 +158,15 @@ pub fn restore(
     for problem in &timeline.problems {
         progress.warn(problem);
     }
-    let mut manifest = choose(archive, &timeline, &before, selection, progress)?;
-    let mut omissions = keep_buckets_of_moment(&mut manifest, &timeline, &before, selection);
+    let (manifest, mut omissions) = choose(archive, &timeline, &before, selection, progress)?;
     let Manifest { summary, content } = &manifest;
     let plan = plan(archive, &timeline, &manifest, selection, &before, &mut omissions)?;
-    check_files(archive, &manifest, &plan)?;
-    for planned in &plan {
-        check(&mut session, &before, planned)?;
+    check_files(plan.iter().map(|(_, planned)| planned))?;
+    for (saved, planned) in &plan {
+        check(&mut session, &before, saved, planned)?;
     }
     let numbers = numbers::plan(&manifest, selection, &before, "nothing was restored")?;
-    for Planned { saved, name, restoring, .. } in &plan {
+    for (saved, Planned { name, restoring, .. }) in &plan {
         let number = if selection.name.is_some() { 0 } else { saved.number };
         session.change(&BackupChange::Begin {
             name: name.clone(),
@@ -149,16 +178,20 @@ pub fn restore(
     let now = numbers::restore(&mut session, &manifest, selection, &numbers)?;
     let mut ids = Vec::new();
     let mut buckets = Vec::new();
-    for planned in &plan {
-        let (bucket, keys) = restore_bucket(&mut session, &now, planned, &mut omissions, progress)?;
+    for (saved, planned) in &plan {
+        let (bucket, entry) = named(&now, &planned.name).ok_or_else(|| ended(&planned.name))?;
+        let keys = fill_bucket(&mut session, &now, bucket, &entry.policy, planned, &mut omissions, progress)?;
+        let started_ms = saved.origin.as_ref().map_or(summary.started_ms, |origin| origin.started_ms);
+        let is_older = selection.moment.is_some() && !saved.has_log() && !planned.sources.is_empty();
         ids.push(bucket);
         buckets.push(RestoredBucket {
             name: planned.name.to_string(),
             number: now.databases.number_of(bucket),
-            saved_number: content.database_of(planned.saved),
+            saved_number: content.database_of(saved),
             keys,
             is_continued: before.backups.restores.contains_key(&bucket),
             at_ms: planned.restoring.at_ms,
+            saved_ms: is_older.then_some(started_ms),
         });
     }
     let is_whole = selection.buckets.is_empty();
@@ -187,18 +220,18 @@ pub fn restore(
     Ok(Restored { backup: summary.id.clone(), buckets, users, kept_users, omissions })
 }
 
-/// Returns the bucket, and the number of keys that were sent.
-fn restore_bucket(
+/// Returns the number of keys that were sent.
+pub(crate) fn fill_bucket(
     session: &mut Session<'_>,
     catalogue: &Catalogue,
+    bucket: BucketId,
+    policy: &BucketPolicy,
     planned: &Planned<'_>,
     omissions: &mut Omissions,
     progress: &mut dyn Progress,
-) -> Result<(BucketId, u64), Error> {
+) -> Result<u64, Error> {
     let name = &planned.name;
-    let ended = || Error::Refused(format!("the restore of the bucket {name} was ended by another command"));
-    let (bucket, entry) = named(catalogue, name).ok_or_else(ended)?;
-    let noted = catalogue.backups.restores.get(&bucket).ok_or_else(ended)?;
+    let noted = catalogue.backups.restores.get(&bucket).ok_or_else(|| ended(name))?;
     if let Some(Source { files, part, .. }) = planned.sources.first()
         && let Some(list) = &part.blobs
     {
@@ -208,26 +241,30 @@ fn restore_bucket(
                 "the setting {kept} of the bucket {name}, which keeps its own; the backup has another or none"
             ));
         }
-        return Ok((bucket, sent));
+        return Ok(sent);
     }
-    // After a start of any node, the cluster may lack keys that it had only in memory.
-    let restoring = match noted.starts == catalogue.starts {
+    // After a start of any node, a quorum bucket may lack keys that it had only in memory.
+    let restoring = match noted.starts == catalogue.starts || policy.is_strong() {
         true => noted.clone(),
         false => Restoring { starts: catalogue.starts, ..planned.restoring.clone() },
     };
-    if entry.policy.is_strong() && !restoring.is_served {
+    if policy.is_strong() && !restoring.is_served {
         session.ask::<()>(&Step::Load(bucket, Vec::new(), planned.revision))?;
     }
     let filled = fill(&planned.sources, session, bucket, restoring.clone(), progress)?;
     if let Some(record) = filled.own_record
-        && let Some(reason) = functions::restore(session, bucket, entry.policy.shards().unwrap_or(1), record)?
+        && let Some(reason) = functions::restore(session, bucket, policy.shards().unwrap_or(1), record)?
     {
         // The end stays unnoted, so that a continued restore reports this too.
         omissions.missing.push(format!("the functions of the bucket {name}: {reason}"));
     } else {
         session.change(&BackupChange::Progress(bucket, Restoring { next: None, ..restoring }))?;
     }
-    Ok((bucket, filled.keys))
+    Ok(filled.keys)
+}
+
+fn ended(name: &BucketName) -> Error {
+    Error::Refused(format!("the restore of the bucket {name} was ended by another command"))
 }
 
 fn plan<'p>(
@@ -237,7 +274,7 @@ fn plan<'p>(
     selection: &Selection,
     catalogue: &Catalogue,
     omissions: &mut Omissions,
-) -> Result<Vec<Planned<'p>>, Error> {
+) -> Result<Vec<(&'p SavedBucket, Planned<'p>)>, Error> {
     let summary = &manifest.summary;
     let is_saved = |saved: &&SavedBucket| saved.saved_parts().len() == saved.parts.len();
     let names: Vec<String> =
@@ -262,17 +299,12 @@ fn plan<'p>(
         let latest_ms = timeline.cover(manifest, saved).map(|cover| cover.until_ms);
         let at_ms = match (selection.moment, unfinished) {
             (None, _) => None,
+            (Some(Moment::At(at_ms)), _) if saved.fate == Fate::Converted => latest_ms.min(Some(at_ms)),
             (Some(Moment::At(at_ms)), _) => latest_ms.and(Some(at_ms)),
             // The archive may have grown since the restore began.
             (Some(Moment::Latest), Some(Restoring { at_ms: Some(at_ms), .. })) => latest_ms.min(Some(*at_ms)),
             (Some(Moment::Latest), _) => latest_ms,
         };
-        let mut sources = Vec::new();
-        for (shard, part) in saved.saved_parts().iter().enumerate() {
-            let runs = timeline.runs(manifest, saved, shard, at_ms.unwrap_or(0));
-            let logs = runs.iter().map(|run| (archive.files(run.chain), run.log)).collect();
-            sources.push(Source { files: archive.files(&summary.chain), part, logs });
-        }
         if let Some(latest_ms) = latest_ms {
             let latest = time(latest_ms);
             match selection.moment {
@@ -282,7 +314,7 @@ fn plan<'p>(
                 Some(Moment::Latest) if timeline.is_broken_after(manifest, saved) => omissions.missing.push(format!(
                     "the writes to the bucket {} after {latest}, where its archived log has a gap or damage", saved.name
                 )),
-                Some(Moment::Latest) if timeline.deleted_ms(manifest, saved).is_some() => omissions.skipped.push(format!(
+                Some(Moment::Latest) if saved.fate == Fate::Absent => omissions.skipped.push(format!(
                     "any writes to the bucket {} between {latest} and its deletion, which the archive has not received", saved.name
                 )),
                 Some(Moment::Latest) if timeline.is_locked_after(manifest, latest_ms) => omissions.missing.push(format!(
@@ -292,9 +324,6 @@ fn plan<'p>(
                 _ => {}
             }
         }
-        let logs = sources.iter().flat_map(|source| &source.logs);
-        let saved_revision = logs.map(|(_, log)| log.last.revision).max().unwrap_or(0);
-        let revision = first_revision(saved_revision, summary.started_ms, catalogue.now_ms);
         let restoring = Restoring {
             backup: summary.id.clone(),
             source: saved.name.to_string(),
@@ -303,7 +332,8 @@ fn plan<'p>(
             starts: catalogue.starts,
             is_served: saved.policy.service == blobs::SERVICE,
         };
-        plan.push(Planned { saved, name, restoring, sources, revision });
+        let planned = Planned::new(archive, timeline, manifest, saved, restoring, catalogue);
+        plan.push((saved, Planned { name, ..planned }));
     }
     Ok(plan)
 }
@@ -325,10 +355,15 @@ fn first_revision(saved: u64, saved_ms: u64, now_ms: u64) -> u64 {
 }
 
 /// Checks that the target lists every file with its size.
-fn check_files(archive: &Archive, manifest: &Manifest, plan: &[Planned<'_>]) -> Result<(), Error> {
-    let sources = || plan.iter().flat_map(|planned| &planned.sources);
-    archive.files(&manifest.summary.chain).check_listed(sources().flat_map(|source| source.part.files()))?;
-    for source in sources() {
+pub(crate) fn check_files<'p>(plan: impl IntoIterator<Item = &'p Planned<'p>>) -> Result<(), Error> {
+    let sources: Vec<&Source<'_>> = plan.into_iter().flat_map(|planned| &planned.sources).collect();
+    // Each check lists a whole chain.
+    for same in sources.chunk_by(|one, other| one.files.chain == other.files.chain) {
+        if let Some(first) = same.first() {
+            first.files.check_listed(same.iter().flat_map(|source| source.part.files()))?;
+        }
+    }
+    for source in sources {
         if let Some(list) = &source.part.blobs {
             blobs::check_listed(source.files, list)?;
         }
@@ -343,7 +378,8 @@ fn check_files(archive: &Archive, manifest: &Manifest, plan: &[Planned<'_>]) -> 
 fn check(
     session: &mut Session<'_>,
     catalogue: &Catalogue,
-    Planned { saved, name, restoring, sources, .. }: &Planned<'_>,
+    saved: &SavedBucket,
+    Planned { name, restoring, sources, .. }: &Planned<'_>,
 ) -> Result<(), Error> {
     let Some((bucket, BucketEntry { policy, .. })) = named(catalogue, name) else { return Ok(()) };
     let kind = |policy: &BucketPolicy| {

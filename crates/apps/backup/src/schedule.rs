@@ -2,6 +2,7 @@
 
 mod archiving;
 mod deletions;
+mod rewinding;
 
 use std::path::Path;
 use std::time::Duration;
@@ -74,6 +75,7 @@ pub async fn follow_schedule(node: Node, read_key: ReadKey) {
         take_backups(&node, read_key, archived.subscribe()),
         archiving::run(&node, read_key, &archived),
         measure(&node, archived.subscribe()),
+        rewinding::run(&node, read_key),
     );
 }
 

@@ -79,7 +79,7 @@ impl Timeline {
     /// Whether the archive may have changes of a bucket that a gap or damage cuts off from a backup.
     pub(crate) fn is_broken_after(&self, backup: &Manifest, bucket: &SavedBucket) -> bool {
         // The segment that continues a backup usually began before it.
-        let newest = self.segments_of(backup).next_back().map(|segment| &segment.summary.id);
+        let newest = self.segments_of(&backup.summary).next_back().map(|segment| &segment.summary.id);
         if backup.content.schedule.is_some() && self.last_damaged.as_ref() > newest {
             return true;
         }
@@ -105,13 +105,17 @@ impl Timeline {
             let existing = &segment.content.existing;
             began_after(segment, backup) && !existing.is_empty() && !existing.contains_key(&bucket.number)
         };
-        self.segments_of(backup).rev().take_while(lacks_it).last().map(|segment| segment.summary.started_ms)
+        self.segments_of(&backup.summary)
+            .rev()
+            .take_while(lacks_it)
+            .last()
+            .map(|segment| segment.summary.started_ms)
     }
 
     /// The buckets that are newer than a backup and may have existed at a moment, by number.
     pub(crate) fn newer_buckets(&self, backup: &Manifest, at_ms: u64) -> BTreeMap<u32, BucketName> {
         let mut buckets = BTreeMap::new();
-        for segment in self.segments_of(backup) {
+        for segment in self.segments_of(&backup.summary) {
             // A moment between two segments may have had the buckets of either.
             if segment.summary.started_ms <= at_ms {
                 buckets.clear();
@@ -129,21 +133,22 @@ impl Timeline {
         buckets
     }
 
-    /// The last segment that began between a backup and a moment. A change of names or database numbers begins a segment.
-    pub(crate) fn segment_at(&self, backup: &Manifest, at_ms: u64) -> Option<&Manifest> {
-        self.segments_of(backup)
-            .rfind(|segment| began_after(segment, backup) && segment.summary.started_ms <= at_ms)
-    }
-
     /// Whether any segment has a log of a bucket in the cluster of a backup.
     pub(crate) fn has_log(&self, backup: &Manifest, number: u32) -> bool {
+        self.has_log_in(&backup.summary, number)
+    }
+
+    pub(crate) fn has_log_in(&self, backup: &Summary, number: u32) -> bool {
         self.segments_of(backup)
             .flat_map(|segment| &segment.content.buckets)
             .any(|bucket| bucket.number == number)
     }
 
-    fn segments_of<'r>(&'r self, backup: &Manifest) -> impl DoubleEndedIterator<Item = &'r Manifest> {
-        self.segments.iter().filter(|segment| segment.summary.cluster == backup.summary.cluster)
+    pub(crate) fn segments_of<'r>(
+        &'r self,
+        backup: &Summary,
+    ) -> impl DoubleEndedIterator<Item = &'r Manifest> {
+        self.segments.iter().filter(|segment| segment.summary.cluster == backup.cluster)
     }
 
     /// The log of a shard in a backup, and the archived logs that continue it to a moment. Neighbours may overlap.
@@ -177,7 +182,7 @@ impl Timeline {
         bucket: &SavedBucket,
         shard: usize,
     ) -> impl Iterator<Item = Run<'r>> {
-        self.segments_of(backup).filter_map(move |segment| {
+        self.segments_of(&backup.summary).filter_map(move |segment| {
             let archived =
                 segment.content.buckets.iter().find(|archived| archived.number == bucket.number)?;
             Some(Run { chain: &segment.summary.chain, log: archived.parts.get(shard)?.log.as_ref()? })

@@ -138,17 +138,20 @@ async fn change(node: &Node, change: BackupChange) -> Result<Json<BackupState>, 
 fn described(node: &Node) -> Json<BackupState> {
     let layout = node.layout();
     let backups = layout.backups();
-    let restores = backups.restores.iter().map(|(bucket, restoring)| {
-        let done = restoring.next.map_or(1.0, |next| next as f64 / u64::MAX as f64);
-        let name = layout.buckets().get(bucket).map(|entry| entry.name.clone());
-        RestoreProgress {
-            bucket: name,
-            backup: restoring.backup.clone(),
-            source: restoring.source.clone(),
-            at_ms: restoring.at_ms,
-            done,
-        }
-    });
+    // A rewind reports its own progress.
+    let restores = backups.restores.iter().filter(|(bucket, _)| !layout.is_hidden(**bucket)).map(
+        |(bucket, restoring)| {
+            let done = restoring.next.map_or(1.0, |next| next as f64 / u64::MAX as f64);
+            let name = layout.buckets().get(bucket).map(|entry| entry.name.clone());
+            RestoreProgress {
+                bucket: name,
+                backup: restoring.backup.clone(),
+                source: restoring.source.clone(),
+                at_ms: restoring.at_ms,
+                done,
+            }
+        },
+    );
     let restores = restores.collect();
     Json(BackupState {
         now_ms: node.wall_ms(),

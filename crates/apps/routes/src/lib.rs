@@ -16,6 +16,7 @@ pub mod names;
 pub mod queue;
 pub mod regions;
 mod replies;
+mod rewinds;
 mod target;
 mod transfers;
 pub mod txn;
@@ -60,6 +61,7 @@ pub fn routes_in(dialect: Dialect, node: &Node, domains: envoy::Domains) -> Vec<
         federation::routes(),
         diagnosis::routes(node),
         backups::routes(),
+        rewinds::routes(),
         transfers::routes(),
         blobs::routes(),
     ]
@@ -68,7 +70,8 @@ pub fn routes_in(dialect: Dialect, node: &Node, domains: envoy::Domains) -> Vec<
 #[cfg(test)]
 mod tests {
     /// The OpenAPI documents, and the sources with their routes.
-    const ROUTES: [(&str, &str); 14] = [
+    const ROUTES: [(&str, &str); 15] = [
+        (include_str!("rewinds/openapi.json"), include_str!("rewinds.rs")),
         (include_str!("collections/http/openapi.json"), include_str!("collections/http.rs")),
         (include_str!("transfers/openapi.json"), include_str!("transfers.rs")),
         (include_str!("backups/openapi.json"), include_str!("backups.rs")),

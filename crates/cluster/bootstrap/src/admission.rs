@@ -122,6 +122,10 @@ impl Bootstrap {
             return Ok(self.admission(entry.raft_id, &layout));
         }
         let (node, mut entry) = (descriptor.node, descriptor.entry(0));
+        // The hold must outlast the members that have asked for it.
+        if layout.is_upgrade_held() {
+            entry.versions = entry.versions.held();
+        }
         if self.may_succeed(&layout, descriptor)? {
             entry = self.entry_of_successor(group, &layout, (node, entry)).await?;
         } else {

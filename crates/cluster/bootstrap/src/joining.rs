@@ -41,7 +41,7 @@ impl Bootstrap {
             spare: wanted.spare,
             as_new: wanted.as_new,
             replace_self: wanted.replace_self,
-            versions: own.versions,
+            versions: own.registered_versions(None),
             signature: own.sign_start(),
             token: own.trust.credentials.token().map(|token| token.secret.0),
             needs_users: wanted.needs_users,

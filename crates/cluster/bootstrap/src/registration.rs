@@ -19,13 +19,17 @@ pub fn register(
 ) -> Boxed<'static, ()> {
     Boxed::new(async move {
         let own = &peering.own;
+        let layout = peering.layout();
+        if own.holds_upgrade && layout.as_ref().is_some_and(|layout| layout.has_used(own.versions.newest)) {
+            tracing::warn!("the upgrade of this cluster has finished, so --hold-upgrade has no effect");
+        }
         let command = Command::UpdateNode {
             node: own.id,
             storage: own.storage,
             incarnation: own.incarnation,
             boot: own.boot,
             addresses: own.addresses.clone(),
-            versions: own.versions,
+            versions: own.registered_versions(layout.as_deref()),
             signature: own.sign_start(),
         };
         let mut last = None;

@@ -76,6 +76,7 @@ impl Machine for LayoutMachine {
         match proposal {
             Proposal::Command(command) => !matches!(command.bare(), Command::DeleteBucket { .. }),
             Proposal::Amendment(Amendment::Relabel { change: LabelChange::Swap(_), .. }) => false,
+            Proposal::Amendment(Amendment::Timed { proposal, .. }) => Self::is_repeatable(proposal),
             Proposal::Amendment(_) => true,
         }
     }

@@ -11,7 +11,8 @@ use slipring_accounts::{Right, check, current_caller};
 use slipring_model::{BucketId, Error, ErrorKind, KeyEvents, Position};
 use slipring_requests::Region;
 use slipring_ring::{
-    BackupChange, Backups, BucketEntry, Changes, Command, Databases, LabelChange, PURGE_LEVEL, Spread,
+    BackupChange, Backups, BucketEntry, BucketHistory, Changes, Command, Databases, LabelChange, PURGE_LEVEL,
+    Spread,
 };
 use slipring_service::{Kind, SavedRecord};
 use slipring_shards::{LogHold, LogMark};
@@ -128,6 +129,9 @@ pub struct Catalogue {
     /// The database numbers.
     #[serde(default)]
     pub databases: Databases,
+    /// The past of the buckets. A node before version 14 sends none.
+    #[serde(default)]
+    pub history: BucketHistory,
 }
 
 impl Node {
@@ -260,6 +264,7 @@ impl Node {
             next_bucket: (last_bucket + 1..=u32::MAX).find(|number| !layout.was_deleted(BucketId(*number))),
             key_events: Some(layout.key_events()),
             databases: layout.databases().clone(),
+            history: layout.bucket_history(),
         })
     }
 
@@ -296,7 +301,7 @@ impl Node {
 }
 
 /// A backup has all keys and all users, so it needs a user that could give itself any right.
-fn check_administrator() -> Result<(), Error> {
+pub(crate) fn check_administrator() -> Result<(), Error> {
     check(Right::Govern, None, &[], &[])?;
     check(Right::Manage, None, &[], &[])
 }

@@ -48,6 +48,7 @@ pub struct Builder {
     pub(crate) secret: Option<ClusterSecret>,
     pub(crate) clients: ClientLimits,
     pub(crate) versions: Versions,
+    pub(crate) holds_upgrade: bool,
     pub(crate) default_policy: Option<BucketPolicy>,
     pub(crate) cache_replicas: Option<u8>,
     pub(crate) databases: u32,
@@ -132,6 +133,7 @@ impl Node {
             secret: None,
             clients: ClientLimits::default(),
             versions: PROTOCOL_VERSIONS,
+            holds_upgrade: false,
             default_policy: None,
             cache_replicas: None,
             databases: 0,
@@ -301,6 +303,15 @@ impl Builder {
     #[must_use]
     pub fn replace_self(mut self, replace_self: bool) -> Self {
         self.entry.replace_self = replace_self;
+        self
+    }
+
+    /// Keeps the cluster from writing anything that the previous release cannot read, so that its nodes can return to it.
+    ///
+    /// The layout stores the hold, so it outlasts restarts. Only `slipring upgrade finish` ends it.
+    #[must_use]
+    pub fn hold_upgrade(mut self, holds: bool) -> Self {
+        self.holds_upgrade = holds;
         self
     }
 

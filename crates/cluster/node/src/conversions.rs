@@ -80,6 +80,12 @@ impl<'n> BucketConversions<'n> {
         self.0.running.requests.unfenced(bucket) == Some(bucket)
     }
 
+    /// Whether no fence pauses a bucket, or the one that has taken its place.
+    #[must_use]
+    pub fn has_passed(self, bucket: BucketId) -> bool {
+        self.0.running.requests.unfenced(bucket).is_some()
+    }
+
     /// Waits at the fence of a bucket, for at most the request timeout. Returns the current id of the bucket.
     pub fn pass_fence(self, bucket: BucketId) -> Boxed<'n, Result<BucketId, Error>> {
         Boxed::new(
@@ -101,7 +107,7 @@ impl<'n> BucketConversions<'n> {
 }
 
 /// To an application, a conversion gives the name of one bucket to another.
-fn check_applications(node: Node, bucket: BucketId) -> BoxFuture<'static, Result<(), Error>> {
+pub(crate) fn check_applications(node: Node, bucket: BucketId) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
         for application in node.running.applications() {
             application.prepare_rename(bucket).await?;
@@ -111,7 +117,7 @@ fn check_applications(node: Node, bucket: BucketId) -> BoxFuture<'static, Result
 }
 
 /// Whether a conversion copies this kind of state.
-fn is_converted(kind: StateKind) -> bool {
+pub(crate) fn is_converted(kind: StateKind) -> bool {
     use StateKind::*;
     match kind {
         Keys | CachedKeys | Functions | Queues | Locks | RateLimits | ServiceRecords => true,

@@ -1,13 +1,14 @@
 //! Changes of the labels of buckets: their names, and their numbers as Redis databases.
 //!
-//! Each node resolves a label with its own layout. So a change returns only after a wait for the members that answer.
+//! Each node resolves a label with its own layout, so a swap and a renaming need a fence.
 
 use slipring_accounts::{Right, check};
 use slipring_consensus::PROPOSAL_PATIENCE;
-use slipring_model::{BucketId, BucketName, BucketPolicy, Error, ErrorKind};
-use slipring_ring::{Command, LabelChange, Labels};
+use slipring_model::{BucketId, BucketName, BucketPolicy, Bug, Error, ErrorKind, Feature};
+use slipring_ring::{Command, LabelChange, Labels, Switch};
 use slipring_tasks::Boxed;
 
+use crate::fences::Fencer;
 use crate::history::Edit;
 use crate::node::Node;
 
@@ -93,6 +94,10 @@ impl<'n> BucketLabels<'n> {
     }
 
     async fn change(self, change: LabelChange) -> Result<(), Error> {
+        if self.0.layout().uses(Feature::LabelFences) && !Bug::SwapWithoutFence.is_planted() {
+            return Fencer::of(self.0)?.switch(Switch::Labels(change)).await;
+        }
+        // Members of the previous release know no fence.
         self.0.commit_edit(Edit::Labels(change)).await?;
         if self.0.poll_members().await {
             return Ok(());

@@ -1,12 +1,13 @@
 //! Changes of the layout that clients ask for: each goes to the audit log, and with its author to the history.
 
 use slipring_accounts::{AUDIT, DEFAULT_USER, current_caller};
-use slipring_model::Error;
+use slipring_model::{Error, Feature};
 use slipring_repair::Global;
 use slipring_requests::Routing;
 use slipring_ring::{
     Amendment, Applied, Author, BackupChange, Change, Changes, Command, ConversionChange, Databases,
-    LabelChange, Labels, Layout, NodeChange, Proposal, TrustChange,
+    FenceChange, LabelChange, Labels, Layout, NodeChange, Proposal, RewindChange, RewindStage, Switch,
+    TrustChange,
 };
 use slipring_tasks::Boxed;
 
@@ -20,6 +21,9 @@ pub(crate) enum Edit {
     },
     Labels(LabelChange),
     Conversion(ConversionChange),
+    Fence(FenceChange),
+    Rewind(RewindChange),
+    FinishUpgrade,
 }
 
 impl Edit {
@@ -27,10 +31,45 @@ impl Edit {
         if let Self::Command { command, .. } = self { Some(command) } else { None }
     }
 
-    async fn proposal(self, routing: &Routing, global: &Global, author: Option<Author>) -> Proposal {
+    /// Whether the history of buckets needs its time. The other edits have their own, or change no label.
+    fn needs_time(&self) -> bool {
+        match self {
+            Self::Command { command, .. } => matches!(
+                command,
+                Command::CreateBucket { .. }
+                    | Command::DeleteBucket { .. }
+                    | Command::Backup(BackupChange::Begin { .. })
+            ),
+            Self::Labels(_) => true,
+            Self::Conversion(_) | Self::Fence(_) | Self::Rewind(_) | Self::FinishUpgrade => false,
+        }
+    }
+
+    async fn proposal(
+        self,
+        routing: &Routing,
+        global: &Global,
+        author: Option<Author>,
+        at_ms: u64,
+    ) -> Proposal {
+        let is_timed = self.needs_time() && routing.load().layout.uses(Feature::LabelHistory);
+        let proposal = self.untimed_proposal(routing, global, author).await;
+        if is_timed {
+            Proposal::Amendment(Amendment::Timed { at_ms, proposal: Box::new(proposal) })
+        } else {
+            proposal
+        }
+    }
+
+    async fn untimed_proposal(self, routing: &Routing, global: &Global, author: Option<Author>) -> Proposal {
         let (mut command, number) = match self {
             Self::Labels(change) => return Proposal::Amendment(Amendment::Relabel { change, author }),
             Self::Conversion(change) => return Proposal::Amendment(Amendment::Convert { change, author }),
+            Self::Fence(change) => return Proposal::Amendment(Amendment::Fence { change, author }),
+            Self::Rewind(change) => return Proposal::Amendment(Amendment::Rewind { change, author }),
+            Self::FinishUpgrade => {
+                return Proposal::Amendment(Amendment::FinishUpgrade { ends_hold: true, author });
+            }
             Self::Command { command, number } => (command, number),
         };
         if let Some(author) = author {
@@ -60,6 +99,25 @@ impl Edit {
                     layout.buckets().get(source).map(|entry| entry.name.to_string()).unwrap_or_default();
                 format!("convert bucket {name} to {}", serde_json::json!(policy))
             }
+            Self::Fence(FenceChange::Commit { switch: Switch::Labels(change), .. }) => {
+                Self::Labels(change.clone()).describe(layout)
+            }
+            Self::Fence(FenceChange::Commit {
+                switch: Switch::Rewind { stage: RewindStage::Undone, .. },
+                ..
+            }) => "undo the rewind".to_owned(),
+            Self::Fence(_) => "switch to the rewound buckets".to_owned(),
+            Self::Rewind(RewindChange::Begin(plan)) => {
+                let buckets =
+                    if plan.chosen.is_empty() { "all buckets".to_owned() } else { plan.chosen.join(", ") };
+                format!("rewind {buckets} to Unix millisecond {}", plan.to_ms)
+            }
+            Self::Rewind(RewindChange::Note(..)) => "note the progress of the rewind".to_owned(),
+            Self::Rewind(RewindChange::End { stage: RewindStage::Filling, .. }) => {
+                "cancel the rewind".to_owned()
+            }
+            Self::Rewind(RewindChange::End { .. }) => "finish the rewind".to_owned(),
+            Self::FinishUpgrade => "finish the upgrade".to_owned(),
             Self::Conversion(_) => "cancel the conversion of a bucket".to_owned(),
             Self::Labels(LabelChange::Open(number)) => format!("create the bucket of database {number}"),
             Self::Labels(LabelChange::Reserve(count)) => format!("reserve {count} databases"),
@@ -85,12 +143,12 @@ pub(crate) fn propose<'a>(
 ) -> Boxed<'a, Result<Applied, Error>> {
     Boxed::new(async move {
         let Some(caller) = current_caller() else {
-            return Ok(routing.submit(edit.proposal(routing, global, None).await).await?);
+            return Ok(routing.submit(edit.proposal(routing, global, None, at_ms).await).await?);
         };
         let (user, address) = (caller.name().to_owned(), caller.address().to_owned());
         let change = edit.describe(&routing.load().layout);
         let author = Author { user: user.clone(), address: address.clone(), at_ms, change: change.clone() };
-        let proposed = routing.submit(edit.proposal(routing, global, Some(author)).await).await;
+        let proposed = routing.submit(edit.proposal(routing, global, Some(author), at_ms).await).await;
         match &proposed {
             Ok(_) => tracing::info!(target: AUDIT, user, address, change, result = "done"),
             Err(error) => tracing::warn!(target: AUDIT, user, address, change, result = %error),

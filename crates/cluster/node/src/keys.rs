@@ -1,18 +1,20 @@
 //! Requests on many keys of a bucket: scans, counts, clearings, and the watches of strong buckets.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use slipring_accounts::{KeyUse, Right, check, sees};
 use slipring_model::bucket::Durability;
 use slipring_model::{BucketId, Cursor, Error, ErrorKind, Mutant, Position, record_name};
-use slipring_requests::{Counted, Region, ScanPage, ShardLeaders};
+use slipring_requests::{Counted, Region, ScanPage, ShardLeaders, resolved_under};
 use slipring_ring::{Amendment, Applied, Proposal};
 use slipring_shards::{Watch, Watched};
 use slipring_tasks::Boxed;
 use slipring_wire::{Compare, OwnShard};
 
 use crate::conversions::BucketConversions;
+use crate::fences::Fencer;
 use crate::node::Node;
 
 impl Node {
@@ -101,11 +103,20 @@ impl Node {
         check(Right::Clear, Some(bucket), &[(b"*", KeyUse::WRITES)], &[])?;
         self.check_no_application(bucket)?;
         let deleted = &AtomicU64::new(0);
-        let clear = |bucket| match self.shard_count(bucket).is_some() {
-            true => self.running.shards.clear(bucket, region, deleted),
-            false => self.running.ranges.clear(bucket, region, deleted),
+        let clear = async |bucket| {
+            let fencer = Fencer::of(self)?;
+            let _clearing = Arc::clone(&fencer).begin_clearing(bucket);
+            resolved_under(self.layout().epoch(), async {
+                if self.shard_count(bucket).is_some() {
+                    return self.running.shards.clear(bucket, region, deleted).await;
+                }
+                // A replica deletes its own keys before it asks another, so no quorum could reject an old layout in time.
+                fencer.confirm_layout().await?;
+                self.running.ranges.clear(bucket, region, deleted).await
+            })
+            .await
         };
-        self.across_conversion(bucket, clear).await?;
+        self.across_conversion(bucket, |bucket| Boxed::new(clear(bucket))).await?;
         Ok(deleted.load(Ordering::Relaxed))
     }
 

@@ -15,6 +15,7 @@ mod conversions;
 mod databases;
 mod explain;
 mod export;
+mod fences;
 mod gateways;
 mod history;
 mod host;
@@ -25,6 +26,7 @@ mod node;
 mod own_bucket;
 mod plan;
 pub mod process;
+mod rewinds;
 mod running;
 mod service_table;
 mod settings;
@@ -32,6 +34,7 @@ mod shard_status;
 mod start;
 mod status;
 mod tokens;
+mod upgrades;
 mod users;
 mod write_observers;
 
@@ -45,6 +48,7 @@ pub mod backup {
     pub use slipring_wire::SavedPage;
 
     pub use crate::backups::{Catalogue, Setting, Step};
+    pub use crate::rewinds::{REWIND_SERVICE, RewindEffect, RewindPreview, RewindRequest, RewoundData};
 }
 
 pub use builder::{Builder, TransportFactory};
@@ -58,6 +62,8 @@ pub use host::{WeakNode, budget_of, is_waking, load_of, stalls_of, status_json, 
 pub use key_usage::{HotKeyReport, LargeKeyPage};
 pub use node::{Force, Node};
 pub use plan::Proposal;
+#[doc(hidden)]
+pub use rewinds::BucketRewinds;
 pub use service_table::{RedisAnswer, RedisOutcome, RedisTarget, RedisTurn, ServiceCommand};
 pub use settings::{SettingError, Settings, check_settings};
 pub use shard_status::{ReplicaStatus, ShardStatus};
@@ -85,6 +91,8 @@ pub use slipring_requests::{
     Mailbox, Pending, Region, RequestGroup, ScanPage, Ticket, Transaction, Turn, add_transaction,
     begin_sequence, duration_bucket, prefetch_window, submit_to_batch,
 };
+#[doc(hidden)]
+pub use slipring_requests::{note_resolved, resolved_under};
 pub use slipring_security as security;
 pub use slipring_shards::{Changed, WakeUp, Watch, Watched};
 pub use slipring_traces::{Callers, OpenSpan, Sampler, Span, Traces};
@@ -92,4 +100,6 @@ pub use slipring_transport::{ClusterLink, LinkListener, LinkSession};
 pub use slipring_wire::{GroupPlace, HotKey, LargeKey, OwnLag, OwnLoad, OwnShard, OwnStatus, Winner};
 pub use status::{BucketStatus, LayoutGroupStatus, NodeStatus, Status, StopAdvice};
 pub use tokens::{AuthorityStatus, TokenStatus};
+#[doc(hidden)]
+pub use upgrades::finish_upgrade;
 pub use users::{Users, may_receive, next_permitted};

@@ -184,7 +184,7 @@ impl Node {
                 }
             }
             let routing = &self.running.local.routing;
-            let is_swap = matches!(edit, Edit::Labels(LabelChange::Swap(_)));
+            let is_swap = matches!(edit, Edit::Labels(LabelChange::Swap(_)) | Edit::Fence(_));
             let applied =
                 history::propose(routing, self.running.repair.global(), edit, self.wall_ms()).await?;
             let mut epochs = routing.epochs();

@@ -33,6 +33,7 @@ use crate::administrator::Administrator;
 use crate::adopt::{check_own_start, prepare};
 use crate::builder::{Builder, Entry, Storage};
 use crate::conversions::BucketConversions;
+use crate::fences::Fencer;
 use crate::inbox::{Receiver, Starting};
 use crate::node::Node;
 use crate::running::{NodeMetrics, Running};
@@ -97,6 +98,7 @@ pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
         boot: draws.boot,
         addresses,
         versions: builder.versions,
+        holds_upgrade: builder.holds_upgrade,
         entropy: Arc::new(entropy),
     };
     let receiver = Arc::new(Receiver::default());
@@ -309,6 +311,7 @@ fn start_workers(
     intervals.purge = purge_interval.unwrap_or(intervals.purge);
     running.repair.start(&running.requests, intervals);
     BucketConversions(&Node::new(Arc::clone(running))).start();
+    Fencer::start(Node::new(Arc::clone(running)));
     tasks.run("succession", run_succession(Arc::clone(&running.bootstrap), local.routing.group().clone()));
     tasks.run("search", run_search(Arc::clone(&running.bootstrap), sources));
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use slipring_model::{ClusterId, NodeId, Signature, StorageId, Versions};
-use slipring_ring::{Addresses, start_statement};
+use slipring_ring::{Addresses, Layout, start_statement};
 use slipring_transport::NodeKey;
 use slipring_wire::Hello;
 
@@ -30,6 +30,8 @@ pub struct ThisNode {
     pub addresses: Addresses,
     /// The protocol versions that it supports.
     pub versions: Versions,
+    /// Whether its operator has asked to hold the upgrade.
+    pub holds_upgrade: bool,
     /// The source of the secrets that it creates.
     pub entropy: Arc<Entropy>,
 }
@@ -49,6 +51,13 @@ impl ThisNode {
             is_question: false,
             redis_cluster_address: self.addresses.redis_cluster.clone(),
         }
+    }
+
+    /// The versions that it registers in the layout. A hold outlasts the restarts of the nodes that have asked for it.
+    #[must_use]
+    pub fn registered_versions(&self, layout: Option<&Layout>) -> Versions {
+        let holds = self.holds_upgrade || layout.is_some_and(Layout::is_upgrade_held);
+        if holds { self.versions.held() } else { self.versions }
     }
 
     /// Signs this start with the node's key.

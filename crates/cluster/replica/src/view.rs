@@ -134,14 +134,14 @@ impl View {
         self.bucket(id).is_some_and(|known| known.bucket.spec.is_strong())
     }
 
-    /// The id that a bucket has after its conversions. `None` while its requests must wait at a fence.
+    /// The id that a bucket has after its conversions and rewinds. `None` while its requests must wait at a fence.
     #[inline]
     pub fn unfenced(&self, bucket: BucketId) -> Option<BucketId> {
         let conversions = self.layout.conversions();
         let current = conversions.current_id(bucket);
         let is_paused = conversions.fenced() == Some(current)
             && self.bucket(current).is_some_and(|known| known.bucket.capture.is_paused());
-        (!is_paused).then_some(current)
+        (!is_paused && !self.layout.label_fences().pauses(current)).then_some(current)
     }
 
     /// The number of copies of each key that a bucket's policy asks for.
@@ -293,6 +293,8 @@ fn places(layout: &Layout, me: NodeId, bucket: &Bucket) -> Vec<Place> {
     };
     // A late write of an earlier attempt could undo a newer one.
     let attempt = layout.conversions().of_target(bucket.id).map_or(0, |conversion| conversion.attempt);
+    // A node that has missed a change of labels learns of it from the replicas.
+    let relabeled = layout.label_fences().since(bucket.id);
     let mut sets = BTreeMap::new();
     let place = |(holders, floors): (&Holders, Floors)| {
         let replicas = nodes(&holders.replicas);
@@ -309,7 +311,7 @@ fn places(layout: &Layout, me: NodeId, bucket: &Bucket) -> Vec<Place> {
             replicas,
             replica_set,
             next,
-            since: holders.since.max(floors.epoch).max(attempt),
+            since: holders.since.max(floors.epoch).max(attempt).max(relabeled),
             held_since: holders.since,
             floors,
             is_global: bucket.spec.is_global(),

@@ -19,6 +19,7 @@ use slipring_wire::{Claim, Reply, Request};
 use crate::batch::Batch;
 use crate::copies::unknown_layout;
 use crate::in_flight::Entry;
+use crate::labels::check_epoch;
 use crate::requests::Requests;
 use crate::target::Target;
 use crate::tenures::{Admission, ClaimId, End, Parked, Round, Tenure, Verdict};
@@ -91,7 +92,11 @@ impl Requests {
         let view = self.local.view();
         match Target::of(&view, batch.params.bucket, batch.position()) {
             // A new choice of the coordinator could return the write to a replica that has already refused it.
-            Ok(target) if target.place.mine.is_some() && self.local.peering.may_serve() => {
+            Ok(target)
+                if target.place.mine.is_some()
+                    && self.local.peering.may_serve()
+                    && check_epoch(&view, batch.params.bucket, batch.params.epoch).is_ok() =>
+            {
                 batch.tenures.push(Arc::clone(tenure));
                 self.coordinate(target, batch);
             }

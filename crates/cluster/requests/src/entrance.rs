@@ -17,6 +17,7 @@ use crate::batching::list::Kind;
 use crate::batching::mailbox::{Delivery, Letter, Mailbox};
 use crate::call::{Call, CallOptions, Pending};
 use crate::commit::{Admitted, Committers, Route};
+use crate::labels::{check_resolved, with_same_lookup};
 use crate::local_node::arrival::Arrival;
 use crate::operation::run::{Counting, Output};
 use crate::operation::{Channel, Client, Recipient, Typed};
@@ -119,7 +120,7 @@ pub fn call<S: Service>(
     call
 }
 
-/// As [`call`], once the fence of a conversion has ended.
+/// As [`call`], once the fence of its bucket has ended.
 #[cold]
 pub(crate) fn call_after_fence<S: Service>(
     requests: &Arc<Requests>,
@@ -137,14 +138,14 @@ pub(crate) fn call_after_fence<S: Service>(
     let (client, answer) = oneshot::channel();
     let tasks = &requests.local.peering.tasks;
     let requests = Arc::clone(requests);
-    let later = slipring_tasks::Boxed::new(async move {
+    let later = slipring_tasks::Boxed::new(with_same_lookup(async move {
         let response = match requests.pass_fence(bucket, &mut options).await {
             Ok(bucket) => call(&requests, service, bucket, &key, request, &options, ttl_start_ms).await,
             Err(error) => Err(error),
         };
         // A client that is gone needs no answer.
         drop(client.send((response, None)));
-    });
+    }));
     tasks.spawn("request at a fence", later);
     Call::Pending(Pending::new(answer))
 }
@@ -177,6 +178,9 @@ pub(crate) fn enter<S: Service, C: ReplyTo<S::Response>>(
     if let Err(error) = check_caller(service, bucket, key, borrowed) {
         return reply.now(Err(error));
     }
+    if let Err(error) = check_resolved(&arrival.view, bucket) {
+        return reply.now(Err(error));
+    }
     requests.hot_keys.note(service, (bucket, key), borrowed);
     let escaped = position.is_none().then(|| name_of(key.clone()));
     let name = escaped.as_ref().unwrap_or(key);
@@ -198,7 +202,7 @@ pub(crate) fn enter<S: Service, C: ReplyTo<S::Response>>(
     {
         let access = service.access(borrowed);
         if quorum.gains_from_batch(target, access == Access::BlindWrite) {
-            let params = requests.params(bucket, access, options, arrival.now);
+            let params = requests.params(target, access, options, arrival.now);
             if let Some(list) = quorum.join(admitted(), params, Kind::of::<Typed<S, C::Recipient>>()) {
                 let waiting = requests.accept(requests.can_answer_now(target, access));
                 let (recipient, answer) = reply.later();
@@ -231,7 +235,7 @@ pub(crate) fn enter<S: Service, C: ReplyTo<S::Response>>(
         let (recipient, answer) = reply.later();
         let client = Some(Client::Here(recipient));
         let operation = Typed::new(service, name.clone(), request.into_owned(), client, Some(waiting));
-        let params = requests.params(bucket, access, options, arrival.now);
+        let params = requests.params(target, access, options, arrival.now);
         requests.submit(Batch::of(params, target.position, operation), &[], None);
         return answer;
     }

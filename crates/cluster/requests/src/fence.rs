@@ -1,14 +1,15 @@
-//! Requests at the fence of a conversion: new ones wait, and then use the bucket that has taken the place of theirs.
+//! Requests at the fence of a conversion or of a change of labels: new ones wait, and then use the bucket that has taken the place of theirs.
 //!
 //! The owner of a turn waits before it adds requests, because it orders them by the kind of the bucket.
 
 use std::time::Duration;
 
 use slipring_model::{BucketId, Error};
-use slipring_replica::switching;
+use slipring_replica::{View, switching};
 
 use crate::call::CallOptions;
 use crate::in_flight::Entry;
+use crate::labels::relabeled;
 use crate::requests::Requests;
 
 /// The interval at which a waiting request checks whether the pause has ended by itself.
@@ -25,20 +26,31 @@ impl Requests {
     /// Waits until requests may use a bucket, and returns its current id. The wait counts against the timeout in `options`.
     ///
     /// # Errors
-    /// `Unavailable`: the fence has outlasted that timeout.
+    /// `Unavailable`: the fence has outlasted that timeout, or the bucket has another name now.
     pub async fn pass_fence(&self, bucket: BucketId, options: &mut CallOptions) -> Result<BucketId, Error> {
         let local = &self.local;
         let timeout = options.deadline.unwrap_or(Duration::MAX).min(local.timeouts.request);
         let deadline = local.now().after(timeout);
+        let name_in = |view: &View| {
+            let entry = view.layout.buckets().get(&view.layout.conversions().current_id(bucket));
+            entry.map(|entry| entry.name.clone())
+        };
+        let name = name_in(&local.view());
         loop {
             let view = local.view();
             if let Some(current) = view.unfenced(bucket) {
-                return Ok(current);
+                // The client may have found the bucket by its former name.
+                let is_renamed = name_in(&view).is_some_and(|present| Some(present) != name);
+                return if is_renamed { Err(relabeled()) } else { Ok(current) };
             }
             local.routing.at_least(view.epoch() + 1, CHECK_INTERVAL).await;
             let now = local.now();
             if now >= deadline {
-                return Err(switching());
+                return Err(if view.layout.label_fences().running().is_some() {
+                    relabeled()
+                } else {
+                    switching()
+                });
             }
             options.deadline = Some(deadline.since(now));
         }

@@ -208,8 +208,7 @@ fn run_here(
     let Quorum { n, r, w } = target.place.quorum;
     let read_acks = r.max(n + 1 - w.min(n));
     let options = CallOptions { read_acks: Some(read_acks), stays_here: true, ..CallOptions::default() };
-    let mut params =
-        requests.params(target.bucket.bucket.id, operation.access(), &options, requests.local.now());
+    let mut params = requests.params(target, operation.access(), &options, requests.local.now());
     params.is_transaction = operation.as_transaction().is_some();
     params.origin = Origin::Node;
     requests.coordinate(target, Batch::of(params, target.position, operation));

@@ -18,6 +18,8 @@ const DEADLINE_SPREAD_US: u64 = 10_000;
 #[derive(Clone, Copy)]
 pub(crate) struct RequestParams {
     pub(crate) bucket: BucketId,
+    /// The epoch of the layout under which it has entered.
+    pub(crate) epoch: u64,
     /// For a transaction it is always `ReadModifyWrite`, because even its reads run under the lock of a partition.
     pub(crate) access: Access,
     /// Whether the request changes nothing.
@@ -69,6 +71,7 @@ impl RequestParams {
     #[inline]
     pub(crate) fn admit(&self, other: &Self) -> bool {
         self.bucket == other.bucket
+            && self.epoch == other.epoch
             && self.access == other.access
             && self.is_read == other.is_read
             && self.is_transaction == other.is_transaction

@@ -15,6 +15,7 @@ use crate::call::CallOptions;
 use crate::hot_keys::HotKeys;
 use crate::in_flight::Entry;
 use crate::in_flight::table::Table;
+use crate::labels::check_epoch;
 use crate::local_node::LocalNode;
 use crate::metrics::RequestMetrics;
 use crate::operation::Operation;
@@ -143,7 +144,7 @@ impl Requests {
     #[inline(always)]
     pub(crate) fn params(
         &self,
-        bucket: BucketId,
+        target: Target<'_>,
         access: Access,
         options: &CallOptions,
         began: Moment,
@@ -153,7 +154,8 @@ impl Requests {
         let stays_here = options.stays_here;
         let is_read = access == Access::Read;
         RequestParams {
-            bucket,
+            bucket: target.bucket.bucket.id,
+            epoch: target.view.epoch(),
             access,
             is_read,
             is_transaction: false,
@@ -178,7 +180,10 @@ impl Requests {
             return self.answer(batch, Err(refusal.unwrap_or_else(too_late)));
         }
         let view = self.local.routing.load();
-        let target = match Target::of(&view, batch.params.bucket, batch.position()) {
+        let RequestParams { bucket, epoch, .. } = batch.params;
+        let target = match check_epoch(&view, bucket, epoch)
+            .and_then(|()| Target::of(&view, bucket, batch.position()))
+        {
             Ok(target) => target,
             Err(error) => return self.answer(batch, Err(error)),
         };

@@ -21,6 +21,7 @@ use tokio::sync::oneshot;
 use crate::call::{CallOptions, dropped};
 use crate::copies::{held, wait_for_copy};
 use crate::failure::{moving, too_few, unreachable};
+use crate::labels::check_epoch;
 use crate::operation::transaction::{Owner, QuorumTransaction};
 use crate::operation::{Operation, Steps};
 use crate::params::RequestParams;
@@ -68,13 +69,14 @@ async fn run(
         step.set_found(found);
         let (owner, outcome) = oneshot::channel();
         let view = requests.local.view();
+        check_epoch(&view, params.bucket, params.epoch)?;
         let target = Target::of(&view, params.bucket, position)?;
         let mut transaction =
             QuorumTransaction::new(std::mem::take(steps), false, Some(Owner::Search(owner)));
         transaction._waiting =
             Some(requests.accept(requests.can_answer_now(target, Access::ReadModifyWrite)));
         // The time of the search counts for a write, or it could begin long after its client has given up.
-        let mut own = requests.params(params.bucket, Access::ReadModifyWrite, &options, requests.local.now());
+        let mut own = requests.params(target, Access::ReadModifyWrite, &options, requests.local.now());
         if !params.is_read {
             own.deadline = params.deadline;
         }

@@ -14,6 +14,7 @@ use crate::admission::{Lookup, admit, check_key, name_of};
 use crate::call::{Call, CallOptions};
 use crate::commit::{Admitted, Committers, TransactionBody};
 use crate::entrance::{ReplyTo, ToFuture};
+use crate::labels::{check_resolved, with_same_lookup};
 use crate::operation::{Client, Typed};
 use crate::permission::check_caller;
 use crate::protocol::Protocol;
@@ -150,12 +151,15 @@ impl Transaction {
     pub fn run(mut self) {
         let requests = Arc::clone(&self.requests);
         let Some(bucket) = requests.unfenced(self.bucket) else {
-            return requests.local.peering.tasks.spawn("transaction at a fence", async move {
-                match self.requests.pass_fence(self.bucket, &mut self.options).await {
-                    Ok(_) => self.run(),
-                    Err(error) => self.body.answer(&self.requests, Err(error)),
-                }
-            });
+            return requests.local.peering.tasks.spawn(
+                "transaction at a fence",
+                with_same_lookup(async move {
+                    match self.requests.pass_fence(self.bucket, &mut self.options).await {
+                        Ok(_) => self.run(),
+                        Err(error) => self.body.answer(&self.requests, Err(error)),
+                    }
+                }),
+            );
         };
         if std::mem::replace(&mut self.bucket, bucket) != bucket
             && self.is_strong
@@ -180,7 +184,7 @@ impl Transaction {
         let Self { requests, bucket, options, body, .. } = self;
         let position = body.names().next().map(|name| Position::of(name)).unwrap_or_default();
         let view = requests.local.routing.load();
-        match Target::of(&view, bucket, position) {
+        match check_resolved(&view, bucket).and_then(|()| Target::of(&view, bucket, position)) {
             Ok(target) => {
                 let admitted =
                     Admitted { requests: &requests, target, options: &options, began: requests.local.now() };

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use slipring_model::{Error, ErrorKind, Position};
+use slipring_requests::check_resolved;
 use tokio::sync::oneshot;
 
 use crate::job::{Task, unknown};
@@ -46,10 +47,14 @@ pub(crate) async fn clear(
 }
 
 pub(crate) async fn run(shard: &Shard, task: AdminTask) -> Result<AdminOutcome, Error> {
-    let ((client, answer), local) = (oneshot::channel(), &shard.host.local);
-    shard.submit(
-        Task::Admin { task, outcome: AdminOutcome::default(), client: Some(client) },
-        local.now().after(local.timeouts.request),
-    );
+    let local = &shard.host.local;
+    let view = local.view();
+    if task.is_of_client() {
+        check_resolved(&view, shard.id.bucket)?;
+    }
+    let (client, answer) = oneshot::channel();
+    let task = Task::Admin { task, outcome: AdminOutcome::default(), client: Some(client) };
+    shard.submit(task, local.now().after(local.timeouts.request), view.epoch());
+    drop(view);
     answer.await.map_err(|_| unknown())?
 }

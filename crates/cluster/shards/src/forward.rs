@@ -109,13 +109,14 @@ fn forward_some(shard: &Shard) -> bool {
         queues_now.writes.drain(..).chain(queues_now.reads.drain(..)).collect::<Vec<_>>().into_iter();
     drop(queues);
     let now = local.now();
-    let level = local.routing.load().level;
+    // The leader takes the epoch of this view for that of all jobs, so each must be valid in it.
+    let view = local.view();
     let mut jobs = Vec::new();
     let mut forwarded = Vec::new();
     let mut bytes = 0;
     while let Some(job) = (bytes < MESSAGE_BYTES).then(|| waiting.next()).flatten() {
         let Some(mut job) = answers.send_back(job) else { continue };
-        match job.task.encode(level) {
+        match job.check_labels(&view, shard.id.bucket).and_then(|()| job.task.encode(view.level)) {
             Ok(task) => {
                 bytes += match &task {
                     EncodedTask::Request(encoded) | EncodedTask::Pipeline(encoded) => 32 + encoded.len(),
@@ -127,7 +128,7 @@ fn forward_some(shard: &Shard) -> bool {
             Err(error) => answers.give(job, Err(error)),
         }
     }
-    let origin = local.routing.load().layout.nodes().get(&local.me).map_or(0, |entry| entry.raft_id);
+    let origin = view.layout.nodes().get(&local.me).map_or(0, |entry| entry.raft_id);
     let message = Body::Run { term: leader.term, origin, jobs: forwarded };
     // The lock keeps the answer and a new leader out until the jobs are noted.
     let (has_more, mut queues) = (waiting.len() > 0, shard.queues.lock());
@@ -135,7 +136,8 @@ fn forward_some(shard: &Shard) -> bool {
     if jobs.is_empty() {
         return false;
     }
-    if queues.leader != Some(leader) || !shard.host.send(leader.node, shard.id, &message) {
+    if queues.leader != Some(leader) || !shard.host.send_under(leader.node, shard.id, &message, view.epoch())
+    {
         queues.put_back(jobs.into_iter());
         match queues.leader == Some(leader) {
             true => queues.lose(leader.node, &mut answers),

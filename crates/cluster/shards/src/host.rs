@@ -35,7 +35,12 @@ impl ShardHost {
 
     /// Queues a message that has no answer. Returns `false` if it will never leave.
     pub(crate) fn send(&self, to: NodeId, shard: ShardId, body: &Body) -> bool {
-        let message = Message::request(0, Request::Shard(encode(&(shard, body))));
+        self.send_under(to, shard, body, self.local.routing.load().epoch())
+    }
+
+    /// As [`Self::send`]. The epoch of the sender's layout follows the body, where release 0.1.3 ignores it.
+    pub(crate) fn send_under(&self, to: NodeId, shard: ShardId, body: &Body, epoch: u64) -> bool {
+        let message = Message::request(0, Request::Shard(encode(&(shard, body, epoch))));
         if body.is_urgent() && !Bug::HeartbeatsBehindData.is_planted() {
             self.local.peering.transport().send_urgent(to, message).is_ok()
         } else {

@@ -5,9 +5,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use slipring_model::{Error, ErrorKind, Moment, NodeId};
+use slipring_model::{BucketId, Error, ErrorKind, Moment, NodeId};
+use slipring_replica::View;
 use slipring_requests::{
-    Encoding, LocalNode, Pipeline, ShardAddress, check_room_for_response, send_past_queue,
+    Encoding, LocalNode, Pipeline, ShardAddress, check_epoch, check_room_for_response, send_past_queue,
 };
 use slipring_wire::{Message, Request};
 use tokio::sync::oneshot;
@@ -23,6 +24,8 @@ pub(crate) struct Job {
     /// Its number on the node of its client.
     pub(crate) number: u64,
     pub(crate) deadline: Moment,
+    /// The epoch of a layout in which its bucket had the labels that its client means.
+    pub(crate) epoch: u64,
     pub(crate) doubt: Option<Doubt>,
     /// Absent for a client of this node.
     pub(crate) peer: Option<Peer>,
@@ -67,6 +70,14 @@ pub(crate) struct PeerJob {
 }
 
 impl Job {
+    /// Checks that its bucket has passed no fence since its client has looked it up.
+    pub(crate) fn check_labels(&self, view: &View, bucket: BucketId) -> Result<(), Error> {
+        match &self.task {
+            Task::Admin { task, .. } if !task.is_of_client() => Ok(()),
+            _ => check_epoch(view, bucket, self.epoch),
+        }
+    }
+
     pub(crate) fn of_peer(&self) -> Option<PeerJob> {
         self.peer.as_ref().map(|peer| PeerJob { node: peer.node, number: self.number })
     }

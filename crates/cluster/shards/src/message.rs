@@ -211,6 +211,13 @@ impl Body {
     }
 }
 
+impl AdminTask {
+    /// Whether a client may have found its bucket by a name or a number.
+    pub(crate) fn is_of_client(&self) -> bool {
+        matches!(self, Self::Revision | Self::RevisionOf(_) | Self::Clear { .. })
+    }
+}
+
 impl Filter {
     pub(crate) fn matches(&self, key: &[u8]) -> bool {
         if self.is_prefix { key.starts_with(&self.key) } else { *key == *self.key }

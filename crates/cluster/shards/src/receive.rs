@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use slipring_model::{Error, NodeId};
+use slipring_requests::check_epoch;
 use slipring_wire::Reply;
 
 use crate::job::{Job, Peer, Task};
@@ -13,10 +14,14 @@ use crate::shard::{Report, Shard, is_full, overloaded};
 use crate::watch::Depth;
 use crate::{fill, forward, watch};
 
-/// Handles a message. `id` is its number, for the answer to a question.
-pub(crate) fn receive(shard: &Arc<Shard>, (from, id): (NodeId, u64), body: Body) {
+/// Handles a message. `id` is its number, for the answer to a question. `epoch` is that of the sender's layout.
+pub(crate) fn receive(shard: &Arc<Shard>, (from, id): (NodeId, u64), body: Body, epoch: u64) {
     let (host, own) = (&shard.host, || Arc::clone(shard));
     match body {
+        // A node that has missed a change of labels would serve its own clients from the wrong bucket, so it must not lead.
+        Body::Raft(envelope)
+            if !envelope.message.is_answer()
+                && check_epoch(&host.local.routing.load(), shard.id.bucket, epoch).is_err() => {}
         Body::Raft(envelope) => shard.post(Event::Raft(from, envelope)),
         Body::Sum(sum) => shard.post(Event::Sum(sum)),
         Body::Wake { number, name } => {
@@ -32,7 +37,7 @@ pub(crate) fn receive(shard: &Arc<Shard>, (from, id): (NodeId, u64), body: Body)
             }
         }
         Body::Leads { term, commit } => shard.follow(Leader { node: from, term }, commit),
-        Body::Run { term, origin, jobs } => accept(shard, (from, origin), term, jobs),
+        Body::Run { term, origin, jobs } => accept(shard, (from, origin), term, epoch, jobs),
         Body::Ran { term, commit, outcomes } => {
             forward::ran(shard, Leader { node: from, term }, commit, outcomes)
         }
@@ -86,7 +91,7 @@ fn answer<A: serde::Serialize>(
 }
 
 /// Queues the jobs of a peer, if this node leads in their term.
-fn accept(shard: &Shard, (node, origin): (NodeId, u64), term: u64, forwarded: Vec<Forwarded>) {
+fn accept(shard: &Shard, (node, origin): (NodeId, u64), term: u64, epoch: u64, forwarded: Vec<Forwarded>) {
     let (host, mut answers) = (&shard.host, shard.answers());
     let (now, mut jobs) = (host.local.now(), Vec::with_capacity(forwarded.len()));
     host.local.stores.budget.serves();
@@ -94,7 +99,7 @@ fn accept(shard: &Shard, (node, origin): (NodeId, u64), term: u64, forwarded: Ve
         let (number, deadline, doubt) = (one.number, one.deadline(now), one.doubt);
         let peer = Some(Peer { node, origin, term, response: None, is_postponed: false });
         match Task::decode(host, one.task) {
-            Ok(task) => jobs.push(Job { task, number, deadline, doubt, peer }),
+            Ok(task) => jobs.push(Job { task, number, deadline, epoch, doubt, peer }),
             Err(error) => answers.tell((node, term), number, Outcome::Failed(error)),
         }
     }

@@ -116,10 +116,10 @@ impl Shard {
         }
     }
 
-    /// Takes a task of a client of this node.
-    pub(crate) fn submit(&self, task: Task, deadline: Moment) {
+    /// Takes a task of a client of this node. It has entered under the layout `epoch`.
+    pub(crate) fn submit(&self, task: Task, deadline: Moment, epoch: u64) {
         let number = self.host.next_job.fetch_add(1, Ordering::Relaxed);
-        let job = Job { task, number, deadline, doubt: None, peer: None };
+        let job = Job { task, number, deadline, epoch, doubt: None, peer: None };
         let mut queues = self.queues.lock();
         // A pause may have caught this write on its way here, so that a newer one is ahead of it.
         let is_overtaken = || self.host.local.now() >= deadline && !job.task.is_read();

@@ -127,10 +127,11 @@ impl Shards {
 
     /// Handles a message of a member.
     pub fn receive(&self, from: NodeId, id: u64, message: &[u8]) {
-        let Ok((shard, body)) = postcard::from_bytes::<(ShardId, Body)>(message) else {
+        let Ok(((shard, body), rest)) = postcard::take_from_bytes::<(ShardId, Body)>(message) else {
             self.host.metrics.invalid_messages.inc();
             return warn_limited!(peer = %from.short(), "a message about a shard cannot be read; upgrade the older node");
         };
+        let epoch = postcard::from_bytes(rest).unwrap_or(0);
         let buckets = self.buckets.load();
         let find = |id: ShardId| buckets.get(&id.bucket)?.get(usize::from(id.number));
         if let Body::NodeHeartbeat(replicas) = body {
@@ -142,7 +143,7 @@ impl Shards {
             return;
         }
         match find(shard) {
-            Some(shard) => receive::receive(shard, (from, id), body),
+            Some(shard) => receive::receive(shard, (from, id), body, epoch),
             // This node has another layout. The sender repeats all messages that are no questions.
             None if id != 0 => {
                 self.host.local.peering.answer(
@@ -465,8 +466,8 @@ impl Shards {
             };
         pipeline.answer_first(self.host.requests(), |request| read_here(shard, request));
         if !pipeline.is_empty() {
-            let deadline = pipeline.deadline();
-            shard.submit(Task::Pipeline(pipeline), deadline);
+            let (deadline, epoch) = (pipeline.deadline(), pipeline.epoch());
+            shard.submit(Task::Pipeline(pipeline), deadline, epoch);
         }
     }
 }

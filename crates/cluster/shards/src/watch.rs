@@ -185,7 +185,7 @@ impl Watch {
     /// Waits for the next changes. The list is empty if none has come for about a second. A cancelled call loses no change.
     ///
     /// # Errors
-    /// - `Conflict`: the next changes have left the log, or the bucket was restored. Read the keys again, and watch from their revision.
+    /// - `Conflict`: the next changes have left the log, or the bucket was restored or rewound. Read the keys again, and watch from their revision.
     /// - `Unavailable`: the shard has no leader. A later call goes on at the same revision.
     /// - `Overloaded`: the leader has no memory for the changes. A later call goes on at the same revision.
     /// - `Invalid`: the bucket was deleted.
@@ -193,6 +193,11 @@ impl Watch {
         let deadline = Instant::now() + self.shard.host.local.timeouts.request;
         let Changes { mut changes, revision, .. } = loop {
             self.shard.queues.lock().end.clone().map_or(Ok(()), Err)?;
+            if self.shard.host.local.routing.load().layout.is_hidden(self.shard.id.bucket) {
+                let message =
+                    "the bucket was rewound; read the keys again, and go on from their new revisions";
+                return Err(Error::new(ErrorKind::Conflict, message));
+            }
             match self.ask().await {
                 Err(error) if error.kind == ErrorKind::Overloaded && Instant::now() < deadline => {
                     sleep(RETRY_AFTER).await

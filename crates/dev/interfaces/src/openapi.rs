@@ -21,7 +21,7 @@ use crate::tree::{Place, Tree};
 use schema::{Direction, Schemas, merge};
 
 /// The modules of `slipring-apps` with a router. Each has its document in its folder.
-const APPLICATIONS: [&str; 14] = [
+const APPLICATIONS: [&str; 15] = [
     "backups",
     "blobs",
     "collections/http",
@@ -34,6 +34,7 @@ const APPLICATIONS: [&str; 14] = [
     "logs/http",
     "names/http",
     "queue/http",
+    "rewinds",
     "transfers",
     "txn/http",
 ];

@@ -14,11 +14,11 @@ use crate::crates::{self, Crate};
 const MODULES: &[(&str, &str)] = &[
     (
         "routes",
-        "replies kv txn limiter body target waiting lock queue regions collections names logs federation diagnosis transfers backups blobs envoy compatibility",
+        "replies kv txn limiter body target waiting lock queue regions collections names logs federation diagnosis transfers backups rewinds blobs envoy compatibility",
     ),
     (
         "backup",
-        "error key watchdog target files splices layers manifest cluster blobs archive verify prune omissions timeline follow archiver replay create restore schedule fuzzing",
+        "error key watchdog target files splices layers manifest cluster blobs archive verify prune omissions timeline moment follow archiver replay create restore rewind schedule fuzzing",
     ),
     (
         "blobs",
@@ -89,7 +89,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "http",
-        "base64 handler bytes_field watch_pages body disconnection connections pauses failure decoded cors hosts openapi bodies explorer dashboard grpc+measured access json memory parameters call_options stream error_format refusal guard registry routes status users policy layout+buckets conversions key_usage tokens key_path watch channels services router port side_port",
+        "base64 handler bytes_field watch_pages body disconnection connections pauses failure decoded cors hosts openapi bodies explorer dashboard grpc+measured access json memory parameters call_options stream error_format refusal guard registry routes status users policy layout+buckets conversions key_usage tokens upgrade key_path watch channels services router port side_port",
     ),
     (
         "harness",
@@ -109,7 +109,7 @@ const MODULES: &[(&str, &str)] = &[
     ("merges", "case replica custom redis run search"),
     (
         "node",
-        "process added_metrics write_observers history plan settings service_table application running adopt shard_status status+wholeness inbox node applications conversions keys key_usage export explain conflicts gateways host tokens own_bucket databases users backups administrator builder+start",
+        "process added_metrics write_observers history plan settings service_table application running adopt shard_status status+wholeness inbox node applications conversions fences keys key_usage export explain conflicts gateways host tokens own_bucket databases users backups rewinds upgrades administrator builder+start",
     ),
     (
         "peering",
@@ -131,7 +131,7 @@ const MODULES: &[(&str, &str)] = &[
     ("replication", "exchange hint quorums read tree unsent write"),
     (
         "requests",
-        "time_slice absences tenures failure target hot_keys metrics operation+batching/list local_node protocol call batching/mailbox params batch stand_ins in_flight batching/forming batching/prefetch batching/shared acks copies execution+requests+strong+on_demand+memory claims batching/read_set batching/replica read write forward batching/start durability ranges replies permission admission search commit fence entrance transaction turn batching own_writes",
+        "labels time_slice absences tenures failure target hot_keys metrics operation+batching/list local_node protocol call batching/mailbox params batch stand_ins in_flight batching/forming batching/prefetch batching/shared acks copies execution+requests+strong+on_demand+memory claims batching/read_set batching/replica read write forward batching/start durability ranges replies permission admission search commit fence entrance transaction turn batching own_writes",
     ),
     ("resp", "parse sink reply"),
     ("ring", "placement layout objections succession"),

@@ -43,6 +43,7 @@ mod side_port;
 mod status;
 mod stream;
 mod tokens;
+mod upgrade;
 mod users;
 mod watch;
 mod watch_pages;

@@ -45,7 +45,16 @@ const DISCARD_TIME: Duration = Duration::from_secs(2);
 
 /// Runs commands until the client disconnects, a command closes the connection, or `stopping` holds `true`. Finishes
 /// the commands that were read.
-pub(super) async fn serve(
+pub(super) fn serve(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    session: Session,
+    stopping: watch::Receiver<bool>,
+) -> impl Future<Output = std::io::Result<()>> {
+    // The session keeps its bucket between commands, so each request must say how old that lookup is.
+    slipring_node::resolved_under(session.database.epoch(), exchange(stream, session, stopping))
+}
+
+async fn exchange(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     mut session: Session,
     mut stopping: watch::Receiver<bool>,

@@ -12,15 +12,18 @@ mod change;
 mod command;
 mod conversions;
 mod databases;
+mod fences;
 mod global;
 mod history;
 mod keepers;
+mod label_history;
 mod losses;
 mod node;
 mod packed;
 mod proposal;
 mod purges;
 mod replacement;
+mod rewinds;
 mod shards;
 mod split;
 mod spread;
@@ -41,12 +44,15 @@ pub use change::{Change, Changes, Exposure, NodeChange, Plan, PlannedMove};
 pub use command::{Applied, Command, Keeper, Refused};
 pub use conversions::{Conversion, ConversionChange, ConversionOutcome, Conversions};
 pub use databases::{DATABASES_MAX, Databases, HIDDEN_DATABASE, LabelChange, Labels};
+pub use fences::{FenceChange, LabelFence, LabelFences, Switch};
 pub use global::{GlobalChange, Kinship, Lineage, Seat};
 pub use history::{Author, Record};
+pub use label_history::{BucketHistory, Label, LabelMap, LabelRecord};
 pub use losses::giving_up;
 pub use node::{Addresses, NodeEntry, NodeState, Role, is_older, start_statement};
 pub use proposal::{Amendment, INTENTS_LEVEL, NEWEST_LEVEL, Proposal};
 pub use purges::{LEVEL as PURGE_LEVEL, Round};
+pub use rewinds::{Rewind, RewindChange, RewindPlan, RewindStage, Rewinds, RewoundBucket};
 pub use spread::{Spread, TableId};
 pub use table::{Holders, Move, MoveId, Replica};
 pub use trust::{LEVEL as TRUST_LEVEL, SealedAuthority, TokenEntry, Trust, TrustChange};
@@ -153,6 +159,12 @@ pub struct Layout {
     databases: Databases,
     #[serde(default, skip_serializing_if = "Conversions::is_empty")]
     conversions: Conversions,
+    #[serde(default, skip_serializing_if = "LabelFences::is_empty")]
+    label_fences: LabelFences,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    label_history: Vec<LabelRecord>,
+    #[serde(default, skip_serializing_if = "Rewinds::is_empty")]
+    rewinds: Rewinds,
 }
 
 impl Layout {
@@ -193,6 +205,9 @@ impl Layout {
             keepers: BTreeSet::new(),
             databases: Databases::default(),
             conversions: Conversions::default(),
+            label_fences: LabelFences::default(),
+            label_history: Vec::new(),
+            rewinds: Rewinds::default(),
         };
         layout.place(1, 1, &StandIns::new()).expect("one node can hold everything");
         layout
@@ -226,6 +241,9 @@ impl Layout {
             keepers: BTreeSet::new(),
             buckets: self.visible_buckets().map(|(id, entry)| (*id, entry.clone())).collect(),
             conversions: Conversions::default(),
+            label_fences: LabelFences::default(),
+            label_history: Vec::new(),
+            rewinds: Rewinds::default(),
             ..self.clone()
         }
     }

@@ -19,9 +19,13 @@ pub use layout::{Amendment, INTENTS_LEVEL, Proposal};
 #[doc(hidden)]
 pub use layout::{BackupChange, BackupSchedule, Backups, FailedBackup, Restoring, TakenBackup};
 #[doc(hidden)]
+pub use layout::{BucketHistory, FenceChange, Label, LabelFence, LabelFences, LabelMap, LabelRecord, Switch};
+#[doc(hidden)]
 pub use layout::{Conversion, ConversionChange, ConversionOutcome, Conversions};
 #[doc(hidden)]
 pub use layout::{DATABASES_MAX, Databases, HIDDEN_DATABASE, LabelChange, Labels};
+#[doc(hidden)]
+pub use layout::{Rewind, RewindChange, RewindPlan, RewindStage, Rewinds, RewoundBucket};
 pub use objections::{may_cost_writes, objection, objection_to_force};
 pub use placement::{Infeasible, Placement, Request, solve};
 pub use succession::{Succession, giving_up_failed_successors, objection_to_succession, predecessors};

@@ -78,6 +78,12 @@ pub enum Message {
 }
 
 impl Message {
+    /// Whether it answers a leader or a candidate.
+    #[must_use]
+    pub fn is_answer(&self) -> bool {
+        matches!(self, Self::Voted { .. } | Self::Appended { .. } | Self::Alive { .. } | Self::Diverged(_))
+    }
+
     /// Whether it should overtake data on its connection. The other messages would be rejected if they came before earlier entries.
     #[must_use]
     pub fn is_urgent(&self) -> bool {

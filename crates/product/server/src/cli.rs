@@ -264,6 +264,9 @@ enum Command {
         #[command(flatten)]
         waiting: Waiting,
     },
+    /// Show or finish an upgrade that `start --hold-upgrade` holds.
+    #[command(subcommand)]
+    Upgrade(client::UpgradeCommand),
     /// Check whether a node is ready for clients.
     ///
     /// The exit code is 1 if not.
@@ -486,6 +489,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<bool> {
         }
         Command::Replace { dead, by, force, waiting } => client.replace(&dead, &by, &force, &waiting)?,
         Command::OkToStop { strict, waiting } => return client.ok_to_stop(&waiting, strict),
+        Command::Upgrade(command) => command.run(&client)?,
         Command::Health(health) => return health.check(&client),
         Command::Recover { admin: Some(name), new_password_file, place, .. } => {
             recover::set_administrator(&place.settings(own)?, &name, new_password_file.as_deref())?;

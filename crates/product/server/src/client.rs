@@ -24,6 +24,7 @@ mod safety;
 mod shards;
 mod tokens;
 mod transfer_steps;
+mod upgrade;
 mod users;
 mod values;
 mod watch;
@@ -65,6 +66,7 @@ pub(crate) use queues::QueueCommand;
 pub(crate) use reach::Reach;
 pub(crate) use safety::Waiting;
 pub(crate) use tokens::{Admission, NewToken};
+pub(crate) use upgrade::UpgradeCommand;
 pub(crate) use users::{UserCommand, Users};
 pub(crate) use values::{Change, Key};
 pub(crate) use watch::Watching;
@@ -230,15 +232,10 @@ impl Client {
 
     pub(crate) fn delete_bucket(&self, name: &str, is_confirmed: bool) -> anyhow::Result<()> {
         // An empty bucket gets the question too, because a client may write before the deletion.
-        if !is_confirmed && std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
-            note!(
-                "This deletes the bucket \"{name}\" with all its data, and cannot be undone. Delete it? [y/N]"
-            );
-            let mut reply = String::new();
-            std::io::stdin().read_line(&mut reply).context("cannot read the answer")?;
-            if !["y", "yes"].contains(&reply.trim().to_lowercase().as_str()) {
-                bail!("the deletion was not confirmed; nothing was changed");
-            }
+        let question =
+            format!("This deletes the bucket \"{name}\" with all its data, and cannot be undone. Delete it?");
+        if !is_confirmed && confirm(&question)? == Some(false) {
+            bail!("the deletion was not confirmed; nothing was changed");
         }
         let answer = self.ask("DELETE", &format!("/v1/buckets/{}", escape(name)), None)?;
         self.done(&answer)
@@ -451,7 +448,13 @@ fn tell(status: &Status) -> anyhow::Result<()> {
         status.level,
         status.layout_group.layout_voters.len()
     );
-    for node in status.nodes.iter().filter(|node| node.versions.newest > status.level) {
+    let is_held = status.nodes.iter().any(|node| node.versions.is_held());
+    if is_held {
+        explain!(
+            "the upgrade is held, so nodes can return to the previous release; see `slipring upgrade status`"
+        );
+    }
+    for node in status.nodes.iter().filter(|node| !is_held && node.versions.newest > status.level) {
         explain!(
             "node {} already supports protocol {}; upgrade the other nodes",
             node.id.short(),
@@ -495,6 +498,17 @@ fn tell(status: &Status) -> anyhow::Result<()> {
         );
     }
     Ok(())
+}
+
+/// Asks the user, with no as the default. `None` without a terminal.
+fn confirm(question: &str) -> anyhow::Result<Option<bool>> {
+    if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
+        return Ok(None);
+    }
+    note!("{question} [y/N]");
+    let mut reply = String::new();
+    std::io::stdin().read_line(&mut reply).context("cannot read the answer")?;
+    Ok(Some(["y", "yes"].contains(&reply.trim().to_lowercase().as_str())))
 }
 
 /// Whether only clients of the same machine reach an address.

@@ -135,6 +135,7 @@ async fn serve(
         .databases(settings.databases)
         .script_timeout(Duration::from_millis(settings.script_timeout_ms))
         .replace_self(settings.replace_self)
+        .hold_upgrade(settings.hold_upgrade)
         .secret(inputs.secret);
     let started = tokio::select! {
         started = join_and_wait(with_applications(builder, settings, &directory), settings, &seeds, inputs.password) => {

@@ -1,7 +1,8 @@
 //! Pruning under damage, partial backups and wrong clocks.
 
 use proptest::prelude::*;
-use slipring_model::BucketPolicy;
+use slipring_model::{BucketId, BucketPolicy};
+use slipring_ring::BucketEntry;
 
 use super::*;
 use crate::fuzzing::Silent;
@@ -32,14 +33,8 @@ fn add(archive: &Archive, folder: &str, cluster: &str, day: u64, partial: Option
     let parts =
         vec![Part { layers: vec![Layer { headers: vec![file], cells: Vec::new() }], ..Part::default() }];
     let name = "default".parse().expect("a name");
-    let buckets = vec![SavedBucket {
-        first_saved_ms: None,
-        number: 0,
-        name,
-        policy: BucketPolicy::durable(),
-        parts,
-        gap: None,
-    }];
+    let entry = BucketEntry { name, policy: BucketPolicy::durable(), made_with: None };
+    let buckets = vec![SavedBucket::new(BucketId(0), &entry, parts)];
     let mut manifest = Manifest { summary, content: Content { buckets, ..Content::default() } };
     manifest.summary.inventory = read_back(files, &manifest, &mut Silent).expect("intact");
     archive.write(folder, &manifest).expect("written");

@@ -6,22 +6,24 @@ use slipring_model::BucketId;
 use slipring_node::backup::Catalogue;
 use slipring_ring::Restoring;
 
+use super::relabel::{exclude_later_writes, keep_buckets_of_moment, relabel};
 use super::{Moment, Selection};
 use crate::archive::Archive;
-use crate::blobs;
 use crate::cluster::Progress;
 use crate::error::{Error, time};
-use crate::manifest::{CLOCK_SKEW_MS, Cover, Gap, Manifest, SavedBucket, Summary};
+use crate::manifest::{CLOCK_SKEW_MS, Cover, Fate, Gap, Manifest, SavedBucket, Summary};
+use crate::moment::BucketsAt;
 use crate::omissions::Omissions;
 use crate::timeline::Timeline;
 
+/// The backup to restore. For a moment, its buckets are those of that moment.
 pub(super) fn choose(
     archive: &Archive,
     timeline: &Timeline,
     catalogue: &Catalogue,
     selection: &Selection,
     progress: &mut dyn Progress,
-) -> Result<Manifest, Error> {
+) -> Result<(Manifest, Omissions), Error> {
     let is_same = |(bucket, restoring): &(&BucketId, &Restoring)| {
         let name = selection.name.as_ref().map_or_else(|| restoring.source.clone(), ToString::to_string);
         selection.has(&restoring.source)
@@ -30,12 +32,43 @@ pub(super) fn choose(
     let unfinished = catalogue.backups.restores.iter().find(is_same).map(|(_, restoring)| &restoring.backup);
     let ids = archive.chosen(selection.backup.as_ref().or(unfinished).map(String::as_str))?;
     let candidates = of_one_cluster(archive, &ids, selection, progress)?;
-    if let Some(Moment::At(at_ms)) = selection.moment {
-        return with_moment(archive, timeline, &candidates, selection, at_ms, progress);
-    }
+    let Some(moment) = selection.moment else {
+        return Ok((newest(archive, &candidates, selection, None, progress)?, Omissions::default()));
+    };
+    // An unfinished restore fixes its backup, but it must find the same moment as before.
+    let known = match (unfinished.filter(|_| selection.backup.is_none()), candidates.first()) {
+        (Some(_), Some(backup)) => archive.backups_of(&backup.cluster)?,
+        _ => candidates.clone(),
+    };
+    let is_live = candidates.iter().any(|backup| backup.cluster == catalogue.cluster);
+    let (mut manifest, buckets) = match moment {
+        Moment::At(at_ms) => {
+            let buckets = BucketsAt::read(archive, timeline, &known, is_live.then_some(catalogue), at_ms)?;
+            let mut manifest = with_moment(archive, timeline, &candidates, selection, &buckets, progress)?;
+            let earlier = archive.backups_of(&manifest.summary.cluster)?;
+            exclude_later_writes(&mut manifest, (archive, timeline), &earlier, &buckets, selection)?;
+            (manifest, buckets)
+        }
+        Moment::Latest => {
+            let buckets = BucketsAt::read(archive, timeline, &known, None, u64::MAX)?;
+            (newest(archive, &candidates, selection, Some(&buckets), progress)?, buckets)
+        }
+    };
+    let omissions = keep_buckets_of_moment(&mut manifest, timeline, &buckets, catalogue, selection);
+    Ok((manifest, omissions))
+}
+
+/// The newest backup with the chosen buckets.
+fn newest(
+    archive: &Archive,
+    candidates: &[Summary],
+    selection: &Selection,
+    buckets: Option<&BucketsAt>,
+    progress: &mut dyn Progress,
+) -> Result<Manifest, Error> {
     let mut newest: Option<Manifest> = None;
-    for summary in &candidates {
-        let manifest = archive.manifest(&summary.id).map_err(|error| {
+    for summary in candidates {
+        let mut manifest = archive.manifest(&summary.id).map_err(|error| {
             match candidates.iter().find(|earlier| earlier.id < summary.id && archive.has_key_of(earlier)) {
                 Some(Summary { id, .. }) if !archive.has_key_of(summary) => {
                     Error::Refused(format!("{error}, or take an earlier backup with --backup {id}"))
@@ -43,14 +76,17 @@ pub(super) fn choose(
                 _ => error,
             }
         })?;
+        if let Some(buckets) = buckets {
+            relabel(&mut manifest, buckets, selection);
+        }
         // One unreadable bucket must not set all others back to an earlier backup.
         let is_lacking = |saved: &SavedBucket| match saved.gap {
             Some(Gap::Skipped) => true,
             Some(Gap::Failed(_)) => !selection.buckets.is_empty(),
-            Some(Gap::LostBlobs { .. }) | None => false,
+            Some(Gap::LostBlobs { .. } | Gap::ReadLater) | None => false,
         };
         if !selection.of(&manifest).any(is_lacking) {
-            check_not_deleted(archive, &manifest, &candidates, selection)?;
+            check_not_deleted(archive, &manifest, candidates, selection)?;
             if newest.is_some() {
                 progress.warn(&format!(
                     "later backups lack some of the buckets, so this restores the backup {}",
@@ -62,61 +98,6 @@ pub(super) fn choose(
         newest.get_or_insert(manifest);
     }
     Ok(newest.expect("a cluster has at least one backup"))
-}
-
-/// For a restore of all buckets to a moment: removes those that were deleted by then, gives the others their numbers of that
-/// moment, and names those that the backup lacks. Any restore to a moment names the buckets that were renamed by then.
-pub(super) fn keep_buckets_of_moment(
-    manifest: &mut Manifest,
-    timeline: &Timeline,
-    catalogue: &Catalogue,
-    selection: &Selection,
-) -> Omissions {
-    let mut omissions = Omissions::default();
-    let at_ms = match selection.moment {
-        None => return omissions,
-        Some(Moment::At(at_ms)) => at_ms,
-        Some(Moment::Latest) => u64::MAX,
-    };
-    let segment = timeline.segment_at(manifest, at_ms);
-    for SavedBucket { number, name, .. } in selection.of(manifest) {
-        let later = segment.and_then(|segment| segment.content.existing.get(number));
-        if let Some(later) = later.filter(|later| *later != name) {
-            omissions.skipped.push(format!(
-                "the renaming of the bucket {name} to {later}; a restore uses the names in the backup"
-            ));
-        }
-    }
-    if !selection.buckets.is_empty() {
-        return omissions;
-    }
-    for (number, name) in timeline.newer_buckets(manifest, at_ms) {
-        let text = format!(
-            "the bucket {name}, which is newer than the backup; if a later backup has it, restore it with --bucket {name}"
-        );
-        // Only a bucket with a log promises the writes after a backup.
-        match timeline.has_log(manifest, number) {
-            true => omissions.missing.push(text),
-            false => omissions.skipped.push(text),
-        }
-    }
-    if let Some(segment) = segment {
-        manifest.content.databases = segment.content.databases.clone();
-    }
-    let id = &manifest.summary.id;
-    for saved in std::mem::take(&mut manifest.content.buckets) {
-        let name = saved.name.to_string();
-        let has_begun =
-            catalogue.backups.restores.values().any(|begun| begun.backup == *id && begun.source == name);
-        match timeline.deleted_ms(manifest, &saved) {
-            Some(deleted_ms) if deleted_ms <= at_ms && !has_begun => omissions.skipped.push(format!(
-                "the bucket {name}, which was deleted before {}; --bucket {name} --backup {id} --at latest restores it",
-                time(deleted_ms)
-            )),
-            _ => manifest.content.buckets.push(saved),
-        }
-    }
-    omissions
 }
 
 /// Refuses a chosen bucket that only an earlier backup has, and names that backup.
@@ -182,9 +163,10 @@ fn with_moment(
     timeline: &Timeline,
     newest_first: &[Summary],
     selection: &Selection,
-    at_ms: u64,
+    buckets: &BucketsAt,
     progress: &mut dyn Progress,
 ) -> Result<Manifest, Error> {
+    let at_ms = buckets.at_ms;
     let distance = |cover: &Cover| at_ms.abs_diff(at_ms.clamp(cover.from_ms, cover.until_ms));
     let mut misses = Vec::new();
     let mut successors_ms = u64::MAX;
@@ -198,24 +180,22 @@ fn with_moment(
             }
             continue;
         }
-        let manifest = archive.manifest(id)?;
+        let mut manifest = archive.manifest(id)?;
+        relabel(&mut manifest, buckets, selection);
         let mut covers = timeline.covers(&manifest);
         covers.retain(|cover| selection.has(&cover.bucket));
         let is_covered =
             |name: &String| covers.iter().any(|cover| cover.bucket == *name && distance(cover) == 0);
-        let is_ready =
-            |saved: &SavedBucket| match saved.policy.is_strong() && saved.policy.service != blobs::SERVICE {
-                true => is_covered(&saved.name.to_string()),
-                false => saved.gap != Some(Gap::Skipped),
-            };
-        let is_deleted = |saved: &SavedBucket| {
-            timeline.deleted_ms(&manifest, saved).is_some_and(|deleted_ms| deleted_ms <= at_ms)
+        let is_ready = |saved: &SavedBucket| match saved.fate {
+            Fate::Absent => true,
+            // Its log has ended with the conversion.
+            Fate::Converted if saved.has_log() => timeline.cover(&manifest, saved).is_some(),
+            _ if saved.has_log() => is_covered(&saved.name.to_string()),
+            _ => saved.gap != Some(Gap::Skipped),
         };
         let fits = match selection.buckets.is_empty() {
             true => {
-                *started_ms <= at_ms
-                    && !covers.is_empty()
-                    && manifest.content.buckets.iter().all(|saved| is_ready(saved) || is_deleted(saved))
+                *started_ms <= at_ms && !covers.is_empty() && manifest.content.buckets.iter().all(is_ready)
             }
             false => selection.buckets.iter().all(is_covered),
         };
@@ -227,7 +207,7 @@ fn with_moment(
             return Ok(manifest);
         }
         successors_ms = successors_ms.min(*started_ms);
-        for saved in selection.of(&manifest) {
+        for saved in selection.of(&manifest).filter(|saved| saved.fate != Fate::Converted) {
             deletions.extend(
                 timeline.deleted_ms(&manifest, saved).map(|deleted_ms| (saved.name.to_string(), deleted_ms)),
             );

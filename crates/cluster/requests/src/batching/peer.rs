@@ -161,8 +161,7 @@ impl Joining<'_> {
     }
 
     fn params(&self, access: Access) -> RequestParams {
-        let params =
-            self.peer.requests.params(self.target.bucket.bucket.id, access, self.options, self.began);
+        let params = self.peer.requests.params(self.target, access, self.options, self.began);
         RequestParams { origin: Origin::Peer, ..params }
     }
 

@@ -166,8 +166,7 @@ impl QuorumCommitter {
         access: Access,
     ) {
         let Admitted { requests, target, options, began } = admitted;
-        let mut params =
-            requests.params(target.bucket.bucket.id, access, options, began).for_transaction(&transaction);
+        let mut params = requests.params(target, access, options, began).for_transaction(&transaction);
         let is_only_copy = target.place.alone().is_some();
         params.is_sequence = self.is_sequence && is_only_copy;
         transaction._waiting = Some(requests.accept(requests.can_answer_now(target, params.access)));
@@ -200,7 +199,7 @@ impl Committer for QuorumCommitter {
         match lookup {
             Lookup::Search => {
                 self.start(requests);
-                let params = requests.params(target.bucket.bucket.id, access, options, began);
+                let params = requests.params(target, access, options, began);
                 return search::start(requests, operation, params, *options);
             }
             Lookup::Query => operation.set_found(Found::default()),

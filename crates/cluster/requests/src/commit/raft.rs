@@ -36,12 +36,13 @@ impl RaftCommitter {
         let bucket = &target.bucket.bucket;
         let shard = target.position.shard(bucket.spec.shards().unwrap_or(1));
         let address = ShardAddress { bucket: bucket.id, shard };
-        let deadline = requests.params(bucket.id, Access::Read, options, began).deadline;
+        let deadline = requests.params(target, Access::Read, options, began).deadline;
         request.set_options(options);
         if let Some((_, pipeline)) = self.pipelines.iter_mut().find(|(other, _)| *other == address) {
             return pipeline.push(request, deadline);
         }
         let mut pipeline = Pipeline::new(self.usual_length.max(1), deadline.since(began));
+        pipeline.set_epoch(target.view.epoch());
         pipeline.push(request, deadline);
         self.pipelines.push((address, pipeline));
     }

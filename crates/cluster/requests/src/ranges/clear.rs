@@ -26,6 +26,7 @@ use slipring_wire::{Clear, Cleared, MergeCleared, Page, Reply, Unanswered};
 use super::{Ranges, Region, place_of, within_partition};
 use crate::copies::{refused, wait_for_copy};
 use crate::failure::unreachable;
+use crate::labels::check_resolved;
 use crate::stand_ins::check_handed_off;
 
 /// The maximum number of partitions that are cleared at the same time. More would only delay the clients.
@@ -73,6 +74,7 @@ impl Ranges {
     ) -> Boxed<'a, Result<(), Error>> {
         Boxed::new(async move {
             let view = self.local.view();
+            check_resolved(&view, bucket)?;
             let pieces = region.pieces(view.bits, Position(0), usize::MAX);
             for piece in &pieces {
                 let (_, place) = place_of(&view, bucket, *piece.start())?;
@@ -136,6 +138,7 @@ impl Ranges {
         attempts: usize,
     ) -> Result<Cleared, Error> {
         let view = self.local.view();
+        check_resolved(&view, bucket)?;
         let (_, place) = place_of(&view, bucket, from)?;
         let (me, peering) = (self.local.me, &self.local.peering);
         let is_up =

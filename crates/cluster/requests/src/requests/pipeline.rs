@@ -62,6 +62,7 @@ pub struct Pipeline {
     is_read: bool,
     deadline: Moment,
     timeout: Duration,
+    epoch: u64,
 }
 
 /// The outcomes of a forwarded job, encoded while its requests run.
@@ -84,7 +85,18 @@ impl Pipeline {
             is_read: true,
             deadline: Moment(u64::MAX),
             timeout,
+            epoch: 0,
         }
+    }
+
+    pub(crate) fn set_epoch(&mut self, epoch: u64) {
+        self.epoch = epoch;
+    }
+
+    /// The epoch of the layout under which its first request has entered this node.
+    #[must_use]
+    pub fn epoch(&self) -> u64 {
+        self.epoch
     }
 
     #[inline]

@@ -218,7 +218,10 @@ impl Replica {
         let now = ctx.local.now();
         job.excuse_pause(ctx.local, now);
         match earlier.of(ctx, &job) {
-            Ok(None) if now < job.deadline => return Some(job),
+            Ok(None) if now < job.deadline => match job.check_labels(ctx.view, ctx.bucket.id) {
+                Ok(()) => return Some(job),
+                Err(error) => answers.give(job, Err(error)),
+            },
             Ok(None) => answers.give(job, Err(too_late())),
             Ok(Some(response)) => {
                 ctx.shard.host.metrics.repeats_found.inc();
@@ -394,7 +397,10 @@ fn run_admin_task(
             ExpiredFields::Left => return Ok(Progress::Later),
             ExpiredFields::None | ExpiredFields::Removed => (0, None),
         },
-        AdminTask::Load { .. } if !is_restoring => {
+        // The way back from a rewind only raises the revision.
+        AdminTask::Load { ref records, .. }
+            if !(is_restoring || records.is_empty() && ctx.view.layout.is_hidden(ctx.bucket.id)) =>
+        {
             return Err(Error::unavailable("the leader knows of no restore of the bucket"));
         }
         AdminTask::Load { revision, .. } if !proposal.pass_revision(revision) => {

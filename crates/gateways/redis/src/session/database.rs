@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use slipring_model::{BucketId, Error, ErrorKind, limits};
-use slipring_node::{BucketConversions, BucketLabels, Node};
+use slipring_node::{BucketConversions, BucketLabels, Node, note_resolved};
 use slipring_resp::decimal;
 use slipring_ring::Layout;
 use slipring_tasks::warn_limited;
@@ -31,7 +31,7 @@ pub(crate) struct Database {
     epoch: u64,
     /// Whether it is reserved, and has no bucket yet.
     is_unopened: bool,
-    /// A bucket that its commands may use, while a conversion has fenced it.
+    /// A bucket that its commands may use, while it has a fence.
     fenced: Option<BucketId>,
     /// The last failure to create its bucket, or to pass the fence.
     failure: Option<(Instant, String)>,
@@ -42,6 +42,10 @@ pub(crate) struct Database {
 impl Database {
     pub(crate) fn number(&self) -> u32 {
         self.number
+    }
+
+    pub(crate) fn epoch(&self) -> u64 {
+        self.epoch
     }
 
     pub(crate) fn may_flush(&self) -> bool {
@@ -140,7 +144,7 @@ impl Session {
             }
         }
         self.database.failure.take_if(|(at, _)| at.elapsed() > FAILURE_TIME);
-        // The conversion waits for a transaction that has begun.
+        // A fence waits for a transaction that has begun.
         let is_paused = !self.transaction.is_running()
             && self.database.fenced.is_some_and(|bucket| !BucketConversions(&self.node).is_open(bucket));
         let must_open =
@@ -159,7 +163,10 @@ impl Session {
     pub(crate) async fn open_database(&mut self) {
         let opened = match self.database.fenced.filter(|_| !self.database.is_unopened) {
             Some(bucket) => {
-                BucketConversions(&self.node).pass_fence(bucket).await.map_err(|error| error_text(&error))
+                let passed = BucketConversions(&self.node).pass_fence(bucket).await;
+                // A new name does not concern a client that selects by number.
+                let is_open = || BucketConversions(&self.node).has_passed(bucket);
+                passed.or_else(|error| if is_open() { Ok(bucket) } else { Err(error_text(&error)) })
             }
             None => open(&self.node, self.database.number).await,
         };
@@ -192,14 +199,16 @@ impl Session {
             watched.has_failed = true;
         }
         self.database.epoch = layout.epoch();
+        note_resolved(layout.epoch());
         self.database.is_unopened = found.is_none() && self.database.number < databases.count();
         let is_of_service = |bucket: &BucketId| {
             layout.buckets().get(bucket).is_some_and(|entry| {
                 self.node.own_bucket_name(&entry.policy.service) == Some(entry.name.to_string().as_str())
             })
         };
-        self.database.fenced =
-            layout.conversions().fenced().filter(|bucket| Some(*bucket) == found || is_of_service(bucket));
+        let relabeled = layout.label_fences().running().into_iter().flat_map(|fence| &fence.buckets);
+        let mut fenced = relabeled.copied().chain(layout.conversions().fenced());
+        self.database.fenced = fenced.find(|bucket| Some(*bucket) == found || is_of_service(bucket));
         if !self.database.is_unopened && self.database.fenced.is_none() {
             self.database.failure = None;
         }

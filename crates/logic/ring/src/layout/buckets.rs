@@ -6,7 +6,7 @@ use std::num::NonZeroU64;
 use slipring_model::bucket::OnFull;
 use slipring_model::{BucketId, BucketName, BucketPolicy, limits};
 
-use super::{Applied, BucketEntry, Layout, Refused, StandIns, TableId};
+use super::{Applied, BucketEntry, HIDDEN_DATABASE, Layout, Refused, StandIns, TableId};
 
 impl Layout {
     pub(super) fn create_bucket(
@@ -17,7 +17,7 @@ impl Layout {
     ) -> Result<Applied, Refused> {
         policy.validate().map_err(Refused::Impossible)?;
         if let Some((id, entry)) = self.buckets.iter().find(|(_, entry)| entry.name == *name) {
-            return if entry.policy == *policy && self.conversions.of_target(*id).is_none() {
+            return if entry.policy == *policy && !self.is_hidden(*id) {
                 Ok(Applied::Bucket(*id))
             } else {
                 Err(Refused::NameTaken { name: name.clone() })
@@ -41,6 +41,53 @@ impl Layout {
         }
         self.epoch += 1;
         Ok(Applied::Bucket(id))
+    }
+
+    /// Creates a bucket that no client can use. Its name begins with its purpose.
+    pub(super) fn create_hidden(
+        &mut self,
+        index: u64,
+        purpose: &str,
+        policy: &BucketPolicy,
+    ) -> Result<BucketId, Refused> {
+        let bucket = BucketId(self.next_bucket);
+        // It must not use up a database number.
+        let databases = self.databases.with_hidden(bucket);
+        self.create_bucket(index, &self.unused_name(purpose, bucket), policy)?;
+        self.databases = databases;
+        Ok(bucket)
+    }
+
+    pub(super) fn unused_name(&self, purpose: &str, bucket: BucketId) -> BucketName {
+        let mut names = (bucket.0..).map(|number| format!("{purpose}-{number}"));
+        let is_unused = |name: &String| self.buckets.values().all(|entry| entry.name.to_string() != *name);
+        names.find(is_unused).expect("the buckets are few").parse().expect("the name is valid")
+    }
+
+    /// Whether a conversion or a rewind keeps a bucket from clients.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn is_hidden(&self, bucket: BucketId) -> bool {
+        self.databases.number_of(bucket) == HIDDEN_DATABASE
+    }
+
+    /// The buckets that clients can use.
+    #[doc(hidden)]
+    pub fn visible_buckets(&self) -> impl Iterator<Item = (&BucketId, &BucketEntry)> + Clone {
+        self.buckets.iter().filter(|(id, _)| !self.is_hidden(**id))
+    }
+
+    /// A rewind relies on the labels with which it has begun, and only its end may delete its hidden buckets.
+    pub(super) fn check_not_rewinding(&self, bucket: BucketId) -> Result<(), Refused> {
+        let is_set_aside = self.is_hidden(bucket) && self.conversions.of_target(bucket).is_none();
+        if is_set_aside || self.rewinds.awaits(bucket) {
+            return Err(Refused::Impossible(
+                "a rewind is replacing the bucket; nothing was changed: wait for its switch, or cancel it with \
+                 `slipring backup rewind --undo`"
+                    .to_owned(),
+            ));
+        }
+        Ok(())
     }
 
     pub(super) fn resize_cache(
@@ -77,6 +124,7 @@ impl Layout {
             )));
         }
         self.check_not_converting(id)?;
+        self.check_not_rewinding(id)?;
         self.note_deletion(id, name);
         self.remove_bucket(index, id)?;
         self.epoch += 1;
@@ -86,6 +134,8 @@ impl Layout {
     pub(super) fn remove_bucket(&mut self, index: u64, id: BucketId) -> Result<(), Refused> {
         self.databases.remove(id);
         self.conversions.forget(id);
+        self.rewinds.forget(id);
+        self.label_fences.forget(id);
         self.buckets.remove(&id);
         self.copies_before.remove(&id);
         self.founders.remove(&id);

@@ -371,7 +371,16 @@ impl Layout {
             Command::Arrived { moves } => Ok(self.apply_arrived(moves)),
             Command::Purge(round) => self.purge(round),
             Command::Global(change) => self.change_global(index, change),
-            Command::Backup(change) => self.change_backups(index, change),
+            Command::Backup(change) => {
+                if let BackupChange::Begin { name, .. } = change
+                    && let Some((bucket, _)) = self.buckets.iter().find(|(_, entry)| entry.name == *name)
+                {
+                    self.check_not_rewinding(*bucket)?;
+                }
+                let applied = self.change_backups(index, change)?;
+                self.end_abandoned_rewind(index)?;
+                Ok(applied)
+            }
             Command::Keep { node, keeps } => self.keep(*node, *keeps),
             Command::Revert => {
                 self.revert(index)?;

@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use slipring_model::{BucketId, BucketPolicy};
 
-use super::{Applied, BucketEntry, Layout, Refused};
+use super::{Applied, Layout, Refused};
 
 /// The revisions of a target begin so far above those of its source. A million writes a second take three days to close the gap.
-const REVISION_GAP: u64 = 1 << 38;
+pub(super) const REVISION_GAP: u64 = 1 << 38;
 /// The most characters of the reason for a failure.
-const REASON_CHARS_MAX: usize = 1024;
+pub(super) const REASON_CHARS_MAX: usize = 1024;
 
 /// The running conversion, and what the earlier ones have left.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,9 +25,12 @@ pub struct Conversions {
     /// The outcome of the last conversion of each existing bucket.
     outcomes: BTreeMap<BucketId, ConversionOutcome>,
     /// The current id for each former id of a converted bucket.
-    successors: BTreeMap<BucketId, BucketId>,
+    pub(super) successors: BTreeMap<BucketId, BucketId>,
+    /// The current id for each id that a rewind has replaced. It goes before a successor.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) replacements: BTreeMap<BucketId, BucketId>,
     revision_floors: BTreeMap<BucketId, u64>,
-    switched_ms: Option<u64>,
+    pub(super) switched_ms: Option<u64>,
 }
 
 /// A conversion that has not ended.
@@ -98,7 +101,7 @@ impl Conversions {
         *self == Self::default()
     }
 
-    /// The Unix millisecond at which the last conversion ended. To a restore its bucket is new, so the schedule takes a backup.
+    /// The Unix millisecond at which the last conversion or rewind switched. To a restore its bucket is new, so the schedule takes a backup.
     #[must_use]
     #[doc(hidden)]
     pub fn switched_ms(&self) -> Option<u64> {
@@ -132,11 +135,11 @@ impl Conversions {
         self.running().filter(|running| running.fence.is_some()).map(|running| running.source)
     }
 
-    /// The id that a bucket has after all its conversions.
+    /// The id that a bucket has after all its conversions and rewinds.
     #[must_use]
     #[inline]
     pub fn current_id(&self, bucket: BucketId) -> BucketId {
-        self.successors.get(&bucket).copied().unwrap_or(bucket)
+        self.replacements.get(&bucket).or_else(|| self.successors.get(&bucket)).copied().unwrap_or(bucket)
     }
 
     /// The outcome of the last conversion of a bucket.
@@ -145,7 +148,7 @@ impl Conversions {
         self.outcomes.get(&bucket)
     }
 
-    /// The revisions and dot counters below this one are from before the bucket's last conversion.
+    /// The revisions and dot counters below this one are from before the bucket's last conversion or rewind.
     #[must_use]
     pub fn revision_floor(&self, bucket: BucketId) -> u64 {
         self.revision_floors.get(&bucket).copied().unwrap_or(0)
@@ -155,6 +158,21 @@ impl Conversions {
         self.outcomes.remove(&bucket);
         self.revision_floors.remove(&bucket);
         self.successors.retain(|_, current| *current != bucket);
+        self.replacements.retain(|_, current| *current != bucket);
+    }
+
+    pub(super) fn raise_revision_floor(&mut self, bucket: BucketId, floor: u64) {
+        self.revision_floors.insert(bucket, floor.max(self.revision_floor(bucket)));
+    }
+
+    /// Leads all ids of a bucket that a rewind hides to the bucket that it shows instead.
+    pub(super) fn redirect(&mut self, hidden: BucketId, shown: BucketId) {
+        let former = self.successors.keys().chain(self.replacements.keys()).copied();
+        let mut ids: Vec<BucketId> = former.filter(|id| self.current_id(*id) == hidden).collect();
+        ids.push(hidden);
+        self.replacements.extend(ids.into_iter().map(|id| (id, shown)));
+        // After an undo, the shown bucket and its own earlier ids have their data back.
+        self.replacements.retain(|id, _| *id != shown && self.successors.get(id) != Some(&shown));
     }
 }
 
@@ -165,12 +183,6 @@ impl Layout {
     #[inline]
     pub fn conversions(&self) -> &Conversions {
         &self.conversions
-    }
-
-    /// The buckets without the target of a conversion.
-    #[doc(hidden)]
-    pub fn visible_buckets(&self) -> impl Iterator<Item = (&BucketId, &BucketEntry)> + Clone {
-        self.buckets.iter().filter(|(id, _)| self.conversions.of_target(**id).is_none())
     }
 
     /// Whether this is the current run, and both its buckets are still on the same processes.
@@ -275,12 +287,7 @@ impl Layout {
             ));
         }
         self.check_not_restoring(source)?;
-        let target = BucketId(self.next_bucket);
-        let mut names = (target.0..).map(|number| format!("converting-{number}"));
-        let name = names.find(|name| self.bucket_named(name).is_none()).expect("the buckets are few");
-        let databases = self.databases.with_hidden(target);
-        self.create_bucket(index, &name.parse().expect("the name is valid"), policy)?;
-        self.databases = databases;
+        let target = self.create_hidden(index, "converting", policy)?;
         let floor = revision.max(self.conversions.revision_floor(source)).saturating_add(REVISION_GAP);
         self.conversions.revision_floors.insert(target, floor);
         self.conversions.running = Some(Conversion {
@@ -299,8 +306,10 @@ impl Layout {
         let name = self.buckets.get(&source).expect("a source cannot be deleted").name.clone();
         self.buckets.get_mut(&target).expect("a target cannot be deleted").name = name;
         self.databases.assign(target, self.databases.number_of(source));
-        let Conversions { successors, outcomes, .. } = &mut self.conversions;
-        for current in successors.values_mut().filter(|current| **current == source) {
+        self.rewinds.replace(source, target);
+        let Conversions { successors, replacements, outcomes, .. } = &mut self.conversions;
+        let currents = successors.values_mut().chain(replacements.values_mut());
+        for current in currents.filter(|current| **current == source) {
             *current = target;
         }
         successors.insert(source, target);

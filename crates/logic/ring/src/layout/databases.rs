@@ -14,7 +14,7 @@ use super::{Applied, INTENTS_LEVEL, Layout, Refused};
 
 /// The highest number that a user can choose, so that numbers for later buckets never run out.
 const NUMBER_MAX: u32 = 1 << 24;
-/// The number of the target of a conversion. No client selects it, and its keys have no events.
+/// The number of the buckets that a conversion or a rewind hides. No client selects it, and its keys have no events.
 pub const HIDDEN_DATABASE: u32 = u32::MAX;
 /// The most reserved databases. They leave room for as many other buckets.
 pub const DATABASES_MAX: u32 = limits::BUCKETS_MAX as u32 / 2;
@@ -85,6 +85,13 @@ impl Databases {
         self.renumbered.get(&bucket).is_some_and(|at| *at > epoch)
     }
 
+    /// Sets the number of a bucket, in a copy that belongs to no layout.
+    pub fn set_number(&mut self, bucket: BucketId, number: u32) {
+        if number != self.number_of(bucket) {
+            self.numbers.insert(bucket, number);
+        }
+    }
+
     pub(super) fn add(&mut self, bucket: BucketId) {
         if self.next > 0 {
             self.assign(bucket, self.next.max(bucket.0));
@@ -105,6 +112,16 @@ impl Databases {
     pub(super) fn assign(&mut self, bucket: BucketId, number: u32) {
         self.numbers.insert(bucket, number);
         self.next = self.next.max(number + 1);
+    }
+
+    pub(super) fn renumber(&mut self, bucket: BucketId, number: u32, epoch: u64) {
+        self.assign(bucket, number);
+        self.renumbered.insert(bucket, epoch);
+    }
+
+    pub(super) fn hide(&mut self, bucket: BucketId, epoch: u64) {
+        self.numbers.insert(bucket, HIDDEN_DATABASE);
+        self.renumbered.insert(bucket, epoch);
     }
 
     fn reserve(&mut self, count: u32) -> Result<(), Refused> {
@@ -243,15 +260,15 @@ impl Layout {
                 if number >= self.databases.next {
                     check_number(number)?;
                 }
-                self.databases.assign(*bucket, number);
-                self.databases.renumbered.insert(*bucket, epoch);
+                self.check_not_rewinding(*bucket)?;
+                self.databases.renumber(*bucket, number, epoch);
                 self.epoch = epoch;
             }
         }
         self.check_labels()
     }
 
-    fn check_labels(&self) -> Result<(), Refused> {
+    pub(super) fn check_labels(&self) -> Result<(), Refused> {
         for (bucket, entry) in &self.buckets {
             for (earlier, other) in self.buckets.range(..bucket) {
                 if other.name == entry.name {
@@ -260,7 +277,9 @@ impl Layout {
                         "a bucket named \"{name}\" exists; choose another name"
                     )));
                 }
-                if self.databases.number_of(*earlier) == self.databases.number_of(*bucket) {
+                if self.databases.number_of(*earlier) == self.databases.number_of(*bucket)
+                    && !self.is_hidden(*bucket)
+                {
                     return Err(self.number_taken(*earlier));
                 }
             }
@@ -278,6 +297,7 @@ impl Layout {
 
     /// A restore continues by the labels with which it has begun.
     pub(super) fn check_not_restoring(&self, bucket: BucketId) -> Result<(), Refused> {
+        self.check_not_rewinding(bucket)?;
         if self.backups.restores.contains_key(&bucket) {
             return Err(Refused::Impossible(
                 "a restore fills the bucket; finish it first, see `slipring backup status`".to_owned(),

@@ -7,9 +7,12 @@ use std::fmt;
 use serde::de::value::{EnumAccessDeserializer, StringDeserializer};
 use serde::de::{DeserializeSeed, EnumAccess, VariantAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
-use slipring_model::BucketId;
+use slipring_model::{BucketId, Feature};
 
-use super::{Applied, Author, Command, ConversionChange, LabelChange, Layout, Refused, history};
+use super::{
+    Applied, Author, Command, ConversionChange, FenceChange, LabelChange, Layout, Refused, RewindChange,
+    history,
+};
 
 /// The first protocol version whose cells merge by intent. Earlier releases cannot read these cells.
 pub const INTENTS_LEVEL: u8 = 13;
@@ -80,6 +83,30 @@ pub enum Amendment {
         /// The client that has asked for it.
         author: Option<Author>,
     },
+    /// Takes a step of the fence around a change of labels.
+    #[doc(hidden)]
+    Fence {
+        /// The step.
+        change: FenceChange,
+        /// The client that has asked for it.
+        author: Option<Author>,
+    },
+    /// Begins or ends a rewind.
+    #[doc(hidden)]
+    Rewind {
+        /// The step.
+        change: RewindChange,
+        /// The client that has asked for it.
+        author: Option<Author>,
+    },
+    /// Applies a proposal that creates, relabels or deletes buckets, and notes the time in their history.
+    #[doc(hidden)]
+    Timed {
+        /// The Unix millisecond.
+        at_ms: u64,
+        /// The proposal.
+        proposal: Box<Proposal>,
+    },
 }
 
 impl Proposal {
@@ -88,8 +115,25 @@ impl Proposal {
     pub fn level(&self) -> u8 {
         match self {
             Self::Amendment(Amendment::FinishUpgrade { .. }) => NEWEST_LEVEL,
+            Self::Amendment(Amendment::Fence { .. }) => Feature::LabelFences.level(),
+            Self::Amendment(Amendment::Rewind { .. }) => Feature::Rewind.level(),
+            Self::Amendment(Amendment::Timed { proposal, .. }) => {
+                proposal.level().max(Feature::LabelHistory.level())
+            }
             Self::Amendment(_) => INTENTS_LEVEL,
             Self::Command(command) => command.level(),
+        }
+    }
+
+    /// The Unix millisecond at which it changes labels, if it says so.
+    fn at_ms(&self) -> Option<u64> {
+        match self {
+            Self::Amendment(
+                Amendment::Timed { at_ms, .. }
+                | Amendment::Convert { change: ConversionChange::Switch { at_ms, .. }, .. }
+                | Amendment::Fence { change: FenceChange::Commit { at_ms, .. }, .. },
+            ) => Some(*at_ms),
+            _ => None,
         }
     }
 }
@@ -147,6 +191,16 @@ impl Layout {
     /// As for [`Layout::apply`].
     #[doc(hidden)]
     pub fn apply_proposal(&mut self, index: u64, proposal: &Proposal) -> Result<Applied, Refused> {
+        let Some(at_ms) = proposal.at_ms().filter(|_| self.uses(Feature::LabelHistory)) else {
+            return self.apply_unnoted(index, proposal);
+        };
+        let before = self.labels();
+        let applied = self.apply_unnoted(index, proposal)?;
+        self.note_labels(&before, at_ms);
+        Ok(applied)
+    }
+
+    fn apply_unnoted(&mut self, index: u64, proposal: &Proposal) -> Result<Applied, Refused> {
         match proposal {
             Proposal::Command(command) => self.apply(index, command),
             // This checks the versions of the members itself, because it may end their hold.
@@ -190,6 +244,13 @@ impl Layout {
                 return self
                     .change_by(author.as_ref(), |layout| layout.finish_upgrade(NEWEST_LEVEL, *ends_hold));
             }
+            Amendment::Fence { change, author } => {
+                return self.change_by(author.as_ref(), |layout| layout.change_fence(index, change));
+            }
+            Amendment::Rewind { change, author } => {
+                return self.change_by(author.as_ref(), |layout| layout.change_rewind(index, change));
+            }
+            Amendment::Timed { proposal, .. } => return self.apply_unnoted(index, proposal),
             Amendment::RecordEdits(bucket, true) => {
                 self.buckets.contains_key(bucket) && self.with_edits.insert(*bucket)
             }

@@ -73,3 +73,69 @@ impl Layout {
         Ok(Applied::Changed { epoch: self.epoch })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use slipring_model::ClusterId;
+
+    use super::super::tests::{entry, node};
+    use super::super::{Amendment, Command, NodeEntry, Proposal};
+    use super::*;
+
+    const PREVIOUS: Versions = Versions { oldest: 11, newest: 13 };
+    const CURRENT: Versions = Versions { oldest: 13, newest: 14 };
+
+    fn start(layout: &mut Layout, number: u8, versions: Versions) -> Result<Applied, Refused> {
+        let NodeEntry { storage, addresses, .. } = entry(number, "a");
+        let incarnation = layout.epoch() + 9;
+        let node = node(number);
+        layout.apply(
+            9,
+            &Command::UpdateNode {
+                node,
+                storage,
+                incarnation,
+                boot: 1,
+                addresses,
+                versions,
+                signature: None,
+            },
+        )
+    }
+
+    fn finish(layout: &mut Layout, ends_hold: bool) -> Result<Applied, Refused> {
+        layout.apply_proposal(9, &Proposal::Amendment(Amendment::FinishUpgrade { ends_hold, author: None }))
+    }
+
+    fn previous_release() -> Layout {
+        let member = |number| NodeEntry { versions: PREVIOUS, ..entry(number, "a") };
+        let mut layout = Layout::found(ClusterId([1; 16]), 2, (node(1), member(1)));
+        layout.apply(9, &Command::AddNode { node: node(2), entry: member(2) }).expect("it joins");
+        layout
+    }
+
+    #[test]
+    fn one_member_holds_the_upgrade_and_the_way_back_stays_open() {
+        let mut layout = previous_release();
+        start(&mut layout, 1, CURRENT.held()).expect("it starts");
+        assert_eq!(finish(&mut layout, true), Err(Refused::Level { needed: 14, level: 13 }));
+        start(&mut layout, 2, CURRENT).expect("it starts");
+        assert!(finish(&mut layout, false).is_err() && layout.check_feature(Feature::Rewind).is_err());
+        for number in [1, 2] {
+            start(&mut layout, number, PREVIOUS).expect("it goes back");
+        }
+        assert!(!layout.is_upgrade_held() && !layout.uses(Feature::Rewind));
+    }
+
+    #[test]
+    fn finished_upgrade_admits_a_node_that_has_missed_its_end() {
+        let mut layout = previous_release();
+        for number in [1, 2] {
+            start(&mut layout, number, CURRENT.held()).expect("it starts");
+        }
+        finish(&mut layout, true).expect("it finishes");
+        start(&mut layout, 2, CURRENT.held()).expect("it starts");
+        assert!(layout.level() == 14 && !layout.is_upgrade_held() && layout.uses(Feature::Rewind));
+        assert_eq!(start(&mut layout, 1, PREVIOUS), Err(Refused::TooOld { floor: 14, newest: 13 }));
+    }
+}

@@ -12,7 +12,10 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Applications", &["limit", "lock", "queue", "log", "names", "blob", "credits"]),
     ("Buckets and backups", &["bucket", "backup", "import", "export"]),
     ("Monitoring", &["status", "top", "health", "ok-to-stop"]),
-    ("Nodes and clusters", &["layout", "drain", "restore", "remove", "replace", "recover", "federation"]),
+    (
+        "Nodes and clusters",
+        &["layout", "drain", "restore", "remove", "replace", "recover", "upgrade", "federation"],
+    ),
     ("Security", &["user", "audit", "token", "ca", "key"]),
     ("Help", &[]),
 ];

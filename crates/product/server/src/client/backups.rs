@@ -1,6 +1,7 @@
 //! Commands for backups.
 
 mod remote;
+mod rewind;
 mod state;
 
 use std::collections::BTreeMap;
@@ -75,6 +76,12 @@ pub(crate) enum BackupCommand {
     /// Without --bucket, it restores all buckets, and the users that the cluster lacks. After an interruption, the same command
     /// continues. The exit code is 1 if data is missing.
     Restore(Restoring),
+    /// Return the buckets of the running cluster to a past moment, from the target of its schedule.
+    ///
+    /// It first prints what each bucket will return to. The cluster then restores copies while clients go on, and pauses them only
+    /// to switch. If the command or a node is killed, the rewind continues, and the same command follows it. The replaced data stays
+    /// until --finish.
+    Rewind(rewind::Rewinding),
     /// Let the cluster take backups by itself.
     ///
     /// One of the nodes takes them. So each node needs the folder, or the variables for S3, and the key file.
@@ -119,7 +126,7 @@ pub(crate) struct Restoring {
     /// The backup, as the list shows it. By default, the last one.
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
-    /// Only this bucket of the backup. May be repeated.
+    /// Only this bucket of the backup. With --at: the one that had this name then. May be repeated.
     #[arg(long, value_name = "NAME")]
     bucket: Vec<String>,
     /// Restore the bucket under this name, beside the living one.
@@ -174,6 +181,7 @@ impl BackupCommand {
                 return prune(client, &place.open(limit)?, &retention);
             }
             Self::Restore(restoring) => return restoring.run(client, limit),
+            Self::Rewind(rewinding) => rewinding.run(client)?,
             Self::Schedule { off: true, .. } => {
                 state::show(client, &client.ask_json("DELETE", "/v1/backups/schedule", None)?)?
             }
@@ -241,6 +249,12 @@ impl Restoring {
         for bucket in buckets {
             if let Some(at_ms) = bucket.at_ms {
                 explain!("the bucket {} is as it was at {}", bucket.name, time(at_ms));
+            } else if let Some(saved_ms) = bucket.saved_ms {
+                explain!(
+                    "the bucket {} has no log, so it is OLDER: as saved at {}",
+                    bucket.name,
+                    time(saved_ms)
+                );
             }
         }
         for bucket in buckets.iter().filter(|bucket| bucket.number != bucket.saved_number && !is_renamed) {

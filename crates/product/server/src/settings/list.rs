@@ -130,6 +130,10 @@ settings! {
         /// with --spare or --as-new.
         #[arg(num_args = 0..=1, default_missing_value = "true")]
         replace_self: bool = false, SWITCH, "SLIPRING_REPLACE_SELF";
+        /// Write nothing that the previous release cannot read, so that all nodes can return to it. The cluster keeps the hold,
+        /// also across restarts without this setting, until `slipring upgrade finish`.
+        #[arg(num_args = 0..=1, default_missing_value = "true")]
+        hold_upgrade: bool = false, SWITCH, "SLIPRING_HOLD_UPGRADE";
         /// The full id of the node on which slipring recover was run. Needed only if that node joined while this one was
         /// stopped: this node then accepts the layout from it. Needed for one start only.
         follow: String = String::new(), TEXT, "SLIPRING_FOLLOW";

@@ -35,7 +35,7 @@ pub(super) fn show(client: &Client, state: &Value) -> anyhow::Result<()> {
     for trouble in failure(state).into_iter().chain(restores(state)) {
         explain!("{trouble}");
     }
-    Ok(())
+    super::rewind::tell(client)
 }
 
 /// Reports a failed schedule and unfinished restores. A node of an older release has neither.
@@ -44,7 +44,7 @@ pub(in crate::client) fn tell_troubles(client: &Client) -> anyhow::Result<()> {
     for trouble in failure(&state).into_iter().chain(restores(&state)) {
         explain!("{trouble}");
     }
-    Ok(())
+    super::rewind::tell(client)
 }
 
 pub(super) fn note_restores(client: &Client) {

@@ -306,7 +306,8 @@ pub(crate) fn fill(
             return Err(Error::Refused(format!("it cannot restore {missing}")));
         }
     }
-    Ok(())
+    // The switch needs a layout with the last notes of the progress, and this step waits for it.
+    session.catalogue().map(drop)
 }
 
 fn is_plain_cache(entry: &BucketEntry) -> bool {

@@ -57,7 +57,11 @@ impl Backups {
                 let blob = open(bucket).open(name).await?.filter(|blob| blob.info.root == root);
                 read(host, blob, offset).await?
             }
-            Step::Pin(bucket, id) => encode(&snapshot::begin(&open(bucket).0, id).await?),
+            Step::Pin(bucket, id) => {
+                snapshot::begin(&open(bucket).0, id).await?;
+                // The command reads whether the bucket is pinned.
+                encode(&true)
+            }
             Step::ListAt(bucket, id, from) => {
                 let listing = self.snapshots.list(&open(bucket).0, id, from).await?;
                 encode(&(listing.blobs, listing.next))

@@ -136,13 +136,6 @@ impl Blobs {
             return Ok(bucket);
         }
         let (node, parsed) = (&self.host.node, parse(name)?);
-        if node.layout().level() < slipring_ring::PURGE_LEVEL {
-            return Err(Error::new(
-                ErrorKind::Invalid,
-                "some members run a release without blobs; upgrade them",
-            )
-            .into());
-        }
         let policy = BucketPolicy {
             service: Catalog::NAME.to_owned(),
             replicas: RECORD_COPIES,

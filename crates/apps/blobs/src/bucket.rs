@@ -103,7 +103,7 @@ impl BlobBucket {
         attributes: Attributes,
     ) -> Result<Id, BlobError> {
         let (name, _) = self.added(name)?;
-        check_attributes(&self.0, &attributes)?;
+        check_attributes(&attributes)?;
         let id = Id(self.0.host.node.random());
         self.0.call(Request::BeginUpload { id, name, attributes }).await.map(|_| id)
     }
@@ -164,7 +164,7 @@ impl BlobBucket {
         condition: Condition,
     ) -> Result<Info, BlobError> {
         let (name, scope) = self.added(name)?;
-        check_attributes(&self.0, &attributes)?;
+        check_attributes(&attributes)?;
         let write = |condition| {
             self.0.change(current_actor(), Request::Complete { upload, name, parts, attributes, condition })
         };

@@ -56,19 +56,9 @@ impl Records {
         }
     }
 
-    /// Fails while a member could not serve bucket settings, or would drop tags when it copies a blob.
-    pub(crate) fn check_settings_known(&self) -> Result<(), Error> {
-        if self.host.is_upgraded() {
-            return Ok(());
-        }
-        let message =
-            "some members run a release without tags and bucket settings; nothing was changed: upgrade them";
-        Err(Error::new(slipring_model::ErrorKind::Invalid, message))
-    }
-
     /// As [`Records::call`], for a request that the audit log may record.
     pub(crate) async fn change(&self, actor: Actor, request: Request) -> Result<Answer, BlobError> {
-        self.call(if self.host.is_upgraded() { request.by(actor) } else { request }).await
+        self.call(request.by(actor)).await
     }
 
     pub(crate) async fn extents(&self, request: Request) -> Result<Vec<(ExtentId, Extent)>, Error> {

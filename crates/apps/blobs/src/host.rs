@@ -16,9 +16,6 @@ use crate::metrics::Metrics;
 use crate::peers::Peers;
 use crate::pins::Pins;
 
-/// The protocol version of release 0.1.3.
-const UPGRADED_LEVEL: u8 = 13;
-
 pub(crate) struct BlobHost {
     pub(crate) node: Node,
     pub(crate) peers: Peers,
@@ -48,11 +45,6 @@ impl BlobHost {
             shards.iter().any(|shard| shard.bucket == id.0 && shard.leader == Some(self.node.id()))
         });
         buckets
-    }
-
-    /// Whether every member knows the requests and records that release 0.1.2 lacks.
-    pub(crate) fn is_upgraded(&self) -> bool {
-        self.node.layout().level() >= UPGRADED_LEVEL
     }
 
     pub(crate) fn draw(&self) -> u64 {

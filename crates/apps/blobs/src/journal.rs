@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde_json::json;
 use slipring_catalog::{Action, Actor, Answer, Event, Request};
 use slipring_logs::{Journal, JournalEntry, JournalPage, Journals};
-use slipring_model::{BucketId, Error, ErrorKind};
+use slipring_model::{BucketId, Error};
 use slipring_tasks::Boxed;
 
 use crate::catalog::Records;
@@ -25,13 +25,7 @@ impl Journals for BlobHost {
 
 impl Journal for Records {
     fn open(&self, reader: u64) -> Boxed<'_, Result<u64, Error>> {
-        Boxed::new(async move {
-            if !self.host.is_upgraded() {
-                let message = "some members run a release that cannot log changes of blobs; nothing was done: upgrade them";
-                return Err(Error::new(ErrorKind::Invalid, message));
-            }
-            Ok(page(self.ask(Request::OpenJournal { reader }).await?)?.revision)
-        })
+        Boxed::new(async move { Ok(page(self.ask(Request::OpenJournal { reader }).await?)?.revision) })
     }
 
     fn close(&self, reader: u64) -> Boxed<'_, Result<(), Error>> {
@@ -50,7 +44,7 @@ impl Journal for Records {
 /// Gives the audit log time to copy the last changes. Tools delete a bucket right after its blobs, and the journal goes with it.
 pub(crate) async fn drain(records: &Records) -> Result<(), Error> {
     for _ in 0..DRAIN_TICKS_MAX {
-        if !records.host.is_upgraded() || records.read(0, 1).await?.entries.is_empty() {
+        if records.read(0, 1).await?.entries.is_empty() {
             break;
         }
         tokio::time::sleep(TICK).await;

@@ -31,9 +31,6 @@ pub(crate) async fn run(host: Arc<BlobHost>) {
     let mut leases = BTreeMap::<BucketId, Lease>::new();
     for sequence in 0_u64.. {
         sleep(TICK).await;
-        if !host.is_upgraded() {
-            continue;
-        }
         let buckets = host.buckets().into_iter();
         leases = buckets.map(|(bucket, _)| (bucket, leases.remove(&bucket).unwrap_or_default())).collect();
         let mut renewals = Vec::new();

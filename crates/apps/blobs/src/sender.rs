@@ -78,7 +78,7 @@ impl Sender {
         }
         let shards = Shards { records: records.clone(), extent, targets, travelling: None };
         // New shards must fit those that stay.
-        let may_be_compact = host.is_upgraded() && plan.targets.iter().all(Option::is_some);
+        let may_be_compact = plan.targets.iter().all(Option::is_some);
         let code = if may_be_compact { plan.code.compact() } else { plan.code };
         refusals
             .is_empty()

@@ -1,4 +1,4 @@
-//! The settings of a bucket and the tags of its blobs. Both need a cluster in which every member knows them.
+//! The settings of a bucket and the tags of its blobs.
 
 use bytes::Bytes;
 use slipring_catalog::{Answer, BucketSettings, Lifecycle, Request, Tags};
@@ -32,14 +32,12 @@ impl BlobBucket {
         if changes.is_empty() {
             return Ok(());
         }
-        self.0.check_settings_known()?;
         self.0.call(Request::Configure(changes)).await.map(drop)
     }
 
     /// Replaces the tags of a blob. It needs the right to delete the blob, because a tag can make it expire.
     pub async fn set_tags(&self, name: impl Into<Bytes>, tags: Tags) -> Result<(), BlobError> {
         let name = self.written(name)?;
-        self.0.check_settings_known()?;
         match self
             .0
             .change(current_actor(), Request::Tag { name, tags, bytes_max: ATTRIBUTES_BYTES_MAX as u32 })
@@ -51,9 +49,6 @@ impl BlobBucket {
     }
 
     async fn settings_with(&self, prefix: &str) -> Result<BucketSettings, BlobError> {
-        if !self.0.host.is_upgraded() {
-            return Ok(BucketSettings::new());
-        }
         match self.0.call(Request::Settings { prefix: prefix.to_owned() }).await? {
             Answer::Settings(settings) => Ok(settings),
             _ => Err(wrong_answer().into()),

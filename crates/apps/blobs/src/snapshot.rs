@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use slipring_catalog::{Answer, Id, Refusal, Request};
+use slipring_catalog::{Answer, Id, Request};
 use slipring_model::BucketId;
 use tokio::time::Instant;
 
@@ -22,20 +22,13 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
 #[derive(Default)]
 pub(crate) struct Snapshots(Mutex<BTreeMap<(BucketId, Id), Instant>>);
 
-/// Returns whether the cluster can take snapshots.
-pub(crate) async fn begin(records: &Records, snapshot: Id) -> Result<bool, BlobError> {
-    if !records.host.is_upgraded() {
-        return Ok(false);
-    }
+pub(crate) async fn begin(records: &Records, snapshot: Id) -> Result<(), BlobError> {
     let begun = records.call(Request::BeginSnapshot { snapshot, for_ms: LEASE_MS }).await;
-    begun.map(|_| true).map_err(BlobError::without_effect)
+    begun.map(drop).map_err(BlobError::without_effect)
 }
 
 pub(crate) async fn end(records: &Records, snapshot: Id) -> Result<(), BlobError> {
-    if records.host.is_upgraded() {
-        records.call(Request::EndSnapshot { snapshot }).await?;
-    }
-    Ok(())
+    records.call(Request::EndSnapshot { snapshot }).await.map(drop)
 }
 
 impl Snapshots {
@@ -66,9 +59,6 @@ impl Snapshots {
     }
 
     async fn renew(&self, records: &Records, snapshot: Id) -> Result<(), BlobError> {
-        if !records.host.is_upgraded() {
-            return Err(Refusal::NoSnapshot.into());
-        }
         let key = (records.bucket, snapshot);
         self.0.lock().retain(|_, renewed| renewed.elapsed() < RENEWAL_INTERVAL);
         if !self.0.lock().contains_key(&key) {

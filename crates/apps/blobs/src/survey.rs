@@ -256,10 +256,8 @@ impl Surveyor {
         self.silent_since.lock().retain(|node, _| nodes.contains(node));
         let active = members.len();
         members.retain(|member| matches!(health.get(&member.node), Some(Health::Good | Health::Away)));
-        let mut view = View { members, health, active, room: None };
-        if self.host.is_upgraded() {
-            view.room = Some(self.room(&view).await);
-        }
+        let mut view = View { members, health, active, room: Room::default() };
+        view.room = self.room(&view).await;
         view
     }
 

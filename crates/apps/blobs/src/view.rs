@@ -18,8 +18,7 @@ pub(crate) struct View {
     pub(crate) health: BTreeMap<NodeId, Health>,
     /// The number of nodes in the layout that should hold shards.
     pub(crate) active: usize,
-    /// `None` while some member knows only ordinary shards.
-    pub(crate) room: Option<Room>,
+    pub(crate) room: Room,
 }
 
 /// The nodes that accept shards for the other purposes.
@@ -56,22 +55,22 @@ impl View {
             return None;
         }
         let is_bridging = plan.code.data() < code.data() && self.active >= code.shards();
-        match &self.room {
-            Some(room) if is_bridging => {
-                let fits = plan.targets.iter().flatten().all(|node| room.bridging.contains(node));
-                fits.then_some((plan, Purpose::Bridging))
-            }
-            _ => Some((plan, Purpose::Ordinary)),
+        if !is_bridging {
+            return Some((plan, Purpose::Ordinary));
         }
+        let fits = plan.targets.iter().flatten().all(|node| self.room.bridging.contains(node));
+        fits.then_some((plan, Purpose::Bridging))
     }
 
     /// Without this move, the disks that an outage has filled would stay full beside an empty one.
     fn widen_on_full_disks(&self, id: ExtentId, code: Code, shards: &[(NodeId, Health)]) -> Option<Plan> {
-        let room = self.room.as_ref().filter(|room| !room.widening.is_empty())?;
+        if self.room.widening.is_empty() {
+            return None;
+        }
         let mut members = self.members.clone();
         for member in &mut members {
             member.accepts |=
-                room.widening.contains(&member.node) && shards.contains(&(member.node, Health::Good));
+                self.room.widening.contains(&member.node) && shards.contains(&(member.node, Health::Good));
         }
         Candidates::of(&id.to_bytes(), &members).plan().filter(|plan| plan.code.data() > code.data())
     }

@@ -117,7 +117,7 @@ impl Writer {
     /// With `OutcomeUnknown`, the name may have this blob. With any other error, nothing was changed.
     pub async fn finish(mut self, attributes: Attributes, condition: Condition) -> Result<Info, BlobError> {
         self.check_unbroken()?;
-        check_attributes(&self.records, &attributes)?;
+        check_attributes(&attributes)?;
         self.seal().await.map_err(BlobError::without_effect)?;
         let (name, written) =
             (self.name.clone(), Written { stream: self.stream, extents: std::mem::take(&mut self.extents) });
@@ -333,11 +333,11 @@ impl Drop for Writer {
     }
 }
 
-pub(crate) fn check_attributes(records: &Records, attributes: &Attributes) -> Result<(), Error> {
+pub(crate) fn check_attributes(attributes: &Attributes) -> Result<(), Error> {
     if attributes.bytes() > ATTRIBUTES_BYTES_MAX {
         return Err(oversized_attributes());
     }
-    if attributes.tags().is_empty() { Ok(()) } else { records.check_settings_known() }
+    Ok(())
 }
 
 pub(crate) fn oversized_attributes() -> Error {

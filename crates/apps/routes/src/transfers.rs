@@ -13,7 +13,6 @@ use slipring_kv::{self as kv, Condition, Expiry, KV};
 use slipring_model::{Error, ErrorKind, limits};
 use slipring_node::Node;
 use slipring_queue::{self as queue, QUEUES};
-use slipring_ring::INTENTS_LEVEL;
 use slipring_tasks::run_for;
 
 use crate::target::Target;
@@ -84,12 +83,6 @@ async fn write_siblings(target: &Target, siblings: Vec<Sibling>) -> Result<(), E
 }
 
 async fn load_queue(target: &Target, saved: SavedQueue) -> Result<(), Error> {
-    if target.node.layout().level() < INTENTS_LEVEL {
-        return Err(Error::new(
-            ErrorKind::Invalid,
-            "some members run a release that cannot import queues; upgrade them",
-        ));
-    }
     let request = queue::Request::Load(saved);
     request.check()?;
     match target.call(&QUEUES, request).await? {

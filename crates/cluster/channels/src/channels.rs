@@ -151,8 +151,7 @@ impl Channels {
     }
 
     fn peers_for_reports(&self) -> Vec<NodeId> {
-        let layout = self.peering.layout().filter(|layout| layout.level() >= SubscriberCounts::LEVEL);
-        let Some(layout) = layout else { return Vec::new() };
+        let Some(layout) = self.peering.layout() else { return Vec::new() };
         let (reachable, _) = peers::reachable_and_away(&self.peering);
         // A new member may report before it is in this node's layout.
         let is_member = |peer| layout.nodes().contains_key(&peer) || self.peering.is_reachable(peer);

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use parking_lot::{ReentrantMutex, ReentrantMutexGuard, RwLock};
 use slipring_bootstrap::Bootstrap;
 use slipring_consensus::AnswerError;
-use slipring_model::{Error, NodeId, TraceContext};
+use slipring_model::{Error, ErrorKind, NodeId, TraceContext};
 use slipring_peering::{Peering, Standing, is_question, may_ask, outdates};
 use slipring_replica::Stores;
 use slipring_requests::{PeerBatch, compare_here, count_held, first_here};
@@ -289,7 +289,9 @@ impl Running {
     /// Answers a request that reads or writes many records.
     async fn serve_bulk(&self, request: BulkRequest) -> Reply {
         let reply = match request {
-            BulkRequest::Roots(roots) => self.repair.compare_roots(&roots),
+            BulkRequest::Roots => {
+                Err(Error::new(ErrorKind::Invalid, "this release no longer compares roots"))
+            }
             BulkRequest::Sums(ranges) => self.repair.sums(ranges).await,
             BulkRequest::Survey(survey) => self.repair.purge().survey(survey).await.map(Reply::Stocks),
             BulkRequest::Confirm(confirm) => {

@@ -11,7 +11,7 @@ use slipring_requests::{Counted, Region, ScanPage, ShardLeaders, resolved_under}
 use slipring_ring::{Amendment, Applied, Proposal};
 use slipring_shards::{Watch, Watched};
 use slipring_tasks::Boxed;
-use slipring_wire::{Compare, OwnShard};
+use slipring_wire::OwnShard;
 
 use crate::conversions::BucketConversions;
 use crate::fences::Fencer;
@@ -215,9 +215,6 @@ impl Node {
             Some(spec) if spec.service() == "kv" && spec.is_strong() => Ok(()),
             Some(spec) if spec.service() == "kv" && spec.keeps_siblings() => {
                 Err("it keeps siblings; nothing was done: SELECT a bucket with on_conflict=latest")
-            }
-            Some(spec) if spec.service() == "kv" && view.level < Compare::LEVEL => {
-                Err("some members of the cluster run an older release; nothing was done: upgrade them")
             }
             Some(spec) if spec.service() == "kv" => Ok(()),
             _ => Err("it is no bucket of the service kv; nothing was done: SELECT one"),

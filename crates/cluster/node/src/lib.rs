@@ -31,6 +31,7 @@ mod running;
 mod service_table;
 mod settings;
 mod shard_status;
+mod skipped_release;
 mod start;
 mod status;
 mod tokens;

@@ -39,6 +39,7 @@ use crate::node::Node;
 use crate::running::{NodeMetrics, Running};
 use crate::service_table::ServiceTable;
 use crate::settings::Settings;
+use crate::skipped_release;
 use crate::write_observers::WriteObservers;
 
 /// The first incarnation of a data directory.
@@ -272,6 +273,7 @@ fn own_start_adopted(local: LocalNode) -> slipring_tasks::Boxed<'static, ()> {
                 .is_some_and(|entry| entry.incarnation >= local.peering.own.incarnation)
         };
         let _has_stopped = local.routing.epochs().wait_for(has_start).await.is_err();
+        skipped_release::wait_until_safe(&local).await;
     })
 }
 

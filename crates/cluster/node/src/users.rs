@@ -14,7 +14,7 @@ use slipring_accounts::{
 use slipring_channels::{Inbox, Received};
 use slipring_model::{Error, ErrorKind, NodeId};
 use slipring_peering::MemberState;
-use slipring_ring::{Command, INTENTS_LEVEL, Keeper, NodeState, Record};
+use slipring_ring::{Command, Keeper, NodeState, Record};
 use slipring_tasks::{Boxed, warn_limited};
 use slipring_wire::WhichMembers;
 use tokio::time::Instant;
@@ -331,11 +331,6 @@ impl Users<'_> {
     ) -> Boxed<'a, Result<bool, Error>> {
         Boxed::new(async move {
             let (rules, user) = changed.unzip();
-            // A node of an earlier release disables a user with a rule that it cannot read.
-            let has_add_only = user.iter().flat_map(User::tokens).any(|token| token.limits.is_add_only);
-            if has_add_only && self.0.layout().level() < INTENTS_LEVEL {
-                return Err(invalid("some members run a release without add-only keys; upgrade them"));
-            }
             let keeper =
                 keeper(users, name, user).map_err(|LastAdministrator| invalid(LAST_ADMINISTRATOR))?;
             let keeper = keeper.map(|name| Keeper { rules: users.get(&name).cloned(), name });

@@ -17,8 +17,6 @@ const ROUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mil
 const PATIENCE: Duration = Duration::from_secs(1);
 /// If the clocks that answer differ, it waits this long for a member that can tell which of them is right.
 const DISPUTE_PATIENCE: Duration = Duration::from_secs(3);
-/// The protocol level from which members tell their agreed time.
-const AGREED_TIME_LEVEL: u8 = 13;
 
 /// Compares clocks until the node stops.
 pub fn run(peering: Arc<Peering>) -> Boxed<'static, ()> {
@@ -72,9 +70,6 @@ async fn ask(peering: &Peering, peer: NodeId) {
 
 /// A member that has run for longer may remember which of the clocks a majority has confirmed.
 async fn ask_for_agreed_time(peering: &Peering, peer: NodeId) {
-    if peering.layout().is_none_or(|layout| layout.level() < AGREED_TIME_LEVEL) {
-        return;
-    }
     let asked = peering.now();
     if let Some(Reply::Count(time_us)) = peering.request(peer, Request::AgreedTime, ANSWER_TIMEOUT).await {
         peering.time.compare(peering.now(), Input::Confirmed { time_us, asked });

@@ -108,11 +108,7 @@ impl AntiEntropy {
             is_complete: closed.is_empty(),
         };
         for some in ranges.chunks(PARTITIONS_AT_ONCE) {
-            if view.level < Sums::LEVEL {
-                for range in some {
-                    search.compare_pages(range.clone()).await?;
-                }
-            } else if !search.run(some).await? {
+            if !search.run(some).await? {
                 return Ok(false);
             }
         }
@@ -227,7 +223,7 @@ impl AntiEntropy {
             self.invalidate(&Invalidate { bucket: bucket.bucket.id, keys: std::mem::take(&mut missing) })?;
         }
         // Concurrent values may fit no message together. Between clusters, their holder sends them in parts.
-        found.cells.retain(|(_, cell)| cell.len() <= bucket.bucket.size_limits().transaction_bytes());
+        found.cells.retain(|(_, cell)| cell.len() <= limits::TRANSACTION_BYTES_MAX);
         Ok(Differences { missing, cells: found.cells, next: found.next })
     }
 }

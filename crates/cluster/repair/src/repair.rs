@@ -10,7 +10,7 @@ use slipring_replica::{Class, Outline, StandInStore, View};
 use slipring_requests::{HintSink, LocalNode, Requests};
 use slipring_shards::Shards;
 use slipring_tasks::Boxed;
-use slipring_wire::{Digests, HandOff, Inspect, Inspected, Invalidate, Pull, Reply, Roots, Sums};
+use slipring_wire::{Digests, HandOff, Inspect, Inspected, Invalidate, Pull, Reply, Sums};
 
 use crate::anti_entropy::{AntiEntropy, unknown_bucket};
 use crate::backup::Backup;
@@ -312,15 +312,6 @@ impl Repair {
     #[must_use]
     pub fn taken_over(&self) -> Reply {
         self.moves.held.taken_over()
-    }
-
-    /// Answers a peer of the last release, which has sums of another kind. It then compares the pages of all its partitions.
-    ///
-    /// # Errors
-    /// `Unavailable`: this node cannot compare them now.
-    pub fn compare_roots(&self, Roots { roots, .. }: &Roots) -> Result<Reply, Error> {
-        self.local.peering.check_may_serve()?;
-        Ok(Reply::Roots(roots.iter().map(|(partition, _)| *partition).collect()))
     }
 
     /// The sums of some ranges, for a peer.

@@ -129,8 +129,6 @@ pub struct Bucket {
     /// The pool in which its running requests count. Absent until a node serves the bucket.
     execution: OnceLock<ClientMemory>,
     large: Arc<LargeRecords>,
-    /// Whether a node of release 0.1.2 may receive its records.
-    has_legacy_limits: AtomicBool,
     /// Present if the bucket evicts keys.
     evictor: Option<Arc<Evictor>>,
     /// Whether a cache has removed a record that it had accepted.
@@ -198,7 +196,6 @@ impl Bucket {
             orders: Arc::default(),
             summaries: Arc::default(),
             execution: OnceLock::new(),
-            has_legacy_limits: AtomicBool::new(false),
             large,
             evictor,
             has_forgotten: Arc::default(),

@@ -94,9 +94,6 @@ impl View {
             let stand_ins = stand_ins(&layout, &bucket, &places);
             buckets.push(Some(BucketView { bucket, table: entry.table(*id), tag, places, stand_ins }));
         }
-        for BucketView { bucket, .. } in buckets.iter().flatten() {
-            bucket.use_legacy_limits(!layout.merges_by_intent(bucket.id));
-        }
         Self {
             bits: layout.bits(),
             level: layout.level(),

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use slipring_model::{Error, ErrorKind, Position, limits, record_name};
 use slipring_replica::transaction::long_subkey;
 use slipring_service::{Footprint, Query, Service};
-use slipring_wire::Compare;
 
 use crate::acks::check_acks;
 use crate::call::CallOptions;
@@ -58,7 +57,7 @@ pub(crate) fn admit<S: Service>(
         let replicas = target.view.replicas(target.bucket.bucket.id);
         check_acks(options, service.access(request), (replicas, target.place))?;
     }
-    if service.names_time(request) && !protocol.has_own_clock(target.view) {
+    if service.names_time(request) && !protocol.has_own_clock() {
         requests.local.peering.time.check_agreed()?;
     }
     match (service.footprint(request), service.query(request)) {
@@ -91,11 +90,6 @@ fn check_footprint(
         Footprint::Header | Footprint::Subkeys(_) | Footprint::All => {}
     }
     let Some(query) = query else { return Ok(Lookup::Named) };
-    if target.view.level < Compare::LEVEL {
-        let message =
-            "some members of the cluster run a release without queries; nothing was done: upgrade them";
-        return Err(Error::new(ErrorKind::Invalid, message));
-    }
     if query.ranked.as_ref().is_some_and(is_long) {
         return Err(long_subkey());
     }

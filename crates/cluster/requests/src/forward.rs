@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use slipring_model::{Error, ErrorKind, Mutant, NodeId, SizeLimits, limits};
+use slipring_model::{Error, ErrorKind, Mutant, NodeId, check_message_size, limits};
 use slipring_peering::Outcome;
 use slipring_wire::{Execute, ExecuteMany, Message, Packed, Packer, Reply, Request};
 
@@ -36,8 +36,8 @@ impl Requests {
             let many = ExecuteMany { bucket: params.bucket, epoch, deadline_ms, requests, deadline };
             if params.is_transaction { Request::TransactMany(many) } else { Request::ExecuteMany(many) }
         } else {
-            let sizes = SizeLimits::of_level(self.local.routing.load().level);
-            let check_size = |request: Bytes| sizes.check(request.len(), "the request has").map(|()| request);
+            let check_size =
+                |request: Bytes| check_message_size(request.len(), "the request has").map(|()| request);
             let request = match encoded(|bytes| batch.only().encode(bytes)).and_then(check_size) {
                 Ok(request) => request,
                 Err(error) => return self.answer(batch, Err(error)),

@@ -9,7 +9,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use slipring_clients::ClientMemory;
-use slipring_model::{Error, ErrorKind, Moment, SizeLimits, limits};
+use slipring_model::{Error, ErrorKind, Moment, limits};
 use slipring_replica::transaction::Runner;
 use slipring_replica::{CellAddress, Refusal, Writer, too_late};
 use slipring_service::Context;
@@ -44,10 +44,9 @@ pub(crate) fn run_steps(
     steps: &mut [Box<dyn Operation>],
     keys: &Keyspace<'_>,
     memory: &ClientMemory,
-    sizes: SizeLimits,
 ) -> Result<(), Error> {
     loop {
-        let Err(error) = run_once(steps, keys, memory, sizes) else { return Ok(()) };
+        let Err(error) = run_once(steps, keys, memory) else { return Ok(()) };
         for step in steps.iter_mut() {
             step.drop_response();
         }
@@ -62,7 +61,6 @@ fn run_once(
     steps: &mut [Box<dyn Operation>],
     keys: &Keyspace<'_>,
     memory: &ClientMemory,
-    sizes: SizeLimits,
 ) -> Result<(), Error> {
     let refused =
         |problem| Err(Error::new(ErrorKind::Invalid, format!("{problem}; nothing was done, split it")));
@@ -77,7 +75,6 @@ fn run_once(
         if bytes > limits::RESPONSE_BYTES_MAX {
             return refused("the replies of the transaction have more than 72 MiB");
         }
-        sizes.check(bytes, "the replies of the transaction have")?;
         keys.end_request()?;
         step.hold_response(memory)?;
     }
@@ -114,7 +111,7 @@ impl Requests {
                 let mut attempt = |limit| -> Result<Outcome, Error> {
                     end.set(local.now().after(limit));
                     let keys = Keyspace::new(source, context, wants_events);
-                    run_steps(steps, &keys, &self.clients.memory, SizeLimits::of_level(view.level)).map(|()| keys.finish())
+                    run_steps(steps, &keys, &self.clients.memory).map(|()| keys.finish())
                 };
                 let limit = match time_slice {
                     TimeSlice::Until(deadline) => deadline.since(local.now()).min(longest),

@@ -3,13 +3,10 @@
 //! A request asks for the protocol once. Its admission and the choice of its committer then use that answer.
 
 use slipring_model::{Error, ErrorKind, NodeId, Position};
-use slipring_replica::{BucketView, Place, View};
+use slipring_replica::{BucketView, Place};
 use slipring_service::{Consistency, Service};
 
 use crate::local_node::LocalNode;
-
-/// The protocol level from which every leader counts TTLs on the clock of its shard, so that the nodes' clocks may disagree.
-const SHARD_CLOCK_LEVEL: u8 = 13;
 
 #[derive(Clone, Copy)]
 pub(crate) enum Protocol {
@@ -44,8 +41,8 @@ impl Protocol {
     }
 
     /// Whether values expire by a clock that needs no agreement between the nodes.
-    pub(crate) fn has_own_clock(self, view: &View) -> bool {
-        matches!(self, Self::Raft { .. }) && view.level >= SHARD_CLOCK_LEVEL
+    pub(crate) fn has_own_clock(self) -> bool {
+        matches!(self, Self::Raft { .. })
     }
 
     /// Checks that one transaction can use all these keys.

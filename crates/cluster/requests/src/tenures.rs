@@ -323,7 +323,7 @@ impl State {
         let partition = self.partitions.entry((bucket, id)).or_default();
         if needs_no_grant && partition.tenure.is_none() && partition.claim.is_none() {
             partition.tenure = Some(Arc::default());
-            partition.is_provisional = self.view.level < Claim::LEVEL;
+            partition.is_provisional = false;
         }
         if let Some(tenure) = &partition.tenure {
             return Admission::Admitted(Arc::clone(tenure));
@@ -358,7 +358,7 @@ impl State {
 
     /// The nodes that must grant a claim: all that may have a tenure of the partition, or a write in flight.
     fn peers(&self, bucket: BucketId, id: PartitionId) -> BTreeSet<NodeId> {
-        let can_claim = |place: &&Place| place.mine.is_some() && self.view.level >= Claim::LEVEL;
+        let can_claim = |place: &&Place| place.mine.is_some();
         let Some(place) = place(&self.view, bucket, id).filter(can_claim) else { return BTreeSet::new() };
         let nodes = place.members().chain(self.former_replicas.keys().copied());
         nodes.filter(|node| *node != self.me && self.view.layout.nodes().contains_key(node)).collect()
@@ -437,9 +437,7 @@ mod tests {
     const POSITION: Position = Position(0);
 
     fn view(layout: &Layout, me: u8) -> Arc<View> {
-        let mut view = view_of(layout, me);
-        view.level = Claim::LEVEL;
-        Arc::new(view)
+        Arc::new(view_of(layout, me))
     }
 
     /// A node of three with one parked write and its claim.

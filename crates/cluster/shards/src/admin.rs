@@ -12,9 +12,6 @@ use crate::job::{Task, unknown};
 use crate::message::{AdminOutcome, AdminTask};
 use crate::shard::Shard;
 
-/// The protocol level from which leaders know [`AdminTask::RevisionOf`].
-const REVISION_OF_LEVEL: u8 = 13;
-
 /// The current revision. The leader that answers has applied every acknowledged write.
 pub(crate) async fn revision(shard: &Shard) -> Result<u64, Error> {
     Ok(run(shard, AdminTask::Revision).await?.revision)
@@ -22,9 +19,7 @@ pub(crate) async fn revision(shard: &Shard) -> Result<u64, Error> {
 
 /// The revision from which a transaction watches the key with this name. An expiry before the call is no later change.
 pub(crate) async fn revision_of(shard: &Shard, name: Bytes) -> Result<u64, Error> {
-    let is_known = shard.host.local.view().level >= REVISION_OF_LEVEL;
-    let task = if is_known { AdminTask::RevisionOf(name) } else { AdminTask::Revision };
-    Ok(run(shard, task).await?.revision)
+    Ok(run(shard, AdminTask::RevisionOf(name)).await?.revision)
 }
 
 /// Deletes the keys of a range of a shard, page by page. Adds their number to `deleted`.

@@ -11,7 +11,6 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use slipring_model::{Error, ErrorKind, Position};
 use slipring_replica::{Bucket, Class, PIECE_RECORDS, changes};
-use slipring_ring::INTENTS_LEVEL;
 use slipring_service::keyspace::{KeyCopy, splice};
 use slipring_service::{Cell, SavedRecord};
 use slipring_shard::{Body as EntryBody, Entry};
@@ -142,7 +141,7 @@ impl ShardBackup {
         let shard = &self.0;
         let view = shard.host.local.view();
         let holders = view.layout.shard_holders(shard.id.bucket, shard.id.number);
-        let Some(holders) = holders.filter(|_| view.level >= INTENTS_LEVEL) else { return };
+        let Some(holders) = holders else { return };
         let nodes: BTreeSet<_> =
             holders.replicas.iter().chain(holders.target()).map(|replica| replica.node).collect();
         for node in nodes {

@@ -116,7 +116,7 @@ fn forward_some(shard: &Shard) -> bool {
     let mut bytes = 0;
     while let Some(job) = (bytes < MESSAGE_BYTES).then(|| waiting.next()).flatten() {
         let Some(mut job) = answers.send_back(job) else { continue };
-        match job.check_labels(&view, shard.id.bucket).and_then(|()| job.task.encode(view.level)) {
+        match job.check_labels(&view, shard.id.bucket).and_then(|()| job.task.encode()) {
             Ok(task) => {
                 bytes += match &task {
                     EncodedTask::Request(encoded) | EncodedTask::Pipeline(encoded) => 32 + encoded.len(),

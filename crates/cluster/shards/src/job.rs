@@ -119,10 +119,10 @@ impl Task {
         }
     }
 
-    /// Encodes the task for a leader with this protocol level.
-    pub(crate) fn encode(&mut self, level: u8) -> Result<EncodedTask, Error> {
+    /// Encodes the task for its leader.
+    pub(crate) fn encode(&mut self) -> Result<EncodedTask, Error> {
         match self {
-            Self::Pipeline(pipeline) => Ok(match pipeline.encode(level)? {
+            Self::Pipeline(pipeline) => Ok(match pipeline.encode()? {
                 (Encoding::Single, bytes) => EncodedTask::Request(bytes),
                 (Encoding::List, bytes) => EncodedTask::Pipeline(bytes),
             }),

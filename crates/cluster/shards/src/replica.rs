@@ -41,7 +41,7 @@ use crate::queues::{Event, Leader};
 use crate::shard::{Report, Shard};
 use crate::store::{Applied, Batch, Gap, Recovery, State, Store};
 use leading::Leading;
-pub(crate) use long_run::{GRACE, LONG_RUN_LEVEL, check_moment};
+pub(crate) use long_run::{GRACE, check_moment};
 pub(crate) use pages::{no_other_copy, overlap};
 pub(crate) use recovery::salvage_entries;
 
@@ -259,7 +259,6 @@ impl Replica {
             }
             Event::Tick => {
                 self.paused_ticks = self.paused_ticks.saturating_sub(1);
-                self.input(Input::Upgraded(ctx.view.layout.level()));
                 self.examine(ctx);
                 self.input(Input::Ticked { time_ms: ctx.local.peering.time.agreed_ms() });
                 self.tick_leader(ctx);

@@ -19,7 +19,7 @@ use crate::host::ShardHost;
 use crate::job::{Answers, Job, Task};
 use crate::message::{Body, ShardId};
 use crate::queues::{Event, Leader, Queues};
-use crate::replica::{LONG_RUN_LEVEL, Replica, ReplicaContext, check_moment};
+use crate::replica::{Replica, ReplicaContext, check_moment};
 use crate::watch_index::WatchIndex;
 
 /// A replica that is so many events behind drops messages. Raft sends them again.
@@ -159,9 +159,7 @@ impl Shard {
         let local = &self.host.local;
         let queues = self.queues.lock();
         for (node, numbers) in queues.postponed(local.now()) {
-            if local.view().level >= LONG_RUN_LEVEL {
-                self.host.send(node, self.id, &Body::Running { term: queues.term, numbers });
-            }
+            self.host.send(node, self.id, &Body::Running { term: queues.term, numbers });
         }
         let is_busy = queues.events.iter().flatten().any(|event| matches!(event, Event::Tick));
         if let Some(keepalive) = &queues.keepalive

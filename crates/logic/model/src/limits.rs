@@ -24,10 +24,6 @@ pub const FRAME_BYTES_MAX: usize = 96 * 1024 * 1024;
 pub const TRANSACTION_BYTES_MAX: usize = 80 * 1024 * 1024;
 /// The most bytes of replies to a command for collections, a script, or a transaction with them.
 pub const RESPONSE_BYTES_MAX: usize = 72 * 1024 * 1024;
-/// The largest frame for a node of release 0.1.2, in bytes.
-pub const LEGACY_FRAME_BYTES_MAX: usize = 24 * 1024 * 1024;
-/// The most bytes of a request, of its changes and of its replies, while such a node may receive them.
-pub const LEGACY_TRANSACTION_BYTES_MAX: usize = 20 * 1024 * 1024;
 /// The most bytes that a node gathers in one message, if it can send the rest later.
 pub const GATHERED_BYTES_MAX: usize = 20 * 1024 * 1024;
 /// The most cells that a search of a key finds.

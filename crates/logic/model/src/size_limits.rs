@@ -1,64 +1,31 @@
-//! The sizes that all receivers of a message accept. Release 0.1.2 closes a connection with a frame beyond its own limit.
+//! The size of a request, of its changes and of its replies: each travels between nodes in one frame.
 
 use crate::{Error, ErrorKind, limits};
 
-/// The first protocol version with the current sizes.
-const LEVEL: u8 = 13;
-
-/// The size limits in force.
+/// The sizes that all receivers of a message accept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SizeLimits {
-    /// A receiver may run release 0.1.2.
-    Legacy,
-    /// All receivers are upgraded.
-    Current,
-}
+pub struct SizeLimits;
 
 impl SizeLimits {
-    /// The limits of a protocol version.
-    #[must_use]
-    #[inline]
-    pub fn of_level(level: u8) -> Self {
-        if level >= LEVEL { Self::Current } else { Self::Legacy }
-    }
-
-    /// The largest frame.
-    #[must_use]
-    #[inline]
-    pub fn frame_bytes(self) -> usize {
-        match self {
-            Self::Legacy => limits::LEGACY_FRAME_BYTES_MAX,
-            Self::Current => limits::FRAME_BYTES_MAX,
-        }
-    }
-
-    /// Checks that the bytes of a request, of its changes or of its replies fit into one frame. `subject` ends with its verb.
-    ///
-    /// # Errors
-    /// `Invalid`: they are too many.
-    #[inline]
-    pub fn check(self, bytes: usize, subject: &str) -> Result<(), Error> {
-        if bytes <= self.transaction_bytes() { Ok(()) } else { Err(self.exceeded(subject)) }
-    }
-
-    /// The most bytes that [`SizeLimits::check`] accepts.
+    /// The most bytes that [`check_message_size`] accepts.
     #[must_use]
     #[inline]
     pub fn transaction_bytes(self) -> usize {
-        match self {
-            Self::Legacy => limits::LEGACY_TRANSACTION_BYTES_MAX,
-            Self::Current => limits::TRANSACTION_BYTES_MAX,
-        }
+        limits::TRANSACTION_BYTES_MAX
     }
+}
 
-    #[cold]
-    fn exceeded(self, subject: &str) -> Error {
-        let mib = self.transaction_bytes() >> 20;
-        let alternative =
-            if self == Self::Legacy { ", or upgrade all nodes, also in other regions" } else { "" };
-        Error::new(
-            ErrorKind::Invalid,
-            format!("{subject} more than {mib} MiB; nothing was done, split it{alternative}"),
-        )
-    }
+/// Checks that the bytes of a request, of its changes or of its replies fit into one frame. `subject` ends with its verb.
+///
+/// # Errors
+/// `Invalid`: they are too many.
+#[inline]
+pub fn check_message_size(bytes: usize, subject: &str) -> Result<(), Error> {
+    if bytes <= limits::TRANSACTION_BYTES_MAX { Ok(()) } else { Err(exceeded(subject)) }
+}
+
+#[cold]
+fn exceeded(subject: &str) -> Error {
+    let mib = limits::TRANSACTION_BYTES_MAX >> 20;
+    Error::new(ErrorKind::Invalid, format!("{subject} more than {mib} MiB; nothing was done, split it"))
 }

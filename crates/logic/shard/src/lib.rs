@@ -11,6 +11,6 @@ mod raft;
 mod voters;
 
 pub use log::{Base, Body, Entry, EntryId, Log, Totals};
-pub use message::{Envelope, HEARTBEAT_LEVEL, Health, Message};
+pub use message::{Envelope, Health, Message};
 pub use raft::{Aim, Effect, Input, NODE_HEARTBEAT_TICKS, PolledLog, Raft, Sleep, Vote};
 pub use voters::{Member, Voters};

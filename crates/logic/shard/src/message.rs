@@ -4,9 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::log::{Base, Entry, EntryId};
 
-/// The protocol level that `Heartbeat`, `Alive` and `Diverged` need.
-pub const HEARTBEAT_LEVEL: u8 = 13;
-
 /// A message with the state of its sender.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {

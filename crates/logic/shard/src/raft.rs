@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use slipring_model::{Mutant, NodeId};
 
 use crate::log::{Base, Body, Entry, EntryId, Log, Totals};
-use crate::message::{Envelope, HEARTBEAT_LEVEL, Health, Message};
+use crate::message::{Envelope, Health, Message};
 use crate::voters::{Absent, Member, Voters};
 use doubt::Doubt;
 pub use doubt::PolledLog;
@@ -81,8 +81,6 @@ pub enum Input {
     Aimed(Aim),
     /// The health of this replica has changed.
     Examined(Health),
-    /// All members support this protocol level.
-    Upgraded(u8),
     /// This node may not take part for now.
     Suspended,
     /// These nodes have answered a poll of a replica that [is in doubt](Raft::is_in_doubt).
@@ -147,8 +145,6 @@ pub struct Raft {
     /// The ticks until the next election.
     timer: u32,
     timing: Timing,
-    /// The protocol level of the cluster.
-    level: u8,
     /// For so many ticks, the silence of other replicas does not count.
     excused_ticks: u32,
     /// Whether the log begins at its base because an earlier entry is damaged.
@@ -177,7 +173,6 @@ impl Raft {
             syncing: None,
             timer: 0,
             timing: Timing::default(),
-            level: 0,
             excused_ticks: 0,
             is_cut_by_damage: false,
             doubt: None,
@@ -206,7 +201,6 @@ impl Raft {
             Input::HeardSleeping(from, last) => self.heard_node_heartbeat(from, last),
             Input::Disconnected(node) => self.disconnected(node),
             Input::Synced => self.end_sync(),
-            Input::Upgraded(level) => self.level = level,
             Input::Aimed(aim) => {
                 self.absent.lost.clone_from(&aim.lost);
                 self.aim = aim;
@@ -372,23 +366,9 @@ impl Raft {
     pub fn keepalive(&self) -> Option<(Vec<NodeId>, Envelope)> {
         let leader = self.leader()?;
         if leader != self.me.node {
-            return self.has_heartbeats().then(|| (vec![leader], self.envelope(Message::Alive { round: 0 })));
+            return Some((vec![leader], self.envelope(Message::Alive { round: 0 })));
         }
-        let message = if self.has_heartbeats() {
-            Message::Heartbeat { round: 0 }
-        } else {
-            Message::Append {
-                previous: self.applied().0,
-                entries: Vec::new(),
-                commit: self.applied,
-                round: 0,
-            }
-        };
-        Some((self.followers().collect(), self.envelope(message)))
-    }
-
-    fn has_heartbeats(&self) -> bool {
-        self.level >= HEARTBEAT_LEVEL
+        Some((self.followers().collect(), self.envelope(Message::Heartbeat { round: 0 })))
     }
 
     fn assert_invariants(&self) {

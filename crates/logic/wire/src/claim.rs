@@ -17,8 +17,3 @@ pub struct Claim {
     /// A Lamport timestamp. Of concurrent claims, the lowest ticket goes first, and then the lowest node id.
     pub ticket: u64,
 }
-
-impl Claim {
-    /// The version of the protocol from which on nodes answer it.
-    pub const LEVEL: u8 = 13;
-}

@@ -15,8 +15,8 @@ use crate::{Message, Reply, Request};
 
 /// The newest protocol version that this build supports.
 pub const PROTOCOL_VERSION: u8 = PROTOCOL_VERSIONS.newest;
-/// The protocol versions that this build supports. Earlier ones have no TLS.
-pub const PROTOCOL_VERSIONS: Versions = Versions { oldest: 11, newest: 14 };
+/// The protocol versions that this build supports: its own, and that of the previous release.
+pub const PROTOCOL_VERSIONS: Versions = Versions { oldest: 13, newest: 14 };
 
 const REQUEST: u8 = 0;
 const REPLY: u8 = 1;

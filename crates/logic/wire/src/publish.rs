@@ -56,8 +56,3 @@ pub struct SubscriberCounts {
     /// The topics and their counts. A topic that has lost its last subscriber has 0.
     pub counts: Vec<(Topic, u64)>,
 }
-
-impl SubscriberCounts {
-    /// The first protocol level with this request.
-    pub const LEVEL: u8 = 13;
-}

@@ -10,8 +10,8 @@ use crate::publish::{Publish, SkipEvents, Subscribed, SubscriberCounts};
 use crate::purge::{CompareClusters, Confirm, Stocks, Survey};
 use crate::reply::{Cleared, Differences, Keys, Members, Page, Places, Reply, Slices};
 use crate::request::{
-    Clear, Compare, Count, Digests, Fetch, First, Invalidate, MergeCleared, Pull, Request, Roots, Scan,
-    Store, Sums, ToApplication,
+    Clear, Compare, Count, Digests, Fetch, First, Invalidate, MergeCleared, Pull, Request, Scan, Store, Sums,
+    ToApplication,
 };
 use crate::usage::{HotKey, MeasureKeys, MeasuredKeys, SampleKeys};
 
@@ -99,7 +99,6 @@ questions! {
     Fetch => Option<Bytes>, Request::Fetch, Reply::Cell;
     Scan => Keys, Request::Scan, Reply::Keys;
     Count => u64, Request::Count, Reply::Count;
-    Roots => Vec<u16>, Request::Roots, Reply::Roots;
     Sums => Vec<Option<[u64; 3]>>, Request::Sums, Reply::Sums;
     Survey => Stocks, Request::Survey, Reply::Stocks;
     Confirm => Vec<NodeId>, Request::Confirm, Reply::Confirmed;

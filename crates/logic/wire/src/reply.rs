@@ -29,7 +29,7 @@ pub enum Reply {
     Keys(Keys),
     /// A count.
     Count(u64),
-    /// The partitions that differ.
+    /// Only version 11 asked for this. It stays, because later variants must keep their numbers.
     Roots(Vec<u16>),
     /// How two pages differ.
     Digests(Differences),

@@ -32,7 +32,7 @@ pub enum Request {
     Scan(Scan),
     /// The number of live keys in some partitions.
     Count(Count),
-    /// The partitions with other roots.
+    /// Only version 11 sent this. It stays, because later variants must keep their numbers.
     Roots(Roots),
     /// Compare one page of keys and digests.
     Digests(Digests),
@@ -322,11 +322,6 @@ pub struct Sums {
     pub ranges: Vec<(Position, Position)>,
 }
 
-impl Sums {
-    /// The version of the protocol from which on nodes answer it.
-    pub const LEVEL: u8 = 12;
-}
-
 /// The roots of some partitions of a ring with `1 << bits` of them, from a node of version 11.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Roots {
@@ -426,11 +421,6 @@ pub struct Compare {
     pub epoch: u64,
     /// The names of their headers, and the digests of the sender's copies.
     pub keys: Vec<(Bytes, u64)>,
-}
-
-impl Compare {
-    /// The version of the protocol from which on nodes store collections, and compare keys.
-    pub const LEVEL: u8 = 12;
 }
 
 /// A start of a node, with the node's own signature.

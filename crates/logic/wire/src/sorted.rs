@@ -11,7 +11,7 @@ use crate::publish::{Publish, SkipEvents, Subscribed, SubscriberCounts};
 use crate::purge::{CompareClusters, Confirm, Survey};
 use crate::request::{
     Clear, Compare, Count, Digest, Digests, Execute, Fetch, First, Invalidate, MergeCleared, Pull, Request,
-    Roots, Scan, StartProof, Store, StoreRooms, Sums, ToApplication,
+    Scan, StartProof, Store, StoreRooms, Sums, ToApplication,
 };
 use crate::usage::{MeasureKeys, SampleKeys};
 
@@ -79,7 +79,7 @@ pub enum RangeRequest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BulkRequest {
     /// See [`Request::Roots`].
-    Roots(Roots),
+    Roots,
     /// See [`Request::Digests`].
     Digests(Digests),
     /// See [`Request::Pull`].
@@ -183,7 +183,7 @@ impl Request {
             Self::DigestScopes(many) => Sorted::Batch(BatchRequest::DigestScopes(many)),
             Self::Scan(scan) => Sorted::Range(RangeRequest::Scan(scan)),
             Self::Count(count) => Sorted::Range(RangeRequest::Count(count)),
-            Self::Roots(roots) => Sorted::Bulk(BulkRequest::Roots(roots)),
+            Self::Roots(_) => Sorted::Bulk(BulkRequest::Roots),
             Self::Sums(ranges) => Sorted::Bulk(BulkRequest::Sums(ranges)),
             Self::Survey(survey) => Sorted::Bulk(BulkRequest::Survey(survey)),
             Self::Confirm(confirm) => Sorted::Bulk(BulkRequest::Confirm(confirm)),

@@ -21,6 +21,8 @@ use crate::incident::PeerIncident;
 const CREDIT_WINDOW: u32 = 16 * 1024;
 /// A longer frame travels in pieces of this size, with urgent messages between them. A piece takes 21 ms at 50 Mbit/s.
 pub(crate) const PIECE_BYTES: usize = 128 * 1024;
+/// Small messages share a frame up to this size.
+const SHARED_FRAME_BYTES_MAX: usize = 12 * 1024 * 1024;
 /// The most urgent messages that wait for one peer.
 const URGENT_MESSAGES_MAX: usize = 16 * limits::SHARDS_MAX;
 /// A full queue still takes so many messages of this size. A write with a dropped acknowledgement would
@@ -259,7 +261,7 @@ impl Link {
             let weight = next.weight();
             // The peer handles only whole frames, so a large message has its own.
             let is_large = weight > PIECE_BYTES;
-            if !messages.is_empty() && (is_large || bytes + weight > limits::LEGACY_FRAME_BYTES_MAX / 2) {
+            if !messages.is_empty() && (is_large || bytes + weight > SHARED_FRAME_BYTES_MAX) {
                 break;
             }
             if is_large {

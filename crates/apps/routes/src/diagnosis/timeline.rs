@@ -22,8 +22,6 @@ use slipring_tasks::coarse_sleep;
 use super::events::{Event, Observation};
 
 const APPLICATION: &str = "timeline recorder";
-/// The protocol level from which every node records.
-const LEVEL: u8 = 13;
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 const OBSERVATION_INTERVAL: Duration = Duration::from_secs(2);
 const OBSERVATIONS_PER_SAMPLE: usize = 5;
@@ -151,7 +149,7 @@ impl Recorder {
         if member == self.node.id() {
             return Some(self.own_samples(span_ms));
         }
-        if self.node.layout().level() < LEVEL || !self.node.is_connected(member) {
+        if !self.node.is_connected(member) {
             return None;
         }
         let question = (span_ms.to_string().into(), Bytes::new());

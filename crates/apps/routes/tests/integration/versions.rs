@@ -17,9 +17,10 @@ use slipring_transport::{TlsTransport, tcp};
 use tokio::net::TcpListener;
 
 const PATIENCE: Duration = Duration::from_secs(30);
-const OLD: Versions = Versions { oldest: 8, newest: 8 };
-const BOTH: Versions = Versions { oldest: 8, newest: 9 };
-const NEW: Versions = Versions { oldest: 9, newest: 9 };
+/// Three releases in a row. Each shares a version only with its neighbours.
+const OLD: Versions = Versions { oldest: 11, newest: 13 };
+const BOTH: Versions = Versions { oldest: 13, newest: 14 };
+const NEW: Versions = Versions { oldest: 14, newest: 15 };
 
 /// The parts of a node that outlive its process, for any build.
 struct Home {
@@ -120,7 +121,7 @@ async fn stop(nodes: &[Node]) {
 async fn cluster_has_the_new_level_once_its_last_node_is_upgraded() {
     let (homes, mut nodes) = cluster(OLD).await;
     let mut written = Vec::new();
-    for (before, after, level_before, level_after) in [(OLD, BOTH, 8, 9), (BOTH, NEW, 9, 9)] {
+    for (before, after, level_before, level_after) in [(OLD, BOTH, 13, 14), (BOTH, NEW, 14, 15)] {
         for turn in 0..homes.len() {
             let (home, node) = (homes.get(turn).expect("a home"), nodes.get_mut(turn).expect("a node"));
             node.shutdown().await.expect("it stops");
@@ -142,7 +143,7 @@ async fn cluster_has_the_new_level_once_its_last_node_is_upgraded() {
         }
     }
     let status = nodes.first().expect("a node").status().await;
-    assert_eq!(status.level, 9);
+    assert_eq!(status.level, 15);
     assert!(status.nodes.iter().all(|node| node.versions == NEW));
     stop(&nodes).await;
 }
@@ -152,7 +153,10 @@ async fn nodes_without_a_common_version_refuse_each_other_and_say_why() {
     let (homes, mut nodes) = cluster(OLD).await;
     let newcomer = Home::new().await.start(NEW, homes.first()).await;
     let reason = newcomer.err().expect("no common version").to_string();
-    assert!(reason.contains("8 to 8") && reason.contains("9 to 9") && reason.contains("upgrade"), "{reason}");
+    assert!(
+        reason.contains("11 to 13") && reason.contains("14 to 15") && reason.contains("upgrade"),
+        "{reason}"
+    );
 
     // A member that skips the intermediate version cannot return, and does no harm.
     let last = nodes.pop().expect("the third");
@@ -171,5 +175,44 @@ async fn nodes_without_a_common_version_refuse_each_other_and_say_why() {
     wait_until_whole(&back, 3).await;
     assert!(has(&back, "during").await);
     nodes.push(back);
+    stop(&nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stopped_cluster_skips_a_release_though_a_member_never_returns() {
+    let (homes, nodes) = cluster(OLD).await;
+    write(&nodes[0], "before").await;
+    stop(&nodes).await;
+    drop(nodes);
+
+    let mut nodes = Vec::new();
+    for home in &homes[..2] {
+        nodes.push(home.start(NEW, None).await.expect("it starts with its own layout"));
+    }
+    wait_until("both serve", async || nodes.iter().all(Node::is_agreed)).await;
+    write(&nodes[0], "after").await;
+    assert!(has(&nodes[1], "before").await && has(&nodes[1], "after").await);
+    assert_eq!(nodes[0].layout().level(), OLD.newest);
+    stop(&nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_waits_while_a_peer_could_pass_its_records_to_an_outdated_member() {
+    let (homes, mut nodes) = cluster(OLD).await;
+    nodes[1].shutdown().await.expect("it stops");
+    nodes[1] = homes[1].start(BOTH, None).await.expect("it goes on in its cluster");
+    wait_until_whole(&nodes[1], 3).await;
+    nodes[0].shutdown().await.expect("it stops");
+    nodes[2].shutdown().await.expect("it stops");
+    nodes[2] = homes[2].start(NEW, None).await.expect("it starts with its own layout");
+    let newest = nodes[2].clone();
+    wait_until("its start is registered", async || newest.layout().nodes()[&newest.id()].versions == NEW)
+        .await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert!(!newest.is_agreed() && newest.is_ready().is_err());
+
+    nodes[0] = homes[0].start(BOTH, None).await.expect("it goes on in its cluster");
+    wait_until_whole(&newest, 3).await;
+    write(&newest, "after").await;
     stop(&nodes).await;
 }

@@ -17,8 +17,6 @@ use crate::peering::Peering;
 
 /// The time limit for the lookup of this node's own address.
 const OWN_LOOKUP: Duration = Duration::from_secs(2);
-/// The first protocol version with gossip on connections.
-const CONNECTIONS_LEVEL: u8 = 13;
 
 /// The machine and the parts that it needs.
 struct Driver {
@@ -132,7 +130,7 @@ impl Driver {
         if let GossipCarrier::Socket(socket) = &self.carrier {
             return socket.send_to(to, &bytes);
         }
-        if let Some(layout) = self.peering.layout().filter(|layout| layout.level() >= CONNECTIONS_LEVEL)
+        if let Some(layout) = self.peering.layout()
             && let Some(node) = layout.nodes().keys().find(|node| virtual_address(**node) == to)
         {
             // A probe must not wait behind data. It may be lost, as any datagram.

@@ -143,7 +143,7 @@ impl Search<'_> {
         Ok(true)
     }
 
-    pub(super) async fn compare_pages(&mut self, range: Range) -> Result<(), Error> {
+    async fn compare_pages(&mut self, range: Range) -> Result<(), Error> {
         self.is_complete &= self.partner.exchange(range).await?;
         Ok(())
     }

@@ -145,7 +145,6 @@ impl Bucket {
             summaries: Arc::default(),
             execution: self.execution.clone(),
             large: self.large.clone(),
-            has_legacy_limits: (self.size_limits() == slipring_model::SizeLimits::Legacy).into(),
             evictor: self.evictor.clone(),
             has_forgotten: self.has_forgotten.clone(),
         }

@@ -6,8 +6,6 @@
 //!
 //! Invariant: consumers that add bytes stop before the room is spent, so deletions remain possible.
 
-use std::sync::atomic::Ordering;
-
 use bytes::Bytes;
 use slipring_model::bucket::EngineKind;
 use slipring_model::{Error, ErrorKind, Room, SizeLimits};
@@ -19,8 +17,6 @@ use super::live::Difference;
 
 /// The approximate bytes that a new record takes in addition to its key and value.
 const RECORD_BYTES: usize = 72;
-/// The approximate bytes of a change in a message, in addition to its key and its record.
-const CHANGE_BYTES: usize = 16;
 /// A deletion may add so many bytes to the values that stay, for longer counters or a deadline.
 const DELETION_GROWTH_MAX: i64 = 128;
 /// Consumers that add bytes leave the disk's reserve divided by this to deletions.
@@ -30,8 +26,6 @@ const DELETION_SHARE: u64 = 8;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Demand {
     has_changes: bool,
-    /// The bytes that the other replicas receive.
-    sent_bytes: usize,
     /// The bytes that the growing records gain.
     added: u64,
     /// The bytes that all values gain together. Tombstones count as empty.
@@ -73,11 +67,7 @@ impl Bucket {
     /// The sizes that every node accepts that may ever receive its records.
     #[inline]
     pub fn size_limits(&self) -> SizeLimits {
-        if self.has_legacy_limits.load(Ordering::Relaxed) { SizeLimits::Legacy } else { SizeLimits::Current }
-    }
-
-    pub(crate) fn use_legacy_limits(&self, is_needed: bool) {
-        self.has_legacy_limits.store(is_needed, Ordering::Relaxed);
+        SizeLimits
     }
 
     /// The number of keys that this node has evicted.
@@ -166,7 +156,6 @@ impl Bucket {
         difference: &Difference,
     ) -> Result<(), Error> {
         demand.has_changes = true;
-        demand.sent_bytes += key.len() + after + CHANGE_BYTES;
         let growth = match difference {
             Difference { is_kept: false, .. } => 0,
             Difference { before: 0, .. } => key.len() + after + RECORD_BYTES,
@@ -203,10 +192,6 @@ impl Bucket {
     pub(super) fn admit(&self, demand: &Demand, purpose: Purpose, others: Option<Room>) -> Result<(), Error> {
         if demand.has_changes && others.is_some() {
             self.check_deliverable()?;
-            // The services and the keyspace check only the current limits.
-            if self.size_limits() == SizeLimits::Legacy {
-                SizeLimits::Legacy.check(demand.sent_bytes, "the request changes")?;
-            }
         }
         if !demand.has_changes || self.evictor.is_some() {
             return Ok(());

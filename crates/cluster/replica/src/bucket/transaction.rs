@@ -17,7 +17,7 @@ mod removal;
 pub(super) mod steps;
 mod uses;
 
-use slipring_model::{Error, Position, Room, Timestamp};
+use slipring_model::{Error, Position, Room, Timestamp, check_message_size};
 use slipring_service::{Bundle, Cell, with_cell};
 
 use super::live::Difference;
@@ -153,9 +153,7 @@ impl<'t> Transaction<'t> {
 
     /// Checks that its changes fit into one message between nodes.
     fn check_written(&self) -> Result<(), Error> {
-        self.bucket
-            .size_limits()
-            .check(self.writes.bytes() - self.start.mark.bytes, "the changes of the transaction have")
+        check_message_size(self.writes.bytes() - self.start.mark.bytes, "the changes of the transaction have")
     }
 
     fn savepoint(&self) -> Savepoint {

@@ -12,15 +12,11 @@ use crate::read::SHARED_QUORUM_MAX;
 use crate::requests::Requests;
 use crate::target::Target;
 
-/// The protocol level from which the messages of a batch can carry transactions.
-const TRANSACTIONS_LEVEL: u8 = 13;
-
 /// Whether requests with these parameters can share a batch.
 #[inline]
-pub(crate) fn can_share(Target { view, place, .. }: Target<'_>, params: &RequestParams) -> bool {
+pub(crate) fn can_share(Target { place, .. }: Target<'_>, params: &RequestParams) -> bool {
     place.next.is_none()
         && params.read_acks.or(params.write_acks).is_none()
-        && (!params.is_transaction || view.level >= TRANSACTIONS_LEVEL)
         && (params.access == Access::BlindWrite || place.quorum.r <= SHARED_QUORUM_MAX)
 }
 

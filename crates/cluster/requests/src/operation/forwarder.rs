@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use slipring_model::{Error, ErrorKind, NodeId, SizeLimits, limits};
+use slipring_model::{Error, ErrorKind, NodeId, limits};
 use slipring_peering::Peering;
 use slipring_wire::{Message, Reply};
 
@@ -90,19 +90,13 @@ impl Forwarder {
 /// Checks that a response can travel to the node of its client. An error is better than a dropped response, because it comes at once.
 ///
 /// # Errors
-/// The queue for that node is full, or its release may not accept so many bytes.
+/// The queue for that node is full.
 pub fn check_room_for_response(
     peering: &Peering,
     to: NodeId,
     bytes: usize,
     is_read: bool,
 ) -> Result<(), Error> {
-    if bytes > limits::LEGACY_TRANSACTION_BYTES_MAX
-        && peering.layout().is_some_and(|layout| SizeLimits::of_level(layout.level()) == SizeLimits::Legacy)
-    {
-        let message = "its responses have more than 20 MiB: read less in one request, or upgrade all nodes";
-        return Err(super::after_run(Error::new(ErrorKind::Invalid, message), is_read));
-    }
     if bytes <= SMALL_RESPONSE_BYTES || peering.takes_more(to) {
         return Ok(());
     }

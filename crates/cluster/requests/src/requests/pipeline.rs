@@ -10,13 +10,11 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use slipring_model::{BucketId, Bug, Error, ErrorKind, Moment, SizeLimits, limits};
+use slipring_model::{BucketId, Bug, Error, ErrorKind, Moment, limits};
 
 use crate::requests::Requests;
 use crate::requests::strong::{ShardRequest, invalid_request, put_part, take_part};
 
-/// The protocol level from which leaders read [`Encoding::List`].
-const LIST_LEVEL: u8 = 13;
 /// The bytes of the requests, or of the responses, after which a forwarded job ends.
 const JOB_BYTES: usize = 1024 * 1024;
 /// No write follows so many bytes of responses in a forwarded job, because the write's receipt must contain them.
@@ -46,7 +44,7 @@ pub struct ShardAddress {
 /// The format of a forwarded job, and of its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
-    /// One request. Release 0.1.2 reads no other format.
+    /// One request.
     Single,
     /// Several requests. The response contains the outcomes of the first ones.
     List,
@@ -229,28 +227,27 @@ impl Pipeline {
         }
     }
 
-    /// Encodes the first requests for a leader with this protocol level.
+    /// Encodes the first requests for their leader.
     ///
     /// # Errors
     /// `Invalid`: the first request has no binary form, or is too large.
-    pub fn encode(&mut self, level: u8) -> Result<(Encoding, Bytes), Error> {
-        let best = if self.len() > 1 && level >= LIST_LEVEL { Encoding::List } else { Encoding::Single };
+    pub fn encode(&mut self) -> Result<(Encoding, Bytes), Error> {
+        let best = if self.len() > 1 { Encoding::List } else { Encoding::Single };
         let encoding = *self.encoding.get_or_insert(best);
         let mut requests = self.requests.iter().take(limits::PIPELINE_IN_FLIGHT_MAX);
         let first = requests.next().expect("a job has a request");
         let attempted = self.attempted.insert(1);
-        let sizes = SizeLimits::of_level(level);
         let mut bytes = Vec::with_capacity(256);
         if encoding == Encoding::Single {
-            first.encode(sizes, &mut bytes)?;
+            first.encode(&mut bytes)?;
             return Ok((encoding, bytes.into()));
         }
-        put_part(&mut bytes, |bytes| first.encode(sizes, bytes))?;
+        put_part(&mut bytes, |bytes| first.encode(bytes))?;
         for request in requests {
             let end = bytes.len();
             // Such a request is the first one of the next job, which reports its error.
             if end > JOB_BYTES
-                || put_part(&mut bytes, |bytes| request.encode(sizes, bytes)).is_err()
+                || put_part(&mut bytes, |bytes| request.encode(bytes)).is_err()
                 || bytes.len() > JOB_BYTES
             {
                 bytes.truncate(end);

@@ -9,7 +9,7 @@ use std::sync::Weak;
 use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 use slipring_clients::{Held, REQUEST_BYTES, Waiting};
-use slipring_model::{Error, ErrorKind, Position, SizeLimits, limits};
+use slipring_model::{Error, ErrorKind, Position, check_message_size, limits};
 use slipring_replica::{Bucket, Proposal, Purpose, View};
 use slipring_service::{Cells, Context};
 use slipring_traces::Trace;
@@ -186,7 +186,7 @@ impl ShardRequest {
     ///
     /// # Errors
     /// `Invalid`: it has no binary form, or is too large.
-    pub(crate) fn encode(&self, sizes: SizeLimits, bytes: &mut Vec<u8>) -> Result<(), Error> {
+    pub(crate) fn encode(&self, bytes: &mut Vec<u8>) -> Result<(), Error> {
         let start = bytes.len();
         put_part(bytes, |bytes| {
             if let Some(transaction) = &self.transaction {
@@ -201,7 +201,7 @@ impl ShardRequest {
                 bytes.extend_from_slice(part);
             }
             put_part(bytes, |bytes| step.encode(bytes))?;
-            sizes.check(bytes.len() - start, "the request has")?;
+            check_message_size(bytes.len() - start, "the request has")?;
         }
         Ok(())
     }
@@ -332,7 +332,7 @@ impl ShardRequest {
         let shard = self.position().shard(shards);
         let (range, wants_events) = (Position::of_shard(shard, shards), view.layout.key_events().are_on());
         let mut outcome = proposal.run_on_demand(range, wants_events, check_time, |keys| {
-            run_steps(&mut self.steps, keys, &requests.clients.memory, SizeLimits::of_level(view.level))
+            run_steps(&mut self.steps, keys, &requests.clients.memory)
         })?;
         let is_taken = proposal.take(&mut outcome)?;
         self.events = outcome.events.into_iter().map(|event| (bucket.id, event)).collect();

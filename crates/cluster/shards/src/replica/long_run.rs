@@ -30,8 +30,6 @@ pub(crate) const GRACE: Duration = Duration::from_secs(3);
 const COMMIT_TIME_MAX: Duration = Duration::from_secs(10);
 /// A node that stops ends a longer request, so that it can transfer its leadership.
 const STOP_PATIENCE: Duration = Duration::from_millis(500);
-/// The protocol level from which a node keeps waiting for a job that its leader is at work on.
-pub(crate) const LONG_RUN_LEVEL: u8 = 13;
 
 /// The start of a long run.
 #[derive(Clone, Copy)]
@@ -107,8 +105,7 @@ pub(super) fn run_long<R>(
     let began = local.now();
     let short_limit = local.timeouts.script_within_request();
     // Without a free thread, the node would run no task at all.
-    let has_full_time = ctx.view.level >= LONG_RUN_LEVEL && !is_crowded();
-    let limit = if has_full_time { local.timeouts.script } else { short_limit };
+    let limit = if is_crowded() { short_limit } else { local.timeouts.script };
     let check_time = || match local.now().since(began) {
         took if took >= limit => Err(too_long(ctx, limit)),
         took if took >= STOP_PATIENCE && ctx.shard.host.is_stopping.load(Ordering::Relaxed) => {

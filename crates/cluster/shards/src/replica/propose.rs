@@ -131,12 +131,9 @@ impl Replica {
         let mut proposal = Proposal::new(ctx.bucket, totals.revision, context);
         if !is_of_reads {
             proposal = proposal.writing(ctx.room_of_others());
-            // Until then, a node of 0.1.2 may still join, and get this entry.
-            if ctx.view.layout.requires_intents() {
-                let log = self.raft.log();
-                let log_start = log.at(log.base().index).map_or(0, |(_, totals)| totals.revision);
-                proposal = proposal.splicing(log_start, image_bytes_max(ctx) as usize);
-            }
+            let log = self.raft.log();
+            let log_start = log.at(log.base().index).map_or(0, |(_, totals)| totals.revision);
+            proposal = proposal.splicing(log_start, image_bytes_max(ctx) as usize);
             if ctx.view.layout.records_edits(ctx.bucket.id) {
                 proposal.record_edits();
             }

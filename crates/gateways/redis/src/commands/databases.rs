@@ -16,7 +16,7 @@ use super::row::{Row, row};
 use super::{NOT_INTEGER, SYNTAX, acl, argument};
 use crate::executor::EXECUTOR;
 use crate::executor::message::{Request, Response, Step, Task};
-use crate::executor::transfer::{ABSENT, CopyOptions, LEVEL, REMOVED, fingerprint};
+use crate::executor::transfer::{ABSENT, CopyOptions, REMOVED, fingerprint};
 use crate::reply::error_text;
 use crate::session::Handler::Wait;
 use crate::session::database::{self, OUT_OF_RANGE};
@@ -74,7 +74,6 @@ async fn swap(session: &mut Session, command: &Command) -> Result<(), String> {
     if first == second {
         return Ok(());
     }
-    check_level(session)?;
     for number in [first, second] {
         database::open(&session.node, number).await?;
     }
@@ -166,19 +165,12 @@ fn check_view(session: &Session, action: &str) -> Result<(), String> {
     }
 }
 
-fn check_level(session: &Session) -> Result<(), &'static str> {
-    const OLDER: &str =
-        "ERR some members of the cluster run an older release; nothing was done: upgrade them";
-    if session.node.layout().level() < LEVEL { Err(OLDER) } else { Ok(()) }
-}
-
 /// The bucket into which a command may write its key.
 async fn find_target(session: &mut Session, command: &Command, word: &[u8]) -> Result<BucketId, String> {
     let number = number(word)?;
     if number == session.database.number() {
         return Err("ERR source and destination objects are the same".to_owned());
     }
-    check_level(session)?;
     let target = database::open(&session.node, number).await?;
     if target == session.bucket {
         return Err("TRYAGAIN the databases were swapped during the command; nothing was done".to_owned());

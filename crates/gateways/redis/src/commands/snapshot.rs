@@ -17,7 +17,6 @@ use super::{SYNTAX, functions, word};
 use crate::executor::EXECUTOR;
 use crate::executor::local::values;
 use crate::executor::message::{Request, Response, Step, Task};
-use crate::executor::transfer;
 use crate::reply::error_text;
 use crate::session::Handler::Now;
 use crate::session::replication::Snapshot;
@@ -75,11 +74,6 @@ fn sync(session: &mut Session, _command: &Command) {
         return session.writer.error("ERR use the plain Redis port of any node: its RDB file has all keys");
     }
     let layout = session.node.layout();
-    if layout.level() < transfer::LEVEL {
-        return session
-            .writer
-            .error("ERR some members run an older release; upgrade them, or use `slipring export`");
-    }
     let of_keys = layout
         .visible_buckets()
         .filter(|(id, entry)| entry.policy.service == "kv" && !session.node.is_application_bucket(**id));

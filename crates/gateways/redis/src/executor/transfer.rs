@@ -13,8 +13,6 @@ use slipring_types::{Client, Effects};
 use super::message::Step;
 use super::table::Table;
 
-/// The first protocol version with these steps.
-pub(crate) const LEVEL: u8 = 13;
 /// The reply of [`Step::Remove`] if it has removed the key.
 pub(crate) const REMOVED: &[u8] = b":1\r\n";
 /// Its reply if the key was gone.

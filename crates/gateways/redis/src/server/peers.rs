@@ -12,8 +12,6 @@ use slipring_ring::{Layout, NodeState};
 
 /// The name under which the node routes the questions.
 pub(crate) const APPLICATION: &str = "Redis port";
-/// The protocol level from which every node answers.
-pub(crate) const LEVEL: u8 = 13;
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Each comment names the type of the answer. Add new questions at the end.
@@ -60,9 +58,6 @@ pub(crate) fn members(layout: &Layout) -> impl Iterator<Item = NodeId> {
 /// The peers that can be asked now.
 pub(crate) fn reachable(node: &Node) -> Vec<NodeId> {
     let layout = node.layout();
-    if layout.level() < LEVEL {
-        return Vec::new();
-    }
     members(&layout).filter(|member| *member != node.id() && node.is_connected(*member)).collect()
 }
 

@@ -171,8 +171,6 @@ impl Sentinel {
                 *report = self.own_report(node);
             } else if !node.is_connected(id) {
                 report.health = Health::Down;
-            } else if layout.level() < peers::LEVEL {
-                report.health = Health::Ready;
             }
             let (host, port) = split_address(&layout.nodes().get(&id)?.addresses.redis);
             members.push(Member {

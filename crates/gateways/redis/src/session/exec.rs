@@ -8,7 +8,7 @@
 use std::mem::take;
 
 use bytes::Bytes;
-use slipring_model::{Error, ErrorKind, SizeLimits, limits};
+use slipring_model::{Error, ErrorKind, limits};
 use slipring_node::Transaction;
 use slipring_resp::Command;
 
@@ -23,10 +23,6 @@ use crate::spec::{Spec, keys, requests};
 
 /// The commands on all keys that the executor can run within a transaction.
 const ON_ALL_KEYS: [&str; 5] = ["dbsize", "flushdb", "keys", "randomkey", "scan"];
-/// The protocol level from which every leader can.
-const ON_ALL_KEYS_LEVEL: u8 = 13;
-/// The protocol level from which the executor changes only the affected pages of a long string.
-const PAGED_STRINGS_LEVEL: u8 = 13;
 
 /// One command of a transaction, after its commit.
 pub(crate) enum Part {
@@ -98,17 +94,12 @@ impl Session {
             |Parsed { spec, words, .. }: &Parsed| spec.service.map_or(1, |_| requests(spec, words).len());
         commands.iter().all(fits)
             && commands.iter().map(count).sum::<usize>() <= limits::TRANSACTION_REQUESTS_MAX
-            && self.fits_one_message()
+            && self.transaction.bytes() <= limits::TRANSACTION_BYTES_MAX
             && self
                 .rules
                 .grouping
                 .group_of(commands.iter().flat_map(|command| keys(command.spec, &command.words)))
                 .is_ok()
-    }
-
-    fn fits_one_message(&self) -> bool {
-        let fits = |sizes: SizeLimits| self.transaction.bytes() <= sizes.transaction_bytes();
-        fits(SizeLimits::Legacy) || fits(SizeLimits::of_level(self.node.layout().level()))
     }
 
     /// Commits a transaction of a strong bucket, and writes the start of the reply to EXEC.
@@ -153,8 +144,7 @@ impl Session {
         let flushes = steps.clone().any(|step| step.spec.name == "flushdb");
         let prefers_executor = !needs_executor
             && steps.clone().any(|step| step.spec.facts.uses_string_part)
-            && steps.clone().all(is_same_in_executor)
-            && self.node.layout().level() >= PAGED_STRINGS_LEVEL;
+            && steps.clone().all(is_same_in_executor);
         self.begin_collecting(needs_executor || prefers_executor);
         self.transaction.reports_each_value = prefers_executor;
         for (mut command, is_step) in commands.into_iter().zip(are_steps) {
@@ -216,7 +206,6 @@ impl Session {
         self.rules.reaches_all_keys
             && self.view == View::Plain
             && self.choices.login.limited().is_none_or(|caller| caller.sees_all(self.bucket, b""))
-            && self.node.layout().level() >= ON_ALL_KEYS_LEVEL
     }
 
     fn is_in_bucket(&self, Parsed { spec, words, .. }: &Parsed) -> bool {

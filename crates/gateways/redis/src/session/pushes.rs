@@ -33,8 +33,6 @@ const SURE_WRITES: [&str; 14] = [
     "setex",
     "unlink",
 ];
-/// The protocol level from which every node traces scripts.
-const SCRIPT_TRACE_LEVEL: u8 = 13;
 /// The options with which SET may change nothing.
 const CONDITIONS: [&[u8]; 3] = [b"nx", b"xx", b"ifeq"];
 
@@ -243,10 +241,8 @@ impl Session {
         }
         if spec.group == CommandGroup::Scripting {
             self.pushes.changes_before_scripts.get_or_insert_with(|| tracking.change_count());
-            // From this level on, the response tells the keys that the script has read.
-            if self.node.layout().level() >= SCRIPT_TRACE_LEVEL {
-                return;
-            }
+            // The response tells the keys that the script has read.
+            return;
         }
         if spec.has(READONLY) {
             for key in named() {

@@ -120,7 +120,7 @@ impl Raft {
         }
         let is_new_round = round > following.round;
         following.round = following.round.max(round);
-        if is_new_round && self.has_heartbeats() {
+        if is_new_round {
             self.send(leader, Message::Diverged(self.health), effects);
         }
     }

@@ -203,7 +203,7 @@ impl Raft {
         }
         // The `Append` of the last tick may wait behind entries, also those of other shards.
         for (node, peer) in &leading.peers {
-            if peer.round < last_round && self.has_heartbeats() {
+            if peer.round < last_round {
                 self.send(*node, Message::Heartbeat { round: leading.round }, effects);
             }
         }

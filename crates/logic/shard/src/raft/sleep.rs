@@ -98,7 +98,6 @@ impl Raft {
             && self.excused_ticks == 0
             && self.health == Health::GOOD
             && !self.is_in_doubt()
-            && (peers.is_empty() || self.has_heartbeats())
             && peers.iter().all(|peer| peer.silent_ticks <= NODE_HEARTBEAT_TICKS);
         is_settled.then_some(Sleep { last, peers, ticks: 0 })
     }

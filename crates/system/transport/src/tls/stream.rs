@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use slipring_model::{ErrorKind, SizeLimits};
+use slipring_model::{ErrorKind, limits};
 use slipring_tasks::{LARGE_BYTES, coarse_sleep, let_others_run};
 use slipring_wire::{Frame, Message, Reply};
 use tokio::task::spawn_blocking;
@@ -23,8 +23,6 @@ const READS_AT_ONCE: u8 = 8;
 /// A handler may block for so many times the permitted silence. Then a new connection brings a new task for the backlog.
 const STUCK_SILENCES: u32 = 5;
 const PAUSED: &str = "this node was paused";
-/// The first protocol version that accepts a frame in pieces.
-const PIECES_VERSION: u8 = 13;
 
 /// Reports the end of a connection, also if its task is aborted.
 struct Connected<'a>(&'a Shared, &'a Arc<Link>, &'a Backlog);
@@ -108,15 +106,14 @@ async fn write(shared: &Shared, link: &Arc<Link>, backlog: &Arc<Backlog>, outgoi
 /// Encodes a frame. If the peer would close the connection because of its size, its requests fail instead.
 fn encode(link: &Link, backlog: &Backlog, mut frame: Frame) -> Bytes {
     let bytes = frame.encode_as(link.version);
-    let bytes_max = SizeLimits::of_level(link.version).frame_bytes();
-    if bytes.len() <= bytes_max {
+    if bytes.len() <= limits::FRAME_BYTES_MAX {
         return bytes;
     }
     let failure = |id, kind| {
         let message = format!(
             "a message to node {} has more than {} MiB; write less at once",
             link.peer.node.short(),
-            bytes_max >> 20
+            limits::FRAME_BYTES_MAX >> 20
         );
         Message::Reply { id, reply: Reply::Failed { kind, message } }
     };
@@ -156,9 +153,6 @@ async fn write_long(
         let next = link.take_between_pieces();
         if !next.messages.is_empty() || next.credit > 0 {
             write_overtaking(shared, link, outgoing, next).await?;
-        }
-        if link.version < PIECES_VERSION {
-            return outgoing.send(rest).await;
         }
         outgoing.send_piece(&mut rest, PIECE_BYTES).await?;
     }

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use slipring_model::{Error, Position, Room};
+use slipring_model::{Error, Position, Room, limits};
 use slipring_service::Kind;
 use slipring_service::keyspace::{PagedString, ShardRecord, damaged, page_name, page_position};
 use slipring_tasks::run_for;
@@ -107,7 +107,7 @@ impl Proposal<'_> {
                 header.has_value() && header.kind() == Kind::String && header.cleared().is_some();
         })?;
         // With the limit used up, the search fails at the first living cell.
-        let mut bytes = self.bucket.size_limits().transaction_bytes();
+        let mut bytes = limits::TRANSACTION_BYTES_MAX;
         Ok(may_have_cells && (self.has_changed(name) || cells_of(self.bucket, name, &mut bytes).is_err()))
     }
 

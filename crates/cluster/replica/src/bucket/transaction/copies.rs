@@ -40,8 +40,7 @@ pub fn copy_again(bucket: &Bucket, key: &Bytes, earlier: &Bytes) -> Option<Bytes
     };
     let Ok(Bundle(cells)) = Bundle::decode(earlier) else { return again(key, earlier) };
     let cells = cells.iter().map(|(name, earlier)| Some((name.clone(), again(name, earlier)?)));
-    Some(Bundle(cells.collect::<Option<_>>()?).encode())
-        .filter(|bundle| check_size(bucket, bundle.len()).is_ok())
+    Some(Bundle(cells.collect::<Option<_>>()?).encode()).filter(|bundle| check_size(bundle.len()).is_ok())
 }
 
 /// The digest of the same copy as [`copy`] returns.

@@ -110,7 +110,7 @@ impl Transaction<'_> {
             bucket.open_key(header, packs)?;
             let mut load = |subkey| {
                 reads.load(bucket, header, subkey, packs)?;
-                check_size(bucket, reads.bytes())?;
+                check_size(reads.bytes())?;
                 // The keyspace has a second copy of each value.
                 memory.resize(decoded_bytes + 2 * reads.bytes())
             };

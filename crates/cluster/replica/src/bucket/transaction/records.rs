@@ -5,7 +5,7 @@ use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
 use slipring_clients::Reservation;
-use slipring_model::{Dot, Error, ErrorKind, Mutant, Position, record_name};
+use slipring_model::{Dot, Error, ErrorKind, Mutant, Position, check_message_size, limits, record_name};
 use slipring_service::keyspace::slice_of_name;
 use slipring_service::{Cell, Scope};
 use slipring_storage::PackCache;
@@ -48,7 +48,7 @@ pub(super) fn touch(
         let Entry::Vacant(entry) = records.entry(name.clone()) else { continue };
         let record = record_beside(bucket, at, name, &mut pack)?;
         *bytes += name.len() + record.as_ref().map_or(0, Vec::len);
-        check_size(bucket, *bytes)?;
+        check_size(*bytes)?;
         memory.resize(*bytes)?;
         entry.insert(Touched { record, difference: None });
     }
@@ -116,18 +116,18 @@ pub(in crate::bucket) fn cells_of(
         }
         *bytes += name.len() + record.len();
         cells.push((Bytes::copy_from_slice(name), record.to_vec()));
-        *bytes <= bucket.size_limits().transaction_bytes()
+        *bytes <= limits::TRANSACTION_BYTES_MAX
     };
     bucket.engine.scan(bucket.id, range, None, visit).map_err(stored)?;
     if is_damaged {
         return Err(Error::new(ErrorKind::Corrupt, "a cell of the key is damaged; another replica has it"));
     }
-    check_size(bucket, *bytes)?;
+    check_size(*bytes)?;
     Ok(cells)
 }
 
 /// Checks that the records of a transaction fit into one message between nodes.
 #[inline]
-pub(super) fn check_size(bucket: &Bucket, bytes: usize) -> Result<(), Error> {
-    bucket.size_limits().check(bytes, "the keys of the transaction have")
+pub(super) fn check_size(bytes: usize) -> Result<(), Error> {
+    check_message_size(bytes, "the keys of the transaction have")
 }

@@ -187,7 +187,7 @@ impl Transaction<'_> {
                 buffered_bytes += record.as_ref().map_or(0, Vec::len);
                 *touched = Touched { record, difference: Some(difference) };
             }
-            check_size(self.bucket, buffered_bytes)?;
+            check_size(buffered_bytes)?;
             self.check_written()?;
         }
         Ok(Ok(is_complete))
@@ -203,7 +203,7 @@ fn must_remove_singly(bucket: &Bucket, address: &CellAddress<'_>, records: &Reco
     let stored = bucket.cell(address.position, name)?;
     let is_cleared = decode(record.as_deref())?.cleared() != decode(stored.as_deref())?.cleared();
     // Half of the limit is left for the request's own changes.
-    let mut bytes = bucket.size_limits().transaction_bytes() / 2;
+    let mut bytes = limits::TRANSACTION_BYTES_MAX / 2;
     Ok(stored.is_some() && is_cleared && cells_of(bucket, name, &mut bytes).is_ok())
 }
 

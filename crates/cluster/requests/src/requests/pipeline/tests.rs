@@ -37,7 +37,7 @@ fn pipeline(sizes: &[usize]) -> Pipeline {
 
 fn sent(sizes: &[usize]) -> Pipeline {
     let mut pipeline = pipeline(sizes);
-    pipeline.encode(LIST_LEVEL).expect("small requests");
+    pipeline.encode().expect("small requests");
     pipeline
 }
 
@@ -50,13 +50,11 @@ fn outcomes(pipeline: &Pipeline, count: usize) -> Vec<Result<Vec<u8>, Error>> {
 }
 
 #[test]
-fn old_leader_gets_one_request_and_its_repeat_keeps_that_format() {
-    let mut pipeline = pipeline(&[1, 2]);
+fn single_request_travels_without_a_list() {
+    let mut pipeline = pipeline(&[1]);
     let expected = Bytes::from_static(b"\0\0\0\0\x01\0\0\0e\x01\0\0\0k\x03\0\0\0\x01\x01x");
-    for level in [LIST_LEVEL - 1, LIST_LEVEL] {
-        assert_eq!(pipeline.encode(level), Ok((Encoding::Single, expected.clone())));
-        assert_eq!(pipeline.attempted(), 1);
-    }
+    assert_eq!(pipeline.encode(), Ok((Encoding::Single, expected)));
+    assert_eq!(pipeline.attempted(), 1);
 }
 
 #[test]

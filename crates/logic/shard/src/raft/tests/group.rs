@@ -338,7 +338,6 @@ impl Group {
         }
         raft.handle(Input::Aimed(self.aim.clone()), &mut Vec::new());
         raft.handle(Input::Examined(Health::GOOD), &mut Vec::new());
-        raft.handle(Input::Upgraded(HEARTBEAT_LEVEL), &mut Vec::new());
         Host {
             raft,
             sleep: None,

@@ -59,14 +59,6 @@ fn follower_that_has_lost_its_log_wakes_the_leader() {
 }
 
 #[test]
-fn leader_of_older_followers_stays_awake() {
-    let mut group = asleep(1);
-    group.input(0, Input::Upgraded(HEARTBEAT_LEVEL - 1));
-    group.run(30);
-    assert_eq!(group.sleepers(), 0);
-}
-
-#[test]
 fn groups_reach_their_target_after_faults_and_then_sleep() {
     for seed in 0..60 {
         let mut group = asleep(seed);

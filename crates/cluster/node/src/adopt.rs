@@ -11,7 +11,7 @@ use slipring_peering::{NO_MEMBER, outdates, proof_of};
 use slipring_repair::HeldPartitions;
 use slipring_replica::{Bucket, Stores, View};
 use slipring_ring::{Layout, NodeEntry, NodeState};
-use slipring_tasks::{block_in_place, coarse_sleep, warn_limited};
+use slipring_tasks::{block_in_place, coarse_sleep};
 
 use crate::running::Running;
 
@@ -44,11 +44,6 @@ pub(crate) fn prepare(
     before: Option<&View>,
     layout: &Arc<Layout>,
 ) -> Result<Arc<View>, String> {
-    if layout.requires_intents()
-        && let Err(error) = stores.disk.allow_packs()
-    {
-        warn_limited!(%error, "the data directory keeps format 1 for now; the next layout or start tries again");
-    }
     let mut buckets: BTreeMap<BucketId, Arc<Bucket>> = BTreeMap::new();
     for (id, entry) in layout.buckets() {
         let known = before.and_then(|view| view.bucket(*id)).map(|known| Arc::clone(&known.bucket));
@@ -59,12 +54,6 @@ pub(crate) fn prepare(
         bucket.name.set(&entry.name);
         bucket.capture.follow(layout.conversions().of_source(*id));
         bucket.resize(entry.policy.cache_bytes());
-        // Until then, the node may return to a release that cannot read packs.
-        if layout.requires_intents()
-            && let Err(error) = bucket.start_packing()
-        {
-            warn_limited!(%error, "small collections are not packed yet; the next layout or start tries again");
-        }
         buckets.insert(*id, bucket);
     }
     if !held.split(layout) {

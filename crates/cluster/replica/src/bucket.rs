@@ -51,7 +51,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use slipring_clients::ClientMemory;
-use slipring_model::bucket::EngineKind;
 use slipring_model::{
     Actor, BucketId, BucketName, BucketSpec, Error, ErrorKind, PartitionId, Position, record_name,
 };
@@ -205,19 +204,14 @@ impl Bucket {
         } else {
             bucket.finish_counting();
         }
-        // No earlier release ever reads the records in memory, or those of a unit test.
-        if bucket.spec.engine() == EngineKind::Memory || cfg!(test) {
-            bucket.start_packing()?;
-        }
         Ok(bucket)
     }
 
-    /// From now on, stores each small key as one record. On disk, releases before 0.1.3 then refuse the data directory.
-    ///
-    /// # Errors
-    /// The format of the directory cannot be raised. The bucket works as before.
-    pub fn start_packing(&self) -> Result<(), Error> {
-        self.packed.as_ref().map_or(Ok(()), |packed| packed.start_packing().map_err(stored))
+    /// From now on, leaves small keys loose. Tests compare such a copy with a packed one.
+    pub fn stop_packing(&self) {
+        if let Some(packed) = &self.packed {
+            packed.stop_packing();
+        }
     }
 
     /// The number of bits of a position that name its partition in this bucket.

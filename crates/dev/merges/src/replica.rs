@@ -51,8 +51,8 @@ impl Replica {
         let engine = Arc::new(MemoryEngine::new());
         let bucket = open(case, Arc::clone(&engine));
         // Packed and unpacked copies must merge alike.
-        if number != 1 {
-            bucket.start_packing().expect("memory has no format");
+        if number == 1 {
+            bucket.stop_packing();
         }
         let default_ttl_ms = case.settings.default_ttl_ms;
         let context = Context { now_ms: 0, random: 0, default_ttl_ms, keeps_siblings: false };

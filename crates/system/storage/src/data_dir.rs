@@ -205,11 +205,7 @@ impl DataDir {
         let (mark, owner) = (self.path.join(FIRST_START), self.path.join(DATA).join(OWNER));
         if !self.is_new()? {
             return match read_short(&owner, identity.len()) {
-                Ok(known) if known == identity => {
-                    // Format 1 is also known without its file, so a full disk must not prevent this start.
-                    let _ = format::check(&self.path)? || format::note(&self.path).is_ok();
-                    Ok(())
-                }
+                Ok(known) if known == identity => Ok(()),
                 // Identities are random, so two of them differ in most bytes.
                 Ok(known) if known.iter().zip(identity).filter(|(one, other)| one != other).count() <= 1 => {
                     let detail = "it does not name this node".to_owned();
@@ -220,7 +216,6 @@ impl DataDir {
             };
         }
         write(&owner, identity)?;
-        format::note(&self.path)?;
         std::fs::remove_file(&mark).map_err(|error| Error::io(&mark, &error))?;
         sync_entries(&self.path)
     }
@@ -240,6 +235,8 @@ impl DataDir {
         }
         // Only now is it certain that the directory belongs to a node.
         restrict(&self.path);
+        // The number comes first: a release that knows only format 1 would overlook a segment of the WAL.
+        format::note(&self.path)?;
         DiskEngine::open_beside(&data, Some(&self.path), self.seal.clone())
     }
 

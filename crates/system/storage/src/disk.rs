@@ -47,7 +47,7 @@ use crate::files::make_directory;
 use crate::machine_memory::memory_of_process;
 use crate::mark::Mark;
 use crate::seal::Seal;
-use crate::{Engine, Error, RecordKey, Unreadable, Write, format};
+use crate::{Engine, Error, RecordKey, Unreadable, Write};
 use cache::Cache;
 use flusher::Flusher;
 pub(crate) use format_0::Format0;
@@ -77,9 +77,6 @@ pub struct DiskEngine {
     health: Arc<Health>,
     cache: Arc<Cache>,
     ballast: Option<Ballast>,
-    /// The data directory of the node.
-    data_directory: Option<PathBuf>,
-    has_format_2: Mutex<bool>,
     retry: Mutex<Retry>,
     /// The result of the last search for damage. A search reads all tables, and its repair may need many attempts.
     unreadable: Mutex<Option<Unreadable>>,
@@ -163,8 +160,6 @@ impl DiskEngine {
             health,
             cache,
             ballast: data_directory.map(Ballast::of),
-            data_directory: data_directory.map(Path::to_owned),
-            has_format_2: Mutex::new(false),
             retry: Mutex::default(),
             unreadable: Mutex::default(),
             seal,
@@ -256,9 +251,6 @@ impl Engine for DiskEngine {
 
     fn apply_unlogged(&self, writes: &[Write<'_>]) -> Result<(), Error> {
         let open = self.opened()?;
-        if !open.records.log.is_segmented() {
-            return self.apply(writes);
-        }
         // The entries of these writes were throttled when they were logged. So only a lack of memory holds them up, and a replay
         // waits neither for a flush nor for room on the disk.
         if !open.records.tree.has_memory() {
@@ -321,23 +313,6 @@ impl Engine for DiskEngine {
 
     fn torn_tails(&self) -> u64 {
         self.torn_tails
-    }
-
-    fn allow_packs(&self) -> Result<(), Error> {
-        let mut has_format_2 = self.has_format_2.lock();
-        if *has_format_2 {
-            return Ok(());
-        }
-        // The number comes first: an earlier release would overlook a segment.
-        if let Some(directory) = &self.data_directory {
-            format::note_packs(directory)?;
-        }
-        let open = self.opened()?;
-        if !open.records.log.is_segmented() {
-            open.records.log.start_segments()?;
-        }
-        *has_format_2 = true;
-        Ok(())
     }
 
     fn batches(&self) -> Option<u64> {

@@ -147,15 +147,6 @@ pub trait Engine: Send + Sync + 'static {
         0
     }
 
-    /// Durably raises the store to format 2, which earlier releases refuse to open. It allows the packs of a
-    /// [`crate::PackedEngine`]. Until then, every batch is logged, and every sync is marked. May wait for the disk.
-    ///
-    /// # Errors
-    /// Any disk error. No pack may be written then.
-    fn allow_packs(&self) -> Result<(), Error> {
-        Ok(())
-    }
-
     /// Which writes are accepted if they leave `growth` more bytes than before. Cheap, because every write
     /// asks.
     fn room(&self, _growth: u64) -> Room {

@@ -47,7 +47,7 @@ pub enum Error {
     #[error(
         "{place} has format {format}, which is newer than this release: it reads formats up to {}; start the release that \
          wrote it, or a later one; nothing was changed",
-        crate::format_numbers::PACKED_FORMAT
+        crate::format_numbers::FORMAT
     )]
     NewerFormat {
         /// The data directory.

@@ -37,7 +37,6 @@ struct FaultyState {
     /// If present, it gets each write too, and answers all reads.
     files: RwLock<Option<Files>>,
     history: Mutex<History>,
-    has_format_2: AtomicBool,
     torn_tails: AtomicU64,
     failure: Mutex<Option<Error>>,
     /// Which writes the disk accepts.
@@ -97,7 +96,7 @@ impl FaultyEngine {
 
     /// Lets the next start find a torn write at the end of the WAL.
     pub fn tear_tail(&self) {
-        self.0.torn_tails.fetch_add(self.has_format_2().into(), Ordering::Relaxed);
+        self.0.torn_tails.fetch_add(1, Ordering::Relaxed);
     }
 
     fn lose(&self, last: Stage, kept: usize) {
@@ -112,10 +111,6 @@ impl FaultyEngine {
         }
     }
 
-    fn has_format_2(&self) -> bool {
-        self.0.has_format_2.load(Ordering::Relaxed)
-    }
-
     /// A disk with the same files, in memory. It lacks the unlogged batches.
     #[must_use]
     pub fn copy(&self) -> Self {
@@ -126,7 +121,6 @@ impl FaultyEngine {
         }
         *copy.0.damaged.lock() = self.0.damaged.lock().clone();
         *copy.0.history.lock() = self.0.history.lock().clone();
-        copy.0.has_format_2.store(self.has_format_2(), Ordering::Relaxed);
         copy.0.torn_tails.store(self.torn_tails(), Ordering::Relaxed);
         copy.lose_power(usize::MAX);
         copy
@@ -186,10 +180,8 @@ impl FaultyEngine {
     /// Simulates a restart of the process: an interrupted write and the unlogged batches are lost.
     pub fn restart(&self) {
         self.lose(Stage::Unlogged, 0);
-        if self.has_format_2() {
-            // On a disk that fails, the batches stay unsynced.
-            let _ = self.sync_marked();
-        }
+        // On a disk that fails, the batches stay unsynced.
+        let _ = self.sync_marked();
         *self.0.cut_short.lock() = None;
         let mut files = self.0.files.write();
         *files = files.take().map(Files::reopen);
@@ -294,7 +286,7 @@ impl Engine for FaultyEngine {
     }
 
     fn apply_unlogged(&self, writes: &[Write<'_>]) -> Result<(), Error> {
-        if self.has_format_2() { self.apply_at(Stage::Unlogged, writes) } else { self.apply(writes) }
+        self.apply_at(Stage::Unlogged, writes)
     }
 
     fn scan(
@@ -323,8 +315,7 @@ impl Engine for FaultyEngine {
     }
 
     fn sync(&self) -> Result<(), Error> {
-        let stage = if self.has_format_2() { Stage::Synced } else { Stage::Marked };
-        self.sync_with(|history| history.sync(stage))
+        self.sync_with(|history| history.sync(Stage::Synced))
     }
 
     fn sync_marked(&self) -> Result<(), Error> {
@@ -337,11 +328,6 @@ impl Engine for FaultyEngine {
 
     fn torn_tails(&self) -> u64 {
         self.0.torn_tails.load(Ordering::Relaxed)
-    }
-
-    fn allow_packs(&self) -> Result<(), Error> {
-        self.0.has_format_2.store(true, Ordering::Relaxed);
-        Ok(())
     }
 
     fn probe(&self) -> bool {

@@ -14,7 +14,6 @@ use std::path::Path;
 use crate::Error;
 use crate::files::write;
 pub use crate::format_numbers::FORMAT;
-pub(crate) use crate::format_numbers::PACKED_FORMAT;
 
 pub(crate) const FORMAT_FILE: &str = "format";
 /// Later formats may add lines after the number.
@@ -36,23 +35,18 @@ fn read(directory: &Path) -> Result<Option<u32>, Error> {
     };
     let text = String::from_utf8_lossy(&bytes);
     match text.trim_start_matches('\u{feff}').split_whitespace().next().map(str::parse) {
-        Some(Ok(format @ FORMAT..=PACKED_FORMAT)) => Ok(Some(format)),
-        Some(Ok(format)) if format > PACKED_FORMAT => {
+        Some(Ok(format @ 1..=FORMAT)) => Ok(Some(format)),
+        Some(Ok(format)) if format > FORMAT => {
             Err(Error::NewerFormat { place: directory.display().to_string(), format })
         }
         _ => Err(Error::UnknownFormat { place: path.display().to_string() }),
     }
 }
 
-/// Raises the format of a directory to [`PACKED_FORMAT`].
-pub(crate) fn note_packs(directory: &Path) -> Result<(), Error> {
-    if read(directory)? == Some(PACKED_FORMAT) {
+/// Raises the format of a directory to [`FORMAT`].
+pub(crate) fn note(directory: &Path) -> Result<(), Error> {
+    if read(directory)? == Some(FORMAT) {
         return Ok(());
     }
-    write(&directory.join(FORMAT_FILE), format!("{PACKED_FORMAT}\n").as_bytes())
-}
-
-/// Writes [`FORMAT`] into a directory.
-pub(crate) fn note(directory: &Path) -> Result<(), Error> {
     write(&directory.join(FORMAT_FILE), format!("{FORMAT}\n").as_bytes())
 }

@@ -89,7 +89,6 @@ fn folders(trees: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// The current manifest of a keyspace.
 pub(crate) struct Manifest {
-    pub(crate) number: u64,
     /// The numbers of the tables in each run, the oldest run first.
     pub(crate) runs: Vec<Vec<u64>>,
 }
@@ -110,7 +109,7 @@ impl Manifest {
         if xxh3_128(&manifest) != sum {
             return Err(damaged(&path, "its checksum is wrong"));
         }
-        Ok(Some(Self { number, runs: runs(&path, &manifest)? }))
+        Ok(Some(Self { runs: runs(&path, &manifest)? }))
     }
 }
 
@@ -174,26 +173,6 @@ fn section<'m>(contents: &[u8], manifest: &'m [u8], name: &[u8]) -> Option<&'m [
         }
     }
     None
-}
-
-/// The bytes of a file with these named sections.
-pub(crate) fn encode_sections(sections: &[(&str, &[u8])]) -> Vec<u8> {
-    let mut file = Vec::new();
-    let mut contents = [CONTENTS_MAGIC, (sections.len() as u32).to_le_bytes()].concat();
-    for (name, bytes) in sections {
-        contents.extend((file.len() as u64).to_le_bytes());
-        contents.extend((bytes.len() as u64).to_le_bytes());
-        contents.extend((name.len() as u16).to_le_bytes());
-        contents.extend(name.as_bytes());
-        file.extend_from_slice(bytes);
-    }
-    let start = file.len() as u64;
-    file.extend(&contents);
-    file.extend(TAIL_MAGIC);
-    file.extend(xxh3_128(&contents).to_le_bytes());
-    file.extend(start.to_le_bytes());
-    file.extend((contents.len() as u64).to_le_bytes());
-    file
 }
 
 /// The error for a file that must exist.

@@ -19,7 +19,7 @@ use crate::files::sync_entries;
 const SLOT_BYTES: u64 = 4096;
 /// Identifies the format; its last byte is the version.
 const MAGIC: [u8; 8] = *b"slipmrk2";
-/// Only format 2 counts torn tails, so earlier releases never meet this version.
+/// Only format 2 counts torn tails.
 const MAGIC_WITH_TORN_TAILS: [u8; 8] = *b"slipmrk3";
 
 /// The file and the newest entry in it.

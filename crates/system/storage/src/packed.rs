@@ -47,13 +47,13 @@ pub struct PackedEngine {
 }
 
 impl PackedEngine {
-    /// Reads and updates the packs that a bucket has in `engine`. Creates none before [`Self::start_packing`].
+    /// Reads and updates the packs that a bucket has in `engine`. Packs each small key when one of its members is written.
     #[must_use]
     pub fn new(engine: Arc<dyn Engine>, bucket: BucketId) -> Self {
         Self {
             engine,
             bucket,
-            is_packing: AtomicBool::new(false),
+            is_packing: AtomicBool::new(true),
             packs: Filter::default(),
             loose_members: Filter::default(),
             are_filters_complete: AtomicBool::new(false),
@@ -63,14 +63,9 @@ impl PackedEngine {
         }
     }
 
-    /// From now on, packs each small key when one of its members is written.
-    ///
-    /// # Errors
-    /// Those of [`Engine::allow_packs`]. Keys then stay loose.
-    pub fn start_packing(&self) -> Result<(), Error> {
-        self.engine.allow_packs()?;
-        self.is_packing.store(true, Ordering::Release);
-        Ok(())
+    /// From now on, creates no packs. Tests use it to get the loose keys that format 1 has.
+    pub fn stop_packing(&self) {
+        self.is_packing.store(false, Ordering::Release);
     }
 
     /// The engine below, in which a pack is one record.
@@ -322,10 +317,6 @@ impl Engine for PackedEngine {
 
     fn torn_tails(&self) -> u64 {
         self.engine.torn_tails()
-    }
-
-    fn allow_packs(&self) -> Result<(), Error> {
-        self.engine.allow_packs()
     }
 
     fn room(&self, growth: u64) -> Room {

@@ -165,10 +165,6 @@ impl Engine for WatchedEngine {
         self.engine.torn_tails()
     }
 
-    fn allow_packs(&self) -> Result<(), Error> {
-        self.engine.allow_packs()
-    }
-
     fn room(&self, growth: u64) -> Room {
         self.engine.room(growth)
     }

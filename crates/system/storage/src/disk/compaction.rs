@@ -91,7 +91,7 @@ impl Compactions {
         room: u64,
     ) -> Result<Option<Version>> {
         let possible = self.0.iter_mut().filter(|compaction| {
-            let fits = compaction.needed_room(version, folder, table_bytes) <= room;
+            let fits = compaction.needed_room(version, table_bytes) <= room;
             if !fits {
                 warn_limited!(room, "a merge of stored files waits for room; delete data, or add space");
             }
@@ -137,9 +137,8 @@ impl Compaction {
         self.consumed_bytes < PACE * flushed_bytes
     }
 
-    fn needed_room(&self, version: &Version, folder: &TableFolder, table_bytes: u64) -> u64 {
-        // In format 1, each step also copies the rest of the partly merged tables.
-        if self.consumed_bytes == 0 || !folder.is_format_2 {
+    fn needed_room(&self, version: &Version, table_bytes: u64) -> u64 {
+        if self.consumed_bytes == 0 {
             headroom(self.inputs(version), table_bytes)
         } else {
             step_bytes(self.inputs(version), table_bytes)

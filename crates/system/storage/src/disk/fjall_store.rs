@@ -1,23 +1,19 @@
 //! The store of formats 0 and 1, which is a keyspace of the library fjall.
 //!
-//! A directory keeps format 1 while its node may return to release 0.1.2. Meanwhile the tree stores its versions as manifests
-//! of fjall. Those know neither value files nor trimmed tables, and order records by sequence numbers.
+//! fjall checks and opens such a store. The first commit of the tree replaces its manifest (`store.rs`).
 
 use std::fs::File;
 use std::io;
 use std::path::Path;
 
 use fjall::{Database, Keyspace, KeyspaceCreateOptions};
-use xxhash_rust::xxh3::xxh3_128;
 
 use super::sstable;
-use super::version::{Run, Version};
-use crate::files::{self, sync_folders};
-use crate::lsm_files::{self, Manifest, encode_sections};
+use crate::files::sync_folders;
 use crate::mark::Mark;
 use crate::open_files::tables_of_process;
 use crate::private::restrict;
-use crate::{Error, journal};
+use crate::{Error, journal, lsm_files};
 
 /// The folder of the store, and its lock file, in all formats.
 pub(super) const RECORDS: &str = "records";
@@ -27,11 +23,8 @@ pub(super) const COUNT_KEY: &[u8] = &[0];
 /// The file that names the version of fjall's format, and its length.
 pub(super) const VERSION: &str = "version";
 const VERSION_BYTES: u64 = 4;
-const LEVELS: u8 = 7;
-/// So many of the oldest runs get a level each. The others share level 0.
-const DEEP_LEVELS: usize = 4;
 
-/// Opens the keyspace that has the records, and creates it if there is none. Only format 0 has records in its journal.
+/// Opens the keyspace that has the records, and finishes an interrupted creation. Only format 0 has records in its journal.
 pub(super) fn open_keyspace(
     dir: &Path,
     mark: &Mark,
@@ -81,53 +74,6 @@ fn inspect(store: &Path, mark: &Mark) -> Result<(), Error> {
     }
     // The process died during the creation of the store, so the store has no records.
     std::fs::remove_dir_all(store).map_err(failed)
-}
-
-/// Writes the next manifest of a keyspace. Returns the content with which the file `current` commits it.
-pub(super) fn write_manifest(keyspace: &Path, version: &Version) -> Result<Vec<u8>, Error> {
-    let current = Manifest::read(keyspace)?.map_or(0, |manifest| manifest.number);
-    let manifest = encode_sections(&[
-        ("format_version", &[3]),
-        ("crate_version", b"3.1.10"),
-        ("tree_type", &[0]),
-        ("level_count", &[LEVELS]),
-        ("filter_hash_type", &[0]),
-        ("tables", &encode_levels(&version.runs)?),
-        ("blob_files", &[0; 4]),
-        ("blob_gc_stats", &[0; 4]),
-    ]);
-    let number = current + 1;
-    files::write(&keyspace.join(format!("v{number}")), &manifest)?;
-    if let Some(previous) = current.checked_sub(1) {
-        // If the file remains, fjall removes it at the next start.
-        let _ = std::fs::remove_file(keyspace.join(format!("v{previous}")));
-    }
-    Ok([&number.to_le_bytes()[..], &xxh3_128(&manifest).to_le_bytes(), &[0]].concat())
-}
-
-fn encode_levels(runs: &[Run]) -> Result<Vec<u8>, Error> {
-    let mut levels = vec![Vec::new(); LEVELS.into()];
-    // fjall adds this to the sequence numbers in a table, so each run gets higher ones than all older runs.
-    let mut offset: u64 = 0;
-    for (age, run) in runs.iter().enumerate() {
-        let mut bytes = (run.tables.len() as u32).to_le_bytes().to_vec();
-        for table in &run.tables {
-            bytes.extend(table.id().to_le_bytes());
-            // The type and the value of a checksum that fjall never verifies.
-            bytes.extend([0; 17]);
-            bytes.extend(offset.to_le_bytes());
-        }
-        offset += run.tables.iter().map(|table| table.blocks.get_highest_seqno() + 1).max().unwrap_or(0);
-        let level = if age < DEEP_LEVELS { levels.iter_mut().nth_back(age) } else { levels.first_mut() };
-        level.expect("the deep levels exist").insert(0, bytes);
-    }
-    let mut bytes = vec![LEVELS];
-    for runs in levels {
-        let too_many = |_| Error::Stopped("too many files wait for a compaction; add disk space".to_owned());
-        bytes.push(u8::try_from(runs.len()).map_err(too_many)?);
-        bytes.extend(runs.concat());
-    }
-    Ok(bytes)
 }
 
 /// Converts an error of fjall.

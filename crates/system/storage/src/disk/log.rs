@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A batch counts as applied once the operating system has it. Its Raft entries then go into an index, and its other writes into
-//! the memtable. A directory of format 1 has plain appended files instead of segments, so that release 0.1.2 can still open it.
+//! the memtable. Format 1 has plain appended files instead of segments. A start replays them, and continues in a segment.
 //!
 //! Invariant: a file is reused or removed only after a durable flush that needs neither its batches nor its entries.
 
@@ -27,7 +27,7 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use slipring_model::{BucketId, Bug, Position};
@@ -79,7 +79,7 @@ pub(super) struct Options {
 /// The open log. Its locks are taken in the order of its fields.
 pub(super) struct Log {
     supply: Mutex<Supply>,
-    /// Writers share it until the memtable has their batch. A cut, and the change of the format, exclude them.
+    /// Writers share it until the memtable has their batch. A cut excludes them.
     turn: RwLock<()>,
     /// Held by the thread that syncs.
     syncing: Mutex<()>,
@@ -87,7 +87,6 @@ pub(super) struct Log {
     entries: Entries,
     options: Options,
     folder: Arc<Folder>,
-    is_segmented: AtomicBool,
     /// The number of the last synced batch.
     synced: AtomicU64,
     unsynced_bytes: AtomicU64,
@@ -135,8 +134,14 @@ impl Log {
         };
         // A flush during the replay adds an index, which must stay.
         let (unused, retained_bytes) = unused_files(&folder, flushed.segment, &needed)?;
+        let mut supply = Supply {
+            folder: Arc::clone(&folder),
+            segment_bytes_max: options.segment_bytes_max,
+            spares: Vec::new(),
+        };
         let tail = Recovery {
             folder: &folder,
+            supply: &mut supply,
             mark: &mut options.mark.lock(),
             seal: options.seal.as_deref(),
             memtable,
@@ -145,13 +150,6 @@ impl Log {
             is_reopening: earlier.is_some(),
         }
         .run()?;
-        let is_segmented = tail.file.name.is_segment();
-        let mut supply = Supply {
-            folder: Arc::clone(&folder),
-            is_segmented,
-            segment_bytes_max: options.segment_bytes_max,
-            spares: Vec::new(),
-        };
         // These files only take space, and the next flush tries again.
         let _ = supply.recycle(unused, 0);
         let synced = options.mark.lock().last_synced();
@@ -163,7 +161,6 @@ impl Log {
             entries: Entries::new(Arc::clone(&folder), applied.index),
             options,
             folder,
-            is_segmented: AtomicBool::new(is_segmented),
             synced: AtomicU64::new(synced),
             unsynced_bytes: AtomicU64::new(0),
             unlogged: AtomicU64::new(applied.unlogged),
@@ -184,22 +181,11 @@ impl Log {
         }
     }
 
-    /// Whether the log has format 2.
-    pub(super) fn is_segmented(&self) -> bool {
-        self.is_segmented.load(Ordering::Acquire)
-    }
-
-    /// Continues in format 2. The files of format 1 stay until the next flush, so nothing is migrated.
-    pub(super) fn start_segments(&self) -> Result<(), Error> {
-        self.supply.lock().is_segmented = true;
-        self.roll().map(drop)
-    }
-
     /// Appends a batch, and applies it.
     pub(super) fn append(&self, writes: &[Write<'_>], memtable: &dyn Memtable) -> Result<(), Error> {
         let Options { health, mark, seal, .. } = &self.options;
         let turn = lock_shared(&self.turn);
-        let mut batch = Batch::of(writes, self.is_segmented(), seal.as_deref());
+        let mut batch = Batch::of(writes, seal.as_deref());
         let mut tail = lock_unless_crowded(&self.tail).ok_or_else(|| health.overloaded())?;
         let synced = self.synced.load(Ordering::Acquire);
         let appended = health.accesses.run(|| tail.append(&mut batch, synced))?;
@@ -276,10 +262,6 @@ impl Log {
             self.synced.store(last, Ordering::Release);
             Ok(())
         })?;
-        if !self.is_segmented() {
-            // Release 0.1.2 knows no torn tails, and relies on the mark alone.
-            return self.move_mark();
-        }
         self.mark_due.raise();
         Ok(())
     }
@@ -305,7 +287,7 @@ impl Log {
         let point = FlushPoint {
             last: tail.last,
             unlogged: self.unlogged.load(Ordering::Acquire),
-            segment: if self.is_segmented() { file } else { 0 },
+            segment: file,
             index: 0,
         };
         Ok(Cut { point, file, rows: index.rows() })
@@ -328,7 +310,7 @@ impl Log {
             self.entries.relocate(&mut cut.rows, &sparse)?;
             cut.point.index = index::save(&self.folder, &cut.rows)?;
         }
-        if Bug::ReuseSegmentEarly.is_planted() && self.is_segmented() {
+        if Bug::ReuseSegmentEarly.is_planted() {
             self.release(&cut)?;
         }
         if flush(&cut.point.encode())? {
@@ -373,7 +355,6 @@ impl Log {
             let mut tail = self.tail.lock();
             tail.check()?;
             if tail.roll(self.synced.load(Ordering::Acquire)) {
-                self.is_segmented.store(tail.file.name.is_segment(), Ordering::Release);
                 return Ok(alone);
             }
         }

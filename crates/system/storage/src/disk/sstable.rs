@@ -38,8 +38,6 @@ pub(super) type Entries<'t> = Box<dyn Iterator<Item = Result<Entry<'t>>> + 't>;
 /// The folder of all tables, and the caches that they share.
 pub(super) struct TableFolder {
     pub(super) path: PathBuf,
-    /// Without this, new tables get no value files, so that release 0.1.2 can read them.
-    pub(super) is_format_2: bool,
     block_cache: Arc<Cache>,
     descriptors: Arc<DescriptorTable>,
     next_id: AtomicU64,
@@ -88,10 +86,9 @@ pub(super) struct TableWriter<'f> {
 }
 
 impl TableFolder {
-    pub(super) fn new(path: PathBuf, is_format_2: bool, block_cache_bytes: u64) -> Self {
+    pub(super) fn new(path: PathBuf, block_cache_bytes: u64) -> Self {
         Self {
             path,
-            is_format_2,
             block_cache: Arc::new(Cache::with_capacity_bytes(block_cache_bytes)),
             descriptors: Arc::new(DescriptorTable::new(tables_of_process())),
             next_id: AtomicU64::new(0),
@@ -278,7 +275,7 @@ impl TableWriter<'_> {
     pub(super) fn add(&mut self, key: &[u8], record: &[u8]) -> Result<()> {
         if record.is_empty() {
             self.push(InternalValue::new_tombstone(key, 0))
-        } else if self.separates(record) {
+        } else if record.len() >= LARGE_VALUE_BYTES {
             let pointer = self.value_file()?.append(record)?;
             self.push_pointer(key, pointer)
         } else {
@@ -293,7 +290,7 @@ impl TableWriter<'_> {
             return self.push_pointer(entry.key(), pointer);
         }
         // Earlier releases stored large values in blocks.
-        if self.separates(&entry.stored.value) {
+        if entry.stored.value.len() >= LARGE_VALUE_BYTES {
             return self.add(entry.key(), &entry.stored.value);
         }
         entry.stored.key.seqno = 0;
@@ -305,10 +302,6 @@ impl TableWriter<'_> {
         let value_file_bytes = self.values.map_or(Ok(0), ValueWriter::finish)?;
         let blocks = self.blocks.expect("no setting is being changed");
         blocks.finish()?.map(|_| self.folder.load(self.files, value_file_bytes)).transpose()
-    }
-
-    fn separates(&self, record: &[u8]) -> bool {
-        record.len() >= LARGE_VALUE_BYTES && self.folder.is_format_2
     }
 
     fn push(&mut self, record: InternalValue) -> Result<()> {

@@ -1,7 +1,7 @@
 //! The files of the LSM tree: its tables, and the manifest that names those of the current version.
 //!
 //! The manifest has a checksum, the flush marker, and the runs with their tables. A store of format 1 has the manifest of fjall
-//! instead. The tables of both formats are in the same folder, so the migration copies nothing.
+//! instead, until its first commit. The tables of both formats are in the same folder, so the migration copies nothing.
 //!
 //! Invariant: a table is synced before a manifest names it, and is removed only after a synced manifest has omitted it.
 
@@ -15,16 +15,18 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::fjall_store::{self, COUNT_KEY, LOCK, RECORDS, VERSION};
 use super::sstable::{Sstable, TableFolder, VALUES, failure};
-use super::version::{Run, Version, copy_newest, lookup};
+use super::version::{Run, Version, lookup};
 use crate::Error;
 use crate::fields::Fields;
-use crate::files::{self, sync_folders};
+use crate::files::{self, make_directory, sync_entries, sync_folders};
 use crate::lock::Lock;
 use crate::lsm_files::{self, CURRENT, KEYSPACES, NAMES_TREE, TABLES, damaged, unreadable};
 use crate::mark::Mark;
 use crate::private::restrict;
 
 pub(super) const MANIFEST: &str = "manifest";
+/// The folder of a new store, until it is whole.
+const UNFINISHED: &str = "records.unfinished";
 
 /// The open files. One thread at a time changes them.
 pub(super) struct Store {
@@ -58,8 +60,11 @@ impl Store {
         store.try_exists().map_err(|error| Error::io(&store, &error))
     }
 
-    /// Opens the store in `dir`. If there is none, creates one of format 1, because a new node may join release 0.1.2.
+    /// Opens the store in `dir`. Creates one if there is none.
     pub(super) fn open(dir: &Path, mark: &Mark, block_cache_bytes: u64) -> Result<Self, Error> {
+        if !Self::is_in(dir)? {
+            create(dir)?;
+        }
         let path = dir.join(RECORDS);
         let manifest = path.join(MANIFEST);
         let is_format_2 = has_format_2(&path)?;
@@ -69,7 +74,7 @@ impl Store {
         }
         let lock = lock(dir)?;
         let keyspace = lsm_files::records_keyspace(&path)?;
-        let tables = TableFolder::new(keyspace.join(TABLES), is_format_2, block_cache_bytes);
+        let tables = TableFolder::new(keyspace.join(TABLES), block_cache_bytes);
         let version = Arc::default();
         let mut store =
             Self { version, tables, path, keyspace, next_run_id: 0, has_fjall_files: true, _lock: lock };
@@ -96,12 +101,8 @@ impl Store {
     /// Durably replaces the version. After an error, a start finds either of the two.
     pub(super) fn commit(&mut self, mut next: Version) -> Result<(), Error> {
         next.runs.retain(|run| !run.tables.is_empty());
-        let (path, manifest) = if self.tables.is_format_2 {
-            (self.path.join(MANIFEST), encode(&next))
-        } else {
-            self.rewrite_trimmed(&mut next).map_err(|error| failure(&self.path, &error))?;
-            (self.keyspace.join(CURRENT), fjall_store::write_manifest(&self.keyspace, &next)?)
-        };
+        let path = self.path.join(MANIFEST);
+        let manifest = encode(&next);
         let written = files::write(&path, &manifest);
         // New tables may fill the disk, so a failure keeps them only if the new manifest may be in place.
         let may_be_in_place = || match std::fs::read(&path) {
@@ -121,18 +122,6 @@ impl Store {
         written?;
         self.version = Arc::new(next);
         self.remove_fjall_files();
-        Ok(())
-    }
-
-    /// Format 1 cannot express a trimmed table, so this copies the rest of each.
-    fn rewrite_trimmed(&self, version: &mut Version) -> lsm_tree::Result<()> {
-        for table in
-            version.runs.iter_mut().flat_map(|run| &mut run.tables).filter(|table| table.is_trimmed())
-        {
-            let mut rest = self.tables.create(table.compression())?;
-            copy_newest(table.read_all(), &mut rest)?;
-            *table = rest.finish()?.expect("a trimmed table has its first key");
-        }
         Ok(())
     }
 
@@ -185,7 +174,7 @@ impl Store {
 
     /// Removes the journals, manifests and other keyspaces of fjall, once the own manifest is durable.
     fn remove_fjall_files(&mut self) {
-        if !self.tables.is_format_2 || !std::mem::take(&mut self.has_fjall_files) {
+        if !std::mem::take(&mut self.has_fjall_files) {
             return;
         }
         for path in
@@ -196,6 +185,17 @@ impl Store {
             }
         }
     }
+}
+
+/// Creates an empty store. It appears in one step, because a start takes a part of a store for damage.
+fn create(dir: &Path) -> Result<(), Error> {
+    let unfinished = dir.join(UNFINISHED);
+    make_directory(&lsm_files::records_keyspace(&unfinished)?.join(TABLES))?;
+    files::write(&unfinished.join(MANIFEST), &encode(&Version::default()))?;
+    // An interrupted attempt may have left folders whose names are not on disk.
+    sync_folders(&unfinished)?;
+    std::fs::rename(&unfinished, dir.join(RECORDS)).map_err(|error| Error::io(&unfinished, &error))?;
+    sync_entries(dir)
 }
 
 /// Whether a store has a manifest, or has lost it. fjall would take the latter for an unfinished store.

@@ -22,24 +22,16 @@ use crate::{Engine, Error, RecordKey, Write};
 const AT: RecordKey<'_> = RecordKey { bucket: BucketId(0), position: Position(0), key: b"key" };
 
 fn open(folder: &Path) -> Records {
-    let records = open_with(folder, Sizes::of(None, None), None);
-    use_format_2(&records);
-    records
+    open_with(folder, Sizes::of(None, None), None)
 }
 
-/// Opens records without their threads. New ones have format 1.
+/// Opens records without their threads.
 pub(super) fn open_with(folder: &Path, sizes: Sizes, seal: Option<&Arc<Seal>>) -> Records {
     let mark = folder.join("mark");
     let mark = Arc::new(Mutex::new(Mark::open(&mark).or_else(|_| Mark::create(&mark)).expect("a mark")));
     let health = Arc::new(Health::of(folder));
     Records::open(folder, &mark, &health, &Arc::new(Cache::new(sizes.cache)), seal, sizes, None)
         .expect("opened")
-}
-
-pub(super) fn use_format_2(records: &Records) {
-    if !records.log.is_segmented() {
-        records.log.start_segments().expect("the disk works");
-    }
 }
 
 pub(super) fn compact_fully(records: &Records) -> Result<(), Error> {
@@ -106,7 +98,6 @@ fn full_table_grows_at_a_pace_up_to_twice_its_size() {
 fn replay_without_room_for_a_flush_is_bounded_by_memory_alone() {
     let folder = tempfile::tempdir().expect("a folder");
     let engine = DiskEngine::open(folder.path()).expect("opened");
-    engine.allow_packs().expect("raised");
     let records = Arc::clone(&engine.opened().expect("it is open").records);
     records.health.stop(&crate::Error::Full { place: "the disk".to_owned() });
     records.tree.count_logged(8 * records.tree.sizes.memtable);
@@ -119,7 +110,6 @@ fn replay_without_room_for_a_flush_is_bounded_by_memory_alone() {
 fn replay_of_a_long_log_waits_for_no_flush() {
     let folder = tempfile::tempdir().expect("a folder");
     let engine = DiskEngine::open(folder.path()).expect("opened");
-    engine.allow_packs().expect("raised");
     let records = Arc::clone(&engine.opened().expect("it is open").records);
     let (done, applied) = channel();
     std::thread::scope(|threads| {
@@ -207,9 +197,10 @@ fn bytes_in(path: &Path) -> u64 {
 fn space_of_old_records_comes_back() {
     const VALUE_BYTES: u64 = 100_000;
     let (folder, never) = (tempfile::tempdir().expect("a folder"), AtomicBool::new(false));
-    // In format 1, the WAL keeps no segments for reuse.
-    let records = open_with(folder.path(), Sizes::of(None, None), None);
-    let empty = bytes_in(folder.path());
+    let records = open(folder.path());
+    // The WAL keeps segments for reuse until a pause, so only the store counts.
+    let store = folder.path().join("records");
+    let empty = bytes_in(&store);
     let write_all = |record: Option<&[u8]>| {
         for at in (0..200).map(|key| RecordKey { position: Position(key), ..AT }) {
             records.apply(&[Write { at, record }]).expect("applied");
@@ -218,7 +209,7 @@ fn space_of_old_records_comes_back() {
     let compacted = || {
         records.flush(&never).expect("flushed");
         compact_fully(&records).expect("compacted");
-        bytes_in(folder.path()).saturating_sub(empty) / VALUE_BYTES
+        bytes_in(&store).saturating_sub(empty) / VALUE_BYTES
     };
     let mut value = vec![0; VALUE_BYTES as usize];
     for _ in 0..3 {

@@ -21,7 +21,6 @@ pub(super) struct Files {
 impl Files {
     pub(super) fn open(folder: Box<dyn AsRef<Path> + Send + Sync>) -> Self {
         let engine = DiskEngine::open((*folder).as_ref()).expect(WORKS);
-        engine.allow_packs().expect(WORKS);
         engine.set_cache(CACHE_BYTES);
         Self { engine, folder }
     }

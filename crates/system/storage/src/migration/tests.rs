@@ -57,7 +57,7 @@ fn start(directory: &Path) -> (Records, Vec<Migrated>) {
         true
     };
     engine.scan(BucketId(0), Position(0)..=Position(u64::MAX), None, note).expect("read");
-    assert_eq!(std::fs::read(directory.join("format")).expect("a format"), b"1\n");
+    assert_eq!(std::fs::read(directory.join("format")).expect("a format"), b"2\n");
     assert!([NEW, OLD, "data/copied"].iter().all(|name| !directory.join(name).exists()));
     (records, reports)
 }
@@ -125,7 +125,7 @@ fn directory_that_a_release_without_migration_tried_is_migrated() {
 }
 
 #[test]
-fn format_1_without_its_owner_is_not_migrated() {
+fn later_format_without_its_owner_is_not_migrated() {
     let folder = tempfile::tempdir().expect("a folder");
     let claimed = DataDir::claim(folder.path()).expect("claimed");
     drop((claimed.disk().expect("records"), claimed.meta().expect("a store").put(&[(STORAGE, IDENTITY)])));

@@ -56,7 +56,6 @@ fn all(engine: &dyn Engine) -> Vec<Record> {
 fn packing(engine: impl Engine) -> PackedEngine {
     let packed = PackedEngine::new(Arc::new(engine), BUCKET);
     packed.note_all_scanned();
-    packed.start_packing().expect("allowed");
     packed
 }
 
@@ -119,7 +118,7 @@ fn packed_engine_behaves_like_a_plain_one() {
                     packed = PackedEngine::new(Arc::clone(&packed.engine), BUCKET);
                     assert!(packed.restore_filter(&saved));
                 }
-                3..12 => packed.start_packing().expect("allowed"),
+                3 => packed.stop_packing(),
                 _ => {}
             }
             // Keys grow and shrink in turns.
@@ -228,8 +227,9 @@ fn count_of_a_release_without_filters_is_rejected() {
 }
 
 #[test]
-fn nothing_is_packed_before_it_is_allowed() {
+fn nothing_is_packed_after_packing_has_stopped() {
     let packed = PackedEngine::new(Arc::new(MemoryEngine::new()), BUCKET);
+    packed.stop_packing();
     write(&packed, b"key", Some(b"header"));
     write(&packed, &member(b"key", 1), Some(b"cell"));
     assert_eq!(all(packed.inner()), all(&packed));

@@ -10,6 +10,8 @@ use slipring_storage::faults::FaultyFile;
 use slipring_storage::{DataDir, DiskEngine, Engine, Error, MetaStore, RecordKey, Write};
 use tempfile::TempDir;
 
+use crate::format_1;
+
 const RECORDS: u64 = 5_000;
 /// Large records after the small ones. They are in a table, and the small ones in the WAL.
 const LARGE: u64 = 30;
@@ -34,10 +36,13 @@ fn with_key<R>(number: u64, run: impl FnOnce(RecordKey<'_>) -> R) -> R {
 }
 
 fn fill(folder: &Path, format: u32) {
-    let engine = DiskEngine::open(folder).expect("opened");
-    if format == 2 {
-        engine.allow_packs().expect("raised");
+    if format == 1 {
+        let stored = |number| with_key(number, |at| format_1::stored(at, &record(number)));
+        let flushed: Vec<_> = (RECORDS..RECORDS + LARGE).map(stored).collect();
+        let logged: Vec<_> = (0..RECORDS).map(stored).collect();
+        return format_1::write(folder, &flushed, &logged);
     }
+    let engine = DiskEngine::open(folder).expect("opened");
     let write = |number| {
         let bytes = record(number);
         with_key(number, |at| engine.apply(&[Write { at, record: Some(&bytes) }]).expect("applied"));
@@ -167,15 +172,16 @@ fn missed_files(format: u32) -> usize {
 
 #[test]
 fn missing_folder_is_reported() {
+    miss_folders(1, &["records/keyspaces/0"]);
+    miss_folders(2, &[]);
+}
+
+fn miss_folders(format: u32, more: &[&str]) {
     let original = folder();
-    fill(original.path(), 1);
-    for gone in [
-        "log",
-        "records/keyspaces",
-        "records/keyspaces/0",
-        "records/keyspaces/1",
-        "records/keyspaces/1/tables",
-    ] {
+    fill(original.path(), format);
+    for gone in
+        ["log", "records/keyspaces", "records/keyspaces/1", "records/keyspaces/1/tables"].iter().chain(more)
+    {
         let copied = folder();
         copy(original.path(), copied.path());
         let path = copied.path().join(gone);
@@ -389,10 +395,10 @@ fn interrupted_first_start_continues_from_any_step() {
 }
 
 #[test]
-fn store_with_an_unfinished_version_is_created_again() {
+fn store_of_format_1_with_an_unfinished_version_is_created_again() {
     for length in [0, 3] {
         let folder = folder();
-        drop(DiskEngine::open(folder.path()).expect("it is created"));
+        format_1::write(folder.path(), &[], &[]);
         let cut = || {
             let version = folder.path().join("records/version");
             let file =
@@ -408,6 +414,28 @@ fn store_with_an_unfinished_version_is_created_again() {
         let damaged = DiskEngine::open(folder.path()).err().expect("its records are not thrown away");
         assert!(matches!(damaged, Error::Damaged { .. }), "{damaged}");
     }
+}
+
+#[test]
+fn interrupted_creation_of_the_store_is_repeated() {
+    for left in ["", "keyspaces", "keyspaces/1/tables"] {
+        let folder = folder();
+        std::fs::create_dir_all(folder.path().join("records.unfinished").join(left)).expect("made");
+        fill(folder.path(), 2);
+        assert_eq!(readable(folder.path()), Ok(numbers().count() as u64));
+        assert!(!folder.path().join("records.unfinished").exists());
+    }
+}
+
+#[test]
+fn new_directory_has_only_files_of_format_2() {
+    let folder = folder();
+    drop(begin(folder.path()));
+    assert_eq!(std::fs::read(folder.path().join("format")).expect("a format"), b"2\n");
+    let store = folder.path().join("data/records");
+    assert_eq!(files(&store), [store.join("lock"), store.join("manifest")]);
+    let log = files(&folder.path().join("data/log"));
+    assert!(matches!(&log[..], [only] if only.extension().is_some_and(|kind| kind == "seg")), "{log:?}");
 }
 
 #[test]

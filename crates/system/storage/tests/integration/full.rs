@@ -37,12 +37,8 @@ impl Disk {
         self.folder.path()
     }
 
-    fn open(&self, format: u32) -> DiskEngine {
-        let engine = DiskEngine::open(&self.path().join("data")).expect("opened");
-        if format == 2 {
-            engine.allow_packs().expect("raised");
-        }
-        engine
+    fn open(&self) -> DiskEngine {
+        DiskEngine::open(&self.path().join("data")).expect("opened")
     }
 
     fn filler(&self) -> PathBuf {
@@ -108,13 +104,8 @@ fn write_until_full(engine: &DiskEngine, from: u64, bytes: usize) -> u64 {
 
 #[test]
 fn store_reads_while_full_and_writes_again_once_there_is_room() {
-    fill_and_empty(1);
-    fill_and_empty(2);
-}
-
-fn fill_and_empty(format: u32) {
     let Some(disk) = Disk::new(48) else { return };
-    let engine = disk.open(format);
+    let engine = disk.open();
     (0..100).for_each(|number| put(&engine, number, 10_000).expect("there is room"));
     engine.sync().expect("synced");
     assert_eq!(engine.room(0), Room::Ample);
@@ -131,14 +122,40 @@ fn fill_and_empty(format: u32) {
     (next + 1..next + 100).for_each(|number| put(&engine, number, 10_000).expect("there is room"));
     engine.sync().expect("synced");
     drop(engine);
-    let engine = disk.open(format);
+    let engine = disk.open();
     assert!((0..next).chain(next + 1..next + 100).all(|number| has(&engine, number, 10_000)));
+}
+
+#[test]
+fn store_of_format_1_reads_while_full_and_continues_in_a_segment_once_there_is_room() {
+    let Some(disk) = Disk::new(48) else { return };
+    let data = disk.path().join("data");
+    let stored = |number: u64| {
+        let key = number.to_be_bytes();
+        let at = RecordKey { bucket: BucketId(1), position: Position(number << 32), key: &key };
+        crate::format_1::stored(at, &noise(number, 10_000))
+    };
+    let logged: Vec<_> = (1..100).map(stored).collect();
+    crate::format_1::write(&data, &[stored(0)], &logged);
+    let log = data.join("log/0000000000000001.log");
+    let length = log.metadata().expect("a file").len();
+    disk.fill();
+    let engine = disk.open();
+    assert!((0..100).all(|number| has(&engine, number, 10_000)));
+    assert!(put(&engine, 100, 10).is_err());
+    disk.empty();
+    until_writes_go_on(&engine);
+    put(&engine, 100, 10_000).and_then(|()| engine.sync()).expect("there is room");
+    assert_eq!(log.metadata().expect("a file").len(), length);
+    drop(engine);
+    let engine = disk.open();
+    assert!((0..=100).all(|number| has(&engine, number, 10_000)));
 }
 
 #[test]
 fn unlogged_writes_outlast_a_flush_that_finds_the_disk_full() {
     let Some(disk) = Disk::new(48) else { return };
-    let engine = disk.open(2);
+    let engine = disk.open();
     let put_unlogged = |number: u64| {
         let key = number.to_be_bytes();
         let at = RecordKey { bucket: BucketId(1), position: Position(number << 32), key: &key };
@@ -158,7 +175,7 @@ fn unlogged_writes_outlast_a_flush_that_finds_the_disk_full() {
     until_writes_go_on(&engine);
     assert!((0..50).all(|number| has(&engine, number, 10_000)));
     drop(engine);
-    let engine = disk.open(2);
+    let engine = disk.open();
     assert!((0..50).all(|number| has(&engine, number, 10_000)));
 }
 
@@ -166,7 +183,7 @@ fn unlogged_writes_outlast_a_flush_that_finds_the_disk_full() {
 fn unflushable_store_reads_and_resumes_writes_with_room() {
     // The last records are in the log, and the disk has no room for their copy in the store.
     let Some(disk) = Disk::new(160) else { return };
-    let engine = disk.open(2);
+    let engine = disk.open();
     engine.set_reserve(8 * MIB);
     let mut number = 0;
     while number < 50 {
@@ -198,7 +215,7 @@ fn unflushable_store_reads_and_resumes_writes_with_room() {
 fn store_that_fills_its_disk_deletes_and_writes_again() {
     for (mib, bytes) in [(48, 2_000), (96, 64_000), (96, 2_000_000)] {
         let Some(disk) = Disk::new(mib) else { return };
-        let engine = disk.open(2);
+        let engine = disk.open();
         let place = |number: u64| Position(number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let write = |number, record: Option<&[u8]>| {
             let at = RecordKey { bucket: BucketId(1), position: place(number), key: b"key" };
@@ -229,7 +246,6 @@ fn node_starts_and_votes_on_a_disk_filled_by_another_program() {
     let Some(disk) = Disk::new(48) else { return };
     let directory = DataDir::claim(&disk.path().join("node")).expect("claimed");
     let (engine, meta) = (directory.disk().expect("opened"), directory.meta().expect("opened"));
-    engine.allow_packs().expect("raised");
     (0..100).for_each(|number| put(&engine, number, 10_000).expect("there is room"));
     meta.put(&[("name", b"before")]).expect("stored");
     disk.fill();

@@ -4,6 +4,7 @@
 
 mod damage;
 mod engines;
+mod format_1;
 mod full;
 mod sealed;
 mod start;

@@ -31,7 +31,7 @@ fn copy(from: &Path) -> TempDir {
         let target = to.path().join(path.strip_prefix(from).expect("below"));
         if path.is_dir() {
             std::fs::create_dir(target).expect("made");
-        } else if path.ends_with("reserve") || path.ends_with("0.jnl") {
+        } else if path.ends_with("reserve") {
             let length = path.metadata().expect("a file").len().min(64);
             std::fs::File::create(target).and_then(|file| file.set_len(length)).expect("made");
         } else {

@@ -25,8 +25,6 @@ const LOSSES: usize = 8;
 const RECORD_BYTES_MAX: usize = 256 * 1024;
 /// The environment variable of a writer that seals its data.
 const SEALED: &str = "SLIPRING_TEST_SEALED";
-/// The environment variable of a writer that never raises the format.
-const FORMAT_1: &str = "SLIPRING_TEST_FORMAT_1";
 const GOES_ON: (&str, &str) = ("SLIPRING_POWER_GOES_ON", "1");
 /// The keys are written in turn, repeatedly.
 const KEYS: u64 = 2_000;
@@ -117,13 +115,6 @@ fn writes_until_the_power_fails() {
     let (mut records, mut round) = (count(&engine).expect("counted"), round(&meta).expect("read"));
     let mut random = fastrand::Rng::new();
     loop {
-        // The first rounds have format 1.
-        if round >= 2
-            && std::env::var_os(FORMAT_1).is_none()
-            && let Err(error) = engine.allow_packs()
-        {
-            return stopped(&engine, &error);
-        }
         let batches = if random.u8(..8) == 0 { 400 } else { random.usize(1..40) };
         for _ in 0..batches {
             let numbers: Vec<u64> = (records..records + random.u64(1..4)).collect();
@@ -226,11 +217,6 @@ fn sealed_writes_survive_every_power_failure() {
     lose_the_power_often(&[(SEALED, "1")]);
 }
 
-#[test]
-fn writes_of_format_1_survive_every_power_failure() {
-    lose_the_power_often(&[(FORMAT_1, "1")]);
-}
-
 fn lose_the_power_often(settings: &[(&str, &str)]) {
     seed_draws();
     let (mut disk, mut last) = (Disk::new(), Promised::default());
@@ -273,22 +259,17 @@ fn synced_writes_survive_a_power_failure_between_any_steps() {
 
 #[test]
 fn start_relies_only_on_synced_names() {
-    die_after_new_manifest("/current", "/keyspaces/1", &[(FORMAT_1, "1")]);
-    die_after_new_manifest("/manifest", "/records", &[]);
-}
-
-fn die_after_new_manifest(manifest: &str, folder: &str, settings: &[(&str, &str)]) {
     seed_draws();
     let mut disk = Disk::new();
-    let mut writer = disk.run("writes_until_the_power_fails", settings);
+    let mut writer = disk.run("writes_until_the_power_fails", &[]);
     let mut last = promised(&writer.next("safe:").expect("some were promised"));
     writer.kill();
     disk = lose_the_power(&disk, last, 0.0);
     for _ in 0..losses() / 2 {
         // The process dies just after it replaced the file that names the tables. The new file is in its
         // folder but not on the disk. The next process starts on the visible state, and then the power fails.
-        last = until_a_step(&disk, last, (manifest, 0..1), settings);
-        last = until_a_step(&disk, last, (folder, 0..1), &[settings, &[GOES_ON]].concat());
+        last = until_a_step(&disk, last, ("/manifest", 0..1), &[]);
+        last = until_a_step(&disk, last, ("/records", 0..1), &[GOES_ON]);
         for _ in 0..3 {
             lose_the_power(&disk, last, 0.5);
         }
@@ -298,13 +279,15 @@ fn die_after_new_manifest(manifest: &str, folder: &str, settings: &[(&str, &str)
 }
 
 #[test]
-fn start_continues_from_a_store_with_an_unsynced_last_file() {
-    let disk = Disk::new();
-    until_a_step(&disk, Promised::default(), ("/version", 1..2), &[]);
-    let mut writer = disk.run("writes_until_the_power_fails", &[GOES_ON]);
-    let last = promised(&writer.next("safe:").expect("some were promised"));
-    writer.kill();
-    lose_the_power(&disk, last, 0.0);
+fn start_continues_from_each_step_of_the_creation_of_a_store() {
+    for step in 0..30 {
+        let disk = Disk::new();
+        until_a_step(&disk, Promised::default(), ("", step..step + 1), &[]);
+        let mut writer = disk.run("writes_until_the_power_fails", &[GOES_ON]);
+        let last = promised(&writer.next("safe:").expect("some were promised"));
+        writer.kill();
+        lose_the_power(&disk, last, 0.0);
+    }
 }
 
 #[test]

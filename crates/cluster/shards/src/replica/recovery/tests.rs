@@ -28,7 +28,6 @@ impl Crashed {
     /// Each entry writes its index into a long string, so all but the first of each page need the one before.
     fn new() -> Self {
         let disk = Arc::new(FaultyEngine::new());
-        disk.allow_packs().expect("the disk works");
         let name = "strong".parse().expect("a name");
         let bucket =
             Bucket::open(BucketId(0), name, BucketSpec::durable(), Arc::<FaultyEngine>::clone(&disk), 1);

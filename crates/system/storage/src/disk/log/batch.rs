@@ -28,41 +28,35 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    pub(super) fn of(writes: &[Write<'_>], is_segment: bool, seal: Option<&Seal>) -> Self {
-        let body_start = header_bytes(is_segment);
+    pub(super) fn of(writes: &[Write<'_>], seal: Option<&Seal>) -> Self {
+        let body_start = header_bytes(true);
         let write_bytes =
             |write| SECTION_HEAD_BYTES + WRITE_HEAD_BYTES + key_bytes(write) + record_bytes(write);
         let body_bytes: usize = writes.iter().map(write_bytes).sum();
         let mut bytes = Vec::with_capacity(body_start + body_bytes + ALIGNMENT + MARKER_BYTES);
         bytes.resize(body_start, 0);
         let mut entries = SmallVec::new();
-        if is_segment {
-            for section in writes.chunk_by(|one, next| !adds_entry(one) && !adds_entry(next)) {
-                bytes.extend_from_slice(&[0; SECTION_HEAD_BYTES]);
-                let start = bytes.len();
-                push_section(section, seal, &mut bytes);
-                let (before, content) = bytes.split_at_mut(start);
-                *before.last_chunk_mut().expect("it was just added") = length_of(content).to_le_bytes();
-                if section.first().is_some_and(adds_entry) {
-                    entries.push(start..bytes.len());
-                }
+        for section in writes.chunk_by(|one, next| !adds_entry(one) && !adds_entry(next)) {
+            bytes.extend_from_slice(&[0; SECTION_HEAD_BYTES]);
+            let start = bytes.len();
+            push_section(section, seal, &mut bytes);
+            let (before, content) = bytes.split_at_mut(start);
+            *before.last_chunk_mut().expect("it was just added") = length_of(content).to_le_bytes();
+            if section.first().is_some_and(adds_entry) {
+                entries.push(start..bytes.len());
             }
-        } else {
-            push_section(writes, seal, &mut bytes);
         }
         let (_, body) = bytes.split_at(body_start);
         let header = Header { length: length_of(body), number: 0, sum: xxh3_64(body), synced: 0 };
         Self { bytes, header, entries }
     }
 
-    /// Completes the bytes for a place in a file. Returns the offset of the next frame.
+    /// Completes the bytes for a place in a segment. Returns the offset of the next frame.
     pub(super) fn frame(&mut self, file: Name, offset: u64, number: u64, synced: u64) -> u64 {
         Header { number, synced, ..self.header }.encode(file, &mut self.bytes);
         self.bytes.resize(self.header.frame_bytes(file), 0);
         let end = offset + self.bytes.len() as u64;
-        if file.is_segment() {
-            self.bytes.extend_from_slice(&end_marker(file, end));
-        }
+        self.bytes.extend_from_slice(&end_marker(file, end));
         end
     }
 }
@@ -83,7 +77,7 @@ fn length_of(bytes: &[u8]) -> u32 {
     u32::try_from(bytes.len()).expect("batches are shorter than 4 GiB")
 }
 
-fn push_section(writes: &[Write<'_>], seal: Option<&Seal>, bytes: &mut Vec<u8>) {
+pub(super) fn push_section(writes: &[Write<'_>], seal: Option<&Seal>, bytes: &mut Vec<u8>) {
     let start = bytes.len();
     for write in writes {
         let key_bytes = u16::try_from(key_bytes(write)).expect("keys are shorter than 64 KiB");

@@ -7,10 +7,11 @@
 use slipring_model::Bug;
 
 use super::flush_point::FlushPoint;
-use super::folder::{Folder, Kind, LogFile, Name, damaged};
+use super::folder::{Folder, LogFile, Name, damaged};
 use super::frame::{self, Header};
 use super::index::{self, Index, Location};
 use super::reader::{self, End, Frame, Reader};
+use super::supply::{Demand, Supply};
 use super::tail::Tail;
 use super::{Memtable, batch};
 use crate::Error;
@@ -30,6 +31,7 @@ pub(in crate::disk) struct Applied {
 
 pub(super) struct Recovery<'r> {
     pub(super) folder: &'r Folder,
+    pub(super) supply: &'r mut Supply,
     pub(super) mark: &'r mut Mark,
     pub(super) seal: Option<&'r Seal>,
     pub(super) memtable: &'r dyn Memtable,
@@ -59,7 +61,7 @@ struct Progress {
 }
 
 impl Recovery<'_> {
-    /// Returns the end of the log. All its batches are synced and marked, unless it has a failure.
+    /// Returns the end of the log. Unless it has a failure, it lies in a segment, and all its batches are synced and marked.
     pub(super) fn run(mut self) -> Result<Tail, Error> {
         let files = self.files()?;
         let progress = self.replay(&files)?;
@@ -75,11 +77,21 @@ impl Recovery<'_> {
         }
         // On a disk that takes no writes, the node still reads.
         tail.failure = progress.failure.or_else(|| self.cut(&files, &tail, is_torn).err());
+        if tail.failure.is_none() && !tail.file.name.is_segment() {
+            tail.failure = self.leave_format_1(&mut tail).err();
+        }
         Ok(tail)
     }
 
+    /// Continues in a new segment. The files of format 1 stay until the next flush, so nothing is copied.
+    fn leave_format_1(&mut self, tail: &mut Tail) -> Result<(), Error> {
+        tail.next = Some(self.supply.prepare(Demand::default(), false)?);
+        tail.roll(tail.last);
+        Ok(())
+    }
+
     /// The files to replay, at least one.
-    fn files(&self) -> Result<Vec<Name>, Error> {
+    fn files(&mut self) -> Result<Vec<Name>, Error> {
         let first = self.flushed.segment;
         let mut files = self.folder.names()?;
         files.retain(|name| name.has_batches() && name.number >= first);
@@ -87,7 +99,7 @@ impl Recovery<'_> {
             return Err(damaged(&self.folder.path, &format!("its segment {first} is gone")));
         }
         if files.is_empty() {
-            files.push(self.folder.create(Kind::Appended, |_| Ok(()))?.name);
+            files.push(self.supply.prepare(Demand::default(), false)?.file.name);
         }
         Ok(files)
     }

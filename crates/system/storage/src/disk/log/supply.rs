@@ -19,7 +19,7 @@ const PAGE: [u8; 4096] = [0; 4096];
 const ZEROS_PER_SYNC: u64 = 256 * 1024;
 
 /// The recent use of the WAL.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Demand {
     pub(super) bytes: u64,
     pub(super) is_synced_often: bool,
@@ -33,8 +33,6 @@ pub(super) struct Prepared {
 
 pub(super) struct Supply {
     pub(super) folder: Arc<Folder>,
-    /// Whether new files are segments, or have format 1.
-    pub(super) is_segmented: bool,
     pub(super) segment_bytes_max: u64,
     /// Segments that nothing needs any more.
     pub(super) spares: Vec<Name>,
@@ -44,12 +42,6 @@ impl Supply {
     /// Prepares the next file. Unless the disk `has_room`, it takes no new space in advance.
     pub(super) fn prepare(&mut self, demand: Demand, has_room: bool) -> Result<Prepared, Error> {
         let folder = &self.folder;
-        if !self.is_segmented {
-            return Ok(Prepared {
-                file: folder.create(Kind::Appended, |_| folder.sync())?,
-                capacity: u64::MAX,
-            });
-        }
         let mut capacity = (demand.bytes * GROWTH).max(SEGMENT_BYTES_MIN).min(self.segment_bytes_max);
         let file = if let Some(spare) = self.spares.pop() {
             let file = folder.open(spare)?;

@@ -63,7 +63,7 @@ impl Tail {
     pub(super) fn append(&mut self, batch: &mut Batch, synced: u64) -> Result<Appended, Error> {
         self.check()?;
         let bytes_max = (batch.bytes.len() + ALIGNMENT + MARKER_BYTES) as u64;
-        if self.file.name.is_segment() && self.offset > 0 && self.offset + bytes_max > self.capacity {
+        if self.offset > 0 && self.offset + bytes_max > self.capacity {
             self.roll(synced);
         }
         let appended = Appended { number: self.last + 1, file: self.file.name, offset: self.offset };
@@ -98,7 +98,7 @@ impl Tail {
 
     /// Whether it is time to prepare the next segment.
     pub(super) fn needs_next(&self) -> bool {
-        self.next.is_none() && self.offset > self.start.midpoint(self.capacity) && self.file.name.is_segment()
+        self.next.is_none() && self.offset > self.start.midpoint(self.capacity)
     }
 
     /// The use of this file so far, by which the next one is sized.

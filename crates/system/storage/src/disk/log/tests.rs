@@ -9,7 +9,8 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 
-use super::folder::LogFile;
+use super::folder::{Kind, LogFile};
+use super::frame::{Header, header_bytes};
 use super::*;
 
 const SEGMENT_BYTES: u64 = 8192;
@@ -117,10 +118,27 @@ impl Disk {
         Ok(Node { disk: self.clone(), log: Arc::new(log), records })
     }
 
-    fn open_segmented(&self) -> Node {
-        let node = self.open(Boot::Same).unwrap();
-        node.log.start_segments().unwrap();
-        node
+    fn start(&self) -> Node {
+        self.open(Boot::Same).unwrap()
+    }
+
+    /// Adds a file of format 1 with these entries, and returns its path. No mark covers them.
+    fn write_format_1(&self, indexes: RangeInclusive<u64>) -> PathBuf {
+        let file = Folder::at(self.path("log")).unwrap().create(Kind::Appended, |_| Ok(())).unwrap();
+        for index in indexes {
+            let entry = entry(index);
+            let last = index.to_le_bytes();
+            let writes =
+                [Write { at: at(index), record: Some(&entry) }, Write { at: LAST, record: Some(&last) }];
+            let mut body = Vec::new();
+            batch::push_section(&writes, self.seal.as_deref(), &mut body);
+            let sum = xxhash_rust::xxh3::xxh3_64(&body);
+            let mut frame = vec![0; header_bytes(false)];
+            Header { length: body.len() as u32, number: index, sum, synced: 0 }.encode(file.name, &mut frame);
+            frame.extend(body);
+            file.write(file.length().unwrap(), &frame).unwrap();
+        }
+        file.path
     }
 
     /// Starts with other content in a file, and then restores the mark. Returns the last entry and the torn tails.
@@ -168,9 +186,6 @@ impl Node {
 
     /// Releases all but the last two entries, without the log.
     fn apply(&self) {
-        if !self.log.is_segmented() {
-            return;
-        }
         let until = self.last().saturating_sub(2);
         let record = until.to_le_bytes();
         let released = (self.number(RELEASED) + 1..=until).filter(|index| index % QUIET_EVERY != 0);
@@ -233,27 +248,50 @@ fn places(frame: usize) -> impl Iterator<Item = usize> {
 #[test]
 fn format_1_tells_a_crash_from_damage() {
     let disk = Disk::new();
-    let node = disk.open(Boot::Same).unwrap();
-    while node.append() < 3 {}
-    let (path, whole) = node.newest();
+    let path = disk.write_format_1(1..=3);
+    let whole = std::fs::read(&path).unwrap();
+    let start_with = |content: &[u8], boot| {
+        let started = disk.start_with(&path, content, boot);
+        let segments = disk.files("seg");
+        assert_eq!(segments.len(), usize::from(started.is_some()), "only a start adds a segment");
+        for segment in segments {
+            std::fs::remove_file(segment).unwrap();
+        }
+        started
+    };
     let frame = whole.len() / 3;
     for place in places(frame) {
         let before = Some(((place / frame) as u64, 0));
         for boot in [Boot::Same, Boot::Next] {
-            assert_eq!(disk.start_with(&path, &whole[..place], boot), before, "cut at {place}");
+            assert_eq!(start_with(&whole[..place], boot), before, "cut at {place}");
             assert_eq!(disk.bytes() as usize, place / frame * frame, "the rest is cut off");
         }
-        assert_eq!(disk.start_with(&path, &flipped(&whole, place), Boot::Same), None, "byte {place}");
-        assert_eq!(disk.start_with(&path, &flipped(&whole, place), Boot::Next), before, "byte {place}");
+        assert_eq!(start_with(&flipped(&whole, place), Boot::Same), None, "byte {place}");
+        assert_eq!(start_with(&flipped(&whole, place), Boot::Next), before, "byte {place}");
     }
+    Mark::open(&disk.path("mark")).unwrap().synced(3).unwrap();
+    assert_eq!(start_with(&flipped(&whole, 2 * frame), Boot::Next), None, "format 1 marks each sync");
+}
+
+#[test]
+fn file_of_format_1_gets_no_batch_and_goes_with_the_first_flush() {
+    let disk = Disk::sealed();
+    let path = disk.write_format_1(1..=3);
+    let before = std::fs::read(&path).unwrap();
+    let node = disk.start();
+    assert_eq!(node.append(), 4);
     node.sync();
-    assert_eq!(disk.start_with(&path, &flipped(&whole, 2 * frame), Boot::Next), None, "each sync is marked");
+    assert!(std::fs::read(&path).unwrap() == before);
+    let node = disk.start();
+    node.flush();
+    assert!(!path.exists());
+    assert_eq!(disk.start().check(), Ok(()));
 }
 
 #[test]
 fn damage_is_a_torn_tail_only_in_the_last_sync_and_until_the_mark_follows() {
     let disk = Disk::new();
-    let node = disk.open_segmented();
+    let node = disk.start();
     for _ in 0..3 {
         node.append();
         node.sync();
@@ -282,7 +320,7 @@ fn damage_is_a_torn_tail_only_in_the_last_sync_and_until_the_mark_follows() {
 #[test]
 fn quiet_entries_keep_little_space() {
     let disk = Disk::sealed();
-    let node = disk.open_segmented();
+    let node = disk.start();
     while node.append() < 1000 {
         node.log.prepare_if_due().unwrap();
         node.apply();
@@ -303,7 +341,7 @@ fn quiet_entries_keep_little_space() {
 #[test]
 fn damage_before_the_flush_point_costs_only_its_entry() {
     let disk = Disk::new();
-    let node = disk.open_segmented();
+    let node = disk.start();
     while node.append() < 3 {}
     let (path, whole) = node.newest();
     node.flush();
@@ -333,7 +371,7 @@ fn flush_during_a_replay_keeps_the_entries() {
         }
     }
     let disk = Disk::new();
-    let node = disk.open_segmented();
+    let node = disk.start();
     while node.append() < 20 {
         node.log.prepare_if_due().unwrap();
     }
@@ -347,9 +385,15 @@ fn flush_during_a_replay_keeps_the_entries() {
 fn missing_file_is_reported() {
     for suffix in ["log", "seg"] {
         let disk = Disk::new();
-        let node = if suffix == "seg" { disk.open_segmented() } else { disk.open(Boot::Same).unwrap() };
-        while node.append() < 3 {
-            drop(node.log.roll().unwrap());
+        if suffix == "seg" {
+            let node = disk.start();
+            while node.append() < 3 {
+                drop(node.log.roll().unwrap());
+            }
+        } else {
+            for index in 1..=3 {
+                disk.write_format_1(index..=index);
+            }
         }
         for path in &disk.files(suffix)[..2] {
             std::fs::rename(path, disk.path("aside")).unwrap();
@@ -363,7 +407,7 @@ fn missing_file_is_reported() {
 
 #[test]
 fn log_that_cannot_remove_a_partial_batch_takes_no_other() {
-    let node = Disk::new().open_segmented();
+    let node = Disk::new().start();
     // Without an unsynced batch, a sync would have nothing to promise.
     node.append();
     let writable = Arc::clone(&node.log.tail.lock().file);
@@ -380,7 +424,7 @@ fn log_that_cannot_remove_a_partial_batch_takes_no_other() {
 #[test]
 fn unsynced_batches_are_written_once_more() {
     let disk = Disk::new();
-    let node = disk.open_segmented();
+    let node = disk.start();
     node.append();
     let file = Arc::clone(&node.log.tail.lock().file);
     drop(node.log.roll().unwrap());
@@ -395,7 +439,7 @@ fn unsynced_batches_are_written_once_more() {
 
 #[test]
 fn second_sync_waits_until_the_first_one_has_ended() {
-    let node = Disk::new().open_segmented();
+    let node = Disk::new().start();
     let log = &node.log;
     let (done, second) = std::sync::mpsc::channel();
     std::thread::scope(|threads| {

@@ -20,7 +20,6 @@ type Content = BTreeMap<(Position, Vec<u8>), Vec<u8>>;
 struct Model {
     visible: Content,
     logged: Content,
-    has_format_2: bool,
 }
 
 impl Model {
@@ -31,7 +30,7 @@ impl Model {
         let is_logged = rng.bool() || at.is_raft_entry() && record.is_some();
         let writes = [Write { at, record: None }, Write { at, record }];
         if is_logged { engine.apply(&writes) } else { engine.apply_unlogged(&writes) }.unwrap();
-        let logged = (is_logged || !self.has_format_2).then_some(&mut self.logged);
+        let logged = is_logged.then_some(&mut self.logged);
         for content in logged.into_iter().chain([&mut self.visible]) {
             match record {
                 Some(record) => content.insert((at.position, at.key.to_vec()), record.to_vec()),
@@ -105,10 +104,6 @@ fn only_a_crash_takes_unlogged_batches_and_only_since_the_last_flush() {
         let mut model = Model::default();
         let mut rng = Rng::with_seed(seed);
         for step in 0..200 {
-            if step == 30 {
-                engine.allow_packs().unwrap();
-                model.has_format_2 = true;
-            }
             model.write(&engine, &mut rng);
             let batches = engine.batches();
             let mut has_lost_writes = false;
@@ -138,8 +133,7 @@ fn only_a_crash_takes_unlogged_batches_and_only_since_the_last_flush() {
 fn simulated_disk_loses_the_same_batches() {
     for seed in 0..200 {
         let engine = FaultyEngine::new();
-        engine.allow_packs().unwrap();
-        let mut model = Model { has_format_2: true, ..Model::default() };
+        let mut model = Model::default();
         let mut rng = Rng::with_seed(seed);
         let mut write_some = |model: &mut Model| {
             for _ in 0..8 {
@@ -169,7 +163,6 @@ fn simulated_disk_loses_the_same_batches() {
 fn many_small_entries_make_a_flush_due() {
     let folder = folder();
     let engine = DiskEngine::open(folder.path()).unwrap();
-    engine.allow_packs().unwrap();
     let open = engine.opened().unwrap();
     let _no_flush = open.records.tree.writer();
     let at = RecordKey { bucket: BUCKET, position: Position(0), key: b"hot" };

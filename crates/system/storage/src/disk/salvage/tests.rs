@@ -37,7 +37,6 @@ fn read(engine: &DiskEngine, number: u64) -> Result<Option<Vec<u8>>, Error> {
 /// An engine with an old table and a newer one, in which one bit of the records is flipped at some percent of their bytes.
 fn damaged(folder: &Path, percents: &[u64]) -> DiskEngine {
     let engine = DiskEngine::open(folder).expect("opened");
-    engine.allow_packs().expect("the disk works");
     write(&engine, 0..KEYS, 1);
     engine.flush().expect("flushed");
     write(&engine, (0..KEYS).filter(|number| number % 3 != 1), 2);

@@ -7,11 +7,10 @@ use std::sync::Arc;
 use slipring_model::{BucketId, Position};
 
 use super::*;
-use crate::disk::fjall_store::{COUNT_KEY, open_keyspace};
-use crate::disk::record::{record_key, unseal};
+use crate::disk::fjall_store::COUNT_KEY;
+use crate::disk::record::{seal, store_key};
 use crate::disk::sizes::Sizes;
-use crate::disk::tests::{open_with, use_format_2};
-use crate::mark::Mark;
+use crate::disk::tests::open_with;
 use crate::seal::Seal;
 use crate::{RecordKey, Write};
 
@@ -44,17 +43,6 @@ fn at(key: u64) -> RecordKey<'static> {
 
 impl Store {
     fn open(folder: &Path, sizes: Sizes, seal: Option<&Arc<Seal>>, model: BTreeMap<u64, Vec<u8>>) -> Self {
-        let store = Self::open_as_it_is(folder, sizes, seal, model);
-        use_format_2(&store.records);
-        store
-    }
-
-    fn open_as_it_is(
-        folder: &Path,
-        sizes: Sizes,
-        seal: Option<&Arc<Seal>>,
-        model: BTreeMap<u64, Vec<u8>>,
-    ) -> Self {
         let records = open_with(folder, sizes, seal);
         let now = Instant::now();
         Self { records, scheduler: Scheduler::new(now), now, model }
@@ -218,45 +206,61 @@ fn store_equals_a_map_whichever_step_a_stop_interrupts() {
     }
 }
 
-/// Release 0.1.2 reads its tables through fjall, and compacts them by their sequence numbers.
-#[test]
-fn fjall_reads_each_version_of_format_1_and_the_migration_keeps_all() {
-    let folder = folder();
-    let mut rng = fastrand::Rng::with_seed(7);
-    let mut store = Store::open_as_it_is(folder.path(), TINY, None, BTreeMap::new());
-    for round in 0..12 {
-        for _ in 0..6 {
-            for _ in 0..10 {
-                store.write(rng.u64(..200), [None, Some(500), Some(500), Some(40_000)][rng.usize(..4)]);
+/// fjall writes overlapping tables, as it did for release 0.1.2.
+fn write_format_1(folder: &Path, rng: &mut fastrand::Rng) -> BTreeMap<u64, Vec<u8>> {
+    let database = fjall::Database::builder(folder.join("records")).worker_threads_unchecked(0).open();
+    let database = database.expect("a store");
+    let keyspace = database.keyspace("records", fjall::KeyspaceCreateOptions::default).expect("a keyspace");
+    let mut model = BTreeMap::new();
+    for flush in 0..12_u8 {
+        let mut table = keyspace.start_ingestion().expect("a table");
+        table.write(COUNT_KEY, 0_u64.to_be_bytes()).expect("written");
+        for key in 0..200 {
+            match rng.u8(..20) {
+                0 => {
+                    table.write_tombstone(store_key(at(key))).expect("written");
+                    model.remove(&key);
+                }
+                kind @ 1..4 => {
+                    let record = vec![flush; if kind == 1 { 40_000 } else { 500 }];
+                    let mut sealed = Vec::new();
+                    seal(&record, &mut sealed);
+                    table.write(store_key(at(key)), sealed).expect("written");
+                    model.insert(key, record);
+                }
+                _ => {}
             }
-            store.records.flush(&AtomicBool::new(false)).expect("flushed");
-            store.step();
         }
-        let Store { records, model, .. } = store;
-        let batches = records.log.batches();
-        drop(records);
-        let mark = Mark::open(&folder.path().join("mark")).expect("a mark");
-        let (database, keyspace) = open_keyspace(folder.path(), &mark, 0).expect("opened");
-        if round % 4 == 1 {
+        table.finish().expect("flushed");
+        if flush == 5 {
             keyspace.major_compact().expect("compacted");
         }
-        assert_eq!(keyspace.get(COUNT_KEY).expect("read"), Some(batches.to_be_bytes().into()));
-        let found = keyspace.iter().skip(1).map(|found| {
-            let (key, record) = found.into_inner().expect("read");
-            (record_key(&key).expect("a key").position.0, unseal(&record).expect("whole").to_vec())
-        });
-        assert!(found.eq(model.clone()), "round {round}");
-        drop((keyspace, database));
-        store = Store::open_as_it_is(folder.path(), TINY, None, model);
+    }
+    model
+}
+
+#[test]
+fn store_of_format_1_keeps_all_records_when_a_flush_or_a_compaction_migrates_it() {
+    for begins_with_flush in [true, false] {
+        let folder = folder();
+        let model = write_format_1(folder.path(), &mut fastrand::Rng::with_seed(7));
+        let mut store = Store::open(folder.path(), TINY, None, model);
+        store.assert_whole(0..200);
+        store.write(7, Some(40_000));
+        if begins_with_flush {
+            store.records.flush(&AtomicBool::new(false)).expect("flushed");
+        } else {
+            crate::disk::tests::compact_fully(&store.records).expect("compacted");
+        }
+        assert!(store.records.tree.view.load().version.tables().any(|table| table.value_file_bytes > 0));
+        assert!(!folder.path().join("records/version").exists());
+        let Store { records, model, .. } = store;
+        drop(records);
+        let mut store = Store::open(folder.path(), TINY, None, model);
+        store.assert_whole(0..200);
+        store.fill(2_000, 1_000);
         store.assert_whole(0..200);
     }
-    use_format_2(&store.records);
-    store.fill(2_000, 1_000);
-    assert!(store.records.tree.view.load().version.tables().any(|table| table.value_file_bytes > 0));
-    assert!(!folder.path().join("records/version").exists());
-    let Store { records, model, .. } = store;
-    drop(records);
-    Store::open(folder.path(), TINY, None, model).assert_whole(0..200);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::*;
 use crate::disk::purge::Purge;
 use crate::disk::records::Records;
-use crate::disk::tests::{compact_fully, open_with, use_format_2};
+use crate::disk::tests::{compact_fully, open_with};
 use crate::{DiskEngine, Engine};
 
 const MIB: usize = 1024 * 1024;
@@ -16,9 +16,7 @@ fn at(position: u64) -> RecordKey<'static> {
 
 /// The records of a node with 256 MiB, without a record cache.
 fn open(folder: &Path, seal: Option<&Arc<Seal>>) -> Records {
-    let records = open_with(folder, Sizes { cache: 0, ..Sizes::of(Some(256 << 20), None) }, seal);
-    use_format_2(&records);
-    records
+    open_with(folder, Sizes { cache: 0, ..Sizes::of(Some(256 << 20), None) }, seal)
 }
 
 fn write(records: &Records, position: u64, record: Option<&[u8]>) {

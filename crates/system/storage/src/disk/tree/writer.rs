@@ -13,7 +13,6 @@ use slipring_model::{Backoff, Mutant};
 use super::{Tree, View};
 use crate::Error;
 use crate::disk::compaction::{Compactions, headroom, step_bytes};
-use crate::disk::fjall_store::COUNT_KEY;
 use crate::disk::memtable::{ALL_POSITIONS, Memtable};
 use crate::disk::purge::Purge;
 use crate::disk::record::{SUM_BYTES, record_key};
@@ -165,12 +164,10 @@ impl<'t> TreeWriter<'t> {
     }
 
     fn add_run(&mut self, memtable: &Memtable, marker: &[u8], is_over: &AtomicBool) -> Result<bool, Error> {
-        // Format 1 has only a batch number here. The WAL passes a longer marker once the directory has format 2.
-        self.state.store.tables.is_format_2 |= marker.len() > size_of::<u64>();
         let tree = self.tree;
         let table_bytes = self.table_bytes();
         self.change(memtable.flush_bytes(), |state| {
-            let tables = write_tables(tree, memtable, marker, &state.store.tables, table_bytes, is_over)?;
+            let tables = write_tables(tree, memtable, &state.store.tables, table_bytes, is_over)?;
             Ok(tables.map(|tables| {
                 let mut runs = state.store.version.runs.clone();
                 runs.push(state.store.new_run(tables));
@@ -233,16 +230,12 @@ impl<'t> TreeWriter<'t> {
 fn write_tables(
     tree: &Tree,
     memtable: &Memtable,
-    marker: &[u8],
     folder: &TableFolder,
     table_bytes: u64,
     is_over: &AtomicBool,
 ) -> lsm_tree::Result<Option<Vec<Sstable>>> {
     let mut tables = Vec::new();
     let mut output = folder.create(CompressionType::None)?;
-    if !folder.is_format_2 {
-        output.add(COUNT_KEY, marker)?;
-    }
     let mut write = |key: &[u8], record: &[u8]| {
         if output.bytes >= table_bytes {
             let full = std::mem::replace(&mut output, folder.create(CompressionType::None)?);

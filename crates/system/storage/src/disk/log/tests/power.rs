@@ -158,14 +158,11 @@ fn recover(disk: &Disk) -> Result<u64, String> {
     Ok(node.torn_tails())
 }
 
-/// Begins in format 1, and then uses its segments several times.
+/// Uses its segments several times.
 fn work(node: &Node, seed: u64) {
     let mut rng = Rng::with_seed(seed);
     for round in 0..90 {
         node.append();
-        if round == 22 {
-            node.log.start_segments().unwrap();
-        }
         if rng.bool() {
             node.sync();
             node.apply();
@@ -205,9 +202,14 @@ fn survive_each_step(disk: &Disk, seed: u64) -> Result<(), String> {
 
 #[test]
 fn acknowledged_entries_survive_a_power_failure_at_each_step() {
-    let seeds = std::env::var("SLIPRING_TEST_LOSSES").map_or(2, |seeds| seeds.parse().unwrap());
+    let seeds = std::env::var("SLIPRING_TEST_LOSSES").map_or(3, |seeds| seeds.parse().unwrap());
     for seed in 0..seeds {
         let disk = if seed % 2 == 0 { Disk::new() } else { Disk::sealed() };
+        // The start then includes the step from format 1 to segments.
+        if seed % 4 < 2 {
+            disk.write_format_1(1..=20);
+            disk.acknowledged.set(20);
+        }
         assert_eq!(survive_each_step(&disk, seed), Ok(()));
     }
 }
@@ -227,7 +229,9 @@ fn old_content_that_is_accepted_is_caught() {
 #[test]
 fn commit_is_one_write_and_one_sync_within_the_length_of_a_file() {
     let disk = Disk::new();
-    let node = disk.open_segmented();
+    let node = disk.start();
+    // A start leaves no zeros behind the tail.
+    drop(node.log.roll().unwrap());
     for _ in 0..40 {
         node.log.prepare_if_due().unwrap();
         let mark = std::fs::read(disk.path("mark")).unwrap();

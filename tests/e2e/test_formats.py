@@ -37,7 +37,6 @@ from stored_services import Functions, Names, call
 from test_extremes import slow_disk
 
 FORMATS = sorted(int(path.name.split(".")[0]) for path in ARCHIVES.glob("*.tar.xz"))
-# A directory gets this format once its cluster can no longer return to 0.1.2.
 NEWEST_FORMAT = 2
 STORED = [(number, case) for number in FORMATS for case in [*CASES, *([SEALED] if number >= 1 else [])]]
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount a disk")
@@ -141,6 +140,29 @@ def test_migrated_cluster_takes_a_new_node(unpack):
         assert client(new).mget(b"a\xff\x00\x01\x01b", "counter") == [b"61ff00010162", b"106"]
     finally:
         new.kill()
+
+
+@pytest.mark.parametrize("number", [0, 1])
+def test_upgrade_of_a_stopped_cluster_finishes_once_its_dead_member_is_removed(unpack, number):
+    *nodes, _dead = unpack(number, "cluster-killed")
+
+    def minimum_protocol():
+        return json.loads(get(nodes[0], "/v1/layout")[1]).get("floor", 0)
+
+    start_degraded(*nodes)
+    check(nodes[0], "cluster-killed")
+    # Collections are stored in a form that the dead member's release cannot read.
+    assert client(nodes[0]).hset("hash", "field", "value") == 1
+    assert minimum_protocol() < 13
+
+    members = json.loads(get(nodes[0], "/v1/layout")[1])["nodes"]
+    [dead] = [member for member, entry in members.items() if entry.get("versions", {}).get("newest", 0) < 13]
+    remove = partial(slipring, "remove", "--lost", dead, "--yes", node=nodes[0], check=False)
+    wait_until("the member is given up", lambda: remove().returncode == 0)
+    wait_until("the upgrade finishes", lambda: minimum_protocol() >= 14)
+    assert client(nodes[1]).hgetall("hash") == {b"field": b"value"}
+    assert client(nodes[1]).delete("hash") == 1
+    check(nodes[1], "cluster-killed")
 
 
 def test_kills_during_a_migration_lose_nothing(unpack):

@@ -223,11 +223,10 @@ def test_start_reads_what_the_last_run_left_open_and_counts_keys_afterwards(tmp_
             to.set(f"k{number}", rng.randbytes(400_000))
         assert node.terminate() == 0
         stored = sum(path.stat().st_blocks * 512 for path in node.data.rglob("*") if path.is_file())
-        journals = sum(path.stat().st_size for path in node.data.rglob("*.jnl"))
-        assert stored - journals > 100 * MIB, "most of it is in tables"
+        assert stored > 100 * MIB
         node.start()
         assert client(node).dbsize() == keys, "the clean end has left the count"
-        assert read_bytes(node) < 2 * journals + 64 * MIB < stored
+        assert read_bytes(node) < 64 * MIB < stored
         node.kill()
         node.start()
         assert wait_until("the keys are counted", lambda: client(node).dbsize()) == keys, "after a sudden end it is counted"
@@ -236,7 +235,7 @@ def test_start_reads_what_the_last_run_left_open_and_counts_keys_afterwards(tmp_
         node.kill()
 
 
-@pytest.mark.parametrize("gone", ["keyspaces/0/current", "keyspaces/0", "version", "*.jnl"])
+@pytest.mark.parametrize("gone", ["manifest", "keyspaces/1/tables", "keyspaces"])
 def test_missing_file_of_the_store_is_named(tmp_path, gone):
     node = Node(tmp_path, 0)
     client(node.start()).set("k", "v")

@@ -1,11 +1,12 @@
 """Data directories and a backup with every kind of data, and the program that writes them.
 
-    SLIPRING_BINARY=BINARY python tests/e2e/releases.py RELEASE
+    SLIPRING_BINARY=BINARY python tests/e2e/releases.py RELEASE [OMITTED CASE]...
 
 packs what the binary of a release writes into `tests/formats/releases/RELEASE.tar.xz`. An archive never changes
 afterwards. Each of its cases has the model of its data in `expected.json`, so this program may grow with the product.
 """
 
+import contextlib
 import copy
 import io
 import json
@@ -20,6 +21,7 @@ import time
 from typing import NamedTuple
 
 import stored_keys
+import stored_moments
 import strong
 from backups import backup
 from conftest import PATIENCE, Node, freeze, slipring, wait_until
@@ -27,12 +29,13 @@ from formats import ARCHIVES, DISK_KEY, FAR_MS, compress, start
 from operated import metric
 from purging import OFTEN, states
 from stored_keys import LARGE, SMALL, Keys, connect
-from stored_services import SERVICES, Limits, call
+from stored_services import SERVICES, Limits, Relabelled, Sloppy, call
 from test_clocks import library
 
 RELEASES = ARCHIVES / "releases"
 # The region of each node of a case. The node of the case `backup` is new, and restores it.
 REGIONS = {"regions": ["east", "east", "east", "west"], "stopped": ["east"], "sealed": ["east"], "backup": ["east"]}
+REGIONS |= {"scheduled": ["east"]}
 STRONG_BUCKETS = ("strong", "sharded")
 KEY_BUCKETS = ("default", "world", *STRONG_BUCKETS)
 # No tombstone purge begins within an hour.
@@ -45,20 +48,98 @@ TABLES = "data/records/keyspaces/1/tables/*"
 UNAPPLIED = "committed, but not applied"
 
 
-class Case:
+class Data:
+    """The model of all data in a cluster."""
+
+    def __init__(self):
+        self.expected = {"keys": {}, "services": {}, "issued": {}}
+        # The keys that other clients write meanwhile.
+        self.unmodelled = set()
+
+    def keys(self, node, bucket):
+        return Keys(connect(node, bucket), self.expected["keys"].setdefault(bucket, {}))
+
+    def fill(self, node, is_sealed=False):
+        """Writes every kind of data. Encrypted records do not compress, so a node with a disk key gets less bulk."""
+        for kind in SERVICES:
+            if not (is_sealed and kind in (Relabelled, Sloppy)):
+                kind(node, self.expected).fill()
+        for bucket in KEY_BUCKETS:
+            keys = self.keys(node, bucket)
+            is_strong = bucket in STRONG_BUCKETS
+            stored_keys.fill(keys, "small", SMALL, is_strong)
+            stored_keys.fill_edge_cases(keys, is_strong)
+            stored_keys.count(keys)
+            stored_keys.bury(keys, "oldest")
+            if bucket == "strong" or not is_sealed:
+                stored_keys.fill_pages(keys, "small")
+            if bucket == "strong" or (bucket != "sharded" and not is_sealed):
+                stored_keys.fill(keys, "large", LARGE // 4 if is_sealed else LARGE, is_strong)
+            if bucket != "sharded" and not is_sealed:
+                keys.set("huge", "0123456789abcdefg" * 65_000)
+
+    def services(self, node):
+        return [kind(node, self.expected) for kind in SERVICES if kind.__name__ in self.expected["services"]]
+
+    def saved(self):
+        """The part of the model that a backup contains."""
+        saved = copy.copy(self)
+        names = {kind.__name__ for kind in SERVICES if kind.is_in_backup}
+        services = {name: state for name, state in self.expected["services"].items() if name in names}
+        saved.expected = self.expected | {"services": services}
+        return saved
+
+    def key_differences(self, node, bucket, is_local=False):
+        connection = connect(node, bucket)
+        if is_local:
+            connection.execute_command("SLIPRING.ACKS", 1, 2)
+        [found] = wait_until(f"{bucket} is read", lambda: [stored_keys.read(connection)])
+        found = {key: entry for key, entry in found.items() if key not in self.unmodelled}
+        return differences(self.expected["keys"][bucket], found, bucket)
+
+    def differences(self, node):
+        """Compares all data that a node serves with the model."""
+        found = {}
+        for bucket in self.expected["keys"]:
+            found |= self.key_differences(node, bucket)
+        for service in self.services(node):
+            found |= differences(service.state, service.read(), service.name)
+        return found
+
+    def check(self, node):
+        found = self.differences(node)
+        assert not found, report(found)
+
+    def change(self, node):
+        """Writes on top of all data."""
+        for bucket in self.expected["keys"]:
+            stored_keys.change(self.keys(node, bucket), "after the upgrade")
+        for service in self.services(node):
+            service.change()
+
+
+class CaseNode(Node):
+    def launch(self):
+        """Runs in the folder of its case, where a schedule finds its target."""
+        self.binary = self.binary.resolve()
+        with contextlib.chdir(self.folder):
+            return super().launch()
+
+
+class Case(Data):
     """The nodes of a case, and the data that they must serve."""
 
     def __init__(self, folder):
+        super().__init__()
         self.folder = folder
         # The directories know their addresses. Other tests use none of these.
         self.network = f"127.99.{list(REGIONS).index(folder.name)}"
-        self.expected = {"keys": {}, "services": {}, "issued": {}}
         self.nodes = [self.node(index, region) for index, region in enumerate(REGIONS[folder.name])]
         self.reservation = socket.socket(type=socket.SOCK_DGRAM)
 
     def node(self, index, region):
         host = f"{self.network}.{index + 1}"
-        node = Node(self.folder, index)
+        node = CaseNode(self.folder, index)
         node.redis = f"{host}:9701"
         node.redis_cluster = f"{host}:9702"
         node.http = f"{host}:9703"
@@ -69,6 +150,8 @@ class Case:
         node.extra += ("--s3-port", "9705", "--request-timeout-ms", "60000", "--disk-reserve", "16MiB")
         if self.folder.name == "sealed":
             node.extra += ("--disk-key-file", self.folder / "key")
+        if self.folder.name == "scheduled":
+            node.extra += ("--profile", "redis")
         # The cluster's authority derives from the loopback token. The user's own token must not get into an archive.
         node.environment = {"XDG_STATE_HOME": str(self.folder.parent / f"state-{self.folder.name}-{region}")}
         node.clock_lag_s = 0
@@ -102,43 +185,10 @@ class Case:
             node.environment |= {"LD_PRELOAD": library(), "FAKETIME": f"{-lag_s:+}"}
             node.environment |= {"DONT_FAKE_MONOTONIC": "1", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
 
-    def keys(self, node, bucket):
-        return Keys(connect(node, bucket), self.expected["keys"].setdefault(bucket, {}))
-
-    def services(self, node):
-        return [kind(node, self.expected) for kind in SERVICES if kind.__name__ in self.expected["services"]]
-
-    def key_differences(self, node, bucket, is_local=False):
-        connection = connect(node, bucket)
-        if is_local:
-            connection.execute_command("SLIPRING.ACKS", 1, 2)
-        [found] = wait_until(f"{bucket} is read", lambda: [stored_keys.read(connection)])
-        return differences(self.expected["keys"][bucket], found, bucket)
-
-    def differences(self, node):
-        """Compares all data that a node serves with the model."""
-        found = {}
-        for bucket in self.expected["keys"]:
-            found |= self.key_differences(node, bucket)
-        for service in self.services(node):
-            found |= differences(service.state, service.read(), service.name)
-        return found
-
-    def check(self, node):
-        found = self.differences(node)
-        assert not found, report(found)
-
     def converge(self):
         """Waits until both regions serve the model of the global bucket."""
         for node in dict.fromkeys([self.nodes[0], self.nodes[-1]]):
             wait_until_equal(lambda node=node: self.key_differences(node, "world"))
-
-    def change(self, node):
-        """Writes on top of all data."""
-        for bucket in self.expected["keys"]:
-            stored_keys.change(self.keys(node, bucket), "after the upgrade")
-        for service in self.services(node):
-            service.change()
 
 
 def differences(expected, found, path):
@@ -221,25 +271,6 @@ def conflicts(node):
     return {conflict["value"]: conflict["id"] for conflict in listed}
 
 
-def write_first_data(case):
-    node = case.nodes[0]
-    for kind in SERVICES:
-        kind(node, case.expected).fill()
-    for bucket in KEY_BUCKETS:
-        keys = case.keys(node, bucket)
-        is_strong = bucket in STRONG_BUCKETS
-        stored_keys.fill(keys, "small", SMALL, is_strong)
-        stored_keys.fill_edge_cases(keys, is_strong)
-        stored_keys.count(keys)
-        stored_keys.bury(keys, "oldest")
-        # Encrypted records do not compress, so that case has less bulk.
-        is_sealed = case.folder.name == "sealed"
-        if bucket == "strong" or (bucket != "sharded" and not is_sealed):
-            stored_keys.fill(keys, "large", LARGE // 4 if is_sealed else LARGE, is_strong)
-        if bucket != "sharded" and not is_sealed:
-            keys.set("huge", "0123456789abcdefg" * 65_000)
-
-
 def write_and_flush(case):
     """Moves all data so far into tables, with tombstones."""
     for bucket in KEY_BUCKETS:
@@ -283,6 +314,8 @@ def write_to_wal(case):
         stored_keys.fill(keys, "recent", SMALL, bucket in STRONG_BUCKETS)
         stored_keys.bury(keys, "recent")
         keys.delete("doomed")
+        if bucket == "strong":
+            stored_keys.fill_pages(keys, "recent")
         keys.delete("sum:reset")
         keys.remove("sum:fields", "reset")
         change_samples(keys, "only in the WAL")
@@ -294,7 +327,7 @@ def write_single_node(case):
     if case.folder.name == "sealed":
         (case.folder / "key").write_text(DISK_KEY)
     start([node])
-    write_first_data(case)
+    case.fill(node, is_sealed=case.folder.name == "sealed")
     if case.folder.name == "stopped":
         stop(node)
         start([node])
@@ -313,7 +346,7 @@ def write_regions(case):
         start([node])
     wait_until("nothing moves", lambda: not call(east[0], "GET", "/v1/cluster")["moving"])
     slipring("federation", "join", slipring("federation", "invite", node=east[0]).stdout.strip(), node=west)
-    write_first_data(case)
+    case.fill(east[0])
     for bucket in ("default", "world"):
         wait_until_absent(east[0], "oldest:deleted", bucket)
     case.set_purge_interval(RARELY)
@@ -372,12 +405,11 @@ def save_backup(case, name):
     folder = case.folder.with_name("backup")
     (folder / "target").mkdir(parents=True, exist_ok=True)
     taken = backup("create", folder / "target", node=case.nodes[0])
-    saved = {service.name: service.state for service in case.services(case.nodes[0]) if service.is_in_backup}
-    save(case.expected | {"services": saved, "backup": taken["id"]}, folder / name)
+    save(case.saved().expected | {"backup": taken["id"]}, folder / name)
 
 
 def write_outage(case):
-    """Leaves work that the next start must finish: hints, a follower that lags, and writes for the other region."""
+    """Leaves work that the next start must finish: hints, stand-ins, a follower that lags, and writes for the other region."""
     first, second, stale, west = case.nodes
     stop(west, stale)
     for bucket in ("default", *STRONG_BUCKETS):
@@ -385,6 +417,8 @@ def write_outage(case):
         change_samples(keys, "missed by a replica")
         keys.delete("recent:string")
         keys.delete("recent:set")
+    wait_until("the outage is known", lambda: not all(node["is_connected"] for node in strong.status(first)["nodes"]))
+    Sloppy(first, case.expected).write("on a stand-in")
     write_concurrently(case, first, "undelivered from east")
     case.keys(first, "world").delete("recent:string")
     case.expected["world_in_east"] = copy.deepcopy(case.expected["keys"]["world"])
@@ -438,19 +472,25 @@ def write(folder):
     with Case(folder) as case:
         if folder.name == "regions":
             write_regions(case)
+        elif folder.name == "scheduled":
+            start(case.nodes)
+            stored_moments.write(case)
         else:
             write_single_node(case)
     save(case.expected, folder / "expected.json")
 
 
-def pack(release):
+def pack(release, *omitted):
     archive = RELEASES / f"{release}.tar.xz"
     assert not archive.exists(), "the archive of a release never changes"
+    names = [name for name in REGIONS if name not in omitted]
     with tempfile.TemporaryDirectory() as folder:
-        for name in ("regions", "stopped", "sealed"):
-            write(pathlib.Path(folder, name))
-        compress(folder, REGIONS, archive)
+        for name in names:
+            # The case `regions` writes that one.
+            if name != "backup":
+                write(pathlib.Path(folder, name))
+        compress(folder, names, archive)
 
 
 if __name__ == "__main__":
-    pack(sys.argv[1])
+    pack(*sys.argv[1:])

@@ -12,6 +12,8 @@ from purging import client
 # The sizes of a collection in one page, and of a collection in many pages.
 SMALL = 8
 LARGE = 600
+# The size of a page of a string.
+PAGE_BYTES = 4096
 ALL_BYTES = bytes(range(256)).decode("latin-1")
 # Longitude, latitude, and the score that Redis computes from them.
 PLACES = {"Palermo": (13.361389, 38.115556, 3479099956230698), "Catania": (15.087269, 37.502669, 3479447370796909)}
@@ -48,6 +50,11 @@ class Keys:
     def append(self, key, suffix):
         self.run("APPEND", key, suffix)
         self.model[key]["value"] += suffix
+
+    def setrange(self, key, offset, part):
+        self.run("SETRANGE", key, offset, part)
+        old = self.model[key]["value"].ljust(offset, "\0")
+        self.model[key]["value"] = old[:offset] + part + old[offset + len(part) :]
 
     def setbit(self, key, offset):
         self.run("SETBIT", key, offset, 1)
@@ -98,6 +105,11 @@ class Keys:
     def zadd(self, key, scores):
         self.run("ZADD", key, *(word for member, score in scores.items() for word in (score, member)))
         self.entry(key, "zset", {})["value"].update(scores)
+
+    def zadd_if(self, key, comparison, member, score):
+        self.run("ZADD", key, comparison, score, member)
+        scores = self.entry(key, "zset", {})["value"]
+        scores[member] = {"GT": max, "LT": min}[comparison](score, scores.get(member, score))
 
     def geoadd(self, key, place):
         longitude, latitude, score = PLACES[place]
@@ -203,6 +215,9 @@ def fill_edge_cases(keys, is_strong):
     keys.hset("awkward:hash", dict.fromkeys(awkward, "") | {"long": ALL_BYTES * 12})
     keys.sadd("awkward:set", [*awkward, "-1", "17"])
     keys.zadd("awkward:zset", {"low": float("-inf"), "high": float("inf"), "tie 1": 0, "tie 2": 0})
+    for score in (20, 900, 5, 50):
+        keys.zadd_if("records", "GT", "highest", score)
+        keys.zadd_if("records", "LT", "lowest", score)
     for place in PLACES:
         keys.geoadd("geo", place)
     keys.set("expiring:string", "later")
@@ -221,6 +236,19 @@ def fill_edge_cases(keys, is_strong):
     keys.set("sum:based", "100")
     keys.incr("sum:huge", 2**62)
     keys.hset("sum:fields", {"based": "100"})
+
+
+def fill_pages(keys, prefix):
+    """In a strong bucket, a small edit moves a long string into pages, and the log has splices for later edits."""
+    for name in ("edited", "sparse", "replaced", "deleted"):
+        key = f"{prefix}:pages:{name}"
+        keys.set(key, ALL_BYTES * 20)
+        keys.setrange(key, 10, "first edit")
+        keys.setrange(key, PAGE_BYTES - 3, "on two pages")
+    # No page is stored for the zeros in between.
+    keys.setrange(f"{prefix}:pages:sparse", 6 * PAGE_BYTES, "after a hole")
+    keys.set(f"{prefix}:pages:replaced", "short")
+    keys.delete(f"{prefix}:pages:deleted")
 
 
 def bury(keys, prefix):

@@ -9,9 +9,11 @@ from typing import ClassVar
 import audit_logs
 import blobs
 import s3
+import stored_keys
 from conftest import answered, http, slipring, wait_until
 from regions import ask, take
-from stored_keys import connect, paired
+from s3_web import public_policy
+from stored_keys import SMALL, Keys, connect, paired
 from test_watch import events
 
 JSON = {"Content-Type": "application/json"}
@@ -89,6 +91,95 @@ class Buckets(Service):
 
     def change(self):
         self.create("later", {"durability": "fsync"})
+
+
+class Relabelled(Service):
+    """Buckets that have had another name, database number or kind. Each has keys from before and after that change."""
+
+    # The presets with which they are created.
+    PRESETS: ClassVar = {
+        "to-strong": "durable",
+        "to-quorum": "strong",
+        "resharded": "strong",
+        "reused": "strong",
+        "left": "strong",
+        "right": "durable",
+    }
+
+    def keys(self, name):
+        return Keys(connect(self.node, name), self.state[name]["keys"])
+
+    def create(self, name, preset, **fields):
+        created = call(self.node, "POST", "/v1/buckets", name=name, preset=preset, **fields)
+        self.state[name] = {"number": created["number"], "is_strong": preset == "strong", "keys": {}}
+        # A conversion into a quorum bucket rejects lists and streams.
+        stored_keys.fill(self.keys(name), name, SMALL, is_strong=False)
+        stored_keys.fill_pages(self.keys(name), name)
+
+    def convert(self, name, preset, *options):
+        slipring("bucket", "convert", name, "--preset", preset, *options, "--wait", node=self.node)
+        self.state[name]["is_strong"] = preset == "strong"
+
+    def rename(self, old, new):
+        call(self.node, "POST", f"/v1/buckets/{old}/rename", name=new)
+        self.state[new] = self.state.pop(old)
+
+    def swap(self, one, other):
+        one, other = self.state[one], self.state[other]
+        self.keys("right").run("SWAPDB", one["number"], other["number"])
+        one["number"], other["number"] = other["number"], one["number"]
+
+    def write_to_all(self, label):
+        for name in self.state:
+            keys = self.keys(name)
+            for key in list(keys.model):
+                stored_keys.change_key(keys, key, label)
+
+    def fill(self):
+        for name, preset in self.PRESETS.items():
+            self.create(name, preset)
+        self.convert("to-strong", "strong")
+        self.convert("to-quorum", "durable")
+        self.convert("resharded", "strong", "--set", "shards=2")
+        self.rename("reused", "renamed")
+        self.create("reused", "durable", number=100)
+        self.swap("left", "right")
+        self.write_to_all("relabelled")
+
+    def read(self):
+        found = {}
+        for name in self.state:
+            bucket = call(self.node, "GET", f"/v1/buckets/{name}")
+            [keys] = wait_until(f"{name} is read", lambda name=name: [stored_keys.read(connect(self.node, name))])
+            is_strong = bucket["policy"].get("consistency") == "strong"
+            found[name] = {"number": bucket["number"], "is_strong": is_strong, "keys": keys}
+        return found
+
+    def change(self):
+        self.convert("to-quorum", "strong")
+        self.rename("renamed", "renamed-again")
+        self.swap("to-strong", "right")
+        self.write_to_all("relabelled again")
+
+
+class Sloppy(Service):
+    """While a replica is down, other nodes store these keys as stand-ins."""
+
+    def write(self, label):
+        keys = Keys(connect(self.node, "baskets"), self.state)
+        for number in range(16):
+            keys.set(f"basket:{number}", label)
+
+    def fill(self):
+        call(self.node, "POST", "/v1/buckets", name="baskets", policy={"quorum": "sloppy", "replicas": 2})
+        self.write("first")
+
+    def read(self):
+        values = answered(lambda: connect(self.node, "baskets").mget(list(self.state)))
+        return {key: {"type": "string", "value": value} for key, value in zip(self.state, values, strict=True)}
+
+    def change(self):
+        self.write("later")
 
 
 class Siblings(Service):
@@ -340,7 +431,7 @@ class S3Objects(Service):
             return reply.status != 503 and reply
 
         reply = wait_until(f"{method} {target} is answered", attempt)
-        assert reply.status == 200, reply.body
+        assert reply.status in (200, 204), reply.body
         return reply
 
     def begin(self, name):
@@ -380,6 +471,42 @@ class S3Objects(Service):
 
 def elements(reply, name):
     return re.findall(f"<{name}>(.*?)</{name}>", reply.body.decode())
+
+
+class S3Settings(S3Objects):
+    """The settings of a bucket of blobs, and the tags of an object."""
+
+    TAGS = "<Tagging><TagSet><Tag><Key>owner</Key><Value>{}</Value></Tag></TagSet></Tagging>"
+    DOCUMENTS: ClassVar = {
+        "/photos?cors": "<CORSConfiguration><CORSRule><AllowedMethod>GET</AllowedMethod>"
+        "<AllowedOrigin>https://app.example</AllowedOrigin></CORSRule></CORSConfiguration>",
+        "/photos?lifecycle": "<LifecycleConfiguration><Rule><ID>old</ID><Filter><Prefix>tmp/</Prefix></Filter>"
+        "<Status>Enabled</Status><Expiration><Days>30</Days></Expiration></Rule></LifecycleConfiguration>",
+        "/photos?policy": public_policy("photos", "/public/*"),
+        "/photos?tagging": TAGS.format("ada"),
+        "/photos/complete?tagging": TAGS.format("grace"),
+    }
+
+    @staticmethod
+    def values(document):
+        """The content of a document, whatever its order and its namespace."""
+        if document.startswith("{"):
+            return json.loads(document)
+        return dict(re.findall(r"<(\w+)>([^<]+)<", document))
+
+    def put(self, target, document):
+        self.send("PUT", target, document.encode())
+        self.state[target] = self.values(document)
+
+    def fill(self):
+        for target, document in self.DOCUMENTS.items():
+            self.put(target, document)
+
+    def read(self):
+        return {target: self.values(self.send("GET", target).body.decode()) for target in self.state}
+
+    def change(self):
+        self.put("/photos?tagging", self.TAGS.format("edsger"))
 
 
 class S3Uploads(S3Objects):
@@ -525,9 +652,32 @@ class Settings(Service):
         self.state["join_tokens"] = sorted([*self.state["join_tokens"], token["id"]])
 
 
+class Changes(Service):
+    """The history of the layout. Later changes are appended to it."""
+
+    is_in_backup = False
+
+    def history(self):
+        return call(self.node, "GET", "/v1/audit")["changes"]
+
+    def fill(self):
+        self.state.update({str(change["epoch"]): change for change in self.history()})
+        assert self.state
+
+    def read(self):
+        found = {str(change["epoch"]): change for change in self.history()}
+        return {epoch: pick(found.get(epoch, {}), *change) for epoch, change in self.state.items()}
+
+    def change(self):
+        """The other services have changed the layout by now."""
+        assert len(self.history()) > len(self.state)
+
+
 # In the order in which they need each other.
 SERVICES = [
     Buckets,
+    Relabelled,
+    Sloppy,
     Siblings,
     Functions,
     Queues,
@@ -537,9 +687,11 @@ SERVICES = [
     Users,
     Blobs,
     S3Objects,
+    S3Settings,
     S3Uploads,
     AuditLogs,
     Revisions,
     Checkpoints,
     Settings,
+    Changes,
 ]

@@ -47,6 +47,14 @@ def fill_with_all_types(bucket, is_strong):
         bucket.xreadgroup("workers", "first", {"stream": ">"}, count=3)
 
 
+def edit_pages(bucket, step):
+    """Small edits of a long string and of a hash, which format 2 saves as pages and splices."""
+    bucket.set("long", bytes(range(256)) * 40, nx=True)
+    bucket.setrange("long", 4090 + 20_000 * step, f"edit {step} on two pages")
+    bucket.setrange("long", step, "x")
+    bucket.hset("hash", "field:300", step)
+
+
 def random_values(count, size, seed=1):
     rng = random.Random(seed)
     return {f"key:{number}": rng.randbytes(size) for number in range(count)}
@@ -113,7 +121,7 @@ def test_restore_brings_all_buckets_to_another_size(tmp_path):
         assert client(new, username="reader", password="secret").get("text:1") == b"value 1"
 
 
-@pytest.mark.parametrize("number", [1])
+@pytest.mark.parametrize("number", [1, 2])
 def test_backups_of_all_formats_are_restored(node, tmp_path, number):
     """Each archive has an encrypted chain of two buckets with all types: a full backup, and an increment that continues the log."""
     with tarfile.open(ROOT / "tests" / "formats" / "backups" / f"{number}.tar.xz") as archive:
@@ -124,6 +132,8 @@ def test_backups_of_all_formats_are_restored(node, tmp_path, number):
     for name, preset in (("default", "durable"), ("strong", "strong")):
         (expected,) = create([node], f"{name}-again", "--preset", preset)
         fill_with_all_types(expected, preset == "strong")
+        for step in range(2) if number >= 2 else ():
+            edit_pages(expected, step)
         assert contents(client(node, name)) == contents(expected)
 
 

@@ -2,6 +2,7 @@
 
 import contextlib
 import hashlib
+import itertools
 import json
 import os
 import re
@@ -13,7 +14,8 @@ from functools import partial
 import pytest
 
 import stored_keys
-from backups import backup
+import stored_moments
+from backups import backup, running
 from conftest import BINARY, COMMAND_TIMEOUT, keep_logs, slipring, wait_until
 from formats import ARCHIVES, CASES, SEALED, check, client, get, nodes_of, start
 from operated import metric
@@ -27,6 +29,8 @@ from releases import (
     Case,
     conflicts,
     contains,
+    differences,
+    report,
     start_degraded,
     wait_until_absent,
     wait_until_equal,
@@ -39,6 +43,12 @@ from test_extremes import slow_disk
 FORMATS = sorted(int(path.name.split(".")[0]) for path in ARCHIVES.glob("*.tar.xz"))
 NEWEST_FORMAT = 2
 STORED = [(number, case) for number in FORMATS for case in [*CASES, *([SEALED] if number >= 1 else [])]]
+# This archive is from a build shortly before its release. The archive `0.1.3-47c1860f` is from the release itself.
+PREVIEW = "0.1.3"
+RELEASED = sorted({path.name.removesuffix(".tar.xz") for path in RELEASES.glob("*.tar.xz")} - {PREVIEW})
+# Encrypted records do not compress, so only the preview has an encrypted directory of 0.1.3.
+SINGLE_NODES = sorted(set(itertools.product(RELEASED, ["stopped", "sealed"])) - {("0.1.3-47c1860f", "sealed")})
+with_schedule = pytest.mark.parametrize("release", [name for name in RELEASED if name != "0.1.2"], indirect=True)
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount a disk")
 
 
@@ -269,7 +279,7 @@ def test_migration_waits_for_room_and_for_a_writable_disk(unpack):
         node.kill()
 
 
-@pytest.fixture(scope="module", params=sorted(path.name.removesuffix(".tar.xz") for path in RELEASES.glob("*.tar.xz")))
+@pytest.fixture(scope="module", params=RELEASED)
 def release(request, tmp_path_factory):
     """The unpacked archive of a release."""
     folder = tmp_path_factory.mktemp("release")
@@ -329,7 +339,7 @@ def test_archive_of_format_1_contains_an_unapplied_entry(open_case):
         assert not contains(node, WAL, "Palermo")
 
 
-@pytest.mark.parametrize("name", ["stopped", "sealed"])
+@pytest.mark.parametrize(("release", "name"), SINGLE_NODES, indirect=["release"])
 def test_node_of_a_release_keeps_every_kind_of_data(open_case, name):
     case = open_case(name)
     [node] = case.nodes
@@ -436,6 +446,71 @@ def test_backup_of_a_release_restores_functions(open_case):
     case = open_case("backup")
     functions = Functions(restore(case, "--bucket", "strong"), case.expected)
     assert functions.read() == functions.state
+
+
+@pytest.mark.parametrize("release", [PREVIEW], indirect=True)
+@pytest.mark.parametrize(
+    "scenario",
+    [
+        partial(test_node_of_a_release_keeps_every_kind_of_data, name="stopped"),
+        partial(test_node_of_a_release_keeps_every_kind_of_data, name="sealed"),
+        test_regions_of_a_release_keep_every_kind_of_data,
+        partial(test_backup_of_a_release_is_restored, model="expected-full.json"),
+        partial(test_backup_of_a_release_is_restored, model="expected.json"),
+    ],
+    ids=["stopped", "sealed", "regions", "full", "increment"],
+)
+def test_archive_of_a_preview_opens_whole(open_case, scenario):
+    scenario(open_case)
+
+
+def check_moment(case, moment):
+    """Restores a moment into a new cluster. Redis clients must find each database as it was."""
+    with running(1, "--profile", "redis") as cluster:
+        [node] = cluster.nodes
+        backup("restore", *stored_moments.target(case), "--at", moment["at_ms"], node=node)
+        found = differences(moment["databases"], stored_moments.databases(node), "databases")
+    assert not found, report(found)
+
+
+@with_schedule
+@pytest.mark.parametrize("name", stored_moments.MOMENTS)
+def test_moment_of_a_release_is_restored(open_case, name):
+    case = open_case("scheduled")
+    check_moment(case, case.expected["moments"][name])
+
+
+@with_schedule
+def test_encrypted_and_partial_backups_of_a_release_are_restored(open_case):
+    case = open_case("scheduled")
+    target = stored_moments.target(case)
+    verified = backup("verify", *target)
+    assert (verified["good"], verified["problems"]) == (case.expected["backups"], [])
+    with running(1) as cluster:
+        [node] = cluster.nodes
+        assert backup("restore", *target, "--bucket", "notes", node=node)["backup"] == case.expected["partial"]
+        del case.expected["keys"]["notes"]["huge"]
+        assert case.key_differences(node, "notes") == {}
+
+
+@with_schedule
+def test_node_continues_the_schedule_and_the_conversion_of_a_release(open_case):
+    case = open_case("scheduled")
+    [node] = case.nodes
+    start([node])
+    case.check(node)
+    assert backup("status", node=node)["schedule"].items() >= case.expected["schedule"].items()
+    case.keys(node, "notes").delete("huge")
+    slipring("bucket", "convert", "notes", "--wait", node=node)
+    assert call(node, "GET", "/v1/buckets/notes")["policy"]["engine"] == "memory"
+    case.check(node)
+
+    # A backup has no keys of a cache.
+    del case.expected["keys"]["notes"]
+    stored_moments.edit(case, "after the upgrade")
+    later = stored_moments.note_moment(case)
+    for moment in (case.expected["moments"]["edited"], later):
+        check_moment(case, moment)
 
 
 def test_comparison_finds_each_loss(open_case):

@@ -23,7 +23,7 @@ from soak_checkers import DRIFT_S, growth, stalled
 from soak_faults import CONVERTED, MIB, Faults, Machines, command, start, stored_bytes, wait_until_healthy
 from soak_report import Report
 from test_bounds import bytes_in
-from upgrading_regions import has_switched
+from upgrading_regions import wait_until_upgraded
 
 MINUTES = int(os.environ.get("SOAK_MINUTES", "60"))
 SEED = int(os.environ.get("SOAK_SEED", "1"))
@@ -82,7 +82,13 @@ class Soak:
 
     def begin(self):
         self.report.event("start the workloads on the last release")
-        buckets = {"bank": STRONG, "work": SHARDED, CONVERTED: (), "world": ("--set", "scope=global")}
+        buckets = {
+            "bank": STRONG,
+            "work": SHARDED,
+            CONVERTED: (),
+            "world": ("--set", "scope=global"),
+            "baskets": SLOPPY,
+        }
         for name, policy in buckets.items():
             slipring("bucket", "create", name, *policy, node=self.home.node)
         command(self.home.node, "blob", "create-bucket", "files")
@@ -105,6 +111,8 @@ class Soak:
         self.add(workloads.Values, "converted-values", CONVERTED)
         self.add(workloads.Counter, "converted-counter", CONVERTED)
         self.add(workloads.GlobalCounter, "global-counter", "world", *self.regions)
+        self.add(workloads.GlobalFields, "global-fields", "world", *self.regions)
+        self.add(workloads.SloppyValues, "sloppy", "baskets")
         self.spawn(self.monitor)
         self.recover()
         (self.report.folder / "first.checkpoint").write_bytes(audit_logs.get(self.home.node, f"{LOG}/checkpoint"))
@@ -117,12 +125,7 @@ class Soak:
                 self.machines.upgrade(node)
                 with self.report.checking("upgrade"):
                     wait_until_healthy(region)
-        for region in self.regions:
-            wait_until("the global bucket has switched", lambda region=region: has_switched(region))
-        # The last release has no sloppy quorum, and its removals can take concurrent fields with them.
-        command(self.home.node, "bucket", "create", "baskets", *SLOPPY)
-        self.add(workloads.SloppyValues, "sloppy", "baskets")
-        self.add(workloads.GlobalFields, "global-fields", "world", *self.regions)
+            wait_until_upgraded(region)
         self.recover()
 
     def inject_faults(self):

@@ -177,9 +177,10 @@ class Client(threading.Thread):
         self.random = random.Random(name)
         self.connection, self.turn = None, 0
         self.wrong = []
+        self.pause_s = 0
 
     def run(self):
-        while not self.stop.is_set():
+        while not self.stop.wait(self.pause_s):
             self.turn += 1
             if self.connection is None or self.turn % 100 == 0:
                 port = self.random.choice(self.cluster.nodes).redis_port

@@ -1,4 +1,5 @@
-"""Nodes of the last release become nodes of this build, one after the other, while clients work.
+"""Nodes of the last release become nodes of this build, one after the other, while clients work. A held upgrade can be
+taken back, and the command line of the last release works with this build.
 
 Run by `cargo xtask upgrade`, which builds both.
 """
@@ -8,6 +9,7 @@ import itertools
 import json
 import os
 import pathlib
+import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -17,10 +19,19 @@ import redis
 import stored_keys
 import strong
 from backups import backup
-from conftest import BINARY, PATIENCE, Cluster, Node, answered, http, is_passing, slipring, wait_until
+from conftest import BINARY, COMMAND_TIMEOUT, PATIENCE, Cluster, Node, answered, http, is_passing, slipring, wait_until
+from purging import described
+from releases import Data
+from test_backup_moments import quiet_moment, wait_until_covered
 from test_history import History
 
 BEFORE = pathlib.Path(os.environ["SLIPRING_BINARY_BEFORE"])
+# The newest protocol versions of the last release and of this build.
+OLD_PROTOCOL = 13
+NEW_PROTOCOL = 14
+HOLD = "--hold-upgrade"
+# The flags of a node that `Data` fills.
+FOR_ALL_DATA = ("--s3-port", "0", "--partition-bits", "3", "--request-timeout-ms", "60000", "--disk-reserve", "16MiB")
 FILLED = 5_000
 WHOLE = ("ok-to-stop", "--wait", "--timeout", str(PATIENCE))
 
@@ -28,9 +39,10 @@ WHOLE = ("ok-to-stop", "--wait", "--timeout", str(PATIENCE))
 class Earlier(Cluster):
     """Nodes of the earlier build."""
 
-    def join(self, extra=()):
+    def join(self, extra=(), binary=BEFORE):
         node = Node(self.folder, len(self.started), self.nodes[0].peer if self.nodes else None, extra)
-        node.binary = BEFORE
+        node.binary = binary
+        node.clock_lag_s = 0
         self.started.append(node)
         self.nodes.append(node.start())
         return node
@@ -57,16 +69,69 @@ def partitions(cluster):
     return json.loads(http(cluster.nodes[0], "GET", "/v1/layout/moves")[1])["partitions"]
 
 
-def renew(node, earlier):
-    """The same directory and addresses, this build."""
-    restart_with(Node(earlier.folder, 0).binary, node)
-
-
-def restart_with(binary, node):
+def restart_with(binary, node, *flags):
+    """Restarts a node with its directory and its addresses. The flags count only for this start."""
     assert node.terminate() == 0
+    usual = node.extra
     node.binary = binary
+    node.extra += flags
     node.start()
+    node.extra = usual
     slipring(*WHOLE, node=node)
+
+
+def old_slipring(*arguments, node=None):
+    """The output of a command of the last release, which must succeed."""
+    command = [BEFORE, *map(str, arguments), *(["--node", f"http://{node.http}"] if node else [])]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=COMMAND_TIMEOUT, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def old_backup(*arguments, node=None):
+    return json.loads(old_slipring("backup", *arguments, "--json", node=node))
+
+
+def upgrade_status(node):
+    status = json.loads(slipring("upgrade", "status", "--json", node=node).stdout)
+    return {name: status[name] for name in ("held", "protocol", "minimum")}
+
+
+def assert_held(cluster):
+    for node in cluster.nodes:
+        assert strong.status(node)["level"] == OLD_PROTOCOL
+        if node.binary == BINARY:
+            wait_until("it knows of the hold", lambda: upgrade_status(node)["held"])
+            assert upgrade_status(node) == {"held": True, "protocol": OLD_PROTOCOL, "minimum": OLD_PROTOCOL}
+
+
+def wait_until_finished(cluster):
+    finished = {"held": False, "protocol": NEW_PROTOCOL, "minimum": NEW_PROTOCOL}
+    for node in cluster.nodes:
+        wait_until("the upgrade has finished", lambda: upgrade_status(node) == finished)
+        assert strong.status(node)["level"] == NEW_PROTOCOL
+
+
+def assert_refused(node):
+    """Starts a node with the last release, which must end and name the cause."""
+    logged = node.log.stat().st_size if node.log.exists() else 0
+    node.binary = BEFORE
+    assert node.launch().process.wait(PATIENCE) == 1 and not node.ready.exists(), node.tail()
+    message = node.log.read_bytes()[logged:].decode().splitlines()[-1]
+    assert "upgrade" in message or "newer" in message, message
+
+
+def light_load(cluster):
+    """Checked clients that leave the processors to a test with much work of its own."""
+    history = History(cluster, writers=1, readers=1)
+    for client in [*history.writers, *history.readers]:
+        client.pause_s = 0.02
+    return history
+
+
+def let_work(history):
+    before = history.acknowledged()
+    wait_until("clients go on", lambda: all(now > then + 200 for now, then in zip(history.acknowledged(), before)))
 
 
 def assert_filled(cluster):
@@ -85,25 +150,23 @@ def are_counted_once(cluster):
     return all(each == ports for each in listed) and sum(view.dbsize() for view in views) == total
 
 
-def test_rolling_upgrade_loses_no_write(earlier):
+def test_rolling_upgrade_loses_no_write_and_finishes_by_itself(earlier):
     client = redis.Redis(port=earlier.nodes[0].redis_port)
     wait_until("the keys are written", lambda: client.mset({f"filled:{i}": f"value-{i}" for i in range(FILLED)}))
-    old = spoken(earlier)
-    print(f"the earlier build speaks {old}")
+    assert spoken(earlier) == [OLD_PROTOCOL] * 3
     with History(earlier) as history:
         second, first, last = earlier.nodes
         for node in (first, second):
-            renew(node, earlier)
+            restart_with(BINARY, node)
         count = partitions(earlier)
-        before = history.acknowledged()
-        wait_until("clients go on", lambda: all(now > then + 200 for now, then in zip(history.acknowledged(), before)))
-        renew(last, earlier)
-        assert spoken(earlier)[0] >= old[-1]
+        let_work(history)
+        assert upgrade_status(first) == {"held": False, "protocol": OLD_PROTOCOL, "minimum": OLD_PROTOCOL}
+        restart_with(BINARY, last)
+        wait_until_finished(earlier)
+        assert spoken(earlier) == [NEW_PROTOCOL] * 3
         wait_until("the split is accepted", lambda: split(earlier).returncode == 0)
         wait_until("it is split once", lambda: partitions(earlier) == 2 * count)
-        joined = Node(earlier.folder, len(earlier.started), earlier.nodes[0].peer)
-        earlier.started.append(joined)
-        earlier.nodes.append(joined.start())
+        earlier.join(binary=BINARY)
         earlier.wait_until_whole()
     print(f"{history.acknowledged()} writes and reads on the way")
     assert min(history.acknowledged()) > 500
@@ -112,41 +175,34 @@ def test_rolling_upgrade_loses_no_write(earlier):
     wait_until("cluster clients see each key once", lambda: are_counted_once(earlier))
 
 
-def test_database_numbers_change_only_after_the_upgrade(earlier):
-    first, *others = earlier.nodes
-    renew(first, earlier)
-    client = strong.client(first, 0)
-    answered(lambda: client.set("key", "value"))
-    for line in ("SWAPDB 0 1", "MOVE key 1", "COPY key key DB 1"):
-        with pytest.raises(redis.ResponseError, match="older release"):
-            client.execute_command(*line.split())
-    for line in ("create jobs --number 5", "rename cache pages"):
-        assert "upgrade it first" in slipring("bucket", *line.split(), node=first, check=False).stderr
-    for node in others:
-        renew(node, earlier)
-    assert client.swapdb(0, 1)
-    assert [strong.client(node, 1).get("key") for node in earlier.nodes] == [b"value"] * 3
-
-
-def test_export_rejects_the_messages_that_an_overwrite_has_left(tmp_path):
-    with contextlib.closing(Earlier(1)) as earlier:
-        (node,) = earlier.nodes
-        number = strong.create(earlier, "jobs")
-        slipring("queue", "send", "--bucket", "jobs", "mail", "hello", node=node)
-        strong.client(node, number).set("other", "text")
-        strong.client(node, number).set("mail", "text")
-        renew(node, earlier)
-        export = ("export", str(tmp_path / "keys.jsonl"), "--bucket", "jobs")
-        rejected = slipring(*export, node=node, check=False)
-        assert rejected.returncode == 1 and "mail" in rejected.stderr, rejected.stderr
-        assert strong.client(node, number).getdel("mail") == b"text"
-        assert "exported 1 key" in slipring(*export, node=node).stdout
+def test_buckets_change_their_names_numbers_and_kinds_during_an_upgrade(earlier):
+    """Each step goes through the first node, which is upgraded, and then through the last, which is upgraded last."""
+    first, _, last = earlier.nodes
+    slipring("bucket", "create", "name-0", "--number", "5", node=first)
+    slipring("bucket", "create", "other", "--number", "6", "--preset", "strong", node=first)
+    values = {5: b"renamed", 6: b"other"}
+    for number, value in values.items():
+        wait_until("the bucket is known", lambda: described(first, "other"))
+        answered(lambda: strong.client(first, number).set("key", value))
+    steps = itertools.count()
+    for upgraded in earlier.nodes:
+        restart_with(BINARY, upgraded)
+        for node, preset in ((first, "strong"), (last, "durable")):
+            step = next(steps)
+            name = f"name-{step + 1}"
+            slipring("bucket", "rename", f"name-{step}", name, node=node)
+            slipring("bucket", "convert", name, "--preset", preset, "--wait", node=node)
+            assert strong.client(node, 0).swapdb(5, 6)
+            values = {5: values[6], 6: values[5]}
+            for reader in earlier.nodes:
+                assert {number: answered(lambda: strong.client(reader, number).get("key")) for number in values} == values
+                assert values[described(reader, name)["number"]] == b"renamed"
 
 
 def test_upgraded_nodes_may_go_back_until_the_last_one_is_upgraded(earlier):
     first, second, last = earlier.nodes
     for node in (first, second):
-        renew(node, earlier)
+        restart_with(BINARY, node)
         slipring("bucket", "create", f"by-{node.index}", node=node)
     for node in (first, second):
         restart_with(BEFORE, node)
@@ -166,7 +222,7 @@ def test_both_builds_read_and_change_all_types_during_an_upgrade():
             stored_keys.fill_edge_cases(keys, bucket == "strong")
             stored_keys.count(keys)
         for upgraded in cluster.nodes:
-            renew(upgraded, cluster)
+            restart_with(BINARY, upgraded)
             for bucket, model in models.items():
                 connections = [stored_keys.connect(node, bucket) for node in cluster.nodes]
                 # The middle node writes once as the earlier build, and then as this one.
@@ -232,8 +288,7 @@ def test_strong_bucket_and_its_backup_survive_an_upgrade_by_kills(earlier, tmp_p
             replace([first, second], BEFORE)
             for node in (first, second, last):
                 replace([node], BINARY)
-            for node in earlier.nodes:
-                wait_until("it writes segments", lambda node=node: any(node.data.glob("data/log/*.seg")))
+            wait_until_finished(earlier)
             wait_for_writes()
             replace(earlier.nodes, BINARY)
         finally:
@@ -244,3 +299,183 @@ def test_strong_bucket_and_its_backup_survive_an_upgrade_by_kills(earlier, tmp_p
     backup("create", tmp_path, node=last)
     backup("restore", tmp_path, "--bucket", "strong", "--as", "copy", node=last)
     assert_noted_once(strong.client(last, strong.bucket(last, "copy")["number"]), acknowledged)
+
+
+def check_restored_by_last_release(data, target, *options):
+    """The last release must verify a target, and restore all of its data into a cluster of its own."""
+    verified = old_backup("verify", target)
+    assert verified["good"] and verified["problems"] == []
+    with contextlib.closing(Earlier(1, FOR_ALL_DATA)) as successor:
+        old_backup("restore", target, *options, node=successor.nodes[0])
+        data.saved().check(successor.nodes[0])
+
+
+def test_held_upgrade_is_taken_back_with_every_kind_of_data(tmp_path):
+    data = Data()
+    manual, scheduled = tmp_path / "manual", tmp_path / "scheduled"
+    scheduled.mkdir()
+    with contextlib.closing(Earlier(3, FOR_ALL_DATA)) as cluster:
+        first = cluster.nodes[0]
+        with light_load(cluster) as history:
+            data.unmodelled = {*history.keys, "total"}
+            for node in cluster.nodes:
+                restart_with(BINARY, node, HOLD)
+                assert_held(cluster)
+            # The hold belongs to the cluster, and not to the flags of its nodes.
+            for node in cluster.nodes:
+                restart_with(BINARY, node)
+                assert_held(cluster)
+            joined = cluster.join(FOR_ALL_DATA, BINARY)
+            cluster.wait_until_whole()
+            assert_held(cluster)
+
+            backup("schedule", scheduled, "--every", "1h", node=first)
+            data.fill(first)
+            data.check(joined)
+            backup("create", manual, node=first)
+            check_restored_by_last_release(data, manual)
+
+            # The nodes have written this target themselves. Only its archived log has these changes.
+            backup("create", scheduled, node=first)
+            stored_keys.change(data.keys(first, "strong"), "archived")
+            moment = quiet_moment()
+            backup("schedule", "--off", node=first)
+            wait_until_covered(moment, scheduled)
+            check_restored_by_last_release(data, scheduled, "--at", "latest")
+
+            assert_held(cluster)
+            for node in cluster.nodes:
+                restart_with(BEFORE, node)
+                let_work(history)
+                data.check(node)
+            assert spoken(cluster) == [OLD_PROTOCOL] * 4
+            data.change(joined)
+
+            # No member holds the next attempt.
+            for node in cluster.nodes:
+                restart_with(BINARY, node)
+            wait_until_finished(cluster)
+            let_work(history)
+        history.check()
+        data.check(first)
+
+
+def test_finish_ends_the_hold_and_refuses_the_last_release(earlier):
+    first, second, last = earlier.nodes
+    with History(earlier) as history:
+        for node in (first, second):
+            restart_with(BINARY, node, HOLD)
+        early = slipring("upgrade", "finish", node=first, check=False)
+        assert early.returncode == 1 and "upgrade" in early.stderr, early.stderr
+        restart_with(BINARY, last, HOLD)
+        let_work(history)
+        assert_held(earlier)
+
+        slipring("upgrade", "finish", node=second)
+        assert strong.status(second)["level"] == NEW_PROTOCOL
+        wait_until_finished(earlier)
+        slipring("upgrade", "finish", node=last)
+
+        stranger = Node(earlier.folder, len(earlier.started), first.peer)
+        earlier.started.append(stranger)
+        assert_refused(stranger)
+        assert last.terminate() == 0
+        assert_refused(last)
+        # A flag that stays in the configuration holds nothing.
+        last.binary = BINARY
+        last.extra += (HOLD,)
+        last.start()
+        earlier.wait_until_whole()
+        wait_until_finished(earlier)
+        let_work(history)
+    history.check()
+
+
+@pytest.fixture
+def current():
+    """A cluster that this build has founded, so it uses every feature."""
+    with contextlib.closing(Cluster(3, FOR_ALL_DATA)) as cluster:
+        for node in cluster.nodes:
+            node.clock_lag_s = 0
+        yield cluster
+
+
+def test_last_command_line_manages_buckets(current):
+    first, second, _ = current.nodes
+    with light_load(current) as history:
+        assert len(json.loads(old_slipring("status", "--json", node=first))["nodes"]) == 3
+        assert f"protocol {NEW_PROTOCOL}" in old_slipring("status", node=first)
+        old_slipring(*WHOLE, node=first)
+        old_slipring("bucket", "create", "jobs", "--number", 5, node=first)
+        old_slipring("put", "--bucket", "jobs", "key", "value", node=first)
+        old_slipring("bucket", "set", "jobs", "--replicas", 2, node=first)
+        old_slipring("bucket", "rename", "jobs", "work", node=first)
+        current.wait_until_whole()
+        old_slipring("bucket", "convert", "work", "--preset", "strong", "--wait", node=first)
+        assert "work" in old_slipring("bucket", "list", node=second)
+        assert old_slipring("get", "--bucket", "work", "key", node=second) == "value\n"
+        bucket = described(first, "work")
+        assert (bucket["number"], bucket["policy"]["consistency"]) == (5, "strong")
+        old_slipring("bucket", "delete", "work", node=first)
+        assert described(first, "work") is None
+        let_work(history)
+    history.check()
+
+
+def test_last_command_line_takes_and_restores_backups(current, tmp_path):
+    first, second, _ = current.nodes
+    data = Data()
+    with light_load(current) as history:
+        data.unmodelled = {*history.keys, "total"}
+        data.fill(first)
+        pruned = old_backup("create", tmp_path, node=first)
+        full = old_backup("create", tmp_path, "--full", node=first)
+        for bucket in data.expected["keys"]:
+            stored_keys.change(data.keys(first, bucket), "in the increment")
+        increment = old_backup("create", tmp_path, node=second)
+        assert (increment["chain"], increment["increment"]) == (full["chain"], 1)
+        assert old_backup("status", node=second)["last"]["id"] == increment["id"]
+    history.check()
+    assert old_backup("prune", tmp_path, "--keep", 1)["removed"] == [pruned["id"]]
+    assert [taken["id"] for taken in old_backup("list", tmp_path)["backups"]] == [full["id"], increment["id"]]
+    assert old_backup("verify", tmp_path)["good"] == backup("verify", tmp_path)["good"] == [full["id"], increment["id"]]
+    check_restored_by_last_release(data, tmp_path)
+    for restore in (old_backup, backup):
+        with contextlib.closing(Cluster(1, FOR_ALL_DATA)) as successor:
+            [node] = successor.nodes
+            node.clock_lag_s = 0
+            restore("restore", tmp_path, node=node)
+            data.saved().check(node)
+
+
+def test_last_command_line_sets_a_schedule(current, tmp_path):
+    first, second, _ = current.nodes
+    number = strong.create(current, "ledger")
+    old_backup("schedule", tmp_path, "--every", "1h", "--keep", 3, node=first)
+    last = wait_until("a backup ends", lambda: old_backup("status", node=second)["last"])
+    assert old_backup("status", node=second)["schedule"]["keep"] == 3
+    assert last["id"] in old_slipring("backup", "status", node=second)
+    strong.client(first, number).set("key", "archived")
+    moment = quiet_moment()
+    assert old_backup("schedule", "--off", node=first)["schedule"] is None
+    wait_until_covered(moment, tmp_path)
+    backup("restore", tmp_path, "--bucket", "ledger", "--as", "copy", "--at", moment, node=first)
+    assert strong.client(first, described(first, "copy")["number"]).get("key") == b"archived"
+
+
+@pytest.mark.parametrize("suffix", ["jsonl", "rdb"])
+@pytest.mark.parametrize("preset", ["durable", "strong"])
+def test_last_command_line_exports_and_imports(current, tmp_path, preset, suffix):
+    first, second, _ = current.nodes
+    for name in ("source", "copy"):
+        slipring("bucket", "create", name, "--preset", preset, node=first)
+    keys = Data().keys(first, "source")
+    stored_keys.fill(keys, "small", stored_keys.SMALL, preset == "strong")
+    stored_keys.fill(keys, "large", stored_keys.LARGE, preset == "strong")
+    stored_keys.fill_edge_cases(keys, preset == "strong")
+    stored_keys.fill_pages(keys, "small")
+    stored_keys.count(keys)
+    file = tmp_path / f"keys.{suffix}"
+    old_slipring("export", file, "--bucket", "source", node=second)
+    old_slipring("import", file, "--bucket", "copy", node=first)
+    assert stored_keys.read(stored_keys.connect(second, "copy")) == keys.model

@@ -5,7 +5,6 @@ Run by `cargo xtask upgrade`, which builds both.
 
 import concurrent.futures
 import json
-import os
 import pathlib
 import threading
 
@@ -15,8 +14,8 @@ from conftest import BINARY, PATIENCE, Node, http, is_passing, slipring, wait_un
 from purging import client, states
 from regions import cut_off, regions
 from test_global import BUCKET, clients_of, nodes_of, scan, spread, wait_for_problem, wait_for_scans
+from upgrading import BEFORE, HOLD, NEW_PROTOCOL, OLD_PROTOCOL, assert_refused
 
-BEFORE = pathlib.Path(os.environ["SLIPRING_BINARY_BEFORE"])
 DEADLINE_MS = 4_000_000_000_000
 STORED = {
     "stored:text": b"v",
@@ -38,9 +37,9 @@ def earlier_in(*names):
     return prepare
 
 
-def upgrade(node: Node) -> None:
+def restart_with(binary: pathlib.Path, node: Node) -> None:
     assert node.terminate() == 0
-    node.binary = BINARY
+    node.binary = binary
     node.start()
 
 
@@ -48,8 +47,8 @@ def minimum_protocol(node: Node) -> int:
     return json.loads(http(node, "GET", "/v1/layout")[1])["floor"]
 
 
-def has_switched(member) -> bool:
-    return any("uses the new merge rules" in node.log.read_text() for node in member.nodes)
+def wait_until_upgraded(member) -> None:
+    wait_until("the region requires the release", lambda: minimum_protocol(member.node) == NEW_PROTOCOL)
 
 
 class Writer:
@@ -99,6 +98,15 @@ def check_stored(clients, expected) -> None:
         assert each.hpexpiretime("stored:hash", "field", "count") == [DEADLINE_MS - 1, -1]
 
 
+def raise_scores(clients, score: int) -> None:
+    """This build has a merge rule for these writes that the last release cannot read. Each must reach every region."""
+    for writer in clients:
+        score += 1
+        assert writer.zadd("record:high", {"ada": score}, gt=True, ch=True) == 1
+        assert writer.zadd("record:low", {"ada": -score}, lt=True, ch=True) == 1
+        wait_for_scans(clients, {"record:high": [(b"ada", score)], "record:low": [(b"ada", -score)]}, "record:*")
+
+
 def let_write(writers) -> None:
     goals = [(writer, len(writer.acknowledged) + 20) for writer in writers]
     wait_until("the writers go on", lambda: all(len(writer.acknowledged) >= goal for writer, goal in goals))
@@ -115,12 +123,11 @@ def test_regions_keep_values_sums_and_ttls_through_a_rolling_upgrade():
                 for node in member.nodes:
                     let_write(writers)
                     check_stored(clients_of(members), STORED)
-                    assert minimum_protocol(node) == 12 and not any(map(has_switched, members))
-                    upgrade(node)
+                    assert minimum_protocol(node) == OLD_PROTOCOL
+                    restart_with(BINARY, node)
                     if len(member.nodes) > 1:
                         slipring("ok-to-stop", "--wait", "--timeout", str(PATIENCE), node=node)
-                wait_until("the region requires the release", lambda node=node: minimum_protocol(node) == 13)
-            wait_until("both regions switch the bucket", lambda: all(map(has_switched, members)))
+                wait_until_upgraded(member)
             let_write(writers)
         finally:
             stop.set()
@@ -139,7 +146,7 @@ def test_regions_keep_values_sums_and_ttls_through_a_rolling_upgrade():
         for node in nodes_of(members):
             wait_until("the purge goes on", lambda node=node: set(states(node, "brief", BUCKET)) == {"absent"})
 
-        # The last release would lose one of these increments, because the counter has a TTL.
+        # The stored counter and its TTL still merge.
         with cut_off(members[1], members):
             assert [each.incrby("stored:count", 100) for each in clients] == [111, 111]
         check_stored(clients, STORED | {"stored:count": b"211"})
@@ -150,6 +157,7 @@ def test_earlier_region_shares_a_new_bucket_that_is_created_after_its_join():
         clients = spread(members, BUCKET)
         store(clients)
         check_stored(clients, STORED)
+        raise_scores(clients, 10)
 
 
 def test_earlier_region_cannot_join_a_bucket_with_the_new_rules():
@@ -157,8 +165,8 @@ def test_earlier_region_cannot_join_a_bucket_with_the_new_rules():
         spread([new], BUCKET)[0].set("key", "v")
         refused = slipring("federation", "join", new.invite(), node=old.node, check=False)
         assert "upgrade all nodes of the joining cluster" in refused.stderr
-        upgrade(old.node)
-        wait_until("the region requires the release", lambda: minimum_protocol(old.node) == 13)
+        restart_with(BINARY, old.node)
+        wait_until_upgraded(old)
         slipring("federation", "join", new.invite(), node=old.node)
         wait_for_scans(clients_of([old]), {"key": b"v"})
 
@@ -170,21 +178,37 @@ def test_earlier_region_gets_no_cell_of_a_newcomer_until_it_is_upgraded():
             spread([member], BUCKET)[0].set(member.name, "v")
         slipring("federation", "join", old.invite(), node=new.node)
         wait_for_problem(old, new, "upgrade this cluster")
-        wait_for_problem(new, old, "needs release 0.1.3")
+        wait_for_problem(new, old, f"protocol version {NEW_PROTOCOL}")
         assert [scan(each) for each in clients_of(members)] == [{"r0": b"v"}, {"r1": b"v"}]
-        upgrade(old.node)
+        restart_with(BINARY, old.node)
         wait_for_scans(clients_of(members), {"r0": b"v", "r1": b"v"})
+
+
+def test_held_region_goes_back_after_another_region_has_finished():
+    with regions(1, 1, prepare=earlier_in("r0", "r1")) as members:
+        finished, held = members
+        clients = spread(members, BUCKET)
+        usual = held.node.extra
+        held.node.extra += (HOLD,)
+        for member in members:
+            restart_with(BINARY, member.node)
+        wait_until_upgraded(finished)
+        store(clients)
+        raise_scores(clients, 10)
+        assert minimum_protocol(held.node) == OLD_PROTOCOL
+        held.node.extra = usual
+        restart_with(BEFORE, held.node)
+        check_stored(clients, STORED)
+        raise_scores(clients, 20)
 
 
 def test_node_cannot_go_back_after_the_upgrade():
     with regions(1, prepare=earlier_in("r0")) as [member]:
         node = member.node
         client(node).set("key", "v")
-        upgrade(node)
-        wait_until("the cluster requires the release", lambda: minimum_protocol(node) == 13)
+        restart_with(BINARY, node)
+        wait_until_upgraded(member)
         assert node.terminate() == 0
-        node.binary = BEFORE
-        assert node.launch().process.wait(PATIENCE) != 0
-        assert "newer" in node.log.read_text()
+        assert_refused(node)
         node.binary = BINARY
         assert client(node.start()).get("key") == b"v"

@@ -67,6 +67,7 @@ const READERS: &[(&str, &[Reader])] = &[
     ("biome.json", &[Reader::Step(Step::Lint(Language::Web))]),
     ("book.toml", &[Reader::Step(Step::Book)]),
     ("clippy.toml", &[Reader::Step(Step::Clippy)]),
+    ("crates/dev/xtask/src/release.rs", &[Reader::Step(Step::ReleasePatches)]),
     ("crates/slipring/tests/", &[Reader::Module("test_features")]),
     ("crates/slipring/tests/sources.rs", &[Reader::Step(Step::ClippyAllFeatures), Reader::Part("sources")]),
     ("crates/system/discovery/", &[Reader::Step(Step::ClippyAllFeatures), Reader::Part("sources")]),
@@ -102,7 +103,6 @@ const READERS: &[(&str, &[Reader])] = &[
     ("tests/e2e/features.txt", &[Reader::Module("test_features")]),
     ("tests/e2e/linearizable.py", &[Reader::Part("processes")]),
     ("tests/e2e/over_libp2p.py", &[Reader::Part("sources")]),
-    ("tests/e2e/plugins/", &[Reader::Part("last-release")]),
     ("tests/e2e/recording.py", &[Reader::Part("processes")]),
     ("tests/e2e/s3_sdks.py", &[Reader::Part("apps")]),
     ("tests/e2e/sentinel_drill.py", &[Reader::Part("apps")]),
@@ -115,8 +115,7 @@ const READERS: &[(&str, &[Reader])] = &[
     ("tests/e2e/upgrading_regions.py", &[Reader::Part("upgrade")]),
     ("tests/formats/", &[Reader::Module("formats"), Reader::Module("test_backup")]),
     ("tests/logcheck/", &[Reader::Module("audit_logs")]),
-    ("tests/offered/", &[Reader::Step(Step::Interfaces)]),
-    ("tests/offered/corrected.txt", &[Reader::Part("last-release")]),
+    ("tests/offered/", &[Reader::Step(Step::Interfaces), Reader::Step(Step::ReleasePatches)]),
     ("tests/porcupine/", &[Reader::Part("processes")]),
 ];
 

@@ -1,8 +1,9 @@
 //! The state of the checkout, as git sees it. Nothing here changes the checkout or its index.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use tempfile::TempDir;
 use xtask::shell::{output, root};
 
 /// The content of a checkout at one moment.
@@ -14,20 +15,36 @@ pub(crate) struct Snapshot {
     pub(crate) label: String,
 }
 
+/// A temporary index, in which git builds a tree apart from the checkout's own index.
+pub(crate) struct Index {
+    checkout: PathBuf,
+    folder: TempDir,
+}
+
+impl Index {
+    /// An index with the files of a revision.
+    pub(crate) fn of(checkout: &Path, revision: &str) -> Result<Self> {
+        let index = Self { checkout: checkout.to_owned(), folder: tempfile::tempdir()? };
+        index.git(&["read-tree", revision])?;
+        Ok(index)
+    }
+
+    /// Runs git on this index, and returns its output.
+    pub(crate) fn git(&self, arguments: &[&str]) -> Result<String> {
+        let file = format!("GIT_INDEX_FILE={}", self.folder.path().join("index").display());
+        let checkout = self.checkout.to_string_lossy();
+        let line = [&[file.as_str(), "git", "-C", &checkout], arguments].concat();
+        Ok(output("env", &line)?.trim().to_owned())
+    }
+}
+
 /// Hashes the files of a checkout.
 pub(crate) fn snapshot(checkout: &Path) -> Result<Snapshot> {
-    let folder = tempfile::tempdir()?;
-    let index = format!("GIT_INDEX_FILE={}", folder.path().join("index").display());
-    let checkout = checkout.to_string_lossy();
-    let git = |arguments: &[&str]| -> Result<String> {
-        let line = [&[index.as_str(), "git", "-C", &checkout], arguments].concat();
-        Ok(output("env", &line)?.trim().to_owned())
-    };
-    git(&["read-tree", "HEAD"])?;
-    git(&["add", "--all"])?;
-    let tree = git(&["write-tree"])?;
-    let mut label = git(&["rev-parse", "--short=8", "HEAD"])?;
-    if tree != git(&["rev-parse", "HEAD^{tree}"])? {
+    let index = Index::of(checkout, "HEAD")?;
+    index.git(&["add", "--all"])?;
+    let tree = index.git(&["write-tree"])?;
+    let mut label = index.git(&["rev-parse", "--short=8", "HEAD"])?;
+    if tree != index.git(&["rev-parse", "HEAD^{tree}"])? {
         label.push_str("+changes");
     }
     Ok(Snapshot { tree, label })

@@ -20,6 +20,7 @@ mod modules;
 mod mutants;
 mod package;
 mod parts;
+mod patches;
 mod processes;
 mod release;
 mod runs;

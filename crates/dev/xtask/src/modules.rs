@@ -172,7 +172,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "xtask",
-        "tally steps shell tools workspace build git crates edges flaky fuzz processes tidy circles web clients+e2e histories kube sources mutants sbom package book modules lint apps install subjects release soak simulation step suite parts full changed runs",
+        "tally steps shell tools workspace build git patches crates edges flaky fuzz processes tidy circles web clients+e2e histories kube sources mutants sbom package book modules lint apps install subjects release soak simulation step suite parts full changed runs",
     ),
 ];
 

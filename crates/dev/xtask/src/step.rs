@@ -47,6 +47,7 @@ pub(crate) enum Step {
     Lint(Language),
     Licences,
     CratePackages,
+    ReleasePatches,
     Book,
     Rustdoc,
 
@@ -117,6 +118,7 @@ impl Step {
             Self::Lint(language) => format!("lints of other languages: {language:?}"),
             Self::Licences => "licences and duplicates".into(),
             Self::CratePackages => "crate packages".into(),
+            Self::ReleasePatches => format!("patches for the tests of release {}", LAST_RELEASE.number),
             Self::Book => "book".into(),
             Self::Rustdoc => "docs".into(),
             Self::WorkspaceTests => "unit and property tests".into(),
@@ -210,6 +212,7 @@ impl Step {
             Self::Lint(language) => one_test(language.lint()),
             Self::Licences => one_test(lint::libraries()),
             Self::CratePackages => one_test(crate_packages()),
+            Self::ReleasePatches => one_test(release::check_patches()),
             Self::Book => one_test(book::run()),
             Self::Rustdoc => one_test(rustdoc()),
             // Other packages use the simulator, and would compile it again without the feature.

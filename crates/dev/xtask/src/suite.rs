@@ -23,7 +23,7 @@ fn lints_without_clippy() -> Vec<Step> {
     let mut plan = TIDY.to_vec();
     plan.push(Step::Format);
     plan.extend(Language::ALL.map(Step::Lint));
-    plan.extend([Step::Licences, Step::CratePackages, Step::Book]);
+    plan.extend([Step::Licences, Step::CratePackages, Step::ReleasePatches, Step::Book]);
     plan
 }
 

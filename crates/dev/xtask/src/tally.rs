@@ -21,8 +21,9 @@ const ACCEPTED_IN_CI: &[&str] = &[
     // The case does not apply.
     "its program has no TLS",
     "redis-server has no leader",
-    "corrected since the release",
     "expected failure",
+    // A shallow clone, or a source archive.
+    "lacks the commit of the last release",
 ];
 
 /// The error of a step that cannot run on this machine. The step counts as skipped, with this reason.

@@ -19,6 +19,7 @@ mod large;
 mod live;
 mod load;
 mod memory;
+mod missed;
 mod moves;
 mod name;
 mod notes;
@@ -56,7 +57,7 @@ use slipring_model::{
 };
 use slipring_replication::PageEntry;
 use slipring_service::keyspace::Intent;
-use slipring_service::{Bundle, Cell, Cells, Context, InvalidCell, with_cell};
+use slipring_service::{Bundle, Cell, Cells, Context, InvalidCell, Rules, with_cell};
 use slipring_storage::{Engine, PackCache, PackLookup, PackedEngine, RecordKey, hint_all};
 use slipring_tasks::{DiskSeries, lock, lock_unless_crowded};
 
@@ -127,6 +128,8 @@ pub struct Bucket {
     summaries: Arc<indexes::Usage>,
     /// The pool in which its running requests count. Absent until a node serves the bucket.
     execution: OnceLock<ClientMemory>,
+    /// The rules of its service. Absent until a node with that service serves the bucket.
+    rules: OnceLock<&'static dyn Rules>,
     large: Arc<LargeRecords>,
     /// Present if the bucket evicts keys.
     evictor: Option<Arc<Evictor>>,
@@ -195,6 +198,7 @@ impl Bucket {
             orders: Arc::default(),
             summaries: Arc::default(),
             execution: OnceLock::new(),
+            rules: OnceLock::new(),
             large,
             evictor,
             has_forgotten: Arc::default(),
@@ -321,8 +325,8 @@ impl Bucket {
         self.merge_and_look(position, key, cell, epoch).map(drop)
     }
 
-    /// Merges a cell as [`Bucket::merge`] does. Returns the merged cell if its winning value is unknown to the other
-    /// replica.
+    /// Merges a cell as [`Bucket::merge`] does. Returns the merged cell if a write that the other replica has not seen
+    /// still counts in it.
     pub fn merge_and_look(
         &self,
         position: Position,
@@ -359,7 +363,8 @@ impl Bucket {
             self.evict_overlooked(partition, position)?;
         }
         let merged = self.noting(position, key, outcome)?;
-        let winning = merged.is_overtaken.then(|| Bytes::copy_from_slice(&partition.scratch));
+        let is_overtaken = merged.has_unseen_write && self.is_overtaken(&partition.scratch, cell);
+        let winning = is_overtaken.then(|| Bytes::copy_from_slice(&partition.scratch));
         self.note_merged(key, header, &merged, partition);
         if let Some(difference) = merged.difference {
             self.store_one(Locked { partition, batch }, self.at(position, key), &difference, None)?;

@@ -216,6 +216,7 @@ impl Requests {
     /// Adapts the tenures to a new view. Call it before requests use the view.
     pub fn adopt(self: &Arc<Self>, view: &Arc<View>) {
         self.count_buckets(view);
+        self.share_rules(view);
         let settled_at = self.local.now().after(self.local.timeouts.request * SETTLING_TIMEOUTS);
         for claim in self.tenures.adopt(view, settled_at) {
             self.start_claim(claim);

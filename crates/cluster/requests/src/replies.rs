@@ -41,6 +41,7 @@ impl Requests {
     /// Starts the workers. Buffered writes are on disk after `sync_interval` at the latest.
     pub fn start(self: &Arc<Self>, sync_interval: Duration) {
         self.count_buckets(&self.local.view());
+        self.share_rules(&self.local.view());
         let tasks = &self.local.peering.tasks;
         tasks.run("request timers", Arc::clone(self).run_timers());
         tasks.run("sync", durability::sync(Arc::clone(self), sync_interval));

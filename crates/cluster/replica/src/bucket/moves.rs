@@ -144,6 +144,7 @@ impl Bucket {
             orders: Arc::default(),
             summaries: Arc::default(),
             execution: self.execution.clone(),
+            rules: self.rules.clone(),
             large: self.large.clone(),
             evictor: self.evictor.clone(),
             has_forgotten: self.has_forgotten.clone(),

@@ -87,8 +87,8 @@ pub(super) struct Edit<'e> {
 pub(super) struct Merged {
     /// `None` if the stored cell did not change.
     pub(super) difference: Option<Difference>,
-    /// Whether the winning value is unknown to the other replica.
-    pub(super) is_overtaken: bool,
+    /// Whether a sibling is unknown to the other replica.
+    pub(super) has_unseen_write: bool,
     /// Whether a value loses that the stored cell did not have as a loser.
     pub(super) has_new_loser: bool,
     /// Whether the cell is a header that may be wrong about the existence of members.
@@ -97,7 +97,7 @@ pub(super) struct Merged {
 
 impl Merged {
     pub(super) const UNCHANGED: Self =
-        Self { difference: None, is_overtaken: false, has_new_loser: false, may_disagree: false };
+        Self { difference: None, has_unseen_write: false, has_new_loser: false, may_disagree: false };
 }
 
 impl Partition {
@@ -276,25 +276,24 @@ impl Partition {
         }
         self.scratch.clear();
         let mut is_corrected = false;
-        let (merged, is_overtaken) = if header.is_some() && (theirs.has_exact_sums() || ours.has_exact_sums())
-        {
-            let cleared = decode(header).ok().and_then(|header| header.cleared()).unwrap_or_default();
-            let merged;
-            (merged, is_corrected) = ours.merge_member(theirs, self.floors.seen, &cleared);
-            merged.encode(&mut self.scratch);
-            (merged, false)
-        } else if theirs.replaces(&ours) && !Mutant::RestampOnReplay.is_planted() {
-            self.scratch.extend_from_slice(received);
-            (theirs, false)
-        } else {
-            let seen = theirs.context.clone();
-            let merged = ours.merge_above(theirs, self.floors.seen);
-            let merged = if self.is_sloppy { merged.ordered_by_clock() } else { merged };
-            merged.encode(&mut self.scratch);
-            let is_overtaken =
-                merged.winner().is_some_and(|dot| !seen.covers(dot)) || merged.has_foreign_ttl();
-            (merged, is_overtaken)
-        };
+        let (merged, has_unseen_write) =
+            if header.is_some() && (theirs.has_exact_sums() || ours.has_exact_sums()) {
+                let cleared = decode(header).ok().and_then(|header| header.cleared()).unwrap_or_default();
+                let merged;
+                (merged, is_corrected) = ours.merge_member(theirs, self.floors.seen, &cleared);
+                merged.encode(&mut self.scratch);
+                (merged, false)
+            } else if theirs.replaces(&ours) && !Mutant::RestampOnReplay.is_planted() {
+                self.scratch.extend_from_slice(received);
+                (theirs, false)
+            } else {
+                let seen = theirs.context.clone();
+                let merged = ours.merge_above(theirs, self.floors.seen);
+                let merged = if self.is_sloppy { merged.ordered_by_clock() } else { merged };
+                merged.encode(&mut self.scratch);
+                let has_unseen_write = merged.siblings.iter().any(|sibling| !seen.covers(sibling.dot));
+                (merged, has_unseen_write)
+            };
         // In a local bucket, the next write must be later than all timestamps that this partition has seen.
         self.last_stamp = self.last_stamp.max(merged.last_stamp());
         if let Some(seen) = merged.cleared() {
@@ -308,7 +307,7 @@ impl Partition {
         let may_disagree = merged.is_emptied() || merged.kind() != Kind::String && merged.cleared().is_some();
         // The cluster that has sent the sum still counts increments that are deleted.
         self.has_own_change |= is_changed && is_corrected;
-        Ok(Merged { difference, is_overtaken, has_new_loser, may_disagree })
+        Ok(Merged { difference, has_unseen_write, has_new_loser, may_disagree })
     }
 
     /// The counts of a cell that is replaced.

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
+use bytes::Bytes;
 use slipring_model::{Actor, BucketId, BucketSpec, Dot, ErrorKind, Position, Room, Timestamp};
-use slipring_service::{Cell, Change, Context};
+use slipring_service::{Cell, Change, Context, Rules};
 use slipring_storage::MemoryEngine;
 use slipring_tasks::BLOCKED_MAX;
 
@@ -64,6 +65,48 @@ fn merge_returns_a_winner_unknown_to_the_other_replica() {
     assert_eq!(winner.siblings.len(), 2, "the cell is stored as well");
     assert!(look(&theirs(1, Timestamp(1))).is_some(), "also when the cell is known already");
     assert_eq!(look(&theirs(2, Timestamp(ours.0 + 1))), None);
+}
+
+/// Merges only the value "sketch".
+struct Sketches;
+
+impl Rules for Sketches {
+    fn merged(&self, one: &[u8], other: &[u8]) -> Option<Vec<u8>> {
+        (one == b"sketch" && other == b"sketch").then(|| one.to_vec())
+    }
+
+    fn sort_key_of(&self, _: &[u8], _: &[u8]) -> Option<Bytes> {
+        None
+    }
+}
+
+#[test]
+fn merge_returns_an_older_write_only_if_it_was_missed_and_still_counts() {
+    let put = |value: &'static str| Change::Put { value: value.into(), expires_at: None, seen: None };
+    let overwrite = put("0");
+    let cases = [
+        (Change::Add(100), true),
+        (Change::Clear { value: Some("header".into()), expires_at: None }, true),
+        (put("sketch"), true),
+        (put("text"), false),
+        (Change::Remove { seen: None }, false),
+    ];
+    for (change, still_counts) in &cases {
+        let older = Cell::default().changed(change, Dot { actor: HERE, counter: 1 }, Timestamp(1));
+        let is_returned = |seen: Cell<'_>| {
+            let bucket = bucket();
+            bucket.merge_values_by(&Sketches);
+            let look = |cell: &Cell<'_>| {
+                let mut bytes = Vec::new();
+                cell.encode(&mut bytes);
+                bucket.merge_and_look(AT, b"k", &bytes, 1).expect("merged")
+            };
+            look(&older);
+            look(&seen.changed(&overwrite, Dot { actor: THERE, counter: 1 }, Timestamp(2))).is_some()
+        };
+        assert_eq!(is_returned(Cell::default()), *still_counts, "{change:?}");
+        assert!(!is_returned(older.clone()), "{change:?}");
+    }
 }
 
 #[test]

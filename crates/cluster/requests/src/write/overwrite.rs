@@ -6,8 +6,11 @@
 //! write as it is, the request runs again on top of the merged value.
 //!
 //! The winning value may also be newer, and come from a client that has already read this write. A second run would
-//! replace it. So a write that may have been read runs again only if the winner's clock is clearly ahead. Otherwise its
-//! outcome is unknown.
+//! replace it. So a write that may have been read runs again only if it has the latest timestamp in the cell, or if that
+//! timestamp is clearly ahead of the clock. Otherwise its outcome is unknown.
+//!
+//! A missed write can also count without winning: increments add to the new value, for example. The replica reports it
+//! in the same way (`Bucket::keeps_missed_write`), and the second run replaces it.
 //!
 //! A write that first read a quorum has seen every value acknowledged before it began. A value that wins over it is
 //! concurrent, so either order is correct. Such a write never runs again, because its response would no longer be
@@ -21,7 +24,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use slipring_model::{Dot, Error, ErrorKind, Moment, NodeId, Position, limits};
-use slipring_replica::{Refusal, damaged};
+use slipring_replica::{Refusal, View, damaged};
 use slipring_replication::{WriteCoordinator, WriteInput};
 use slipring_service::Cell;
 
@@ -31,11 +34,22 @@ use crate::requests::Requests;
 use crate::target::Target;
 
 impl Requests {
-    /// Merges a value that a replica holds and that wins over a write of this node.
+    /// Gives each bucket the rules of its service, by which it recognizes the missed writes that still count.
+    pub(crate) fn share_rules(&self, view: &View) {
+        for known in view.quorum_buckets() {
+            if let Ok(rules) = self.rules(known.bucket.spec.service()) {
+                known.bucket.merge_values_by(rules);
+            }
+        }
+    }
+
+    /// Merges the cell of a replica, in which a write of this node has not replaced all that it must.
     pub(crate) fn overtaken(self: &Arc<Self>, id: u64, from: NodeId, cell: &Bytes) {
         let awaited = self.with_write(id, |write, _| match &write.cells {
-            WrittenCells::One(written) if written.overwrite.is_some() && write.machine.awaits(from) => {
-                if !Cell::decode(cell).is_ok_and(|cell| self.is_winner_ahead(&cell, write.deadline)) {
+            WrittenCells::One(written @ WrittenCell { overwrite: Some(Overwrite { dot, .. }), .. })
+                if write.machine.awaits(from) =>
+            {
+                if !Cell::decode(cell).is_ok_and(|cell| self.may_replace(&cell, *dot, write.deadline)) {
                     write.machine.wait_for_late_answers();
                 }
                 Some((write.bucket, written.key.clone(), write.epoch))
@@ -99,7 +113,7 @@ impl Requests {
         self.launch(target.bucket, entry);
     }
 
-    /// Returns the cell to send now, and the dot of the write in that cell. If no older write can win over this node's
+    /// Returns the cell to send now, and the dot of the write in that cell. If no older write counts in this node's
     /// own cell, it returns that cell. Otherwise the request runs again first.
     fn run_again(
         &self,
@@ -119,11 +133,17 @@ impl Requests {
         let cell = Cell::decode(&own).map_err(damaged)?;
         if is_outdated && !cell.context.covers(dot) {
             return Err(gone());
-        } else if cell.is_after(dot) {
+        }
+        // The writes of this actor were either seen by the write or made on top of it, so it has missed none of them.
+        let sent = Cell::decode(&written.cell).unwrap_or_default();
+        let is_missed = |other: Dot| other.actor != dot.actor && !sent.context.covers(other);
+        // If a later write has replaced this one, the missed writes are the concern of that write.
+        let keeps_missed_write =
+            cell.winner() == Some(dot) && target.bucket.bucket.keeps_missed_write(&cell, is_missed);
+        if cell.is_after(dot) && !keeps_missed_write {
             return Ok((own, dot));
         }
-        let has_lost = cell.winner() != Some(dot);
-        if has_lost && entry.machine.may_have_been_read() && !self.is_winner_ahead(&cell, deadline) {
+        if entry.machine.may_have_been_read() && !self.may_replace(&cell, dot, deadline) {
             return Err(Error::unavailable("another write to the key won, and their order is unknown").into());
         }
         let Some(batch) = &mut entry.batch else { return Ok((own, dot)) };
@@ -136,16 +156,19 @@ impl Requests {
         })
     }
 
-    /// Whether the winning value is stamped further ahead of this node's clock than the request with this deadline is
-    /// old. The clocks then differ by more than the time in which a reader could have seen the request.
-    fn is_winner_ahead(&self, cell: &Cell<'_>, deadline: Moment) -> bool {
+    /// Whether a second run of the write `dot` may replace a cell even if a client has read the first run.
+    fn may_replace(&self, cell: &Cell<'_>, dot: Dot, deadline: Moment) -> bool {
+        let Some(latest) = cell.siblings.iter().max_by_key(|sibling| (sibling.stamp, sibling.dot)) else {
+            return false;
+        };
+        // A write that has seen the first run has a later timestamp, so the cell contains none.
+        if latest.dot == dot {
+            return true;
+        }
+        // The clocks differ by more than the time in which a reader could have seen the request.
         let age = self.local.timeouts.request.saturating_sub(deadline.since(self.local.now()));
         let wall_ms = self.local.peering.time.wall_ms();
-        let winner = cell.winner();
-        cell.siblings
-            .iter()
-            .find(|sibling| Some(sibling.dot) == winner)
-            .is_some_and(|winner| Duration::from_millis(winner.stamp.unix_ms().saturating_sub(wall_ms)) > age)
+        Duration::from_millis(latest.stamp.unix_ms().saturating_sub(wall_ms)) > age
     }
 
     fn repeat_when_adopted(self: &Arc<Self>, written: WrittenCell, entry: Box<WriteEntry>, epoch: u64) {

@@ -2,11 +2,16 @@
 
 use std::time::Duration;
 
-use slipring_model::{BucketId, Bug, Moment, Mutant, NodeId};
+use slipring_model::{BucketId, BucketSpec, Bug, Moment, Mutant, NodeId};
 use slipring_peering::{PeerDeadline, Peering};
+use slipring_replication::Quorums;
 use slipring_service::Access;
 
 use crate::operation::Operation;
+use crate::target::Target;
+
+/// The protocol level of the first release whose replicas report all missed writes that an overwrite must replace.
+const MISSED_WRITES_LEVEL: u8 = 14;
 
 /// The time of a forwarded request divided by this number is reserved for the way back of the answer.
 const ANSWER_SHARE: u32 = 10;
@@ -60,6 +65,29 @@ impl RequestParams {
         // Such a client wants an answer without a wait for any other replica.
         let asks_one_copy = self.read_acks == Some(1) && self.write_acks == Some(1);
         !self.is_read && !has_chosen_coordinator && !asks_one_copy && !Bug::SecondCoordinator.is_planted()
+    }
+
+    /// Whether a write may run again so that it wins over every value acknowledged before it. If write quorums need not
+    /// overlap, no replica can report all those values. If clients resolve conflicts, no value wins.
+    pub(crate) fn is_ordered(&self, spec: &BucketSpec, quorums: &Quorums) -> bool {
+        self.access == Access::BlindWrite && !spec.keeps_siblings() && quorums.overlap()
+    }
+
+    /// Whether these are writes that run without a quorum read.
+    #[inline]
+    pub(crate) fn is_blind(&self, target: Target<'_>) -> bool {
+        self.access == Access::BlindWrite
+            && (target.view.level >= MISSED_WRITES_LEVEL || !self.needs_read_for_older_replicas(target))
+    }
+
+    /// A replica of an older release acknowledges an overwrite that has missed increments, so a quorum read must find them first.
+    /// A held upgrade needs no such read: only the code of the replicas matters, and their replies have the old format.
+    fn needs_read_for_older_replicas(&self, Target { view, bucket, place, .. }: Target<'_>) -> bool {
+        // The read must not need more replicas than the write, or the write would fail in an outage that it can survive.
+        let is_as_available = !place.is_sloppy && place.quorum.r <= self.write_acks.unwrap_or(place.quorum.w);
+        view.layout.installed_level() < MISSED_WRITES_LEVEL
+            && is_as_available
+            && self.is_ordered(&bucket.bucket.spec, &place.write_quorums(self.write_acks))
     }
 
     /// The same parameters for a transaction.

@@ -10,9 +10,9 @@ mod sloppy;
 use std::sync::Arc;
 
 use slipring_model::bucket::Durability;
-use slipring_model::{BucketSpec, Error, ErrorKind, Mutant, limits};
+use slipring_model::{Error, ErrorKind, Mutant, limits};
 use slipring_replica::{Executed, Refusal, Writer, is_damage, too_late, transaction};
-use slipring_replication::{Quorums, WriteCoordinator};
+use slipring_replication::WriteCoordinator;
 use slipring_service::Access;
 use slipring_tasks::block_in_place;
 use slipring_wire::{Packed, Packer};
@@ -104,7 +104,7 @@ impl Requests {
         }
         let waits_for_sync = bucket.spec.durability() == Durability::Fsync;
         let ends_here = target.place.alone().is_some() && !waits_for_sync;
-        let is_ordered = is_ordered(params.access, &bucket.spec, &quorums);
+        let is_ordered = params.is_ordered(&bucket.spec, &quorums);
         let (results, mut rows, mut cells) = self.apply(target, &mut batch, time_slice);
         let mut postponed = Vec::new();
         let mut in_message = rows.iter_mut().peekable();
@@ -282,10 +282,4 @@ impl Requests {
 /// Whether writes may begin in the task of a peer's connection: that peer has forwarded them, or has answered their quorum read.
 fn involves_peers(target: Target<'_>, params: &RequestParams) -> bool {
     params.origin == Origin::Peer || target.place.alone().is_none()
-}
-
-/// Whether a write may run again so that it wins over every value acknowledged before it. If write quorums need not
-/// overlap, no replica can report all those values. If clients resolve conflicts, no value wins.
-fn is_ordered(access: Access, spec: &BucketSpec, quorums: &Quorums) -> bool {
-    access == Access::BlindWrite && !spec.keeps_siblings() && quorums.overlap()
 }

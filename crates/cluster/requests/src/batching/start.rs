@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use slipring_service::Access;
-
 use crate::batching::forming::{Formed, Forming};
 use crate::batching::list::{Kind, List};
 use crate::batching::shared::SharedBatch;
@@ -14,10 +12,10 @@ use crate::target::Target;
 
 /// Whether requests with these parameters can share a batch.
 #[inline]
-pub(crate) fn can_share(Target { place, .. }: Target<'_>, params: &RequestParams) -> bool {
+pub(crate) fn can_share(target @ Target { place, .. }: Target<'_>, params: &RequestParams) -> bool {
     place.next.is_none()
         && params.read_acks.or(params.write_acks).is_none()
-        && (params.access == Access::BlindWrite || place.quorum.r <= SHARED_QUORUM_MAX)
+        && (place.quorum.r <= SHARED_QUORUM_MAX || params.is_blind(target))
 }
 
 /// Makes a request a member of a batch. The caller must add its operation to the list. Returns `None` if no replica can

@@ -18,6 +18,8 @@ mod latency;
 mod lost_volume;
 #[cfg(test)]
 mod one_coordinator;
+#[cfg(test)]
+mod overwrite;
 pub(crate) mod purge;
 
 use bytes::Bytes;

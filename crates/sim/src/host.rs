@@ -13,7 +13,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use parking_lot::Mutex;
 use slipring_discovery::StaticSeeds;
-use slipring_model::NodeId;
+use slipring_model::{NodeId, Versions};
 use slipring_node::{DiskWaits, Entropy, MembershipSettings, Node, RecoverError, Remains, Settings};
 use slipring_ring::{Addresses, Layout};
 use slipring_security::Token;
@@ -50,6 +50,8 @@ pub(crate) struct Host {
     pub(crate) token: Option<Token>,
     /// The request timeout of its next processes.
     pub(crate) request_timeout_ms: u64,
+    /// The protocol versions of its next processes, if they imitate another release.
+    pub(crate) versions: Option<Versions>,
     pub(crate) process: Option<Process>,
     pub(crate) is_paused: bool,
     /// Whether its node was told to shut down.
@@ -84,6 +86,7 @@ impl Host {
             replaces_itself: false,
             token: None,
             request_timeout_ms: REQUEST_TIMEOUT_MS,
+            versions: None,
             process: None,
             is_paused: false,
             is_stopping: false,
@@ -150,6 +153,7 @@ impl Host {
         };
         let (sync_delay_ms, guest) = (Arc::clone(&self.sync_delay_ms), self.guest.clone());
         let (token, replaces_itself) = (self.token.clone(), self.replaces_itself);
+        let versions = self.versions;
         async move {
             let meta = MetaStore::with_backend(file).map_err(|error| error.to_string())?;
             let port = |port: u16| format!("host-{index}:{port}");
@@ -179,6 +183,7 @@ impl Host {
             let node =
                 node.purge_interval(std::time::Duration::from_millis(if seed % 4 < 2 { 150 } else { 1_000 }));
             let node = if token.is_some() { node.protect(token) } else { node };
+            let node = if let Some(versions) = versions { node.versions(versions) } else { node };
             let node = match guest {
                 Some(guest) => guest.install(node),
                 None => node,

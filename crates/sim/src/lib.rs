@@ -35,6 +35,7 @@ mod limits;
 pub mod logs;
 pub mod merging;
 mod network;
+pub mod one_client;
 mod operator;
 mod pairs;
 mod plan;

@@ -4,6 +4,7 @@ mod clocks;
 mod draw;
 mod fault;
 mod majority;
+mod minority;
 mod network;
 mod shape;
 mod shards;
@@ -72,6 +73,17 @@ impl Plan {
         clocks::skew(&mut plan, draw);
         clocks::jump(&mut plan, draw);
         network::relocate(&mut plan, draw);
+        plan.sort();
+        plan
+    }
+
+    /// A plan whose faults never strike a majority, with the usual changes of the layout.
+    pub(crate) fn draw_minority(seed: u64, hosts: usize, storm_ms: u64) -> Self {
+        let draw = Draw { seed, hosts, storm_ms };
+        let mut plan = Self::default();
+        minority::take_turns(&mut plan, draw);
+        shape::change_members(&mut plan, draw);
+        shape::split(&mut plan, draw);
         plan.sort();
         plan
     }

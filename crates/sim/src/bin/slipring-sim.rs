@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
 use slipring_model::Bug;
+use slipring_sim::one_client::{self, LATE_MERGE};
 use slipring_sim::{HUNTS, Mutant, Options, Plan, Report, run, run_all, run_all_strong, run_strong, shrink};
 
 #[global_allocator]
@@ -73,6 +74,15 @@ struct Cli {
     /// Plant a last copy from one replica.
     #[arg(long, requires = "convert", conflicts_with = "switch_without_fence")]
     copy_from_one_replica: bool,
+    /// Compare the replies of a single client with those of Redis, while one host after another fails.
+    #[arg(long, conflicts_with_all = ["convert", "sloppy", "clocks", "degraded", "federation", "global", "blobs", "logs", "merging", "collections", "strong", "figures"])]
+    one_client: bool,
+    /// Only count the seeds that fail because a write with an unknown outcome has merged with other writes, which is a known bug.
+    #[arg(long, requires = "one_client")]
+    allow_late_merges: bool,
+    /// Plant an overwrite that keeps the increments that its coordinator has missed.
+    #[arg(long, requires = "one_client")]
+    overwrite_keeps_increments: bool,
     /// Let the clients use an audit log, under the faults of --strong.
     #[arg(long, conflicts_with_all = ["federation", "global", "collections", "strong", "figures"])]
     logs: bool,
@@ -112,8 +122,17 @@ impl Cli {
             (self.purge_ignores_stand_ins, Bug::PurgeIgnoresStandIns),
             (self.switch_without_fence, Bug::SwitchWithoutFence),
             (self.copy_from_one_replica, Bug::LastCopyFromOneReplica),
+            (self.overwrite_keeps_increments, Bug::OverwriteKeepsIncrements),
         ];
         flags.into_iter().find_map(|(is_set, bug)| is_set.then_some(bug))
+    }
+
+    fn excuse(&self, mut report: Report) -> Report {
+        if self.allow_late_merges && report.verdict.as_ref().is_err_and(|found| found.checker == LATE_MERGE) {
+            report.counts.insert("seeds with a late merge", 1);
+            report.verdict = Ok(());
+        }
+        report
     }
 
     fn run(&self, seed: u64, options: &Options) -> Report {
@@ -126,6 +145,7 @@ impl Cli {
             _ if self.convert => slipring_sim::conversion::run(seed, self.bug()),
             _ if self.sloppy => slipring_sim::sloppy::run(seed, self.bug()),
             _ if self.merging => slipring_sim::merging::run(seed, None),
+            _ if self.one_client => self.excuse(one_client::run(seed, options, self.bug())),
             _ if self.logs => slipring_sim::logs::run(seed, options),
             _ if self.collections => slipring_sim::collections::run(seed, self.strong, options),
             (_, true) => run_strong(seed, options),
@@ -198,7 +218,7 @@ fn many(cli: &Cli, options: &Options) -> Sum {
     let bar = ProgressBar::new(cli.seeds).with_style(style.expect("the template is valid"));
     let (mut sum, began) = (Sum { threads: cli.threads, ..Sum::default() }, Instant::now());
     let each = |report| {
-        sum.add(report);
+        sum.add(cli.excuse(report));
         bar.set_message(format!("{} failed", sum.failures.len()));
         bar.inc(1);
     };
@@ -214,6 +234,7 @@ fn many(cli: &Cli, options: &Options) -> Sum {
         _ if cli.convert => slipring_sim::conversion::run_all(seeds, cli.threads, cli.bug(), each),
         _ if cli.sloppy => slipring_sim::sloppy::run_all(seeds, cli.threads, cli.bug(), each),
         _ if cli.merging => slipring_sim::merging::run_all(seeds, cli.threads, each),
+        _ if cli.one_client => one_client::run_all(seeds, cli.threads, options, cli.bug(), each),
         _ if cli.logs => slipring_sim::logs::run_all(seeds, cli.threads, options, each),
         _ if cli.collections => {
             slipring_sim::collections::run_all(seeds, cli.threads, (cli.strong, options), each)
@@ -318,6 +339,7 @@ fn tell(report: &Report, options: &Options, cli: &Cli) -> Result<(), String> {
     fs::create_dir_all(&cli.stories).map_err(failed)?;
     let (name, flag) = if cli.strong { ("strong", " --strong") } else { ("seed", "") };
     let (name, flag) = if cli.logs { ("logs", " --logs") } else { (name, flag) };
+    let (name, flag) = if cli.one_client { ("one-client", " --one-client") } else { (name, flag) };
     let flag = if cli.collections { format!(" --collections{flag}") } else { flag.to_owned() };
     let story = cli.stories.join(format!("{name}-{}.txt", least.seed));
     let plan = cli.stories.join(format!("{name}-{}.plan.json", least.seed));

@@ -6,6 +6,7 @@ mod conversion;
 mod federation;
 mod logs;
 mod merging;
+mod one_client;
 mod pure;
 mod sloppy;
 mod strong;

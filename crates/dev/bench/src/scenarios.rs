@@ -14,4 +14,5 @@ mod pipeline;
 pub(crate) mod purge;
 pub(crate) mod queues;
 pub(crate) mod repair;
+pub(crate) mod rewind;
 pub(crate) mod transfer;

@@ -14,7 +14,7 @@ use crate::protocol::Operation::{self, Get, Read, Set, Write};
 use crate::scenarios::hit_rates::Pattern;
 use crate::scenarios::{
     applications, blobs, bounds, footprint, hit_rates, idle, instructions, lag, large_keys, moving, purge,
-    queues, repair, transfer,
+    queues, repair, rewind, transfer,
 };
 use crate::setup::{Access, Setup, Size, Storage, Variant};
 use crate::system::{Peer, Server};
@@ -351,6 +351,8 @@ fn maintenance(table: &mut Table, parameters: &Parameters) {
             "a conversion to a strong bucket and back, while a client writes",
             transfer::convert,
         );
+        let group = Group::new("rewind", STRONG_3).keys(keys).long();
+        table.add(group, name, "a rewind of a strong bucket, while a client writes", rewind::measure);
     }
     let group = Group::new("moving", QUORUM_3).keys(MILLION).long();
     table.add(group, "quorum3", "a join, and the latency during a drain and a repair", moving::measure);

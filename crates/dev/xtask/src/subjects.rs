@@ -47,7 +47,7 @@ const SUBJECTS: &[(&str, &str)] = &[
         "backups",
         "backup backup_changes backup_gaps backup_moments backup_s3 backup_credentials drill export import live_import cluster_import",
     ),
-    ("operator", "operator"),
+    ("operator", "operator rewind"),
     (
         "blobs",
         "blob_disks blob_faults blobs credits key_history log_history s3 s3_browser s3_forms s3_input s3_lifecycle s3_programs s3_web",

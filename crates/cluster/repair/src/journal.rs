@@ -18,7 +18,7 @@ use slipring_model::bucket::EngineKind;
 use slipring_model::{BucketId, Dot, Error, record_name};
 use slipring_replica::{Bucket, Class, PIECE_RECORDS, View};
 use slipring_requests::{LocalNode, Replaced, Requests, clear_ended, restore};
-use slipring_service::{Cell, Content, Rules, Sibling};
+use slipring_service::{Cell, Content, RenewedValue, Rules, Sibling};
 use slipring_tasks::{Boxed, coarse_sleep, lock, warn_limited};
 use slipring_wire::{ListConflicts, LostValue, Restore, Winner};
 use xxhash_rust::xxh3::xxh3_64;
@@ -108,6 +108,9 @@ impl Journal {
             let mut searched = BTreeSet::new();
             for some in taken.notes.chunks(PIECE_RECORDS) {
                 let keep = |(name, record): &(Bytes, Bytes)| {
+                    if let Some(value) = RenewedValue::decode(record) {
+                        return self.keep(bucket, &renewed(bucket.id, name, value, now_ms));
+                    }
                     let (mut lost, has_ended) = judge(bucket.id, name, record, rules, now_ms);
                     if !record_name::is_cell(name) && searched.insert(name.clone()) {
                         match displaced(bucket, name, record, now_ms) {
@@ -244,6 +247,22 @@ fn displaced(bucket: &Bucket, name: &Bytes, record: &[u8], now_ms: u64) -> Resul
         Some(defeat.of(name, last, &value.bytes, value.expires_at))
     };
     Ok(bucket.displaced_members(name, &header)?.iter().filter_map(lost).collect())
+}
+
+/// A value whose TTL was renewed, and that a write has replaced without knowing that.
+fn renewed(bucket: BucketId, name: &Bytes, value: RenewedValue, now_ms: u64) -> LostValue {
+    LostValue {
+        id: id_of(bucket, name, value.dot),
+        bucket,
+        name: name.clone(),
+        length: value.bytes.len() as u64,
+        value: value.bytes,
+        written_ms: value.stamp.unix_ms(),
+        expires_at: value.expires_at,
+        kept_ms: now_ms,
+        winner_ms: value.replaced_at.unix_ms(),
+        winner: Winner::Value,
+    }
 }
 
 /// The write against which some values have lost.

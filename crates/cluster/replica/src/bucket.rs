@@ -26,6 +26,7 @@ mod notes;
 mod partition;
 mod proposal;
 mod purge;
+mod renewals;
 mod restore;
 mod room;
 mod save;

@@ -45,6 +45,8 @@ pub enum Step {
     Restart(usize),
     /// One round of the tombstone purge.
     Purge,
+    /// Checks that the journals contain exactly these values, in this order. A member is written as `name=value`.
+    Journal(&'static [&'static str]),
 }
 
 /// A selection of records.
@@ -79,6 +81,12 @@ impl Case {
     #[must_use]
     pub fn with_replicas(self, replicas: usize) -> Self {
         Self { replicas, ..self }
+    }
+
+    /// The same case on the replicas of one cluster.
+    #[must_use]
+    pub fn in_one_cluster(self) -> Self {
+        Self { is_global: false, ..self }
     }
 
     /// The same case with writes in the form of release 0.1.2, as during an upgrade.

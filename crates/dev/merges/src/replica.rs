@@ -10,7 +10,7 @@ use slipring_model::{
 use slipring_replica::transaction::{Runner, Step, Uses};
 use slipring_replica::{Bucket, CellAddress, Clearing, DropTimes, Writer, dead_cells};
 use slipring_service::keyspace::Keyspace;
-use slipring_service::{Cell, Cells, Context, Retired, Scope};
+use slipring_service::{Cell, Cells, Context, RenewedValue, Retired, Scope};
 use slipring_storage::MemoryEngine;
 
 use crate::case::Case;
@@ -144,6 +144,10 @@ impl Replica {
     pub(crate) fn take_losers(&self) -> Vec<(Bytes, Vec<u8>)> {
         let mut losers = Vec::new();
         for (name, record) in self.bucket.conflicts.as_ref().expect("the bucket has a journal").take().notes {
+            if let Some(renewed) = RenewedValue::decode(&record) {
+                losers.push((name, renewed.bytes.to_vec()));
+                continue;
+            }
             let cell = Cell::decode(&record).expect("the note is a cell");
             losers.extend(cell.discarded(&KV).map(|(_, value)| (name.clone(), value.to_vec())));
             losers.extend(cell.discarded_increments(&KV).map(|(_, sum)| (name.clone(), sum)));

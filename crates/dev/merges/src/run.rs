@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use slipring_model::{Floor, Floors, Position};
+use slipring_model::{Floor, Floors, Position, record_name};
 use slipring_oracle::cases::{SOURCES, START_MS};
 use slipring_oracle::{History, Keys, Kind, Record, Rejection, Seen, score};
 
@@ -66,6 +66,13 @@ pub(crate) fn run(case: &Case) -> Verdict {
     case.steps.iter().try_for_each(|step| run.step(step))
 }
 
+fn describe((name, value): &(Bytes, String)) -> String {
+    match record_name::split(name).1.and_then(|subkey| slipring_types::shown_member(subkey, &[])) {
+        Some((member, _)) => format!("{}={value}", member.escape_ascii()),
+        None => value.clone(),
+    }
+}
+
 impl Run<'_> {
     fn site(&self, at: usize) -> &Site {
         self.sites.get(at).expect("the case has this replica")
@@ -106,6 +113,12 @@ impl Run<'_> {
                 self.sites.get_mut(at).expect("the case has this replica").replica.restart(self.case);
             }
             Step::Purge => self.purge()?,
+            Step::Journal(expected) => {
+                let kept: BTreeSet<String> = self.journal.iter().map(describe).collect();
+                if !kept.iter().eq(expected) {
+                    return Err(format!("the journals contain {kept:?}"));
+                }
+            }
         }
         Ok(())
     }

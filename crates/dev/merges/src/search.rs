@@ -55,7 +55,9 @@ fn attempt(case: &Case) -> Verdict {
 
 /// Removes steps as long as the case fails, and describes the rest.
 fn shrink(case: Case, problem: String) -> String {
-    for at in (0..case.steps.len()).rev() {
+    // An expected journal fits only the whole history.
+    let is_fixed = case.steps.iter().any(|step| matches!(step, Step::Journal(_)));
+    for at in (0..case.steps.len()).rev().filter(|_| !is_fixed) {
         let mut shorter = case.clone();
         shorter.steps.remove(at);
         if let Err(problem) = attempt(&shorter) {

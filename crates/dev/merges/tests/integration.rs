@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use slipring_kv::KV;
-use slipring_merges::Step::{self, Exchange, Run, Sweep, Wait};
+use slipring_merges::Step::{self, Exchange, Journal, Run, Sweep, Wait};
 use slipring_merges::{Breadth, Case, Part, check, counting, failure, pairs, schedules, sequence};
 use slipring_model::Bug;
 use slipring_oracle::cases::REDIS;
@@ -37,6 +37,79 @@ fn late_renewal_keeps_all_fields() {
     let failure = failure(case);
     Bug::plant(None);
     println!("{}", failure.expect("the oracle notices the loss"));
+}
+
+/// Replica 0 extends a TTL of 200 s, and replica 1 writes after that time. The records then arrive in several orders.
+fn check_late_write(start: &'static str, renewal: &'static str, write: &'static str, journal: Step) {
+    let send = |from, to, part| Step::Send { from, to, part };
+    let arrivals = [
+        vec![],
+        vec![Sweep(1), send(1, 0, Part::Members)],
+        vec![send(1, 0, Part::Headers), Sweep(0)],
+        // The writer gets the renewal, and replaces it, before it has sent anything.
+        vec![Sweep(1), send(0, 1, Part::All), Run(1, "EXPIRE k 300")],
+    ];
+    for arrival in arrivals {
+        let before = [Run(0, start), Exchange, Run(0, renewal), Wait { seconds: 250 }, Run(1, write)];
+        let mut steps = [&before[..], &arrival, &[Exchange, Sweep(0), Exchange, journal.clone()]].concat();
+        let case = Case::new(steps.clone());
+        // Within a cluster, a sweep begins with an exchange.
+        steps.retain(|step| !matches!(step, Sweep(1)));
+        check([case, Case::new(steps).in_one_cluster()]);
+    }
+}
+
+#[test]
+fn write_to_an_expired_collection_leaves_the_renewed_members_in_the_journal() {
+    for renewal in ["EXPIRE k 300", "PERSIST k"] {
+        for (start, write, journal) in [
+            ("HSET k a 5 b 6; EXPIRE k 200", "HSET k c 1", &["a=5", "b=6"][..]),
+            ("HSET k a 5 b 6; EXPIRE k 200", "HINCRBY k a 1", &["a=5", "b=6"]),
+            ("HINCRBY k a 5; EXPIRE k 200", "HINCRBY k a 1", &["a=5"]),
+            ("HINCRBY k a 5; EXPIRE k 200", "HINCRBY k b 1", &["a=5"]),
+            ("SADD k a b; EXPIRE k 200", "SADD k c", &["a=", "b="]),
+            ("SADD k a; EXPIRE k 200", "INCR k", &["a="]),
+            ("ZADD k 5 a; EXPIRE k 200", "ZADD k 30 b", &["a=5"]),
+            ("ZADD k 5 a; EXPIRE k 200", "ZINCRBY k 1 a", &["a=5"]),
+        ] {
+            check_late_write(start, renewal, write, Journal(journal));
+        }
+    }
+    // The field keeps only its last increment.
+    let start = "HINCRBY k a 5; EXPIRE k 200";
+    check_late_write(start, "HINCRBY k a 2; EXPIRE k 300", "HSET k b 1", Journal(&["a=7"]));
+}
+
+#[test]
+fn increment_of_an_expired_counter_leaves_the_renewed_count_in_the_journal() {
+    for start in ["SET k 5 EX 200", "INCRBY k 5; EXPIRE k 200"] {
+        check_late_write(start, "EXPIRE k 300", "INCR k", Journal(&["5"]));
+        check_late_write(start, "INCRBY k 2; EXPIRE k 300", "INCRBYFLOAT k 0.5", Journal(&["7"]));
+    }
+    let start = "HSET k a 5 b 6; HEXPIRE k 200 FIELDS 1 a";
+    check_late_write(start, "HEXPIRE k 300 FIELDS 1 a", "HINCRBY k a 1", Journal(&["a=5"]));
+}
+
+#[test]
+fn edit_of_an_expired_string_leaves_the_renewed_value_in_the_journal() {
+    for write in ["APPEND k x", "SETNX k n", "SADD k a"] {
+        let before = [Run(0, "SET k 5 EX 200"), Exchange, Run(0, "EXPIRE k 300"), Wait { seconds: 250 }];
+        check([Case::new([&before[..], &[Run(1, write), Exchange, Journal(&["5"])]].concat())]);
+    }
+}
+
+#[test]
+fn deletion_and_ordinary_expiry_leave_nothing_in_the_journal() {
+    for (start, write) in [
+        ("HSET k a 5; EXPIRE k 200", "HSET k b 1"),
+        ("HINCRBY k a 5; EXPIRE k 200", "HINCRBY k a 1"),
+        ("INCRBY k 5; EXPIRE k 200", "INCR k"),
+    ] {
+        check_late_write(start, "EXPIRE k 300", "DEL k", Journal(&[]));
+        check_late_write(start, "DEL other", write, Journal(&[]));
+        let in_time = [Run(0, start), Exchange, Run(0, "EXPIRE k 300"), Run(1, write), Exchange];
+        check([Case::new([&in_time[..], &[Journal(&[])]].concat())]);
+    }
 }
 
 #[test]

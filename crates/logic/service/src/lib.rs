@@ -25,7 +25,7 @@ pub use cell::{
     with_cell,
 };
 #[doc(hidden)]
-pub use cell::{QUEUE_MARK, SavedRecord, SavedWrite, is_queue};
+pub use cell::{LostRenewal, QUEUE_MARK, RenewedMembers, RenewedValue, SavedRecord, SavedWrite, is_queue};
 pub use cells::{Cells, Change, Subcells};
 pub use codec::decode as decode_message;
 pub use contract::{Access, Consistency, Context, Footprint, Service};

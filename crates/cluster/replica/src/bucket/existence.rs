@@ -39,6 +39,9 @@ impl Bucket {
             conflicts.add(name, &partition.scratch);
         }
         let Some(difference) = &merged.difference else { return };
+        if let Some(lost) = &merged.lost_renewal {
+            self.note_lost_renewal(name, lost);
+        }
         if merged.may_disagree {
             self.doubt_key(name);
         }

@@ -53,6 +53,11 @@ impl Notes {
         }
     }
 
+    /// Counts a note that could not be made.
+    pub(super) fn count_dropped(&self) {
+        self.waiting.lock().dropped += 1;
+    }
+
     /// Takes all notes.
     pub fn take(&self) -> Taken {
         std::mem::take(&mut self.waiting.lock())

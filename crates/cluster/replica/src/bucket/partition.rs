@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use slipring_model::{Actor, Bug, Dot, Error, ErrorKind, Floors, Mutant, Position, Timestamp};
 use slipring_service::keyspace::Intent;
-use slipring_service::{Cell, Change, Kind, PlainCell, Retired};
+use slipring_service::{Cell, Change, Kind, LostRenewal, PlainCell, Retired};
 
 use super::early_sums::EarlySums;
 use super::expiries::Expiries;
@@ -93,11 +93,18 @@ pub(super) struct Merged {
     pub(super) has_new_loser: bool,
     /// Whether the cell is a header that may be wrong about the existence of members.
     pub(super) may_disagree: bool,
+    /// The content that the stored cell had kept alive with a TTL that the received write has missed.
+    pub(super) lost_renewal: Option<Box<LostRenewal>>,
 }
 
 impl Merged {
-    pub(super) const UNCHANGED: Self =
-        Self { difference: None, has_unseen_write: false, has_new_loser: false, may_disagree: false };
+    pub(super) const UNCHANGED: Self = Self {
+        difference: None,
+        has_unseen_write: false,
+        has_new_loser: false,
+        may_disagree: false,
+        lost_renewal: None,
+    };
 }
 
 impl Partition {
@@ -173,8 +180,10 @@ impl Partition {
             self.has_dead_cells |= intent.clears_members();
             changed
         } else {
+            // The time of its write tells other replicas that an expiry has ended the key, and no client.
+            let is_dated = matches!(change, Change::End) && self.merges(is_alone);
             let changed = match self.floors.epoch {
-                0 => cell.clone().changed(change, dot, stamp),
+                0 if !is_dated => cell.clone().changed(change, dot, stamp),
                 _ => cell.clone().changed_above(change, dot, (stamp, written)),
             };
             let changed = changed.with_kind(dot, kind);
@@ -274,6 +283,7 @@ impl Partition {
         if record.is_none() && theirs.is_under(self.floors.swept) {
             return Ok(Merged::UNCHANGED);
         }
+        let lost_renewal = ours.lost_renewal(&theirs, header).map(Box::new);
         self.scratch.clear();
         let mut is_corrected = false;
         let (merged, has_unseen_write) =
@@ -307,7 +317,7 @@ impl Partition {
         let may_disagree = merged.is_emptied() || merged.kind() != Kind::String && merged.cleared().is_some();
         // The cluster that has sent the sum still counts increments that are deleted.
         self.has_own_change |= is_changed && is_corrected;
-        Ok(Merged { difference, has_unseen_write, has_new_loser, may_disagree })
+        Ok(Merged { difference, has_unseen_write, has_new_loser, may_disagree, lost_renewal })
     }
 
     /// The counts of a cell that is replaced.

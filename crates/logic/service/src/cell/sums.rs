@@ -66,7 +66,7 @@ impl Sibling<'_> {
     }
 
     /// Whether a baseline is of this running sum, and not of an earlier one of its actor.
-    fn continues(&self, baseline: &Baseline) -> bool {
+    pub(super) fn continues(&self, baseline: &Baseline) -> bool {
         let origin = self.note(Note::Origin).unwrap_or(0).cast_unsigned();
         baseline.dot.actor == self.dot.actor && baseline.dot.counter >= origin
     }

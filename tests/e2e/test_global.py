@@ -463,6 +463,24 @@ def test_region_without_room_catches_up_when_it_has_some():
         wait_until("no lag is left", lambda: lag(a, b)["lag_seconds"] == 0 and not lag(a, b)["problem"])
 
 
+def test_extreme_scores_and_renewed_fields_outlast_a_cut(world):
+    near, far = clients_of(world[1:])
+    assert near.hset("session", "cart", "tea") and near.expire("session", 1000)
+    wait_until("the other region has the session", lambda: far.ttl("session") > 0 and far.hexists("session", "cart"))
+    with cut_off(world[2], world):
+        assert near.expire("session", 2000) and far.pexpire("session", 1)
+        wait_until("the session expires in one region", lambda: not far.exists("session"))
+        assert far.hset("session", "seen", 1)
+        for each, score in ((near, 900), (far, 20)):
+            assert each.zadd("scores", {"high": score}, gt=True) and each.zadd("scores", {"low": -score}, lt=True)
+    wait_for_scans([near, far], {"scores": [(b"low", -900), (b"high", 900)]}, "scores")
+    wait_for_scans([near, far], {"session": {b"seen": b"1"}}, "session")
+    journal = partial(slipring, "conflicts", "list", "--bucket", BUCKET, "session", node=world[1].node)
+    wait_until("the journal has the renewed field", lambda: "tea" in journal().stdout)
+    assert near.delete("scores", "session") == 2
+    wait_until("the keys are gone", lambda: not any(each.exists("scores", "session") for each in clients_of(world)))
+
+
 def test_concurrent_values_that_fit_no_message_converge():
     with regions(1, 1, prepare=prepare) as members:
         clients, values = spread(members, BUCKET), [random.Random(seed).randbytes(13 * MIB) for seed in (1, 2)]

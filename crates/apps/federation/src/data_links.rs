@@ -9,6 +9,7 @@ use futures::future::BoxFuture;
 use slipring_model::Error;
 use slipring_names::Member;
 use slipring_node::{Membership, OtherClusters};
+use slipring_ring::INTENTS_LEVEL;
 
 use crate::federation::Federation;
 use crate::message::{self, Answer, Question};
@@ -50,10 +51,14 @@ impl OtherClusters for Federation {
     }
 
     fn upgraded_members(&self) -> BTreeSet<u32> {
+        self.members_requiring(INTENTS_LEVEL)
+    }
+
+    fn members_requiring(&self, level: u8) -> BTreeSet<u32> {
         let Some(state) = self.store.copy() else { return BTreeSet::new() };
         let profiles = &state.roster().profiles;
         let is_upgraded =
-            |member: &Member| profiles.get(member).is_some_and(|profile| profile.requires_intents);
+            |member: &Member| profiles.get(member).is_some_and(|profile| profile.requires(level));
         state.others().filter(is_upgraded).map(|member| member.0).collect()
     }
 }

@@ -225,9 +225,11 @@ impl Federation {
     fn check_release(&self, newcomer: &Profile) -> Result<(), Error> {
         let layout = self.node().layout();
         for (bucket, entry) in layout.buckets() {
-            if entry.policy.is_global() && layout.merges_by_intent(*bucket) && !newcomer.requires_intents {
+            let level = layout.cell_level(*bucket);
+            if entry.policy.is_global() && !newcomer.requires(level) {
                 return Err(conflict(format!(
-                    "the global bucket {} needs release 0.1.3 or later: upgrade all nodes of the joining cluster, and join again",
+                    "the global bucket {} needs protocol version {level}: upgrade all nodes of the joining cluster, finish that \
+                     upgrade, and join again",
                     entry.name
                 )));
             }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use slipring_acceptor::RESERVED;
 use slipring_model::{AuthorityId, ClusterId, NodeId};
 use slipring_names::{Member, Members};
+use slipring_ring::INTENTS_LEVEL;
 
 use crate::limits::{LISTED_NODES_MAX, REGION_BYTES_MAX};
 
@@ -37,6 +38,9 @@ pub(crate) struct Profile {
     /// Whether all its nodes can read cells that merge by intent, now and in the future.
     #[serde(default)]
     pub(crate) requires_intents: bool,
+    /// The oldest protocol version that its nodes may have, if that is later than the one with intents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) minimum_level: Option<u8>,
 }
 
 /// A node of a cluster of the federation.
@@ -96,6 +100,11 @@ impl Roster {
 }
 
 impl Profile {
+    /// Whether all its nodes support a protocol version, now and in the future.
+    pub(crate) fn requires(&self, level: u8) -> bool {
+        level <= self.minimum_level.unwrap_or(if self.requires_intents { INTENTS_LEVEL } else { 0 })
+    }
+
     /// The region, or else the beginning of the id.
     pub(crate) fn title(&self) -> String {
         if self.region.is_empty() { self.cluster.short() } else { self.region.clone() }
@@ -136,6 +145,7 @@ mod tests {
             authority,
             nodes: Vec::new(),
             requires_intents: true,
+            minimum_level: None,
         }
     }
 

@@ -7,7 +7,7 @@ use slipring_acceptor::{Seat, Terms};
 use slipring_model::{Error, ErrorKind};
 use slipring_names::Member;
 use slipring_node::Node;
-use slipring_ring::NodeState;
+use slipring_ring::{INTENTS_LEVEL, NodeState};
 
 use crate::limits::LISTED_NODES_MAX;
 use crate::passport::{Issuer, Passport};
@@ -161,6 +161,7 @@ impl State {
             authority,
             nodes: own_nodes(node),
             requires_intents: node.layout().requires_intents(),
+            minimum_level: Some(node.layout().minimum_level()).filter(|level| *level > INTENTS_LEVEL),
         }
     }
 

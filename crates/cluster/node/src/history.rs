@@ -81,6 +81,13 @@ impl Edit {
         }
         let proposal = global.proposal_for(command.clone()).await;
         let Some(number) = number else { return proposal };
+        if let Proposal::Amendment(Amendment::CreateAtCellLevel { level, .. }) = proposal {
+            return Proposal::Amendment(Amendment::CreateAtCellLevel {
+                command,
+                number: Some(number),
+                level,
+            });
+        }
         let uses_intents = matches!(proposal, Proposal::Amendment(Amendment::CreateWithIntents(_)));
         Proposal::Amendment(Amendment::CreateNumbered { command, number, uses_intents })
     }

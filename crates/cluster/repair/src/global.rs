@@ -31,7 +31,7 @@ use prometheus_client::registry::Registry;
 use slipring_model::{BucketId, Error, Moment};
 use slipring_replica::{BucketView, View};
 use slipring_requests::{LocalNode, Requests};
-use slipring_ring::{Amendment, Proposal, Seat};
+use slipring_ring::{Amendment, INTENTS_LEVEL, Proposal, Seat};
 use slipring_tasks::{Boxed, coarse_sleep};
 use slipring_wire::OwnLag;
 use tokio::time::sleep;
@@ -67,6 +67,12 @@ pub trait OtherClusters: Send + Sync {
     /// The other members that are known to require protocol version 13 or later.
     fn upgraded_members(&self) -> BTreeSet<u32> {
         BTreeSet::new()
+    }
+
+    /// The other members that are known to require this protocol version or a later one.
+    #[doc(hidden)]
+    fn members_requiring(&self, level: u8) -> BTreeSet<u32> {
+        if level <= INTENTS_LEVEL { self.upgraded_members() } else { BTreeSet::new() }
     }
 }
 

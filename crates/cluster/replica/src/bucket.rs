@@ -46,7 +46,7 @@ mod writer;
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -136,6 +136,8 @@ pub struct Bucket {
     evictor: Option<Arc<Evictor>>,
     /// Whether a cache has removed a record that it had accepted.
     has_forgotten: Arc<AtomicBool>,
+    /// The protocol version of every node that may ever get its cells.
+    cell_level: Arc<AtomicU8>,
 }
 
 /// A locked partition that has admitted a request.
@@ -203,6 +205,7 @@ impl Bucket {
             large,
             evictor,
             has_forgotten: Arc::default(),
+            cell_level: Arc::default(),
         };
         if bucket.holds_any()? {
             bucket.recount();

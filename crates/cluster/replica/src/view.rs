@@ -162,6 +162,7 @@ impl View {
     /// requests. `incarnation` is that of this node.
     pub fn raise_fences(&self, incarnation: u64) {
         for view @ BucketView { bucket, places, .. } in self.buckets() {
+            bucket.use_cell_level(self.layout.cell_level(bucket.id));
             bucket.use_intents(self.layout.merges_by_intent(bucket.id));
             if let Some(written) = &bucket.written {
                 written.set_closed(self.layout.is_excluded_from_federation());

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use slipring_model::Feature;
 use slipring_oracle::{Record, Settings};
 
 /// A bucket and what happens to it.
@@ -10,6 +11,7 @@ pub struct Case {
     pub(crate) replicas: usize,
     pub(crate) is_global: bool,
     pub(crate) uses_intents: bool,
+    pub(crate) cell_level: u8,
     pub(crate) settings: Settings,
     pub(crate) steps: Vec<Step>,
 }
@@ -74,7 +76,15 @@ impl Case {
     /// Two regions of a global bucket.
     #[must_use]
     pub fn new(steps: Vec<Step>) -> Self {
-        Self { replicas: 2, is_global: true, uses_intents: true, settings: Settings::default(), steps }
+        let cell_level = Feature::ExtremeScores.level();
+        Self {
+            replicas: 2,
+            is_global: true,
+            uses_intents: true,
+            cell_level,
+            settings: Settings::default(),
+            steps,
+        }
     }
 
     /// The same case with so many replicas.
@@ -93,6 +103,12 @@ impl Case {
     #[must_use]
     pub fn without_intents(self) -> Self {
         Self { uses_intents: false, ..self }
+    }
+
+    /// The same case while a cluster may still run a release without a feature.
+    #[must_use]
+    pub fn without(self, feature: Feature) -> Self {
+        Self { cell_level: feature.level() - 1, ..self }
     }
 
     pub(crate) fn requests(&self) -> impl Iterator<Item = &'static str> {

@@ -42,6 +42,7 @@ fn open(case: &Case, engine: Arc<MemoryEngine>) -> Bucket {
     }
     let name = "default".parse().expect("a valid name");
     let bucket = Bucket::open(BucketId(0), name, policy.spec(), engine, BITS).expect("no damage");
+    bucket.use_cell_level(case.cell_level);
     bucket.use_intents(case.uses_intents);
     bucket
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use slipring_kv::KV;
 use slipring_merges::Step::{self, Exchange, Journal, Run, Sweep, Wait};
 use slipring_merges::{Breadth, Case, Part, check, counting, failure, pairs, schedules, sequence};
-use slipring_model::Bug;
+use slipring_model::{Bug, Feature};
 use slipring_oracle::cases::REDIS;
 use slipring_oracle::table;
 use slipring_service::Service;
@@ -179,6 +179,42 @@ fn deleted_increments_stay_deleted_while_their_region_is_away() {
 #[test]
 fn score_keeps_concurrent_increments() {
     check_after("DEL k", &[Run(0, "ZINCRBY k 100 a"), Run(1, "ZINCRBY k 1 a")]);
+}
+
+#[test]
+fn conditional_scores_merge_to_the_extreme_once_every_replica_can() {
+    for (extreme, modest) in [("ZADD k GT 900 a", "ZADD k GT 20 a"), ("ZADD k LT -3 a", "ZADD k LT 1 a")] {
+        for start in ["DEL k", "ZADD k 5 a", "ZINCRBY k 5 a"] {
+            let case = |earlier, later| {
+                Case::new(vec![
+                    Run(0, start),
+                    Exchange,
+                    Run(0, earlier),
+                    Run(1, later),
+                    Exchange,
+                    Journal(&[]),
+                ])
+            };
+            check([case(extreme, modest), case(modest, extreme), case(extreme, modest).in_one_cluster()]);
+            let failure = failure(case(extreme, modest).without(Feature::ExtremeScores));
+            assert!(failure.expect("the later score wins").contains("the oracle allows"));
+        }
+    }
+}
+
+#[test]
+fn three_writes_of_a_score_agree_with_the_oracle() {
+    let writes =
+        ["ZADD k GT 900 a", "ZADD k GT 10 a", "ZADD k LT 1 a", "ZADD k 20 a", "ZINCRBY k 1 a", "ZREM k a"];
+    for first in writes {
+        for second in writes {
+            check(writes.map(|third| {
+                let concurrent = [Run(0, first), Run(1, second), Run(2, third)];
+                Case::new([&[Run(0, "ZADD k 5 a"), Exchange], &concurrent[..], &[Exchange]].concat())
+                    .with_replicas(3)
+            }));
+        }
+    }
 }
 
 #[test]

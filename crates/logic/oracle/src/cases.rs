@@ -153,6 +153,9 @@ pub const SORTED_SETS: Family = Family {
     requests: &[
         "ZADD k 20 a",
         "ZADD k 30 b",
+        "ZADD k GT 900 a",
+        "ZADD k GT 10 a",
+        "ZADD k LT 1 a",
         "ZINCRBY k 1 a",
         "ZINCRBY k 100 a",
         "ZREM k a",
@@ -162,6 +165,10 @@ pub const SORTED_SETS: Family = Family {
     variants: &[
         "ZADD k MANY",
         "ZADD k INCR 0.5 a",
+        "ZADD k LT -3 a",
+        "ZADD k GT inf c",
+        "ZADD k GT 7 LONG",
+        "ZADD k GT 50 a; ZINCRBY k 1 a",
         "ZINCRBY k 1e308 c",
         "ZINCRBY k -inf c",
         "ZINCRBY k 3 LONG",

@@ -2,7 +2,9 @@
 //!
 //! Only the forms in `cases` are known. Other tests compare the options of commands with Redis.
 
-use crate::entry::{Deadline, Entry, Keys, Kind, Record, SKETCH, Value, score, sum, union};
+use std::cmp::Ordering;
+
+use crate::entry::{Deadline, Entry, Keys, Kind, Record, SKETCH, Value, compare_scores, score, sum, union};
 
 /// The score of the position 0, 0.
 const ORIGIN: &str = "3377699720527872";
@@ -25,6 +27,8 @@ pub enum Rejection {
 /// What a command does to one record.
 pub(crate) enum Action {
     Overwrite(Value),
+    /// Overwrites a score, and replaces a concurrent one only if it compares to that one in this way.
+    Improve(Value, Ordering),
     Increment(String),
     SetTtl(Deadline),
     Remove,
@@ -217,6 +221,8 @@ impl<'k> Interpreter<'k> {
             ("ZINCRBY", [amount, name]) | ("ZADD", ["INCR", amount, name]) => {
                 self.add_score(member(name), amount)?
             }
+            ("ZADD", ["GT", text, name]) => self.improve(member(name), text, Ordering::Greater)?,
+            ("ZADD", ["LT", text, name]) => self.improve(member(name), text, Ordering::Less)?,
             ("ZADD", pairs) => {
                 for [text, name] in pairs.as_chunks().0 {
                     self.put(member(name), text)?;
@@ -339,6 +345,16 @@ impl<'k> Interpreter<'k> {
     fn put(&mut self, member: Record, text: &str) -> Done {
         self.value(&member)?;
         self.push(member, Action::Overwrite(Value { text: text.to_owned(), deadline: Deadline::Never }));
+        Ok(())
+    }
+
+    fn improve(&mut self, member: Record, text: &str, direction: Ordering) -> Done {
+        if self.value(&member)?.is_none_or(|old| compare_scores(text, &old.text) == direction) {
+            self.push(
+                member,
+                Action::Improve(Value { text: text.to_owned(), deadline: Deadline::Never }, direction),
+            );
+        }
         Ok(())
     }
 

@@ -1,5 +1,6 @@
 //! A key as clients see it.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -111,6 +112,12 @@ impl Record {
 #[must_use]
 pub fn score(number: f64) -> String {
     format!("{number:?}").trim_end_matches(".0").to_owned()
+}
+
+/// Compares the texts of two scores as numbers.
+pub(crate) fn compare_scores(one: &str, other: &str) -> Ordering {
+    let number = |text: &str| text.parse::<f64>().expect("a score is a number");
+    number(one).total_cmp(&number(other))
 }
 
 /// Adds exactly, and rounds a score once at the end. Returns `None` if the base is no finite number.

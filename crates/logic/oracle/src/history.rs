@@ -5,6 +5,7 @@
 mod request;
 mod resolve;
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::entry::{Deadline, Kind, Record};
@@ -42,6 +43,8 @@ struct Write {
     id: WriteId,
     at_ms: u64,
     effect: Effect,
+    /// For the overwrite of `ZADD GT` or `ZADD LT`: how its score must compare to a concurrent one to replace it.
+    condition: Option<Ordering>,
     /// For an increment: all that its replica had seen.
     context: Seen,
     /// Writes of the same record that no longer count.

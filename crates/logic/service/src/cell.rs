@@ -9,6 +9,7 @@
 mod amount;
 mod clearing;
 mod codec;
+mod extremes;
 mod intent;
 mod kind;
 mod notes;
@@ -31,6 +32,7 @@ use slipring_model::{Dot, Mutant, Timestamp, VersionVector};
 pub use amount::{score_of, sortable_score};
 pub use codec::{InvalidCell, put_sized, take_sized};
 pub(crate) use codec::{put_varint, take_varint};
+pub use extremes::Extreme;
 pub(crate) use intent::Presence;
 pub use intent::{Intent, Write};
 pub use kind::{Kind, QUEUE_MARK, is_queue};

@@ -28,7 +28,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_model::{Error, ErrorKind, EventClass, NodeId, Position, limits, record_name};
 
-pub use crate::cell::{Intent, Write, score_of, sortable_score};
+pub use crate::cell::{Extreme, Intent, Write, score_of, sortable_score};
 pub use crate::cell::{ShardRecord, put_sized, take_sized};
 pub use changes::{KeyChange, Outcome};
 pub use edits::{Edit, Operand};

@@ -4,14 +4,15 @@ use crate::cell::{Cell, Content, Sibling};
 use crate::order::{Rules, value_of};
 
 impl<'a> Cell<'a> {
-    /// The values that do not win, unless the winner is the same.
+    /// The values that do not win, unless the winner is the same, or is a score that they were not meant to replace.
     #[doc(hidden)]
     pub fn losers(&self) -> impl Iterator<Item = &Sibling<'a>> {
         let winner = self.base().filter(|_| self.siblings.len() > 1);
         let differs = move |sibling: &Sibling<'_>| {
             sibling.is_candidate()
                 && winner.is_some_and(|winner| {
-                    winner.content != sibling.content || winner.kind() != sibling.kind()
+                    let is_other = winner.content != sibling.content || winner.kind() != sibling.kind();
+                    is_other && !sibling.yields_to(winner)
                 })
         };
         self.siblings

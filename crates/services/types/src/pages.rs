@@ -149,7 +149,7 @@ impl<'k> Pages<'k> {
         self.save((self.known != Some(0)).then(Vec::new), event)
     }
 
-    /// Notes that the last write of a member, which has left `value`, was no overwrite.
+    /// Notes that the last write of a member, which has left `value`, was no plain overwrite.
     pub(crate) fn note_intent(&mut self, value: &[u8], intent: Intent) {
         if let Some((_, MemberChange { value: Some(stored), intent: noted, .. })) = self.members.last_mut() {
             *noted = intent.behind(stored.len() - value.len());

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use slipring_model::Error;
 use slipring_service::Kind;
 use slipring_service::keyspace::Operand::{Score, Text};
-use slipring_service::keyspace::{Intent, Keyspace, score_of, sortable_score};
+use slipring_service::keyspace::{Extreme, Intent, Keyspace, score_of, sortable_score};
 
 use crate::encoding::{Scratch, join_number, split_number};
 use crate::fault::Done;
@@ -105,6 +105,19 @@ impl<'k> SortedSet<'k> {
         let before = found.score.map(|before| Bytes::copy_from_slice(&stored(before)));
         self.put(member, score, found)?;
         self.pages.note_intent(&stored(score), Intent::increment(before));
+        Ok(())
+    }
+
+    /// As [`SortedSet::put`], for a score that must not replace a more extreme one of another replica.
+    pub(crate) fn put_extreme(
+        &mut self,
+        member: &[u8],
+        score: f64,
+        found: Found,
+        extreme: Extreme,
+    ) -> Result<(), Error> {
+        self.put(member, score, found)?;
+        self.pages.note_intent(&stored(score), Intent::extreme(extreme));
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use slipring_ring::{Applied, Command, GlobalChange, Kinship, Proposal};
 use slipring_tasks::warn_limited;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::message::{Catalogue, Named, Offer, OfferedPolicy, Question};
+use super::message::{Catalogue, Named, Offer, OfferedPolicy, Question, Reported};
 use super::neighbour::{Heard, Neighbour};
 use super::upgrade::needs_upgrade;
 use super::{Global, INTERVAL, Membership, globals};
@@ -22,14 +22,13 @@ impl Global {
     pub(super) fn catalogue(&self, asker: u32, theirs: Vec<Named>) -> Result<Catalogue, Error> {
         let members = self.members()?;
         let view = self.local.view();
-        let mut upgraded = self.clusters()?.upgraded_members();
-        upgraded.insert(members.own);
+        let clusters = self.clusters()?;
         let offer = |bucket: &BucketView| {
             let policy = view.layout.buckets().get(&bucket.bucket.id)?.policy.clone();
-            let offered = match view.layout.merges_by_intent(bucket.bucket.id) {
-                true => OfferedPolicy::WithIntents { policy, upgraded: upgraded.clone() },
-                false => OfferedPolicy::Plain(policy),
-            };
+            let level = view.layout.cell_level(bucket.bucket.id);
+            let mut upgraded = clusters.members_requiring(level);
+            upgraded.insert(members.own);
+            let offered = OfferedPolicy::new(policy, Reported { level, upgraded });
             let policy = serde_json::to_string(&offered).ok()?;
             Some(Offer { bucket: named(&view, bucket)?, policy, floors: bucket.places.first()?.floors })
         };
@@ -127,10 +126,7 @@ impl Global {
         let (Offer { bucket: (name, lineage), floors, .. }, view) = (offer, self.local.view());
         let offered: OfferedPolicy = serde_json::from_str(&offer.policy)
             .map_err(|_| Error::unavailable("its policy is from a newer release: upgrade this cluster"))?;
-        let (policy, upgraded) = match offered {
-            OfferedPolicy::WithIntents { policy, upgraded } => (policy, Some(upgraded)),
-            OfferedPolicy::Plain(policy) => (policy, None),
-        };
+        let (policy, reported) = offered.into_parts();
         match view.layout.deleted_global(neighbour.seat, name, *lineage) {
             Some(last) if neighbour.member <= last => return Ok(()),
             Some(_) => return Err(conflict(name, "was deleted here before that cluster joined with a copy")),
@@ -140,7 +136,7 @@ impl Global {
             requests.check_policy(&policy)?;
             let create =
                 GlobalChange::Create { name: name.clone(), policy, lineage: *lineage, floors: *floors };
-            let proposal = self.creation(Command::Global(create), &upgraded.unwrap_or_default()).await;
+            let proposal = self.creation(Command::Global(create), &reported).await;
             return self.submit(proposal).await;
         };
         let own =
@@ -149,15 +145,14 @@ impl Global {
         if meaning(&entry.policy) != meaning(&policy) {
             return Err(conflict(name, "has another service or on_conflict there"));
         }
-        if let Some(upgraded) = &upgraded {
-            self.upgrade_bucket(bucket, upgraded).await?;
-        }
+        self.upgrade_bucket(bucket, reported.level, &reported).await?;
         // The answer says nothing about a later state, or about a bucket that the question did not name.
         if before.layout.lineage(bucket) != Some(own) {
             return Ok(());
         }
-        if upgraded.is_none() && before.layout.merges_by_intent(bucket) {
-            return Err(needs_upgrade("every cluster"));
+        let own_level = before.layout.cell_level(bucket);
+        if reported.level < own_level {
+            return Err(needs_upgrade(own_level, "every cluster"));
         }
         let follow = GlobalChange::Follow { bucket, lineage: *lineage, sealed: floors.sealed };
         match own.to(*lineage) {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use slipring_model::{BucketName, BucketPolicy, Error, Floors, Position};
-use slipring_ring::Lineage;
+use slipring_ring::{INTENTS_LEVEL, Lineage};
 
 /// A bucket, as the sender has it.
 pub(super) type Named = (BucketName, Lineage);
@@ -27,6 +27,28 @@ pub(super) enum Question {
     Prepare(Named, u64, Step),
     /// An encoded `Store` or `Page` from a cluster in which the bucket merges by intent. Since protocol version 13.
     WithIntents(Bytes),
+    /// As `WithIntents`, for a later cell level. Since protocol version 14.
+    AtLevel(u8, Bytes),
+}
+
+impl Question {
+    /// The form that only a cluster with this cell level accepts.
+    pub(super) fn at_level(self, level: u8) -> Self {
+        match level {
+            ..INTENTS_LEVEL => self,
+            INTENTS_LEVEL => Self::WithIntents(encode(&self)),
+            _ => Self::AtLevel(level, encode(&self)),
+        }
+    }
+
+    /// Reads a question, and the cell level of its sender.
+    pub(super) fn decode_with_level(bytes: &[u8]) -> Result<(Self, u8), Error> {
+        Ok(match decode(bytes)? {
+            Self::WithIntents(inner) => (decode(&inner)?, INTENTS_LEVEL),
+            Self::AtLevel(level, inner) => (decode(&inner)?, level),
+            question => (question, 0),
+        })
+    }
 }
 
 /// The work of a cluster before it reports its readiness.
@@ -62,6 +84,12 @@ pub(super) struct Offer {
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 pub(super) enum OfferedPolicy {
+    /// As `WithIntents`, for a later cell level. Release 0.1.3 cannot read this form, because it has no field `policy`.
+    AtLevel {
+        level: u8,
+        bucket_policy: BucketPolicy,
+        upgraded: BTreeSet<u32>,
+    },
     /// The bucket merges by intent. An earlier release cannot read this form, and asks its operator for an upgrade.
     WithIntents {
         policy: BucketPolicy,
@@ -69,6 +97,31 @@ pub(super) enum OfferedPolicy {
         upgraded: BTreeSet<u32>,
     },
     Plain(BucketPolicy),
+}
+
+/// The cell level of a bucket in another cluster, and the members that this cluster knows to require it.
+#[derive(Default)]
+pub(super) struct Reported {
+    pub(super) level: u8,
+    pub(super) upgraded: BTreeSet<u32>,
+}
+
+impl OfferedPolicy {
+    pub(super) fn new(policy: BucketPolicy, Reported { level, upgraded }: Reported) -> Self {
+        match level {
+            ..INTENTS_LEVEL => Self::Plain(policy),
+            INTENTS_LEVEL => Self::WithIntents { policy, upgraded },
+            _ => Self::AtLevel { level, bucket_policy: policy, upgraded },
+        }
+    }
+
+    pub(super) fn into_parts(self) -> (BucketPolicy, Reported) {
+        match self {
+            Self::AtLevel { level, bucket_policy, upgraded } => (bucket_policy, Reported { level, upgraded }),
+            Self::WithIntents { policy, upgraded } => (policy, Reported { level: INTENTS_LEVEL, upgraded }),
+            Self::Plain(policy) => (policy, Reported::default()),
+        }
+    }
 }
 
 pub(super) fn encode(message: &impl Serialize) -> Bytes {

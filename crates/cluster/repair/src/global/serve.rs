@@ -42,18 +42,18 @@ impl Global {
 
     async fn try_to_answer(&self, requests: &Arc<Requests>, question: &[u8]) -> Result<Bytes, Error> {
         let view = self.local.view();
-        let (question, has_intents) = match message::decode::<Question>(question)? {
-            Question::WithIntents(inner) => (message::decode(&inner)?, true),
-            question => (question, false),
-        };
+        let (question, their_level) = Question::decode_with_level(question)?;
         if let Question::Store(named, _) | Question::Page(named, ..) = &question {
             self.check_seat(&view)?;
-            if view.layout.merges_by_intent(self.admit(&view, named)?) != has_intents {
-                return Err(needs_upgrade("every cluster"));
+            let own_level = view.layout.cell_level(self.admit(&view, named)?);
+            if own_level != their_level {
+                return Err(needs_upgrade(own_level.max(their_level), "every cluster"));
             }
         }
         match question {
-            Question::WithIntents(_) => Err(Error::unavailable("the question is malformed")),
+            Question::WithIntents(_) | Question::AtLevel(..) => {
+                Err(Error::unavailable("the question is malformed"))
+            }
             Question::Catalogue(member, theirs) => answer(self.catalogue(member, theirs)?),
             Question::Store(named, records) => {
                 answer(spread((&self.local, &self.hints), &view, self.admit(&view, &named)?, records).await?)

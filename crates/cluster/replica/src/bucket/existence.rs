@@ -3,9 +3,11 @@
 //! A merge or an expiry can make the two disagree. The replica then notes the key as *doubted*, and a background transaction writes the
 //! header again. That write removes no member, so a mistake loses nothing.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 use slipring_model::limits::SCAN_PIECE_RECORDS;
-use slipring_model::{Error, Position, record_name};
+use slipring_model::{Error, Feature, Position, record_name};
 use slipring_service::{Cell, Kind};
 
 use super::transaction::records::cells_of;
@@ -19,6 +21,16 @@ impl Bucket {
             let mut partition = slipring_tasks::lock(partition);
             partition.uses_intents = is_allowed && partition.keeps_tombstones;
         }
+    }
+
+    /// Sets the protocol version of every node that may ever get its cells, in any cluster.
+    pub fn use_cell_level(&self, level: u8) {
+        self.cell_level.store(level, Ordering::Release);
+    }
+
+    /// Whether all those nodes support a feature.
+    pub(super) fn uses(&self, feature: Feature) -> bool {
+        self.cell_level.load(Ordering::Acquire) >= feature.level()
     }
 
     /// Notes that the header of a record's key may disagree with its members.

@@ -148,6 +148,7 @@ impl Bucket {
             large: self.large.clone(),
             evictor: self.evictor.clone(),
             has_forgotten: self.has_forgotten.clone(),
+            cell_level: self.cell_level.clone(),
         }
     }
 

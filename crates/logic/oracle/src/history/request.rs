@@ -1,5 +1,6 @@
 //! Turns the intents of a request into writes, each with the writes that it replaces.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use super::{Effect, History, Seen, Write, WriteId};
@@ -47,6 +48,7 @@ impl History {
             id,
             at_ms: 0,
             effect: Effect::Revival { remembered },
+            condition: None,
             context: Seen::new(),
             replaces: Seen::new(),
             may_replace: Seen::from([id]),
@@ -90,7 +92,7 @@ impl Request<'_> {
                 let entry = self.open(key, kind);
                 entry.text = Some(value.text.clone());
                 entry.deadline = value.deadline;
-                self.overwrite(header, value);
+                self.overwrite(header, value, None);
             }
             Action::Increment(amount) => {
                 let entry = self.open(key, kind);
@@ -104,6 +106,7 @@ impl Request<'_> {
             }
             Action::Create(kind, deadline) => self.open(key, kind).deadline = deadline,
             Action::Remove => self.delete(header),
+            Action::Improve(..) => unreachable!("only members have scores"),
         }
     }
 
@@ -113,14 +116,18 @@ impl Request<'_> {
         let entry = self.open(key, kind);
         let remembered = entry.deadline;
         let before = entry.members.remove(name);
-        let is_written = matches!(action, Action::Overwrite(_) | Action::Increment(_));
+        let is_written = matches!(action, Action::Overwrite(_) | Action::Improve(..) | Action::Increment(_));
         self.announce(
             key,
             if is_written { Effect::Collection { kind, remembered } } else { Effect::Nothing },
         );
         let after = match action {
             Action::Overwrite(value) => {
-                self.overwrite(record, value.clone());
+                self.overwrite(record, value.clone(), None);
+                Some(value)
+            }
+            Action::Improve(value, direction) => {
+                self.overwrite(record, value.clone(), Some(direction));
                 Some(value)
             }
             Action::Increment(amount) => {
@@ -283,9 +290,9 @@ impl Request<'_> {
         self.history.doubtful.extend(known);
     }
 
-    fn overwrite(&mut self, record: &Record, value: Value) {
+    fn overwrite(&mut self, record: &Record, value: Value, condition: Option<Ordering>) {
         let keeps = |effect: &Effect| matches!(effect, Effect::Collection { kind: Kind::Cells, .. });
-        self.write(record, Effect::Overwrite(value.text), |effect| !keeps(effect));
+        self.write(record, Effect::Overwrite(value.text), |effect| !keeps(effect)).condition = condition;
         self.set_ttl(record, value.deadline);
     }
 
@@ -313,6 +320,7 @@ impl Request<'_> {
             at_ms: self.now_ms,
             context: if matches!(effect, Effect::Increment { .. }) { self.seen.clone() } else { Seen::new() },
             effect,
+            condition: None,
             replaces: self.held(record, replaces),
             may_replace: Seen::new(),
             header: header.map(|write| write.id),

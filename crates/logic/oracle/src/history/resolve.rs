@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use super::{Effect, History, Seen, Write, WriteId};
-use crate::entry::{Deadline, Entry, Kind, Member, Record, SKETCH, Value, sum, union};
+use crate::entry::{Deadline, Entry, Kind, Member, Record, SKETCH, Value, compare_scores, sum, union};
 
 /// The states that a replica may show for a key.
 #[derive(Default)]
@@ -36,9 +36,16 @@ impl<'h> Survivors<'h> {
         })
     }
 
-    /// The latest overwrite, unless a removal beats it.
+    /// Whether an overwrite would replace this text on a single server.
+    fn would_replace(&self, (id, own): (WriteId, &str), text: &str) -> bool {
+        let condition = self.writes.iter().find(|write| write.id == id).and_then(|write| write.condition);
+        condition.is_none_or(|direction| compare_scores(own, text) == direction)
+    }
+
+    /// The overwrite that is left after all have run in the order of their timestamps, unless a removal beats it.
     pub(super) fn winner(&self) -> Option<(WriteId, &'h str)> {
-        let (id, text) = self.overwrites().last()?;
+        let run = |held: (WriteId, &'h str), next| if self.would_replace(next, held.1) { next } else { held };
+        let (id, text) = self.overwrites().reduce(run)?;
         let is_sketch = self.overwrites().all(|(_, text)| text.starts_with(SKETCH));
         let beats_removals = is_sketch || !matches!(self.kind, Kind::String | Kind::Cells);
         let is_later = |write: &&Write| matches!(write.effect, Effect::Remove { rank } if rank > id);
@@ -146,7 +153,11 @@ impl<'h> Survivors<'h> {
         }
         let is_merged =
             |text: &str| text.starts_with(SKETCH) && winner.is_some_and(|text| text.starts_with(SKETCH));
+        let is_rival = |write: &(WriteId, &str)| {
+            self.winner().is_none_or(|(id, text)| id == write.0 || self.would_replace(*write, text))
+        };
         self.overwrites()
+            .filter(is_rival)
             .map(|(_, text)| text)
             .filter(|text| Some(*text) != winner && !is_merged(text))
             .map(str::to_owned)

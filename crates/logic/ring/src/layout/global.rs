@@ -93,6 +93,9 @@ pub(super) struct Globals {
     /// The buckets that merge by intent.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) with_intents: BTreeSet<BucketId>,
+    /// Those of them whose cells need a later protocol version, with that version.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) cell_levels: BTreeMap<BucketId, u8>,
     /// Whether this cluster was removed from its federation, or has lost its votes there.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_excluded: bool,
@@ -186,12 +189,13 @@ impl Layout {
     /// Remembers a bucket that is about to be deleted, if it is global.
     pub(super) fn note_deletion(&mut self, bucket: BucketId, name: &BucketName) {
         let lineage = self.lineage(bucket);
-        let Globals { lineages, tags, deleted, seat, with_intents, .. } = &mut self.globals;
+        let Globals { lineages, tags, deleted, seat, with_intents, cell_levels, .. } = &mut self.globals;
         deleted.extend(lineage.map(|lineage| (name.clone(), lineage, seat.unwrap_or_default().last_member)));
         deleted.drain(..deleted.len().saturating_sub(DELETIONS_KEPT));
         lineages.remove(&bucket);
         tags.remove(&bucket);
         with_intents.remove(&bucket);
+        cell_levels.remove(&bucket);
     }
 
     pub(super) fn change_global(&mut self, index: u64, change: &GlobalChange) -> Result<Applied, Refused> {

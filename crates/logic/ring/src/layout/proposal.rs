@@ -44,6 +44,26 @@ pub enum Amendment {
     },
     /// Applies a command. If that creates a global bucket, the bucket merges by intent from its first write.
     CreateWithIntents(Command),
+    /// As [`Amendment::UseIntents`], for a later protocol version.
+    #[doc(hidden)]
+    RaiseCellLevel {
+        /// The bucket.
+        bucket: BucketId,
+        /// The version that every cluster requires.
+        level: u8,
+        /// An epoch from before the proposer checked the clusters.
+        expected_epoch: u64,
+    },
+    /// As [`Amendment::CreateWithIntents`], for a later protocol version.
+    #[doc(hidden)]
+    CreateAtCellLevel {
+        /// The command.
+        command: Command,
+        /// The database number, if the client has chosen one.
+        number: Option<u32>,
+        /// The version that every cluster requires.
+        level: u8,
+    },
     /// Records whether this cluster was removed from its federation, or has lost its votes there.
     SetExcluded(bool),
     /// Sets whether the shards of a bucket record the edits of collections, for an audit log with values.
@@ -114,6 +134,9 @@ impl Proposal {
     #[must_use]
     pub fn level(&self) -> u8 {
         match self {
+            Self::Amendment(
+                Amendment::RaiseCellLevel { level, .. } | Amendment::CreateAtCellLevel { level, .. },
+            ) => Feature::ExtremeScores.level().max(*level),
             Self::Amendment(Amendment::FinishUpgrade { .. }) => NEWEST_LEVEL,
             Self::Amendment(Amendment::Fence { .. }) => Feature::LabelFences.level(),
             Self::Amendment(Amendment::Rewind { .. }) => Feature::Rewind.level(),
@@ -150,10 +173,19 @@ impl Layout {
     #[must_use]
     #[doc(hidden)]
     pub fn merges_by_intent(&self, bucket: BucketId) -> bool {
+        self.cell_level(bucket) >= INTENTS_LEVEL
+    }
+
+    /// A protocol version that every node supports that may ever get a cell of this bucket, in any cluster. It never falls.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn cell_level(&self, bucket: BucketId) -> u8 {
         match self.buckets.get(&bucket) {
-            Some(entry) if entry.policy.is_global() => self.globals.with_intents.contains(&bucket),
-            Some(_) => self.requires_intents(),
-            None => false,
+            Some(entry) if !entry.policy.is_global() => self.floor,
+            Some(_) if self.globals.with_intents.contains(&bucket) => {
+                self.globals.cell_levels.get(&bucket).copied().unwrap_or(INTENTS_LEVEL)
+            }
+            _ => 0,
         }
     }
 
@@ -215,18 +247,19 @@ impl Layout {
         let is_changed = match amendment {
             // The level of the proposal raises the minimum.
             Amendment::RequireIntents => !self.requires_intents(),
-            Amendment::UseIntents { bucket, .. } if self.merges_by_intent(*bucket) => false,
             Amendment::UseIntents { bucket, expected_epoch } => {
-                self.check_epoch(Some(*expected_epoch))?;
-                self.use_intents(*bucket)
+                self.raise_checked(*bucket, INTENTS_LEVEL, *expected_epoch)?
             }
-            Amendment::CreateWithIntents(command) => {
-                let first_new = BucketId(self.next_bucket);
-                let applied = self.run(index, command)?;
-                if let Some((&created, _)) = self.buckets.range(first_new..).next() {
-                    self.use_intents(created);
-                }
-                return Ok(applied);
+            Amendment::RaiseCellLevel { bucket, level, expected_epoch } => {
+                self.raise_checked(*bucket, *level, *expected_epoch)?
+            }
+            Amendment::CreateWithIntents(command) => return self.create_at(index, command, INTENTS_LEVEL),
+            Amendment::CreateAtCellLevel { command, number, level } => {
+                let create = |layout: &mut Self| layout.create_at(index, command, *level);
+                return match number {
+                    Some(number) => self.create_numbered(*number, create),
+                    None => create(self),
+                };
             }
             Amendment::CreateNumbered { command, number, uses_intents } => {
                 return self.create_numbered(*number, |layout| match uses_intents {
@@ -276,9 +309,36 @@ impl Layout {
         Ok(applied)
     }
 
+    /// Applies a command. If that creates a global bucket, the bucket has a cell level from its first write.
+    fn create_at(&mut self, index: u64, command: &Command, level: u8) -> Result<Applied, Refused> {
+        let first_new = BucketId(self.next_bucket);
+        let applied = self.run(index, command)?;
+        if let Some((&created, _)) = self.buckets.range(first_new..).next() {
+            self.raise_cell_level(created, level);
+        }
+        Ok(applied)
+    }
+
+    /// As [`Layout::raise_cell_level`], unless a cluster may have joined since `expected_epoch`.
+    fn raise_checked(&mut self, bucket: BucketId, level: u8, expected_epoch: u64) -> Result<bool, Refused> {
+        if self.cell_level(bucket) >= level {
+            return Ok(false);
+        }
+        self.check_epoch(Some(expected_epoch))?;
+        Ok(self.raise_cell_level(bucket, level))
+    }
+
     /// Returns whether the layout has changed.
-    fn use_intents(&mut self, bucket: BucketId) -> bool {
-        self.lineage(bucket).is_some() && self.globals.with_intents.insert(bucket)
+    fn raise_cell_level(&mut self, bucket: BucketId, level: u8) -> bool {
+        if self.lineage(bucket).is_none() || self.cell_level(bucket) >= level {
+            return false;
+        }
+        self.globals.with_intents.insert(bucket);
+        // Release 0.1.3 applies the amendments of its own version too, and must arrive at the same layout.
+        if level > INTENTS_LEVEL {
+            self.globals.cell_levels.insert(bucket, level);
+        }
+        true
     }
 }
 
@@ -416,6 +476,39 @@ mod tests {
         layout.apply(9, &creation()).expect("created");
         amend(&mut layout, Amendment::CreateWithIntents(creation())).expect("it exists");
         assert!(!layout.merges_by_intent(GLOBAL));
+    }
+
+    #[test]
+    fn cell_level_of_a_global_bucket_rises_only_by_its_own_amendment() {
+        let raise = |layout: &Layout, age| Amendment::RaiseCellLevel {
+            bucket: GLOBAL,
+            level: 14,
+            expected_epoch: layout.epoch() - age,
+        };
+        let mut layout = founded(13);
+        amend(&mut layout, Amendment::CreateWithIntents(creation())).expect("created");
+        let early = raise(&layout, 0);
+        assert_eq!(amend(&mut layout, early), Err(Refused::Level { needed: 14, level: 13 }));
+
+        layout.apply(9, &start(7, 14)).expect("an upgrade");
+        amend(&mut layout, Amendment::FinishUpgrade { ends_hold: false, author: None }).expect("finished");
+        assert_eq!([DEFAULT, GLOBAL].map(|bucket| layout.cell_level(bucket)), [14, 13]);
+        let (outdated, current) = (raise(&layout, 1), raise(&layout, 0));
+        assert!(amend(&mut layout, outdated).is_err());
+        amend(&mut layout, current).expect("nothing came between");
+        amend(&mut layout, Amendment::UseIntents { bucket: GLOBAL, expected_epoch: 0 }).expect("no change");
+        assert_eq!(layout.cell_level(GLOBAL), 14);
+    }
+
+    #[test]
+    fn new_global_bucket_begins_at_the_level_of_its_federation() {
+        for number in [None, Some(7)] {
+            let mut layout = founded(14);
+            amend(&mut layout, Amendment::CreateAtCellLevel { command: creation(), number, level: 14 })
+                .expect("created");
+            assert_eq!(layout.cell_level(GLOBAL), 14);
+            assert_eq!(layout.bucket_of_database(number.unwrap_or(2)), Some(GLOBAL));
+        }
     }
 
     #[test]

@@ -12,7 +12,7 @@ use slipring_model::{Bug, Dot, Mutant, Timestamp, VersionVector};
 
 use super::amount::Amount;
 use super::notes::{Note, Role};
-use super::{CONTINUED, Cell, Content, Kind, Sibling, integer};
+use super::{CONTINUED, Cell, Content, Extreme, Kind, Sibling, integer};
 use crate::Change;
 
 /// The parts of a cell that a request changes. The default changes none, and only advances the context.
@@ -23,6 +23,8 @@ pub struct Intent {
     pub(crate) overwrites: bool,
     /// Whether it has found no value, so that an expired value and its TTL must not return.
     pub(crate) creates: bool,
+    /// The condition under which its overwrite replaces a concurrent score.
+    pub(crate) extreme: Option<Extreme>,
     pub(crate) increment: Option<Increment>,
     pub(crate) sets_ttl: bool,
     pub(crate) presence: Option<Presence>,
@@ -64,6 +66,17 @@ impl Intent {
     #[must_use]
     pub fn overwrite() -> Self {
         Self { overwrites: true, ..Self::default() }
+    }
+
+    /// Replaces a score, but no concurrent one that is more extreme.
+    #[must_use]
+    pub fn extreme(extreme: Extreme) -> Self {
+        Self { extreme: Some(extreme), ..Self::overwrite() }
+    }
+
+    /// Makes a plain overwrite of an [`Intent::extreme`].
+    pub fn drop_extreme(&mut self) {
+        self.extreme = None;
     }
 
     /// Changes only the TTL.
@@ -123,7 +136,7 @@ impl Intent {
     /// Whether the plain change says all of it.
     #[must_use]
     pub fn is_overwrite(&self) -> bool {
-        self.overwrites && self.increment.is_none() && self.presence.is_none()
+        self.overwrites && self.increment.is_none() && self.presence.is_none() && self.extreme.is_none()
     }
 }
 
@@ -260,14 +273,17 @@ impl<'a> Update<'a> {
                 let register = self.sibling(Content::Register(Cow::Borrowed(value)), None);
                 self.supersede(|old| seen.covers(old.dot), register);
             }
-            (_, Some(increment)) => self.increment(value, increment, intent.overwrites),
-            (_, None) if intent.overwrites => self.overwrite(Content::Register(Cow::Borrowed(value))),
+            (_, Some(increment)) => self.increment(value, increment, intent),
+            (_, None) if intent.overwrites => {
+                self.overwrite(Content::Register(Cow::Borrowed(value)), intent.extreme)
+            }
             (_, None) => {}
         }
     }
 
-    fn overwrite(&mut self, content: Content<'a>) {
-        let sibling = self.sibling(content, None);
+    fn overwrite(&mut self, content: Content<'a>, extreme: Option<Extreme>) {
+        let mut sibling = self.sibling(content, None);
+        sibling.set_note(Note::Extreme, extreme.map(|extreme| extreme as i64));
         self.supersede(|_| true, sibling);
     }
 
@@ -280,17 +296,18 @@ impl<'a> Update<'a> {
         }
     }
 
-    fn increment(&mut self, value: &'a [u8], increment: &Increment, overwrites: bool) {
+    fn increment(&mut self, value: &'a [u8], increment: &Increment, intent: &Intent) {
         let (prefix, number) = value.split_at(increment.prefix_bytes);
         let before = increment.before.as_deref();
         let old_value = before.map(|before| [prefix, before].concat());
         let start = before.map_or(Some(Amount::ZERO), |before| Amount::parse(before, self.kind));
         // No sum leads from or to infinity.
         let Some((mut start, end)) = start.zip(Amount::parse(number, self.kind)) else {
-            return self.overwrite(Content::Register(Cow::Borrowed(value)));
+            return self.overwrite(Content::Register(Cow::Borrowed(value)), None);
         };
-        if overwrites {
-            self.overwrite(old_value.map_or(Content::Tombstone, |old| Content::Register(old.into())));
+        if intent.overwrites {
+            let content = old_value.map_or(Content::Tombstone, |old| Content::Register(old.into()));
+            self.overwrite(content, intent.extreme);
         } else if self.cell.value(0).map(|shown| shown.bytes).as_deref() == old_value.as_deref() {
             // The command has seen a rounded total. Its reply must be the new value all the same.
             start = self.cell.total().unwrap_or(start);
@@ -301,7 +318,7 @@ impl<'a> Update<'a> {
         self.add(end - start);
         // For a service, an empty header counts as 0, but it would hide the sum.
         if self.kind == Kind::String && self.cell.value(0).is_some_and(|shown| shown.bytes.is_empty()) {
-            self.overwrite(Content::Register(Cow::Borrowed(value)));
+            self.overwrite(Content::Register(Cow::Borrowed(value)), None);
         }
     }
 

@@ -21,6 +21,8 @@ pub(super) enum Note {
     Digits = 4,
     /// The deadline under which a replica has dropped the value. Replicas do that at different times, so digests omit it.
     Dropped = 5,
+    /// The [`Extreme`](super::Extreme) of a score.
+    Extreme = 6,
 }
 
 /// The part that a sibling plays in its cell. The numbers are stored.
@@ -43,7 +45,8 @@ pub(super) enum Role {
 }
 
 impl Note {
-    pub(super) const SHARED: [Self; 5] = [Self::Kind, Self::Origin, Self::Written, Self::Role, Self::Digits];
+    pub(super) const SHARED: [Self; 6] =
+        [Self::Kind, Self::Origin, Self::Written, Self::Role, Self::Digits, Self::Extreme];
 
     const fn dot(self) -> Dot {
         Dot { actor: Actor { incarnation: self as u64, ..Actor::OF_SHARDS }, counter: 0 }

@@ -1,7 +1,8 @@
 //! The value that a reader sees in a cell, if any.
 //!
 //! Among concurrent registers and tombstones the latest stamp wins, and the dot breaks ties, so every replica
-//! chooses the same one. Only a write to a collection wins over a later tombstone. Running sums are added as far as they grew beyond the recorded baselines.
+//! chooses the same one. Only a write to a collection wins over a later tombstone, and only a score over a later one with a condition
+//! (`extremes`). Running sums are added as far as they grew beyond the recorded baselines.
 
 use std::borrow::Cow;
 
@@ -200,14 +201,15 @@ impl Cell<'_> {
         if latest
             .is_some_and(|latest| latest.content != Content::Tombstone || Mutant::RemovalWins.is_planted())
         {
-            return latest;
+            return latest.map(|latest| self.winner_beside(latest));
         }
         let is_addition = |sibling: &&Sibling<'_>| {
             sibling.is_candidate() && sibling.content != Content::Tombstone && sibling.has_kind()
         };
         let placeholder =
             || self.siblings.iter().filter(|sibling| sibling.is(Role::Placeholder)).max_by_key(order);
-        self.siblings.iter().filter(is_addition).max_by_key(order).or_else(placeholder).or(latest)
+        let addition = self.siblings.iter().filter(is_addition).max_by_key(order);
+        addition.map(|latest| self.winner_beside(latest)).or_else(placeholder).or(latest)
     }
 
     /// The write of the register or tombstone that wins among the siblings.
@@ -230,7 +232,7 @@ impl Cell<'_> {
 }
 
 impl Sibling<'_> {
-    fn bytes(&self) -> Option<&[u8]> {
+    pub(super) fn bytes(&self) -> Option<&[u8]> {
         if let Content::Register(bytes) = &self.content { Some(bytes) } else { None }
     }
 }

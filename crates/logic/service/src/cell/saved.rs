@@ -18,7 +18,7 @@ const OVERHEAD_BYTES: usize = 8;
 pub struct SavedRecord {
     /// Its name.
     pub name: Bytes,
-    /// Its concurrent writes, the latest last. Without any, the record is removed.
+    /// Its concurrent writes, the winner last. Without any, the record is removed.
     pub writes: Vec<SavedWrite>,
     /// Whether it is the header of a key with subkeys.
     pub has_cells: bool,
@@ -152,7 +152,9 @@ fn writes_of(cell: &Cell<'_>, omitted: Option<Dot>) -> Vec<SavedWrite> {
         sibling.is_candidate() && !sibling.is(Role::Emptied) && Some(sibling.dot) != omitted
     };
     let mut siblings: Vec<&Sibling<'_>> = cell.siblings.iter().filter(is_write).collect();
-    siblings.sort_by_key(|sibling| (sibling.stamp, sibling.dot));
+    // A restore lets the last write win. An earlier score wins here if the later ones have conditions.
+    let winner = cell.winner();
+    siblings.sort_by_key(|sibling| (Some(sibling.dot) == winner, sibling.stamp, sibling.dot));
     let saved = |sibling: &Sibling<'_>| {
         let (value, expires_at) = match &sibling.content {
             Content::Register(bytes) => (Some(Bytes::copy_from_slice(bytes)), cell.deadline_of(sibling)),

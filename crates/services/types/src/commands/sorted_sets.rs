@@ -5,6 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use slipring_formats::double;
 use slipring_model::Error;
+use slipring_service::keyspace::Extreme;
 use slipring_service::redis_flags::*;
 use smallvec::SmallVec;
 
@@ -141,6 +142,10 @@ pub(super) fn add(call: &mut Call<'_>, options: Adding, members: &[(&Bytes, f64)
         last = Some(score);
         if options.is_increment {
             set.put_sum(member, score, found)?;
+        } else if options.only_greater {
+            set.put_extreme(member, score, found, Extreme::Highest)?;
+        } else if options.only_less {
+            set.put_extreme(member, score, found, Extreme::Lowest)?;
         } else {
             set.put(member, score, found)?;
         }

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use slipring_model::{Bug, Dot, Error, Timestamp};
+use slipring_model::{Bug, Dot, Error, Feature, Timestamp};
 use slipring_service::keyspace::{KeyChange, Removal, Write, revival, undeclared};
 use slipring_service::{Cell, Cells, Change, Kind, Rules};
 use smallvec::SmallVec;
@@ -199,7 +199,11 @@ impl<'w> MemberWriter<'w, '_> {
             }
         }
         let mark = self.transaction.writes.mark();
-        for (rank, (subkey, member)) in key.members.drain(..).enumerate() {
+        let keeps_extremes = self.merges() && self.transaction.bucket.uses(Feature::ExtremeScores);
+        for (rank, (subkey, mut member)) in key.members.drain(..).enumerate() {
+            if !keeps_extremes {
+                member.intent.drop_extreme();
+            }
             let stored = stored_member(&subkey, rank);
             let rest = stored.without(&cleared);
             let cell = rest.as_ref().unwrap_or(&stored.cell);

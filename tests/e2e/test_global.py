@@ -481,9 +481,12 @@ def test_extreme_scores_and_renewed_fields_outlast_a_cut(world):
     wait_until("the keys are gone", lambda: not any(each.exists("scores", "session") for each in clients_of(world)))
 
 
-def test_concurrent_values_that_fit_no_message_converge():
-    with regions(1, 1, prepare=prepare) as members:
-        clients, values = spread(members, BUCKET), [random.Random(seed).randbytes(13 * MIB) for seed in (1, 2)]
+def test_concurrent_values_beyond_a_usual_frame_converge_and_move():
+    def roomy(_, node):
+        node.extra += (*OFTEN, "--request-timeout-ms", "60000")
+
+    with regions(1, 1, prepare=roomy) as members:
+        clients, values = spread(members, BUCKET), [random.Random(seed).randbytes(50 * MIB) for seed in (1, 2)]
         with cut_off(members[1], members):
             assert all(each.set("large", value) for each, value in zip(clients, values, strict=True))
         wait_until("both have the later one", lambda: all(each.get("large") == values[1] for each in clients))
@@ -491,6 +494,12 @@ def test_concurrent_values_that_fit_no_message_converge():
             wait_until("no lag is left", lambda one=one, other=other: lag(one, other)["lag_seconds"] == 0)
         copies = [explain(member.node, "large", BUCKET)["replicas"][0] for member in members]
         assert copies[0]["versions"] == copies[1]["versions"] and len(copies[0]["versions"]) == 2
+        journal = partial(slipring, "conflicts", "list", "--bucket", BUCKET, node=members[0].node)
+        wait_until("the journal has the earlier one", lambda: "large" in journal().stdout)
+        members[0].join(("--region", "r0"))
+        members[0].wait_until_whole()
+        moved = explain(members[0].node, "large", BUCKET)["replicas"]
+        assert [copy["versions"] for copy in moved] == [copies[0]["versions"]] * 2
 
 
 def test_cluster_loses_no_write_by_leaving_and_joining_again():

@@ -8,6 +8,7 @@ import pytest
 import strong
 from conftest import Cluster, Node, http, slipring, wait_until
 from operated import ask
+from purging import client, create, explain
 from wire import OK, Wire, error_of
 
 MIB = 1 << 20
@@ -125,3 +126,27 @@ def test_largest_value_returns_from_a_copy(tmp_path, largest, preset, copy):
         wire = Wire(cluster.nodes[0].redis_port)
         check(wire.ask("GET", "text"), largest)
         check(wire.ask("HGET", "hash", "field"), largest)
+
+
+def test_siblings_beyond_a_usual_frame_are_repaired_converted_and_restored(tmp_path, largest):
+    path = "/v1/kv/carts/large"
+
+    def siblings_on_each(cluster):
+        return [len(copy["versions"]) for copy in explain(cluster.nodes[0], "large", "carts")["replicas"]]
+
+    with roomy_cluster(3, "durable") as (cluster, _):
+        first, second, away = cluster.nodes
+        create(cluster.nodes, "carts", "--set", "on_conflict=siblings")
+        outdated = {"If-Match": http(first, "PUT", path, data=b"empty")[2]["etag"]}
+        away.kill()
+        for value in (largest, largest[::-1]):
+            assert ask(first, "PUT", path, value, outdated)[0] == 204
+        away.start()
+        wait_until("the third replica has both", lambda: siblings_on_each(cluster) == [2, 2, 2])
+        cluster.wait_until_whole()
+        slipring("bucket", "convert", "carts", "--set", "durability=fsync", "--wait", node=second)
+        slipring("backup", "create", tmp_path / "backup", node=away)
+    with roomy_cluster(2, "durable") as (cluster, _):
+        slipring("backup", "restore", tmp_path / "backup", node=cluster.nodes[0])
+        assert siblings_on_each(cluster) == [2, 2]
+        check(client(cluster.nodes[1], "carts").get("large"), largest[::-1])

@@ -15,8 +15,8 @@ use crate::target::Target;
 
 /// A file ends once its content has so many bytes.
 pub(crate) const FILE_BYTES: usize = 4 * 1024 * 1024;
-/// Its last item may be the largest entry of a log.
-const FILE_BYTES_MAX: u64 = 128 * 1024 * 1024;
+/// Its last item may be the largest cell.
+const FILE_BYTES_MAX: u64 = slipring_model::limits::CELL_FRAME_BYTES_MAX as u64;
 /// The digits of SHA-256 that name a file.
 const NAME_DIGITS: usize = 32;
 

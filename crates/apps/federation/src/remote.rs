@@ -162,6 +162,7 @@ impl Remote {
         let nodes = profile.into_iter().flat_map(|profile| profile.nodes).filter(|node| node.id == to);
         let greet = async |link: Arc<dyn ClusterLink>| self.greet(link.as_ref(), None).await.map(|_| link);
         let link = first_link(&self.store.node, nodes.map(|node| node.peer).collect(), greet).await?;
+        link.trust();
         Ok(Arc::clone(present.insert(link)))
     }
 

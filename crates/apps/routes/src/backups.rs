@@ -22,7 +22,10 @@ pub(crate) fn routes() -> Routes {
         .route("/v1/backups", get(erased(state)))
         .route("/v1/backups/restores", delete(erased(abandon)))
         .route("/v1/backups/schedule", put(erased(schedule)).delete(erased(end_schedule)))
-        .route("/v1/backups/steps", post(erased(step)).layer(DefaultBodyLimit::max(limits::FRAME_BYTES_MAX)));
+        .route(
+            "/v1/backups/steps",
+            post(erased(step)).layer(DefaultBodyLimit::max(limits::CELL_FRAME_BYTES_MAX)),
+        );
     Routes { http, openapi: OPENAPI, grpc: grpc::Services::default() }
 }
 

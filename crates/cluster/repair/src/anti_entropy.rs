@@ -222,8 +222,8 @@ impl AntiEntropy {
             // A cell that the peer sent now could arrive after the eviction of a newer one.
             self.invalidate(&Invalidate { bucket: bucket.bucket.id, keys: std::mem::take(&mut missing) })?;
         }
-        // Concurrent values may fit no message together. Between clusters, their holder sends them in parts.
-        found.cells.retain(|(_, cell)| cell.len() <= limits::TRANSACTION_BYTES_MAX);
+        // Concurrent values may fit no message of release 0.1.3. Between clusters, their holder then sends them in parts.
+        found.cells.retain(|(_, cell)| cell.len() <= bucket.bucket.sent_cell_bytes_max());
         Ok(Differences { missing, cells: found.cells, next: found.next })
     }
 }

@@ -37,8 +37,11 @@ pub(super) async fn hold(State(memory): State<ClientMemory>, request: Request, n
         return next.run(request).await;
     }
     let (head, body) = request.into_parts();
-    let bytes_max =
-        if STEP_PATHS.contains(&head.uri.path()) { limits::FRAME_BYTES_MAX } else { limits::VALUE_BYTES_MAX };
+    let bytes_max = if STEP_PATHS.contains(&head.uri.path()) {
+        limits::CELL_FRAME_BYTES_MAX
+    } else {
+        limits::VALUE_BYTES_MAX
+    };
     let response = match receive(&memory, body, bytes_max).await {
         Ok((body, _held)) => next.run(Request::from_parts(head, Body::from(body))).await,
         Err(failure) => return failure.into_response(),

@@ -18,8 +18,8 @@ pub enum Feature {
     ScheduleOptions,
     /// Concurrent `ZADD GT` and `ZADD LT` merge to the highest or the lowest score.
     ExtremeScores,
-    /// A cell that exceeds a frame travels in parts.
-    CellsInParts,
+    /// Messages and backups contain cells whose siblings together exceed the usual frame.
+    LargeCells,
 }
 
 impl Feature {
@@ -33,7 +33,7 @@ impl Feature {
             | Self::Rewind
             | Self::ScheduleOptions
             | Self::ExtremeScores
-            | Self::CellsInParts => 14,
+            | Self::LargeCells => 14,
         }
     }
 }

@@ -8,7 +8,7 @@
 //! Invariant: decoding is total: any bytes give a frame or a typed error.
 
 use bytes::{Buf, Bytes};
-use slipring_model::{ClusterId, ErrorKind, Moment, TraceContext, Versions, limits};
+use slipring_model::{ClusterId, ErrorKind, Feature, Moment, TraceContext, Versions, limits};
 use thiserror::Error;
 
 use crate::{Message, Reply, Request};
@@ -56,8 +56,7 @@ pub enum DecodeError {
     Malformed,
     /// The frame exceeds a limit.
     #[error(
-        "the frame is larger than {} bytes or holds more than {} messages",
-        limits::FRAME_BYTES_MAX,
+        "the frame is too large for its version of the protocol, or holds more than {} messages",
         limits::FRAME_MESSAGES_MAX
     )]
     TooLarge,
@@ -68,6 +67,17 @@ impl Frame {
     #[must_use]
     pub fn new(cluster: ClusterId, credit: u32, messages: Vec<Message>) -> Self {
         Self { cluster, credit, messages, unknown: Vec::new() }
+    }
+
+    /// The largest frame in the version that two nodes have agreed on.
+    #[must_use]
+    #[doc(hidden)]
+    pub const fn bytes_max(version: u8) -> usize {
+        if version >= Feature::LargeCells.level() {
+            limits::CELL_FRAME_BYTES_MAX
+        } else {
+            limits::FRAME_BYTES_MAX
+        }
     }
 
     /// The bytes of this frame in the newest version.
@@ -109,7 +119,7 @@ impl Frame {
     /// # Errors
     /// [`DecodeError`] for bytes that [`Frame::encode_as`] does not write.
     pub fn decode_as(version: u8, mut bytes: Bytes) -> Result<Self, DecodeError> {
-        if bytes.len() > limits::FRAME_BYTES_MAX {
+        if bytes.len() > Self::bytes_max(version) {
             return Err(DecodeError::TooLarge);
         }
         match bytes.first() {
@@ -323,6 +333,22 @@ mod tests {
         );
         let frame = Frame::decode(bytes.into()).expect("a frame");
         assert_eq!((frame.unknown, frame.messages), (vec![1], vec![good]));
+    }
+
+    #[test]
+    fn only_a_version_with_large_cells_reads_their_frames() {
+        let cell = vec![0; limits::FRAME_BYTES_MAX].into();
+        let frame = Frame::new(
+            ClusterId::default(),
+            0,
+            vec![Message::Reply { id: 1, reply: Reply::Cell(Some(cell)) }],
+        );
+        let level = Feature::LargeCells.level();
+        assert!(Frame::decode_as(level, frame.encode_as(level)).is_ok_and(|decoded| decoded == frame));
+        assert_eq!(
+            Frame::decode_as(level - 1, frame.encode_as(level - 1)).err(),
+            Some(DecodeError::TooLarge)
+        );
     }
 
     #[test]

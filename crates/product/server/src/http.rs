@@ -29,7 +29,8 @@ use regions::Regions;
 pub(crate) const DEFAULT_URL: &str = "http://127.0.0.1:7379";
 /// The time limit for a connection.
 const CONNECT_TIME: Duration = Duration::from_secs(5);
-const RESPONSE_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// A page of a backup may contain the largest cell.
+const RESPONSE_BYTES_MAX: usize = slipring_model::limits::CELL_FRAME_BYTES_MAX;
 
 /// Whether a URL asks for TLS.
 pub(crate) fn is_secure(url: &str) -> bool {

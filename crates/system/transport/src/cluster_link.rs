@@ -19,6 +19,10 @@ pub trait ClusterLink: Send + Sync {
 
     /// Asks a question. The caller sets the time limit. After an error, the question may have arrived.
     fn ask(&self, question: Bytes) -> BoxFuture<'static, Result<Bytes, String>>;
+
+    /// Notes that the other node has shown its right to the link, so that its answers may contain the largest cell.
+    #[doc(hidden)]
+    fn trust(&self) {}
 }
 
 /// Accepts links from other clusters.

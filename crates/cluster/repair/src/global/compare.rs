@@ -276,7 +276,7 @@ impl Cluster<'_> {
             let (mut records, mut bytes) = (Records::new(), 0);
             while let Some(name) = names.next_if(|_| bytes < BATCH_BYTES) {
                 let Some(cell) = self.bucket.bucket.cell(Position::of(&name), &name)? else { continue };
-                if cell.len() > self.bucket.bucket.size_limits().transaction_bytes() {
+                if cell.len() > self.bucket.bucket.sent_cell_bytes_max() {
                     failed += self.send_in_parts(&name, &cell).await?;
                     continue;
                 }
@@ -288,13 +288,13 @@ impl Cluster<'_> {
         Ok(failed)
     }
 
-    /// Sends a cell with concurrent values that fit no message together.
+    /// Sends a cell with concurrent values that fit no message of release 0.1.3 together.
     async fn send_in_parts(&self, name: &bytes::Bytes, cell: &[u8]) -> Result<u64, Error> {
         let mut failed = 0;
         for part in Cell::decode(cell).iter().flat_map(Cell::parts) {
             let mut bytes = Vec::new();
             part.encode(&mut bytes);
-            failed += match bytes.len() <= self.bucket.bucket.size_limits().transaction_bytes() {
+            failed += match bytes.len() <= self.bucket.bucket.sent_cell_bytes_max() {
                 true => {
                     self.global
                         .store_there(self.neighbour, self.named.clone(), vec![(name.clone(), bytes.into())])

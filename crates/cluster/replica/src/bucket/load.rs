@@ -36,14 +36,14 @@ pub(super) struct Author<'a> {
 /// Divides records into keys. Each is a header, and any cells that follow it.
 ///
 /// # Errors
-/// `Invalid`: a cell does not follow its header, or a record is beyond a limit.
-pub fn keys_of(records: &[SavedRecord]) -> Result<Vec<&[SavedRecord]>, Error> {
+/// `Invalid`: a cell does not follow its header, or a record is beyond `bytes_max` or another limit.
+pub fn keys_of(records: &[SavedRecord], bytes_max: usize) -> Result<Vec<&[SavedRecord]>, Error> {
     let keys: Vec<_> = records.chunk_by(|_, next| record_name::is_cell(&next.name)).collect();
     let is_valid = |key: &&[SavedRecord]| {
         let fits = |record: &SavedRecord| {
             record.name.len() <= limits::RECORD_NAME_BYTES_MAX
                 && record.writes.len() <= 2 * limits::SIBLINGS_MAX
-                && record.bytes() <= limits::TRANSACTION_BYTES_MAX
+                && record.bytes() <= bytes_max
                 && key.first().is_some_and(|header| header.name == record_name::split(&record.name).0)
         };
         key.iter().all(fits)

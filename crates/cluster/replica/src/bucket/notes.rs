@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use slipring_model::limits;
 use tokio::sync::Notify;
 
-/// The most bytes that wait for one worker. The largest cell fits.
+/// With so many bytes waiting for one worker, further notes are dropped. The last one may exceed it, so any cell fits.
 const BYTES_MAX: usize = limits::FRAME_BYTES_MAX;
 /// The memory of a note besides its bytes.
 const NOTE_BYTES: usize = 64;
@@ -45,7 +45,7 @@ impl Notes {
         if waiting.bytes == 0 {
             self.wake.notify_one();
         }
-        if waiting.bytes + size > BYTES_MAX {
+        if waiting.bytes >= BYTES_MAX {
             waiting.dropped += 1;
         } else {
             waiting.bytes += size;

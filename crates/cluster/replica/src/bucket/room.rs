@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 use slipring_model::bucket::EngineKind;
-use slipring_model::{Error, ErrorKind, Room, SizeLimits};
+use slipring_model::{Error, ErrorKind, Feature, Room, SizeLimits, limits};
 use slipring_tasks::warn_limited;
 
 use super::Bucket;
@@ -63,11 +63,26 @@ impl Demand {
     }
 }
 
+#[cold]
+fn too_many_siblings() -> Error {
+    let message = format!(
+        "the concurrent values of the key would have more than {} MiB; nothing was stored: replace them with one value",
+        limits::CELL_BYTES_MAX >> 20
+    );
+    Error::new(ErrorKind::Invalid, message)
+}
+
 impl Bucket {
     /// The sizes that every node accepts that may ever receive its records.
     #[inline]
     pub fn size_limits(&self) -> SizeLimits {
         SizeLimits
+    }
+
+    /// The largest cell that every node accepts that may ever receive its records, in any cluster.
+    #[must_use]
+    pub fn sent_cell_bytes_max(&self) -> usize {
+        if self.uses(Feature::LargeCells) { limits::CELL_BYTES_MAX } else { limits::TRANSACTION_BYTES_MAX }
     }
 
     /// The number of keys that this node has evicted.
@@ -155,6 +170,9 @@ impl Bucket {
         after: usize,
         difference: &Difference,
     ) -> Result<(), Error> {
+        if after > limits::CELL_BYTES_MAX {
+            return Err(too_many_siblings());
+        }
         demand.has_changes = true;
         let growth = match difference {
             Difference { is_kept: false, .. } => 0,

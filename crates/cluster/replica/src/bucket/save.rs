@@ -15,10 +15,11 @@ impl Bucket {
     /// The first records of a range that have a value, and the position of the rest. A large record comes alone.
     ///
     /// # Errors
-    /// `Corrupt`: one of them is damaged. `Invalid`: one has too many siblings for a message.
+    /// `Corrupt`: one of them is damaged. `Invalid`: the siblings of one have more than `bytes_max`.
     pub fn save_some(
         &self,
         range: RangeInclusive<Position>,
+        bytes_max: usize,
     ) -> Result<(Vec<SavedRecord>, Option<Position>), Error> {
         let (mut found, mut bytes, mut last, mut next, mut is_damaged) = (Vec::new(), 0, None, None, false);
         let visit = &mut |position, name: &[u8], record: Option<&[u8]>| {
@@ -48,10 +49,11 @@ impl Bucket {
         let (mut records, mut headers) = (Vec::with_capacity(found.len()), Headers::default());
         for one in found {
             let record = one.or_else(|(name, record)| self.saved_cell(&name, &record, &mut headers))?;
-            if record.bytes() > TRANSACTION_BYTES_MAX {
+            if record.bytes() > bytes_max {
                 let key = record_name::key_of(&record.name).escape_ascii().to_string();
                 let message = format!(
-                    "the siblings of the key {key} have more than 80 MiB together; write the key again"
+                    "the siblings of the key {key} have more than {} MiB together; finish the upgrade, or write the key again",
+                    bytes_max >> 20
                 );
                 return Err(Error::new(ErrorKind::Invalid, message));
             }

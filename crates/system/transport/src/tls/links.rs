@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
@@ -11,7 +12,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use parking_lot::Mutex;
 use slipring_model::NodeId;
-use slipring_model::limits::FRAME_BYTES_MAX;
+use slipring_model::limits::{CELL_FRAME_BYTES_MAX, FRAME_BYTES_MAX};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
@@ -39,6 +40,7 @@ type Question = (Bytes, oneshot::Sender<Bytes>);
 struct Dialled {
     node: NodeId,
     questions: mpsc::Sender<Question>,
+    is_trusted: Arc<AtomicBool>,
 }
 
 impl ClusterLink for Dialled {
@@ -52,6 +54,10 @@ impl ClusterLink for Dialled {
             Ok(()) => answer.map(|answer| answer.map_err(|_| "the link has ended".to_owned())).boxed(),
             Err(_) => ready(Err("the link has ended, or is too slow".to_owned())).boxed(),
         }
+    }
+
+    fn trust(&self) {
+        self.is_trusted.store(true, Ordering::Release);
     }
 }
 
@@ -69,16 +75,18 @@ pub(super) async fn open(shared: &Shared, mut secured: Secured) -> Result<Arc<dy
     secured.incoming.allow(FRAME_BYTES_MAX);
     let (node, (questions, asked)) = (secured.node(), mpsc::channel(QUESTIONS_MAX));
     let mut stopping = shared.stopping.subscribe();
+    let is_trusted = Arc::new(AtomicBool::new(false));
+    let link = Dialled { node, questions, is_trusted: Arc::clone(&is_trusted) };
     slipring_tasks::spawn(async move {
         let waiting = Mutex::default();
         // The askers learn of the end when their senders are dropped.
         tokio::select! {
             _ = send_questions(asked, &waiting, secured.outgoing) => {}
-            _ = receive_answers(&waiting, secured.incoming) => {}
+            _ = receive_answers(&waiting, &is_trusted, secured.incoming) => {}
             _ = stopping.wait_for(|is_stopping| *is_stopping) => {}
         }
     });
-    Ok(Arc::new(Dialled { node, questions }))
+    Ok(Arc::new(link))
 }
 
 type Waiting = Mutex<BTreeMap<u32, oneshot::Sender<Bytes>>>;
@@ -98,9 +106,20 @@ async fn send_questions(
     Ok(())
 }
 
-async fn receive_answers(waiting: &Waiting, mut incoming: Incoming) -> Result<(), Failed> {
+async fn receive_answers(
+    waiting: &Waiting,
+    is_trusted: &AtomicBool,
+    mut incoming: Incoming,
+) -> Result<(), Failed> {
     loop {
-        let (number, answer) = split(incoming.next().await?)?;
+        if is_trusted.load(Ordering::Acquire) {
+            incoming.allow(CELL_FRAME_BYTES_MAX);
+        }
+        let Some(frame) = incoming.take()? else {
+            incoming.receive().await?;
+            continue;
+        };
+        let (number, answer) = split(frame)?;
         if let Some(reply) = waiting.lock().remove(&number) {
             // The asker may have given up.
             drop(reply.send(answer));
@@ -160,7 +179,7 @@ async fn answer_questions(
                     let full = |_| Failed::Unreachable("this node has too many links".to_owned());
                     place = Some(shared.link_places.try_acquire().map_err(full)?);
                     shared.lobby.admit(pass);
-                    incoming.allow(FRAME_BYTES_MAX);
+                    incoming.allow(CELL_FRAME_BYTES_MAX);
                     idle_at = Instant::now() + TRUSTED_IDLE;
                 }
                 if answers.send(frame).await.is_err() {

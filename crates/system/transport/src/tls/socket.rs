@@ -77,7 +77,9 @@ impl Incoming {
             }
             // Each doubling would copy all pieces while the connection is silent. Unused pages take no memory.
             if kind == PIECE && self.pieces.len() > limits::GATHERED_BYTES_MAX {
-                self.pieces.reserve_exact(self.bytes_max - self.pieces.len());
+                // A longer frame is rare, and must not reserve more than the machine has.
+                let usual_max = self.bytes_max.min(limits::FRAME_BYTES_MAX);
+                self.pieces.reserve_exact(usual_max.saturating_sub(self.pieces.len()));
             }
             if kind == LAST_PIECE {
                 return Ok(Some(std::mem::take(&mut self.pieces).into()));

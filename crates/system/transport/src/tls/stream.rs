@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use slipring_model::{ErrorKind, limits};
+use slipring_model::ErrorKind;
 use slipring_tasks::{LARGE_BYTES, coarse_sleep, let_others_run};
 use slipring_wire::{Frame, Message, Reply};
 use tokio::task::spawn_blocking;
@@ -57,6 +57,8 @@ pub(super) async fn run(
     ));
     // A busy peer may read nothing for long. While it speaks, it lives.
     outgoing.remove_timeout();
+    // A node that is no member has the far lower limit of a guest.
+    incoming.allow(Frame::bytes_max(link.version));
     let reason = tokio::select! {
         biased;
         reason = read(shared, link, backlog, &mut incoming) => reason,
@@ -105,15 +107,19 @@ async fn write(shared: &Shared, link: &Arc<Link>, backlog: &Arc<Backlog>, outgoi
 
 /// Encodes a frame. If the peer would close the connection because of its size, its requests fail instead.
 fn encode(link: &Link, backlog: &Backlog, mut frame: Frame) -> Bytes {
-    let bytes = frame.encode_as(link.version);
-    if bytes.len() <= limits::FRAME_BYTES_MAX {
-        return bytes;
+    let bytes_max = Frame::bytes_max(link.version);
+    // The weights spare the copy of a frame that cannot be sent.
+    if frame.messages.iter().all(|message| message.weight() <= bytes_max) {
+        let bytes = frame.encode_as(link.version);
+        if bytes.len() <= bytes_max {
+            return bytes;
+        }
     }
     let failure = |id, kind| {
         let message = format!(
             "a message to node {} has more than {} MiB; write less at once",
             link.peer.node.short(),
-            limits::FRAME_BYTES_MAX >> 20
+            bytes_max >> 20
         );
         Message::Reply { id, reply: Reply::Failed { kind, message } }
     };

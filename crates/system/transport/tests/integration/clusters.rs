@@ -234,7 +234,7 @@ async fn request_beyond_the_frame_limit_fails_and_keeps_its_connection() {
     let send = |request| {
         sender.transport.send(receiver.node, Message::request(1, request)).expect("it is connected")
     };
-    send(Request::Layout(vec![0; slipring_model::limits::FRAME_BYTES_MAX].into()));
+    send(Request::Layout(vec![0; slipring_model::limits::CELL_FRAME_BYTES_MAX].into()));
     wait_until("the sender has a reply", || *sender.seen.messages.lock() == 1).await;
     send(Request::Status);
     wait_until("the next request arrives", || *receiver.seen.messages.lock() == 1).await;

@@ -28,7 +28,7 @@ impl Proposal<'_> {
     pub fn restore(&mut self, records: &[SavedRecord]) -> Result<(), Error> {
         let keys = match records {
             [only] if record_name::split(&only.name) == (OWN_RECORD_KEY, Some(&[])) => vec![records],
-            _ => keys_of(records)?,
+            _ => keys_of(records, slipring_model::limits::TRANSACTION_BYTES_MAX)?,
         };
         let stamp = self.stamp();
         let stamp = &|_: &Partition, _: &Cell<'_>| stamp;

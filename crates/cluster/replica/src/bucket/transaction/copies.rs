@@ -12,7 +12,7 @@ use slipring_storage::PackCache;
 use super::super::dead_cells::Headers;
 use super::super::{Bucket, Partition, Purpose, not_a_cell};
 use super::Transaction;
-use super::records::{Records, check_size, record_beside, run_for_records, touch};
+use super::records::{Records, check_size, counted_bytes, record_beside, run_for_records, touch};
 use crate::failure::damaged;
 
 /// The copy of the header of a key, or the bundle of several records at one instant.
@@ -40,7 +40,9 @@ pub fn copy_again(bucket: &Bucket, key: &Bytes, earlier: &Bytes) -> Option<Bytes
     };
     let Ok(Bundle(cells)) = Bundle::decode(earlier) else { return again(key, earlier) };
     let cells = cells.iter().map(|(name, earlier)| Some((name.clone(), again(name, earlier)?)));
-    Some(Bundle(cells.collect::<Option<_>>()?).encode()).filter(|bundle| check_size(bundle.len()).is_ok())
+    let bundle = Bundle(cells.collect::<Option<_>>()?);
+    check_size(bundle.0.iter().map(|(name, cell)| name.len() + counted_bytes(cell)).sum()).ok()?;
+    Some(bundle.encode())
 }
 
 /// The digest of the same copy as [`copy`] returns.

@@ -9,6 +9,7 @@ use slipring_storage::{PackCache, RecordKey};
 
 use super::super::Bucket;
 use super::super::write_set::append;
+use super::records::counted_bytes;
 
 /// The bytes of a usual member with its name.
 const USUAL_RECORD_BYTES: usize = 96;
@@ -17,6 +18,8 @@ const USUAL_RECORD_BYTES: usize = 96;
 pub(super) struct ReadSet {
     bytes: Vec<u8>,
     entries: Vec<Entry>,
+    /// The part of `bytes` that [`counted_bytes`] leaves out.
+    uncounted: usize,
 }
 
 struct Entry {
@@ -52,7 +55,11 @@ impl<'r> Stored<'r> {
 
 impl ReadSet {
     pub(super) fn with_room_for(count: usize) -> Self {
-        Self { bytes: Vec::with_capacity(count * USUAL_RECORD_BYTES), entries: Vec::with_capacity(count) }
+        Self {
+            bytes: Vec::with_capacity(count * USUAL_RECORD_BYTES),
+            entries: Vec::with_capacity(count),
+            uncounted: 0,
+        }
     }
 
     /// Reads the header or a member of the key that the bucket has opened last.
@@ -64,7 +71,10 @@ impl ReadSet {
         packs: &mut PackCache,
     ) -> Result<(), Error> {
         let mut record = None;
-        bucket.read_of_key(header, subkey, packs, |found| record = Some(append(&mut self.bytes, found)))?;
+        bucket.read_of_key(header, subkey, packs, |found| {
+            self.uncounted += found.len() - counted_bytes(found);
+            record = Some(append(&mut self.bytes, found));
+        })?;
         let start = self.bytes.len();
         match subkey {
             Some(subkey) => record_name::append_cell(&mut self.bytes, header.key, subkey),
@@ -75,9 +85,9 @@ impl ReadSet {
         Ok(())
     }
 
-    /// The bytes of all names and records.
+    /// The bytes with which all names and records count.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes.len()
+        self.bytes.len() - self.uncounted
     }
 
     /// Decodes the records in the order in which they were loaded.

@@ -47,7 +47,7 @@ pub(super) fn touch(
     for name in std::iter::once(key).chain(&scope.names) {
         let Entry::Vacant(entry) = records.entry(name.clone()) else { continue };
         let record = record_beside(bucket, at, name, &mut pack)?;
-        *bytes += name.len() + record.as_ref().map_or(0, Vec::len);
+        *bytes += name.len() + record.as_deref().map_or(0, counted_bytes);
         check_size(*bytes)?;
         memory.resize(*bytes)?;
         entry.insert(Touched { record, difference: None });
@@ -114,7 +114,7 @@ pub(in crate::bucket) fn cells_of(
         if is_dead && !Mutant::ForgetClearing.is_planted() {
             return true;
         }
-        *bytes += name.len() + record.len();
+        *bytes += name.len() + counted_bytes(record);
         cells.push((Bytes::copy_from_slice(name), record.to_vec()));
         *bytes <= limits::TRANSACTION_BYTES_MAX
     };
@@ -124,6 +124,12 @@ pub(in crate::bucket) fn cells_of(
     }
     check_size(*bytes)?;
     Ok(cells)
+}
+
+/// The bytes with which a stored record counts in a transaction. Concurrent values count as one, or nothing could read or replace them.
+#[inline]
+pub(super) fn counted_bytes(record: &[u8]) -> usize {
+    record.len().min(limits::VALUE_BYTES_MAX)
 }
 
 /// Checks that the records of a transaction fit into one message between nodes.

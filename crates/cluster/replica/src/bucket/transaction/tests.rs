@@ -134,6 +134,27 @@ fn transaction_on_more_than_one_message_holds_is_refused() {
 }
 
 #[test]
+fn transaction_replaces_concurrent_values_that_exceed_its_limit_together() {
+    let [near, far] = [bucket(), bucket()];
+    let large = Bytes::from(vec![0; limits::TRANSACTION_BYTES_MAX / 2 + 1]);
+    for (bucket, actor) in [(&far, 2), (&near, 1)] {
+        let put = |_: &Context, cells: &mut Cells<'_>| {
+            cells.put(large.clone(), None);
+            Ok(())
+        };
+        let step = Step { run: Box::new(put), ..step(KEYS[0], |_, _| Ok(())) };
+        let bundle = run(bucket, actor, 5, (vec![step], false)).expect("one fits").cell.expect("a bundle");
+        near.merge(Position::of(KEYS[0]), KEYS[0], &bundle, 1).expect("merged");
+    }
+    let [key, other] = [KEYS[0], KEYS[1]].map(Bytes::from_static);
+    let more = Scope { names: vec![other], whole: Vec::new() };
+    let copy = copy(&near, Position::of(&key), &key, &more).expect("a quorum can read it");
+    assert!(copy.is_some_and(|copy| copy.len() > limits::TRANSACTION_BYTES_MAX));
+    run(&near, 1, 6, (vec![put(KEYS[0], "a"), put(KEYS[1], "b")], false)).expect("it ran");
+    assert_eq!(values(&near), [Some(b"a".to_vec()), Some(b"b".to_vec()), None]);
+}
+
+#[test]
 fn one_of_two_concurrent_transactions_wins_for_every_key() {
     for (one_ms, other_ms) in [(5, 5), (9, 5), (5, 9)] {
         let replicas = [bucket(), bucket()];

@@ -15,7 +15,7 @@ from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message_factory import GetMessageClass
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 
-from conftest import BINARY, COMMAND_TIMEOUT, Cluster, Node, http, wait_until
+from conftest import BINARY, COMMAND_TIMEOUT, Cluster, Node, http, slipring, wait_until
 
 ADMIN = ("admin", "a secret")
 # Paths that tell nothing about data or members.
@@ -55,7 +55,13 @@ def create(cluster, name, *rules):
 
 
 def curl(node, user, method, path, data=None):
-    return http(node, method, path, *(["-u", ":".join(user)] if user else []), data=data)
+    return http(node, method, path, *(["-H", f"Authorization: {authorization(user)}"] if user else []), data=data)
+
+
+def authorization(user):
+    """The header for a name with its password or token."""
+    is_token = user[1].startswith("sl1_")
+    return f"Bearer {user[1]}" if is_token else f"Basic {base64.b64encode(':'.join(user).encode()).decode()}"
 
 
 # Each user begins without rules. `A \| B` are two steps.
@@ -177,68 +183,193 @@ def test_no_command_forgets_the_check(secured):
     assert allowed == []
 
 
-def test_no_http_route_forgets_the_check(secured):
-    node = secured.nodes[1]
+def http_requests(node):
+    """A request for each method of each route: the method, the route, the path and the body."""
     described = json.loads(http(node, "GET", "/openapi.json")[1])["paths"]
     bodies = {
         "/v1/buckets": {"name": "planted"}, "/v1/buckets/{bucket}": {"replicas": 1}, "/v1/layout/changes": {"partitions": 512}, "/kv": {"key": "k", "value": 1},
-        "/v1/layout/plan": {"partitions": 512}, "/v1/channels/{key}": {"message": "x"}, "/v1/services/{service}/{bucket}/{key}": "Get",
-        "/v1/collections/{bucket}/{key}": {"command": "HLEN", "arguments_base64": []},
+        "/v1/layout/plan": {"partitions": 512}, "/v1/channels/{key}": {"message": "x"}, "/v1/services/{service}/{bucket}/{key}": "Take",
+        "/v1/collections/{bucket}/{key}": {"command": "HDEL", "arguments_base64": ["Zg=="]},
         "/v1/inspect/{bucket}": {"commands": [["TYPE", "k"]]},
         "/v1/buckets/{bucket}/conversion": {"preset": "strong"},
         "/v1/credits/transfers": {"id": "a", "to": "user:admin", "amount": 1},
-        "/v1/txn/{bucket}": {"then": [{"op": "get", "key": "k"}]},
+        "/v1/txn/{bucket}": {"then": [{"op": "delete", "key": "k"}]},
         "/v1/federation/join": {"token": "x"}, "/v1/federation/remove": {"clusters": ["x"]},
         "/v1/limits/{key}": {"rate": "1/1s"}, "/cache/{key}": {"value": 1, "duration": "9s"}, "/v1/users/{name}": {"rules": ["on"]},
         "/v1/users/{name}/tokens": {}, "/v1/registry/{name}": {"address": "10.0.0.1:1", "ttl_ms": 9000},
+        "/v1/queues/{name}/send": {"messages": [{"body": "x"}]},
+        **{f"/v1/queues/{{name}}/{verb}": {"receipts": ["1-a"]} for verb in ("acknowledge", "extend", "release")},
     }
-    told = []
     for path, methods in described.items():
         place = path.replace("{bucket}", "default").replace("{service}", "kv").replace("{name}", "admin").replace("{key}", "k").replace("{id}", "0" * 16)
         place = place.replace("{log}", "l").replace("{index}", "0").replace("{size}", "0")
         for method in set(methods) - {"parameters"}:
             body = json.dumps(bodies.get(path, {})).encode() if "requestBody" in methods[method] else None
-            body = b"\x07default\0\0" if path == "/v1/transfers/steps" else body
+            # This step of an import deletes the key k.
+            body = b"\x07default\x01\x01k\0\x01\0\0" if path == "/v1/transfers/steps" else body
+            body = b'{"token": 1}' if (path, method) == ("/v1/locks/{key}", "put") else body
             place_asked = f"{place}?address=a" if (path, method) == ("/v1/registry/{name}", "delete") else place
+            place_asked = f"{place}?token=1" if (path, method) == ("/v1/locks/{key}", "delete") else place_asked
+            place_asked = "/v1/blobs/blobs/k" if path == "/v1/blobs/{bucket}/{key}" else place_asked
             place_asked = "/dashboard/main.js" if path == "/dashboard/{key}" else place_asked
-            statuses = [curl(node, user, method.upper(), place_asked, data=body)[0] for user in (None, ("weak", "weak"))]
-            if statuses != ([200, 200] if place_asked in OPEN_PATHS else [401, 403]):
-                told.append((method, path, statuses))
+            yield method.upper(), path, place_asked, body
+
+
+def test_no_http_route_forgets_the_check(secured):
+    node, told = secured.nodes[1], []
+    for method, path, place, body in http_requests(node):
+        statuses = [curl(node, user, method, place, data=body)[0] for user in (None, ("weak", "weak"))]
+        if statuses != ([200, 200] if place in OPEN_PATHS else [401, 403]):
+            told.append((method, path, statuses))
     assert told == []
 
 
-def test_no_grpc_method_forgets_the_check(secured):
-    node = secured.nodes[0]
+def grpc_answers(node, user, skipped=()):
+    """Calls each method as a user, or without a login. Returns the answer or the status of each."""
     channel = grpc.insecure_channel(node.http, options=[("grpc.enable_http_proxy", 0)])
     base = ProtoReflectionDescriptorDatabase(channel)
     pool, told = DescriptorPool(base), {}
-    basic = subprocess.run(["base64", "-w0"], input=b"weak:weak", capture_output=True, check=True).stdout.decode()
+    metadata = [("authorization", authorization(user))] if user else []
     fields = {
-        "Kv": {"bucket": "default", "key": b"k"}, "Services": {"service": "kv", "bucket": "default", "key": b"k", "request": '"Get"'},
+        "Kv": {"bucket": "default", "key": b"k"}, "Services": {"service": "kv", "bucket": "default", "key": b"k", "request": '"Take"'},
         "Channels/Subscribe": {"channels": [b"c"]}, "Channels/Publish": {"channel": b"c"}, "Buckets/Create": {"name": "planted"},
-        "Transactions": {"then": [{"key": b"k", "get": {}}]}, "Watches": {"key": b"k"}, "Names": {"name": b"k"},
+        "Transactions": {"then": [{"key": b"k", "delete": {}}]}, "Watches": {"key": b"k"}, "Names": {"name": b"k"},
         "Logs": {"log": "l"}, "Buckets/Delete": {"name": "cache"}, "Buckets/Change": {"name": "cache", "replicas": 1},
+        "Locks": {"name": b"k", "token": 1}, "Queues": {"queue": "k", "messages": [{"body": b"x"}], "receipts": ["1-a"]},
+        "Limits": {"key": b"k", "count": 1, "period_ms": 1000},
+        "RateLimitService": {"domain": "d", "descriptors": [{"entries": [{"key": "k"}], "limit": {"requests_per_unit": 1, "unit": 1}}]},
     }
     for service in base.get_services():
         if service.startswith("grpc."):
             continue
         for method in pool.FindServiceByName(service).methods:
             short = f"{service.rsplit('.')[-1]}/{method.name}"
+            if short in skipped:
+                continue
             request = GetMessageClass(method.input_type)
             wanted = fields.get(short, fields.get(short.split("/")[0], {}))
             given = {name: value for name, value in wanted.items() if name in method.input_type.fields_by_name}
             make = channel.unary_stream if method.server_streaming else channel.unary_unary
             call = make(f"/{service}/{method.name}", request.SerializeToString, GetMessageClass(method.output_type).FromString)
-            for metadata in ([], [("authorization", f"Basic {basic}")]):
-                try:
-                    answer = call(request(**given), metadata=metadata, timeout=60)
-                    told[short, bool(metadata)] = str(next(answer) if method.server_streaming else answer)
-                except grpc.RpcError as error:
-                    told[short, bool(metadata)] = error.code().name
+            try:
+                answer = call(request(**given), metadata=metadata, timeout=60)
+                told[short] = str(next(answer) if method.server_streaming else answer)
+            except grpc.RpcError as error:
+                told[short] = error.code().name
     channel.close()
-    # These need more fields before they use a key.
-    told = {at: code for at, code in told.items() if at[0] not in ("RateLimitService/ShouldRateLimit", "Limits/Reset", "Limits/Take")}
-    assert {at: code for at, code in told.items() if code != ("PERMISSION_DENIED" if at[1] else "UNAUTHENTICATED")} == {}
+    return told
+
+
+def test_no_grpc_method_forgets_the_check(secured):
+    for user, wanted in [(None, "UNAUTHENTICATED"), (("weak", "weak"), "PERMISSION_DENIED")]:
+        told = grpc_answers(secured.nodes[0], user)
+        assert {method: code for method, code in told.items() if code != wanted} == {}
+
+
+TOKENS = {"read-only": {"read_only": True}, "add-only": {"add_only": True}, "prefix": {"prefix": "own:"}, "bucket": {"bucket": "cache"}}
+USERS = {"read-only": ["--read-only"], "prefix": ["--prefix", "own:"], "bucket": ["--bucket", "cache"]}
+# The changes that the limits of a guest allow. `slipring user add` gives all channels to a user that can write.
+OWN_CHANGES = {
+    "token add-only": {"PUT /v1/blobs/{bucket}/{key}"},
+    "token bucket": {"PUT /cache/{key}", "DELETE /cache/{key}"},
+    "user prefix": {"POST /v1/credits/transfers", "POST /v1/channels/{key}", "Channels/Publish", "publish", "spublish"},
+}
+OWN_CHANGES["user bucket"] = OWN_CHANGES["user prefix"] | OWN_CHANGES["token bucket"]
+
+
+def token_for(cluster, limits):
+    """The login of a token of the administrator."""
+    body = curl(cluster.nodes[0], ADMIN, "POST", "/v1/users/admin/tokens", data=json.dumps(limits).encode())[1]
+    return ADMIN[0], json.loads(body)["token"]
+
+
+@pytest.fixture(scope="module", params=[f"token {name}" for name in TOKENS] + [f"user {name}" for name in USERS])
+def guest(request, secured, tmp_path_factory):
+    """A login that must not change the keys of the tests, nor anything else that it shares with other clients, and its own changes."""
+    kind, name = request.param.split()
+    own = OWN_CHANGES.get(request.param, set())
+    if kind == "token":
+        return token_for(secured, TOKENS[name]), own
+    folder = tmp_path_factory.mktemp("passwords")
+    (folder / "admin").write_text(ADMIN[1])
+    (folder / "guest").write_text("a secret of the guest")
+    login = ("--user", ADMIN[0], "--password-file", folder / "admin")
+    slipring("user", "add", name, *USERS[name], "--new-password-file", folder / "guest", *login, node=secured.nodes[0])
+    return (name, "a secret of the guest"), own
+
+
+# The commands without the flag `readonly` that a guest may run. Every other command of the table must be rejected.
+HARMLESS = {
+    "concern only their connection": """
+        asking auth client|caching client|capa client|getname client|getredir client|id client|info client|no-touch client|reply
+        client|setinfo client|setname client|trackinginfo discard exec hello multi quit readonly readwrite reset select
+        slipring.acks unwatch wait waitaof watch psubscribe punsubscribe ssubscribe subscribe sunsubscribe unsubscribe""",
+    "change nothing": """
+        acl|cat acl|genpass acl|whoami cluster|countkeysinslot cluster|getkeysinslot cluster|info cluster|keyslot cluster|links
+        cluster|myid cluster|myshardid cluster|nodes cluster|shards cluster|slots command|count command|docs command|getkeys
+        command|getkeysandflags command|info command|list echo function|dump function|list function|stats info memory|doctor
+        memory|malloc-stats memory|purge memory|stats ping pubsub|channels pubsub|numpat pubsub|numsub pubsub|shardchannels
+        pubsub|shardnumsub script|debug script|exists time sentinel|ckquorum sentinel|get-master-addr-by-name sentinel|master
+        sentinel|masters sentinel|myid sentinel|replicas sentinel|sentinels sentinel|slaves""",
+    "check each command of the script": "eval evalsha fcall",
+    "add to a cache, under the digest of the content": "script|load",
+    "reach only clients with the same permissions": "client|tracking function|kill script|kill",
+}
+# These find their keys by a keyword or a count.
+ARGUMENTS = {"xreadgroup": "GROUP g c STREAMS k >"}
+
+
+def test_guest_changes_nothing_shared_with_any_command(secured, guest):
+    node, (login, own), allowed = secured.nodes[0], guest, []
+    connection = client(node, login, single_connection_client=True)
+    connection.response_callbacks.clear()
+    harmless = " ".join(HARMLESS.values()).split()
+    admin = client(node)
+    admin.response_callbacks.clear()
+    rows = [row for entry in admin.execute_command("COMMAND") for row in entry[9] or [entry]]
+    assert set(harmless) <= {row[0] for row in rows}
+    for name, arity, flags, *_ in rows:
+        if name in harmless or name in own or name.endswith("|help") or "readonly" in flags:
+            continue
+        words = name.split("|")
+        told = reply(connection, *words, *ARGUMENTS.get(name, "1 " * (abs(arity) - len(words))).split())
+        if "no permissions" not in str(told):
+            allowed.append((name, told))
+    for command in ["'SET', 'k', 'v'", "'FLUSHDB'", "'FLUSHALL'"] + ([] if "publish" in own else ["'PUBLISH', 'c', 'x'"]):
+        told = reply(connection, "EVAL", f"return redis.call({command})", 0)
+        if "permissions" not in str(told):
+            allowed.append((command, told))
+    assert allowed == []
+
+
+# The requests that only read, besides those with the method GET.
+READING_ROUTES = {"/v1/inspect/{bucket}"}
+READING_METHODS = """
+    Buckets/List Channels/Subscribe Cluster/Layout Cluster/Status Kv/Get Kv/Scan Locks/Get Logs/Prove Logs/ProveConsistency Logs/Read
+    Logs/Status Names/Get Names/Inspect Names/List Queues/GetStats Queues/List Watches/Watch""".split()
+
+
+def test_guest_changes_nothing_shared_over_http_or_grpc(secured, guest):
+    node, (login, own), allowed = secured.nodes[0], guest, []
+    assert curl(node, ADMIN, "PUT", "/v1/blobs/blobs")[0] < 300
+    for method, path, place, body in http_requests(node):
+        if method == "GET" or path in READING_ROUTES or f"{method} {path}" in own:
+            continue
+        status, answer, _ = curl(node, login, method, place, data=body)
+        # The rights to a conflict are those to its key, so the node looks for the conflict first.
+        if status != 403 and (path, status) != ("/v1/conflicts/{id}/restore", 404):
+            allowed.append((method, path, status, answer))
+    told = grpc_answers(node, login, {*READING_METHODS, *own})
+    assert allowed + [(method, code) for method, code in told.items() if code != "PERMISSION_DENIED"] == []
+
+
+def test_limited_token_redirects_invalidations_only_to_its_like(secured):
+    limits = {"read_only": True}
+    connect = lambda user: client(secured.nodes[0], user, single_connection_client=True)
+    tracking, renewed = (connect(token_for(secured, limits | {"ttl_ms": ttl})) for ttl in (600_000, 900_000))
+    for other in (connect(ADMIN), connect(token_for(secured, {"prefix": "other:"}))):
+        assert "may not redirect" in reply(tracking, "CLIENT", "TRACKING", "ON", "REDIRECT", other.client_id())
+    assert reply(tracking, "CLIENT", "TRACKING", "ON", "REDIRECT", renewed.client_id()) == "OK"
 
 
 def test_limited_user_reaches_its_keys_alone(secured):

@@ -122,9 +122,15 @@ impl Caller {
     #[must_use]
     #[doc(hidden)]
     pub fn has_limited_token(&self) -> bool {
-        self.token().is_some_and(|Token { limits, .. }| {
-            limits.is_read_only || limits.is_add_only || limits.bucket.is_some() || !limits.prefix.is_empty()
-        })
+        self.token().is_some_and(|token| token.limits.restricts())
+    }
+
+    /// Whether both callers have tokens of one user with the same limits, as a program has before and after it renews its token.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn has_token_like(&self, other: &Self) -> bool {
+        let tokens = self.token().zip(other.token());
+        self.name == other.name && tokens.is_some_and(|(own, other)| own.limits.allows_same(&other.limits))
     }
 
     pub(crate) fn token(&self) -> Option<&Token> {

@@ -182,7 +182,21 @@ impl Limits {
         self.expires_at_ms.is_some_and(|end| end <= now_ms)
     }
 
+    /// Whether these limits allow the same requests as others, for as long as both last.
+    pub(crate) fn allows_same(&self, other: &Self) -> bool {
+        *self == Self { expires_at_ms: self.expires_at_ms, ..other.clone() }
+    }
+
+    /// Whether the token allows less than its user may do.
+    pub(crate) fn restricts(&self) -> bool {
+        !self.allows_same(&Self::default())
+    }
+
     pub(crate) fn check(&self, demand: &Demand<'_>) -> Result<(), Denied> {
+        // All clients of all buckets share the script cache, and no category of Redis marks this command as a change.
+        if demand.command.name == "script|flush" && self.restricts() {
+            return Err(Denied::Command);
+        }
         let is_in = |category: &str| demand.command.categories.contains(&category);
         let publishes = matches!(demand.command.name, "publish" | "spublish");
         let changes = is_in("write") || is_in("admin") || demand.keys.iter().any(|(_, used)| used.writes);
@@ -241,6 +255,23 @@ mod tests {
             limits.check(&Demand { command, bucket: None, keys: &[], channels: &[(b"c", false)] })
         };
         assert_eq!((check("subscribe"), check("publish")), (Ok(()), Err(Denied::Command)));
+    }
+
+    #[test]
+    fn only_an_unrestricted_token_flushes_scripts() {
+        let check = |limits: Limits| {
+            let command = Command { name: "script|flush", categories: &["scripting", "slow"], first: None };
+            limits.check(&Demand { command, bucket: None, keys: &[], channels: &[] })
+        };
+        for limits in [
+            Limits { is_read_only: true, ..Limits::default() },
+            Limits { is_add_only: true, ..Limits::default() },
+            Limits { prefix: "app:".to_owned(), ..Limits::default() },
+            Limits { bucket: Some("orders".to_owned()), ..Limits::default() },
+        ] {
+            assert_eq!(check(limits.clone()), Err(Denied::Command), "{limits:?}");
+        }
+        assert_eq!(check(Limits { expires_at_ms: Some(9), ..Limits::default() }), Ok(()));
     }
 
     #[test]

@@ -76,6 +76,13 @@ impl Options {
         })
     }
 
+    /// Whether the client may send its messages to the connection that it names. They would empty another program's cache.
+    fn may_redirect(&self, session: &Session) -> bool {
+        let limited = session.choices.login.caller().filter(|caller| caller.has_limited_token());
+        let (Some(caller), Some(target)) = (limited, &self.redirect) else { return true };
+        target.label().caller.is_some_and(|other| caller.has_token_like(&other))
+    }
+
     /// Refuses options that Redis refuses, or that this node does not support.
     fn check(&self, session: &Session) -> Result<(), Vec<u8>> {
         let TrackingMode { is_broadcast, opts_in, opts_out, .. } = self.mode;
@@ -105,6 +112,10 @@ impl Options {
             (
                 is_broadcast && !self.are_prefixes_visible(session),
                 "NOPERM this user may not use all keys with these prefixes: name others with PREFIX",
+            ),
+            (
+                !self.may_redirect(session),
+                "NOPERM this token may not redirect to a client with other permissions: use it for both connections",
             ),
         ];
         if let Some((_, refusal)) = refusals.iter().find(|(is_so, _)| *is_so) {

@@ -195,6 +195,12 @@ pub(crate) fn check(
             .into_iter()
             .try_for_each(|bucket| spec.check(caller, Some(bucket), command));
     }
+    if spec.name == "script|flush" {
+        // One cache holds the scripts of all buckets, whichever of them the port shows.
+        for (bucket, _) in session.node.layout().visible_buckets() {
+            spec.check(caller, Some(*bucket), command)?;
+        }
+    }
     let uses_bucket = spec.has(READONLY | WRITE | MAY_WRITE) || spec.name.starts_with("function|");
     spec.check(caller, uses_bucket.then(|| bucket_of(session, spec)), command)
 }

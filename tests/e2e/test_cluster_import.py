@@ -86,8 +86,26 @@ def test_import_follows_a_migration_and_a_failover(cluster, source, name, flags)
         third.do("HSET", "{a}hash", "last", 1)
         report = following.switch_over()
     expected = contents(replica.client) | contents(second.client) | contents(third.client)
-    assert report["ok"] and report["keys"] == len(expected)
+    assert not report["ok"] and report["differences"]["count"] == 0 and report["keys"] == len(expected)
+    # The new master and the migration are no failover.
+    assert len(report["stale"]) == 1 and f"failed over: 127.0.0.1:{replica.port} " in report["stale"][0]
     assert contents(bucket.client) == expected and bucket.do("FCALL", "greet", 0) == b"hello"
+
+
+def test_planned_failover_can_be_accepted(cluster, source):
+    origin = RedisCluster(source, "redis-7.0")
+    first, replica, bucket = origin.nodes[0], origin.add(), Bucket(cluster.nodes[0])
+    origin.wait_for("cluster_slots_assigned:16384")
+    replica.do("CLUSTER", "REPLICATE", first.do("CLUSTER", "MYID"))
+    wait_until("the replica is in sync", lambda: b"link_status:up" in replica.do("INFO", "replication"))
+    wait_until("all know it", lambda: all(b"slave" in node.do("CLUSTER", "NODES") for node in origin.nodes))
+    with Following(bucket, first.url, "--accept-stale") as following:
+        following.expect("following")
+        replica.do("CLUSTER", "FAILOVER")
+        following.expect("failover")
+        replica.do("SET", "b", "promoted")
+        report = following.switch_over()
+    assert report["ok"] and len(report["stale"]) == 1 and bucket.do("GET", "b") == b"promoted"
 
 
 def test_master_that_restarts_empty_stops_the_import(cluster, source):

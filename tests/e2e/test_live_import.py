@@ -1,8 +1,10 @@
 """`slipring import redis://HOST` under writes, with broken connections and sources that restart."""
 
+import contextlib
 import json
 import random
 import signal
+import socket
 import subprocess
 import threading
 
@@ -73,6 +75,9 @@ class Following:
 
     def switch_over(self):
         self.process.send_signal(signal.SIGINT)
+        return self.result()
+
+    def result(self):
         self.expect("comparing")
         lines = self.process.stdout.read().splitlines()
         assert lines, self.process.stderr.read()
@@ -237,10 +242,162 @@ def test_commands_between_databases_are_followed(node, source):
         assert following.switch_over()["ok"]
 
 
+def replica_of(source, port, *extra):
+    replica = source("redis-7.0", "--replicaof", "127.0.0.1", str(port), *extra)
+    wait_for_link(replica, "up")
+    return replica
+
+
+def wait_for_link(replica, status):
+    line = f"master_link_status:{status}".encode()
+    wait_until(f"the link is {status}", lambda: line in replica.do("INFO", "replication"))
+
+
+def cut_replicas(primary):
+    """The primary serves its clients, and refuses replicas."""
+    primary.do("ACL", "SETUSER", "default", "-psync", "-sync")
+    primary.do("CLIENT", "KILL", "TYPE", "replica")
+
+
+class Relay:
+    """Passes the first connection on to a server while `flows` is set. Later ones pass always, or never."""
+
+    def __init__(self, server, admits_others):
+        self.listener, self.flows, self.sockets = socket.create_server(("127.0.0.1", 0)), threading.Event(), []
+        self.port, self.server, self.admits_others = self.listener.getsockname()[1], server, admits_others
+        self.asked = threading.Event()
+        self.flows.set()
+        threading.Thread(target=self.accept, daemon=True).start()
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.flows.set()
+        for one in [self.listener, *self.sockets]:
+            with contextlib.suppress(OSError):
+                one.shutdown(socket.SHUT_RDWR)
+            one.close()
+
+    def accept(self):
+        with contextlib.suppress(OSError):
+            while True:
+                near, is_first = self.listener.accept()[0], not self.sockets
+                if not is_first:
+                    self.asked.set()
+                if not is_first and not self.admits_others:
+                    near.close()
+                    continue
+                far = socket.create_connection(("127.0.0.1", self.server.port))
+                self.sockets += [near, far]
+                for ends in [(near, far, False), (far, near, is_first)]:
+                    threading.Thread(target=self.copy, args=ends, daemon=True).start()
+
+    def copy(self, origin, target, may_wait):
+        with contextlib.suppress(OSError):
+            while data := origin.recv(65536):
+                if may_wait:
+                    self.flows.wait()
+                target.sendall(data)
+
+
+@pytest.mark.parametrize("flags", [(), ("--scan",), ("--accept-stale",)], ids=["psync", "scan", "accepted"])
+def test_replica_that_loses_its_primary_is_stale(node, source, flags):
+    primary, bucket = source(), Bucket(node)
+    primary.do("SET", "orders", 1)
+    replica = replica_of(source, primary.port)
+    with Following(bucket, replica.url, *flags) as following:
+        following.expect("following")
+        cut_replicas(primary)
+        primary.do("INCR", "orders")
+        following.expect("stale")
+        report = following.switch_over()
+    assert report["ok"] == ("--accept-stale" in flags) and report["differences"]["count"] == 0
+    assert "has no link to its primary" in report["stale"][0] and bucket.do("GET", "orders") == b"1"
+
+
+def test_replica_that_gets_its_link_back_is_current(node, source):
+    primary, bucket = source(), Bucket(node)
+    replica = replica_of(source, primary.port)
+    with Following(bucket, replica.url) as following:
+        following.expect("following")
+        cut_replicas(primary)
+        primary.do("INCR", "orders")
+        following.expect("stale")
+        primary.do("ACL", "SETUSER", "default", "+@all")
+        following.expect("current")
+        report = following.switch_over()
+    assert report["ok"] and report["stale"] == [] and bucket.do("GET", "orders") == b"1"
+
+
+def test_stale_replica_is_imported_only_on_request(node, source):
+    primary, bucket = source(), Bucket(node)
+    primary.do("SET", "key", "old")
+    replica = replica_of(source, primary.port)
+    primary.kill()
+    wait_for_link(replica, "down")
+    bucket.do("SET", "key", "kept")
+    for mode in ["--check", "--scan"]:
+        refused = bucket.run("import", replica.url, "--replace", "--once", mode, "--answer-within", "1", check=False)
+        assert refused.returncode == 1 and "--accept-stale; nothing was imported" in refused.stderr
+    assert bucket.do("GET", "key") == b"kept"
+    done = bucket.run("import", replica.url, "--replace", "--once", "--accept-stale")
+    assert "MAY LACK ACKNOWLEDGED WRITES" in done.stdout.splitlines()[-1] and bucket.do("GET", "key") == b"old"
+
+
+def test_replica_of_a_stale_replica_is_stale(node, source):
+    primary, bucket = source(), Bucket(node)
+    middle = replica_of(source, primary.port)
+    replica = replica_of(source, middle.port)
+    assert "no difference" in bucket.run("import", replica.url, "--once").stdout
+    primary.kill()
+    wait_for_link(middle, "down")
+    done = bucket.run("import", replica.url, "--once", check=False)
+    assert done.returncode == 1 and f"127.0.0.1:{middle.port} has no link" in done.stdout.splitlines()[-1]
+
+
+@pytest.mark.parametrize("can_ask", [True, False], ids=["offset", "heartbeat"])
+@pytest.mark.parametrize("recovers", [True, False], ids=["late", "silent"])
+def test_switch_waits_for_the_writes_that_the_primary_has_acknowledged(node, source, can_ask, recovers):
+    primary, bucket = source(), Bucket(node)
+    with Relay(primary, can_ask) as relay:
+        replica = replica_of(source, relay.port)
+        with Following(bucket, replica.url, "--answer-within", "30" if recovers else "3") as following:
+            following.expect("following")
+            relay.flows.clear()
+            primary.do("INCR", "orders")
+            following.process.send_signal(signal.SIGINT)
+            wait_until("the import asks the primary", relay.asked.is_set)
+            if not can_ask:
+                following.expect("waiting")
+            if recovers:
+                relay.flows.set()
+            report = following.result()
+    assert report["ok"] == recovers and bucket.do("GET", "orders") == (b"1" if recovers else None)
+    assert recovers or "has received nothing" in report["stale"][0]
+
+
+@pytest.mark.parametrize("role", ["demoted", "promoted", "follows a new"])
+def test_failover_of_the_source_fails_the_import(node, source, role):
+    primary, bucket = source(), Bucket(node)
+    primary.do("SET", "key", "value")
+    successor, other = replica_of(source, primary.port), replica_of(source, primary.port)
+    server = {"demoted": primary, "promoted": successor, "follows a new": other}[role]
+    with Following(bucket, server.url) as following:
+        following.expect("following")
+        successor.do("REPLICAOF", "NO", "ONE")
+        for replica in (other, primary):
+            replica.do("REPLICAOF", "127.0.0.1", successor.port)
+        following.expect("failover")
+        successor.do("SET", "key", "later")
+        wait_until("the write arrives", lambda: bucket.do("GET", "key") == b"later")
+        report = following.switch_over()
+    assert not report["ok"] and report["differences"]["count"] == 0 and role in report["stale"][0]
+
+
 def test_source_may_be_a_replica(node, source):
     primary, bucket = source(), Bucket(node)
-    replica, third = source("redis-7.0", "--replicaof", "127.0.0.1", str(primary.port)), client(primary.port, 3)
-    wait_until("the replica is connected", lambda: b"master_link_status:up" in replica.do("INFO", "replication"))
+    replica, third = replica_of(source, primary.port), client(primary.port, 3)
     third.set("before", 1)
     wait_until("the replica has the key", lambda: client(replica.port, 3).exists("before"))
     with Following(bucket, f"{replica.url}/3") as following:

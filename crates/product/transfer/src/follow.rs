@@ -3,6 +3,9 @@
 //! The feed names the changed keys, and the follower copies the present state of each. Without a feed, or after a gap in it, the
 //! follower compares all keys and copies those that differ. So no write is applied twice, whichever connection breaks.
 //!
+//! Equal data proves nothing if the source itself lacks writes. So the follower also reviews its `standing`, and waits for the
+//! `primary` of a replica at the end.
+//!
 //! A Redis Cluster has a feed for each master. A key that migrates is named by two feeds, whose order does not matter.
 
 use std::collections::BTreeMap;
@@ -22,28 +25,41 @@ use crate::file::{BUFFER_BYTES, Files, temporary};
 use crate::interrupts::{Interrupts, Phase};
 use crate::loader::Loader;
 use crate::loss::{self, Incarnation, Incarnations};
+use crate::primary::Goal;
 use crate::report::{Report, counted};
 use crate::server::{Lost, Server};
+use crate::standing::Standing;
 
 /// The pause while nothing has changed, and that after a failure or a comparison of all keys.
 const IDLE_PAUSE: Duration = Duration::from_millis(20);
 const LONG_PAUSE: Duration = Duration::from_secs(1);
-/// The interval of the checks whether a Redis Cluster has other masters.
-const MASTERS_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval of the checks whether the source has failed over or is stale, and whether a Redis Cluster has other masters.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 /// The indexes of large keys may take so many times as long as the first copy, up to a limit.
 const INDEX_COPY_TIMES: u32 = 4;
 const INDEX_TIME_MAX: Duration = Duration::from_secs(600);
+
+/// The options of the command that concern a running source.
+#[derive(Clone, Copy)]
+pub(crate) struct Choices {
+    pub(crate) uses_scan: bool,
+    pub(crate) accepts_stale: bool,
+    pub(crate) is_json: bool,
+}
 
 /// The import from a running source.
 pub(crate) struct Follower<'f> {
     mirror: Mirror<'f>,
     interrupts: &'f Interrupts,
-    is_json: bool,
+    choices: Choices,
     /// The source's snapshot, until it is loaded.
     snapshot: Option<Files>,
     /// The feed of each shard, by its address. Empty if the follower uses scans.
     feeds: BTreeMap<String, Feed>,
-    masters_checked: Instant,
+    reviewed: Instant,
+    standing: Standing,
+    /// The reason why the source may have lacked writes when the last changes were copied.
+    final_lag: Option<String>,
     /// The changes that were taken from a feed and are not copied yet.
     pending: Changes,
     /// The time since which the source has failed.
@@ -58,8 +74,7 @@ impl<'f> Follower<'f> {
     pub(crate) fn connect(
         mut mirror: Mirror<'f>,
         interrupts: &'f Interrupts,
-        uses_scan: bool,
-        is_json: bool,
+        choices: Choices,
     ) -> anyhow::Result<Self> {
         let pending = Changes::default();
         let incarnation = Incarnation::of_shards(&mut mirror.source.server)?;
@@ -67,15 +82,18 @@ impl<'f> Follower<'f> {
             incarnation,
             mirror,
             interrupts,
-            is_json,
+            choices,
             snapshot: None,
             feeds: BTreeMap::new(),
-            masters_checked: Instant::now(),
+            reviewed: Instant::now(),
+            standing: Standing::default(),
+            final_lag: None,
             pending,
             lost_since: None,
             has_unfit: false,
         };
-        if !uses_scan {
+        follower.persist(Self::require_current_source)?;
+        if !choices.uses_scan {
             follower.persist(Self::receive_snapshot)?;
         }
         Ok(follower)
@@ -83,7 +101,14 @@ impl<'f> Follower<'f> {
 
     /// Reads the whole source, and writes nothing.
     pub(crate) fn check(&mut self) -> anyhow::Result<Report> {
-        self.persist(|follower| follower.read_all(true))
+        let report = self.persist(|follower| follower.read_all(true))?;
+        self.persist(Self::require_current_source)?;
+        Ok(report)
+    }
+
+    /// After [`Self::run`], the reasons why the buckets may lack writes that clients of the source got a reply for.
+    pub(crate) fn doubts(&self) -> Vec<String> {
+        self.standing.failovers().iter().chain(&self.final_lag).cloned().collect()
     }
 
     /// Copies the source, and follows it until a signal unless `is_once`. Then compares both sides.
@@ -92,6 +117,7 @@ impl<'f> Follower<'f> {
         let first = self.persist(|follower| follower.read_all(false))?;
         (self.snapshot, self.has_unfit) = (None, !first.unfit.is_empty());
         self.build_indexes(&first, began.elapsed())?;
+        self.persist(Self::review)?;
         self.interrupts.enter(if is_once { Phase::Finishing } else { Phase::Following });
         if !is_once {
             let advice = "to switch over, stop the writers of the source, and then press Ctrl-C";
@@ -107,8 +133,17 @@ impl<'f> Follower<'f> {
         let libraries = self.persist(|follower| follower.mirror.copy_libraries())?;
         self.feeds.clear();
         self.interrupts.enter(Phase::Comparing);
-        self.announce("comparing", "the cluster has all changes; comparing it with the source")?;
-        let mut found = self.persist(|follower| follower.mirror.compare(Remedy::Report))?;
+        let state = match self.doubts().as_slice() {
+            [] => "the cluster has all changes".to_owned(),
+            doubts => format!("the cluster may lack changes, because {}", doubts.join("; ")),
+        };
+        self.announce("comparing", &format!("{state}; comparing it with the source"))?;
+        let mut found = self.persist(|follower| {
+            let found = follower.mirror.compare(Remedy::Report)?;
+            // A former primary learns late of its successor, which may have had writes before the last copy.
+            follower.review_standing()?;
+            Ok(found)
+        })?;
         found.report.libraries = libraries.libraries;
         found.report.unfit.extend(libraries.unfit);
         Ok(found)
@@ -152,6 +187,7 @@ impl<'f> Follower<'f> {
             return Ok(());
         }
         self.mirror.source.server.refresh_masters()?;
+        self.review_standing()?;
         // This fails while the source is still loading.
         self.mirror.source_key_count()?;
         self.replace_feeds()?;
@@ -159,6 +195,9 @@ impl<'f> Follower<'f> {
             self.pending.note_everything();
         }
         self.check_for_loss()?;
+        if self.blocking_lag().is_some() {
+            return Ok(());
+        }
         self.announce("reconnected", "the source has returned")
     }
 
@@ -231,7 +270,12 @@ impl<'f> Follower<'f> {
         earlier: Option<&Position>,
         snapshot: &mut dyn Write,
     ) -> anyhow::Result<()> {
-        match Feed::open(shard, earlier, snapshot, self.mirror.progress)? {
+        let opened = match self.standing.lag() {
+            // Such a replica serves reads, but no replica of its own.
+            Some(lag) if self.choices.accepts_stale && self.standing.is_cut_off() => Err(lag),
+            _ => Feed::open(shard, earlier, snapshot, self.mirror.progress)?,
+        };
+        match opened {
             Ok(feed) => {
                 self.feeds.insert(shard.address().to_owned(), feed);
                 Ok(())
@@ -246,13 +290,50 @@ impl<'f> Follower<'f> {
         }
     }
 
-    /// A new master breaks no connection, but no feed has its writes.
-    fn check_masters(&mut self) -> anyhow::Result<()> {
-        self.masters_checked = Instant::now();
+    /// Looks for the changes of the source that break no connection.
+    fn review(&mut self) -> anyhow::Result<()> {
+        self.reviewed = Instant::now();
+        // No feed has the writes of a new master.
         if self.mirror.source.server.refresh_masters()? {
             return Err(Lost("the masters have changed".to_owned()).into());
         }
+        self.review_standing()
+    }
+
+    fn review_standing(&mut self) -> anyhow::Result<()> {
+        for news in self.standing.review(&mut self.mirror.source.server)? {
+            self.announce(news.event, &news.text)?;
+        }
         Ok(())
+    }
+
+    /// Fails while the source is stale, so that the import does not begin to write. A new replica may only need a moment.
+    fn require_current_source(&mut self) -> anyhow::Result<()> {
+        self.review_standing()?;
+        let Some(lag) = self.blocking_lag() else { return Ok(()) };
+        Err(Lost(format!("{lag}; import from its primary, or accept old data with --accept-stale")).into())
+    }
+
+    /// The reason why the source is too stale to begin with.
+    fn blocking_lag(&self) -> Option<String> {
+        self.standing
+            .lag()
+            .filter(|_| !self.choices.accepts_stale && self.interrupts.phase() == Phase::Checking)
+    }
+
+    /// Waits until a replica has the writes that its primary has acknowledged. Returns the reason if it may lack some.
+    fn await_primary(&mut self) -> anyhow::Result<Option<String>> {
+        if let Some(lag) = self.standing.lag() {
+            return Ok(Some(lag));
+        }
+        let Some(goal) = Goal::of(&mut self.mirror.source.server)? else { return Ok(None) };
+        if let Goal::Heartbeat { cause } = &goal {
+            self.announce("waiting", &format!("{cause}; waiting until the source hears from its primary"))?;
+        }
+        self.mirror.progress.waiting("waiting for the primary of the source");
+        let shortfall = goal.wait(&mut self.mirror.source.server)?;
+        self.review_standing()?;
+        Ok(self.standing.lag().or(shortfall))
     }
 
     fn read_all(&mut self, is_check: bool) -> anyhow::Result<Report> {
@@ -266,8 +347,8 @@ impl<'f> Follower<'f> {
     /// Copies the changes so far, and pauses if there are no more.
     fn round(&mut self) -> anyhow::Result<()> {
         let began = Instant::now();
-        if self.masters_checked.elapsed() >= MASTERS_INTERVAL {
-            self.check_masters()?;
+        if self.reviewed.elapsed() >= REVIEW_INTERVAL {
+            self.review()?;
         }
         let copied = self.copy_changes()?;
         let text = format!(
@@ -286,8 +367,9 @@ impl<'f> Follower<'f> {
 
     /// Copies each write that the source has acknowledged before this call.
     fn catch_up(&mut self) -> anyhow::Result<()> {
+        self.review()?;
+        self.final_lag = self.await_primary()?;
         self.mirror.progress.waiting("copying the last changes");
-        self.check_masters()?;
         for shard in self.mirror.source.server.shards() {
             let Some(feed) = self.feeds.get(shard.address()) else { continue };
             let info = shard.info("replication")?;
@@ -368,7 +450,7 @@ impl<'f> Follower<'f> {
     }
 
     fn announce(&self, event: &str, text: &str) -> anyhow::Result<()> {
-        if self.is_json {
+        if self.choices.is_json {
             return output::line(format_args!("{}", json!({ "event": event, "message": text })));
         }
         self.mirror.progress.0.suspend(|| note!("{text}"));

@@ -19,7 +19,7 @@ use crate::cluster::Cluster;
 use crate::compare::Mirror;
 use crate::fetch::Fetcher;
 use crate::file::Files;
-use crate::follow::Follower;
+use crate::follow::{Choices, Follower};
 use crate::interrupts::{Interrupts, Phase};
 use crate::loader::{Loader, end_postponement};
 use crate::pipeline::Pipeline;
@@ -61,6 +61,10 @@ pub struct Import {
     /// Read a running server with SCAN, even if it allows PSYNC.
     #[arg(long)]
     scan: bool,
+    /// Accept a running server that may lack acknowledged writes: a replica that is cut off from its primary or stays behind it, or
+    /// a server that fails over during the import.
+    #[arg(long)]
+    accept_stale: bool,
     /// A file with the password of a running server.
     #[arg(long, value_name = "FILE", value_parser = FILE)]
     source_password_file: Option<PathBuf>,
@@ -82,11 +86,24 @@ struct Run<'r> {
     interrupts: &'r Interrupts,
 }
 
-/// The contents of the source, and the result of a comparison with it.
-type Outcome = (Report, Option<Sample>);
+/// The result of a run.
+struct Outcome {
+    /// The contents of the source.
+    report: Report,
+    /// The result of a comparison with a running source.
+    differences: Option<Sample>,
+    /// The reasons why that source may lack acknowledged writes.
+    doubts: Vec<String>,
+}
+
+impl From<Report> for Outcome {
+    fn from(report: Report) -> Self {
+        Self { report, differences: None, doubts: Vec::new() }
+    }
+}
 
 impl Import {
-    /// Returns `false` if data does not fit or differs.
+    /// Returns `false` if data does not fit or differs, or if the source may be stale.
     pub fn run(&self, client: &dyn Cluster, limit: Duration, is_json: bool) -> anyhow::Result<bool> {
         let (began, url) = (Instant::now(), self.url()?);
         let database = url.as_ref().and_then(|url| url.path.strip_prefix('/')).map(str::parse).transpose();
@@ -137,11 +154,11 @@ impl Import {
                 !is_login || self.source.exists(),
                 "the source is no file; the address of a server must begin with redis:// or rediss://"
             );
-            let is_for_server =
-                self.once || self.scan || self.source_ca.is_some() || self.source_password_file.is_some();
+            let has_login = self.source_ca.is_some() || self.source_password_file.is_some();
+            let is_for_server = self.once || self.scan || self.accept_stale || has_login;
             ensure!(
                 !is_for_server,
-                "--once, --scan and --source-* need a source that begins with redis:// or rediss://"
+                "--accept-stale, --once, --scan and --source-* need a source that begins with redis:// or rediss://"
             );
             return Ok(None);
         };
@@ -188,8 +205,9 @@ impl Import {
         time: Duration,
         is_json: bool,
     ) -> anyhow::Result<bool> {
-        let (report, differences) = outcome;
-        let is_ok = self.accepts(report) && differences.as_ref().is_none_or(|sample| sample.count == 0);
+        let Outcome { report, differences, doubts } = outcome;
+        let is_equal = differences.as_ref().is_none_or(|sample| sample.count == 0);
+        let is_ok = self.accepts(report) && is_equal && (self.accept_stale || doubts.is_empty());
         if is_json {
             let mut fields = report.json();
             let more = [
@@ -199,6 +217,9 @@ impl Import {
             ];
             let compared = differences.as_ref().map(|sample| ("differences", json!(sample)));
             fields.extend(more.into_iter().chain(compared).map(|(name, value)| (name.to_owned(), value)));
+            if differences.is_some() {
+                fields.insert("stale".to_owned(), json!(doubts));
+            }
             say!("{}", json!(fields));
             return Ok(is_ok);
         }
@@ -219,6 +240,15 @@ impl Import {
             }
             None => {}
         }
+        if !doubts.is_empty() {
+            let advice = match self.accept_stale {
+                true => "",
+                false => {
+                    "; import from the current primary with --replace, or accept that with --accept-stale"
+                }
+            };
+            say!("THE COPY MAY LACK ACKNOWLEDGED WRITES: {}{advice}", doubts.join("; "));
+        }
         Ok(is_ok)
     }
 }
@@ -235,7 +265,7 @@ impl Run<'_> {
             "--merge would mix the commands of an append-only file with other keys"
         );
         if !self.begin(&report)? {
-            return Ok((report, None));
+            return Ok(report.into());
         }
         let mut pipeline = if has_commands || report.keys < PARALLEL_KEYS_MIN {
             Pipeline::new(self.cluster.another())
@@ -253,7 +283,7 @@ impl Run<'_> {
                 end_postponement(&mut fetcher, &mut pipeline, bucket.number, self.progress)?;
             }
         }
-        Ok((report, None))
+        Ok(report.into())
     }
 
     fn of_server(&mut self, mut source: Server, is_json: bool) -> anyhow::Result<Outcome> {
@@ -272,12 +302,15 @@ impl Run<'_> {
             buckets: self.buckets,
             progress: self.progress,
         };
-        let mut follower = Follower::connect(mirror, self.interrupts, self.options.scan, is_json)?;
+        let choices =
+            Choices { uses_scan: self.options.scan, accepts_stale: self.options.accept_stale, is_json };
+        let mut follower = Follower::connect(mirror, self.interrupts, choices)?;
         let report = follower.check()?;
         if !self.begin(&report)? {
-            return Ok((report, None));
+            return Ok(report.into());
         }
-        follower.run(self.options.once).map(|found| (found.report, Some(found.differences)))
+        let found = follower.run(self.options.once)?;
+        Ok(Outcome { report: found.report, differences: Some(found.differences), doubts: follower.doubts() })
     }
 
     /// Finds the masters of a Redis Cluster. Refuses a source that is the bucket itself.

@@ -31,6 +31,8 @@ mod feed;
 mod follow;
 mod interrupts;
 mod loss;
+mod primary;
+mod standing;
 
 mod export;
 mod import;

@@ -108,7 +108,7 @@ impl Server {
     }
 
     /// One node with the same login.
-    fn at(&self, address: &str) -> Self {
+    pub(crate) fn at(&self, address: &str) -> Self {
         Self::source(address.to_owned(), self.tls.clone(), self.login.clone(), self.limit)
     }
 
@@ -124,6 +124,10 @@ impl Server {
     pub(crate) fn refresh_masters(&mut self) -> anyhow::Result<bool> {
         let seed = self.at(self.address());
         self.masters.as_mut().map_or(Ok(false), |masters| masters.refresh(&seed))
+    }
+
+    pub(crate) fn is_redis_cluster(&self) -> bool {
+        self.masters.is_some()
     }
 
     /// The servers that have all keys between them: the masters of a Redis Cluster, or else this server.

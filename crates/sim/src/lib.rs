@@ -47,6 +47,7 @@ mod shrink;
 pub mod sloppy;
 mod strong;
 mod supervisor;
+pub mod swaps;
 mod time;
 mod violation;
 mod workload;

@@ -88,6 +88,21 @@ impl Plan {
         plan
     }
 
+    /// The plan of a run with swapped databases: processes, links, clocks and members change, but no disk loses synced data.
+    pub(crate) fn draw_swaps(seed: u64, hosts: usize, storm_ms: u64) -> Self {
+        use Fault::{FailDisk, FillDisk, FlipBits, LoseDirectory, RollBack};
+        let mut plan = Self::draw(seed, hosts, storm_ms);
+        plan.faults.retain(|(_, fault)| {
+            !matches!(
+                fault,
+                FailDisk { .. } | FillDisk { .. } | FlipBits { .. } | LoseDirectory { .. } | RollBack { .. }
+            )
+        });
+        draw::pause(&mut plan, Draw { seed, hosts, storm_ms });
+        plan.sort();
+        plan
+    }
+
     fn add(&mut self, at_ms: u64, fault: Fault) {
         self.faults.push((at_ms, fault));
     }

@@ -78,7 +78,7 @@ const MODULES: &[(&str, &str)] = &[
     ("queue", "limits header receipt refusal record saved request queue service tests"),
     (
         "transfer",
-        "progress cluster report server buckets fetch pipeline file loader patch sink records compare loss feed interrupts follow export import",
+        "progress cluster report server buckets fetch pipeline file loader patch sink records compare loss standing primary feed interrupts follow export import",
     ),
     ("traces", "sampler traces"),
     ("channels", "counts peers census demand hub channels inbox key_events"),
@@ -154,7 +154,7 @@ const MODULES: &[(&str, &str)] = &[
     ("service", "cell order cell/sloppy losers query bundle codec redis key_event keyspace contract cells"),
     (
         "sim",
-        "bin history journal plan violation check network pure report workload guest host ledger shrink world operator supervisor faults recovery run time forming drills conversion pairs kit fields limits channels strong collections logs federation merging one_client sloppy blobs hunt",
+        "bin history journal plan violation check network pure report workload guest host ledger shrink world operator supervisor faults recovery run time forming drills conversion pairs kit fields limits channels strong collections swaps logs federation merging one_client sloppy blobs hunt",
     ),
     (
         "storage",

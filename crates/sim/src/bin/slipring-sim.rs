@@ -83,6 +83,12 @@ struct Cli {
     /// Plant an overwrite that keeps the increments that its coordinator has missed.
     #[arg(long, requires = "one_client")]
     overwrite_keeps_increments: bool,
+    /// Let Redis clients read, write, flush and swap two strong databases, and check that their history is linearizable.
+    #[arg(long, conflicts_with_all = ["one_client", "convert", "sloppy", "clocks", "degraded", "federation", "global", "blobs", "logs", "merging", "collections", "strong", "mutant", "figures"])]
+    swaps: bool,
+    /// Plant a swap without the fence.
+    #[arg(long, requires = "swaps")]
+    swap_without_fence: bool,
     /// Let the clients use an audit log, under the faults of --strong.
     #[arg(long, conflicts_with_all = ["federation", "global", "collections", "strong", "figures"])]
     logs: bool,
@@ -123,6 +129,7 @@ impl Cli {
             (self.switch_without_fence, Bug::SwitchWithoutFence),
             (self.copy_from_one_replica, Bug::LastCopyFromOneReplica),
             (self.overwrite_keeps_increments, Bug::OverwriteKeepsIncrements),
+            (self.swap_without_fence, Bug::SwapWithoutFence),
         ];
         flags.into_iter().find_map(|(is_set, bug)| is_set.then_some(bug))
     }
@@ -143,6 +150,7 @@ impl Cli {
             _ if self.clocks => slipring_sim::wrong_clocks::run(seed, None),
             _ if self.degraded => slipring_sim::degraded::run(seed, None),
             _ if self.convert => slipring_sim::conversion::run(seed, self.bug()),
+            _ if self.swaps => slipring_sim::swaps::run(seed, options, self.bug()),
             _ if self.sloppy => slipring_sim::sloppy::run(seed, self.bug()),
             _ if self.merging => slipring_sim::merging::run(seed, None),
             _ if self.one_client => self.excuse(one_client::run(seed, options, self.bug())),
@@ -232,6 +240,7 @@ fn many(cli: &Cli, options: &Options) -> Sum {
         _ if cli.clocks => slipring_sim::wrong_clocks::run_all(seeds, cli.threads, each),
         _ if cli.degraded => slipring_sim::degraded::run_all(seeds, cli.threads, each),
         _ if cli.convert => slipring_sim::conversion::run_all(seeds, cli.threads, cli.bug(), each),
+        _ if cli.swaps => slipring_sim::swaps::run_all(seeds, cli.threads, options, cli.bug(), each),
         _ if cli.sloppy => slipring_sim::sloppy::run_all(seeds, cli.threads, cli.bug(), each),
         _ if cli.merging => slipring_sim::merging::run_all(seeds, cli.threads, each),
         _ if cli.one_client => one_client::run_all(seeds, cli.threads, options, cli.bug(), each),
@@ -340,6 +349,7 @@ fn tell(report: &Report, options: &Options, cli: &Cli) -> Result<(), String> {
     let (name, flag) = if cli.strong { ("strong", " --strong") } else { ("seed", "") };
     let (name, flag) = if cli.logs { ("logs", " --logs") } else { (name, flag) };
     let (name, flag) = if cli.one_client { ("one-client", " --one-client") } else { (name, flag) };
+    let (name, flag) = if cli.swaps { ("swaps", " --swaps") } else { (name, flag) };
     let flag = if cli.collections { format!(" --collections{flag}") } else { flag.to_owned() };
     let story = cli.stories.join(format!("{name}-{}.txt", least.seed));
     let plan = cli.stories.join(format!("{name}-{}.plan.json", least.seed));

@@ -7,9 +7,11 @@
 //!
 //! The operations of a pipeline on one shard must also take effect in their order, except that no operation has to wait for
 //! an unknown outcome. Locality does not hold for this order, so the keys that pipelines connect are decided together.
+//! So are all keys of two `databases` that clients swap.
 //!
 //! Source: Herlihy and Wing, "Linearizability" (1990), with its locality for keys.
 
+pub(crate) mod databases;
 mod model;
 mod search;
 
@@ -74,12 +76,12 @@ pub(crate) fn check_bucket(
                     last_answered.insert(pipeline, calls.len());
                 }
             }
-            calls.push(Call { span, key, predecessor });
+            calls.push(Call { predecessor, ..Call::on_key(key, span) });
             if let Some(span) = model::expiry(place, operation, terms.skew_ms) {
-                calls.push(Call { span, key, predecessor: None });
+                calls.push(Call::on_key(key, span));
             }
         }
-        match search_calls(&calls, STEPS_MAX) {
+        match search_calls(&calls, keys.len(), STEPS_MAX) {
             Verdict::Linearizable => decided.keys += keys.len() as u64,
             Verdict::Undecided => decided.undecided += keys.len() as u64,
             Verdict::Broken { stuck_at } => {

@@ -18,6 +18,8 @@ pub(crate) type Log = Arc<Mutex<Vec<Exchange>>>;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Exchange {
     pub(crate) client: String,
+    /// The number of the selected database.
+    pub(crate) database: u32,
     pub(crate) words: Vec<String>,
     pub(crate) asked_ms: u64,
     /// The time, and the strings and numbers of the reply or its error. `None` if the connection has ended first.
@@ -123,6 +125,7 @@ impl Console {
         let first = self.log.lock().len();
         self.log.lock().extend(commands.iter().map(|words| Exchange {
             client: self.name.clone(),
+            database: self.bucket.0,
             words: words.iter().map(|word| (*word).to_owned()).collect(),
             asked_ms: self.journal.now_ms(),
             answer: None,

@@ -123,6 +123,15 @@ pub(super) fn sleep(plan: &mut Plan, draw: Draw) {
     }
 }
 
+/// Pauses two hosts, mostly so briefly that their peers still count on them.
+pub(super) fn pause(plan: &mut Plan, draw: Draw) {
+    let mut rng = draw.rng(0x0070_6175_7365);
+    for _ in 0..2 {
+        let fault = Fault::Pause { host: rng.usize(..draw.hosts), for_ms: rng.u64(100..1_200) };
+        plan.add(rng.u64(..draw.storm_ms), fault);
+    }
+}
+
 /// Lets a disk hang in some seeds, and damages a table in some others.
 pub(super) fn sicken_disks(plan: &mut Plan, draw: Draw) {
     let mut rng = draw.rng(0x7369_636b);

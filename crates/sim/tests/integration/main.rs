@@ -10,3 +10,4 @@ mod one_client;
 mod pure;
 mod sloppy;
 mod strong;
+mod swaps;

@@ -29,11 +29,27 @@ pub struct Span<'h> {
 /// An operation in a search over several keys.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Call<'h> {
-    pub(super) span: Span<'h>,
-    /// The number of its key, from 0.
-    pub(super) key: usize,
+    pub(super) place: usize,
+    pub(super) start_ms: u64,
+    pub(super) end_ms: Option<u64>,
+    pub(super) effect: Effect<'h>,
     /// The index of the call that must take effect first, although their times overlap.
     pub(super) predecessor: Option<usize>,
+}
+
+/// What a call does to the keys, which are numbered from 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Effect<'h> {
+    OnKey(usize, Step<'h>),
+    /// Exchanges two databases: the first half of the keys, and the second half.
+    Swap,
+}
+
+impl<'h> Call<'h> {
+    pub(super) fn on_key(key: usize, span: Span<'h>) -> Self {
+        let Span { place, start_ms, end_ms, step } = span;
+        Self { place, start_ms, end_ms, effect: Effect::OnKey(key, step), predecessor: None }
+    }
 }
 
 /// The result of a search.
@@ -53,14 +69,13 @@ pub enum Verdict {
 /// Looks for an order of `spans`, trying at most `steps_max` times to place one of them.
 #[must_use]
 pub fn search(spans: &[Span<'_>], steps_max: u64) -> Verdict {
-    let calls = Vec::from_iter(spans.iter().map(|&span| Call { span, key: 0, predecessor: None }));
-    search_calls(&calls, steps_max)
+    let calls = Vec::from_iter(spans.iter().map(|&span| Call::on_key(0, span)));
+    search_calls(&calls, 1, steps_max)
 }
 
-/// Looks for one order of all calls, in which each follows its predecessor.
-pub(super) fn search_calls(calls: &[Call<'_>], steps_max: u64) -> Verdict {
-    let keys = calls.iter().map(|call| call.key + 1).max().unwrap_or(0);
-    let mut list = List::new(&Vec::from_iter(calls.iter().map(|call| call.span)));
+/// Looks for one order of all calls on so many keys, in which each follows its predecessor.
+pub(super) fn search_calls(calls: &[Call<'_>], keys: usize, steps_max: u64) -> Verdict {
+    let mut list = List::new(calls);
     let mut prefix =
         Prefix { placed: Placed(vec![0; calls.len().div_ceil(64)]), states: vec![State::Absent; keys] };
     let mut visited = BTreeSet::new();
@@ -87,7 +102,7 @@ pub(super) fn search_calls(calls: &[Call<'_>], steps_max: u64) -> Verdict {
                 at = list.next(event.at);
             }
         } else {
-            furthest = furthest.max(Some((event.at, call.span.place)));
+            furthest = furthest.max(Some((event.at, call.place)));
             let Some((last_call, shorter)) = stack.pop() else {
                 return Verdict::Broken { stuck_at: furthest.map(|(_, place)| place) };
             };
@@ -112,11 +127,21 @@ impl<'h> Prefix<'h> {
         if call.predecessor.is_some_and(|predecessor| !self.placed.contains(predecessor)) {
             return None;
         }
-        let state = self.states.get(call.key)?.after(&call.span.step)?;
-        let mut longer = self.clone();
-        longer.placed.insert(index);
-        *longer.states.get_mut(call.key)? = state;
-        Some(longer)
+        let states = match call.effect {
+            Effect::OnKey(key, step) => {
+                let state = self.states.get(key)?.after(&step)?;
+                let mut states = self.states.clone();
+                *states.get_mut(key)? = state;
+                states
+            }
+            Effect::Swap => {
+                let (first, second) = self.states.split_at(self.states.len() / 2);
+                [second, first].concat()
+            }
+        };
+        let mut placed = self.placed.clone();
+        placed.insert(index);
+        Some(Self { placed, states })
     }
 }
 
@@ -154,7 +179,7 @@ struct List {
 }
 
 impl List {
-    fn new(spans: &[Span<'_>]) -> Self {
+    fn new(spans: &[Call<'_>]) -> Self {
         let calls = spans.iter().enumerate().map(|(number, span)| (span.start_ms, false, number));
         let answers =
             spans.iter().enumerate().filter_map(|(number, span)| Some((span.end_ms?, true, number)));

@@ -1,0 +1,21 @@
+//! `SWAPDB` and `FLUSHDB` among reads and writes under faults, and the planted bug.
+
+use slipring_model::Bug;
+use slipring_sim::Options;
+use slipring_sim::swaps::run;
+
+/// `cargo xtask sim --swaps` runs more seeds.
+#[test]
+fn swapped_databases_are_linearizable() {
+    for report in [0, 1].map(|seed| run(seed, &Options::default(), None)) {
+        assert!(report.verdict.is_ok(), "{report}");
+        assert!(report.counts.contains_key("histories linearizable"), "{report}");
+        assert!(report.counts.contains_key("swaps"), "choose another seed: {report}");
+    }
+}
+
+#[test]
+fn swap_without_a_fence_is_caught() {
+    let mut reports = (0..20).map(|seed| run(seed, &Options::default(), Some(Bug::SwapWithoutFence)));
+    assert!(reports.any(|report| report.verdict.is_err_and(|violation| violation.checker == "linearizable")));
+}

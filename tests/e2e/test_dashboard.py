@@ -282,6 +282,24 @@ def test_backups_show_the_last_one_and_a_failure(page, tmp_path):
         )
 
 
+def test_backups_draw_the_window_with_its_gap(page, tmp_path):
+    with contextlib.closing(Cluster(1)) as cluster:
+        (node,) = cluster.nodes
+        # Nothing can be restored under this name between its two buckets.
+        for _ in range(2):
+            slipring("bucket", "delete", "ledger", node=node, check=False)
+            create([node], "ledger", "--preset", "strong")[0].set("key", "value")
+            slipring("backup", "create", tmp_path, node=node)
+        slipring("backup", "schedule", tmp_path, "--every", "1h", node=node)
+        page.open(node, "backups")
+        page.wait_for("1 gap")
+        assert page.rows("Restorable window")[1][0] == "ledger"
+        assert page.run("document.querySelector('.window .gap').getBoundingClientRect().width") > 0
+        for width, scheme in ((1280, "light"), (360, "dark")):
+            page.look(width, scheme=scheme)
+            assert page.barriers() == [], scheme
+
+
 def test_blobs_show_their_code_and_their_shards(page):
     with contextlib.closing(Cluster(2)) as cluster:
         node = cluster.nodes[0]

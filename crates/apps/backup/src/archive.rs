@@ -8,6 +8,7 @@ use crate::error::Error;
 use crate::files::{FILE_BYTES, Files};
 use crate::key::Key;
 use crate::manifest::{Manifest, Summary, is_backup_id};
+use crate::overlap::overlapped;
 use crate::target::Target;
 
 pub(crate) const FINISHED: &str = "manifests";
@@ -17,8 +18,11 @@ pub(crate) const SEGMENTS: &str = "logs";
 pub(crate) const SEGMENT_INDEX: &str = "log-index";
 /// Enough for a million files, which have about 4 TB of records.
 const MANIFEST_BYTES_MAX: u64 = 96 * 1024 * 1024;
+/// The manifests that are read at once. That of a large backup has many megabytes.
+const MANIFESTS_AT_ONCE: usize = 8;
 
 /// A target, and the key of its backups.
+#[derive(Clone)]
 pub struct Archive {
     /// The target.
     pub target: Target,
@@ -97,6 +101,17 @@ impl Archive {
             }
             (true, None) => Err(Error::Refused(format!("{target} has no finished backup; check the target"))),
         }
+    }
+
+    /// Reads several manifests at once. Only a failure of the target ends the reading.
+    pub(crate) fn read_each<R: Send>(
+        ids: Vec<String>,
+        read: impl Fn(&str) -> Result<R, Error> + Sync,
+    ) -> Result<Vec<(String, Result<R, Error>)>, Error> {
+        overlapped(ids, MANIFESTS_AT_ONCE, |id| match read(&id) {
+            Err(error @ Error::Target(_)) => Err(error),
+            result => Ok((id, result)),
+        })
     }
 
     pub(crate) fn files<'f>(&'f self, chain: &'f str) -> Files<'f> {

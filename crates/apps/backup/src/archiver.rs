@@ -3,13 +3,15 @@
 //! A **segment** is a manifest whose parts have only logs. Its one writer replaces it as the logs grow, and a new writer begins a
 //! new segment. Segments belong to no chain, so the archive goes on while a backup runs or fails.
 //!
+//! The archiver reads the next entries while an [`Upload`] stores the previous ones.
+//!
 //! Invariant: the log of a shard has no gap within a segment, and the shard hears only of entries that the stored segment names.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use slipring_model::BucketId;
-use slipring_node::backup::LogReader;
+use slipring_node::backup::{Backlog, LogReader, Step};
 use slipring_ring::{BucketEntry, Layout};
 
 use crate::archive::{Archive, SEGMENT_INDEX, SEGMENTS};
@@ -19,6 +21,7 @@ use crate::error::Error;
 use crate::files::FILE_BYTES;
 use crate::follow::{COMMIT_MS, LogFollower};
 use crate::manifest::{Content, Log, Manifest, Part, SavedBucket, Summary, next_id};
+use crate::upload::{BatchLimit, Upload};
 
 /// The longest time between two writes of the segment.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(10);
@@ -32,32 +35,51 @@ const IDLE_DELAY: Duration = Duration::from_secs(1);
 const BUSY_DELAY: Duration = Duration::from_millis(100);
 /// A shard that has failed is left out for so many times the duration of its attempt, so that the other shards keep up.
 const FAILURE_DELAY_FACTOR: u32 = 10;
-/// The least milliseconds between backups that gaps cause. More of them would let pruning remove the older history.
+/// The least milliseconds between backups that gaps cause. Each adds to the load of a target that is already too slow.
 const GAP_BACKUP_MS: u64 = 300_000;
 /// The longest time for reading the rest of the logs after the end of a schedule.
 const DRAIN_TIME: Duration = Duration::from_secs(30);
+/// A shard counts as unreadable after this time, which outlasts an election.
+const UNREAD_TIME: Duration = Duration::from_secs(5);
+/// A shard counts as slowed for so long after its backlog was large, because each commit relieves it for a moment.
+const SLOWED_TIME: Duration = Duration::from_secs(20);
 
 /// The buckets that can be restored to a moment.
 pub(crate) fn archived_buckets(layout: &Layout) -> BTreeMap<BucketId, BucketEntry> {
-    let mut buckets = layout.buckets().clone();
-    buckets.retain(|bucket, BucketEntry { policy, .. }| {
+    let is_archived = |(bucket, BucketEntry { policy, .. }): &(&BucketId, &BucketEntry)| {
         policy.is_strong()
             && policy.service != blobs::SERVICE
             && !layout.backups().restores.contains_key(bucket)
-            && !layout.is_hidden(*bucket)
-    });
-    buckets
+    };
+    layout.visible_buckets().filter(is_archived).map(|(bucket, entry)| (*bucket, entry.clone())).collect()
+}
+
+/// Whether the target keeps up.
+#[derive(Clone, Default)]
+pub(crate) struct Pace {
+    /// The bucket of each shard whose backlog is or was large enough to slow its writers, and until when that counts.
+    pub(crate) slowed: Vec<(BucketId, Instant)>,
+    /// The speed of the last commit.
+    pub(crate) bytes_per_second: u64,
 }
 
 pub(crate) struct Archiver<'a> {
     archive: &'a Archive,
     session: Session<'a>,
+    /// Its logs are those that the target has.
     segment: Manifest,
+    /// In the order of the segment's parts.
     shards: Vec<ArchivedShard>,
+    /// The running commit, and the reports that the shards get after it.
+    upload: Option<(Upload, Vec<Step>)>,
+    batch_limit: BatchLimit,
+    bytes_per_second: u64,
     commit_interval: Duration,
     began_at: Instant,
-    /// `None` if the next commit must not wait.
-    committed_at: Option<Instant>,
+    /// The start of the last commit.
+    committed_at: Instant,
+    /// Whether a log has begun that no commit has yet.
+    has_new_log: bool,
 }
 
 struct ArchivedShard {
@@ -69,20 +91,78 @@ struct ArchivedShard {
     is_behind: bool,
     /// All writes that were acknowledged before this moment have been read.
     caught_up_at: Option<Instant>,
+    /// The mean size of the entries that were read last.
+    entry_bytes: u64,
+    slowed_until: Option<Instant>,
+    /// Since when it cannot be read, and the last cause.
+    failure: Option<(Instant, String)>,
 }
 
 impl ArchivedShard {
     fn new(bucket: BucketId, number: u8, state: ShardState) -> Self {
-        Self { bucket, number, state, retry_at: Instant::now(), is_behind: false, caught_up_at: None }
+        Self {
+            bucket,
+            number,
+            state,
+            retry_at: Instant::now(),
+            is_behind: false,
+            caught_up_at: None,
+            entry_bytes: 0,
+            slowed_until: None,
+            failure: None,
+        }
+    }
+
+    fn follower(&self) -> Option<&LogFollower> {
+        if let ShardState::Following(follower) = &self.state { Some(follower) } else { None }
+    }
+
+    fn note_failure(&mut self, began: Instant, error: &Error) {
+        self.retry_at = Instant::now() + began.elapsed() * FAILURE_DELAY_FACTOR;
+        let since = self.failure.take().map_or(began, |(since, _)| since);
+        self.failure = Some((since, error.to_string()));
+    }
+
+    /// Estimates the backlog by which the leader of the shard slows its writers. `stored` is the log in the target, and
+    /// the archiver has `waited` for the target since it looked at the shard.
+    fn note_backlog(&mut self, stored: &Log, shards: u8, waited: Duration) {
+        let ShardState::Following(follower) = &self.state else { return };
+        if let Some(entry_bytes) = follower.unreported_bytes.checked_div(follower.unreported_entries) {
+            self.entry_bytes = entry_bytes;
+        }
+        let entries = follower.newest.index.saturating_sub(stored.last.index);
+        if entries == 0 || stored.until_ms == 0 {
+            return;
+        }
+        let span_ms = follower.newest.time_ms.saturating_sub(stored.until_ms) + waited.as_millis() as u64;
+        // The throttle keeps the backlog near its limit, so the estimate has a margin.
+        let raised = |amount: u64| amount.saturating_add(amount / 4);
+        let backlog = Backlog {
+            bytes: raised(entries.saturating_mul(self.entry_bytes)),
+            entries: raised(entries),
+            span_ms: raised(span_ms),
+        };
+        if backlog.slows_writers(LogReader::Schedule, shards) {
+            self.slowed_until = Some(Instant::now() + SLOWED_TIME);
+        }
     }
 }
 
+#[expect(clippy::large_enum_variant, reason = "nearly every shard is followed")]
 enum ShardState {
     /// No segment has its log.
     New,
     Following(LogFollower),
     /// The shard has dropped entries that the archive lacks.
     AfterGap,
+}
+
+/// The result of reading one shard.
+enum Progressed {
+    Idle,
+    CaughtUp,
+    Behind,
+    Gap,
 }
 
 impl<'a> Archiver<'a> {
@@ -114,9 +194,13 @@ impl<'a> Archiver<'a> {
             session,
             segment: Manifest { summary, content },
             shards,
+            upload: None,
+            batch_limit: BatchLimit::default(),
+            bytes_per_second: 0,
             commit_interval: every.min(COMMIT_INTERVAL),
             began_at: Instant::now(),
-            committed_at: None,
+            committed_at: Instant::now(),
+            has_new_log: false,
         };
         archiver.begin_segment(layout, catalogue.now_ms)?;
         Ok(archiver)
@@ -136,54 +220,22 @@ impl<'a> Archiver<'a> {
         } else {
             self.close(|bucket| !layout.buckets().contains_key(&bucket));
         }
-        let files = self.archive.files(&self.segment.summary.chain);
         let shard_count = self.shards.len();
         let behind_count = self.shards.iter().filter(|shard| shard.is_behind).count();
         let mut delay = IDLE_DELAY;
-        let mut buffered_bytes = 0;
         let mut broken = Vec::new();
-        for shard in self.shards.iter_mut().filter(|shard| shard.retry_at <= Instant::now()) {
-            let began = Instant::now();
-            let ShardState::Following(follower) = &mut shard.state else {
-                let Ok(follower) =
-                    LogFollower::begin(&mut self.session, shard.bucket, shard.number, LogReader::Schedule)
-                else {
-                    shard.retry_at = Instant::now() + began.elapsed() * FAILURE_DELAY_FACTOR;
-                    continue;
-                };
-                let earliest_ms = match (&shard.state, layout.backups().scheduled_ms) {
-                    (ShardState::AfterGap, Some(last_ms)) => last_ms.min(now_ms()) + GAP_BACKUP_MS,
-                    _ => 0,
-                };
-                self.segment.content.backup_due_ms = Some(now_ms().max(earliest_ms));
-                shard.state = ShardState::Following(follower);
-                self.committed_at = None;
-                continue;
-            };
-            let before = follower.log.last;
-            let share_bytes = FILE_BYTES / if shard.is_behind { behind_count } else { shard_count };
-            let caught_up = follower.catch_up(&mut self.session, files, share_bytes as u64);
-            shard.is_behind = matches!(caught_up, Ok(false));
-            if matches!(caught_up, Ok(true)) {
-                shard.caught_up_at = Some(began);
+        for index in 0..shard_count {
+            let is_behind = self.shards.get(index).is_some_and(|shard| shard.is_behind);
+            let share_bytes = FILE_BYTES / if is_behind { behind_count } else { shard_count };
+            let share_bytes = (share_bytes as u64).min(self.batch_limit.0);
+            match self.read_shard(index, share_bytes, layout, now_ms, progress)? {
+                Progressed::Idle => continue,
+                Progressed::CaughtUp => delay = delay.min(BUSY_DELAY),
+                Progressed::Behind => delay = Duration::ZERO,
+                Progressed::Gap => broken.push(index),
             }
-            match caught_up {
-                Ok(true) if follower.log.last == before => {}
-                Ok(true) => delay = delay.min(BUSY_DELAY),
-                Ok(false) => delay = Duration::ZERO,
-                Err(error) if error.is_conflict() => {
-                    progress
-                        .warn(&format!("the archived log of bucket {} has a gap: {error}", shard.bucket.0));
-                    broken.push((shard.bucket, shard.number));
-                }
-                Err(Error::Cluster(_)) => {
-                    shard.retry_at = Instant::now() + began.elapsed() * FAILURE_DELAY_FACTOR
-                }
-                Err(error) => return Err(error),
-            }
-            buffered_bytes += follower.unreported_bytes;
-            if follower.unreported_entries > (COMMIT_ENTRIES / shard_count) as u64 {
-                self.committed_at = None;
+            if self.buffered_bytes() >= self.batch_limit.0 {
+                self.begin_commit()?;
             }
         }
         let numbers = self.segment.content.buckets.iter().map(|saved| BucketId(saved.number));
@@ -192,23 +244,111 @@ impl<'a> Archiver<'a> {
             || !has_same_buckets
             || !names.eq(self.segment.content.existing.values())
             || *layout.databases() != self.segment.content.databases
-            || layout.requires_intents() && !self.session.is_current()
             || !numbers.eq(archived_buckets(layout).into_keys())
             || self.segment.files().count() >= SEGMENT_FILES
             || self.began_at.elapsed() >= SEGMENT_TIME;
-        let is_due = self.committed_at.is_none_or(|at| at.elapsed() >= self.commit_interval);
-        if is_over || is_due || buffered_bytes >= FILE_BYTES as u64 {
-            self.commit()?;
-        }
         if is_over {
-            for shard in self.shards.iter_mut().filter(|shard| broken.contains(&(shard.bucket, shard.number)))
-            {
+            self.commit()?;
+            for (_, shard) in self.shards.iter_mut().enumerate().filter(|(index, _)| broken.contains(index)) {
                 shard.state = ShardState::AfterGap;
             }
             self.begin_segment(layout, now_ms())?;
             return Ok(Duration::ZERO);
         }
-        Ok(delay)
+        self.commit_if_due()?;
+        Ok(if self.upload.is_some() { delay.min(BUSY_DELAY) } else { delay })
+    }
+
+    fn read_shard(
+        &mut self,
+        index: usize,
+        share_bytes: u64,
+        layout: &Layout,
+        now_ms: &dyn Fn() -> u64,
+        progress: &mut dyn Progress,
+    ) -> Result<Progressed, Error> {
+        let began = Instant::now();
+        let Some(shard) = self.shards.get_mut(index).filter(|shard| shard.retry_at <= began) else {
+            return Ok(Progressed::Idle);
+        };
+        let ShardState::Following(follower) = &mut shard.state else {
+            match LogFollower::begin(&mut self.session, shard.bucket, shard.number, LogReader::Schedule) {
+                Ok(follower) => {
+                    let earliest_ms = match (&shard.state, layout.backups().scheduled_ms) {
+                        (ShardState::AfterGap, Some(last_ms)) => last_ms.min(now_ms()) + GAP_BACKUP_MS,
+                        _ => 0,
+                    };
+                    self.segment.content.backup_due_ms = Some(now_ms().max(earliest_ms));
+                    shard.state = ShardState::Following(follower);
+                    shard.failure = None;
+                    self.has_new_log = true;
+                }
+                Err(error) => shard.note_failure(began, &error),
+            }
+            return Ok(Progressed::Idle);
+        };
+        let before = follower.log.last;
+        let files = self.archive.files(&self.segment.summary.chain);
+        let progressed = match follower.catch_up(&mut self.session, files, share_bytes) {
+            Ok(true) if follower.log.last == before => Progressed::Idle,
+            Ok(true) => Progressed::CaughtUp,
+            Ok(false) => Progressed::Behind,
+            Err(error) if error.is_conflict() => {
+                progress.warn(&format!("the archived log of bucket {} has a gap: {error}", shard.bucket.0));
+                Progressed::Gap
+            }
+            Err(error @ Error::Cluster(_)) => {
+                shard.is_behind = false;
+                shard.note_failure(began, &error);
+                return Ok(Progressed::Idle);
+            }
+            Err(error) => return Err(error),
+        };
+        shard.failure = None;
+        shard.is_behind = matches!(progressed, Progressed::Behind);
+        if matches!(progressed, Progressed::Idle | Progressed::CaughtUp) {
+            shard.caught_up_at = Some(began);
+        }
+        Ok(progressed)
+    }
+
+    fn followers(&self) -> impl Iterator<Item = &LogFollower> {
+        self.shards.iter().filter_map(ArchivedShard::follower)
+    }
+
+    /// The bytes that were read, and are in no commit yet.
+    fn buffered_bytes(&self) -> u64 {
+        self.followers().map(|follower| follower.unreported_bytes).sum()
+    }
+
+    fn note_backlogs(&mut self, waited: Duration) {
+        let mut shards = self.shards.iter_mut();
+        for saved in &self.segment.content.buckets {
+            for (part, shard) in saved.parts.iter().zip(&mut shards) {
+                if let Some(stored) = &part.log {
+                    shard.note_backlog(stored, saved.policy.shards().unwrap_or(1), waited);
+                }
+            }
+        }
+    }
+
+    pub(crate) fn pace(&self) -> Pace {
+        let slowed = self.shards.iter().filter_map(|shard| Some((shard.bucket, shard.slowed_until?)));
+        Pace { slowed: slowed.collect(), bytes_per_second: self.bytes_per_second }
+    }
+
+    /// Whether the target has stored entries of this archiver, or there are none to store.
+    pub(crate) fn has_stored_entries(&self) -> bool {
+        self.segment.files().next().is_some() || self.upload.is_none() && self.buffered_bytes() == 0
+    }
+
+    /// The bucket of each shard that cannot be read, with the cause.
+    pub(crate) fn unread(&self) -> Vec<(BucketId, String)> {
+        let lasting = |shard: &ArchivedShard| {
+            let (_, cause) = shard.failure.as_ref().filter(|(since, _)| since.elapsed() >= UNREAD_TIME)?;
+            Some((shard.bucket, cause.clone()))
+        };
+        self.shards.iter().filter_map(lasting).collect()
     }
 
     /// Stores the rest of each log, because the schedule has ended or has no strong bucket left.
@@ -260,24 +400,62 @@ impl<'a> Archiver<'a> {
 
     /// Stores the entries that were read, and lets the shards drop them.
     pub(crate) fn commit(&mut self) -> Result<(), Error> {
-        let files = self.archive.files(&self.segment.summary.chain);
-        let parts = self.segment.content.buckets.iter_mut().flat_map(|bucket| &mut bucket.parts);
-        for (shard, part) in self.shards.iter_mut().zip(parts) {
-            let ShardState::Following(follower) = &mut shard.state else { continue };
-            let known = follower.log.files.len();
-            follower.flush(files)?;
-            for file in follower.log.files.iter().skip(known) {
-                files.stored(file)?;
-            }
-            part.log = Some(follower.log.clone());
+        self.begin_commit()?;
+        self.finish_commit()
+    }
+
+    /// A busy archiver begins a commit whenever the last one has ended, so its batches grow with the delay of the target.
+    fn commit_if_due(&mut self) -> Result<(), Error> {
+        // The backup that a new log asks for must find that log in the target.
+        if self.has_new_log {
+            return self.commit();
         }
-        self.segment.summary.total_bytes = self.segment.files().map(|file| file.bytes).sum();
-        self.archive.write(SEGMENTS, &self.segment)?;
-        self.committed_at = Some(Instant::now());
-        for shard in &mut self.shards {
-            if let ShardState::Following(follower) = &mut shard.state {
-                follower.hold(&mut self.session);
-            }
+        if self.upload.as_ref().is_some_and(|(upload, _)| upload.has_ended()) {
+            self.finish_commit()?;
+        }
+        let entries_max = (COMMIT_ENTRIES / self.shards.len().max(1)) as u64;
+        let is_full = self.buffered_bytes() >= FILE_BYTES as u64
+            || self.followers().any(|follower| follower.unreported_entries > entries_max);
+        // This waits for an upload that hangs. The watchdog would take further reads for progress.
+        if self.committed_at.elapsed() >= self.commit_interval || is_full && self.upload.is_none() {
+            self.begin_commit()?;
+        }
+        Ok(())
+    }
+
+    /// Waits for the running commit, and begins the next one with all entries that were read.
+    fn begin_commit(&mut self) -> Result<(), Error> {
+        self.finish_commit()?;
+        let mut segment = self.segment.clone();
+        let mut contents = Vec::new();
+        let mut reports = Vec::new();
+        let parts = segment.content.buckets.iter_mut().flat_map(|bucket| &mut bucket.parts);
+        for (index, (shard, part)) in self.shards.iter_mut().zip(parts).enumerate() {
+            let ShardState::Following(follower) = &mut shard.state else { continue };
+            let (own, report) = follower.take_contents();
+            contents.extend(own.into_iter().map(|content| (index, content)));
+            reports.push(report);
+            let files = part.log.take().map(|stored| stored.files).unwrap_or_default();
+            part.log = Some(Log { files, ..follower.log.clone() });
+        }
+        self.upload = Some((Upload::begin(self.archive, segment, contents)?, reports));
+        self.committed_at = Instant::now();
+        self.has_new_log = false;
+        Ok(())
+    }
+
+    fn finish_commit(&mut self) -> Result<(), Error> {
+        let Some((upload, reports)) = self.upload.take() else { return Ok(()) };
+        let began = Instant::now();
+        let uploaded = upload.wait()?;
+        self.batch_limit.adapt(&uploaded);
+        if let Some(bytes_per_second) = uploaded.bytes_per_second() {
+            self.bytes_per_second = bytes_per_second;
+            self.note_backlogs(began.elapsed());
+        }
+        self.segment.content.buckets = uploaded.segment.content.buckets;
+        for report in &reports {
+            self.session.tell(report);
         }
         Ok(())
     }
@@ -292,16 +470,17 @@ impl<'a> Archiver<'a> {
     }
 
     fn begin_segment(&mut self, layout: &Layout, now_ms: u64) -> Result<(), Error> {
-        let mut states: BTreeMap<_, _> =
-            self.shards.drain(..).map(|shard| ((shard.bucket, shard.number), shard.state)).collect();
+        let mut known: BTreeMap<_, _> =
+            self.shards.drain(..).map(|shard| ((shard.bucket, shard.number), shard)).collect();
         self.segment.content.buckets.clear();
         for (bucket, entry) in archived_buckets(layout) {
             for number in 0..entry.policy.shards().unwrap_or(1) {
-                let mut state = states.remove(&(bucket, number)).unwrap_or(ShardState::New);
-                if let ShardState::Following(LogFollower { log, .. }) = &mut state {
+                let new = || ArchivedShard::new(bucket, number, ShardState::New);
+                let mut shard = known.remove(&(bucket, number)).unwrap_or_else(new);
+                if let ShardState::Following(LogFollower { log, .. }) = &mut shard.state {
                     *log = Log { until_ms: log.until_ms, ..Log::after(log.last) };
                 }
-                self.shards.push(ArchivedShard::new(bucket, number, state));
+                self.shards.push(shard);
             }
             let parts = vec![Part::default(); entry.policy.shards().unwrap_or(1).into()];
             self.segment.content.buckets.push(SavedBucket::new(bucket, &entry, parts));
@@ -312,7 +491,6 @@ impl<'a> Archiver<'a> {
         // Pruning needs an epoch from after the last entry of the previous segment, and `layout` is older.
         let catalogue = self.session.catalogue()?;
         summary.epoch = catalogue.epoch;
-        summary.format = self.session.format();
         summary.started_ms = catalogue.now_ms;
         summary.seen_ms = Some(catalogue.now_ms);
         self.segment.content.databases = catalogue.databases;

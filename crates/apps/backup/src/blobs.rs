@@ -50,7 +50,7 @@ pub(crate) struct Snapshot {
 impl Snapshot {
     pub(crate) fn pin(session: &mut Session<'_>, bucket: BucketId) -> Result<Self, Error> {
         let pin = UploadId(random());
-        let is_pinned = session.is_current() && ask(session, Step::Pin(bucket, pin), Bytes::new())?;
+        let is_pinned = ask(session, Step::Pin(bucket, pin), Bytes::new())?;
         Ok(Self { bucket, pin: is_pinned.then_some(pin) })
     }
 
@@ -240,9 +240,6 @@ pub(crate) fn save_settings(
 }
 
 fn present_settings(session: &mut Session<'_>, bucket: BucketId) -> Result<BucketSettings, Error> {
-    if !session.is_current() {
-        return Ok(BucketSettings::new());
-    }
     ask(session, Step::Settings(bucket), Bytes::new())
 }
 

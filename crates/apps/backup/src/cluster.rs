@@ -6,10 +6,9 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use slipring_model::{Backoff, BucketId, ErrorKind, Position};
 use slipring_node::backup::{Catalogue, LogMark, SavedEntry, SavedPage, Step};
-use slipring_ring::{BackupChange, INTENTS_LEVEL};
+use slipring_ring::BackupChange;
 
 use crate::error::Error;
-use crate::manifest::FORMAT;
 
 /// The delays before a step is repeated.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
@@ -47,18 +46,12 @@ pub trait Progress {
 pub(crate) struct Session<'s> {
     cluster: &'s mut dyn Cluster,
     epoch: u64,
-    level: u8,
     patience: Duration,
 }
 
 impl<'s> Session<'s> {
     pub(crate) fn new(cluster: &'s mut dyn Cluster) -> Self {
-        Self { patience: cluster.patience(), cluster, epoch: 0, level: 0 }
-    }
-
-    /// Whether every member has the steps of protocol version 13.
-    pub(crate) fn is_current(&self) -> bool {
-        self.level >= INTENTS_LEVEL
+        Self { patience: cluster.patience(), cluster, epoch: 0 }
     }
 
     /// The next records of a shard, not older than an index, and the index that they are not newer than.
@@ -69,8 +62,7 @@ impl<'s> Session<'s> {
         from: Position,
         index: u64,
     ) -> Result<(SavedPage, u64), Error> {
-        let step = if self.is_current() { Step::ShardPageV2 } else { Step::ShardPage };
-        self.ask(&step(bucket, shard, from, index))
+        self.ask(&Step::ShardPageV2(bucket, shard, from, index))
     }
 
     /// The next entries of a shard.
@@ -80,24 +72,16 @@ impl<'s> Session<'s> {
         shard: u8,
         after: LogMark,
     ) -> Result<Vec<SavedEntry>, Error> {
-        let step = if self.is_current() { Step::LogV2 } else { Step::Log };
-        self.ask(&step(bucket, shard, after))
-    }
-
-    /// The format that the answers of the cluster need. Release 0.1.2 can restore a backup from before the end of an upgrade.
-    pub(crate) fn format(&self) -> u32 {
-        if self.is_current() { FORMAT } else { 1 }
+        self.ask(&Step::LogV2(bucket, shard, after))
     }
 
     pub(crate) fn limit_patience(&mut self, limit: Duration) {
         self.patience = self.patience.min(limit);
     }
 
-    /// Tries a step of version 13 once. The command does not depend on it.
+    /// Tries a step once. The command does not depend on it.
     pub(crate) fn tell(&mut self, step: &Step) {
-        if self.is_current() {
-            drop(self.ask_within::<()>(step, Duration::ZERO));
-        }
+        drop(self.ask_within::<()>(step, Duration::ZERO));
     }
 
     pub(crate) fn ask<A: DeserializeOwned>(&mut self, step: &Step) -> Result<A, Error> {
@@ -136,7 +120,6 @@ impl<'s> Session<'s> {
         let catalogue: Catalogue =
             serde_json::from_str(&self.ask::<String>(&Step::Catalogue)?).map_err(|_| foreign())?;
         self.epoch = self.epoch.max(catalogue.epoch);
-        self.level = catalogue.level;
         Ok(catalogue)
     }
 

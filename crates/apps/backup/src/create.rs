@@ -256,6 +256,7 @@ fn first_content(catalogue: &Catalogue, base: Option<&Manifest>, scope: &Scope) 
         databases: catalogue.databases.clone(),
         history: catalogue.history.clone(),
         schedule: catalogue.backups.schedule.clone(),
+        schedule_options: catalogue.schedule_options,
         ..Content::default()
     }
 }
@@ -263,7 +264,6 @@ fn first_content(catalogue: &Catalogue, base: Option<&Manifest>, scope: &Scope) 
 impl Taking<'_> {
     /// `old` has the files that earlier backups have written.
     fn run(mut self, old: &BTreeSet<FileName>) -> Result<Option<Taken>, Error> {
-        self.manifest.summary.format = self.session.format();
         // Pruning finds the files of a chain through its manifests.
         self.archive.write(UNFINISHED, &self.manifest)?;
         let saved = self.save_buckets();
@@ -297,8 +297,6 @@ impl Taking<'_> {
     fn save_buckets(&mut self) -> Result<Saved, Error> {
         let mut index = 0;
         while let Some(saved) = self.manifest.content.buckets.get(index) {
-            // After a failure, the session may have learned that an upgrade has ended.
-            self.manifest.summary.format = self.session.format();
             let first = At { index, bucket: BucketId(saved.number), shard: 0 };
             match self.save_bucket(first) {
                 Ok(()) => {
@@ -451,8 +449,6 @@ impl Taking<'_> {
     fn read(&mut self, at: At, mut follower: Option<&mut LogFollower>) -> Result<(), Error> {
         let base = self.part(at).layers.clone();
         let work = format!("saving {}", self.bucket(at).name);
-        // The shards of an earlier release hold no entries for a backup.
-        let log_bytes = if self.session.is_current() { LOG_BYTES_PER_PAGE } else { u64::MAX };
         let mut difference = Difference::to(self.files, &base)?;
         let mut next = Some(Position(0));
         let mut newest = 0;
@@ -465,7 +461,7 @@ impl Taking<'_> {
                         self.session.shard_page(at.bucket, at.shard, from, follower.log.last.index)?;
                     newest = index.max(newest);
                     // The shard keeps only its last entries, so they cannot wait for the last page.
-                    follower.advance(&mut self.session, self.files, newest, log_bytes)?;
+                    follower.advance(&mut self.session, self.files, newest, LOG_BYTES_PER_PAGE)?;
                     page
                 }
             };

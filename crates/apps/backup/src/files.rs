@@ -149,6 +149,17 @@ impl Writer {
         if self.content.len() >= files.file_bytes { self.flush(files) } else { Ok(()) }
     }
 
+    /// As [`Self::add`], for a caller that writes the files. Returns the content of a file once that is full.
+    pub(crate) fn buffer(&mut self, files: Files<'_>, item: &impl Serialize) -> Option<Vec<u8>> {
+        postcard::to_io(item, &mut self.content).expect("items are plain data");
+        if self.content.len() >= files.file_bytes { self.take_content() } else { None }
+    }
+
+    /// The items that no file has yet. The writer keeps no memory.
+    pub(crate) fn take_content(&mut self) -> Option<Vec<u8>> {
+        Some(std::mem::take(&mut self.content)).filter(|content| !content.is_empty())
+    }
+
     pub(crate) fn flush(&mut self, files: Files<'_>) -> Result<(), Error> {
         if !self.content.is_empty() {
             self.written.push(files.write(&self.content)?);

@@ -18,9 +18,13 @@ pub(crate) struct LogFollower {
     bucket: BucketId,
     shard: u8,
     reader: LogReader,
-    /// It names all its files only after [`Self::flush`].
+    /// It names all its files only after [`Self::flush`]. That of the archiver names none, because its segment does.
     pub(crate) log: Log,
     writer: Writer,
+    /// The contents of the archiver's next files.
+    contents: Vec<Vec<u8>>,
+    /// The last entry of the shard, as of the last [`Self::catch_up`].
+    pub(crate) newest: LogMark,
     /// The last Unix millisecond at which it had all acknowledged writes.
     caught_up_ms: u64,
     /// The bytes that were read since the last report to the shard.
@@ -34,8 +38,10 @@ impl LogFollower {
             bucket,
             shard,
             reader,
+            newest: log.last,
             log,
             writer: Writer::default(),
+            contents: Vec::new(),
             caught_up_ms: 0,
             unreported_bytes: 0,
             unreported_entries: 0,
@@ -67,7 +73,9 @@ impl LogFollower {
         while self.log.last.index < index && read_bytes < bytes_max {
             for entry in session.log(self.bucket, self.shard, self.log.last)? {
                 // A restore compares marks where the archive joins a backup, and that may be at an empty entry.
-                if !entry.records.is_empty() || self.reader == LogReader::Schedule {
+                if self.reader == LogReader::Schedule {
+                    self.contents.extend(self.writer.buffer(files, &entry));
+                } else if !entry.records.is_empty() {
                     self.writer.add(files, &entry)?;
                 }
                 let bytes = ENTRY_BYTES + entry.records.iter().map(SavedRecord::bytes).sum::<usize>();
@@ -93,6 +101,7 @@ impl LogFollower {
         bytes_max: u64,
     ) -> Result<bool, Error> {
         let (mark, now_ms): (LogMark, u64) = session.ask(&Step::Mark(self.bucket, self.shard))?;
+        self.newest = mark;
         // Another mark at no later index belongs to another history, and the first question then fails.
         if mark != self.log.last {
             self.advance(session, files, mark.index.max(self.log.last.index + 1), bytes_max)?;
@@ -116,27 +125,28 @@ impl LogFollower {
 
     pub(crate) fn flush(&mut self, files: Files<'_>) -> Result<(), Error> {
         self.writer.flush(files)?;
-        // The archiver has a follower for every shard, so none may keep its buffer.
         self.log.files.extend(std::mem::take(&mut self.writer).written);
         Ok(())
     }
 
+    /// Hands over the contents of the archiver's next files, and the report that is due once the target has them.
+    pub(crate) fn take_contents(&mut self) -> (Vec<Vec<u8>>, Step) {
+        self.contents.extend(self.writer.take_content());
+        (std::mem::take(&mut self.contents), self.report(Some(self.log.last.index)))
+    }
+
     /// Asks the shard to keep the entries that are not read yet.
     pub(crate) fn hold(&mut self, session: &mut Session<'_>) {
-        self.report(session, Some(self.log.last.index));
+        session.tell(&self.report(Some(self.log.last.index)));
     }
 
     pub(crate) fn release(&mut self, session: &mut Session<'_>) {
-        self.report(session, None);
+        session.tell(&self.report(None));
     }
 
-    fn report(&mut self, session: &mut Session<'_>, after: Option<u64>) {
+    fn report(&mut self, after: Option<u64>) -> Step {
         self.unreported_entries = 0;
         let saved_bytes = std::mem::take(&mut self.unreported_bytes);
-        session.tell(&Step::Hold(
-            self.bucket,
-            self.shard,
-            LogHold { reader: self.reader, after, saved_bytes },
-        ));
+        Step::Hold(self.bucket, self.shard, LogHold { reader: self.reader, after, saved_bytes })
     }
 }

@@ -3,7 +3,8 @@
 //! Reading order: a `target` keeps `files`, which have the records of `layers`. A `manifest` names the layers of one backup, and the
 //! `archive` is all backups in a target. `create` and `restore` talk to a `cluster`, and `schedule` runs on each node.
 //! `blobs` saves and restores the buckets that have those. Between backups, the `archiver` saves the logs of strong buckets, and
-//! the `timeline` joins them with a backup. `moment` finds the buckets of a past time, for a restore or a `rewind`. `verify` and `prune` need no cluster.
+//! the `timeline` joins them with a backup. `moment` finds the buckets of a past time, for a restore or a `rewind`. `verify` and
+//! `prune` need no cluster, and a `pin` keeps a backup from `prune`.
 //!
 //! All calls block their thread.
 
@@ -22,6 +23,8 @@ mod layers;
 mod manifest;
 mod moment;
 mod omissions;
+mod overlap;
+mod pin;
 mod prune;
 mod replay;
 mod restore;
@@ -30,8 +33,10 @@ mod schedule;
 mod splices;
 mod target;
 mod timeline;
+mod upload;
 mod verify;
 mod watchdog;
+mod window;
 
 pub use archive::Archive;
 pub use cluster::{Cluster, Progress};
@@ -40,6 +45,7 @@ pub use error::{Error, time};
 pub use key::Key;
 pub use manifest::{Cover, Manifest, Summary};
 pub use omissions::Omissions;
+pub use pin::Pin;
 pub use prune::{Pruned, Retention, prune};
 pub use restore::{Moment, Restored, RestoredBucket, Selection, restore};
 pub use schedule::follow_schedule;

@@ -58,6 +58,9 @@ pub struct Summary {
     /// The epoch of the layout at its start. 0 if an earlier release has taken it.
     #[serde(default)]
     pub(crate) epoch: u64,
+    /// Whether its release saves a bucket that is converted during the backup. Release 0.1.3 takes that for a deletion.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) follows_conversions: bool,
     /// For a partial backup: the numbers of the buckets that it has in full.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partial: Option<Vec<u32>>,
@@ -76,6 +79,8 @@ pub(crate) struct Content {
     /// `None` if an earlier release has taken the backup.
     pub(crate) key_events: Option<KeyEvents>,
     pub(crate) schedule: Option<BackupSchedule>,
+    #[serde(default, skip_serializing_if = "slipring_ring::ScheduleOptions::is_default")]
+    pub(crate) schedule_options: slipring_ring::ScheduleOptions,
     #[serde(default, skip_serializing_if = "Databases::is_empty")]
     pub(crate) databases: Databases,
     #[serde(default, skip_serializing_if = "BucketHistory::is_empty")]
@@ -112,7 +117,7 @@ pub(crate) struct SavedBucket {
     pub(crate) fate: Fate,
     /// In the restore of a moment: the earlier backup from which it has its parts.
     #[serde(skip)]
-    pub(crate) origin: Option<Origin>,
+    pub(crate) origin: Option<Summary>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -123,12 +128,6 @@ pub(crate) enum Fate {
     Converted,
     /// It was deleted or rewound, or did not exist yet.
     Absent,
-}
-
-#[derive(Clone, Debug)]
-pub(crate) struct Origin {
-    pub(crate) chain: String,
-    pub(crate) started_ms: u64,
 }
 
 /// The reason why a backup does not have all of a bucket.
@@ -250,6 +249,7 @@ impl Summary {
             started_ms: catalogue.now_ms,
             key: key.map(Key::id),
             epoch: catalogue.epoch,
+            follows_conversions: true,
             ..Self::default()
         }
     }

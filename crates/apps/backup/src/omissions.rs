@@ -117,7 +117,7 @@ fn treatment(kind: StateKind, content: &Content) -> Treatment {
         | StateKind::ConflictJournal
         | StateKind::ScriptCache => Treatment::Transient,
         // A cluster for a trial must not write to the target of the real one.
-        StateKind::BackupSchedule => Treatment::Manual(content.schedule.as_ref().map(schedule_advice)),
+        StateKind::BackupSchedule => Treatment::Manual(schedule_advice(content)),
         StateKind::JoinTokens => manual(true, "new nodes need a token of this cluster"),
         StateKind::S3Secrets => {
             manual(has(content, StateKind::Blobs) && !content.users.is_empty(), "create new access keys")
@@ -136,8 +136,14 @@ fn has(content: &Content, kind: StateKind) -> bool {
     content.buckets.iter().any(|bucket| StateKind::of_service(&bucket.policy.service) == kind)
 }
 
-fn schedule_advice(BackupSchedule { target, every_ms, keep, key_file, .. }: &BackupSchedule) -> String {
+fn schedule_advice(content: &Content) -> Option<String> {
+    let BackupSchedule { target, every_ms, keep, key_file, .. } = content.schedule.as_ref()?;
     let every = Duration::from_millis(*every_ms).as_secs();
-    let key = key_file.as_ref().map_or_else(String::new, |file| format!(" --key-file {file}"));
-    format!("set it with `slipring backup schedule {target} --every {every}s --keep {keep}{key}`")
+    let mut flags = format!("--every {every}s --keep {keep}");
+    flags.extend(key_file.as_ref().map(|file| format!(" --key-file {file}")));
+    flags.extend(
+        content.schedule_options.keep_within_ms.map(|ms| format!(" --keep-within {}s", ms.div_ceil(1_000))),
+    );
+    flags.extend(content.schedule_options.no_throttle.then_some(" --no-throttle"));
+    Some(format!("set it with `slipring backup schedule {target} {flags}`"))
 }

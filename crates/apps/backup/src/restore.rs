@@ -159,6 +159,8 @@ pub fn restore(
         progress.warn(problem);
     }
     let (manifest, mut omissions) = choose(archive, &timeline, &before, selection, progress)?;
+    let origins = manifest.content.buckets.iter().filter_map(|saved| saved.origin.as_ref());
+    let _pins = archive.pin_all(origins.chain([&manifest.summary]), progress)?;
     let Manifest { summary, content } = &manifest;
     let plan = plan(archive, &timeline, &manifest, selection, &before, &mut omissions)?;
     check_files(plan.iter().map(|(_, planned)| planned))?;

@@ -276,6 +276,10 @@ pub(crate) fn fill(
     progress: &mut dyn Progress,
 ) -> Result<(), Error> {
     let live = session.catalogue()?;
+    let noted = hidden.keys().filter_map(|bucket| live.backups.restores.get(bucket));
+    let ids: BTreeSet<&String> = noted.map(|noted| &noted.backup).filter(|id| !id.is_empty()).collect();
+    let backups = ids.into_iter().map(|id| archive.summary(id)).collect::<Result<Vec<_>, _>>()?;
+    let _pins = archive.pin_all(&backups, progress)?;
     let timeline = Timeline::read(archive)?;
     for (bucket, entry) in hidden {
         let Some(noted) = live.backups.restores.get(bucket) else { continue };

@@ -2,7 +2,11 @@
 
 mod archiving;
 mod deletions;
+mod health;
+mod probe;
+mod reports;
 mod rewinding;
+mod survey;
 
 use std::path::Path;
 use std::time::Duration;
@@ -27,6 +31,7 @@ use crate::prune::{Retention, prune};
 use crate::target::Target;
 use crate::watchdog::{Pulse, Watchdog};
 use archiving::Archived;
+use reports::Reports;
 
 /// The interval between two looks at the schedule.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -40,6 +45,8 @@ const STALL_LIMITS: (Duration, Duration) = (PATIENCE, Duration::from_secs(600));
 const MESSAGE_CHARS_MAX: usize = 1_000;
 /// A backup waits at most so long for the first round of the archiver, which would ask for another backup.
 const ARCHIVER_PATIENCE: Duration = Duration::from_secs(5);
+/// Pruning reads every manifest, so it follows an increment only after this time. A full backup is always followed by it.
+const PRUNE_INTERVAL: Duration = Duration::from_secs(600);
 /// The bytes of a checksum that make one piece of background work.
 const PIECE_BYTES: usize = 256 * 1024;
 
@@ -71,6 +78,7 @@ impl Retry {
 /// Takes the backups of the schedule and archives the logs, until the node stops. `read_key` reads a key file.
 pub async fn follow_schedule(node: Node, read_key: ReadKey) {
     let archived = watch::Sender::default();
+    let _reports = Reports::register(&node, read_key, archived.subscribe());
     tokio::join!(
         take_backups(&node, read_key, archived.subscribe()),
         archiving::run(&node, read_key, &archived),
@@ -92,8 +100,9 @@ async fn measure(node: &Node, archived: watch::Receiver<Archived>) {
 }
 
 async fn take_backups(node: &Node, read_key: ReadKey, mut archived: watch::Receiver<Archived>) {
-    let mut watchdog = Watchdog::default();
+    let mut watchdog = Watchdog::of("backup");
     let mut retry: Option<Retry> = None;
+    let mut pruned_at: Option<Instant> = None;
     loop {
         coarse_sleep(INTERVAL).await;
         if archiving::duty(node).is_some() {
@@ -113,7 +122,11 @@ async fn take_backups(node: &Node, read_key: ReadKey, mut archived: watch::Recei
         let began_at = Instant::now();
         let own = Own::of(node);
         let taken = schedule.clone();
-        let work = move |pulse| take(own(pulse), &taken, read_key);
+        let must_prune = pruned_at.is_none_or(|at| at.elapsed() >= PRUNE_INTERVAL);
+        if must_prune {
+            pruned_at = Some(began_at);
+        }
+        let work = move |pulse| take(own(pulse), &taken, read_key, must_prune);
         let error = match watchdog.run(&schedule.target, stall_limit(&schedule), work).await {
             Ok(missing) if missing.is_empty() => continue,
             Ok(missing) => {
@@ -156,20 +169,38 @@ fn due(backups: &Backups, wanted_ms: Option<u64>, now_ms: u64) -> Option<BackupS
 }
 
 /// Returns the data that the backup lacks.
-fn take(mut own: Own, schedule: &BackupSchedule, read_key: ReadKey) -> Result<Vec<String>, Error> {
-    let archive = open(&own, schedule, read_key)?;
+fn take(
+    mut own: Own,
+    schedule: &BackupSchedule,
+    read_key: ReadKey,
+    must_prune: bool,
+) -> Result<Vec<String>, Error> {
+    let archive = open(own.pulse.clone(), schedule, read_key, PATIENCE)?;
     let taken = create(&archive, &mut own.clone(), &Scope::default(), &mut own)?;
     tracing::info!(id = taken.summary.id, bytes = taken.summary.written_bytes, "took a scheduled backup");
-    // Only a new full backup makes an old one needless.
-    if taken.summary.increment == 0 {
-        let retention =
-            Retention { chains: schedule.keep as usize, after: Some(taken.summary), ..Retention::default() };
+    let layout = own.node.layout();
+    // A schedule that was set during the backup may keep more.
+    if (taken.summary.increment == 0 || must_prune) && layout.backups().schedule.as_ref() == Some(schedule) {
+        let retention = Retention {
+            chains: schedule.keep as usize,
+            within_ms: layout.schedule_options().keep_within_ms,
+            every_ms: Some(schedule.every_ms),
+            now_ms: own.node.wall_ms(),
+            after: Some(taken.summary),
+            is_trial: false,
+        };
         prune(&archive, &retention, &mut own)?;
     }
     Ok(taken.omissions.missing)
 }
 
-fn open(own: &Own, schedule: &BackupSchedule, read_key: ReadKey) -> Result<Archive, Error> {
+/// `patience` is the time limit of each request to S3.
+fn open(
+    pulse: Pulse,
+    schedule: &BackupSchedule,
+    read_key: ReadKey,
+    patience: Duration,
+) -> Result<Archive, Error> {
     let BackupSchedule { target, key_file, .. } = schedule;
     // A missing folder may be a volume that is not mounted.
     if is_folder(target) && !Path::new(target).is_dir() {
@@ -178,7 +209,7 @@ fn open(own: &Own, schedule: &BackupSchedule, read_key: ReadKey) -> Result<Archi
         )));
     }
     let key = key_file.as_ref().map(|file| read_key(Path::new(file))).transpose().map_err(Error::Refused)?;
-    Ok(Archive { target: Target::at(target, PATIENCE)?.watched(own.pulse.clone()), key })
+    Ok(Archive { target: Target::at(target, patience)?.watched(pulse), key })
 }
 
 fn stall_limit(schedule: &BackupSchedule) -> Duration {

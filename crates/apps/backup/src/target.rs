@@ -6,6 +6,7 @@ mod memory;
 pub(crate) mod s3;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::error::Error;
@@ -14,14 +15,15 @@ use folder::Folder;
 use s3::S3;
 
 /// A folder, or a prefix in a bucket of S3.
+#[derive(Clone)]
 pub struct Target {
     address: String,
-    store: Box<dyn Store>,
+    store: Arc<dyn Store>,
     pulse: Option<Pulse>,
 }
 
-/// A name is a path with `/`.
-trait Store {
+/// A name is a path with `/`. Requests may overlap.
+trait Store: Send + Sync {
     fn put(&self, name: &str, bytes: &[u8]) -> Result<(), String>;
     /// `None` if the file is missing. Fails, or returns a longer beginning, if the file has more than `bytes_max`.
     fn get(&self, name: &str, bytes_max: u64) -> Result<Option<Vec<u8>>, String>;
@@ -43,7 +45,7 @@ impl Target {
                 let rest = rest.trim_end_matches('/');
                 Ok(Self {
                     address: format!("s3://{rest}"),
-                    store: Box::new(S3::at(rest, patience).map_err(refused)?),
+                    store: Arc::new(S3::at(rest, patience).map_err(refused)?),
                     pulse: None,
                 })
             }
@@ -56,12 +58,21 @@ impl Target {
         let path = std::path::absolute(path)
             .map_err(|error| Error::Refused(format!("the target is no path: {error}")))?;
         let path: std::path::PathBuf = path.components().collect();
-        Ok(Self { address: path.display().to_string(), store: Box::new(Folder(path)), pulse: None })
+        Ok(Self { address: path.display().to_string(), store: Arc::new(Folder(path)), pulse: None })
     }
 
     #[cfg(any(test, feature = "fuzzing"))]
     pub(crate) fn in_memory() -> Self {
-        Self { address: "memory".to_owned(), store: Box::<memory::Memory>::default(), pulse: None }
+        Self::in_memory_with(|_, _| Ok(()))
+    }
+
+    /// `before` gets the verb and the name of each request, and may delay it or let it fail.
+    #[cfg(any(test, feature = "fuzzing"))]
+    pub(crate) fn in_memory_with(
+        before: impl Fn(&str, &str) -> Result<(), String> + Send + Sync + 'static,
+    ) -> Self {
+        let store = Arc::new(memory::Memory { files: Default::default(), before });
+        Self { address: "memory".to_owned(), store, pulse: None }
     }
 
     /// The same target, on which each request counts as progress. After the work was given up, no request begins.
@@ -102,6 +113,11 @@ impl Target {
             }
             Some(bytes) => Ok(bytes),
         }
+    }
+
+    /// Whether an empty file exists.
+    pub(crate) fn has(&self, name: &str) -> Result<bool, Error> {
+        Ok(self.store()?.get(name, 0).map_err(|cause| self.failed("read", name, &cause))?.is_some())
     }
 
     pub(crate) fn list(&self, folder: &str) -> Result<BTreeMap<String, u64>, Error> {

@@ -35,10 +35,10 @@ impl Timeline {
     /// The target cannot be read.
     pub fn read(archive: &Archive) -> Result<Self, Error> {
         let mut timeline = Self::default();
-        for id in archive.segment_ids()? {
-            match archive.manifest_in(SEGMENTS, &id) {
+        for (id, read) in Archive::read_each(archive.segment_ids()?, |id| archive.manifest_in(SEGMENTS, id))?
+        {
+            match read {
                 Ok(segment) => timeline.segments.push(segment),
-                Err(error @ Error::Target(_)) => return Err(error),
                 Err(error) => match archive.summary_in(SEGMENTS, &id) {
                     Ok(summary) if !archive.has_key_of(&summary) => timeline.locked.push(summary),
                     _ => {

@@ -1,4 +1,4 @@
-//! The HTTP routes of backups: their state, their schedule, and the steps that `slipring backup` takes.
+//! The HTTP routes of backups: their state, their schedule, their window, and the steps that `slipring backup` takes.
 
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, State};
@@ -10,7 +10,8 @@ use slipring_http::{Failure, JsonBody, Routes, erased, grpc, parse_json};
 use slipring_model::{BucketName, limits};
 use slipring_node::Node;
 use slipring_node::accounts::{Right, check};
-use slipring_ring::{BackupChange, BackupSchedule, FailedBackup, TakenBackup};
+use slipring_node::backup_schedule::{self, ArchiveState, Problem, Window};
+use slipring_ring::{BackupChange, BackupSchedule, FailedBackup, ScheduleOptions, TakenBackup};
 
 /// The routes in OpenAPI 3.1. `cargo xtask fix` derives the file from the handlers.
 const OPENAPI: &str = include_str!("backups/openapi.json");
@@ -20,12 +21,14 @@ const KEEP_DEFAULT: u32 = 2;
 pub(crate) fn routes() -> Routes {
     let http = Router::new()
         .route("/v1/backups", get(erased(state)))
+        .route("/v1/backups/probe", post(erased(probe)))
         .route("/v1/backups/restores", delete(erased(abandon)))
         .route("/v1/backups/schedule", put(erased(schedule)).delete(erased(end_schedule)))
         .route(
             "/v1/backups/steps",
             post(erased(step)).layer(DefaultBodyLimit::max(limits::CELL_FRAME_BYTES_MAX)),
-        );
+        )
+        .route("/v1/backups/window", get(erased(window)));
     Routes { http, openapi: OPENAPI, grpc: grpc::Services::default() }
 }
 
@@ -43,15 +46,36 @@ struct NewSchedule {
     keep: Option<u32>,
     /// The file on the nodes with the key that encrypts the backups.
     key_file: Option<String>,
+    /// Also keep all that restores any moment of this time: milliseconds, or a time with units. `{ type = ["integer", "string"] }`
+    #[serde(default, deserialize_with = "slipring_input::field::milliseconds")]
+    keep_within_ms: Option<u64>,
+    /// Let the archive of logs get a gap instead of slowing writers that outrun the target. `{ default = false }`
+    no_throttle: Option<bool>,
+}
+
+#[derive(Serialize)]
+struct Schedule {
+    #[serde(flatten)]
+    schedule: BackupSchedule,
+    #[serde(flatten)]
+    options: ScheduleOptions,
+}
+
+#[derive(Serialize)]
+struct Probed {
+    /// Empty if every member can take the backups.
+    problems: Vec<Problem>,
 }
 
 #[derive(Serialize)]
 struct BackupState {
+    /// Null in the reply to a change, which does not wait for the leader.
+    archive: Option<ArchiveState>,
     failure: Option<FailedBackup>,
     last: Option<TakenBackup>,
     now_ms: u64,
     restores: Vec<RestoreProgress>,
-    schedule: Option<BackupSchedule>,
+    schedule: Option<Schedule>,
 }
 
 #[derive(Serialize)]
@@ -67,12 +91,31 @@ struct RestoreProgress {
 /// The state of the backups.
 ///
 /// # Operation
-/// - 200: now_ms; schedule, with target, every_ms, keep, key_file and since_ms; last, the last good backup, with id,
-///   target and started_ms; failure, with at_ms and message, if the last scheduled backup has failed; and restores,
-///   those that have not ended, each with bucket, backup, source, at_ms and the share that is done.
+/// - 200: now_ms; schedule, with target, every_ms, keep, key_file, since_ms and its options; last, the last good backup, with id,
+///   target and started_ms; failure, with at_ms and message, if the last scheduled backup has failed; restores,
+///   those that have not ended, each with bucket, backup, source, at_ms and the share that is done; and archive, with the
+///   end of the archived logs and all other problems.
 async fn state(State(node): State<Node>) -> Result<Json<BackupState>, Failure> {
     check(Right::Observe, None, &[], &[])?;
-    Ok(described(&node))
+    let archive = backup_schedule::state(&node).await;
+    Ok(described(&node, Some(archive)))
+}
+
+/// The moments that the target of the schedule can restore, with their gaps.
+///
+/// # Operation
+/// - 200: The window, which is empty without a schedule. That of a large target may be some minutes old.
+async fn window(State(node): State<Node>) -> Result<Json<Window>, Failure> {
+    check(Right::Observe, None, &[], &[])?;
+    Ok(Json(backup_schedule::window(&node).await))
+}
+
+/// Let every member read the key of the schedule, and write, list, read and delete a small file in its target.
+///
+/// # Operation
+/// - 200: The problems that the members have met.
+async fn probe(State(node): State<Node>) -> Result<Json<Probed>, Failure> {
+    Ok(Json(Probed { problems: backup_schedule::probe(&node).await? }))
 }
 
 /// Let the cluster take backups by itself.
@@ -81,9 +124,10 @@ async fn state(State(node): State<Node>) -> Result<Json<BackupState>, Failure> {
 /// - Body [`NewSchedule`]
 /// - 200: The state of the backups.
 /// - 400: The schedule is invalid.
+/// - 409: keep_within_ms and no_throttle need the end of an upgrade.
 async fn schedule(State(node): State<Node>, JsonBody(body): JsonBody) -> Result<Json<BackupState>, Failure> {
     check(Right::Govern, None, &[], &[])?;
-    let NewSchedule { target, every_ms, keep, key_file } =
+    let NewSchedule { target, every_ms, keep, key_file, keep_within_ms, no_throttle } =
         parse_json(&body).map_err(|error| Failure::invalid(format!("the schedule is invalid: {error}")))?;
     let target = target.trim_end_matches('/').to_owned();
     let (every_ms, keep) = (every_ms.unwrap_or(0), keep.unwrap_or(KEEP_DEFAULT));
@@ -96,9 +140,12 @@ async fn schedule(State(node): State<Node>, JsonBody(body): JsonBody) -> Result<
         }
         () if every_ms < EVERY_MS_MIN => "every_ms must be at least one second",
         () if keep == 0 => "keep must be at least 1",
+        () if keep_within_ms == Some(0) => "keep_within_ms must be above 0",
         () => {
             let schedule = BackupSchedule { target, every_ms, keep, key_file, since_ms: node.wall_ms() };
-            return change(&node, BackupChange::Schedule(Some(schedule))).await;
+            let options = ScheduleOptions { keep_within_ms, no_throttle: no_throttle.unwrap_or(false) };
+            backup_schedule::set(&node, schedule, options).await?;
+            return Ok(described(&node, None));
         }
     };
     Err(Failure::invalid(problem))
@@ -135,10 +182,10 @@ async fn step(State(node): State<Node>, headers: HeaderMap, question: Bytes) -> 
 
 async fn change(node: &Node, change: BackupChange) -> Result<Json<BackupState>, Failure> {
     node.change_backups(change).await?;
-    Ok(described(node))
+    Ok(described(node, None))
 }
 
-fn described(node: &Node) -> Json<BackupState> {
+fn described(node: &Node, archive: Option<ArchiveState>) -> Json<BackupState> {
     let layout = node.layout();
     let backups = layout.backups();
     // A rewind reports its own progress.
@@ -158,7 +205,11 @@ fn described(node: &Node) -> Json<BackupState> {
     let restores = restores.collect();
     Json(BackupState {
         now_ms: node.wall_ms(),
-        schedule: backups.schedule.clone(),
+        archive,
+        schedule: backups
+            .schedule
+            .clone()
+            .map(|schedule| Schedule { schedule, options: layout.schedule_options() }),
         last: backups.last.clone(),
         failure: backups.failure.clone(),
         restores,

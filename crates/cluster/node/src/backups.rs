@@ -11,8 +11,7 @@ use slipring_accounts::{Right, check, current_caller};
 use slipring_model::{BucketId, Error, ErrorKind, KeyEvents, Position};
 use slipring_requests::Region;
 use slipring_ring::{
-    BackupChange, Backups, BucketEntry, BucketHistory, Changes, Command, Databases, LabelChange, PURGE_LEVEL,
-    Spread,
+    BackupChange, Backups, BucketEntry, BucketHistory, Changes, Command, Databases, LabelChange, Spread,
 };
 use slipring_service::{Kind, SavedRecord};
 use slipring_shards::{LogHold, LogMark};
@@ -119,6 +118,9 @@ pub struct Catalogue {
     pub users: BTreeMap<String, String>,
     /// The state of the backups.
     pub backups: Backups,
+    /// The options of the schedule.
+    #[serde(default)]
+    pub schedule_options: slipring_ring::ScheduleOptions,
     /// The protocol version of the cluster. A node before version 13 sends none of the fields from here on.
     #[serde(default)]
     pub level: u8,
@@ -156,12 +158,6 @@ impl Node {
             let (epoch, step) =
                 run_for(question.len(), || postcard::from_bytes(question)).map_err(unknown)?;
             self.reach(epoch).await?;
-            if self.running.local.view().level < PURGE_LEVEL {
-                return Err(Error::new(
-                    ErrorKind::Invalid,
-                    "some members run a release without backups; upgrade them",
-                ));
-            }
             let (quorum, shards) = (self.running.repair.backup(), &self.running.shards);
             Ok(match step {
                 Step::Catalogue => {
@@ -260,6 +256,7 @@ impl Node {
             buckets: layout.visible_buckets().map(|(id, entry)| (*id, entry.clone())).collect(),
             users: layout.users().clone(),
             backups: layout.backups().clone(),
+            schedule_options: layout.schedule_options(),
             level: layout.level(),
             next_bucket: (last_bucket + 1..=u32::MAX).find(|number| !layout.was_deleted(BucketId(*number))),
             key_events: Some(layout.key_events()),

@@ -19,6 +19,7 @@ pub(crate) enum Edit {
         /// The chosen database number of the bucket that the command creates.
         number: Option<u32>,
     },
+    Schedule(slipring_ring::BackupSchedule, slipring_ring::ScheduleOptions),
     Labels(LabelChange),
     Conversion(ConversionChange),
     Fence(FenceChange),
@@ -63,6 +64,9 @@ impl Edit {
 
     async fn untimed_proposal(self, routing: &Routing, global: &Global, author: Option<Author>) -> Proposal {
         let (mut command, number) = match self {
+            Self::Schedule(schedule, options) => {
+                return Proposal::Amendment(Amendment::Schedule { schedule, options, author });
+            }
             Self::Labels(change) => return Proposal::Amendment(Amendment::Relabel { change, author }),
             Self::Conversion(change) => return Proposal::Amendment(Amendment::Convert { change, author }),
             Self::Fence(change) => return Proposal::Amendment(Amendment::Fence { change, author }),
@@ -94,6 +98,7 @@ impl Edit {
 
     fn describe(&self, layout: &Layout) -> String {
         match self {
+            Self::Schedule(schedule, _) => format!("schedule backups to {}", schedule.target),
             Self::Command { command, number: None } => describe(command, layout.databases()),
             Self::Command { command, number: Some(number) } => {
                 format!("{} as database {number}", describe(command, layout.databases()))

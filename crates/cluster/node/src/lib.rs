@@ -8,6 +8,8 @@ mod administrator;
 mod adopt;
 mod application;
 mod applications;
+#[doc(hidden)]
+pub mod backup_schedule;
 mod backups;
 mod builder;
 mod conflicts;
@@ -45,7 +47,7 @@ pub use applications::AuthoritySignature;
 /// The steps of backups and restores, and their answers.
 #[doc(hidden)]
 pub mod backup {
-    pub use slipring_shards::{LogHold, LogMark, LogReader, SavedEntry};
+    pub use slipring_shards::{Backlog, LogHold, LogMark, LogReader, SavedEntry};
     pub use slipring_wire::SavedPage;
 
     pub use crate::backups::{Catalogue, Setting, Step};

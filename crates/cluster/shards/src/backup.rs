@@ -140,8 +140,7 @@ impl ShardBackup {
     pub fn hold(&self, hold: LogHold) {
         let shard = &self.0;
         let view = shard.host.local.view();
-        let holders = view.layout.shard_holders(shard.id.bucket, shard.id.number);
-        let Some(holders) = holders else { return };
+        let Some(holders) = view.layout.shard_holders(shard.id.bucket, shard.id.number) else { return };
         let nodes: BTreeSet<_> =
             holders.replicas.iter().chain(holders.target()).map(|replica| replica.node).collect();
         for node in nodes {

@@ -1,6 +1,7 @@
 //! Keeps the entries of a log until backups have saved them, and slows writes that would outrun a backup.
 //!
-//! Invariant: only a reader that makes progress delays writes. So a broken target costs a gap in the saved log, never an outage.
+//! Invariant: only a reader that makes progress delays writes, and no backup delays a write until it fails. So a broken or slow
+//! target costs a gap in the saved log, never an outage.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,6 +16,8 @@ const RETENTION_LEASE: Duration = Duration::from_secs(600);
 const SHORT_RETENTION_LEASE: Duration = Duration::from_secs(30);
 /// Writes wait for at most so long after that report.
 const THROTTLE_LEASE: Duration = Duration::from_secs(5);
+/// A slow target makes reports rare. So the lease of a reader that is behind lasts for two of its intervals, up to this time.
+const THROTTLE_LEASE_MAX: Duration = Duration::from_secs(30);
 /// The most entries that the logs of one bucket keep for readers. Each costs memory.
 const HELD_ENTRIES_MAX: u64 = 1_000_000;
 /// A reader is behind with a backlog of so many bytes, which is half of the longest log.
@@ -44,6 +47,27 @@ pub struct LogHold {
     pub saved_bytes: u64,
 }
 
+/// The entries of a shard that a reader has not saved.
+#[derive(Clone, Copy, Debug)]
+pub struct Backlog {
+    /// Their size.
+    pub bytes: u64,
+    /// Their number.
+    pub entries: u64,
+    /// The time from the first to the last.
+    pub span_ms: u64,
+}
+
+/// What the readers of a log ask of the next writes, from the mildest to the strictest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Throttle {
+    Open,
+    /// They wait, but only while they can still meet their deadlines.
+    Delay,
+    /// They wait, even if they are rejected at their deadlines.
+    Block,
+}
+
 /// The holds on one shard, as this node has heard them.
 #[derive(Default)]
 pub(crate) struct Holds(BTreeMap<LogReader, Held>);
@@ -51,21 +75,48 @@ pub(crate) struct Holds(BTreeMap<LogReader, Held>);
 struct Held {
     after: u64,
     heard_at: Moment,
-    /// The bytes that clients may write until the next report, if the reader is behind.
+    /// The expected time until the next report.
+    interval: Duration,
+    /// The bytes that clients may write during that interval, if the reader is behind.
     credit_bytes: u64,
-    /// The entries after this index use up the credit.
-    credit_from: Option<u64>,
+    /// Present once the reader has been behind since its report.
+    spent: Option<Spent>,
+}
+
+/// The entries that use up a credit.
+#[derive(Clone, Copy)]
+struct Spent {
+    /// They begin after this index.
+    after: u64,
+    bytes: u64,
+}
+
+impl Backlog {
+    /// Whether a shard slows its writers for this reader, in a bucket with so many shards.
+    #[must_use]
+    pub fn slows_writers(self, reader: LogReader, shards: u8) -> bool {
+        self.bytes > BACKLOG_BYTES
+            || self.entries > HELD_ENTRIES_MAX / u64::from(shards) / 2
+            || reader == LogReader::Schedule && self.span_ms > BACKLOG_MS
+    }
 }
 
 impl Holds {
     pub(crate) fn note(&mut self, hold: LogHold, now: Moment) {
-        let Some(after) = hold.after else {
-            self.0.remove(&hold.reader);
-            return;
-        };
+        let last = self.0.remove(&hold.reader);
+        let Some(after) = hold.after else { return };
         // With half of the reader's speed for clients, the backlog shrinks.
-        let credit_bytes = hold.saved_bytes / 2;
-        self.0.insert(hold.reader, Held { after, heard_at: now, credit_bytes, credit_from: None });
+        let mut credit_bytes = hold.saved_bytes / 2;
+        let mut interval = Duration::ZERO;
+        // Only the reports of a reader that was behind show the pace of its target.
+        if let Some(last) = last.filter(|_| hold.reader != LogReader::History)
+            && let Some(spent) = last.spent
+        {
+            interval = now.since(last.heard_at).min(THROTTLE_LEASE_MAX / 2);
+            // Writes near their deadlines have run without credit.
+            credit_bytes = credit_bytes.saturating_sub(spent.bytes.saturating_sub(last.credit_bytes));
+        }
+        self.0.insert(hold.reader, Held { after, heard_at: now, interval, credit_bytes, spent: None });
     }
 
     /// Gives up on readers that have stopped, so that a broken target cannot keep a full node from being drained.
@@ -80,24 +131,29 @@ impl Holds {
         oldest.max(log.last().index.saturating_sub(HELD_ENTRIES_MAX / u64::from(shards)))
     }
 
-    /// Whether the leader may append another entry.
-    pub(crate) fn admits_writes(&mut self, log: &Log, shards: u8, now: Moment) -> bool {
+    /// Whether the leader may append another entry. With `spares_writers`, the schedule prefers a gap to any delay.
+    pub(crate) fn throttle(&mut self, log: &Log, shards: u8, spares_writers: bool, now: Moment) -> Throttle {
         let last = log.last().index;
-        for (reader, held) in &mut self.0 {
-            if !held.is_live(log, now, THROTTLE_LEASE) || held.after >= last {
+        let mut throttle = Throttle::Open;
+        for (&reader, held) in &mut self.0 {
+            if spares_writers && reader == LogReader::Schedule
+                || !held.is_live(log, now, THROTTLE_LEASE_MAX)
+                || held.after >= last
+                || !held.backlog(log).slows_writers(reader, shards)
+            {
                 continue;
             }
-            let oldest_ms = log.at(held.after + 1).map_or(u64::MAX, |(_, totals)| totals.time_ms);
-            let is_late = log.totals().time_ms.saturating_sub(oldest_ms) > BACKLOG_MS;
-            let is_behind = log.bytes_between(held.after, last) > BACKLOG_BYTES
-                || last - held.after > HELD_ENTRIES_MAX / u64::from(shards) / 2
-                || *reader == LogReader::Schedule && is_late;
-            if is_behind && log.bytes_between(*held.credit_from.get_or_insert(last), last) > held.credit_bytes
+            let after = held.spent.map_or(last, |spent| spent.after);
+            let bytes = log.bytes_between(after, last);
+            held.spent = Some(Spent { after, bytes });
+            if held.is_live(log, now, THROTTLE_LEASE.max(2 * held.interval)) && bytes > held.earned_bytes(now)
             {
-                return false;
+                // A backup can read a shard again, but an audit log cannot replace the entries that it has missed.
+                let asked = if reader == LogReader::History { Throttle::Block } else { Throttle::Delay };
+                throttle = throttle.max(asked);
             }
         }
-        true
+        throttle
     }
 }
 
@@ -105,6 +161,25 @@ impl Held {
     /// A reader whose next entry has left the log must begin again anyway.
     fn is_live(&self, log: &Log, now: Moment, lease: Duration) -> bool {
         now.since(self.heard_at) < lease && self.after >= log.base().index
+    }
+
+    fn backlog(&self, log: &Log) -> Backlog {
+        let last = log.last().index;
+        let oldest_ms = log.at(self.after + 1).map_or(u64::MAX, |(_, totals)| totals.time_ms);
+        Backlog {
+            bytes: log.bytes_between(self.after, last),
+            entries: last - self.after,
+            span_ms: log.totals().time_ms.saturating_sub(oldest_ms),
+        }
+    }
+
+    /// The credit is spread over the interval. Otherwise one writer would spend it at once, and all would wait for the next report.
+    fn earned_bytes(&self, now: Moment) -> u64 {
+        let passed = now.since(self.heard_at);
+        if passed >= self.interval {
+            return self.credit_bytes;
+        }
+        (u128::from(self.credit_bytes) * passed.as_micros() / self.interval.as_micros()) as u64
     }
 }
 
@@ -130,6 +205,63 @@ mod tests {
         LogHold { reader: LogReader::Schedule, after, saved_bytes }
     }
 
+    fn is_open(holds: &mut Holds, log: &Log, now: Moment) -> bool {
+        holds.throttle(log, 1, false, now) == Throttle::Open
+    }
+
+    /// A log that a reader at its start is far behind of.
+    fn long_log() -> Log {
+        let changes = Bytes::from(vec![0; MIB as usize]);
+        let mut log = Log::new(Base::default());
+        for _ in 0..200 {
+            append(&mut log, &changes, 0);
+        }
+        log
+    }
+
+    #[test]
+    fn rare_reports_of_a_slow_target_give_a_steady_pace() {
+        const TICKS_PER_REPORT: u64 = 120;
+        let changes = Bytes::from(vec![0; MIB as usize / 16]);
+        let mut log = long_log();
+        let mut holds = Holds::default();
+        let mut writes_by_second = BTreeMap::<u64, u64>::new();
+        for tick in 0..5 * TICKS_PER_REPORT {
+            let now = START.after(Duration::from_millis(100 * tick));
+            if tick % TICKS_PER_REPORT == 0 {
+                holds.note(report(Some(tick / 10), 12 * MIB), now);
+            }
+            let writes = writes_by_second.entry(tick / 10).or_default();
+            // The writer offers 2.5 MiB a second, and the target stores 1 MiB.
+            for _ in 0..4 {
+                if is_open(&mut holds, &log, now) {
+                    append(&mut log, &changes, 0);
+                    *writes += 1;
+                }
+            }
+        }
+        let settled: Vec<u64> = writes_by_second.into_values().skip(36).collect();
+        assert!(settled.iter().all(|writes| (6..=10).contains(writes)), "{settled:?}");
+    }
+
+    #[test]
+    fn only_an_audit_log_lets_writes_fail_and_only_the_schedule_spares_writers() {
+        for (reader, throttled, spared) in [
+            (LogReader::Schedule, Throttle::Delay, Throttle::Open),
+            (LogReader::Backup, Throttle::Delay, Throttle::Delay),
+            (LogReader::History, Throttle::Block, Throttle::Block),
+        ] {
+            let mut log = long_log();
+            let mut holds = Holds::default();
+            holds.note(LogHold { reader, after: Some(0), saved_bytes: 0 }, START);
+            assert!(is_open(&mut holds, &log, START), "each report admits one entry");
+            append(&mut log, &Bytes::from_static(b"write"), 0);
+            assert_eq!(holds.throttle(&log, 1, false, START), throttled);
+            assert_eq!(holds.throttle(&log, 1, true, START), spared);
+            assert_eq!(holds.compactable(&log, 1, START), 0);
+        }
+    }
+
     #[test]
     fn no_rate_of_writes_outruns_a_reader() {
         for entry_bytes in [MIB / 16, MIB, 20 * MIB] {
@@ -144,11 +276,12 @@ mod tests {
                     let next = log.run_end(saved + 1, 4 * MIB).min(before);
                     holds.note(report(Some(next), log.bytes_between(saved, next)), now);
                     saved = next;
-                    for _ in 0..offered_per_second {
-                        if !holds.admits_writes(&log, 1, now) {
-                            break;
+                    for tick in 0..10 {
+                        let now = now.after(Duration::from_millis(100 * tick));
+                        while log.last().index < before + offered_per_second && is_open(&mut holds, &log, now)
+                        {
+                            append(&mut log, &changes, second * 1_000);
                         }
-                        append(&mut log, &changes, second * 1_000);
                     }
                     assert!(log.last().index > before, "writes go on");
                     assert!(log.bytes_between(saved, log.last().index) < 2 * BACKLOG_BYTES);
@@ -166,10 +299,10 @@ mod tests {
         let mut log = Log::new(Base::default());
         let mut holds = Holds::default();
         holds.note(report(Some(0), 0), START);
-        while holds.admits_writes(&log, 1, START) {
+        while is_open(&mut holds, &log, START) {
             append(&mut log, &changes, 0);
         }
-        assert!(holds.admits_writes(&log, 1, START.after(THROTTLE_LEASE)));
+        assert!(is_open(&mut holds, &log, START.after(THROTTLE_LEASE)));
         assert_eq!(holds.compactable(&log, 1, START.after(THROTTLE_LEASE)), 0);
         assert_eq!(holds.compactable(&log, 1, START.after(RETENTION_LEASE)), u64::MAX);
         holds.release_silent(START.after(THROTTLE_LEASE));

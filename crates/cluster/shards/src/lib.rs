@@ -32,7 +32,7 @@ mod watch;
 mod watch_index;
 
 pub use backup::{SavedEntry, ShardBackup};
-pub use holds::{LogHold, LogReader};
+pub use holds::{Backlog, LogHold, LogReader};
 pub use message::LogMark;
 pub use shards::Shards;
 pub use wake_ups::WakeUp;

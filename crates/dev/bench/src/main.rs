@@ -7,6 +7,7 @@ mod client;
 mod cluster;
 mod confined;
 mod distance;
+mod distant_target;
 mod driver;
 mod figures;
 mod grpc;

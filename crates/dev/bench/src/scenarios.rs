@@ -1,6 +1,7 @@
 //! The work of rows that are more than one command on random keys. Each scenario gets a fresh server, and returns figures.
 
 pub(crate) mod applications;
+pub(crate) mod archive;
 pub(crate) mod blobs;
 pub(crate) mod bounds;
 pub(crate) mod footprint;

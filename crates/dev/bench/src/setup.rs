@@ -64,6 +64,8 @@ pub(crate) enum Variant {
     },
     /// Proxies count the bytes between the nodes.
     Proxied,
+    /// The only node reaches a distant target for backups.
+    DistantTarget,
     /// Three linked clusters, with a delay between them.
     Federation,
 }

@@ -13,8 +13,8 @@ use crate::protocol::KEY_BYTES;
 use crate::protocol::Operation::{self, Get, Read, Set, Write};
 use crate::scenarios::hit_rates::Pattern;
 use crate::scenarios::{
-    applications, blobs, bounds, footprint, hit_rates, idle, instructions, lag, large_keys, moving, purge,
-    queues, repair, rewind, transfer,
+    applications, archive, blobs, bounds, footprint, hit_rates, idle, instructions, lag, large_keys, moving,
+    purge, queues, repair, rewind, transfer,
 };
 use crate::setup::{Access, Setup, Size, Storage, Variant};
 use crate::system::{Peer, Server};
@@ -343,6 +343,12 @@ fn maintenance(table: &mut Table, parameters: &Parameters) {
             transfer::backup,
         );
     }
+    table.add(
+        Group::new("archive", QUORUM.with(Variant::DistantTarget)).keys(200).long().seconds(60),
+        "distant",
+        "10 MB/s to 16 strong buckets, whose logs go to S3 with a round trip of 150 ms",
+        archive::distant,
+    );
     for (name, keys) in [("1m", MILLION), ("10m", 10 * MILLION)] {
         let group = Group::new("convert", QUORUM_3).keys(keys).long();
         table.add(

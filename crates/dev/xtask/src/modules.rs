@@ -18,7 +18,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "backup",
-        "error key watchdog target files splices layers manifest cluster blobs archive verify prune omissions timeline moment follow archiver replay create restore rewind schedule fuzzing",
+        "error key overlap watchdog target files splices layers manifest cluster blobs archive pin verify prune omissions timeline window moment follow upload archiver replay create restore rewind schedule fuzzing",
     ),
     (
         "blobs",
@@ -40,7 +40,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "bench",
-        "figures processes syncs protobuf client template grpc+protocol load nats s3 cluster nodes distance regions setup confined system measure scenarios table report manual driver released training",
+        "figures processes syncs protobuf client template grpc+protocol load nats s3 cluster nodes distance distant_target regions setup confined system measure scenarios table report manual driver released training",
     ),
     ("client", "byte_size grammar output local credentials tls connection"),
     ("clients", "pool budget clients load quotas"),
@@ -109,7 +109,7 @@ const MODULES: &[(&str, &str)] = &[
     ("merges", "case replica custom redis run search"),
     (
         "node",
-        "process added_metrics write_observers history plan settings service_table application running adopt shard_status status+wholeness inbox node applications conversions fences keys key_usage export explain conflicts gateways host tokens own_bucket databases users backups rewinds upgrades administrator builder+start",
+        "process added_metrics write_observers history plan settings service_table application running adopt shard_status status+wholeness inbox node applications conversions fences keys key_usage export explain conflicts gateways host tokens own_bucket databases users backups backup_schedule rewinds upgrades administrator builder+start",
     ),
     (
         "peering",

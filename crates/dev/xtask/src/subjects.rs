@@ -45,7 +45,7 @@ const SUBJECTS: &[(&str, &str)] = &[
     ("security", "browsers forged_gossip join_tokens logins origins reloading tls users"),
     (
         "backups",
-        "backup backup_changes backup_gaps backup_moments backup_s3 backup_credentials drill export import live_import cluster_import",
+        "backup backup_changes backup_gaps backup_moments backup_s3 backup_schedule backup_credentials drill export import live_import cluster_import",
     ),
     ("operator", "operator rewind"),
     (

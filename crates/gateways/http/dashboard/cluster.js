@@ -25,7 +25,10 @@ import { ApiError, get, refusal } from "./api.js";
  * @typedef {{ bucket: string, member: number, lag_seconds: number, lag_keys: number, partitions: number, compared: number,
  *   holds_up_purge: boolean, problem: string | null }} Lag
  * @typedef {{ state: string, clusters: Region[], global_buckets: Lag[] }} Federation
- * @typedef {{ now_ms: number, schedule: { target: string, every_ms: number, keep: number, key_file: string | null } | null,
+ * @typedef {{ target: string, every_ms: number, keep: number, key_file: string | null, keep_within_ms: number | null,
+ *   no_throttle: boolean }} Schedule
+ * @typedef {{ now_ms: number, schedule: Schedule | null,
+ *   archive?: { problems: { kind: string, message: string }[] } | null,
  *   last: { id: string, target: string, started_ms: number } | null, failure: { message: string } | null,
  *   restores: { bucket: string, backup: string, done: number }[] }} Backups
  */

@@ -17,6 +17,15 @@ const TITLES = {
 };
 const CLOCK_OFFSET_MS_MAX = 500;
 const LAG_SECONDS_MAX = 60;
+/** @type {Record<string, string>} */
+const BACKUP_PROBLEMS = {
+  failing: "The archive of logs is failing.",
+  slow: "The backup target is too slow.",
+  late: "The archive of logs is late.",
+  gap: "The latest writes cannot be restored yet.",
+  old: "The last backup is too old.",
+  own_port: "The backups are stored in this cluster.",
+};
 
 /** @param {Status} status @param {Federation | undefined} federation @param {Backups | undefined} backups @returns {Verdict} */
 export function judge(status, federation, backups) {
@@ -139,8 +148,11 @@ function* ofFederation(federation) {
 }
 
 /** @param {Backups} backups @returns {Generator<Finding>} */
-function* ofBackups({ failure, restores }) {
+function* ofBackups({ failure, archive, restores }) {
   if (failure) yield warn("The scheduled backup has failed.", sentence(failure.message));
+  for (const { kind, message } of archive?.problems ?? []) {
+    yield warn(BACKUP_PROBLEMS[kind] ?? "The backups need attention.", sentence(message));
+  }
   for (const { bucket } of restores) {
     const step = "If it no longer runs, repeat its command, or give it up with `slipring backup abandon`.";
     yield warn(`The restore of the bucket ${bucket} has not ended.`, step);

@@ -39,7 +39,9 @@ use slipring_model::{
     BucketId, BucketName, BucketPolicy, ClusterId, KeyEvents, NodeId, PartitionId, Versions, limits,
 };
 
-pub use backups::{BackupChange, BackupSchedule, Backups, FailedBackup, Restoring, TakenBackup};
+pub use backups::{
+    BackupChange, BackupSchedule, Backups, FailedBackup, Restoring, ScheduleOptions, TakenBackup,
+};
 pub use change::{Change, Changes, Exposure, NodeChange, Plan, PlannedMove};
 pub use command::{Applied, Command, Keeper, Refused};
 pub use conversions::{Conversion, ConversionChange, ConversionOutcome, Conversions};
@@ -151,6 +153,8 @@ pub struct Layout {
     globals: Globals,
     #[serde(default, skip_serializing_if = "Backups::is_empty")]
     backups: Backups,
+    #[serde(default, skip_serializing_if = "ScheduleOptions::is_default")]
+    schedule_options: ScheduleOptions,
     /// The members that keep files of applications.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     keepers: BTreeSet<NodeId>,
@@ -202,6 +206,7 @@ impl Layout {
             purges: Purges::default(),
             globals: Globals::default(),
             backups: Backups::default(),
+            schedule_options: ScheduleOptions::default(),
             keepers: BTreeSet::new(),
             databases: Databases::default(),
             conversions: Conversions::default(),
@@ -238,6 +243,7 @@ impl Layout {
             purges: Purges::default(),
             globals: Globals::default(),
             backups: Backups::default(),
+            schedule_options: ScheduleOptions::default(),
             keepers: BTreeSet::new(),
             buckets: self.visible_buckets().map(|(id, entry)| (*id, entry.clone())).collect(),
             conversions: Conversions::default(),

@@ -9,6 +9,8 @@ mod succession;
 
 #[doc(hidden)]
 pub use layout::NEWEST_LEVEL;
+#[doc(hidden)]
+pub use layout::ScheduleOptions;
 pub use layout::{
     Addresses, Applied, Author, BucketEntry, Change, Changes, Command, Exposure, GlobalChange, Holders,
     Keeper, Kinship, Layout, Lineage, Move, MoveId, NodeChange, NodeEntry, NodeLoad, NodeState, NotOneMember,

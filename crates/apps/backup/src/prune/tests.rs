@@ -8,7 +8,7 @@ use super::*;
 use crate::fuzzing::Silent;
 use crate::key::Key;
 use crate::layers::Layer;
-use crate::manifest::{Content, FORMAT, Manifest, Part, SavedBucket, next_id};
+use crate::manifest::{Content, FORMAT, Gap, Manifest, Part, SavedBucket, next_id};
 use crate::target::Target;
 use crate::verify::read_back;
 
@@ -16,6 +16,16 @@ const DAY_MS: u64 = 86_400_000;
 
 /// Adds a chain with one file. Its epoch is its day.
 fn add(archive: &Archive, folder: &str, cluster: &str, day: u64, partial: Option<Vec<u32>>) -> Manifest {
+    add_changed(archive, folder, cluster, day, |manifest| manifest.summary.partial = partial)
+}
+
+fn add_changed(
+    archive: &Archive,
+    folder: &str,
+    cluster: &str,
+    day: u64,
+    change: impl FnOnce(&mut Manifest),
+) -> Manifest {
     let id = next_id(day * DAY_MS, &archive.ids_in(folder).expect("listed"));
     let files = archive.files(&id);
     let file = files.write(b"").expect("written");
@@ -27,7 +37,7 @@ fn add(archive: &Archive, folder: &str, cluster: &str, day: u64, partial: Option
         started_ms: day * DAY_MS,
         epoch: day,
         key: archive.key.as_ref().map(Key::id),
-        partial,
+        follows_conversions: true,
         ..Summary::default()
     };
     let parts =
@@ -36,6 +46,7 @@ fn add(archive: &Archive, folder: &str, cluster: &str, day: u64, partial: Option
     let entry = BucketEntry { name, policy: BucketPolicy::durable(), made_with: None };
     let buckets = vec![SavedBucket::new(BucketId(0), &entry, parts)];
     let mut manifest = Manifest { summary, content: Content { buckets, ..Content::default() } };
+    change(&mut manifest);
     manifest.summary.inventory = read_back(files, &manifest, &mut Silent).expect("intact");
     archive.write(folder, &manifest).expect("written");
     manifest
@@ -80,8 +91,143 @@ fn schedule_prunes_its_own_cluster_and_the_logs_before_its_backups() {
     assert_eq!(days_in(&archive, SEGMENTS), [19, 21]);
 }
 
+/// Takes a full backup, and prunes as a schedule does.
+fn take_scheduled(archive: &Archive, day: u64, every_days: u64, chains: usize, within_days: Option<u64>) {
+    let retention = Retention {
+        chains,
+        within_ms: within_days.map(|days| days * DAY_MS),
+        every_ms: Some(every_days * DAY_MS),
+        now_ms: day * DAY_MS,
+        after: Some(add(archive, FINISHED, "own", day, None).summary),
+        is_trial: false,
+    };
+    prune(archive, &retention, &mut Silent).expect("pruned");
+}
+
+#[test]
+fn burst_of_full_backups_counts_as_one() {
+    let archive = Archive { target: Target::in_memory(), key: None };
+    for day in [100, 200, 300, 400, 401, 402, 403] {
+        take_scheduled(&archive, day, 10, 3, None);
+    }
+    assert_eq!(days_in(&archive, FINISHED), [200, 300, 400, 401, 402, 403]);
+    for day in [500, 600] {
+        take_scheduled(&archive, day, 10, 3, None);
+    }
+    assert_eq!(days_in(&archive, FINISHED), [403, 500, 600]);
+}
+
+#[test]
+fn backup_with_another_key_is_no_base_for_the_history() {
+    let own = Archive { target: Target::in_memory(), key: Some(Key::new(&[7; 32])) };
+    for day in [1, 2] {
+        add(&own, FINISHED, "own", day, None);
+    }
+    add(&Archive { key: None, ..own.clone() }, FINISHED, "own", 3, None);
+    take_scheduled(&own, 20, 10, 1, None);
+    assert_eq!(days_in(&own, FINISHED), [2, 3, 20]);
+}
+
+#[test]
+fn pin_keeps_its_chain_and_the_later_logs_until_it_ends() {
+    let now_ms = std::time::UNIX_EPOCH.elapsed().expect("after 1970").as_millis() as u64;
+    for is_killed in [false, true] {
+        let archive = Archive { target: Target::in_memory(), key: None };
+        for day in [1, 9, 15, 25, 31] {
+            add(&archive, SEGMENTS, "own", day, None);
+        }
+        let backups = [5, 10, 20, 30].map(|day| add(&archive, FINISHED, "own", day, None).summary);
+        let pruned = |now_ms, is_trial| {
+            prune(&archive, &Retention { now_ms, is_trial, ..Retention::default() }, &mut Silent)
+                .expect("pruned")
+        };
+        let pin = archive.pin(&backups[1], &mut Silent).expect("pinned");
+        for is_trial in [true, false] {
+            assert_eq!(pruned(now_ms, is_trial).pinned, [backups[1].id.clone()]);
+        }
+        assert_eq!(days_in(&archive, FINISHED), [10, 30]);
+        assert_eq!(days_in(&archive, SEGMENTS), [9, 15, 25, 31]);
+        assert!(!archive.target.has(&claim_of(&backups[1].chain)).expect("read"));
+        if is_killed {
+            pruned(now_ms + DAY_MS, false);
+        } else {
+            drop(pin);
+            pruned(now_ms, false);
+        }
+        assert_eq!((days_in(&archive, FINISHED), days_in(&archive, SEGMENTS)), (vec![30], vec![25, 31]));
+        assert!(archive.files(&backups[1].chain).listed().expect("listed").is_empty());
+        assert!(archive.pin(&backups[1], &mut Silent).is_err());
+    }
+}
+
+/// The days that stay, of backups that have these buckets besides `default`.
+fn kept_with_buckets(follows_conversions: bool, key: Option<Key>, backups: &[&[(u32, &str)]]) -> Vec<u64> {
+    let mut archive = Archive { target: Target::in_memory(), key };
+    for (day, buckets) in (1..).zip(backups) {
+        add_changed(&archive, FINISHED, "own", day, |manifest| {
+            manifest.summary.follows_conversions = follows_conversions;
+            for (number, name) in *buckets {
+                let default = manifest.content.buckets[0].clone();
+                let name = name.parse().expect("a name");
+                manifest.content.buckets.push(SavedBucket { number: *number, name, ..default });
+            }
+        });
+    }
+    archive.key = None;
+    prune(&archive, &Retention::default(), &mut Silent).expect("pruned");
+    days_in(&archive, FINISHED)
+}
+
+#[test]
+fn only_a_deletion_lets_the_last_backup_of_a_bucket_go() {
+    let orders: &[(u32, &str)] = &[(2, "orders")];
+    assert_eq!(kept_with_buckets(true, None, &[orders, orders, &[]]), [3]);
+    // Release 0.1.3 leaves out a bucket that is converted during the backup.
+    assert_eq!(kept_with_buckets(false, None, &[orders, orders, &[], &[]]), [2, 4]);
+    assert_eq!(kept_with_buckets(false, None, &[orders, &[], &[(3, "orders")]]), [3]);
+    assert_eq!(kept_with_buckets(false, None, &[orders, &[(2, "renamed")]]), [2]);
+    assert_eq!(kept_with_buckets(false, Some(Key::new(&[7; 32])), &[orders, orders, &[]]), [2, 3]);
+}
+
+#[test]
+fn only_backup_of_a_bucket_with_a_lost_blob_stays() {
+    let archive = Archive { target: Target::in_memory(), key: None };
+    add(&archive, FINISHED, "own", 1, None);
+    add_changed(&archive, FINISHED, "own", 2, |manifest| {
+        let gap = Some(Gap::LostBlobs { names: Vec::new(), count: 1 });
+        let photos = SavedBucket { number: 2, gap, ..manifest.content.buckets[0].clone() };
+        manifest.content.buckets.push(photos);
+        manifest.summary.partial = Some(vec![0]);
+    });
+    add(&archive, FINISHED, "own", 3, Some(vec![0]));
+    add(&archive, FINISHED, "own", 4, Some(vec![0]));
+    prune(&archive, &Retention::default(), &mut Silent).expect("pruned");
+    assert_eq!(days_in(&archive, FINISHED), [1, 2, 4]);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn no_extra_backups_shorten_the_history_of_a_schedule(
+        pauses in prop::collection::vec(prop_oneof![0..3_u64, Just(10)], 1..20),
+        chains in 1..4_usize,
+        within_days in prop::option::of(1..60_u64),
+    ) {
+        let archive = Archive { target: Target::in_memory(), key: None };
+        let history = within_days.unwrap_or(0).max(10 * chains as u64);
+        let mut days = vec![100];
+        take_scheduled(&archive, 100, 10, chains, within_days);
+        for pause in pauses {
+            let today = days[days.len() - 1] + pause;
+            days.push(today);
+            take_scheduled(&archive, today, 10, chains, within_days);
+            let needed = days.iter().rposition(|day| *day < today - history).unwrap_or(0);
+            prop_assert!(days_in(&archive, FINISHED).ends_with(&days[needed..]), "{days:?}");
+            // Older ones go, unless they are among the counted chains.
+            prop_assert!(days_in(&archive, FINISHED)[0] + 2 * history + 10 >= today);
+        }
+    }
 
     #[test]
     fn newest_intact_backup_of_each_bucket_stays(

@@ -33,8 +33,6 @@ pub(super) fn restore(
         return Ok(Some(
             "it has other functions; restore it under another name with --as, and use FUNCTION DUMP there",
         ));
-    } else if !session.is_current() {
-        return Ok(Some("some members run an earlier release; upgrade them, and restore it again"));
     }
     // Nodes cache the libraries by their version, so it must be one that this bucket has never had.
     let value = [&(version + 1).to_be_bytes()[..], &rdb::dump_libraries(&libraries)].concat();

@@ -8,7 +8,7 @@ use slipring_node::backup::Catalogue;
 use super::Selection;
 use crate::archive::Archive;
 use crate::error::{Error, time};
-use crate::manifest::{Fate, Gap, Manifest, Origin, SavedBucket, Summary};
+use crate::manifest::{Fate, Gap, Manifest, SavedBucket, Summary};
 use crate::moment::BucketsAt;
 use crate::omissions::Omissions;
 use crate::timeline::Timeline;
@@ -71,7 +71,7 @@ pub(super) fn exclude_later_writes(
         };
         saved.parts = source.saved.parts;
         saved.gap = source.saved.gap;
-        saved.origin = Some(Origin { chain: source.backup.chain, started_ms: source.backup.started_ms });
+        saved.origin = Some(source.backup);
     }
     Ok(())
 }

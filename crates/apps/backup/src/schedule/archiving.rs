@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use slipring_model::Backoff;
+use slipring_model::{Backoff, BucketId};
 use slipring_node::Node;
 use slipring_ring::BackupSchedule;
 use slipring_tasks::coarse_sleep;
 use tokio::sync::watch;
 
 use super::deletions::Deletions;
-use super::{INTERVAL, Own, ReadKey, leads, open, stall_limit};
-use crate::archiver::{Archiver, archived_buckets};
+use super::{INTERVAL, Own, PATIENCE, ReadKey, leads, open, stall_limit};
+use crate::archiver::{Archiver, Pace, archived_buckets};
 use crate::cluster::Session;
 use crate::error::Error;
 use crate::watchdog::Watchdog;
@@ -20,14 +20,21 @@ use crate::watchdog::Watchdog;
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
 
 /// The state of the archive, as far as this node has written it.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 pub(super) struct Archived {
     /// Whether a round has ended or failed.
     pub(super) has_run: bool,
     /// The Unix millisecond up to which the target has all logs, or at which this node has taken over.
     pub(super) until_ms: Option<u64>,
+    /// Whether that moment is one that the target has.
+    pub(super) has_stored: bool,
     /// The logs need a backup that begins at this Unix millisecond or later.
     pub(super) backup_due_ms: Option<u64>,
+    /// The last failure and its schedule, until a round has succeeded.
+    pub(super) failure: Option<(BackupSchedule, String)>,
+    /// The bucket of each shard that cannot be read, with the cause.
+    pub(super) unread: Vec<(BucketId, String)>,
+    pub(super) pace: Pace,
 }
 
 /// The schedule, if this node must archive logs for it.
@@ -38,7 +45,7 @@ pub(super) fn duty(node: &Node) -> Option<BackupSchedule> {
 
 pub(super) async fn run(node: &Node, read_key: ReadKey, state: &watch::Sender<Archived>) {
     let deletions = Deletions::register(node);
-    let mut watchdog = Watchdog::default();
+    let mut watchdog = Watchdog::of("backup");
     let mut backoff = Backoff::new(INTERVAL, BACKOFF_MAX);
     loop {
         coarse_sleep(backoff.delay()).await;
@@ -68,6 +75,7 @@ pub(super) async fn run(node: &Node, read_key: ReadKey, state: &watch::Sender<Ar
             && leads(node)
         {
             tracing::warn!(%error, "cannot archive the logs of strong buckets");
+            state.send_modify(|state| state.failure = Some((schedule, error.to_string())));
         }
     }
 }
@@ -80,7 +88,7 @@ fn archive(
     state: &watch::Sender<Archived>,
     deletions: &Deletions,
 ) -> Result<(), Error> {
-    let archive = open(&own, schedule, read_key)?;
+    let archive = open(own.pulse.clone(), schedule, read_key, PATIENCE)?;
     let node = own.node.clone();
     let mut cluster = own.clone();
     let every = Duration::from_millis(schedule.every_ms);
@@ -92,7 +100,16 @@ fn archive(
         deletions.flush(&mut archiver)?;
         state.send_modify(|state| {
             state.has_run = true;
-            state.until_ms = archiver.until_ms().filter(|until_ms| *until_ms > 0).or(state.until_ms);
+            if let Some(until_ms) = archiver.until_ms().filter(|until_ms| *until_ms > 0) {
+                state.until_ms = Some(until_ms);
+                state.has_stored = true;
+            }
+            // A target that takes only small files lets each new archiver store its empty segment.
+            if archiver.has_stored_entries() {
+                state.failure = None;
+            }
+            state.unread = archiver.unread();
+            state.pace = archiver.pace();
             state.backup_due_ms = archiver.backup_due_ms();
         });
         std::thread::sleep(delay);

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use slipring_model::{BucketId, Error, ErrorKind};
 use slipring_node::{Application, Node};
-use slipring_ring::INTENTS_LEVEL;
 use slipring_service::RedisReply;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -66,10 +65,7 @@ impl Deletions {
 
     fn is_archived(&self, bucket: BucketId) -> bool {
         let layout = self.node.layout();
-        // During an upgrade, the leader may run a release without an archive.
-        layout.level() >= INTENTS_LEVEL
-            && layout.backups().schedule.is_some()
-            && archived_buckets(&layout).contains_key(&bucket)
+        layout.backups().schedule.is_some() && archived_buckets(&layout).contains_key(&bucket)
     }
 
     async fn wait_for_archive(&self, bucket: BucketId) {

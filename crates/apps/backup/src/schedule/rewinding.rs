@@ -13,7 +13,7 @@ use slipring_ring::{BackupSchedule, BucketEntry, Rewind, RewindChange, RewindSta
 use slipring_service::RedisReply;
 use slipring_tasks::coarse_sleep;
 
-use super::{INTERVAL, Own, ReadKey, leads, open, stall_limit};
+use super::{INTERVAL, Own, PATIENCE, ReadKey, leads, open, stall_limit};
 use crate::cluster::{Cluster, Session};
 use crate::error::Error;
 use crate::rewind::{self, Unplanned};
@@ -40,9 +40,9 @@ struct Filler {
 }
 
 pub(super) async fn run(node: &Node, read_key: ReadKey) {
-    let planner = Arc::new(Planner { node: node.clone(), read_key, watchdog: <_>::default() });
+    let planner = Arc::new(Planner { node: node.clone(), read_key, watchdog: Watchdog::of("plan").into() });
     node.add_application(&planner);
-    let mut watchdog = Watchdog::default();
+    let mut watchdog = Watchdog::of("rewind");
     let mut backoff = Backoff::new(INTERVAL, BACKOFF_MAX);
     loop {
         coarse_sleep(backoff.delay()).await;
@@ -102,7 +102,8 @@ fn fill(
     hidden: &BTreeMap<BucketId, BucketEntry>,
 ) -> Result<(), Error> {
     // Another node may have the folder and the key, so a missing one is no reason to give up.
-    let archive = open(&own, schedule, read_key).map_err(|error| Error::Target(error.to_string()))?;
+    let archive = open(own.pulse.clone(), schedule, read_key, PATIENCE)
+        .map_err(|error| Error::Target(error.to_string()))?;
     let mut filler = Filler { own: own.clone(), lack_of_room: None };
     let filled = rewind::fill(&archive, &mut Session::new(&mut filler), hidden, &mut own);
     filler.lack_of_room.map_or(filled, |problem| Err(Error::Refused(problem)))
@@ -131,7 +132,7 @@ fn plan(
     read_key: ReadKey,
     request: &RewindRequest,
 ) -> Result<RewindPreview, Error> {
-    let archive = open(&own, schedule, read_key)?;
+    let archive = open(own.pulse.clone(), schedule, read_key, PATIENCE)?;
     let age_ms = own.node.wall_ms().saturating_sub(request.to_ms);
     let deadline = Instant::now() + Duration::from_millis(ARCHIVE_LAG_MS.saturating_sub(age_ms));
     loop {

@@ -59,7 +59,7 @@ fn no_backup_is_due_during_a_restore() {
 
 #[tokio::test]
 async fn hung_folder_keeps_one_thread_and_gets_no_later_write() {
-    let (folder, mut watchdog) = (tempfile::tempdir().expect("a folder"), Watchdog::default());
+    let (folder, mut watchdog) = (tempfile::tempdir().expect("a folder"), Watchdog::of("backup"));
     let (path, pipe) = (folder.path().to_owned(), folder.path().join("pipe"));
     assert!(std::process::Command::new("mkfifo").arg(&pipe).status().expect("it runs").success());
     let read_and_write = move |pulse| {
@@ -89,6 +89,6 @@ async fn slow_backup_with_progress_outlasts_the_limit() {
         }
         Err::<(), _>(Error::Refused("its own end".to_owned()))
     };
-    let failure = Watchdog::default().run("/a", Duration::from_secs(2), slow).await.expect_err("it fails");
+    let failure = Watchdog::of("backup").run("/a", Duration::from_secs(2), slow).await.expect_err("it fails");
     assert_eq!(failure.to_string(), "its own end");
 }

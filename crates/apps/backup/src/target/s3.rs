@@ -9,8 +9,8 @@ mod profiles;
 mod settings;
 mod sts;
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use base64::Engine;
@@ -36,7 +36,7 @@ pub(super) struct S3 {
     bucket: Bucket,
     /// Empty, or with a `/` at its end.
     prefix: String,
-    key: RefCell<AccessKey>,
+    key: Mutex<AccessKey>,
     client: Client,
 }
 
@@ -60,7 +60,16 @@ impl S3 {
         let bucket = Bucket::new(url, style, name.to_owned(), settings.region()).map_err(|_| invalid())?;
         let client = Client::new(settings.authorities(), patience).map_err(unusable)?;
         let key = credentials::find(&client).map_err(unusable)?;
-        Ok(Self { bucket, prefix, key: RefCell::new(key), client })
+        Ok(Self { bucket, prefix, key: Mutex::new(key), client })
+    }
+
+    /// Renews the key first if it is stale. Other requests wait for that renewal, and need none of their own.
+    fn credentials(&self, is_stale: impl FnOnce(&AccessKey) -> bool) -> Result<Credentials, String> {
+        let mut key = self.key.lock().expect("no holder of the lock panics");
+        if is_stale(&key) {
+            *key = credentials::find(&self.client)?;
+        }
+        Ok(key.credentials.clone())
     }
 
     /// Sends the request that `sign` makes. Returns `None` if the object is missing.
@@ -70,17 +79,13 @@ impl S3 {
         body: &[u8],
         bytes_max: u64,
     ) -> Result<Option<Bytes>, String> {
-        let mut key = self.key.borrow_mut();
-        if key.expires_soon() {
-            *key = credentials::find(&self.client)?;
-        }
-        let mut response = self.client.send("S3", sign(&key.credentials), body, bytes_max)?;
+        let used = self.credentials(AccessKey::expires_soon)?;
+        let mut response = self.client.send("S3", sign(&used), body, bytes_max)?;
         // The key may have been rotated, or this machine's clock may be behind.
         if response.status() == StatusCode::FORBIDDEN || error_code(&response) == Some("ExpiredToken") {
-            let renewed = credentials::find(&self.client)?;
-            if renewed.credentials != key.credentials {
-                *key = renewed;
-                response = self.client.send("S3", sign(&key.credentials), body, bytes_max)?;
+            let renewed = self.credentials(|key| key.credentials == used)?;
+            if renewed != used {
+                response = self.client.send("S3", sign(&renewed), body, bytes_max)?;
             }
         }
         match error_code(&response) {

@@ -19,6 +19,7 @@ use super::receipts::{self, Earlier};
 use super::splices::OwnSplices;
 use super::watched_keys::{self, ExpiredFields};
 use super::{Replica, ReplicaContext, conversion};
+use crate::holds::Throttle;
 use crate::job::{Answers, Job, PeerJob, Task, unknown};
 use crate::message::{AdminOutcome, AdminTask, encode};
 use crate::queues::{Leader, Proof};
@@ -93,8 +94,7 @@ impl Replica {
             )
         };
         let (may_read, may_write) = (is_free(true), is_free(false) && self.raft.accepts_changes());
-        let may_write = may_write
-            && ctx.shard.holds.lock().admits_writes(self.raft.log(), ctx.shard.id.of, ctx.local.now());
+        let may_write = may_write && self.readers_admit(ctx, &queues.writes);
         // A step can take long. A job that has arrived meanwhile may rely on a later layout, such as the end of a restore.
         let is_current = || ctx.local.view().epoch() == ctx.view.epoch();
         let take = |queue: &mut VecDeque<Job>, may: bool| -> VecDeque<Job> {
@@ -117,6 +117,20 @@ impl Replica {
         let queues = ctx.shard.queues.lock();
         let has_jobs = !queues.reads.is_empty() || self.raft.accepts_changes() && !queues.writes.is_empty();
         has_jobs && (has_run || !is_current())
+    }
+
+    /// Whether the readers that save the log let the waiting writes run now. The next tick asks again.
+    fn readers_admit(&self, ctx: &ReplicaContext<'_>, writes: &VecDeque<Job>) -> bool {
+        let now = ctx.local.now();
+        let spares_writers = ctx.view.layout.schedule_options().no_throttle;
+        match ctx.shard.holds.lock().throttle(self.raft.log(), ctx.shard.id.of, spares_writers, now) {
+            Throttle::Open => true,
+            // The other half of the timeout is for the commit.
+            Throttle::Delay => {
+                writes.iter().any(|job| job.deadline.since(now) <= ctx.local.timeouts.request / 2)
+            }
+            Throttle::Block => false,
+        }
     }
 
     fn propose(

@@ -128,6 +128,7 @@ fn command_line(server: &mut Server) -> Result<Vec<String>> {
     words.extend_from_slice(&server.system.variables);
     match server.setup.variant {
         Variant::Plain | Variant::Proxied | Variant::Federation => {}
+        Variant::DistantTarget => words.extend(crate::distant_target::start()?),
         Variant::Tls => {
             let [certificate, key] = server.certify()?;
             words.push(format!("SLIPRING_TLS_CERT={certificate}"));

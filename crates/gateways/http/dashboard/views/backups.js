@@ -1,17 +1,33 @@
-// The schedule of backups, the last good one, and the restores that have not ended.
+// The moments that can be restored, the schedule of backups, the last good one, and the restores that have not ended.
 
 import { get } from "../api.js";
 import { cluster } from "../cluster.js";
-import { html } from "../dom.js";
-import { count, duration, sentence, time } from "../format.js";
+import { html, svg } from "../dom.js";
+import { count, counted, duration, sentence, time, timeInSeconds } from "../format.js";
 import { addView } from "../view.js";
-import { badge, bar, card, note, prose, table } from "../widgets.js";
+import { badge, bar, card, note, prose, shownRefusal, table } from "../widgets.js";
 
 /** @import { Backups } from "../cluster.js" */
+/**
+ * @typedef {{ from_ms: number, until_ms: number }} Span
+ * @typedef {{ read_ms: number | null, backups_ms: number[], buckets: (Span & { bucket: string, gaps: Span[] })[],
+ *   problems: string[] }} Restorable
+ */
+
+/** Each reading of the window fetches all manifests from the target. */
+const WINDOW_REFRESH_MS = 15_000;
+/** The narrowest mark, in percent of a bar. A short gap in a long window must still show. */
+const MARK_PERCENT = 0.6;
+
+/** @type {{ at: number, of: string, answer: Promise<Restorable> } | undefined} */
+let asked;
 
 addView({
   id: "backups",
   title: "Backups",
+  forget() {
+    asked = undefined;
+  },
   async draw() {
     /** @type {Backups} */
     const backups = cluster.backups ?? (await get("v1/backups"));
@@ -21,6 +37,7 @@ addView({
       [bar(done), `${Math.floor(100 * done)} %`],
     ]);
     return [
+      backups.schedule && card("Restorable window", await readWindow(backups).then(restorable, shownRefusal)),
       card("Last good backup", last(backups)),
       card("Schedule", schedule(backups)),
       restores.length > 0 &&
@@ -28,6 +45,62 @@ addView({
     ];
   },
 });
+
+/** @param {Backups} backups */
+function readWindow({ schedule, last }) {
+  const of = JSON.stringify([schedule, last]);
+  if (asked?.of !== of || performance.now() - asked.at >= WINDOW_REFRESH_MS) {
+    asked = { at: performance.now(), of, answer: get("v1/backups/window", WINDOW_REFRESH_MS) };
+  }
+  return asked.answer;
+}
+
+/** The bars repeat the other columns, so a screen reader skips them. @param {Restorable} restorable */
+function restorable({ read_ms, backups_ms, buckets, problems }) {
+  const notes = problems.map((problem) => note(badge("bad", "problem"), " ", prose(sentence(problem))));
+  if (read_ms === null) return notes;
+  if (backups_ms.length === 0 && buckets.length === 0) return [notes, note("The target has no backup yet.")];
+  const first = Math.min(read_ms, backups_ms[0] ?? read_ms, ...buckets.map((bucket) => bucket.from_ms));
+  const end = Math.max(read_ms, backups_ms.at(-1) ?? 0, ...buckets.map((bucket) => bucket.until_ms));
+  const percent = (/** @type {number} */ ms) => (100 * (ms - first)) / Math.max(1, end - first);
+  const mark = (/** @type {string} */ kind, /** @type {Span} */ { from_ms, until_ms }) => {
+    const width = Math.max(MARK_PERCENT, percent(until_ms) - percent(from_ms));
+    const x = Math.min(percent(from_ms), 100 - width);
+    // A gap differs in its shape too, for those who cannot tell the colours apart.
+    const [y, height] = kind === "gap" ? ["0", "100%"] : ["25%", "50%"];
+    return svg("rect", { class: kind, x: `${x.toFixed(2)}%`, width: `${width.toFixed(2)}%`, y, height });
+  };
+  const drawn = (/** @type {Element[]} */ marks) => svg("svg", { class: "window", "aria-hidden": "true" }, marks);
+  const described = (/** @type {Span} */ gap) =>
+    html("small", { class: "below" }, `${timeInSeconds(gap.from_ms)} to ${timeInSeconds(gap.until_ms)}`);
+  const rows = buckets.map((span) => [
+    html("bdi", {}, span.bucket),
+    drawn([mark("covered", span), ...span.gaps.map((gap) => mark("gap", gap))]),
+    timeInSeconds(span.from_ms),
+    timeInSeconds(span.until_ms),
+    span.gaps.length > 0 ? [badge("bad", counted(span.gaps.length, "gap")), span.gaps.map(described)] : "none",
+  ]);
+  const [oldest, newest] = [backups_ms[0], backups_ms.at(-1)];
+  if (oldest !== undefined && newest !== undefined) {
+    // Thousands of increments would share a few pixels.
+    const apart = new Map(backups_ms.map((ms) => [Math.round(percent(ms) / MARK_PERCENT), ms]));
+    rows.unshift([
+      counted(backups_ms.length, "complete backup"),
+      drawn([...apart.values()].map((ms) => mark("covered", { from_ms: ms, until_ms: ms }))),
+      timeInSeconds(oldest),
+      timeInSeconds(newest),
+      "between them",
+    ]);
+  }
+  return [
+    notes,
+    table("Restorable window", ["Data", "Moments", "From", "Until", "Gaps"], rows),
+    note(
+      `The bars span the ${duration(end - first)} before ${timeInSeconds(end)}. `,
+      "A strong bucket can return to any moment of its bar, and other buckets to a backup.",
+    ),
+  ];
+}
 
 /** @param {Backups} backups */
 function last({ last, now_ms }) {
@@ -42,17 +115,24 @@ function last({ last, now_ms }) {
 }
 
 /** @param {Backups} backups */
-function schedule({ schedule, failure }) {
+function schedule({ schedule, failure, archive }) {
   if (!schedule) return note(prose("There is no schedule. `slipring backup schedule TARGET --every 1h` sets one."));
-  const state = failure
-    ? [badge("bad", "failing"), html("small", { class: "below long" }, sentence(failure.message))]
-    : badge("good", "active");
+  const problems = [...(failure ? [{ kind: "failing", ...failure }] : []), ...(archive?.problems ?? [])];
+  const isFailing = problems.some(({ kind }) => kind === "failing");
+  const trouble = isFailing ? badge("bad", "failing") : badge("warn", "at risk");
+  const state = [
+    problems.length > 0 ? trouble : badge("good", "active"),
+    problems.map(({ message }) => html("small", { class: "below long" }, prose(sentence(message)))),
+  ];
   const row = [
     html("bdi", {}, schedule.target),
     state,
     schedule.key_file ? "yes" : "no",
+    schedule.no_throttle ? "leaves gaps" : "slows writers",
     duration(schedule.every_ms),
     count(schedule.keep),
+    duration(Math.max(schedule.keep * schedule.every_ms, schedule.keep_within_ms ?? 0)),
   ];
-  return table("Schedule", ["Target", "State", "Encrypted", "#Interval", "#Full backups kept"], [row]);
+  const titles = ["Target", "State", "Encrypted", "Slow target", "#Interval", "#Full backups kept", "#History kept"];
+  return table("Schedule", titles, [row]);
 }

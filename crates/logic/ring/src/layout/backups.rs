@@ -43,6 +43,18 @@ pub struct BackupSchedule {
     pub since_ms: u64,
 }
 
+/// The settings of a schedule that [`BackupSchedule`] cannot express. Any other value than the default needs
+/// `Feature::ScheduleOptions`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[doc(hidden)]
+pub struct ScheduleOptions {
+    /// The schedule keeps the backups and logs that restore any moment of this time.
+    pub keep_within_ms: Option<u64>,
+    /// Whether the archive gets a gap instead of slowing writers that outrun the target.
+    pub no_throttle: bool,
+}
+
 /// A good backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TakenBackup {
@@ -117,6 +129,14 @@ impl Backups {
     }
 }
 
+impl ScheduleOptions {
+    /// Whether every release can follow a schedule with these options.
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
 impl Restoring {
     /// Whether both restore the same data.
     #[must_use]
@@ -147,11 +167,30 @@ impl Layout {
         &self.backups
     }
 
+    /// The options of the schedule.
+    #[must_use]
+    #[inline]
+    #[doc(hidden)]
+    pub fn schedule_options(&self) -> ScheduleOptions {
+        self.schedule_options
+    }
+
     /// A number that changes whenever a member starts, joins or leaves.
     #[must_use]
     #[doc(hidden)]
     pub fn starts(&self) -> u64 {
         self.nodes.values().fold(0, |sum: u64, node| sum.wrapping_add(node.boot ^ node.incarnation))
+    }
+
+    pub(super) fn set_schedule(
+        &mut self,
+        index: u64,
+        schedule: &BackupSchedule,
+        options: ScheduleOptions,
+    ) -> Result<Applied, Refused> {
+        let applied = self.change_backups(index, &BackupChange::Schedule(Some(schedule.clone())))?;
+        self.schedule_options = options;
+        Ok(applied)
     }
 
     pub(super) fn change_backups(&mut self, index: u64, change: &BackupChange) -> Result<Applied, Refused> {
@@ -167,6 +206,7 @@ impl Layout {
                     schedule.as_ref().is_some_and(|schedule| backups.is_scheduled(&schedule.target));
                 backups.scheduled_ms = backups.scheduled_ms.filter(|_| is_same);
                 (backups.schedule, backups.failure) = (schedule.clone(), None);
+                self.schedule_options = ScheduleOptions::default();
             }
             BackupChange::Took(taken) => {
                 if backups.is_scheduled(&taken.target) {

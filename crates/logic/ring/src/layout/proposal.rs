@@ -69,6 +69,16 @@ pub enum Amendment {
     /// Sets whether the shards of a bucket record the edits of collections, for an audit log with values.
     #[doc(hidden)]
     RecordEdits(BucketId, bool),
+    /// Sets a backup schedule that has options.
+    #[doc(hidden)]
+    Schedule {
+        /// The schedule.
+        schedule: super::BackupSchedule,
+        /// Its options.
+        options: super::ScheduleOptions,
+        /// The client that has asked for it.
+        author: Option<Author>,
+    },
     /// Takes a step in the conversion of a bucket.
     #[doc(hidden)]
     Convert {
@@ -137,6 +147,7 @@ impl Proposal {
             Self::Amendment(
                 Amendment::RaiseCellLevel { level, .. } | Amendment::CreateAtCellLevel { level, .. },
             ) => Feature::ExtremeScores.level().max(*level),
+            Self::Amendment(Amendment::Schedule { .. }) => Feature::ScheduleOptions.level(),
             Self::Amendment(Amendment::FinishUpgrade { .. }) => NEWEST_LEVEL,
             Self::Amendment(Amendment::Fence { .. }) => Feature::LabelFences.level(),
             Self::Amendment(Amendment::Rewind { .. }) => Feature::Rewind.level(),
@@ -284,6 +295,10 @@ impl Layout {
                 return self.change_by(author.as_ref(), |layout| layout.change_rewind(index, change));
             }
             Amendment::Timed { proposal, .. } => return self.apply_unnoted(index, proposal),
+            Amendment::Schedule { schedule, options, author } => {
+                return self
+                    .change_by(author.as_ref(), |layout| layout.set_schedule(index, schedule, *options));
+            }
             Amendment::RecordEdits(bucket, true) => {
                 self.buckets.contains_key(bucket) && self.with_edits.insert(*bucket)
             }

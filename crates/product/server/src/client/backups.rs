@@ -3,6 +3,7 @@
 mod remote;
 mod rewind;
 mod state;
+mod window;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -57,7 +58,7 @@ pub(crate) enum BackupCommand {
     },
     /// Remove old backups. Needs no node and no key.
     ///
-    /// The newest backup that verifies always stays. The exit code is 1 if a later one is damaged.
+    /// The newest backup that verifies always stays, and so does one that a restore is reading. The exit code is 1 if a later one is damaged.
     Prune {
         #[command(flatten)]
         place: Place,
@@ -84,7 +85,8 @@ pub(crate) enum BackupCommand {
     Rewind(rewind::Rewinding),
     /// Let the cluster take backups by itself.
     ///
-    /// One of the nodes takes them. So each node needs the folder, or the variables for S3, and the key file.
+    /// One of the nodes takes them. So each node needs the folder, or the variables for S3, and the key file. The command names each
+    /// node that lacks them, but still sets the schedule, because a volume may be mounted later.
     Schedule {
         /// A folder of the nodes, or s3://BUCKET/PREFIX.
         #[arg(required_unless_present = "off", requires = "every")]
@@ -92,18 +94,28 @@ pub(crate) enum BackupCommand {
         /// The interval, such as 15m or 1d.
         #[arg(long, value_name = "TIME", value_parser = LIFE)]
         every: Option<u64>,
-        /// The number of full backups that stay, with their increments.
+        /// The number of full backups that stay, with their increments. The history is also at least so many intervals long.
         #[arg(long, value_name = "COUNT", default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..))]
         keep: u32,
+        /// Also keep all that restores any moment of this time, such as 30d.
+        #[arg(long, value_name = "TIME", value_parser = LIFE)]
+        keep_within: Option<u64>,
+        /// Let the archive of logs get a gap instead of slowing writers that outrun the target.
+        #[arg(long)]
+        no_throttle: bool,
         /// The file on the nodes with the key that encrypts the backups.
         #[arg(long, value_name = "FILE")]
         key_file: Option<String>,
         /// End the schedule. The backups stay.
-        #[arg(long, conflicts_with_all = ["target", "every", "keep", "key_file"])]
+        #[arg(long, conflicts_with_all = ["target", "every", "keep", "keep_within", "no_throttle", "key_file"])]
         off: bool,
     },
-    /// Show the schedule, the last good backup, and restores that have not ended.
-    Status,
+    /// Show the schedule, the last good backup, the moments that can be restored, and all problems.
+    Status {
+        /// Exit with 1 unless the backups are healthy. With an administrator, every node also tries the target and the key.
+        #[arg(long)]
+        check: bool,
+    },
     /// Give up all restores that have not ended. Their buckets keep the keys that they have, so empty or delete them.
     Abandon,
 }
@@ -165,6 +177,9 @@ impl BackupCommand {
                     HumanBytes(*total_bytes)
                 );
                 client.report(&json!(taken), &text)?;
+                if place.target.to_string_lossy().contains("://") {
+                    state::note_own_port(client);
+                }
                 return tell_omissions(client, &taken.omissions);
             }
             Self::List(place) => return list(client, &place.open(limit)?),
@@ -175,6 +190,7 @@ impl BackupCommand {
                     within_ms: keep_within,
                     now_ms: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()
                         as u64,
+                    every_ms: None,
                     after: None,
                     is_trial: dry_run,
                 };
@@ -185,15 +201,18 @@ impl BackupCommand {
             Self::Schedule { off: true, .. } => {
                 state::show(client, &client.ask_json("DELETE", "/v1/backups/schedule", None)?)?
             }
-            Self::Schedule { target, every, keep, key_file, .. } => {
-                let body = json!({ "target": target, "every_ms": every, "keep": keep, "key_file": key_file })
-                    .to_string();
-                state::show(
-                    client,
-                    &client.ask_with_json("PUT", "/v1/backups/schedule", body.as_bytes())?.json()?,
-                )?;
+            Self::Schedule { target, every, keep, keep_within, no_throttle, key_file, .. } => {
+                let mut body =
+                    json!({ "target": target, "every_ms": every, "keep": keep, "key_file": key_file });
+                // A node of an earlier release rejects these fields even if they are empty.
+                if let Some(fields) = body.as_object_mut() {
+                    fields
+                        .extend(keep_within.map(|within_ms| ("keep_within_ms".to_owned(), json!(within_ms))));
+                    fields.extend(no_throttle.then(|| ("no_throttle".to_owned(), json!(true))));
+                }
+                state::set_schedule(client, &body)?;
             }
-            Self::Status => state::show(client, &client.ask_json("GET", "/v1/backups", None)?)?,
+            Self::Status { check } => return state::status(client, check),
             Self::Abandon => state::show(client, &client.ask_json("DELETE", "/v1/backups/restores", None)?)?,
         }
         Ok(true)
@@ -294,6 +313,9 @@ fn prune(client: &Client, archive: &Archive, retention: &Retention) -> anyhow::R
     let lines: String = pruned.removed.iter().map(|id| format!("{verb} {id}\n")).collect();
     let text = format!("{lines}{verb} {} backups with {}", pruned.removed.len(), HumanBytes(pruned.bytes));
     client.report(&json!(pruned), &text)?;
+    for id in &pruned.pinned {
+        note!("slipring: the backup {id} stays, because a restore is reading its chain; prune again later");
+    }
     for problem in &pruned.problems {
         note!("slipring: {problem}");
     }

@@ -2,10 +2,9 @@
 //!
 //! Invariant: no error contains the path or the query of a URL, because these may contain a signature.
 
-use std::cell::OnceCell;
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,7 +28,7 @@ const QUOTED_MAX: usize = 300;
 
 pub(super) struct Client {
     authorities: PathBuf,
-    tls: OnceCell<TlsConnector>,
+    tls: OnceLock<TlsConnector>,
     /// The timeout of one attempt.
     pub(super) timeout: Duration,
     runtime: Runtime,
@@ -39,7 +38,7 @@ impl Client {
     pub(super) fn new(authorities: PathBuf, timeout: Duration) -> Result<Self, String> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| error.to_string())?;
-        Ok(Self { authorities, tls: OnceCell::new(), timeout, runtime })
+        Ok(Self { authorities, tls: OnceLock::new(), timeout, runtime })
     }
 
     /// Repeats a request while the server is busy or silent, and returns any other response. `service` is its name in errors.

@@ -1,7 +1,10 @@
 //! The commands that change the state of the backups.
 
-use super::super::tests::founded;
+use slipring_model::{ClusterId, Versions};
+
+use super::super::tests::{entry, founded, node};
 use super::*;
+use crate::{Amendment, NodeEntry, Proposal};
 
 fn schedule(target: &str) -> BackupChange {
     let target = target.to_owned();
@@ -126,4 +129,27 @@ fn long_text_is_refused() {
         refuse(&mut layout, &step);
     }
     change(&mut layout, &schedule(&"x".repeat(TEXT_BYTES_MAX)));
+}
+
+#[test]
+fn options_wait_for_the_upgrade_and_end_with_their_schedule() {
+    let BackupChange::Schedule(Some(plain)) = schedule("/a") else { unreachable!() };
+    let options = ScheduleOptions { keep_within_ms: Some(9), no_throttle: true };
+    let proposal = Proposal::Amendment(Amendment::Schedule { schedule: plain, options, author: None });
+    let founded_with =
+        |versions| Layout::found(ClusterId([1; 16]), 2, (node(1), NodeEntry { versions, ..entry(1, "a") }));
+    let newest = Versions { oldest: 13, newest: 14 };
+
+    let mut held = founded_with(newest.held());
+    assert!(held.apply_proposal(9, &proposal).is_err());
+    assert!(held.backups().schedule.is_none() && held.schedule_options().is_default());
+
+    for next in [schedule("/a"), BackupChange::Schedule(None)] {
+        let mut layout = founded_with(newest);
+        layout.apply_proposal(9, &proposal).expect("all members support it");
+        change(&mut layout, &took("/a", 7));
+        assert_eq!((layout.schedule_options(), layout.backups().scheduled_ms), (options, Some(7)));
+        change(&mut layout, &next);
+        assert!(layout.schedule_options().is_default());
+    }
 }

@@ -1,0 +1,114 @@
+//! Answers the questions of `slipring_node::backup_schedule`, which any member may pass on for a client.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::Serialize;
+use slipring_model::{Error, ErrorKind};
+use slipring_node::backup_schedule::{ArchiveState, Question, SERVICE, Window};
+use slipring_node::{Application, Node};
+use slipring_service::RedisReply;
+use tokio::sync::{Mutex, oneshot, watch};
+
+use super::archiving::Archived;
+use super::health::Facts;
+use super::survey::Survey;
+use super::{ReadKey, probe};
+use crate::archive::FINISHED;
+use crate::watchdog::Watchdog;
+
+type Answer<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send>>;
+
+pub(super) struct Reports {
+    node: Node,
+    read_key: ReadKey,
+    archived: watch::Receiver<Archived>,
+    survey: Survey,
+    probes: Mutex<Watchdog>,
+}
+
+impl Reports {
+    pub(super) fn register(node: &Node, read_key: ReadKey, archived: watch::Receiver<Archived>) -> Arc<Self> {
+        let probes = Mutex::new(Watchdog::of("probe"));
+        let reports =
+            Arc::new(Self { node: node.clone(), read_key, archived, survey: Survey::new(), probes });
+        node.add_application(&reports);
+        reports
+    }
+
+    /// Sends no answer to a question that nobody waits for any more.
+    async fn reply(&self, question: Question, asker: oneshot::Sender<Bytes>) {
+        let answer = match question {
+            Question::State => encode(&self.state().await),
+            Question::Window => encode(&self.window().await),
+            Question::Probe(schedule) => {
+                let mut watchdog = self.probes.lock().await;
+                if asker.is_closed() {
+                    return;
+                }
+                encode(&probe::run(&self.node, &mut watchdog, schedule, self.read_key).await)
+            }
+        };
+        drop(asker.send(answer));
+    }
+
+    async fn state(&self) -> ArchiveState {
+        let layout = self.node.layout();
+        let backups = layout.backups();
+        let mut state = ArchiveState::default();
+        if let Some(schedule) = &backups.schedule {
+            let archived = self.archived.borrow().clone();
+            let facts = Facts {
+                schedule,
+                backups,
+                archived: &archived,
+                no_throttle: layout.schedule_options().no_throttle,
+                node: self.node.id().short(),
+                name_of: &|bucket| layout.buckets().get(&bucket).map(|entry| entry.name.to_string()),
+                now_ms: self.node.wall_ms(),
+            };
+            state.problems = facts.problems();
+            state.until_ms = archived.until_ms.filter(|_| archived.has_stored);
+        }
+        if let Some(last) = &backups.last {
+            let manifest = format!("{FINISHED}/{}", last.id);
+            state.problems.extend(probe::own_port(&self.node, &last.target, &manifest).await);
+        }
+        state
+    }
+
+    async fn window(&self) -> Window {
+        match &self.node.layout().backups().schedule {
+            Some(schedule) => self.survey.window(&self.node, schedule, self.read_key).await,
+            None => Window::default(),
+        }
+    }
+}
+
+impl Application for Reports {
+    fn service(&self) -> &'static str {
+        SERVICE
+    }
+
+    fn redis(self: Arc<Self>, _command: &str, _arguments: &[Bytes]) -> Answer<RedisReply> {
+        Box::pin(async { Err(Error::new(ErrorKind::Invalid, "the backup schedule has no Redis commands")) })
+    }
+
+    fn answer(self: Arc<Self>, question: Bytes, _data: Bytes) -> Answer<Bytes> {
+        Box::pin(async move {
+            let question = serde_json::from_slice(&question)
+                .map_err(|_| Error::new(ErrorKind::Invalid, "the question is from a later release"))?;
+            let (asker, answer) = oneshot::channel();
+            let reports = Arc::clone(&self);
+            // The task has the rights of the node, and its watchdog must see the end of a probe that the asker gives up.
+            self.node
+                .spawn("report of the backup schedule", async move { reports.reply(question, asker).await });
+            answer.await.map_err(|_| Error::unavailable("the node is stopping"))
+        })
+    }
+}
+
+fn encode(answer: &impl Serialize) -> Bytes {
+    serde_json::to_vec(answer).expect("plain data").into()
+}

@@ -1,0 +1,198 @@
+//! Sets the backup schedule, and asks the application that follows it for its state.
+//!
+//! That state changes every few seconds, so it stays in the memory of the layout group's leader. Questions and answers are JSON,
+//! to which a later release can add fields.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use slipring_model::{Error, ErrorKind, Feature, NodeId};
+use slipring_ring::{BackupChange, BackupSchedule, ScheduleOptions};
+use slipring_tasks::Boxed;
+
+use crate::backups::check_administrator;
+use crate::history::Edit;
+use crate::node::Node;
+
+/// The name under which peers reach the application. It has no buckets.
+pub const SERVICE: &str = "backup schedule";
+/// The longest time for which a node works on its target before it answers.
+pub const TARGET_TIME: Duration = Duration::from_secs(10);
+/// The time for an answer, besides that work.
+const ANSWER_TIME: Duration = Duration::from_secs(2);
+
+/// A question for the application.
+#[derive(Serialize, Deserialize)]
+pub enum Question {
+    /// For the leader. Answered by an [`ArchiveState`].
+    State,
+    /// For the leader. Answered by a [`Window`].
+    Window,
+    /// Any node tries the target and the key. Answered by an optional [`Problem`].
+    Probe(BackupSchedule),
+}
+
+/// The health of the backups, besides the failures that the layout records.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct ArchiveState {
+    /// The Unix millisecond up to which the target has the logs of all strong buckets.
+    pub until_ms: Option<u64>,
+    /// All that needs an operator.
+    pub problems: Vec<Problem>,
+}
+
+/// Something that needs an operator.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Problem {
+    /// One of failing, slow, late, gap, old, own_port and unknown. A later release may add kinds.
+    pub kind: String,
+    /// What has happened, and the next step.
+    pub message: String,
+}
+
+/// The moments that the target of the schedule can restore.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Window {
+    /// The Unix millisecond at which the target was read. Null until a reading has succeeded.
+    pub read_ms: Option<u64>,
+    /// The start of each complete backup, in Unix milliseconds. Quorum buckets and blobs have only these moments.
+    pub backups_ms: Vec<u64>,
+    /// The strong buckets, by name.
+    pub buckets: Vec<BucketWindow>,
+    /// The damaged manifests, and the reason why the last reading has failed.
+    pub problems: Vec<String>,
+}
+
+/// The moments of one strong bucket.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BucketWindow {
+    /// Its name.
+    pub bucket: String,
+    /// The first moment, in Unix milliseconds.
+    pub from_ms: u64,
+    /// The last moment.
+    pub until_ms: u64,
+    /// The times between them that cannot be restored.
+    pub gaps: Vec<WindowGap>,
+}
+
+/// A time that cannot be restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WindowGap {
+    /// The last moment before it, in Unix milliseconds.
+    pub from_ms: u64,
+    /// The first moment after it.
+    pub until_ms: u64,
+}
+
+impl Problem {
+    /// A problem of a kind.
+    #[must_use]
+    pub fn new(kind: &str, message: String) -> Self {
+        Self { kind: kind.to_owned(), message }
+    }
+}
+
+/// Sets the schedule.
+///
+/// # Errors
+/// Those of [`Node::propose`]. `Conflict`: the options need the end of an upgrade.
+pub fn set(node: &Node, schedule: BackupSchedule, options: ScheduleOptions) -> Boxed<'_, Result<(), Error>> {
+    Boxed::new(async move {
+        if options.is_default() {
+            return node.change_backups(BackupChange::Schedule(Some(schedule))).await.map(drop);
+        }
+        check_administrator()?;
+        node.layout().check_feature(Feature::ScheduleOptions)?;
+        node.commit_edit(Edit::Schedule(schedule, options)).await.map(drop)
+    })
+}
+
+/// The health of the backups. The silence of the leader is a problem too, unless there is no schedule.
+pub fn state(node: &Node) -> Boxed<'_, ArchiveState> {
+    Boxed::new(async move {
+        if node.layout().backups().schedule.is_none() {
+            return ask(node, node.id(), &Question::State, ANSWER_TIME).await.unwrap_or_default();
+        }
+        ask_leader(node, &Question::State, ANSWER_TIME).await.unwrap_or_else(|reason| {
+            let message = format!("the state of the backup schedule is unknown, because {reason}");
+            ArchiveState { until_ms: None, problems: vec![Problem::new("unknown", message)] }
+        })
+    })
+}
+
+/// The moments that can be restored. Without a schedule, the window is empty.
+pub fn window(node: &Node) -> Boxed<'_, Window> {
+    Boxed::new(async move {
+        if node.layout().backups().schedule.is_none() {
+            return Window::default();
+        }
+        ask_leader(node, &Question::Window, TARGET_TIME + ANSWER_TIME).await.unwrap_or_else(|reason| {
+            let problem = format!("the restorable window is unknown, because {reason}");
+            Window { problems: vec![problem], ..Window::default() }
+        })
+    })
+}
+
+/// Lets every member try the target and the key of the schedule, because any of them may lead next.
+///
+/// # Errors
+/// `Forbidden`: the caller is no administrator.
+pub fn probe(node: &Node) -> Boxed<'_, Result<Vec<Problem>, Error>> {
+    Boxed::new(async move {
+        check_administrator()?;
+        let layout = node.layout();
+        let Some(schedule) = layout.backups().schedule.clone() else { return Ok(Vec::new()) };
+        let question = &Question::Probe(schedule);
+        let probes = layout.nodes().keys().map(|&member| async move {
+            let answer = ask::<Option<Problem>>(node, member, question, TARGET_TIME + ANSWER_TIME).await;
+            answer.unwrap_or_else(|reason| {
+                Some(Problem::new(
+                    "unknown",
+                    format!("the backup target was not tried everywhere, because {reason}"),
+                ))
+            })
+        });
+        let mut problems = Vec::new();
+        for problem in futures::future::join_all(probes).await.into_iter().flatten() {
+            if !problems.contains(&problem) {
+                problems.push(problem);
+            }
+        }
+        Ok(problems)
+    })
+}
+
+async fn ask_leader<A: DeserializeOwned>(
+    node: &Node,
+    question: &Question,
+    patience: Duration,
+) -> Result<A, String> {
+    let leader = node.layout_group().leader;
+    let leader = leader.ok_or("the layout group has no leader to take backups; see `slipring status`")?;
+    ask(node, leader, question, patience).await
+}
+
+/// The error is a clause that names the member.
+async fn ask<A: DeserializeOwned>(
+    node: &Node,
+    member: NodeId,
+    question: &Question,
+    patience: Duration,
+) -> Result<A, String> {
+    // The questions store nothing, so a member that holds the upgrade gets them too.
+    let newest = node.layout().nodes().get(&member).map(|entry| entry.versions.released().newest);
+    if newest.is_some_and(|newest| newest < Feature::ScheduleOptions.level()) {
+        return Err(format!("node {} runs an earlier release", member.short()));
+    }
+    let question = Bytes::from(serde_json::to_vec(question).expect("plain data"));
+    let answer = node.ask_application((member, SERVICE), (question, Bytes::new()), patience).await;
+    let read = |answer: Bytes| {
+        serde_json::from_slice(&answer).map_err(|error| Error::new(ErrorKind::Invalid, error.to_string()))
+    };
+    answer
+        .and_then(read)
+        .map_err(|error| format!("node {} gave no answer ({})", member.short(), error.message))
+}

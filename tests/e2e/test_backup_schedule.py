@@ -1,0 +1,250 @@
+"""What a schedule keeps, how it treats a slow or broken target, and what `backup status` says about that."""
+
+import contextlib
+import http.server
+import random
+import threading
+import time
+import urllib.parse
+
+import pytest
+
+from backups import backup, begin, end, failure, running
+from conftest import PATIENCE, Node, slipring, wait_until
+from purging import client, create
+from s3 import serving
+from test_backup_moments import flood, quiet_moment, schedule
+
+pytestmark = pytest.mark.feature_69
+TARGET = "s3://store/backups"
+
+
+class Store(http.server.ThreadingHTTPServer):
+    """Enough of S3, in memory. `before` gets each request's method, name and size; a number that it returns is the status."""
+
+    request_queue_size = 128
+
+    def __init__(self):
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.objects = {}
+        self.before = lambda *_: None
+        endpoint = f"http://127.0.0.1:{self.server_port}"
+        self.variables = {"AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "secret", "AWS_ENDPOINT_URL_S3": endpoint}
+
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def answer(self):
+        url = urllib.parse.urlsplit(self.path)
+        name = url.path.removeprefix("/store/")
+        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        objects = self.server.objects
+        status, reply = self.server.before(self.command, name, len(body)) or 200, b""
+        if status != 200:
+            reply = b"<Error><Code>AccessDenied</Code></Error>"
+        elif self.command == "PUT":
+            objects[name] = body
+        elif self.command == "DELETE":
+            objects.pop(name, None)
+        elif not name:
+            reply = listing(objects.copy(), urllib.parse.parse_qs(url.query)["prefix"][0])
+        elif name in objects:
+            reply = objects[name]
+        else:
+            status, reply = 404, b"<Error><Code>NoSuchKey</Code></Error>"
+        with contextlib.suppress(ConnectionError):
+            self.send_response(status)
+            self.send_header("Content-Length", str(len(reply)))
+            self.end_headers()
+            self.wfile.write(reply)
+
+    do_GET = do_PUT = do_DELETE = answer
+
+    def log_message(self, *_):
+        pass
+
+
+def listing(objects, prefix):
+    row = "<Contents><Key>{}</Key><Size>{}</Size><ETag>0</ETag><LastModified>1970-01-01T00:00:00Z</LastModified></Contents>"
+    rows = "".join(row.format(name, len(body)) for name, body in objects.items() if name.startswith(prefix))
+    return f'<ListBucketResult xmlns="http://s3.amazonaws.com/doc/2006-03-01/">{rows}</ListBucketResult>'.encode()
+
+
+@pytest.fixture
+def store():
+    with Store() as store:
+        threading.Thread(target=store.serve_forever, args=(0.01,)).start()
+        try:
+            yield store
+        finally:
+            store.shutdown()
+
+
+@pytest.fixture
+def node(store, tmp_path_factory):
+    """A node that reaches the store, with the default request timeout."""
+    node = Node(tmp_path_factory.mktemp("node"), 0)
+    node.environment = store.variables
+    try:
+        yield node.start()
+    finally:
+        node.kill()
+
+
+def problems(node):
+    return " ".join(backup("status", node=node)["problems"])
+
+
+def wait_until_healthy(node):
+    wait_until("it is healthy", lambda: slipring("backup", "status", "--check", node=node, check=False).returncode == 0)
+
+
+def test_extra_backups_keep_the_history_of_the_schedule(node, tmp_path):
+    (bucket,) = create([node], "ledger", "--preset", "strong")
+    bucket.set("key", "first")
+    schedule(node, tmp_path, "--keep", 1)
+    bucket.set("key", "then")
+    moment = quiet_moment()
+    bucket.flushdb()
+    # With a new key, the backup that the next bucket causes is a full one.
+    (tmp_path / "key").write_text("ab" * 32)
+    backup("schedule", tmp_path, "--key-file", tmp_path / "key", "--every", "1h", "--keep", 1, node=node)
+    for count, name in enumerate(["second", "third"], start=2):
+        create([node], name, "--preset", "strong")
+        # The next backup begins only after the pruning that follows the previous one.
+        wait_until("it is saved", lambda count=count: len(backup("status", node=node)["window"]["buckets"]) == count)
+    backup("restore", tmp_path, "--bucket", "ledger", "--as", "copy", "--at", moment, node=node)
+    assert client(node, "copy").get("key") == b"then"
+
+
+def test_restore_pins_its_backup_against_another_machine(node, store):
+    client(node).set("key", "old")
+    old = backup("create", TARGET, node=node, variables=store.variables)
+    client(node).set("key", "new")
+    backup("create", TARGET, "--full", node=node, variables=store.variables)
+    is_reading, may_read = threading.Event(), threading.Event()
+
+    def hold_reads(method, name, _):
+        if method == "GET" and f"data/{old['chain']}/" in name and not name.endswith("pruning"):
+            is_reading.set()
+            may_read.wait(PATIENCE)
+
+    store.before = hold_reads
+    restore = ("restore", TARGET, "--backup", old["id"], "--bucket", "default", "--as")
+    restoring = begin(*restore, "pinned", node=node, variables=store.variables)
+    assert is_reading.wait(PATIENCE)
+    pruned = backup("prune", TARGET, "--keep", 1, variables=store.variables)
+    may_read.set()
+    end(restoring)
+    assert (pruned["removed"], pruned["pinned"]) == ([], [old["id"]]) and client(node, "pinned").get("key") == b"old"
+
+    store.before = lambda method, *_: None if method == "GET" else 403
+    assert "not protected" in end(begin(*restore, "read-only", node=node, variables=store.variables))[1]
+    assert client(node, "read-only").get("key") == b"old"
+    store.before = lambda *_: None
+    assert backup("prune", TARGET, "--keep", 1, variables=store.variables)["removed"] == [old["id"]]
+
+
+def test_options_are_shown_and_saved(node, tmp_path):
+    assert "no schedule" in failure("status", "--check", node=node)["problems"][0]
+    schedule(node, tmp_path, "--keep-within", "30d", "--no-throttle")
+    state = backup("status", "--check", node=node)
+    assert state["schedule"]["keep_within_ms"] == 30 * 86_400_000 and state["schedule"]["no_throttle"]
+    assert state["window"]["backups_ms"] == [state["last"]["started_ms"]]
+    with running(1) as cluster:
+        restored = backup("restore", tmp_path, node=cluster.nodes[0])
+    assert "--keep-within 2592000s --no-throttle" in str(restored["skipped"])
+    plain = backup("schedule", tmp_path, "--every", "1h", node=node)["schedule"]
+    assert plain["keep_within_ms"] is None and not plain["no_throttle"]
+
+
+def test_every_node_tries_the_target_and_reports_the_archive(tmp_path):
+    target, key = tmp_path / "volume", tmp_path / "key"
+    command = ("schedule", target, "--every", "1s", "--key-file", key)
+    with running(2) as cluster:
+        first, second = cluster.nodes
+        create(cluster.nodes, "ledger", "--preset", "strong")
+        assert end(begin(*command, node=first))[1].count(f"the folder {target} is missing") == 2
+        target.mkdir()
+        assert end(begin(*command, node=second))[1].count("cannot read the backup key file") == 2
+        for node in cluster.nodes:
+            wait_until("it fails", lambda node=node: "archive of logs is FAILING" in problems(node))
+            assert "NOT healthy" in end(begin("status", "--check", node=node), 1)[0]
+        key.write_text("ab" * 32)
+        for node in cluster.nodes:
+            wait_until_healthy(node)
+            assert "  ledger    [" in end(begin("status", node=node))[0]
+
+
+def test_status_names_a_target_that_rejects_the_archive(node, store):
+    (bucket,) = create([node], "ledger", "--preset", "strong")
+    schedule(node, TARGET)
+    wait_until_healthy(node)
+    store.before = lambda method, *_: 403 if method == "PUT" else None
+    flood(bucket, 5)
+    wait_until("status says why", lambda: "AccessDenied" in slipring("status", node=node).stdout)
+    state = failure("status", "--check", node=node)
+    assert [problem["kind"] for problem in state["archive"]["problems"]] == ["failing"]
+    assert state["window"]["buckets"][0]["bucket"] == "ledger"
+    store.before = lambda *_: None
+    wait_until_healthy(node)
+
+
+def test_target_on_the_own_s3_port_is_named(tmp_path):
+    with serving(tmp_path) as port:
+        node, target = port.node, f"s3://{port.new_bucket()}/backups"
+        key = port.create_key("default")
+        variables = {"AWS_ACCESS_KEY_ID": key.id, "AWS_SECRET_ACCESS_KEY": key.secret, "AWS_ENDPOINT_URL_S3": port.url}
+        assert "OWN S3 port" in end(begin("create", target, node=node, variables=variables))[1]
+        assert "OWN S3 port" in failure("status", "--check", node=node)["problems"][0]
+        node.kill()
+        node.environment = variables
+        node.start()
+        scheduled = lambda: end(begin("schedule", target, "--every", "1h", node=node))[1]
+        wait_until("the probe reaches the port", lambda: "OWN S3 port" in scheduled())
+
+
+def narrow_link(bytes_per_second):
+    """All uploads share it."""
+    link = threading.Lock()
+
+    def carry(_method, _name, size):
+        with link:
+            time.sleep(size / bytes_per_second)
+
+    return carry
+
+
+def test_slow_target_slows_writers_without_an_error(node, store):
+    (bucket,) = create([node], "ledger", "--preset", "strong")
+    schedule(node, TARGET)
+    store.before = narrow_link(2_000_000)
+    values = random.Random(1)
+
+    def write_more():
+        for number in range(20):
+            bucket.set(number, values.randbytes(250_000))
+        return slipring("status", node=node).stdout
+
+    wait_until("status says why", lambda: "writes to the bucket ledger are SLOWED" in write_more())
+    # These meet the throttle, and the client raises any error.
+    for _ in range(8):
+        write_more()
+    assert "--no-throttle" in problems(node)
+    store.before = lambda *_: None
+    moment = quiet_moment()
+    wait_until("all is archived", lambda: backup("status", node=node)["window"]["buckets"][0]["until_ms"] >= moment)
+    assert "has a gap" not in node.log.read_text()
+
+
+def test_without_the_throttle_the_window_gets_a_gap(node, store):
+    (bucket,) = create([node], "ledger", "--preset", "strong")
+    schedule(node, TARGET, "--no-throttle")
+    store.before = narrow_link(2_000_000)
+    flood(bucket, 400)
+    lost = quiet_moment()
+    store.before = lambda *_: None
+    wait_until("status names the gap", lambda: "has a GAP" in problems(node))
+    backup("create", TARGET, node=node, variables=store.variables)
+    (gap,) = wait_until("the window has it", lambda: backup("status", node=node)["window"]["buckets"][0]["gaps"])
+    assert gap["from_ms"] < lost
+    assert "x" in next(line for line in end(begin("status", node=node))[0].splitlines() if line.startswith("  ledger"))

@@ -66,6 +66,8 @@ struct RewindState {
     to_ms: Option<u64>,
     /// The chosen names. Without any: all buckets.
     buckets: Vec<String>,
+    /// The names that the buckets had which are set aside. Finishing deletes those.
+    set_aside: Vec<String>,
     /// The restored share, from 0 to 1.
     done: f64,
     /// Why the rewind waits, or has failed.
@@ -137,12 +139,21 @@ fn described(node: &Node) -> Json<RewindState> {
     let Some(rewind) = &layout.rewinds().running else {
         let problem = layout.rewinds().failure.clone();
         let state = if problem.is_some() { "failed" } else { "none" };
-        return Json(RewindState { state, to_ms: None, buckets: Vec::new(), done: 0.0, problem });
+        return Json(RewindState {
+            state,
+            to_ms: None,
+            buckets: Vec::new(),
+            set_aside: Vec::new(),
+            done: 0.0,
+            problem,
+        });
     };
     let restores = rewind.next.keys().filter_map(|bucket| layout.backups().restores.get(bucket));
     let shares: Vec<f64> =
         restores.map(|restoring| restoring.next.map_or(1.0, |next| next as f64 / u64::MAX as f64)).collect();
+    let hidden = rewind.next.values().flatten().filter(|_| rewind.stage != RewindStage::Filling);
     Json(RewindState {
+        set_aside: hidden.map(|label| label.name.to_string()).collect(),
         state: match rewind.stage {
             RewindStage::Filling => "filling",
             RewindStage::Switched => "switched",

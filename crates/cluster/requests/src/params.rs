@@ -2,16 +2,13 @@
 
 use std::time::Duration;
 
-use slipring_model::{BucketId, BucketSpec, Bug, Moment, Mutant, NodeId};
+use slipring_model::{BucketId, BucketSpec, Bug, Feature, Moment, Mutant, NodeId};
 use slipring_peering::{PeerDeadline, Peering};
 use slipring_replication::Quorums;
 use slipring_service::Access;
 
 use crate::operation::Operation;
 use crate::target::Target;
-
-/// The protocol level of the first release whose replicas report all missed writes that an overwrite must replace.
-const MISSED_WRITES_LEVEL: u8 = 14;
 
 /// The time of a forwarded request divided by this number is reserved for the way back of the answer.
 const ANSWER_SHARE: u32 = 10;
@@ -77,7 +74,8 @@ impl RequestParams {
     #[inline]
     pub(crate) fn is_blind(&self, target: Target<'_>) -> bool {
         self.access == Access::BlindWrite
-            && (target.view.level >= MISSED_WRITES_LEVEL || !self.needs_read_for_older_replicas(target))
+            && (target.view.level >= Feature::MissedWrites.level()
+                || !self.needs_read_for_older_replicas(target))
     }
 
     /// A replica of an older release acknowledges an overwrite that has missed increments, so a quorum read must find them first.
@@ -85,7 +83,7 @@ impl RequestParams {
     fn needs_read_for_older_replicas(&self, Target { view, bucket, place, .. }: Target<'_>) -> bool {
         // The read must not need more replicas than the write, or the write would fail in an outage that it can survive.
         let is_as_available = !place.is_sloppy && place.quorum.r <= self.write_acks.unwrap_or(place.quorum.w);
-        view.layout.installed_level() < MISSED_WRITES_LEVEL
+        view.layout.installed_level() < Feature::MissedWrites.level()
             && is_as_available
             && self.is_ordered(&bucket.bucket.spec, &place.write_quorums(self.write_acks))
     }

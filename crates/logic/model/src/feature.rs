@@ -20,6 +20,8 @@ pub enum Feature {
     ExtremeScores,
     /// Messages and backups contain cells whose siblings together exceed the usual frame.
     LargeCells,
+    /// A replica reports the writes that an overwrite has missed. Nothing is stored, so the members' versions are enough.
+    MissedWrites,
 }
 
 impl Feature {
@@ -33,7 +35,8 @@ impl Feature {
             | Self::Rewind
             | Self::ScheduleOptions
             | Self::ExtremeScores
-            | Self::LargeCells => 14,
+            | Self::LargeCells
+            | Self::MissedWrites => 14,
         }
     }
 }

@@ -53,12 +53,11 @@ impl Rewinding {
         let mut plan = Value::Null;
         match stage(&before) {
             "filling" if is_same => note!("slipring: this rewind is running already; following it"),
-            // The command may have been killed just before it learned of the switch.
-            "switched" if is_same => {
-                note!(
-                    "slipring: this rewind has switched already; to rewind once more, first run it with --finish"
-                );
-            }
+            // Success would tell a script that the writes since the switch are gone too.
+            "switched" if is_same => bail!(
+                "this rewind has switched already, and nothing more was changed; end it with `slipring backup rewind \
+                 --finish`, and repeat it if the writes since its switch should go too"
+            ),
             _ => plan = self.begin(client, to_ms)?,
         }
         let state = follow(client, to_ms)?;
@@ -92,12 +91,14 @@ impl Rewinding {
     }
 
     fn end(&self, client: &Client, before: &Value) -> anyhow::Result<()> {
-        let question =
-            "This deletes the buckets that the rewind has set aside, and cannot be undone. Finish?";
+        let question = format!(
+            "This deletes the buckets that are set aside ({}), and cannot be undone. Finish?",
+            set_aside(before)
+        );
         if self.finish
             && !self.yes
             && matches!(stage(before), "switched" | "undone")
-            && confirm(question)? == Some(false)
+            && confirm(&question)? == Some(false)
         {
             bail!("the end of the rewind was not confirmed; nothing was changed");
         }
@@ -108,7 +109,9 @@ impl Rewinding {
             "undone" => {
                 say!("the replaced buckets are back");
                 explain!(
-                    "the rewound ones are set aside, with any writes to them; `slipring backup rewind --finish` deletes them"
+                    "the buckets that clients have used since the switch are set aside, with any writes to them: {}; \
+                     `slipring backup rewind --finish` deletes them",
+                    set_aside(&state)
                 );
             }
             _ if self.undo => say!("the rewind is cancelled, and the buckets are unchanged"),
@@ -118,9 +121,14 @@ impl Rewinding {
     }
 }
 
-/// Reports a rewind that needs its operator. A node of an older release has none.
+/// Null from a node of an older release.
+pub(super) fn state(client: &Client) -> Value {
+    client.ask_json("GET", PATH, None).unwrap_or_default()
+}
+
+/// Reports a rewind that needs its operator.
 pub(super) fn tell(client: &Client) -> anyhow::Result<()> {
-    let state = client.ask_json("GET", PATH, None).unwrap_or_default();
+    let state = state(client);
     let to = time(at(&state, "/to_ms").as_u64().unwrap_or(0));
     let problem =
         at(&state, "/problem").as_str().map_or_else(String::new, |problem| format!("; it waits: {problem}"));
@@ -207,6 +215,10 @@ fn post(client: &Client, path: &str, body: &Value) -> anyhow::Result<Value> {
 
 fn stage(state: &Value) -> &str {
     at(state, "/state").as_str().unwrap_or("none")
+}
+
+fn set_aside(state: &Value) -> String {
+    at(state, "/set_aside").as_array().into_iter().flatten().map(plain).collect::<Vec<_>>().join(", ")
 }
 
 fn share(state: &Value) -> f64 {

@@ -48,6 +48,7 @@ pub(super) fn status(client: &Client, checks: bool) -> anyhow::Result<bool> {
     add(&mut state, "window", json!(window));
     add(&mut state, "problems", json!([told, further.clone()].concat()));
     if client.is_json {
+        add(&mut state, "rewind", super::rewind::state(client));
         say!("{state}");
         return Ok(is_healthy || !checks);
     }

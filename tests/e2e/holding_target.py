@@ -39,7 +39,10 @@ class Backup:
 
 
 class Hold:
-    """Lets the requests of one user for the files of one folder wait."""
+    """Lets the requests of one user for the files of one folder wait.
+
+    The first read of a file passes. That is its writer's check, so the archive goes on while a rewind waits.
+    """
 
     def __init__(self, user: str, method: str, folder: str) -> None:
         self.request = (user, method, folder)
@@ -54,6 +57,7 @@ class Target:
         # In the order of their ends. Pruning removes none from this list.
         self.backups: list[Backup] = []
         self.holds: list[Hold] = []
+        self.unread: set[str] = set()
 
     def variables(self, user: str) -> dict[str, str]:
         """The environment that leads a process to this target, and to no other server."""
@@ -77,12 +81,15 @@ class Target:
         user = query["X-Amz-Credential"].partition("/")[0]
         name = urllib.parse.unquote(parts.path).removeprefix("/backups").removeprefix("/")
         folder = name.partition("/")[0]
+        is_first_read = method == "GET" and name in self.unread
+        self.unread.discard(name)
         for hold in self.holds:
-            if hold.request == (user, method, folder):
+            if hold.request == (user, method, folder) and not is_first_read:
                 hold.reached.set()
                 hold.released.wait()
         if method == "PUT":
             self.files[name] = body
+            self.unread.add(name)
             if folder == "manifests":
                 summary = json.loads(body.partition(b"\n")[0])
                 taken = Backup(summary["id"], summary["chain"], summary["started_ms"], now_ms(), user == NODES)

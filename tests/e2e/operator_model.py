@@ -71,7 +71,6 @@ class Rewound:
 
     replaced: State
     returned: State
-    switched_ms: int
     is_undone: bool = False
 
 
@@ -231,4 +230,5 @@ class Model:
         if self.rewinding is None:
             return set()
         moment, names = self.rewinding
-        return {identity for identity, bucket in moment.state.items() if not names or bucket.name in names}
+        chosen = [identity for identity, bucket in moment.state.items() if not names or bucket.name in names]
+        return {identity for identity in chosen if self.bucket_at(moment, identity).is_required}

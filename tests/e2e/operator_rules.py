@@ -29,7 +29,18 @@ from operator_model import (
     numbered,
     without,
 )
-from operator_run import BALLAST, CACHE, INSIST_S, JUST_FILLED, Background, Clients, Outcome, Run, TargetCluster
+from operator_run import (
+    BALLAST,
+    CACHE,
+    INSIST_S,
+    JUST_FILLED,
+    Background,
+    Clients,
+    Outcome,
+    Run,
+    TargetCluster,
+    is_filling,
+)
 
 Rule = Callable[..., None]
 # The rules by the names of their steps, and the commands that they run.
@@ -44,6 +55,8 @@ KINDS = {
 # The clock of a shard may differ a little from that of the test, so no step comes closer to a moment.
 QUIET_MS = 100
 MIB = 1 << 20
+# The repetition of a killed command may come after the switch.
+SWITCHED = "has switched already"
 
 
 def rule(*commands: str) -> Callable[[Rule], Rule]:
@@ -213,7 +226,7 @@ def convert(run: Run, name: str, kind: str, hold: str | None = None) -> None:
 
     if hold and must is Must.SUCCEED:
         run.record(changed(model.live, identity, is_strong=None), began_ms)
-        run.background = Background(run.begin(*words), None, judge)
+        run.background = Background(words, run.begin(*words), None, judge)
     else:
         run.change(must, converted(), lambda: run.command(*words))
 
@@ -247,7 +260,9 @@ def backup(run: Run, kind: str = "any", hold: str | None = None) -> None:
     """A backup that overlaps other steps may fail. Later restores judge its content."""
     words = ("backup", "create", URL, *(["--full"] if kind == "full" else []))
     is_busy = run.filling is not None or run.model.rewinding is not None or run.background is not None
-    run.start(must_unless(False, is_busy), words, lambda _: None, ("PUT", hold) if hold else None)
+    run.start(
+        must_unless(False, is_busy), words, lambda _: None, run.target.hold(run.user, "PUT", hold) if hold else None
+    )
 
 
 @rule("slipring backup schedule")
@@ -393,7 +408,7 @@ def restore(run: Run, bucket: str, into: str | None = None, at: str | None = Non
             run.record({**model.live, identity: dataclasses.replace(found[0], filled_ms=JUST_FILLED)}, began_ms)
 
     words = ["backup", "restore", URL, "--bucket", bucket, *(["--as", into] if into else []), "--json"]
-    run.start(must, [*words, *options_of(model, at)], judge, ("GET", hold) if hold else None)
+    run.start(must, [*words, *options_of(model, at)], judge, run.target.hold(run.user, "GET", hold) if hold else None)
 
 
 @rule("slipring backup restore")
@@ -423,7 +438,7 @@ def rebuild(run: Run, at: str | None = None, hold: str | None = None) -> None:
         fresh.nodes[0].kill()
 
     words = ["backup", "restore", URL, "--json", *options_of(model, at)]
-    run.start(must, words, judge, ("GET", hold) if hold else None, fresh.nodes[0])
+    run.start(must, words, judge, run.target.hold(run.user, "GET", hold) if hold else None, fresh.nodes[0])
 
 
 # Rewinds
@@ -431,13 +446,14 @@ def rebuild(run: Run, at: str | None = None, hold: str | None = None) -> None:
 
 def must_rewind(model: Model, then: Moment, names: tuple[str, ...]) -> Must:
     chosen = {identity: bucket for identity, bucket in then.state.items() if not names or bucket.name in names}
+    saved = {identity: bucket for identity, bucket in chosen.items() if model.bucket_at(then, identity).is_required}
     staying = without(model.live, chosen) if names else {}
     is_wrong = (
         model.schedule_began_ms is None
         or model.rewound is not None
         or model.rewinding not in (None, (then, names))
         or len(chosen) < len(names)
-        or has_clash([*chosen.values(), *staying.values()])
+        or has_clash([*saved.values(), *staying.values()])
     )
     is_converting = any(bucket.is_strong is None for bucket in model.live.values())
     return must_unless(is_wrong, is_converting or not model.promises(then, chosen))
@@ -445,34 +461,37 @@ def must_rewind(model: Model, then: Moment, names: tuple[str, ...]) -> Must:
 
 @rule("slipring backup rewind")
 def rewind(run: Run, at: str, *names: str, hold: str | None = None) -> None:
+    """The nodes fill the copies, so a hold concerns their reads."""
     model, then = run.model, run.model.moments[at]
     must = must_rewind(model, then, names)
     if must is Must.SUCCEED and run.filling:
         must = Must.DO_EITHER
     chosen = [identity for identity, bucket in then.state.items() if not names or bucket.name in names]
-    was_rewinding = model.rewinding is not None
     step = run.step
 
     def judge(outcome: Outcome) -> None:
-        if must is Must.FAIL or outcome.is_killed:
+        if must is Must.FAIL:
             return
         if run.step != step and model.rewinding is None:
             assert not outcome.is_done, f"a cancelled rewind has switched: {outcome.text}"
-        elif outcome.is_done:
+        elif outcome.is_done or run.step != step and SWITCHED in outcome.messages:
             assert must_rewind(model, then, names) is not Must.FAIL, f"the rewind must fail: {outcome.text}"
             switch(run, then, chosen, not names, outcome)
         else:
             is_promised = must is Must.SUCCEED and must_rewind(model, then, names) is Must.SUCCEED
             assert not is_promised, f"the rewind fails: {outcome.messages}"
             # It may have begun. An operator cancels it, and the live data must stay as it is.
-            if not was_rewinding:
-                run.command("backup", "rewind", "--undo")
-                model.rewinding = None
+            if is_filling(run.node):
+                run.insist(Must.SUCCEED, lambda: run.command("backup", "rewind", "--undo"))
+            model.rewinding = None
 
-    words = ["backup", "rewind", "--to", then.at_ms, *(word for name in names for word in ("--bucket", name)), "--yes"]
-    background = run.background
-    run.start(must, words, judge, ("GET", hold) if hold else None)
-    if run.background is not background:
+    # A rewind of empty buckets reads no file, and would switch while the model thinks that it waits.
+    expected = [model.bucket_at(then, identity) for identity in chosen]
+    reads_files = any(one.is_required and all(v.cells for source in one.sources for v in source) for one in expected)
+    held = run.target.hold(NODES, "GET", hold) if hold and reads_files and must is not Must.FAIL else None
+    buckets = [word for name in names for word in ("--bucket", name)]
+    words = ["backup", "rewind", "--to", then.at_ms, *buckets, "--yes", "--json"]
+    if run.start(must, words, judge, held, has_begun=lambda: is_filling(run.node)):
         model.rewinding = (then, names)
 
 
@@ -480,28 +499,30 @@ def switch(run: Run, then: Moment, chosen: list[int], is_whole: bool, outcome: O
     """Judges the buckets that a rewind has returned, and enters them into the model."""
     model = run.model
     found = {bucket.labels: bucket for bucket in run.clients.buckets(run.node)}
+    # A command that follows a running rewind prints no plan.
+    plan = outcome.output and outcome.json()["buckets"] or []
+    effects = {row["new_name"]: row["effect"] for row in plan}
     returned, left_alone = {}, {}
     for identity in chosen:
         expected, name = model.bucket_at(then, identity), then.state[identity].name
         bucket = found.get(then.state[identity].labels)
         live = model.live.get(identity)
-        if not expected.is_required:
-            assert name in outcome.text, f"no backup has {name}, and the rewind does not say so: {outcome.text}"
-        if bucket and expected.allows(bucket):
-            returned[identity] = dataclasses.replace(bucket, filled_ms=JUST_FILLED)
+        is_unchanged = found.get(live.labels) == live if live else not bucket
+        if not expected.is_required and (effects.get(name) not in ("exact", "older") if plan else is_unchanged):
+            left_alone |= {identity: live} if live else {}
         else:
-            assert not expected.is_required, f"found {bucket}, expected {expected}\n{outcome.text}"
-            if live and found.get(live.labels) == live:
-                left_alone[identity] = live
+            assert bucket and expected.allows(bucket), f"found {bucket}, expected {expected}\n{outcome.text}"
+            assert effects.get(name) != "exact" or bucket == then.state[identity], f"{bucket} is not exact"
+            returned[identity] = dataclasses.replace(bucket, filled_ms=JUST_FILLED)
     staying = {**left_alone, **({} if is_whole else without(model.live, chosen))}
-    replaced = without(model.live, staying)
-    run.record({**staying, **returned}, run.step_began_ms)
-    model.rewound = Rewound(replaced, returned, now_ms())
+    model.rewound = Rewound(replaced=without(model.live, staying), returned=returned)
     model.rewinding = None
+    run.record({**staying, **returned}, run.step_began_ms)
 
 
 @rule("slipring backup rewind")
 def undo(run: Run) -> None:
+    """Buckets that were created after the switch stay, unless they have the name or number of a replaced one."""
     model, rewound = run.model, run.model.rewound
     attempt = lambda: run.command("backup", "rewind", "--undo")
     if rewound is None or rewound.is_undone:
@@ -509,13 +530,13 @@ def undo(run: Run) -> None:
             model.rewinding = None
         return
     back = {identity: dataclasses.replace(one, filled_ms=JUST_FILLED) for identity, one in rewound.replaced.items()}
-    after = {**without(model.live, rewound.returned), **back}
-    # Buckets that were created after the switch stay, so they may be in the way.
-    is_untouched = all(
-        identity in model.live and model.live[identity].filled_ms <= rewound.switched_ms
-        for identity in rewound.returned
-    )
-    if run.change(must_unless(has_clash(after.values()), not is_untouched), after, attempt):
+    others = without(model.live, rewound.returned)
+    staying = {identity: one for identity, one in others.items() if not has_clash([one, *back.values()])}
+    is_busy = run.filling is not None or any(bucket.is_strong is None for bucket in model.live.values())
+    # Clients need a database 0, and a bucket `default`.
+    after = {**staying, **back}
+    is_usable = numbered(after, 0) is not None and named(after, "default") is not None
+    if run.change(must_unless(not is_usable, is_busy), after, attempt):
         model.rewound = dataclasses.replace(rewound, is_undone=True)
 
 
@@ -543,10 +564,14 @@ def release(run: Run) -> None:
 
 @rule()
 def kill(run: Run) -> None:
-    """Kills the command that waits at its hold."""
-    if run.background and run.background.hold:
-        run.background.process.kill()
-        run.background.process.wait()
+    """Kills the command that waits at its hold. A rewind goes on without it, so the same command follows that again."""
+    if (background := run.background) and background.hold:
+        background.process.kill()
+        background.process.wait()
+        if run.model.rewinding:
+            run.end(background.process)
+            run.background = dataclasses.replace(background, process=run.begin(*background.words))
+            return
     release(run)
 
 

@@ -68,6 +68,7 @@ class Outcome:
 class Background:
     """A command that runs while other steps do."""
 
+    words: Sequence[object]
     process: subprocess.Popen[str]
     hold: Hold | None
     # The rest of its rule.
@@ -95,6 +96,12 @@ def listed(node: Node) -> list[Bucket]:
     buckets = json.loads(http(node, "GET", "/v1/buckets")[1])["buckets"]
     is_strong = lambda one: one["policy"].get("consistency") == "strong"
     return [Bucket(one["name"], one["number"], is_strong(one), {}) for one in buckets if one["name"] != CACHE]
+
+
+def is_filling(node: Node) -> bool:
+    """Whether a rewind has begun, and has not switched."""
+    status, body, _ = http(node, "GET", "/v1/backups/rewind")
+    return bool(status == 200 and (json.loads(body) or {}).get("state") == "filling")
 
 
 class Clients:
@@ -172,8 +179,8 @@ class Run:
             node.process.send_signal(signal.SIGCONT)
             self.paused = None
 
-    def begin(self, *words: object, node: Node | None = None, user: str = "operator") -> subprocess.Popen[str]:
-        process = begin(node or self.node, words, self.target.variables(user))
+    def begin(self, *words: object, node: Node | None = None) -> subprocess.Popen[str]:
+        process = begin(node or self.node, words, self.target.variables(self.user))
         self.stack.callback(process.kill)
         self.wake(node or self.node)
         return process
@@ -280,30 +287,41 @@ class Run:
                 assert time.monotonic() < deadline, f"node {node.index} lists {listed(node)}, not {self.model.live}"
                 time.sleep(0.02)
 
+    @property
+    def user(self) -> str:
+        """The name under which the commands of the present step ask the target."""
+        return f"step-{self.step}"
+
     def start(
         self,
         must: Must,
         words: Sequence[object],
         judge: Callable[[Outcome], None],
-        held_at: tuple[str, str] | None = None,
+        hold: Hold | None = None,
         node: Node | None = None,
-    ) -> None:
-        """Runs a long command. If it sends a request with the method and folder of `held_at`, it waits there."""
-        user = f"step-{self.step}"
-        hold = self.target.hold(user, *held_at) if held_at and must is not Must.FAIL else None
+        has_begun: Callable[[], bool] = lambda: True,
+    ) -> bool:
+        """Runs a long command. Returns whether it waits at `hold`, and so stays in the background."""
+        waiting: list[Background] = []
 
         def attempt() -> Outcome:
-            process = self.begin(*words, node=node, user=user)
-            if hold:
-                wait_until("the command waits or ends", lambda: hold.reached.is_set() or process.poll() is not None)
-                if hold.reached.is_set():
-                    self.background = Background(process, hold, judge)
+            process = self.begin(*words, node=node)
+            if hold and must is not Must.FAIL:
+                is_held = lambda: hold.reached.is_set() and has_begun()
+                wait_until("the command waits or ends", lambda: process.poll() is not None or is_held())
+                if process.poll() is None:
+                    waiting.append(Background(words, process, hold, judge))
                     return Outcome(True)
             return self.end(process)
 
         outcome = self.insist(must, attempt)
-        if not (hold and hold.reached.is_set()):
-            judge(outcome)
+        if waiting:
+            (self.background,) = waiting
+            return True
+        if hold:
+            hold.released.set()
+        judge(outcome)
+        return False
 
 
 @contextlib.contextmanager

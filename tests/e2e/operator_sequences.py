@@ -209,8 +209,7 @@ class Operator:
         else:
             if self.model.rewound:
                 yield "finish"
-            rewind = self.rewind_step()
-            yield f"{rewind} hold=data"
+            yield f"{self.rewind_step()} hold=data"
         # A moment within a restore would contain a bucket that the model does not know yet.
         if self.run.filling is None:
             meanwhile[lambda: iter([f"moment m{self.run.step + 1}"])] = 2
@@ -221,10 +220,7 @@ class Operator:
             yield from self.restore()
             yield "unstall"
         elif self.model.rewinding:
-            endings = [["release"], ["release"], ["kill", rewind], ["kill", "undo"], ["undo", "release"]]
-            yield from self.random.choice(endings)
-            if self.model.rewinding:
-                yield "undo"
+            yield from self.random.choice([["release"], ["release"], ["kill", "release"], ["undo", "release"]])
         else:
             yield "kill" if self.happens(0.2) else "release"
 

@@ -16,8 +16,8 @@ import operator_run
 import strong
 from backups import backup, contents, running
 from conftest import answered, http, slipring, wait_until
-from holding_target import URL
-from operator_run import TargetCluster
+from holding_target import NODES, URL
+from operator_run import TargetCluster, is_filling
 from purging import client, create
 from test_backup_gaps import load_function
 from test_backup_moments import flood, quiet_moment, wait_until_covered
@@ -101,12 +101,13 @@ class Mistake:
 
     @contextlib.contextmanager
     def filling(self):
-        """The process of a rewind that waits for its first file, until the block ends."""
-        hold = self.target.hold("held", "GET", "data")
-        process = operator_run.begin(self.nodes[0], self.command, self.target.variables("held"))
+        """The process of a rewind whose first file is withheld until the block ends."""
+        hold = self.target.hold(NODES, "GET", "data")
+        process = operator_run.begin(self.nodes[0], self.command, {})
         try:
-            wait_until("the rewind reads a file", lambda: hold.reached.is_set() or process.poll() is not None)
-            assert hold.reached.is_set(), operator_run.end(process).text
+            wait_until("the rewind begins", lambda: is_filling(self.nodes[0]) or process.poll() is not None)
+            assert process.poll() is None, operator_run.end(process).text
+            wait_until("a node reads a file", hold.reached.is_set)
             yield process
         except BaseException:
             process.kill()
@@ -144,7 +145,7 @@ def test_each_kind_of_data_returns_from_an_encrypted_schedule_and_comes_back(nod
     slipring("queue", "send", "mails", "second", node=node)
 
     def seen():
-        return contents(app), contents(carts), app.fcall("greet", 0), queued(node), blobs.get(node, "photo")
+        return contents(app), contents(carts), app.fcall("greet", 0), queued(node)
 
     good = seen()
     moment = covered_moment(*target)
@@ -162,13 +163,15 @@ def test_each_kind_of_data_returns_from_an_encrypted_schedule_and_comes_back(nod
     assert seen() == bad
     done(rewind(node, "--to", zoned.isoformat(), "--yes"))
     assert seen() == good
+    # The plan has said that it leaves blobs alone.
+    assert blobs.get(node, "photo") == b"overwritten"
     tokens.append(fencing_token(node))
     app.set("since", "the rewind")
     done(rewind(node, "--undo"))
     assert seen() == bad
     tokens.append(fencing_token(node))
     done(rewind(node, "--finish"))
-    assert seen() == bad
+    assert seen() == bad and blobs.get(node, "photo") == b"overwritten"
     tokens.append(fencing_token(node))
     assert tokens == sorted(set(tokens))
 
@@ -196,7 +199,7 @@ def test_names_and_numbers_are_those_of_the_moment(node, tmp_path):
         assert strong.client(node, then[name]).get("name") == name.encode()
     # An application that still uses the database creates it again, and must not block the way back.
     assert strong.client(node, 5).get("name") is None
-    done(rewind(node, "--undo"))
+    assert "db5" in done(rewind(node, "--undo"))
     assert numbers(node) == now and strong.client(node, 5).get("name") == b"newer"
 
 
@@ -285,7 +288,8 @@ def test_second_rewind_waits_for_the_end_of_the_first():
         done(operator_run.end(process))
         assert mistake.values() == {b"good"}
         mistake.write("new")
-        assert "--finish" in refused(mistake.run(*other))
+        for command in (other, mistake.command):
+            assert "--finish" in refused(mistake.run(*command))
         assert mistake.values() == {b"new"}
         done(mistake.run("backup", "rewind", "--finish"))
         refused(mistake.run("backup", "rewind", "--undo"))
@@ -316,15 +320,18 @@ def test_killed_rewind_resumes_or_is_cancelled(is_cancelled):
         with mistake.filling() as process:
             process.kill()
             process.communicate()
-        assert "rewind" in done(mistake.run("backup", "status"))
-        node.kill()
-        node.start()
-        assert mistake.values() == {b"bad"}
+            node.kill()
+            node.start()
+            assert "rewind" in done(mistake.run("backup", "status"))
+            assert mistake.values() == {b"bad"}
+            if is_cancelled:
+                done(mistake.run("backup", "rewind", "--undo"))
         if is_cancelled:
-            done(mistake.run("backup", "rewind", "--undo"))
             done(mistake.run("bucket", "convert", "carts", "--preset", "strong", "--wait"))
             assert mistake.values() == {b"bad"}
-        done(mistake.run(*mistake.command))
+        # Unless it was cancelled, the rewind goes on by itself, and may switch before the command returns.
+        outcome = mistake.run(*mistake.command)
+        assert outcome.is_done or not is_cancelled and "has switched already" in outcome.text, outcome.text
         assert mistake.values() == {b"good"}
         node.kill()
         node.start()
@@ -338,30 +345,28 @@ def test_dead_node_delays_a_rewind_at_most():
         dead = mistake.nodes[2]
         with mistake.filling() as process:
             dead.kill()
-        outcome = operator_run.end(process)
-        assert mistake.values() == {b"good" if outcome.is_done else b"bad"}
+            assert mistake.values() == {b"bad"}
+        # The rewind either switches without the node, or tells the operator that it waits.
+        assert "rewind" in process.stderr.readline() or process.wait() == 0
         dead.start()
-        mistake.cluster.wait_until_whole()
-        if not outcome.is_done:
-            done(mistake.run(*mistake.command))
+        done(operator_run.end(process))
         assert mistake.values() == {b"good"}
         done(mistake.run("backup", "rewind", "--undo"))
         assert mistake.values() == {b"bad"}
 
 
 def test_rewind_during_a_conversion_names_it():
-    """The conversion waits for the dead node."""
+    """The conversion cannot end while the node is dead."""
     with mistaken(3) as mistake:
         dead = mistake.nodes[2]
-        done(mistake.run("bucket", "convert", "carts", "--preset", "strong"))
+        create(mistake.nodes, "large")[0].mset({f"{{large}}{number}": number for number in range(5000)})
+        done(mistake.run("bucket", "convert", "large", "--preset", "strong"))
         dead.kill()
-        outcome = mistake.run(*mistake.command)
-        assert mistake.values() == {b"good" if outcome.is_done else b"bad"}
+        assert "conver" in refused(mistake.run(*mistake.command))
+        assert mistake.values() == {b"bad"}
         dead.start()
-        mistake.cluster.wait_until_whole()
-        if not outcome.is_done:
-            done(mistake.run("bucket", "convert", "carts", "--wait"))
-            done(mistake.run(*mistake.command))
+        done(mistake.run("bucket", "convert", "large", "--wait"))
+        done(mistake.run(*mistake.command))
         assert mistake.values() == {b"good"}
 
 

@@ -41,7 +41,7 @@ from stored_services import Functions, Names, call
 from test_extremes import slow_disk
 
 FORMATS = sorted(int(path.name.split(".")[0]) for path in ARCHIVES.glob("*.tar.xz"))
-NEWEST_FORMAT = 2
+NEWEST_FORMAT = 3
 STORED = [(number, case) for number in FORMATS for case in [*CASES, *([SEALED] if number >= 1 else [])]]
 # This archive is from a build shortly before its release. The archive `0.1.3-47c1860f` is from the release itself.
 PREVIEW = "0.1.3"
@@ -246,7 +246,7 @@ class Killer:
 
 
 @pytest.mark.parametrize(
-    ("number", "case"), [(number, case) for number, case in STORED if number < NEWEST_FORMAT and "stopped" not in case]
+    ("number", "case"), [(number, case) for number, case in STORED if number < 2 and "stopped" not in case]
 )
 def test_kills_on_the_way_to_the_newest_format_lose_nothing(unpack, number, case):
     nodes = unpack(number, case)

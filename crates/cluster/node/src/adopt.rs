@@ -10,8 +10,8 @@ use slipring_model::{BucketId, Mutant, NodeId};
 use slipring_peering::{NO_MEMBER, outdates, proof_of};
 use slipring_repair::HeldPartitions;
 use slipring_replica::{Bucket, Stores, View};
-use slipring_ring::{Layout, NodeEntry, NodeState};
-use slipring_tasks::{block_in_place, coarse_sleep};
+use slipring_ring::{Layout, NEWEST_LEVEL, NodeEntry, NodeState};
+use slipring_tasks::{block_in_place, coarse_sleep, warn_limited};
 
 use crate::running::Running;
 
@@ -44,6 +44,11 @@ pub(crate) fn prepare(
     before: Option<&View>,
     layout: &Arc<Layout>,
 ) -> Result<Arc<View>, String> {
+    if layout.minimum_level() >= NEWEST_LEVEL
+        && let Err(error) = stores.disk.raise_format()
+    {
+        warn_limited!(%error, "the data directory keeps its format number for now; the next layout or start tries again");
+    }
     let mut buckets: BTreeMap<BucketId, Arc<Bucket>> = BTreeMap::new();
     for (id, entry) in layout.buckets() {
         let known = before.and_then(|view| view.bucket(*id)).map(|known| Arc::clone(&known.bucket));

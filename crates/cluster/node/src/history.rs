@@ -42,7 +42,11 @@ impl Edit {
                     | Command::Backup(BackupChange::Begin { .. })
             ),
             Self::Labels(_) => true,
-            Self::Conversion(_) | Self::Fence(_) | Self::Rewind(_) | Self::FinishUpgrade => false,
+            Self::Schedule(..)
+            | Self::Conversion(_)
+            | Self::Fence(_)
+            | Self::Rewind(_)
+            | Self::FinishUpgrade => false,
         }
     }
 

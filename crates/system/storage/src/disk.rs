@@ -68,6 +68,8 @@ const BEHIND_REST: Duration = Duration::from_millis(5);
 /// Records on disk.
 pub struct DiskEngine {
     dir: PathBuf,
+    /// The data directory, until it has the newest format.
+    unraised: Mutex<Option<PathBuf>>,
     /// Absent only while the files are opened again.
     open: ArcSwapOption<Open>,
     /// Present only during that time.
@@ -153,6 +155,7 @@ impl DiskEngine {
         let torn_tails = mark.lock().torn_tails();
         let engine = Self {
             dir: dir.to_owned(),
+            unraised: Mutex::new(data_directory.map(Path::to_owned)),
             open: ArcSwapOption::from_pointee(Open::start(records)?),
             unflushed: Mutex::default(),
             mark,
@@ -313,6 +316,13 @@ impl Engine for DiskEngine {
 
     fn torn_tails(&self) -> u64 {
         self.torn_tails
+    }
+
+    fn raise_format(&self) -> Result<(), Error> {
+        let mut unraised = self.unraised.lock();
+        unraised.as_deref().map_or(Ok(()), crate::format::note_newest)?;
+        *unraised = None;
+        Ok(())
     }
 
     fn batches(&self) -> Option<u64> {

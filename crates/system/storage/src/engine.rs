@@ -165,6 +165,15 @@ pub trait Engine: Send + Sync + 'static {
         Some(0)
     }
 
+    /// Makes earlier releases refuse the data directory, because they would misread what follows.
+    ///
+    /// # Errors
+    /// The number of the format cannot be stored.
+    #[doc(hidden)]
+    fn raise_format(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// The space in use and the space left.
     fn space(&self) -> Space {
         Space::default()

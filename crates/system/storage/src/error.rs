@@ -47,7 +47,7 @@ pub enum Error {
     #[error(
         "{place} has format {format}, which is newer than this release: it reads formats up to {}; start the release that \
          wrote it, or a later one; nothing was changed",
-        crate::format_numbers::FORMAT
+        crate::format_numbers::NEWEST_FORMAT
     )]
     NewerFormat {
         /// The data directory.
@@ -59,7 +59,7 @@ pub enum Error {
     #[error(
         "{place} names no format; write into it the number that the same file has on another node of the same release, \
          such as {}; nothing was changed",
-        crate::format_numbers::FORMAT
+        crate::format_numbers::NEWEST_FORMAT
     )]
     UnknownFormat {
         /// The file.

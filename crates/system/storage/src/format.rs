@@ -7,6 +7,7 @@
 //! | 0 | in the store and its journal; a key is the name of its record |
 //! | 1 | in a log and the store; names of records are escaped, and `data/owner` names their node |
 //! | 2 | as in 1, but the log has reused segments, which alone hold Raft entries; a small key may be one packed record |
+//! | 3 | as in 2, but records and the layout may have the features of protocol 14 |
 
 use std::io::{self, Read as _};
 use std::path::Path;
@@ -14,6 +15,7 @@ use std::path::Path;
 use crate::Error;
 use crate::files::write;
 pub use crate::format_numbers::FORMAT;
+use crate::format_numbers::NEWEST_FORMAT;
 
 pub(crate) const FORMAT_FILE: &str = "format";
 /// Later formats may add lines after the number.
@@ -35,8 +37,8 @@ fn read(directory: &Path) -> Result<Option<u32>, Error> {
     };
     let text = String::from_utf8_lossy(&bytes);
     match text.trim_start_matches('\u{feff}').split_whitespace().next().map(str::parse) {
-        Some(Ok(format @ 1..=FORMAT)) => Ok(Some(format)),
-        Some(Ok(format)) if format > FORMAT => {
+        Some(Ok(format @ 1..=NEWEST_FORMAT)) => Ok(Some(format)),
+        Some(Ok(format)) if format > NEWEST_FORMAT => {
             Err(Error::NewerFormat { place: directory.display().to_string(), format })
         }
         _ => Err(Error::UnknownFormat { place: path.display().to_string() }),
@@ -45,8 +47,17 @@ fn read(directory: &Path) -> Result<Option<u32>, Error> {
 
 /// Raises the format of a directory to [`FORMAT`].
 pub(crate) fn note(directory: &Path) -> Result<(), Error> {
-    if read(directory)? == Some(FORMAT) {
+    raise(directory, FORMAT)
+}
+
+/// Makes earlier releases refuse a directory.
+pub(crate) fn note_newest(directory: &Path) -> Result<(), Error> {
+    raise(directory, NEWEST_FORMAT)
+}
+
+fn raise(directory: &Path, format: u32) -> Result<(), Error> {
+    if read(directory)? >= Some(format) {
         return Ok(());
     }
-    write(&directory.join(FORMAT_FILE), format!("{FORMAT}\n").as_bytes())
+    write(&directory.join(FORMAT_FILE), format!("{format}\n").as_bytes())
 }

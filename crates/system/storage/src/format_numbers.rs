@@ -2,3 +2,6 @@
 
 /// The format of a new or migrated directory.
 pub const FORMAT: u32 = 2;
+
+/// The format of a directory whose cluster has finished the upgrade to this release.
+pub(crate) const NEWEST_FORMAT: u32 = 3;

@@ -177,6 +177,10 @@ impl Engine for WatchedEngine {
         self.engine.batches()
     }
 
+    fn raise_format(&self) -> Result<(), Error> {
+        self.engine.raise_format()
+    }
+
     fn space(&self) -> Space {
         self.engine.space()
     }

@@ -2,6 +2,6 @@ apiVersion: v2
 name: slipring
 description: A peer-to-peer data store for Redis, HTTP and gRPC clients
 type: application
-version: 0.1.3
-appVersion: 0.1.3
+version: 0.1.4
+appVersion: 0.1.4
 kubeVersion: ">=1.27.0-0"

@@ -17,9 +17,9 @@ use crate::world::{Size, World};
 
 const BUCKET: BucketKind = BucketKind::Buffered;
 const RULE: &str = "overwrite";
-/// The host that coordinates all keys, and one that stays up.
-const COORDINATOR: usize = 0;
-const SURVIVOR: usize = 1;
+/// The host that coordinates all keys, and the founder, which stays up. An older release could not join a newer founder.
+const COORDINATOR: usize = 1;
+const SURVIVOR: usize = 0;
 /// The versions of release 0.1.3.
 const OLDER_RELEASE: Versions = Versions { oldest: 12, newest: 13 };
 /// The delay of each link while round trips are counted, in simulated milliseconds. All other delays are far shorter.

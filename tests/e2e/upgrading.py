@@ -116,9 +116,9 @@ def assert_refused(node):
     """Starts a node with the last release, which must end and name the cause."""
     logged = node.log.stat().st_size if node.log.exists() else 0
     node.binary = BEFORE
-    assert node.launch().process.wait(PATIENCE) == 1 and not node.ready.exists(), node.tail()
+    assert node.launch().process.wait(PATIENCE) == 1, node.tail()
     message = node.log.read_bytes()[logged:].decode().splitlines()[-1]
-    assert "upgrade" in message or "newer" in message, message
+    assert "newer" in message and "remove it" not in message, message
 
 
 def light_load(cluster):

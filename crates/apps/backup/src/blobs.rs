@@ -50,7 +50,7 @@ pub(crate) struct Snapshot {
 impl Snapshot {
     pub(crate) fn pin(session: &mut Session<'_>, bucket: BucketId) -> Result<Self, Error> {
         let pin = UploadId(random());
-        let is_pinned = ask(session, Step::Pin(bucket, pin), Bytes::new())?;
+        let is_pinned: bool = ask(session, Step::Pin(bucket, pin), Bytes::new())?;
         Ok(Self { bucket, pin: is_pinned.then_some(pin) })
     }
 

@@ -105,7 +105,8 @@ fn deletion_and_ordinary_expiry_leave_nothing_in_the_journal() {
         ("HINCRBY k a 5; EXPIRE k 200", "HINCRBY k a 1"),
         ("INCRBY k 5; EXPIRE k 200", "INCR k"),
     ] {
-        check_late_write(start, "EXPIRE k 300", "DEL k", Journal(&[]));
+        let renewed = [Run(0, start), Exchange, Run(0, "EXPIRE k 300"), Wait { seconds: 250 }];
+        check([Case::new([&renewed[..], &[Run(1, "DEL k"), Sweep(1), Exchange, Journal(&[])]].concat())]);
         check_late_write(start, "DEL other", write, Journal(&[]));
         let in_time = [Run(0, start), Exchange, Run(0, "EXPIRE k 300"), Run(1, write), Exchange];
         check([Case::new([&in_time[..], &[Journal(&[])]].concat())]);

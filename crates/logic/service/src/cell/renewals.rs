@@ -3,7 +3,8 @@
 //! The new write stands, because its client has seen an empty key. The replica that holds the renewal still has the old content when that
 //! write arrives, and keeps it for the conflict journal. This file only judges two copies of a cell, and changes no merge.
 //!
-//! A write does not record why it has replaced a value. So some overwrites of live keys count too, but no deletion does.
+//! A write does not record why it has replaced a value. So some overwrites of live keys count too, and so does a deleted counter
+//! that arrives before the header of its key.
 
 use bytes::Bytes;
 use slipring_model::{Actor, Dot, Timestamp, VersionVector};
@@ -73,7 +74,14 @@ impl RenewedMembers {
     #[must_use]
     pub fn value_of(&self, member: Cell<'_>) -> Option<RenewedValue> {
         let member = member.after(&self.earlier);
-        member.values_and_sums().find(|write| self.cleared.covers(write.first_dot()))?;
+        // A sum that has grown beyond the clearing loses only its baseline. Once it has that, it no longer shows the renewed count.
+        let is_taken = |write: &Sibling<'_>| {
+            let has_baseline = member.baselines().any(|baseline| write.continues(&baseline));
+            self.cleared.covers(write.dot) || self.cleared.covers(write.first_dot()) && !has_baseline
+        };
+        if !member.values_and_sums().any(is_taken) {
+            return None;
+        }
         member.renewed_value(self.cleared_at)
     }
 }

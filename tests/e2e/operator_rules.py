@@ -41,6 +41,7 @@ from operator_run import (
     TargetCluster,
     is_filling,
 )
+from wire import error_of
 
 Rule = Callable[..., None]
 # The rules by the names of their steps, and the commands that they run.
@@ -141,7 +142,8 @@ def read(run: Run, number: str) -> None:
         wire.send("GET", key)
         run.wake(run.node)
         reply = wire.read()
-        assert reply == strings[key].encode() or reply[0] == "-", f"GET {key} returns {reply} instead of {bucket}"
+        run.clients.note_error(run.node, bucket.number, error_of(reply))
+        assert reply == strings[key].encode() or error_of(reply), f"GET {key} returns {reply} instead of {bucket}"
     run.wake(run.node)
 
 
@@ -345,7 +347,9 @@ def must_restore(model: Model, at: str | None, name: str | None) -> Must:
     if at in model.moments:
         then = model.moments[at]
         chosen = [identity for identity, bucket in then.state.items() if name in (None, bucket.name)]
-        return must_unless(not chosen, not model.promises(then, chosen))
+        # With `--bucket`, a moment needs a log.
+        has_log = name is None or all(then.state[identity].is_strong for identity in chosen)
+        return must_unless(not chosen, not (has_log and model.promises(then, chosen)))
     last = model.last_backups(now_ms(), now_ms())
     saved = restorable(model, at, now_ms()).values()
     has_name = name is None or any(one.is_required and {name} == {label for label, _ in one.labels} for one in saved)
@@ -468,6 +472,7 @@ def rewind(run: Run, at: str, *names: str, hold: str | None = None) -> None:
         must = Must.DO_EITHER
     chosen = [identity for identity, bucket in then.state.items() if not names or bucket.name in names]
     step = run.step
+    planned = set(model.live)
 
     def judge(outcome: Outcome) -> None:
         if must is Must.FAIL:
@@ -476,7 +481,7 @@ def rewind(run: Run, at: str, *names: str, hold: str | None = None) -> None:
             assert not outcome.is_done, f"a cancelled rewind has switched: {outcome.text}"
         elif outcome.is_done or run.step != step and SWITCHED in outcome.messages:
             assert must_rewind(model, then, names) is not Must.FAIL, f"the rewind must fail: {outcome.text}"
-            switch(run, then, chosen, not names, outcome)
+            switch(run, then, chosen, set() if names else planned, outcome)
         else:
             is_promised = must is Must.SUCCEED and must_rewind(model, then, names) is Must.SUCCEED
             assert not is_promised, f"the rewind fails: {outcome.messages}"
@@ -495,8 +500,11 @@ def rewind(run: Run, at: str, *names: str, hold: str | None = None) -> None:
         model.rewinding = (then, names)
 
 
-def switch(run: Run, then: Moment, chosen: list[int], is_whole: bool, outcome: Outcome) -> None:
-    """Judges the buckets that a rewind has returned, and enters them into the model."""
+def switch(run: Run, then: Moment, chosen: list[int], planned: set[int], outcome: Outcome) -> None:
+    """Judges the buckets that a rewind has returned, and enters them into the model.
+
+    It sets aside the buckets of `planned` that do not return. One that was created while it filled stays if it can.
+    """
     model = run.model
     found = {bucket.labels: bucket for bucket in run.clients.buckets(run.node)}
     # A command that follows a running rewind prints no plan.
@@ -514,7 +522,8 @@ def switch(run: Run, then: Moment, chosen: list[int], is_whole: bool, outcome: O
             assert bucket and expected.allows(bucket), f"found {bucket}, expected {expected}\n{outcome.text}"
             assert effects.get(name) != "exact" or bucket == then.state[identity], f"{bucket} is not exact"
             returned[identity] = dataclasses.replace(bucket, filled_ms=JUST_FILLED)
-    staying = {**left_alone, **({} if is_whole else without(model.live, chosen))}
+    others = without(model.live, [*chosen, *planned]).items()
+    staying = left_alone | {identity: one for identity, one in others if not has_clash([one, *returned.values()])}
     model.rewound = Rewound(replaced=without(model.live, staying), returned=returned)
     model.rewinding = None
     run.record({**staying, **returned}, run.step_began_ms)

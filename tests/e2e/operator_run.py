@@ -118,20 +118,26 @@ class Clients:
             )
         return self.wires[node, number]
 
+    def note_error(self, node: Node, number: int, error: str) -> None:
+        """After a long pause, a node rejects the commands that have waited, and closes their connection."""
+        if "stood still" in error:
+            self.wires.pop((node, number)).close()
+
     def keep_only(self, numbers: Sequence[int]) -> None:
         for place in [place for place in self.wires if place[1] not in numbers]:
             self.wires.pop(place).close()
 
     def cells(self, node: Node, number: int) -> dict[str, str]:
         """The first complete answer. A node may reject a read, but never give an old one."""
-        wire = self.wire(node, number)
 
         def answered(replies: list[Any]) -> list[Any]:
             if error := next(filter(None, map(error_of, replies)), None):
+                self.note_error(node, number, error)
                 raise ConnectionRefusedError(error)
             return replies
 
         def read() -> tuple[dict[str, str]]:
+            wire = self.wire(node, number)
             (names,) = answered([wire.ask("KEYS", "*")])
             keys = sorted({name.decode() for name in names} - {BALLAST})
             for key in keys:
@@ -199,6 +205,7 @@ class Run:
         wire.send(*words)
         self.wake(self.node)
         error = error_of(wire.read())
+        self.clients.note_error(self.node, number, error)
         return self.note(Outcome(not error, messages=error))
 
     def note(self, outcome: Outcome) -> Outcome:

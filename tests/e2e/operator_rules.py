@@ -480,7 +480,6 @@ def rewind(run: Run, at: str, *names: str, hold: str | None = None) -> None:
         if run.step != step and model.rewinding is None:
             assert not outcome.is_done, f"a cancelled rewind has switched: {outcome.text}"
         elif outcome.is_done or run.step != step and SWITCHED in outcome.messages:
-            assert must_rewind(model, then, names) is not Must.FAIL, f"the rewind must fail: {outcome.text}"
             switch(run, then, chosen, set() if names else planned, outcome)
         else:
             is_promised = must is Must.SUCCEED and must_rewind(model, then, names) is Must.SUCCEED

@@ -148,3 +148,15 @@ def test_moment_has_its_own_names():
         restore prices into=before at=good
     """
     replay(1, steps)
+
+
+def test_prune_spares_a_running_restore():
+    steps = """
+        write 0 s1
+        backup
+        rebuild hold=data
+        backup full
+        prune 1
+        release
+    """
+    replay(1, steps)

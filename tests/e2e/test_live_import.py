@@ -313,7 +313,8 @@ def test_replica_that_loses_its_primary_is_stale(node, source, flags):
         following.expect("stale")
         report = following.switch_over()
     assert report["ok"] == ("--accept-stale" in flags) and report["differences"]["count"] == 0
-    assert "has no link to its primary" in report["stale"][0] and bucket.do("GET", "orders") == b"1"
+    # Between its attempts the replica has no link, and during each it waits for data.
+    assert report["stale"][0].endswith(f"its primary 127.0.0.1:{primary.port}") and bucket.do("GET", "orders") == b"1"
 
 
 def test_replica_that_gets_its_link_back_is_current(node, source):

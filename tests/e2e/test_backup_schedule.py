@@ -198,6 +198,8 @@ def test_target_on_the_own_s3_port_is_named(tmp_path):
         assert "OWN S3 port" in failure("status", "--check", node=node)["problems"][0]
         node.kill()
         node.environment = variables
+        # The endpoint in the variables must still be that of the node.
+        node.extra = [str(urllib.parse.urlsplit(port.url).port) if word == "0" else word for word in node.extra]
         node.start()
         scheduled = lambda: end(begin("schedule", target, "--every", "1h", node=node))[1]
         wait_until("the probe reaches the port", lambda: "OWN S3 port" in scheduled())
@@ -225,10 +227,11 @@ def test_slow_target_slows_writers_without_an_error(node, store):
             bucket.set(number, values.randbytes(250_000))
         return slipring("status", node=node).stdout
 
-    wait_until("status says why", lambda: "writes to the bucket ledger are SLOWED" in write_more())
-    # These meet the throttle, and the client raises any error.
-    for _ in range(8):
-        write_more()
+    # Unlike wait_until, this loop lets an error of the client end the test.
+    deadline = time.monotonic() + PATIENCE
+    while "writes to the bucket ledger are SLOWED" not in write_more():
+        assert time.monotonic() < deadline, "status never says why"
+    write_more()
     assert "--no-throttle" in problems(node)
     store.before = lambda *_: None
     moment = quiet_moment()

@@ -167,8 +167,7 @@ def test_upgrade_of_a_stopped_cluster_finishes_once_its_dead_member_is_removed(u
 
     members = json.loads(get(nodes[0], "/v1/layout")[1])["nodes"]
     [dead] = [member for member, entry in members.items() if entry.get("versions", {}).get("newest", 0) < 13]
-    remove = partial(slipring, "remove", "--lost", dead, "--yes", node=nodes[0], check=False)
-    wait_until("the member is given up", lambda: remove().returncode == 0)
+    slipring("remove", "--lost", dead, node=nodes[0])
     wait_until("the upgrade finishes", lambda: minimum_protocol() >= 14)
     assert client(nodes[1]).hgetall("hash") == {b"field": b"value"}
     assert client(nodes[1]).delete("hash") == 1

@@ -8,7 +8,7 @@ import pytest
 import strong
 from conftest import Cluster, Node, http, slipring, wait_until
 from operated import ask
-from purging import client, create, explain
+from purging import client, create, described, explain
 from wire import OK, Wire, error_of
 
 MIB = 1 << 20
@@ -144,7 +144,12 @@ def test_siblings_beyond_a_usual_frame_are_repaired_converted_and_restored(tmp_p
         away.start()
         wait_until("the third replica has both", lambda: siblings_on_each(cluster) == [2, 2, 2])
         cluster.wait_until_whole()
-        slipring("bucket", "convert", "carts", "--set", "durability=fsync", "--wait", node=second)
+        conversion = ("bucket", "convert", "carts", "--set", "durability=fsync", "--wait")
+        wait_until(
+            "the node reaches every member",
+            lambda: "needs every member" not in slipring(*conversion, node=second, check=False).stderr,
+        )
+        wait_until("the bucket is converted", lambda: described(second, "carts")["policy"]["durability"] == "fsync")
         slipring("backup", "create", tmp_path / "backup", node=away)
     with roomy_cluster(2, "durable") as (cluster, _):
         slipring("backup", "restore", tmp_path / "backup", node=cluster.nodes[0])

@@ -160,3 +160,34 @@ def test_prune_spares_a_running_restore():
         release
     """
     replay(1, steps)
+
+
+def test_latest_has_the_buckets_that_no_backup_has_seen_since_a_rewind():
+    steps = """
+        write 0 s1
+        schedule 2s keep=1000
+        saved
+        moment good
+        stall unfinished
+        rewind good
+        moment rewound
+        rebuild at=latest
+    """
+    replay(1, steps)
+
+
+def test_archive_has_the_last_writes_before_an_undo():
+    steps = """
+        schedule 1d
+        saved
+        moment first
+        rewind first
+        saved
+        backup
+        write 0 s1
+        moment last
+        undo
+        finish
+        rewind last
+    """
+    replay(1, steps)

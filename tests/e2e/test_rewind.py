@@ -194,13 +194,27 @@ def test_names_and_numbers_are_those_of_the_moment(node, tmp_path):
     assert "db5" in refused(rewind(node, "--to", moment, "--bucket", "db5", "--yes"))
     assert numbers(node) == now
     assert "db5" in done(rewind(node, "--to", moment, "--yes"))
-    assert numbers(node) == then
+    assert numbers(node) == then | {"db5": 5}
     for name in ("default", "kept", "deleted"):
         assert strong.client(node, then[name]).get("name") == name.encode()
-    # An application that still uses the database creates it again, and must not block the way back.
+    # A new bucket in its place would repeat revisions, so the reserved database is emptied.
     assert strong.client(node, 5).get("name") is None
     assert "db5" in done(rewind(node, "--undo"))
     assert numbers(node) == now and strong.client(node, 5).get("name") == b"newer"
+
+
+def test_fencing_tokens_rise_in_a_database_that_was_first_used_after_the_moment(node, tmp_path):
+    def token(name):
+        strong.client(node, 5).set("key", "used")
+        status, body = http(node, "POST", f"/v1/locks/{name}?bucket=db5", data=b'{"ttl_ms": 60000}')[:2]
+        assert status in (200, 201), body
+        return int(json.loads(body)["token"])
+
+    schedule(node, tmp_path)
+    moment = covered_moment(tmp_path)
+    before = token("first")
+    done(rewind(node, "--to", moment, "--yes"))
+    assert token("second") > before
 
 
 def test_caches_global_buckets_and_audit_logs_are_left_alone(node, tmp_path):
@@ -384,6 +398,7 @@ def test_clients_keep_their_connections_and_no_write_is_lost():
                 if reply == 1:
                     acknowledged[place].append(count)
                 assert reply == 1 or error_of(reply).startswith(("NOREPLICAS", "UNKNOWN")), reply
+                assert reply == 1 or "restore" not in error_of(reply), "a leader must wait until it knows of the switch"
                 if is_over.wait(0.01):
                     return
 

@@ -479,3 +479,20 @@ def test_last_command_line_exports_and_imports(current, tmp_path, preset, suffix
     old_slipring("export", file, "--bucket", "source", node=second)
     old_slipring("import", file, "--bucket", "copy", node=first)
     assert stored_keys.read(stored_keys.connect(second, "copy")) == keys.model
+
+
+def test_rewind_to_a_moment_of_the_last_release_keeps_a_bucket_that_no_backup_had(tmp_path):
+    with contextlib.closing(Earlier(1)) as cluster:
+        [node] = cluster.nodes
+        old_slipring("bucket", "create", "orders", "--preset", "strong", node=node)
+        old_slipring("backup", "schedule", str(tmp_path), "--every", "1d", node=node)
+        wait_until("a backup covers the present", lambda: json.loads(http(node, "GET", "/v1/backups")[1])["last"])
+        old_slipring("bucket", "create", "carts", node=node)
+        assert http(node, "PUT", "/v1/kv/carts/key", data=b"kept")[0] < 300
+        moment = quiet_moment()
+        wait_until_covered(moment, tmp_path)
+        restart_with(BINARY, node)
+        wait_until_finished(cluster)
+        slipring("backup", "rewind", "--to", str(moment), "--yes", node=node)
+        slipring("backup", "rewind", "--finish", node=node)
+        assert http(node, "GET", "/v1/kv/carts/key")[:2] == (200, b"kept")

@@ -7,12 +7,12 @@
 //!
 //! Invariant: the log of a shard has no gap within a segment, and the shard hears only of entries that the stored segment names.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use slipring_model::BucketId;
 use slipring_node::backup::{Backlog, LogReader, Step};
-use slipring_ring::{BucketEntry, Layout};
+use slipring_ring::{BucketEntry, Layout, RewindStage};
 
 use crate::archive::{Archive, SEGMENT_INDEX, SEGMENTS};
 use crate::blobs;
@@ -54,6 +54,12 @@ pub(crate) fn archived_buckets(layout: &Layout) -> BTreeMap<BucketId, BucketEntr
     layout.visible_buckets().filter(is_archived).map(|(bucket, entry)| (*bucket, entry.clone())).collect()
 }
 
+/// Whether a rewind has taken a bucket from its clients. Its log has ended, but the target may lack the end.
+pub(crate) fn is_set_aside(layout: &Layout, bucket: BucketId) -> bool {
+    let switched = layout.rewinds().running.as_ref().filter(|rewind| rewind.stage != RewindStage::Filling);
+    switched.is_some_and(|rewind| rewind.next.contains_key(&bucket)) && layout.is_hidden(bucket)
+}
+
 /// Whether the target keeps up.
 #[derive(Clone, Default)]
 pub(crate) struct Pace {
@@ -91,6 +97,8 @@ struct ArchivedShard {
     is_behind: bool,
     /// All writes that were acknowledged before this moment have been read.
     caught_up_at: Option<Instant>,
+    /// Whether its bucket is set aside, and the last round has read the end of its log.
+    has_ended: bool,
     /// The mean size of the entries that were read last.
     entry_bytes: u64,
     slowed_until: Option<Instant>,
@@ -107,6 +115,7 @@ impl ArchivedShard {
             retry_at: Instant::now(),
             is_behind: false,
             caught_up_at: None,
+            has_ended: false,
             entry_bytes: 0,
             slowed_until: None,
             failure: None,
@@ -213,12 +222,13 @@ impl<'a> Archiver<'a> {
         now_ms: &dyn Fn() -> u64,
         progress: &mut dyn Progress,
     ) -> Result<Duration, Error> {
+        let began = Instant::now();
         let has_same_buckets =
             layout.visible_buckets().map(|(bucket, _)| &bucket.0).eq(self.segment.content.existing.keys());
         if has_same_buckets {
             self.segment.summary.seen_ms = Some(now_ms());
         } else {
-            self.close(|bucket| !layout.buckets().contains_key(&bucket));
+            self.close(|shard| !layout.buckets().contains_key(&shard.bucket));
         }
         let shard_count = self.shards.len();
         let behind_count = self.shards.iter().filter(|shard| shard.is_behind).count();
@@ -238,13 +248,17 @@ impl<'a> Archiver<'a> {
                 self.begin_commit()?;
             }
         }
+        for shard in &mut self.shards {
+            shard.has_ended = is_set_aside(layout, shard.bucket) && shard.caught_up_at >= Some(began);
+        }
+        self.close(|shard| shard.has_ended);
         let numbers = self.segment.content.buckets.iter().map(|saved| BucketId(saved.number));
         let names = layout.visible_buckets().map(|(_, entry)| &entry.name);
         let is_over = !broken.is_empty()
             || !has_same_buckets
             || !names.eq(self.segment.content.existing.values())
             || *layout.databases() != self.segment.content.databases
-            || !numbers.eq(archived_buckets(layout).into_keys())
+            || !numbers.eq(self.wanted_buckets(layout).into_keys())
             || self.segment.files().count() >= SEGMENT_FILES
             || self.began_at.elapsed() >= SEGMENT_TIME;
         if is_over {
@@ -312,6 +326,15 @@ impl<'a> Archiver<'a> {
         Ok(progressed)
     }
 
+    /// The buckets of the next segment. One that is set aside stays until the end of its log is read.
+    fn wanted_buckets(&self, layout: &Layout) -> BTreeMap<BucketId, BucketEntry> {
+        let unread = self.shards.iter().filter(|shard| shard.follower().is_some() && !shard.has_ended);
+        let set_aside = unread.map(|shard| shard.bucket).filter(|bucket| is_set_aside(layout, *bucket));
+        let mut buckets = archived_buckets(layout);
+        buckets.extend(set_aside.filter_map(|bucket| Some((bucket, layout.buckets().get(&bucket)?.clone()))));
+        buckets
+    }
+
     fn followers(&self) -> impl Iterator<Item = &LogFollower> {
         self.shards.iter().filter_map(ArchivedShard::follower)
     }
@@ -372,8 +395,8 @@ impl<'a> Archiver<'a> {
         self.commit()
     }
 
-    fn close(&mut self, has_ended: impl Fn(BucketId) -> bool) {
-        for shard in self.shards.iter_mut().filter(|shard| has_ended(shard.bucket)) {
+    fn close(&mut self, has_ended: impl Fn(&ArchivedShard) -> bool) {
+        for shard in self.shards.iter_mut().filter(|shard| has_ended(shard)) {
             if let ShardState::Following(follower) = &mut shard.state {
                 follower.close();
             }
@@ -391,6 +414,20 @@ impl<'a> Archiver<'a> {
         // A restore ends at the last moment that all shards cover, and that lags behind their entries.
         let covered_at = moment + Duration::from_millis(COMMIT_MS);
         shards.map(|shard| shard.caught_up_at).min().flatten() >= Some(covered_at)
+    }
+
+    /// Whether the segment has a bucket.
+    pub(crate) fn has(&self, bucket: BucketId) -> bool {
+        self.shards.iter().any(|shard| shard.bucket == bucket)
+    }
+
+    /// The buckets whose logs it follows in all shards.
+    pub(crate) fn followed(&self) -> BTreeSet<BucketId> {
+        let mut buckets: BTreeSet<BucketId> = self.shards.iter().map(|shard| shard.bucket).collect();
+        for shard in self.shards.iter().filter(|shard| shard.follower().is_none()) {
+            buckets.remove(&shard.bucket);
+        }
+        buckets
     }
 
     /// As in [`Content`].
@@ -470,10 +507,11 @@ impl<'a> Archiver<'a> {
     }
 
     fn begin_segment(&mut self, layout: &Layout, now_ms: u64) -> Result<(), Error> {
+        let wanted = self.wanted_buckets(layout);
         let mut known: BTreeMap<_, _> =
             self.shards.drain(..).map(|shard| ((shard.bucket, shard.number), shard)).collect();
         self.segment.content.buckets.clear();
-        for (bucket, entry) in archived_buckets(layout) {
+        for (bucket, entry) in wanted {
             for number in 0..entry.policy.shards().unwrap_or(1) {
                 let new = || ArchivedShard::new(bucket, number, ShardState::New);
                 let mut shard = known.remove(&(bucket, number)).unwrap_or_else(new);

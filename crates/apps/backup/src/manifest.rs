@@ -126,7 +126,9 @@ pub(crate) enum Fate {
     Present,
     /// Its data lives on under another id.
     Converted,
-    /// It was deleted or rewound, or did not exist yet.
+    /// A rewind has put a bucket with other data in its place.
+    Rewound,
+    /// It was deleted, or did not exist yet.
     Absent,
 }
 

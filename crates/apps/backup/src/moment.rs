@@ -25,8 +25,8 @@ pub(crate) struct BucketsAt {
     /// All known changes, also those after the moment.
     changes: BTreeMap<(u64, BucketId), LabelRecord>,
     converted: BTreeMap<BucketId, BucketId>,
-    /// The buckets that a rewind has brought in.
-    rewound: BTreeSet<BucketId>,
+    /// Each id that a rewind or its undo has replaced, and the id that has taken its place.
+    rewound: BTreeSet<(BucketId, BucketId)>,
     nearest: Option<Snapshot>,
 }
 
@@ -111,7 +111,13 @@ impl BucketsAt {
 
     /// Whether a rewind has put this bucket in the place of another.
     pub(crate) fn is_rewound(&self, bucket: BucketId) -> bool {
-        self.rewound.contains(&bucket)
+        self.rewound.iter().any(|(_, replacement)| *replacement == bucket)
+    }
+
+    /// The bucket that stands in the place of a saved one at the moment, because of a rewind.
+    pub(crate) fn replacement_of(&self, saved: &SavedBucket) -> Option<BucketId> {
+        let own = self.rewound.iter().filter(|(replaced, _)| replaced.0 == saved.number);
+        own.map(|(_, replacement)| *replacement).find(|replacement| self.labels.contains_key(replacement))
     }
 
     /// The newest source for each of these buckets that has one.
@@ -166,7 +172,7 @@ impl BucketsAt {
             let known = self.converted.entry(*former).or_insert(*later);
             *known = (*known).max(*later);
         }
-        self.rewound.extend(history.rewound.values());
+        self.rewound.extend(history.rewound.clone());
         // The last snapshot before the moment is best, because the history of an earlier release is empty.
         let is_nearer = self.nearest.is_none_or(|nearest| {
             match (snapshot.at_ms <= self.at_ms, nearest.at_ms <= self.at_ms) {

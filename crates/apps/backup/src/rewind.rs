@@ -187,8 +187,13 @@ impl Planner<'_> {
                 Some(reason) if !(is_wanted && is_plain_cache(entry)) => {
                     self.note(Some(*bucket), Some(label), RewoundData::LeftAlone { reason: reason.clone() });
                 }
-                // The service would create it again, and its fencing tokens would begin at 1.
-                None if self.request.of_services.contains(bucket) && !is_wanted => {
+                None if !self.is_known_as_newer(*bucket) => {
+                    let reason =
+                        "it may be older than the moment, and no backup had read it by then".to_owned();
+                    self.note(Some(*bucket), Some(label), RewoundData::LeftAlone { reason });
+                }
+                // The next request would create it again, and its fencing tokens would begin at 1.
+                None if self.is_created_on_demand(*bucket, &label) && !is_wanted => {
                     let restoring = Restoring {
                         backup: String::new(),
                         source: entry.name.to_string(),
@@ -212,6 +217,21 @@ impl Planner<'_> {
                 }
             }
         }
+    }
+
+    /// Whether the history shows the creation of a bucket after the moment. Release 0.1.3 kept none.
+    fn is_known_as_newer(&self, bucket: BucketId) -> bool {
+        let history = &self.live.history;
+        let ids = history.converted.keys().chain(history.rewound.keys()).copied();
+        ids.filter(|id| history.current_id(*id) == bucket).chain([bucket]).all(|id| self.then.is_later(id))
+    }
+
+    /// Whether it is the own bucket of a service, or that of a reserved database.
+    fn is_created_on_demand(&self, bucket: BucketId, label: &Label) -> bool {
+        let is_reserved = |number: u32| number < self.live.databases.count();
+        let named_number = label.name.to_string().strip_prefix("db").and_then(|number| number.parse().ok());
+        self.request.of_services.contains(&bucket)
+            || is_reserved(label.number) && named_number.is_some_and(is_reserved)
     }
 
     /// Checks that no bucket outside of the plan has a label that the plan needs, and that database 0 stays.
@@ -261,8 +281,12 @@ impl Planner<'_> {
             || "it has no backup yet".to_owned(),
             |cover| format!("the nearest one covers {} to {}", time(cover.from_ms), time(cover.until_ms)),
         );
+        let advice = match self.backups.iter().all(|summary| self.archive.has_key_of(summary)) {
+            true => "",
+            false => ". Some backups have another key; to use them, set the schedule with that key",
+        };
         Ok(refused(&format!(
-            "no saved log covers that moment for the bucket {}: {window}; choose another moment, or other buckets with --bucket",
+            "no saved log covers that moment for the bucket {}: {window}; choose another moment, or other buckets with --bucket{advice}",
             label.name
         )))
     }

@@ -43,7 +43,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const STALL_LIMITS: (Duration, Duration) = (PATIENCE, Duration::from_secs(600));
 /// The most characters of a failure in the layout.
 const MESSAGE_CHARS_MAX: usize = 1_000;
-/// A backup waits at most so long for the first round of the archiver, which would ask for another backup.
+/// A backup waits at most so long until the archiver follows every log. A log that it begins later needs another backup.
 const ARCHIVER_PATIENCE: Duration = Duration::from_secs(5);
 /// Pruning reads every manifest, so it follows an increment only after this time. A full backup is always followed by it.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(600);
@@ -106,7 +106,8 @@ async fn take_backups(node: &Node, read_key: ReadKey, mut archived: watch::Recei
     loop {
         coarse_sleep(INTERVAL).await;
         if archiving::duty(node).is_some() {
-            drop(tokio::time::timeout(ARCHIVER_PATIENCE, archived.wait_for(|state| state.has_run)).await);
+            let is_ready = |state: &Archived| state.is_ready_for_backup(&node.layout());
+            drop(tokio::time::timeout(ARCHIVER_PATIENCE, archived.wait_for(is_ready)).await);
         }
         let now_ms = node.wall_ms();
         let wishes = [archived.borrow().backup_due_ms, node.layout().conversions().switched_ms()];

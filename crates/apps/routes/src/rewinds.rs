@@ -68,6 +68,8 @@ struct RewindState {
     buckets: Vec<String>,
     /// The names that the buckets had which are set aside. Finishing deletes those.
     set_aside: Vec<String>,
+    /// The database numbers that they had, in the same order.
+    set_aside_numbers: Vec<u32>,
     /// The restored share, from 0 to 1.
     done: f64,
     /// Why the rewind waits, or has failed.
@@ -144,6 +146,7 @@ fn described(node: &Node) -> Json<RewindState> {
             to_ms: None,
             buckets: Vec::new(),
             set_aside: Vec::new(),
+            set_aside_numbers: Vec::new(),
             done: 0.0,
             problem,
         });
@@ -153,7 +156,8 @@ fn described(node: &Node) -> Json<RewindState> {
         restores.map(|restoring| restoring.next.map_or(1.0, |next| next as f64 / u64::MAX as f64)).collect();
     let hidden = rewind.next.values().flatten().filter(|_| rewind.stage != RewindStage::Filling);
     Json(RewindState {
-        set_aside: hidden.map(|label| label.name.to_string()).collect(),
+        set_aside: hidden.clone().map(|label| label.name.to_string()).collect(),
+        set_aside_numbers: hidden.map(|label| label.number).collect(),
         state: match rewind.stage {
             RewindStage::Filling => "filling",
             RewindStage::Switched => "switched",

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use slipring_interchange::StateKind;
 use slipring_model::bucket::{EngineKind, OnFull};
@@ -156,11 +157,19 @@ impl<'n> BucketRewinds<'n> {
     /// Deletes the buckets that are set aside.
     pub fn finish(self) -> Boxed<'n, Result<(), Error>> {
         Boxed::new(async move {
-            let Rewind { id, stage, .. } = self.running().await?;
+            let Rewind { id, stage, next, .. } = self.running().await?;
             if stage == RewindStage::Filling {
                 let message = "the rewind has not switched yet; wait for it, or cancel it with `slipring backup rewind --undo`";
                 return Err(Error::new(ErrorKind::Conflict, message));
             }
+            let set_aside = next.iter().filter(|(_, label)| label.is_some()).map(|(bucket, _)| *bucket);
+            let mut preparations = Vec::new();
+            for bucket in set_aside {
+                for application in self.0.running.applications() {
+                    preparations.push(application.prepare_deletion(bucket));
+                }
+            }
+            try_join_all(preparations).await?;
             self.change(RewindChange::End { id, stage, failure: None }).await
         })
     }

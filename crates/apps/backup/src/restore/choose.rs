@@ -207,7 +207,9 @@ fn with_moment(
             return Ok(manifest);
         }
         successors_ms = successors_ms.min(*started_ms);
-        for saved in selection.of(&manifest).filter(|saved| saved.fate != Fate::Converted) {
+        for saved in
+            selection.of(&manifest).filter(|saved| matches!(saved.fate, Fate::Present | Fate::Absent))
+        {
             deletions.extend(
                 timeline.deleted_ms(&manifest, saved).map(|deleted_ms| (saved.name.to_string(), deleted_ms)),
             );

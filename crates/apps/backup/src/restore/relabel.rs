@@ -22,9 +22,14 @@ pub(super) fn relabel(manifest: &mut Manifest, buckets: &BucketsAt, selection: &
     for saved in &mut content.buckets {
         let own = BucketId(saved.number);
         saved.saved_name = Some(saved.name.clone());
-        let id = buckets.id_of(saved);
+        let replacement = buckets.replacement_of(saved).filter(|bucket| !present.contains(bucket));
+        let id = buckets.id_of(saved).or(replacement);
         if let Some(label) = id.and_then(|id| buckets.labels.get(&id)) {
-            saved.fate = if id == Some(own) { Fate::Present } else { Fate::Converted };
+            saved.fate = match buckets.id_of(saved) {
+                Some(id) if id == own => Fate::Present,
+                Some(_) => Fate::Converted,
+                None => Fate::Rewound,
+            };
             // A user may also give the name in the backup, unless that meant another bucket at the moment.
             let in_backup = saved.name.to_string();
             let is_meant = selection.buckets.contains(&in_backup) && buckets.named(&in_backup).is_none();
@@ -105,6 +110,13 @@ pub(super) fn keep_buckets_of_moment(
             saved.has_log() || buckets.id_of(saved).is_some_and(|later| timeline.has_log(manifest, later.0));
         if has_log { &mut omissions.missing } else { &mut omissions.skipped }.push(text);
     }
+    for saved in selection.of(manifest).filter(|saved| saved.fate == Fate::Rewound) {
+        omissions.missing.push(format!(
+            "the rewind of the bucket {} or its undo, and the writes since, which no backup has yet; it has the data that this \
+             has replaced, and --at restores an earlier moment",
+            saved.name
+        ));
+    }
     if !selection.buckets.is_empty() {
         return omissions;
     }
@@ -152,7 +164,8 @@ fn newer_buckets(
         .map(|(bucket, name)| (bucket, name.to_string()))
         .collect();
     for saved in &manifest.content.buckets {
-        newer.remove(&buckets.id_of(saved).unwrap_or(BucketId(saved.number)));
+        let id = buckets.id_of(saved).or_else(|| buckets.replacement_of(saved));
+        newer.remove(&id.unwrap_or(BucketId(saved.number)));
     }
     newer
 }

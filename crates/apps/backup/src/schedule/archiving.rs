@@ -1,11 +1,12 @@
 //! Runs the archiver on the leader, beside the backups of the schedule.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use slipring_model::{Backoff, BucketId};
 use slipring_node::Node;
-use slipring_ring::BackupSchedule;
+use slipring_ring::{BackupSchedule, Layout};
 use slipring_tasks::coarse_sleep;
 use tokio::sync::watch;
 
@@ -35,6 +36,17 @@ pub(super) struct Archived {
     /// The bucket of each shard that cannot be read, with the cause.
     pub(super) unread: Vec<(BucketId, String)>,
     pub(super) pace: Pace,
+    /// The buckets whose logs it follows in all shards.
+    pub(super) followed: BTreeSet<BucketId>,
+}
+
+impl Archived {
+    /// Whether the archive would continue a backup that begins now, or waiting for that is of no use.
+    pub(super) fn is_ready_for_backup(&self, layout: &Layout) -> bool {
+        let is_failing = self.failure.is_some() || !self.unread.is_empty();
+        self.has_run
+            && (is_failing || archived_buckets(layout).keys().all(|bucket| self.followed.contains(bucket)))
+    }
 }
 
 /// The schedule, if this node must archive logs for it.
@@ -109,6 +121,7 @@ fn archive(
                 state.failure = None;
             }
             state.unread = archiver.unread();
+            state.followed = archiver.followed();
             state.pace = archiver.pace();
             state.backup_due_ms = archiver.backup_due_ms();
         });

@@ -14,7 +14,7 @@ use slipring_service::RedisReply;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use crate::archiver::{Archiver, archived_buckets};
+use crate::archiver::{Archiver, archived_buckets, is_set_aside};
 
 /// The name under which peers reach this application. It has no buckets.
 const SERVICE: &str = "log archive";
@@ -45,7 +45,10 @@ impl Deletions {
 
     /// Stores the logs that deletions wait for, if the archiver has read them.
     pub(super) fn flush(&self, archiver: &mut Archiver<'_>) -> Result<(), crate::error::Error> {
-        let is_read = |deletion: &mut PendingDeletion| archiver.has_read(deletion.bucket, deletion.asked_at);
+        let layout = self.node.layout();
+        let is_read = |PendingDeletion { bucket, asked_at, .. }: &mut PendingDeletion| {
+            archiver.has_read(*bucket, *asked_at) || is_set_aside(&layout, *bucket) && !archiver.has(*bucket)
+        };
         let ready: Vec<_> = self.pending().extract_if(.., is_read).collect();
         if !ready.is_empty() {
             archiver.commit()?;
@@ -65,7 +68,10 @@ impl Deletions {
 
     fn is_archived(&self, bucket: BucketId) -> bool {
         let layout = self.node.layout();
-        layout.backups().schedule.is_some() && archived_buckets(&layout).contains_key(&bucket)
+        let archived = archived_buckets(&layout);
+        // Without any such bucket, no archiver runs that could answer.
+        layout.backups().schedule.is_some()
+            && (archived.contains_key(&bucket) || !archived.is_empty() && is_set_aside(&layout, bucket))
     }
 
     async fn wait_for_archive(&self, bucket: BucketId) {

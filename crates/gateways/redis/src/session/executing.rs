@@ -41,10 +41,12 @@ impl Session {
     /// The error for a command that needs lists, streams, blocking or functions.
     pub(crate) fn needs_strong_bucket(&self, name: &str) -> String {
         let layout = self.node.layout();
-        let bucket = layout
-            .buckets()
-            .get(&self.bucket)
-            .map_or_else(|| self.database.number().to_string(), |entry| entry.name.to_string());
+        let Some(bucket) = layout.buckets().get(&self.bucket).map(|entry| &entry.name) else {
+            let number = self.database.number();
+            return format!(
+                "ERR database {number} has no bucket; nothing was done: see `slipring bucket list`"
+            );
+        };
         format!(
             "ERR {} needs a strong bucket of the service kv, and \"{bucket}\" is none; nothing was done: run `slipring \
              bucket convert {bucket} --preset strong`, or found the cluster with `--profile redis`",

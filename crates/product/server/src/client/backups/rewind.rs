@@ -92,7 +92,7 @@ impl Rewinding {
 
     fn end(&self, client: &Client, before: &Value) -> anyhow::Result<()> {
         let question = format!(
-            "This deletes the buckets that are set aside ({}), and cannot be undone. Finish?",
+            "This deletes the buckets that are set aside, and cannot be undone: {}. Finish?",
             set_aside(before)
         );
         if self.finish
@@ -115,7 +115,10 @@ impl Rewinding {
                 );
             }
             _ if self.undo => say!("the rewind is cancelled, and the buckets are unchanged"),
-            _ => say!("the rewind is finished, and the buckets that were set aside are deleted"),
+            _ => explain!(
+                "the rewind is finished, and the buckets that were set aside are deleted: {}",
+                set_aside(before)
+            ),
         }
         Ok(())
     }
@@ -218,7 +221,9 @@ fn stage(state: &Value) -> &str {
 }
 
 fn set_aside(state: &Value) -> String {
-    at(state, "/set_aside").as_array().into_iter().flatten().map(plain).collect::<Vec<_>>().join(", ")
+    let list = |pointer| at(state, pointer).as_array().into_iter().flatten().map(plain);
+    let labels = list("/set_aside").zip(list("/set_aside_numbers"));
+    labels.map(|(name, number)| format!("{name} (database {number})")).collect::<Vec<_>>().join(", ")
 }
 
 fn share(state: &Value) -> f64 {

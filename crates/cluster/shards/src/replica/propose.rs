@@ -259,6 +259,8 @@ impl Replica {
             {
                 Err(Deferral::NextTick)
             }
+            // The sender may know of the end of the restore, such as the switch of a rewind, before this node does.
+            Task::Pipeline(_) if job.epoch > ctx.view.epoch() && is_restoring(ctx) => Err(Deferral::NextTick),
             Task::Pipeline(pipeline) => {
                 let mut outcomes = job.peer.is_some().then(|| pipeline.begin_response());
                 let ran = self.run_pipeline(ctx, pipeline, outcomes.as_mut(), proposal, batch);

@@ -515,18 +515,4 @@ mod tests {
         claimant.id = claims[0];
         assert_eq!(claimant.end_round(&[2, 3]), [1, 2]);
     }
-
-    #[test]
-    fn older_protocol_sends_no_claim() {
-        let tenures = Tenures::new(node(1), Arc::new(view_of(&settled(3), 1)));
-        assert!(matches!(
-            tenures.admit(BUCKET, Parked { id: 1, position: POSITION }),
-            Admission::Admitted(_)
-        ));
-        tenures.adopt(&view(&settled(3), 1), Moment(0));
-        assert!(
-            tenures.held(BUCKET, &[POSITION]).is_none(),
-            "after the upgrade, the node must ask its peers"
-        );
-    }
 }

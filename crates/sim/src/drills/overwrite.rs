@@ -51,11 +51,11 @@ fn run(seed: u64, bug: Option<Bug>, course: impl FnOnce(&mut World) -> Result<()
     report
 }
 
-/// Keys of the coordinator.
+/// Keys of the coordinator. While it is away, the survivor coordinates them and keeps their hints.
 fn keys(world: &World, count: usize) -> Result<Vec<String>, Violation> {
+    let order = [node(world, COORDINATOR)?.id(), node(world, SURVIVOR)?.id()];
     let node = node(world, COORDINATOR)?;
-    let is_first =
-        |key: &String| node.preference_list(BUCKET.id(), key.as_bytes()).first() == Some(&node.id());
+    let is_first = |key: &String| node.preference_list(BUCKET.id(), key.as_bytes()).starts_with(&order);
     Ok(super::keys(usize::MAX).filter(is_first).take(count).collect())
 }
 
@@ -87,10 +87,18 @@ fn overwrite_after_restart(world: &mut World) -> Result<(), Violation> {
     world.run_for(1_000)?;
     let missed: Vec<_> = CASES.iter().zip(&keys).map(|((missed, ..), key)| (*missed, key)).collect();
     send(world, SURVIVOR, &missed)?;
+    // The hints must not arrive before the overwrites.
+    let ways = [(SURVIVOR, COORDINATOR), (COORDINATOR, SURVIVOR)];
+    for (from, to) in ways {
+        world.network.block(from, to);
+    }
     world.start(COORDINATOR);
     world.run_until(PATIENCE_MS, |world| world.node(COORDINATOR).is_some())?;
     let overwrites: Vec<_> = CASES.iter().zip(&keys).map(|((_, later, _), key)| (later[0], key)).collect();
     send(world, COORDINATOR, &overwrites)?;
+    for (from, to) in ways {
+        world.network.unblock(from, to);
+    }
     become_whole(world)?;
     let mut wrong = Vec::new();
     for ((missed, later, expected), key) in CASES.iter().zip(&keys) {

@@ -152,7 +152,9 @@ fn format_file_is_read_however_it_was_saved() {
         std::fs::write(folder.path().join("format"), text).expect("written");
         format::check(folder.path())
     };
-    assert!(["1", "2", "1\r\n", "\u{feff}1\n", "\n 1 \n"].into_iter().all(|text| check(text) == Ok(true)));
-    assert!(matches!(check("3\nmore"), Err(Error::NewerFormat { format: 3, .. })));
+    assert!(
+        ["1", "2", "3", "1\r\n", "\u{feff}1\n", "\n 1 \n"].into_iter().all(|text| check(text) == Ok(true))
+    );
+    assert!(matches!(check("4\nmore"), Err(Error::NewerFormat { format: 4, .. })));
     assert!(["", "0", "one"].into_iter().all(|text| matches!(check(text), Err(Error::UnknownFormat { .. }))));
 }

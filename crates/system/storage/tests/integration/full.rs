@@ -142,14 +142,15 @@ fn store_of_format_1_reads_while_full_and_continues_in_a_segment_once_there_is_r
     disk.fill();
     let engine = disk.open();
     assert!((0..100).all(|number| has(&engine, number, 10_000)));
-    assert!(put(&engine, 100, 10).is_err());
+    // The start may have freed a little room.
+    let end = (100..1_000).find(|number| put(&engine, *number, 10_000).is_err()).expect("the disk is full");
     disk.empty();
     until_writes_go_on(&engine);
-    put(&engine, 100, 10_000).and_then(|()| engine.sync()).expect("there is room");
+    put(&engine, end, 10_000).and_then(|()| engine.sync()).expect("there is room");
     assert_eq!(log.metadata().expect("a file").len(), length);
     drop(engine);
     let engine = disk.open();
-    assert!((0..=100).all(|number| has(&engine, number, 10_000)));
+    assert!((0..=end).all(|number| has(&engine, number, 10_000)));
 }
 
 #[test]

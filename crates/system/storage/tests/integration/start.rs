@@ -69,7 +69,8 @@ fn used(key: Option<&Secret>) -> [TempDir; 2] {
             disk.flush().expect("flushed");
         }
     }
-    disk.sync().expect("synced");
+    // Until the mark covers the last batch, its damage passes for a torn write.
+    disk.sync_marked().expect("synced");
     [copy(stopped.path()), stopped]
 }
 

@@ -137,7 +137,7 @@ fn transaction_on_more_than_one_message_holds_is_refused() {
 fn transaction_replaces_concurrent_values_that_exceed_its_limit_together() {
     let [near, far] = [bucket(), bucket()];
     let large = Bytes::from(vec![0; limits::TRANSACTION_BYTES_MAX / 2 + 1]);
-    for (bucket, actor) in [(&far, 2), (&near, 1)] {
+    for (bucket, actor) in [(&near, 1), (&far, 2)] {
         let put = |_: &Context, cells: &mut Cells<'_>| {
             cells.put(large.clone(), None);
             Ok(())

@@ -101,7 +101,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "model",
-        "backoff bug causality cursor identity key_events limits copies mutant outcome parts pattern record_name position quorum room time floor trace versions bucket size_limits",
+        "backoff bug causality cursor feature identity key_events limits copies mutant outcome parts pattern record_name position quorum room time floor trace versions bucket size_limits",
     ),
     ("http-client", "error response_first body connection request tests"),
     ("names", "mutant members message register proposer"),
@@ -109,7 +109,7 @@ const MODULES: &[(&str, &str)] = &[
     ("merges", "case replica custom redis run search"),
     (
         "node",
-        "process added_metrics write_observers history plan settings service_table application running adopt shard_status status+wholeness inbox node applications conversions fences keys key_usage export explain conflicts gateways host tokens own_bucket databases users backups backup_schedule rewinds upgrades administrator builder+start",
+        "process skipped_release added_metrics write_observers history plan settings service_table application running adopt shard_status status+wholeness inbox node applications conversions fences keys key_usage export explain conflicts gateways host tokens own_bucket databases users backups backup_schedule rewinds upgrades administrator builder+start",
     ),
     (
         "peering",

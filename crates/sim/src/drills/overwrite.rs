@@ -4,7 +4,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use slipring_model::{Bug, Versions};
+use slipring_model::{Bug, Mutant, Versions};
 
 use super::{HOSTS, PATIENCE_MS, become_whole, node, require};
 use crate::history::BucketKind;
@@ -17,9 +17,10 @@ use crate::world::{Size, World};
 
 const BUCKET: BucketKind = BucketKind::Buffered;
 const RULE: &str = "overwrite";
-/// The host that coordinates all keys, and the founder, which stays up. An older release could not join a newer founder.
-const COORDINATOR: usize = 1;
+/// The founder, which stays up and leads the layout group. An older release could not join a newer founder.
 const SURVIVOR: usize = 0;
+/// The number of keys among which those of one preference list are sought.
+const KEYS_TRIED: usize = 1_000;
 /// The versions of release 0.1.3.
 const OLDER_RELEASE: Versions = Versions { oldest: 12, newest: 13 };
 /// The delay of each link while round trips are counted, in simulated milliseconds. All other delays are far shorter.
@@ -51,12 +52,21 @@ fn run(seed: u64, bug: Option<Bug>, course: impl FnOnce(&mut World) -> Result<()
     report
 }
 
-/// Keys of the coordinator. While it is away, the survivor coordinates them and keeps their hints.
-fn keys(world: &World, count: usize) -> Result<Vec<String>, Violation> {
-    let order = [node(world, COORDINATOR)?.id(), node(world, SURVIVOR)?.id()];
-    let node = node(world, COORDINATOR)?;
-    let is_first = |key: &String| node.preference_list(BUCKET.id(), key.as_bytes()).starts_with(&order);
-    Ok(super::keys(usize::MAX).filter(is_first).take(count).collect())
+/// A coordinator, the deputy that keeps its hints while it is away, and a key of theirs for each case. Neither is the survivor.
+fn roles(world: &World) -> Result<(usize, usize, Vec<String>), Violation> {
+    for (coordinator, deputy) in [(1, 2), (2, 1)] {
+        let order = [node(world, coordinator)?.id(), node(world, deputy)?.id()];
+        let node = node(world, coordinator)?;
+        let is_theirs = |key: &String| node.preference_list(BUCKET.id(), key.as_bytes()).starts_with(&order);
+        let keys: Vec<String> = super::keys(KEYS_TRIED).filter(is_theirs).take(CASES.len()).collect();
+        if keys.len() == CASES.len() {
+            return Ok((coordinator, deputy, keys));
+        }
+    }
+    Err(Violation::new(
+        "serving",
+        "the survivor is among the first two replicas of nearly every key".to_owned(),
+    ))
 }
 
 /// Sends a pipeline of commands with their keys, and repeats it while it is rejected as a whole. Returns the replies.
@@ -78,24 +88,30 @@ fn send(world: &mut World, host: usize, commands: &[(&str, &String)]) -> Result<
     replies.map_err(|error| Violation::new("serving", error))
 }
 
-/// Lets the coordinator miss the first write of each case, and sends the other commands as soon as it is back.
+/// Lets the coordinator miss the first write of each case, and sends the other commands before it has caught up.
 fn overwrite_after_restart(world: &mut World) -> Result<(), Violation> {
     form_cluster(world)?;
     become_whole(world)?;
-    let keys = keys(world, CASES.len())?;
-    world.kill(COORDINATOR, false);
+    let (coordinator, deputy, keys) = roles(world)?;
+    world.kill(coordinator, false);
     world.run_for(1_000)?;
     let missed: Vec<_> = CASES.iter().zip(&keys).map(|((missed, ..), key)| (*missed, key)).collect();
-    send(world, SURVIVOR, &missed)?;
-    // The hints must not arrive before the overwrites.
-    let ways = [(SURVIVOR, COORDINATOR), (COORDINATOR, SURVIVOR)];
+    send(world, deputy, &missed)?;
+    // Neither hints nor exchanges may bring the missed writes before the overwrites.
+    Mutant::plant(Some(Mutant::SkipExchange));
+    let ways = [(deputy, coordinator), (coordinator, deputy)];
     for (from, to) in ways {
         world.network.block(from, to);
     }
-    world.start(COORDINATOR);
-    world.run_until(PATIENCE_MS, |world| world.node(COORDINATOR).is_some())?;
-    let overwrites: Vec<_> = CASES.iter().zip(&keys).map(|((_, later, _), key)| (later[0], key)).collect();
-    send(world, COORDINATOR, &overwrites)?;
+    world.start(coordinator);
+    world.run_until(PATIENCE_MS, |world| world.node(coordinator).is_some())?;
+    // It coordinates only once the cluster has agreed to its start.
+    world.run_for(3_000)?;
+    // In one pipeline, the read of one command would serve the others too.
+    for ((_, later, _), key) in CASES.iter().zip(&keys) {
+        send(world, coordinator, &[(later[0], key)])?;
+    }
+    Mutant::plant(None);
     for (from, to) in ways {
         world.network.unblock(from, to);
     }
@@ -144,16 +160,16 @@ fn overwrite_takes_one_round_trip_in_a_healthy_cluster() {
     assert_passes(0..1, None, |world| {
         form_cluster(world)?;
         become_whole(world)?;
-        let keys = keys(world, CASES.len())?;
+        let (coordinator, _, keys) = roles(world)?;
         let earlier: Vec<_> = CASES.iter().zip(&keys).map(|((earlier, ..), key)| (*earlier, key)).collect();
-        send(world, COORDINATOR, &earlier)?;
-        for other in (0..HOSTS).filter(|other| *other != COORDINATOR) {
-            world.network.slow(COORDINATOR, other, DELAY_MS);
-            world.network.slow(other, COORDINATOR, DELAY_MS);
+        send(world, coordinator, &earlier)?;
+        for other in (0..HOSTS).filter(|other| *other != coordinator) {
+            world.network.slow(coordinator, other, DELAY_MS);
+            world.network.slow(other, coordinator, DELAY_MS);
         }
         for (earlier, key) in earlier {
             let began_ms = world.journal.now_ms();
-            send(world, COORDINATOR, &[("SET KEY 5", key)])?;
+            send(world, coordinator, &[("SET KEY 5", key)])?;
             let round_trips = (world.journal.now_ms() - began_ms) / (2 * DELAY_MS);
             require(round_trips == 1, RULE, || format!("{round_trips} round trips after {earlier}"))?;
         }

@@ -6,6 +6,7 @@ import itertools
 import json
 import random
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -256,6 +257,8 @@ def test_moment_in_a_gap_changes_nothing(node, tmp_path):
     bucket = client(node)
     schedule(node, tmp_path)
     backup("schedule", "--off", node=node)
+    # The last round of the archiver would go on for as long as it finds new writes.
+    time.sleep(3)
     flood(bucket, 150)
     lost = quiet_moment()
     flood(bucket, 150)

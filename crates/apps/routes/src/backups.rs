@@ -114,7 +114,7 @@ async fn window(State(node): State<Node>) -> Result<Json<Window>, Failure> {
 ///
 /// # Operation
 /// - 200: The problems that the members have met.
-async fn probe(State(node): State<Node>) -> Result<Json<Probed>, Failure> {
+async fn probe(State(node): State<Node>, _: JsonBody) -> Result<Json<Probed>, Failure> {
     Ok(Json(Probed { problems: backup_schedule::probe(&node).await? }))
 }
 

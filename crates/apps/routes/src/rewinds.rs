@@ -108,7 +108,7 @@ async fn begin(State(node): State<Node>, JsonBody(body): JsonBody) -> Result<Jso
 /// # Operation
 /// - 200: The state.
 /// - 409: There is no rewind, or it has not switched yet.
-async fn finish(State(node): State<Node>) -> Result<Json<RewindState>, Failure> {
+async fn finish(State(node): State<Node>, _: JsonBody) -> Result<Json<RewindState>, Failure> {
     BucketRewinds(&node).finish().await?;
     Ok(described(&node))
 }
@@ -118,7 +118,7 @@ async fn finish(State(node): State<Node>) -> Result<Json<RewindState>, Failure> 
 /// # Operation
 /// - 200: The state.
 /// - 409: There is no rewind.
-async fn undo(State(node): State<Node>) -> Result<Json<RewindState>, Failure> {
+async fn undo(State(node): State<Node>, _: JsonBody) -> Result<Json<RewindState>, Failure> {
     BucketRewinds(&node).undo().await?;
     Ok(described(&node))
 }

@@ -6,6 +6,7 @@ use serde::Serialize;
 use slipring_node::{Node, finish_upgrade};
 
 use super::failure::Failure;
+use super::json::JsonBody;
 
 #[derive(Serialize)]
 pub(super) struct UpgradeReply {
@@ -36,7 +37,7 @@ pub(super) async fn show(State(node): State<Node>) -> Json<UpgradeReply> {
 /// - Tag: Cluster
 /// - 200: The upgrade has finished.
 /// - 409: A member runs an earlier release.
-pub(super) async fn finish(State(node): State<Node>) -> Result<Json<UpgradeReply>, Failure> {
+pub(super) async fn finish(State(node): State<Node>, _: JsonBody) -> Result<Json<UpgradeReply>, Failure> {
     finish_upgrade(&node).await?;
     Ok(Json(describe(&node)))
 }

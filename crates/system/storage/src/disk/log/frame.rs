@@ -17,6 +17,8 @@ use crate::Error;
 pub(super) const MARKER_BYTES: usize = 8;
 /// Frames in a segment begin at multiples of this. So a marker lies within one sector, and a search for headers is fast.
 pub(super) const ALIGNMENT: usize = 8;
+/// The smallest page of the system's cache. The death of a process can end a write between two pages.
+pub(super) const PAGE_BYTES: u64 = 4096;
 
 pub(super) const fn header_bytes(is_segment: bool) -> usize {
     if is_segment { 32 } else { 24 }
@@ -85,6 +87,18 @@ impl Header {
 
 pub(super) fn end_marker(segment: Name, offset: u64) -> [u8; MARKER_BYTES] {
     checksum(segment, &offset.to_le_bytes()).to_le_bytes()
+}
+
+/// Writes a frame and its end marker over the marker at `offset`, so that the death of the process leaves no torn tail.
+pub(super) fn append_at(segment: &LogFile, offset: u64, bytes: &[u8]) -> Result<(), Error> {
+    if offset % PAGE_BYTES + bytes.len() as u64 <= PAGE_BYTES {
+        return segment.write(offset, bytes);
+    }
+    // The old marker is replaced last. Until then a start finds a clean end, and rightly so: a sync covers a batch only after this
+    // function has returned. Damage to a complete frame does not restore the marker, so it is still noticed.
+    let (over_marker, rest) = bytes.split_at(MARKER_BYTES);
+    segment.write(offset + MARKER_BYTES as u64, rest)?;
+    segment.write(offset, over_marker)
 }
 
 /// Makes `offset` the end of the batches in a file, and removes all that follows.

@@ -56,7 +56,7 @@ impl Tail {
         self.failure.clone().map_or(Ok(()), Err)
     }
 
-    /// Appends a batch with one write. `synced` is the number of the last synced batch.
+    /// Appends a batch. `synced` is the number of the last synced batch.
     ///
     /// # Errors
     /// [`Error::NoRoom`] if the disk is full; nothing was done then. After other errors, the outcome is unknown.
@@ -68,7 +68,7 @@ impl Tail {
         }
         let appended = Appended { number: self.last + 1, file: self.file.name, offset: self.offset };
         let end = batch.frame(appended.file, appended.offset, appended.number, synced);
-        if let Err(error) = self.file.write(self.offset, &batch.bytes) {
+        if let Err(error) = frame::append_at(&self.file, self.offset, &batch.bytes) {
             // Without the part that was written, the batch never existed.
             self.failure = frame::end_at(&self.file, self.offset).err();
             self.check()?;

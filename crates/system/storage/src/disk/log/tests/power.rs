@@ -10,6 +10,7 @@ use fastrand::Rng;
 use slipring_model::Bug;
 
 use super::{Boot, Disk, Flushed, Node, entry};
+use crate::disk::log::frame::PAGE_BYTES;
 
 const SECTOR_BYTES: usize = 512;
 
@@ -25,7 +26,7 @@ thread_local! {
     static RECORDER: RefCell<Option<Recorder>> = const { RefCell::new(None) };
 }
 
-/// What one power failure leaves.
+/// What one crash leaves.
 struct Image {
     files: Vec<(PathBuf, Vec<u8>)>,
     flushed: Flushed,
@@ -44,6 +45,8 @@ struct Recorder {
     changes: usize,
     syncs: usize,
     images: Vec<Image>,
+    /// What the death of the process leaves, after each step and within each write.
+    kills: Vec<Image>,
 }
 
 pub(in crate::disk::log) fn observe(step: Step<'_>) {
@@ -59,6 +62,7 @@ pub(in crate::disk::log) fn observe(step: Step<'_>) {
         for luck in [0.0, 0.5, 0.9] {
             recorder.cut_power(&names, luck);
         }
+        recorder.kill(&names);
     });
 }
 
@@ -75,6 +79,7 @@ impl Recorder {
             changes: 0,
             syncs: 0,
             images: Vec::new(),
+            kills: Vec::new(),
         };
         recorder.synced_names = recorder.names();
         for inode in recorder.names().into_keys() {
@@ -130,6 +135,29 @@ impl Recorder {
         }
         let flushed = self.disk.flushed.borrow().clone();
         self.images.push(Image { files, flushed, acknowledged: self.disk.acknowledged.get() });
+    }
+
+    /// The system keeps every write, but may end the last one between two pages.
+    fn kill(&mut self, names: &BTreeMap<u64, PathBuf>) {
+        let mut files = vec![("mark".into(), std::fs::read(self.disk.path("mark")).unwrap())];
+        files.extend(names.iter().map(|(inode, name)| (name.clone(), self.content(*inode))));
+        let before = self.kills.last().map(|image| image.files.clone()).unwrap_or_default();
+        let mut remains = Vec::new();
+        for (at, (name, new)) in files.iter().enumerate().skip(1) {
+            let Some((_, old)) = before.iter().find(|(known, old)| known == name && old != new) else {
+                continue;
+            };
+            for end in (0..new.len()).step_by(PAGE_BYTES as usize).skip(1) {
+                let mut cut = files.clone();
+                cut[at].1 = [&new[..end], old.get(end..).unwrap_or_default()].concat();
+                remains.push(cut);
+            }
+        }
+        remains.push(files);
+        for files in remains {
+            let flushed = self.disk.flushed.borrow().clone();
+            self.kills.push(Image { files, flushed, acknowledged: self.disk.acknowledged.get() });
+        }
     }
 }
 
@@ -215,6 +243,17 @@ fn acknowledged_entries_survive_a_power_failure_at_each_step() {
 }
 
 #[test]
+fn killed_process_leaves_no_torn_tail() {
+    for disk in [Disk::new(), Disk::sealed()] {
+        let recorder = Recorder::of(&disk, 0, || work(&disk.start(), 0));
+        for (step, image) in recorder.kills.iter().enumerate() {
+            let node = image.disk(&disk).start();
+            assert_eq!((node.check(), node.torn_tails()), (Ok(()), 0), "image {step}");
+        }
+    }
+}
+
+#[test]
 fn segment_that_is_reused_before_its_flush_is_caught() {
     Bug::plant(Some(Bug::ReuseSegmentEarly));
     assert!(survive_each_step(&Disk::new(), 0).is_err());
@@ -227,7 +266,7 @@ fn old_content_that_is_accepted_is_caught() {
 }
 
 #[test]
-fn commit_is_one_write_and_one_sync_within_the_length_of_a_file() {
+fn commit_is_one_sync_within_the_length_of_a_file_and_one_write_within_a_page() {
     let disk = Disk::new();
     let node = disk.start();
     // A start leaves no zeros behind the tail.
@@ -241,7 +280,9 @@ fn commit_is_one_write_and_one_sync_within_the_length_of_a_file() {
             node.sync();
             node.apply();
         });
-        assert_eq!((recorder.changes, recorder.syncs), (1, 1));
+        // Four frames fill a page, so only the end marker of the fourth lies in the next page.
+        let writes = if node.log.tail.lock().offset.is_multiple_of(PAGE_BYTES) { 2 } else { 1 };
+        assert_eq!((recorder.changes, recorder.syncs), (writes, 1));
         assert_eq!(disk.bytes(), bytes);
         assert_eq!(std::fs::read(disk.path("mark")).unwrap(), mark);
     }

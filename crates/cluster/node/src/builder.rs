@@ -94,6 +94,12 @@ impl Node {
         Identity::storage(meta)
     }
 
+    /// Limits moves, repair and scrub to `percent` of all processors whenever this node serves clients, from now on.
+    /// With `None`, they take the time that requests leave. Replaces [`Settings::background_share`].
+    pub fn set_background_cap(&self, percent: Option<u32>) {
+        self.running.local.stores.budget.set_cap(percent);
+    }
+
     /// Creates a builder for a node with these stores. Other nodes reach it through this transport at `addresses`.
     #[must_use]
     pub fn builder(
@@ -173,6 +179,13 @@ impl Builder {
     pub fn on_start(mut self, start: impl FnOnce(&Node) + Send + 'static) -> Self {
         self.on_start.push(Box::new(start));
         self
+    }
+
+    /// Calls [`Node::set_background_cap`] at the start.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn background_cap(self, percent: Option<u32>) -> Self {
+        self.on_start(move |node| node.set_background_cap(percent))
     }
 
     /// The policy of the bucket `default`, if this node founds the cluster.

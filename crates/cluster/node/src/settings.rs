@@ -37,8 +37,11 @@ pub struct Settings {
     /// The share of all processors that moves, repair and scrub may take together while clients are served, in percent.
     ///
     /// They never take more than one processor. Without clients, they take as much as they need. The removal of expired
-    /// values has the same share, and a larger one while it is behind. A smaller share disturbs clients less and takes
-    /// longer. 1 to 100.
+    /// values has the same share, and a larger one while it is behind. 1 to 100.
+    ///
+    /// The default of 1 applies only under a heavy load; under a light one, they take the time that requests leave.
+    /// Any other value is a cap under any load. [`Node::set_background_cap`](crate::Node::set_background_cap) can
+    /// set a cap of 1 too.
     pub background_share: u32,
     /// The time after which the cluster gives up an absent node and moves its share to others. 0 turns this off. Use
     /// the same value on all nodes. 0, or 1,000 to 2,592,000,000.

@@ -1,5 +1,8 @@
-//! The budget of background work: while the node serves clients, a rest follows each short piece of work. Together, the
-//! pieces take a set share of the machine's processors, and never more than one processor.
+//! The budget of background work: while the node serves clients, a rest follows each short piece of work. With full
+//! rests, the pieces take a set share of the machine's processors, and never more than one processor.
+//!
+//! By default the rests follow the `pressure` of requests, so the work takes the time that a light load leaves. If the
+//! operator has set a cap, a single request is enough for full rests.
 //!
 //! There are three queues. Each runs one piece at a time.
 //! - Recovery of missing or stale copies. The limit of its rests falls while the recovery lasts, so it ends even under
@@ -11,13 +14,17 @@
 //! A rest is a multiple of the time that the piece took. So work on a busy machine rests longer, and the limits keep it
 //! from stopping.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use crate::pressure::{Demand, Pressure, REQUESTS_MAX};
+
+/// The share of all processors, in percent, that background work keeps under a heavy load if it has no cap.
+const DEFAULT_SHARE: u32 = 1;
 /// Records that one piece of background work reads or writes. A piece takes some hundred microseconds.
 pub const PIECE_RECORDS: usize = 32;
 /// Clients count as served until this time after their last request.
@@ -75,24 +82,29 @@ impl Backlog {
 
 /// The three queues, and the load that determines their rests.
 pub struct Budget {
-    /// The share of one processor for background work, in percent, 1 to 100.
-    share: u32,
+    processors: u32,
+    /// The share of all processors, in percent, that the operator has set. 0 if there is none.
+    cap: AtomicU32,
     urgent: WorkQueue,
     upkeep: WorkQueue,
     expiry: WorkQueue,
-    has_served: AtomicBool,
+    /// The requests since the last piece, up to `REQUESTS_MAX`.
+    served: AtomicU32,
     seen: Mutex<Seen>,
 }
 
 /// State that all queues share.
 #[derive(Default)]
 struct Seen {
-    /// The end of the last piece, which has reset `has_served`.
+    /// The end of the last piece, which has reset `served`.
     last_piece: Option<Instant>,
     /// The earliest possible time of the last request.
     last_served: Option<Instant>,
     /// The current recovery of this node: the start of its first piece and the end of its last one.
     recovery: Option<(Instant, Instant)>,
+    /// The longest time for which a queue has waited behind requests since the last piece.
+    waited: Duration,
+    pressure: Pressure,
 }
 
 /// A queue that runs pieces of work one at a time, in the order of their arrival.
@@ -116,40 +128,57 @@ struct Account {
 }
 
 impl Budget {
-    /// Creates a budget of `share` percent of all processors that this process may use.
+    /// Creates a budget with a cap of `share` percent of all processors that this process may use. The default share
+    /// is no cap, unless [`Budget::set_cap`] makes it one.
     pub fn of_this_machine(share: u32) -> Self {
-        Self::new(share, std::thread::available_parallelism().map_or(1, usize::from))
+        let budget = Self::new(share, std::thread::available_parallelism().map_or(1, usize::from));
+        budget.set_cap((share != DEFAULT_SHARE).then_some(share));
+        budget
     }
 
     fn new(share: u32, processors: usize) -> Self {
-        let processors = u32::try_from(processors).unwrap_or(u32::MAX);
-        let share = share.saturating_mul(processors).clamp(1, 100);
         Self {
-            share,
+            processors: u32::try_from(processors).unwrap_or(u32::MAX),
+            cap: AtomicU32::new(share),
             urgent: WorkQueue::default(),
             upkeep: WorkQueue::default(),
             expiry: WorkQueue::default(),
-            has_served: AtomicBool::new(false),
+            served: AtomicU32::new(0),
             seen: Mutex::default(),
         }
     }
 
+    /// Limits background work to `percent` of all processors whenever clients are served. With `None`, it slows down
+    /// only under load.
+    pub fn set_cap(&self, percent: Option<u32>) {
+        self.cap.store(percent.map_or(0, |percent| percent.max(1)), Ordering::Relaxed);
+    }
+
+    fn cap(&self) -> Option<u32> {
+        Some(self.cap.load(Ordering::Relaxed)).filter(|percent| *percent > 0)
+    }
+
+    /// The share of one processor that background work takes with full rests, in percent, 1 to 100.
+    fn share(&self) -> u32 {
+        self.cap().unwrap_or(DEFAULT_SHARE).saturating_mul(self.processors).clamp(1, 100)
+    }
+
     /// The longest time that `work` takes, with its rests, while clients are served without a pause.
     pub fn stretched(&self, work: Duration) -> Duration {
-        work * 100 / self.share
+        work * 100 / self.share()
     }
 
     /// Notes that this node serves a client's request or a part of one.
     #[inline]
     pub fn serves(&self) {
-        // Usually the flag is set already. Writing it only on a change leaves its cache line shared between processors.
-        if !self.has_served.load(Ordering::Relaxed) {
-            self.has_served.store(true, Ordering::Relaxed);
+        // Under load the count is usually at its limit, so its cache line stays shared between processors.
+        if self.served.load(Ordering::Relaxed) < REQUESTS_MAX {
+            self.served.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// Runs one short piece of work when its queue is free. While clients are served, the queue then rests before its
-    /// next piece.
+    /// Runs one short piece of work when its queue is free. While clients are served, the queue may then rest before
+    /// its next piece.
     pub async fn run<R>(&self, class: Class, piece: impl FnOnce() -> R) -> R {
         let queue = match class {
             Class::Recovery | Class::Asked => &self.urgent,
@@ -167,7 +196,12 @@ impl Budget {
         let rest = self.rest(&mut queue.account.lock(), class, (began, ended));
         queue.account.lock().free_at = rest.map(|rest| ended + rest);
         if rest.is_none() {
+            // The requests that have queued behind the piece run now.
             tokio::task::yield_now().await;
+            if self.served.load(Ordering::Relaxed) > 0 {
+                let mut seen = self.seen.lock();
+                seen.waited = seen.waited.max(ended.elapsed());
+            }
         }
         result
     }
@@ -181,9 +215,14 @@ impl Budget {
     ) -> Option<Duration> {
         let mut seen = self.seen.lock();
         let previous_piece = seen.last_piece.replace(ended);
-        let has_served = self.has_served.swap(false, Ordering::Relaxed);
+        let requests = self.served.swap(0, Ordering::Relaxed);
+        let demand = Demand { requests, waited: std::mem::take(&mut seen.waited) };
+        let elapsed =
+            previous_piece.map_or(Duration::MAX, |previous| ended.saturating_duration_since(previous));
+        seen.pressure.note(elapsed, demand);
+        let has_served = requests > 0;
         if has_served {
-            // Requests do not read the clock, so the flag may be hours old on a node without background work.
+            // Requests do not read the clock, so the count may be hours old on a node without background work.
             seen.last_served = previous_piece;
         }
         if class == Class::Recovery {
@@ -194,10 +233,11 @@ impl Budget {
             return None;
         }
         let share = match class {
-            Class::Expiry(backlog) => backlog.share(self.share),
-            Class::Recovery | Class::Asked | Class::Upkeep => self.share,
+            Class::Expiry(backlog) => backlog.share(self.share()),
+            Class::Recovery | Class::Asked | Class::Upkeep => self.share(),
         };
-        account.owed += (ended - began) * (100 - share) / share;
+        let part = if self.cap().is_some() { 1.0 } else { seen.pressure.part_of_rest() };
+        account.owed += ((ended - began) * (100 - share) / share).mul_f64(part);
         let longest = match class {
             Class::Recovery => seen.longest_rest(ended),
             Class::Asked => ASKED_REST,
@@ -205,7 +245,7 @@ impl Budget {
             Class::Expiry(_) => EXPIRY_REST,
         };
         if class == Class::Upkeep && seen.is_recovering(ended) {
-            account.owed = longest;
+            account.owed = longest.mul_f64(part);
         }
         let is_due = account.owed >= LEAST_REST;
         is_due.then(|| std::mem::take(&mut account.owed).min(longest))
@@ -259,6 +299,50 @@ mod tests {
             let late = now + QUIET_AFTER + PIECE;
             assert_eq!(budget.rest(&mut account, class, (late, late + PIECE)), None);
         }
+    }
+
+    /// The share of two seconds, in percent, that one queue works beside so many requests a second.
+    fn percent_of_work(budget: &Budget, class: Class, per_second: u32) -> u128 {
+        let (began, mut account) = (Instant::now(), Account::default());
+        let (mut now, mut next_request, mut worked) = (began, began, Duration::ZERO);
+        while now < began + Duration::from_secs(2) {
+            let ended = now + PIECE;
+            while next_request < ended {
+                budget.serves();
+                next_request += Duration::from_secs(1) / per_second;
+            }
+            worked += PIECE;
+            now = ended + budget.rest(&mut account, class, (now, ended)).unwrap_or_default();
+        }
+        worked.as_micros() * 100 / (now - began).as_micros()
+    }
+
+    fn without_cap() -> Budget {
+        let budget = Budget::new(DEFAULT_SHARE, 2);
+        budget.set_cap(None);
+        budget
+    }
+
+    #[test]
+    fn work_takes_the_time_that_requests_leave() {
+        for class in CLASSES {
+            assert_eq!(percent_of_work(&without_cap(), class, 120), 100, "{class:?}");
+            assert!(percent_of_work(&without_cap(), class, 5_000) <= 7, "{class:?}");
+        }
+        assert!(percent_of_work(&without_cap(), Class::Upkeep, 5_000) <= 3);
+    }
+
+    #[test]
+    fn cap_holds_under_any_load() {
+        for per_second in [40, 5_000] {
+            for (cap, percent) in [(1, 2), (10, 20)] {
+                let budget = without_cap();
+                budget.set_cap(Some(cap));
+                let worked = percent_of_work(&budget, Class::Upkeep, per_second);
+                assert!((percent - 1..=percent).contains(&worked), "{worked} % with a cap of {cap} %");
+            }
+        }
+        assert_eq!([1, 2].map(|share| Budget::of_this_machine(share).cap()), [None, Some(2)]);
     }
 
     #[test]
@@ -349,7 +433,7 @@ mod tests {
     #[test]
     fn share_counts_all_processors_and_takes_at_most_one() {
         let shares = [(1, 1), (1, 16), (25, 2), (1, 1024), (100, usize::MAX), (1, 0)];
-        let percent = shares.map(|(share, processors)| Budget::new(share, processors).share);
+        let percent = shares.map(|(share, processors)| Budget::new(share, processors).share());
         assert_eq!(percent, [1, 16, 50, 100, 100, 1]);
         assert_eq!(Budget::new(1, 2).stretched(Duration::from_secs(9)), Duration::from_secs(450));
     }

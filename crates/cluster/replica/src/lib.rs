@@ -2,11 +2,13 @@
 //!
 //! This crate knows no other node. Reading order: `stores` owns the engines, and `bucket` runs requests on cells.
 //! `view` looks up the replicas of each partition. `syncer` forces writes to disk. `budget` limits background work in
-//! favour of clients. `stand_in` keeps the writes of sloppy buckets for absent replicas.
+//! favour of clients, by the load that `pressure` estimates. `stand_in` keeps the writes of sloppy buckets for absent
+//! replicas.
 
 mod bucket;
 mod budget;
 mod failure;
+mod pressure;
 mod stand_in;
 mod stores;
 mod syncer;

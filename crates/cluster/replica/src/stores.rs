@@ -33,7 +33,7 @@ pub struct Stores {
 }
 
 impl Stores {
-    /// Creates the stores of a node. Its background work takes `background_share` percent of the machine's processors.
+    /// Creates the stores of a node. `background_share` is as in [`Budget::of_this_machine`].
     #[must_use]
     pub fn new(
         (disk, memory): (Arc<dyn Engine>, Arc<dyn Engine>),

@@ -27,7 +27,7 @@ use crate::settings::{Origin, Settings, Sources};
 /// The interval of the checks whether the files for TLS have changed.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The settings that take effect without a restart.
-const LIVE: [&str; 3] = ["log", "memory_limit", "disk_reserve"];
+const LIVE: [&str; 4] = ["log", "memory_limit", "disk_reserve", "background_share"];
 /// The labels of the files.
 const CONFIG: &str = "config";
 const CLUSTER_KEY: &str = "cluster_key";
@@ -109,13 +109,13 @@ impl Reload {
     fn read_all(&mut self, node: &Node, resize: &Resize) {
         // The operator waits for the result, so a known problem is logged again.
         self.problems.clear();
-        self.judge(CONFIG, self.read_config(resize));
+        self.judge(CONFIG, self.read_config(node, resize));
         self.judge(CLUSTER_KEY, self.read_cluster_key(node));
         self.follow_certificate();
         tracing::info!(broken = self.problems.len(), "the node has read its files again");
     }
 
-    fn read_config(&self, resize: &Resize) -> anyhow::Result<()> {
+    fn read_config(&self, node: &Node, resize: &Resize) -> anyhow::Result<()> {
         let Configuration { origins: before, sources, matches, log, .. } = &self.started;
         if sources.config.as_deref().is_none_or(is_pipe) {
             return Ok(());
@@ -123,6 +123,7 @@ impl Reload {
         let (settings, origins) = sources.clone().settings(matches)?;
         log.follow(&settings)?;
         resize(&settings);
+        node.set_background_cap(settings.background_cap);
         tracing::debug!(settings = LIVE.join(", "), "the node has applied the settings that need no restart");
         let changed = origins.iter().zip(before).filter(|(now, before)| now.value != before.value);
         let mut waiting: Vec<&str> =

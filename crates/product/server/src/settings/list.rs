@@ -43,6 +43,9 @@ macro_rules! settings {
             $($(pub(crate) $name: $type,)+)+
             #[serde(skip)]
             pub(crate) redis_conf: RedisConf,
+            /// `background_share`, if any source has set it.
+            #[serde(skip)]
+            pub(crate) background_cap: Option<u32>,
         }
 
         impl Layer {
@@ -67,6 +70,7 @@ macro_rules! settings {
             /// setting.
             pub(super) fn resolve(self, file: Layer, matches: &ArgMatches) -> (Settings, Vec<Origin>) {
                 let mut origins = Vec::new();
+                let background_cap = self.background_share.or(file.background_share);
                 let settings = Settings {
                     $($($name: {
                         let layers = (self.$name.is_some().then_some(matches), file.$name.is_some());
@@ -75,6 +79,7 @@ macro_rules! settings {
                         value
                     },)+)+
                     redis_conf: RedisConf::default(),
+                    background_cap,
                 };
                 (settings, origins)
             }
@@ -255,9 +260,10 @@ settings! {
         /// The shards of blobs on a node that is down are rebuilt on other nodes after this time. With a short one, each restart
         /// moves much data.
         blob_repair_after_ms: u64 = 600_000, MILLISECONDS, "SLIPRING_BLOB_REPAIR_AFTER_MS";
-        /// The share of the machine's processors, in percent, for moves, repair and scrubbing while clients are active. At
-        /// most one processor. Without clients there is no limit. Expiry has the same share again, and more if it is late.
-        /// 1 to 100.
+        /// If set, the largest share of the machine's processors, in percent, for moves, repair and scrubbing while clients
+        /// are active. If not set, they take the time that requests leave, and slow down to the default under a heavy load.
+        /// At most one processor. Without clients there is no limit. Expiry has the same share again, and more if it is
+        /// late. 1 to 100.
         background_share: u32 = 1, number::<u32>(), "SLIPRING_BACKGROUND_SHARE";
     }
     "Clients" {

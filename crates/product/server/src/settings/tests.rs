@@ -35,6 +35,17 @@ fn a_flag_beats_the_file_and_the_file_the_default() {
 }
 
 #[test]
+fn background_share_is_a_cap_only_if_it_is_set() {
+    let cap = |arguments: &[&str]| resolve(arguments).expect("settings").0.background_cap;
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(file.path(), "background_share = 1\n").expect("written");
+    let path = file.path().display().to_string();
+    assert_eq!(cap(&["x"]), None);
+    assert_eq!(cap(&["x", "--config", &path]), Some(1));
+    assert_eq!(cap(&["x", "--config", &path, "--background-share", "30"]), Some(30));
+}
+
+#[test]
 fn times_of_client_connections_have_bounds() {
     for (flag, most) in [("--tcp-keepalive-s", 32_767), ("--redis-timeout-s", 31_536_000)] {
         for (value, is_taken) in [(0, true), (1, true), (most, true), (most + 1, false)] {

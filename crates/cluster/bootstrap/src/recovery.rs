@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use slipring_consensus::{EntryId, LayoutGroup};
 use slipring_model::{NodeId, PartitionId};
-use slipring_ring::{Layout, NodeState, may_cost_writes};
+use slipring_ring::{BucketEntry, Layout, NodeState, may_cost_writes};
 use slipring_storage::MetaStore;
 use thiserror::Error;
 
@@ -51,7 +51,7 @@ pub enum RecoverError {
     Group(#[from] slipring_consensus::Error),
 }
 
-/// The data that is lost with nodes that are given up, in partitions over all buckets.
+/// The data that is lost with nodes that are given up, in partitions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Losses {
     /// The number of partitions without a copy.
@@ -64,12 +64,24 @@ impl Remains {
     /// The data that is lost with the nodes in `lost` and with those that were given up before.
     #[must_use]
     pub fn losses(&self, lost: &BTreeSet<NodeId>) -> Losses {
+        let mut all = Losses::default();
+        for (_, losses) in self.losses_by_bucket(lost) {
+            all.without_copy += losses.without_copy;
+            all.without_quorum += losses.without_quorum;
+        }
+        all
+    }
+
+    /// As [`Remains::losses`], for each bucket that has any.
+    #[must_use]
+    pub fn losses_by_bucket(&self, lost: &BTreeSet<NodeId>) -> Vec<(&BucketEntry, Losses)> {
         let is_lost = |node: &NodeId| {
             let entry = self.layout.nodes().get(node);
             lost.contains(node) || entry.is_none_or(|entry| entry.role.state == NodeState::Lost)
         };
-        let mut losses = Losses::default();
+        let mut affected = Vec::new();
         for (id, bucket) in self.layout.buckets() {
+            let mut losses = Losses::default();
             for partition in (0..self.layout.partition_count()).map(PartitionId) {
                 let replicas = self.layout.replicas(*id, partition);
                 let gone = replicas.iter().filter(|replica| is_lost(&replica.node)).count();
@@ -78,8 +90,11 @@ impl Remains {
                 let may_lack = !is_all && may_cost_writes(&bucket.policy, replicas.len(), gone);
                 losses.without_quorum += u64::from(may_lack);
             }
+            if losses != Losses::default() {
+                affected.push((bucket, losses));
+            }
         }
-        losses
+        affected
     }
 
     /// Reads the state from a data directory that this process has claimed.
@@ -140,5 +155,19 @@ mod tests {
             "some partitions had both of their copies on these nodes"
         );
         assert_eq!(losses(&[1, 2, 3]), Losses { without_copy: 2 * partitions, without_quorum: 0 });
+    }
+
+    #[test]
+    fn losses_name_their_buckets() {
+        let remains = Remains { node: node(1), layout: layout(3), last: None, voters: BTreeSet::new() };
+        assert!(remains.losses_by_bucket(&BTreeSet::from([node(2)])).is_empty());
+        let affected = remains.losses_by_bucket(&BTreeSet::from([node(2), node(3)]));
+        let kinds: Vec<(String, bool, bool)> = affected
+            .iter()
+            .map(|(bucket, losses)| {
+                (bucket.name.to_string(), losses.without_copy > 0, losses.without_quorum > 0)
+            })
+            .collect();
+        assert_eq!(kinds, [("default".to_owned(), false, true), ("cache".to_owned(), true, false)]);
     }
 }

@@ -3,16 +3,27 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use serde::Serialize;
 use serde_json::json;
 use slipring_client::credentials::new_password;
 use slipring_client::output::say;
 use slipring_model::NodeId;
-use slipring_node::{Node, Remains};
+use slipring_model::bucket::EngineKind;
+use slipring_node::{Losses, Node, Remains};
 use slipring_storage::{DataDir, MetaStore};
 
 use crate::client::table;
 use crate::owner::Owner;
 use crate::settings::Settings;
+
+/// What one bucket loses with the nodes that are given up.
+#[derive(Serialize)]
+struct BucketLosses {
+    name: String,
+    is_in_memory: bool,
+    partitions_without_copy: u64,
+    partitions_without_quorum: u64,
+}
 
 /// Claims the data directory of a stopped node, and reads its state.
 fn open(settings: &Settings) -> anyhow::Result<(DataDir, MetaStore, Remains)> {
@@ -47,13 +58,15 @@ pub(crate) fn run(settings: &Settings, lost: &[String], is_json: bool) -> anyhow
         return show(&remains, is_json);
     }
     let losses = remains.losses(&lost);
+    let buckets = bucket_losses(&remains, &lost);
     let lost: Vec<NodeId> = lost.into_iter().collect();
     let layout = slipring_node::recover(&meta, &lost)?;
     if is_json {
         say!(
             "{}",
             json!({ "node": remains.node, "epoch": layout.epoch(), "given_up": lost,
-            "partitions_without_copy": losses.without_copy, "partitions_without_quorum": losses.without_quorum })
+            "partitions_without_copy": losses.without_copy, "partitions_without_quorum": losses.without_quorum,
+            "buckets": buckets })
         );
         return Ok(());
     }
@@ -63,16 +76,55 @@ pub(crate) fn run(settings: &Settings, lost: &[String], is_json: bool) -> anyhow
         layout.epoch(),
         lost.len()
     );
-    say!(
-        "Over all buckets, {} partitions have lost all copies and are now empty. {} more may lack acknowledged writes.",
-        losses.without_copy,
-        losses.without_quorum
-    );
+    for line in describe(&buckets, layout.partition_count()) {
+        say!("{line}");
+    }
     say!(
         "Next, start this node as usual, then the other remaining nodes. Never start a node that was given up. Do not \
          recover a second node: this would create a second cluster, and one of the two would have to stop."
     );
     Ok(())
+}
+
+fn bucket_losses(remains: &Remains, lost: &BTreeSet<NodeId>) -> Vec<BucketLosses> {
+    let affected = remains.losses_by_bucket(lost).into_iter();
+    affected
+        .map(|(bucket, Losses { without_copy, without_quorum })| BucketLosses {
+            name: bucket.name.to_string(),
+            is_in_memory: bucket.policy.engine == EngineKind::Memory,
+            partitions_without_copy: without_copy,
+            partitions_without_quorum: without_quorum,
+        })
+        .collect()
+}
+
+/// The losses as sentences. Buckets in memory come last and without numbers, because they have never stored anything.
+fn describe(buckets: &[BucketLosses], partitions: u16) -> Vec<String> {
+    let (in_memory, on_disk): (Vec<_>, Vec<_>) = buckets.iter().partition(|bucket| bucket.is_in_memory);
+    let mut lines = Vec::new();
+    if on_disk.is_empty() {
+        lines.push("No bucket on disk has lost data.".to_owned());
+    }
+    for BucketLosses { name, partitions_without_copy, partitions_without_quorum, .. } in on_disk {
+        if *partitions_without_copy > 0 {
+            lines.push(format!(
+                "Bucket {name}: {partitions_without_copy} of {partitions} partitions have lost all copies and are now empty."
+            ));
+        }
+        if *partitions_without_quorum > 0 {
+            lines.push(format!(
+                "Bucket {name}: {partitions_without_quorum} of {partitions} partitions may lack acknowledged writes."
+            ));
+        }
+    }
+    if !in_memory.is_empty() {
+        let names: Vec<&str> = in_memory.iter().map(|bucket| bucket.name.as_str()).collect();
+        lines.push(format!(
+            "These buckets are only in memory, and lack any keys that no running node holds: {}.",
+            names.join(", ")
+        ));
+    }
+    lines
 }
 
 fn show(remains: &Remains, is_json: bool) -> anyhow::Result<()> {
@@ -98,4 +150,32 @@ fn show(remains: &Remains, is_json: bool) -> anyhow::Result<()> {
          highest last entry (compare the numbers from left to right), and run there:\n  slipring recover --data DIR --lost NODE [--lost NODE ...]"
     );
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn bucket(name: &str, without_copy: u64, without_quorum: u64) -> BucketLosses {
+        BucketLosses {
+            name: name.to_owned(),
+            is_in_memory: name == "cache",
+            partitions_without_copy: without_copy,
+            partitions_without_quorum: without_quorum,
+        }
+    }
+
+    #[test]
+    fn only_buckets_on_disk_are_reported_as_lost_data() {
+        let cache = "These buckets are only in memory, and lack any keys that no running node holds: cache.";
+        assert_eq!(describe(&[bucket("cache", 86, 0)], 256), ["No bucket on disk has lost data.", cache]);
+        assert_eq!(
+            describe(&[bucket("default", 0, 256), bucket("cache", 86, 0), bucket("orders", 9, 0)], 256),
+            [
+                "Bucket default: 256 of 256 partitions may lack acknowledged writes.",
+                "Bucket orders: 9 of 256 partitions have lost all copies and are now empty.",
+                cache
+            ]
+        );
+    }
 }

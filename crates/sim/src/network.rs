@@ -403,6 +403,15 @@ impl State {
             journal.note(format_args!("host {low} and host {high} refuse each other"));
             return self.pair(low, high).0.redial_at(now + REFUSED_MS);
         }
+        // These two hosts have no connection, so one with the same node leads to another start at another address.
+        if self.connected_host(low, high_hello.node).is_some()
+            || self.connected_host(high, low_hello.node).is_some()
+        {
+            journal.note(format_args!(
+                "host {low} or host {high} is connected with another start of the other's node"
+            ));
+            return self.pair(low, high).0.redial_at(now + REFUSED_MS);
+        }
         journal.count("connects", 1);
         journal.note(format_args!("host {low} and host {high} are connected"));
         self.pair(low, high).0.open(now, low_hello.node, high_hello.node);

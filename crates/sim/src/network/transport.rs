@@ -85,14 +85,14 @@ impl Transport for SimTransport {
         deadline: Duration,
     ) -> BoxFuture<'static, Result<(Hello, Reply), AskError>> {
         let answer = self.put(&address, request);
+        let (network, host) = (Arc::clone(&self.network), self.host);
         Box::pin(async move {
-            let reason = "no host answers there".to_owned();
-            let Some(answer) = answer else { return Err(AskError::Unreachable { address, reason }) };
+            let Some(answer) = answer else { return Err(network.state.lock().unanswered(host, address)) };
             match tokio::time::timeout(deadline, answer).await {
                 Ok(Ok(answer)) => {
                     answer.map_err(|why| AskError::Refused { address, reason: why.to_string() })
                 }
-                Ok(Err(_)) => Err(AskError::Unreachable { address, reason }),
+                Ok(Err(_)) => Err(network.state.lock().unanswered(host, address)),
                 Err(_) => Err(AskError::TimedOut { address }),
             }
         })
@@ -112,8 +112,24 @@ impl Transport for SimTransport {
 }
 
 impl State {
+    /// The error for a question of `from` that has not reached a process, or whose process has ended.
+    fn unanswered(&mut self, from: usize, address: String) -> AskError {
+        let reason = "no host answers there".to_owned();
+        let Some(to) = self.places.at(&address) else { return AskError::Unreachable { address, reason } };
+        if self.ways.is_cut(from, to) || self.ways.is_cut(to, from) {
+            return AskError::ConnectTimedOut { address };
+        }
+        let port = self.port(to);
+        match port.life {
+            Some(_) if port.is_paused => AskError::TimedOut { address },
+            Some(_) => AskError::Unreachable { address, reason },
+            None if port.is_powered => AskError::PortClosed { address, reason },
+            None => AskError::ConnectTimedOut { address },
+        }
+    }
+
     /// The host with which `host` has a connection that it knows as `peer`.
-    fn connected_host(&mut self, host: usize, peer: NodeId) -> Option<usize> {
+    pub(super) fn connected_host(&mut self, host: usize, peer: NodeId) -> Option<usize> {
         let is_it = |(other, pair, side): (usize, &mut super::Pair, usize)| {
             (pair.is_up(side) && pair.peer(side) == peer).then_some(other)
         };

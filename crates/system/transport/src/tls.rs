@@ -3,6 +3,9 @@
 //! Every node dials every peer to which it has no connection. If both nodes of a pair dial at once, the node with the
 //! lower id chooses: it greets on only one of the two connections. So no message travels on the other one.
 //!
+//! A new start of a peer replaces its connection, unless it has another address while that connection lives. It then runs on a
+//! copy of the data directory, and must not displace the original.
+//!
 //! Invariant: `connected` and `disconnected` of a peer alternate, beginning with `connected`. `connected`
 //! comes only after the peer has proven its id.
 
@@ -33,6 +36,7 @@ use lobby::Lobby;
 
 use crate::cluster_link::{ClusterLink, LinkListener};
 use crate::identity::Identity;
+use crate::incident::PeerIncident;
 use crate::link::Link;
 use crate::streams::StreamTransport;
 use crate::tcp::CONNECT_TIMEOUT;
@@ -195,6 +199,25 @@ impl Shared {
         }
     }
 
+    /// Refuses a peer while another start of it, at another address, has a live connection.
+    fn check_only_start(&self, peer: &Hello) -> Result<(), Failed> {
+        let Some(link) = self.link(peer.node) else { return Ok(()) };
+        let known = &link.peer;
+        // The task of a connection closes it when the peer is silent, unless that task itself stands still.
+        let is_alive = !link.is_closed() && !link.is_stuck_for(self.settings.silence);
+        let is_same_start = known.incarnation == peer.incarnation && known.boot == peer.boot;
+        if !is_alive || is_same_start || known.peer_address == peer.peer_address {
+            return Ok(());
+        }
+        Err(Failed::Refused(format!(
+            "node {} is still connected from {}, so its start at {} is refused: stop the one that runs on a copy of the \
+             data directory; a node that has moved is accepted when its old connection has ended",
+            peer.node.short(),
+            known.peer_address,
+            peer.peer_address,
+        )))
+    }
+
     /// Waits for the other handshakes with a peer, if this node chooses the connection of the pair.
     async fn choose(&self, node: NodeId) -> Option<Choice> {
         let choosing = self.peers.lock().get(&node).map(|peer| Arc::clone(&peer.choosing));
@@ -221,6 +244,11 @@ impl Shared {
     /// Registers a new connection. Returns `false` if another connection of the pair stays instead.
     fn establish(&self, link: &Arc<Link>) -> bool {
         let _reporting = self.reporting.lock();
+        // The other start may have connected during the handshake.
+        if let Err(failed) = self.check_only_start(&link.peer) {
+            PeerIncident::Refused.note(failed.reason());
+            return false;
+        }
         if self.keeps_present(&link.peer, link.is_ours) {
             return false;
         }
@@ -301,7 +329,8 @@ impl Transport for TlsTransport {
             }
         }
         drop(peers);
-        // A member that has connected earlier is still a guest, and its first large message would end the connection.
+        self.0.lobby.note_members_known();
+        // A member that has connected earlier is still a guest, and its large messages wait.
         self.0.let_members_through();
     }
 
@@ -334,15 +363,7 @@ impl Transport for TlsTransport {
         deadline: Duration,
     ) -> BoxFuture<'static, Result<(Hello, Reply), AskError>> {
         let shared = Arc::clone(&self.0);
-        Box::pin(async move {
-            let asking = client::ask(&shared, &address, request);
-            match tokio::time::timeout(deadline, asking).await {
-                Ok(Ok(answer)) => Ok(answer),
-                Ok(Err(Failed::Refused(reason))) => Err(AskError::Refused { address, reason }),
-                Ok(Err(failed)) => Err(AskError::Unreachable { address, reason: failed.reason() }),
-                Err(_) => Err(AskError::TimedOut { address }),
-            }
-        })
+        Box::pin(async move { client::ask(&shared, address, request, deadline).await })
     }
 
     fn open_link(&self, address: String) -> BoxFuture<'static, Result<Arc<dyn ClusterLink>, String>> {

@@ -50,7 +50,7 @@ pub trait Transport: Send + Sync + 'static {
     /// Reports that a peer is present, so that the transport dials it at once if it was waiting.
     fn dial_now(&self, _peer: NodeId) {}
 
-    /// Asks one question of the node at an address.
+    /// Asks one question of the node at an address, which may have the id of this node. Returns its greeting and its reply.
     fn ask(
         &self,
         address: String,
@@ -114,7 +114,21 @@ pub enum SendError {
 /// Why a question has no answer.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum AskError {
-    /// No node answers at the address.
+    /// The machine answers, and nothing listens on the port.
+    #[error("{address} cannot be reached: {reason}")]
+    PortClosed {
+        /// The address.
+        address: String,
+        /// The error of the system.
+        reason: String,
+    },
+    /// The machine has neither accepted nor rejected the connection in time. It may be off, or cut off.
+    #[error("{address} cannot be reached: no answer in time")]
+    ConnectTimedOut {
+        /// The address.
+        address: String,
+    },
+    /// Any other failure: the name has no address or no route, the program there is no node, or the connection broke.
     #[error("{address} cannot be reached: {reason}")]
     Unreachable {
         /// The address.
@@ -130,7 +144,7 @@ pub enum AskError {
         /// The reason.
         reason: String,
     },
-    /// No answer came in time.
+    /// The port has accepted the connection, but no answer came in time. The process may be paused.
     #[error("{address} did not answer in time")]
     TimedOut {
         /// The address.

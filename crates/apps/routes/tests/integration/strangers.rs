@@ -500,9 +500,12 @@ async fn nothing_that_members_say_unasked_changes_anything() {
     let speaker = Speaker::new(cluster.id, id, home.key(), (1, boot)).await;
     speaker.say(&cluster.pairs(), harmless, true).await;
     cluster.check(epoch, "a spare").await;
+    // Members refuse another start at another address while this one is connected.
+    speaker.transport.shutdown();
     let outdated = Speaker::new(cluster.id, id, home.key(), (0, 1)).await;
     outdated.say(&cluster.pairs(), everything, true).await;
     cluster.check(epoch, "an older start").await;
+    outdated.transport.shutdown();
     let changes = vec![Change { node: id, change: NodeChange::State(NodeState::Lost) }];
     cluster.nodes[0]
         .propose(Command::Change { changes, expected_epoch: None })

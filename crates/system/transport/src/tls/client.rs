@@ -1,37 +1,25 @@
 //! Outgoing connections: to peers, for single questions, and to other clusters.
 
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
+use std::time::Duration;
 
 use slipring_model::{Backoff, NodeId, limits};
 use slipring_wire::{Frame, Hello, Message, Reply, Request};
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::failed::Failed;
 use super::handshake::{Proven, secure_dialled};
-use super::socket::{Incoming, Outgoing};
+use super::stream::Origin;
 use super::{Shared, links, stream};
 use crate::cluster_link::ClusterLink;
 use crate::incident::PeerIncident;
 use crate::streams::PeerStream;
+use crate::transport::AskError;
 
 /// The longest answer to a question other than a request to join. Introductions are short.
 const ANSWER_BYTES_MAX: usize = 64 * 1024;
-
-/// A stream to a node that has proven its id.
-struct Opened {
-    proven: Proven,
-    outgoing: Outgoing,
-    incoming: Incoming,
-}
-
-/// The purpose of a stream.
-enum Purpose {
-    /// A connection with a peer.
-    Peer(NodeId),
-    /// One question, with the maximum size of its answer in bytes.
-    Question { bytes_max: usize },
-}
 
 /// Dials a peer whenever it is not connected, until shutdown.
 pub(super) async fn keep_dialling(shared: Arc<Shared>, peer: NodeId, hastened: Arc<Notify>) {
@@ -88,28 +76,57 @@ pub(super) async fn keep_dialling(shared: Arc<Shared>, peer: NodeId, hastened: A
 
 /// Opens a connection to a peer and runs it until it ends.
 async fn dial(shared: &Shared, peer: NodeId, address: &str) -> Result<(), Failed> {
-    let opening = open(shared, address, Purpose::Peer(peer));
-    let Opened { proven, outgoing, incoming } =
+    let opening = async {
+        let mut secured = secure_dialled(shared, connect(shared, address).await?).await?;
+        let proven = secured.greet(shared, Some(peer)).await?;
+        Ok::<_, Failed>((proven, secured))
+    };
+    let (proven, secured) =
         timeout(shared.settings.connect, opening).await.map_err(|_| "no answer in time".to_owned())??;
-    stream::run(shared, proven, true, incoming, outgoing).await;
+    stream::run(shared, proven, Origin::Dialled, secured.incoming, secured.outgoing).await;
     Ok(())
 }
 
-/// Asks one question of the node at an address.
-pub(super) async fn ask(shared: &Shared, address: &str, request: Request) -> Result<(Hello, Reply), Failed> {
+/// Asks one question of the node at an address, which has `patience` to answer.
+pub(super) async fn ask(
+    shared: &Shared,
+    address: String,
+    request: Request,
+    patience: Duration,
+) -> Result<(Hello, Reply), AskError> {
+    let began = Instant::now();
+    let connected = timeout(patience, connect(shared, &address)).await;
+    let stream = connected.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into())).map_err(|error| {
+        let address = address.clone();
+        match error.kind() {
+            ErrorKind::ConnectionRefused => AskError::PortClosed { address, reason: error.to_string() },
+            ErrorKind::TimedOut => AskError::ConnectTimedOut { address },
+            _ => AskError::Unreachable { address, reason: error.to_string() },
+        }
+    })?;
+    match timeout(patience.saturating_sub(began.elapsed()), ask_on(shared, stream, request)).await {
+        Ok(Ok(answer)) => Ok(answer),
+        Ok(Err(Failed::Refused(reason))) => Err(AskError::Refused { address, reason }),
+        Ok(Err(failed)) => Err(AskError::Unreachable { address, reason: failed.reason() }),
+        Err(_) => Err(AskError::TimedOut { address }),
+    }
+}
+
+async fn ask_on(shared: &Shared, stream: PeerStream, request: Request) -> Result<(Hello, Reply), Failed> {
     let bytes_max = match request {
         // The answer contains the layout.
         Request::Join(_) => limits::FRAME_BYTES_MAX,
         _ => ANSWER_BYTES_MAX,
     };
-    let mut opened = open(shared, address, Purpose::Question { bytes_max }).await?;
-    let version = opened.proven.version;
+    let mut secured = secure_dialled(shared, stream).await?;
+    let Proven { hello, version, .. } = secured.greet(shared, None).await?;
+    secured.incoming.allow(bytes_max);
     let frame = Frame::new(shared.cluster(), 0, vec![Message::request(1, request)]);
-    opened.outgoing.send(frame.encode_as(version)).await?;
+    secured.outgoing.send(frame.encode_as(version)).await?;
     let frame =
-        Frame::decode_as(version, opened.incoming.next().await?).map_err(|error| error.to_string())?;
+        Frame::decode_as(version, secured.incoming.next().await?).map_err(|error| error.to_string())?;
     match frame.messages.into_iter().next() {
-        Some(Message::Reply { id: 1, reply }) => Ok((opened.proven.hello, reply)),
+        Some(Message::Reply { id: 1, reply }) => Ok((hello, reply)),
         _ => Err("its answer was unexpected".to_owned().into()),
     }
 }
@@ -119,19 +136,7 @@ pub(super) async fn open_link(shared: &Shared, address: &str) -> Result<Arc<dyn 
     links::open(shared, secure_dialled(shared, connect(shared, address).await?).await?).await
 }
 
-async fn open(shared: &Shared, address: &str, purpose: Purpose) -> Result<Opened, Failed> {
-    let (expected, bytes_max) = match purpose {
-        Purpose::Peer(node) => (Some(node), limits::FRAME_BYTES_MAX),
-        Purpose::Question { bytes_max } => (None, bytes_max),
-    };
-    let mut secured = secure_dialled(shared, connect(shared, address).await?).await?;
-    let proven = secured.greet(shared, expected).await?;
-    secured.incoming.allow(bytes_max);
-    Ok(Opened { proven, outgoing: secured.outgoing, incoming: secured.incoming })
-}
-
-async fn connect(shared: &Shared, address: &str) -> Result<PeerStream, Failed> {
+async fn connect(shared: &Shared, address: &str) -> io::Result<PeerStream> {
     let connecting = shared.streams.upgrade().map(|streams| streams.connect(address.to_owned()));
-    let connecting = connecting.ok_or_else(|| "this node stops".to_owned())?;
-    connecting.await.map_err(|error| error.to_string().into())
+    connecting.ok_or_else(|| io::Error::other("this node stops"))?.await
 }

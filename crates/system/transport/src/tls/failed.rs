@@ -24,3 +24,9 @@ impl From<String> for Failed {
         Self::Unreachable(reason)
     }
 }
+
+impl From<std::io::Error> for Failed {
+    fn from(error: std::io::Error) -> Self {
+        Self::Unreachable(error.to_string())
+    }
+}

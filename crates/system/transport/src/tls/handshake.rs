@@ -128,6 +128,7 @@ impl Secured {
     pub(super) async fn answer(&mut self, shared: &Shared, greeting: &[u8]) -> Result<Proven, Failed> {
         let Greeting { hello, secret, to } = self.decode(greeting)?;
         if !hello.is_question {
+            shared.check_only_start(&hello)?;
             shared.inbox.dialled(&hello, self.peer.distrust.is_none());
         }
         if hello.cluster.is_some() && to == Some(shared.hello.node) && self.peer.distrust.is_none() {

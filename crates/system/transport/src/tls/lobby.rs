@@ -3,7 +3,8 @@
 //! Each connection to the peer port is a guest until its node has proven to be a member. If there are too
 //! many guests, the address with the most of them loses its oldest one. So one machine cannot keep the others
 //! out. A guest that has proven an id of a non-member stays a little longer. It may have a question, or be a
-//! member that this node has not learned of yet.
+//! member that this node has not learned of yet. So a guest that connects as a peer is not disconnected at its limit
+//! of bytes: the node stops reading from it. Its time begins only when the node knows its members.
 //!
 //! Invariant: there are never more than `guests_max` connections from nodes that are not members.
 
@@ -19,6 +20,7 @@ use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use slipring_model::{NodeId, limits};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::incident::PeerIncident;
@@ -33,6 +35,8 @@ pub(super) struct Lobby(Mutex<Guests>);
 struct Guests {
     /// The most guests.
     guests_max: usize,
+    /// False while a starting node has not read its member list.
+    knows_members: bool,
     last: u64,
     present: BTreeMap<u64, Guest>,
 }
@@ -46,11 +50,16 @@ struct Guest {
 }
 
 /// The limits that the connection itself checks.
+#[derive(Default)]
 pub(super) struct Seat {
     /// Bytes that it may still send.
     allowed: AtomicU64,
+    /// Whether the connection is that of a peer, whose reader obeys [`Seat::must_wait`].
+    is_peer: AtomicBool,
     is_over: AtomicBool,
     waker: AtomicWaker,
+    /// Signals that the guest is admitted or dismissed.
+    pub(super) decided: Notify,
 }
 
 /// The guest that a stream belongs to.
@@ -60,7 +69,13 @@ pub(super) struct Pass(u64);
 impl Lobby {
     /// A lobby for at most so many guests, but at least one.
     pub(super) fn new(guests_max: usize) -> Self {
-        Self(Mutex::new(Guests { guests_max: guests_max.max(1), last: 0, present: BTreeMap::new() }))
+        let guests_max = guests_max.max(1);
+        Self(Mutex::new(Guests { guests_max, knows_members: false, last: 0, present: BTreeMap::new() }))
+    }
+
+    /// Records that the node has a member list, and so can tell strangers from members.
+    pub(super) fn note_members_known(&self) {
+        self.0.lock().knows_members = true;
     }
 
     /// Admits a connection for so long.
@@ -75,8 +90,7 @@ impl Lobby {
         guests.last += 1;
         let number = guests.last;
         let (allowed, leaves_at) = (limits::UNPROVEN_BYTES_MAX, Instant::now() + stays);
-        let seat =
-            Arc::new(Seat { allowed: allowed.into(), is_over: false.into(), waker: AtomicWaker::new() });
+        let seat = Arc::new(Seat { allowed: allowed.into(), ..Seat::default() });
         guests.present.insert(number, Guest { source, leaves_at, node: None, seat: Arc::clone(&seat) });
         (Pass(number), seat)
     }
@@ -86,6 +100,7 @@ impl Lobby {
     pub(super) fn proven(&self, pass: Pass, peer: Option<NodeId>) {
         if let Some(guest) = self.0.lock().present.get_mut(&pass.0) {
             guest.node = peer;
+            guest.seat.is_peer.store(peer.is_some(), Ordering::Release);
             guest.leaves_at = Instant::now() + GUEST_STAYS;
             guest.seat.allowed.fetch_add(limits::GUEST_BYTES_MAX, Ordering::AcqRel);
         }
@@ -94,10 +109,15 @@ impl Lobby {
     /// Admits members, and disconnects guests after their time limit.
     pub(super) fn sweep(&self, is_member: impl Fn(NodeId) -> bool) {
         let now = Instant::now();
-        self.0.lock().present.retain(|_, guest| {
+        let mut guests = self.0.lock();
+        let knows_members = guests.knows_members;
+        guests.present.retain(|_, guest| {
+            if guest.node.is_some() && !knows_members {
+                guest.leaves_at = now + GUEST_STAYS;
+            }
             let is_through = guest.node.is_some_and(&is_member);
             match is_through {
-                true => guest.seat.allowed.store(u64::MAX, Ordering::Release),
+                true => guest.seat.lift_limit(),
                 false if now >= guest.leaves_at => guest.dismiss("its time is over"),
                 false => return true,
             }
@@ -108,7 +128,7 @@ impl Lobby {
     /// Lifts the limits of a guest.
     pub(super) fn admit(&self, pass: Pass) {
         if let Some(guest) = self.0.lock().present.remove(&pass.0) {
-            guest.seat.allowed.store(u64::MAX, Ordering::Release);
+            guest.seat.lift_limit();
         }
     }
 
@@ -138,6 +158,17 @@ impl Seat {
     fn end(&self) {
         self.is_over.store(true, Ordering::Release);
         self.waker.wake();
+        self.decided.notify_one();
+    }
+
+    fn lift_limit(&self) {
+        self.allowed.store(u64::MAX, Ordering::Release);
+        self.decided.notify_one();
+    }
+
+    /// Whether the guest has used up its bytes, and is neither admitted nor dismissed yet.
+    pub(super) fn must_wait(&self) -> bool {
+        self.allowed.load(Ordering::Acquire) == 0 && !self.is_over.load(Ordering::Acquire)
     }
 
     fn check(&self) -> std::io::Result<()> {
@@ -147,10 +178,12 @@ impl Seat {
         }
     }
 
-    /// Counts received bytes. Fails beyond the limit.
+    /// Counts received bytes. Fails beyond the limit, except for a peer, which exceeds it by one read at most.
     fn take(&self, bytes: u64) -> std::io::Result<()> {
+        let is_peer = self.is_peer.load(Ordering::Acquire);
         let take = |allowed: u64| match allowed {
             u64::MAX => Some(allowed),
+            _ if is_peer => Some(allowed.saturating_sub(bytes)),
             _ => allowed.checked_sub(bytes),
         };
         let taken = self.allowed.fetch_update(Ordering::AcqRel, Ordering::Acquire, take);
@@ -268,6 +301,29 @@ mod tests {
         assert!(known.1.check().is_ok() && unknown.1.check().is_ok());
         assert_eq!(lobby.0.lock().present.len(), 1, "the member is no guest any more");
         assert!(known.1.take(u64::MAX - 1).is_ok(), "and has no limit");
+    }
+
+    #[test]
+    fn peer_waits_at_its_limit_until_it_is_admitted_or_dismissed() {
+        let (lobby, member, stranger) = (Lobby::new(2), NodeId([1; 32]), NodeId([2; 32]));
+        let [known, unknown] = [member, stranger].map(|node| {
+            let (pass, seat) = lobby.enter(address(1), LONG);
+            lobby.proven(pass, Some(node));
+            assert!(!seat.must_wait());
+            assert!(seat.take(limits::UNPROVEN_BYTES_MAX + limits::GUEST_BYTES_MAX + 1).is_ok());
+            assert!(seat.must_wait());
+            seat
+        });
+        let expire =
+            || lobby.0.lock().present.values_mut().for_each(|guest| guest.leaves_at = Instant::now());
+        expire();
+        lobby.sweep(|_| false);
+        assert!(known.must_wait() && unknown.must_wait(), "the members are not known yet");
+        lobby.note_members_known();
+        expire();
+        lobby.sweep(|node| node == member);
+        assert!(!known.must_wait() && known.check().is_ok());
+        assert!(!unknown.must_wait() && unknown.check().is_err());
     }
 
     #[test]

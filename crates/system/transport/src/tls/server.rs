@@ -11,6 +11,7 @@ use super::failed::Failed;
 use super::handshake::{Proven, Secured, secure_accepted};
 use super::lobby::{GUEST_STAYS, Visit};
 use super::socket::{Incoming, Outgoing};
+use super::stream::Origin;
 use super::{Shared, links, stream};
 use crate::incident::PeerIncident;
 use crate::streams::{PeerStream, StreamTransport};
@@ -55,7 +56,7 @@ async fn greet(shared: Arc<Shared>, stream: PeerStream) {
     let PeerStream { bytes, host: source } = stream;
     let patience = shared.settings.connect * 2;
     let (pass, seat) = shared.lobby.enter(source.clone(), patience);
-    let visit = Visit::new(bytes, Arc::clone(&shared.lobby), (pass, seat));
+    let visit = Visit::new(bytes, Arc::clone(&shared.lobby), (pass, Arc::clone(&seat)));
     let (proven, secured) = match timeout(patience, meet(&shared, visit)).await {
         Ok(Ok(met)) => met,
         Ok(Err(Failed::Duplicate)) => return,
@@ -84,7 +85,7 @@ async fn greet(shared: Arc<Shared>, stream: PeerStream) {
         return;
     }
     shared.let_members_through();
-    stream::run(&shared, proven, false, incoming, outgoing).await;
+    stream::run(&shared, proven, Origin::Accepted(seat), incoming, outgoing).await;
 }
 
 /// Waits until the other side has proven its id and has greeted. A link from another cluster has no greeting.

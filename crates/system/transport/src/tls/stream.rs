@@ -14,6 +14,7 @@ use super::Shared;
 use super::backlog::{Backlog, SLICE_PAUSE, TIME_SLICE, handle_until};
 use super::failed::Failed;
 use super::handshake::Proven;
+use super::lobby::Seat;
 use super::socket::{Incoming, Outgoing};
 use crate::incident::PeerIncident;
 use crate::link::{Link, PIECE_BYTES};
@@ -34,14 +35,23 @@ impl Drop for Connected<'_> {
     }
 }
 
-/// Runs a connection until it ends. `is_ours` if this node dialled.
+/// The side that has opened a connection.
+pub(super) enum Origin {
+    /// This node has dialled.
+    Dialled,
+    /// The peer has dialled. It has the limits of a guest until it is known as a member.
+    Accepted(Arc<Seat>),
+}
+
+/// Runs a connection until it ends.
 pub(super) async fn run(
     shared: &Shared,
     proven: Proven,
-    is_ours: bool,
+    origin: Origin,
     mut incoming: Incoming,
     mut outgoing: Outgoing,
 ) {
+    let is_ours = matches!(origin, Origin::Dialled);
     let link = &Arc::new(Link::new(proven.hello, is_ours, proven.version, shared.settings.queue_bytes_max));
     if !shared.establish(link) {
         return;
@@ -61,7 +71,7 @@ pub(super) async fn run(
     incoming.allow(Frame::bytes_max(link.version));
     let reason = tokio::select! {
         biased;
-        reason = read(shared, link, backlog, &mut incoming) => reason,
+        reason = read(shared, link, backlog, &origin, &mut incoming) => reason,
         reason = write(shared, link, backlog, &mut outgoing) => reason,
         reason = watch(shared, link, backlog) => reason.to_owned(),
         ended = &mut handler => ended.map_or_else(|panic| panic.to_string(), |()| PAUSED.to_owned()),
@@ -174,7 +184,13 @@ async fn write_overtaking(
     outgoing.send(Frame::new(shared.cluster(), next.credit, next.messages).encode_as(link.version)).await
 }
 
-async fn read(shared: &Shared, link: &Arc<Link>, backlog: &Backlog, incoming: &mut Incoming) -> String {
+async fn read(
+    shared: &Shared,
+    link: &Arc<Link>,
+    backlog: &Backlog,
+    origin: &Origin,
+    incoming: &mut Incoming,
+) -> String {
     let mut reads = 0;
     let mut last_wait = Instant::now();
     let mut slice_end = None;
@@ -219,6 +235,14 @@ async fn read(shared: &Shared, link: &Arc<Link>, backlog: &Backlog, incoming: &m
         if backlog.is_full() {
             link.heard();
             let _is_late = timeout(shared.settings.ping, backlog.has_room.notified()).await;
+            continue;
+        }
+        // The peer may be a member that this node does not know yet. Its bytes wait in the network, and take no memory here.
+        if let Origin::Accepted(seat) = origin
+            && seat.must_wait()
+        {
+            link.heard();
+            let _is_late = timeout(shared.settings.ping, seat.decided.notified()).await;
             continue;
         }
         reads += 1;

@@ -1,7 +1,8 @@
 //! Dials to the address of a member that is gone. No other program at that address can disturb existing
-//! connections.
+//! connections, and neither can a second start of a member at another address.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -10,15 +11,20 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use slipring_model::{ClusterId, NodeId, StorageId, Versions};
 use slipring_security::Credentials;
-use slipring_transport::{Identity, Inbox, NodeKey, Settings, TlsTransport, Transport, tcp};
+use slipring_transport::{
+    AskError, Identity, Inbox, NodeKey, PeerStream, Settings, StreamTransport, TlsTransport, Transport, tcp,
+};
 use slipring_wire::{Hello, Message, PROTOCOL_VERSIONS, Reply, Request};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 const CLUSTER: ClusterId = ClusterId([1; 16]);
+/// The time limit of a question that gets an answer or an error.
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Counts connections, disconnections and messages.
 #[derive(Default)]
 struct Seen {
+    dialled: AtomicUsize,
     connected: AtomicUsize,
     disconnected: AtomicUsize,
     messages: AtomicUsize,
@@ -27,6 +33,10 @@ struct Seen {
 struct Counter(Arc<Seen>);
 
 impl Inbox for Counter {
+    fn dialled(&self, _: &Hello, _: bool) {
+        self.0.dialled.fetch_add(1, Ordering::SeqCst);
+    }
+
     fn connected(&self, _: &Hello) {
         self.0.connected.fetch_add(1, Ordering::SeqCst);
     }
@@ -57,20 +67,29 @@ fn key(number: u8) -> Arc<NodeKey> {
 
 /// A node that claims the id of key `claimed`, has the key `number`, and supports `versions`.
 async fn side(claimed: u8, number: u8, versions: Versions) -> Side {
+    start(number, tcp, |hello| Hello { node: key(claimed).node(), versions, ..hello }).await
+}
+
+/// A node with the key `number`. `change` gets the greeting of its first start.
+async fn start(
+    number: u8,
+    streams: impl FnOnce(TcpListener) -> Arc<dyn StreamTransport>,
+    change: impl FnOnce(Hello) -> Hello,
+) -> Side {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("it is bound").to_string();
-    let node = key(claimed).node();
-    let hello = Hello {
-        versions,
+    let hello = change(Hello {
+        versions: PROTOCOL_VERSIONS,
         cluster: Some(CLUSTER),
-        node,
+        node: key(number).node(),
         storage: StorageId::default(),
         incarnation: 1,
         boot: 1,
         peer_address: address.clone(),
         is_question: false,
         redis_cluster_address: String::new(),
-    };
+    });
+    let node = hello.node;
     let seen = Arc::new(Seen::default());
     let credentials = Arc::new(Credentials::new(key(number).seed().clone(), None));
     let identity = Identity { hello, credentials };
@@ -78,13 +97,22 @@ async fn side(claimed: u8, number: u8, versions: Versions) -> Side {
     Side {
         node,
         address,
-        transport: TlsTransport::start(Settings::default(), tcp(listener), identity, inbox),
+        transport: TlsTransport::start(Settings::default(), streams(listener), identity, inbox),
         seen,
     }
 }
 
 async fn member(number: u8) -> Side {
     side(number, number, PROTOCOL_VERSIONS).await
+}
+
+/// The second start of a member, at another address.
+async fn copy_of(number: u8) -> Side {
+    start(number, tcp, |hello| Hello { incarnation: 2, boot: 2, ..hello }).await
+}
+
+fn dial(from: &Side, node: NodeId, address: &str) {
+    from.transport.set_peers(BTreeMap::from([(node, address.to_owned())]));
 }
 
 async fn wait_until(condition: &str, is_so: impl Fn() -> bool) {
@@ -191,6 +219,7 @@ async fn peer_is_dialled_at_its_new_address_at_once() {
 async fn removed_peer_is_disconnected_and_may_return() {
     let (one, other) = pair().await;
     one.transport.set_peers(BTreeMap::new());
+    other.transport.set_peers(BTreeMap::new());
     let is_over = |side: &Side| side.seen.disconnected.load(Ordering::SeqCst) == 1;
     wait_until("both have noticed", || is_over(&one) && is_over(&other)).await;
     assert!(!one.transport.is_connected(other.node));
@@ -208,4 +237,111 @@ async fn peer_may_send_much_as_soon_as_it_is_known_as_a_member() {
         || [&other.seen.messages, &other.seen.disconnected].map(|count| count.load(Ordering::SeqCst));
     wait_until("it has arrived or is lost", || counts() != [0, 0]).await;
     assert_eq!(counts(), [1, 0]);
+}
+
+#[tokio::test]
+async fn starting_node_keeps_a_member_that_sends_much() {
+    let (one, other) = pair().await;
+    let large = vec![7; 4 * slipring_model::limits::GUEST_BYTES_MAX as usize];
+    one.transport.send(other.node, Message::request(1, Request::Layout(large.into()))).expect("it is queued");
+    let counts =
+        || [&other.seen.messages, &other.seen.disconnected].map(|count| count.load(Ordering::SeqCst));
+    // Neither side may take the wait for silence.
+    tokio::time::sleep(Settings::default().silence * 2).await;
+    assert_eq!(counts(), [0, 0], "the message of a possible stranger is not read");
+    dial(&other, one.node, &one.address);
+    wait_until("it has arrived or is lost", || counts() != [0, 0]).await;
+    assert_eq!(counts(), [1, 0]);
+}
+
+#[tokio::test]
+async fn second_start_elsewhere_is_refused_until_the_first_has_ended() {
+    // The node with the lower id chooses the connection, so both orders count.
+    for (number, other) in [(1, 2), (2, 1)] {
+        let (node, original, copy) = (member(number).await, member(other).await, copy_of(other).await);
+        dial(&node, original.node, &original.address);
+        wait_until("the original is connected", || node.transport.is_connected(original.node)).await;
+        let (wire, dials) = port_before(node.address.clone()).await;
+        dial(&copy, node.node, &wire);
+        wait_until("the copy has dialled several times", || dials.lock().len() >= 3).await;
+        let Seen { dialled, connected, disconnected, .. } = &*node.seen;
+        assert_eq!([dialled, connected, disconnected].map(|count| count.load(Ordering::SeqCst)), [0, 1, 0]);
+        assert_eq!(copy.seen.connected.load(Ordering::SeqCst), 0);
+        original.transport.shutdown();
+        wait_until("the node has moved", || copy.transport.is_connected(node.node)).await;
+    }
+}
+
+#[tokio::test]
+async fn dial_that_meets_a_second_start_keeps_the_first() {
+    // A node with the lower id would give up its dial before the greeting.
+    let (low, high) = if key(1).node() < key(2).node() { (1, 2) } else { (2, 1) };
+    let (node, original, copy) = (member(high).await, member(low).await, copy_of(low).await);
+    let gate = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    dial(&node, copy.node, &gate.local_addr().expect("it is bound").to_string());
+    let (mut near, _) = gate.accept().await.expect("the node dials");
+    dial(&original, node.node, &node.address);
+    wait_until("the original is connected", || node.transport.is_connected(original.node)).await;
+    let mut far = TcpStream::connect(&copy.address).await.expect("it listens");
+    let forwarding = tokio::io::copy_bidirectional(&mut near, &mut far);
+    // The node may close or reset the connection.
+    let _ = tokio::time::timeout(PATIENCE, forwarding).await.expect("the node ends the connection");
+    assert_eq!(node.seen.connected.load(Ordering::SeqCst), 1);
+    assert_eq!(node.seen.disconnected.load(Ordering::SeqCst), 0);
+}
+
+#[tokio::test]
+async fn restart_at_the_same_address_replaces_a_live_connection() {
+    let (node, before) = pair().await;
+    let peer_address = before.address.clone();
+    let after = start(2, tcp, |hello| Hello { incarnation: 2, boot: 2, peer_address, ..hello }).await;
+    dial(&after, node.node, &node.address);
+    wait_until("the new start is connected", || after.seen.connected.load(Ordering::SeqCst) > 0).await;
+}
+
+#[tokio::test]
+async fn second_start_may_ask_the_first_and_its_peers() {
+    let (node, original) = pair().await;
+    let copy = copy_of(2).await;
+    for asked in [&original, &node] {
+        let answer = copy.transport.ask(asked.address.clone(), Request::Status, PATIENCE).await;
+        let (hello, _) = answer.expect("it answers");
+        assert_eq!((hello.node, hello.incarnation, &hello.peer_address), (asked.node, 1, &asked.address));
+    }
+    assert_eq!(node.seen.disconnected.load(Ordering::SeqCst), 0);
+}
+
+/// A network that loses all packets.
+struct BlackHole;
+
+impl StreamTransport for BlackHole {
+    fn connect(&self, _: String) -> BoxFuture<'static, io::Result<PeerStream>> {
+        Box::pin(std::future::pending())
+    }
+
+    fn accept(&self) -> BoxFuture<'_, io::Result<PeerStream>> {
+        Box::pin(std::future::pending())
+    }
+}
+
+#[tokio::test]
+async fn error_of_a_question_tells_how_far_it_came() {
+    let brief = Duration::from_secs(1);
+    let asker = member(1).await;
+    let ask = |address: String, patience| asker.transport.ask(address, Request::Status, patience);
+
+    let foreign = start(2, tcp, |hello| Hello { cluster: Some(ClusterId([2; 16])), ..hello }).await;
+    assert!(matches!(ask(foreign.address.clone(), PATIENCE).await, Err(AskError::Refused { .. })));
+
+    let socket = TcpSocket::new_v4().expect("a socket");
+    socket.bind("127.0.0.1:0".parse().expect("an address")).expect("a port");
+    let address = socket.local_addr().expect("it is bound").to_string();
+    assert!(matches!(ask(address.clone(), PATIENCE).await, Err(AskError::PortClosed { .. })));
+
+    let _silent = socket.listen(1).expect("it listens");
+    assert!(matches!(ask(address.clone(), brief).await, Err(AskError::TimedOut { .. })));
+
+    let cut_off = start(3, |_| Arc::new(BlackHole), |hello| hello).await;
+    let answer = cut_off.transport.ask(address, Request::Status, brief).await;
+    assert!(matches!(answer, Err(AskError::ConnectTimedOut { .. })));
 }

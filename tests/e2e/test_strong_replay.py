@@ -1,6 +1,7 @@
 """Strong buckets after a kill: the changes that were only in memory come back from the log."""
 
 import contextlib
+import struct
 
 from test_strong_disks import HangingDisks
 
@@ -89,6 +90,36 @@ def test_replica_with_a_damaged_last_batch_waits_for_the_other_copy():
         behind.wait()
         wait_until_whole(cluster)
         assert answered(lambda: client(behind, number).get("key")) == b"acknowledged by two"
+
+
+def names_no_busy_bucket(mark):
+    """Reads the generation and the busy buckets of both slots, and judges by the newer one."""
+    _, busy = max(struct.unpack_from("<8xQ40xQ", mark.read_bytes(), slot) for slot in (0, 4096))
+    return busy == 0
+
+
+def test_idle_bucket_serves_after_a_torn_write_while_a_node_is_away():
+    with contextlib.closing(Cluster(3)) as cluster:
+        cluster.wait_until_three_vote()
+        idle = create(cluster, "idle")
+        busy = create(cluster, "busy")
+        other, damaged, away = cluster.nodes
+        away.kill()
+        for number in (idle, busy):
+            wait_until("two nodes serve", lambda number=number: client(other, number).set("key", "old"))
+        [mark] = damaged.data.glob("*/mark")
+        wait_until("all buckets are idle", lambda: names_no_busy_bucket(mark))
+        client(other, busy).set("key", "first after the pause")
+        earlier_mark = mark.read_bytes()
+        client(other, busy).set("key", "acknowledged by two")
+        damaged.kill()
+        other.kill()
+        mark.write_bytes(earlier_mark)
+        damage_from(damaged.data, b"acknowledged by two")
+        damaged.launch()
+        other.launch()
+        assert wait_until("the idle bucket serves", lambda: client(other, idle).get("key")) == b"old"
+        assert "ends with an unreadable write" in damaged.log.read_text()
 
 
 def test_sync_that_hangs_blocks_no_other_request():

@@ -45,7 +45,7 @@ use slipring_tasks::{access_disk, block_in_place, is_crowded};
 use crate::ballast::Ballast;
 use crate::files::make_directory;
 use crate::machine_memory::memory_of_process;
-use crate::mark::Mark;
+use crate::mark::{BucketSet, Mark};
 use crate::seal::Seal;
 use crate::{Engine, Error, RecordKey, Unreadable, Write};
 use cache::Cache;
@@ -76,6 +76,7 @@ pub struct DiskEngine {
     unflushed: Mutex<Option<Unflushed>>,
     mark: Arc<Mutex<Mark>>,
     torn_tails: u64,
+    torn_buckets: BucketSet,
     health: Arc<Health>,
     cache: Arc<Cache>,
     ballast: Option<Ballast>,
@@ -153,6 +154,7 @@ impl DiskEngine {
         let mark = Arc::new(Mutex::new(mark));
         let records = Records::open(dir, &mark, &health, &cache, seal.as_ref(), sizes_of(&health), None)?;
         let torn_tails = mark.lock().torn_tails();
+        let torn_buckets = mark.lock().torn_buckets();
         let engine = Self {
             dir: dir.to_owned(),
             unraised: Mutex::new(data_directory.map(Path::to_owned)),
@@ -160,6 +162,7 @@ impl DiskEngine {
             unflushed: Mutex::default(),
             mark,
             torn_tails,
+            torn_buckets,
             health,
             cache,
             ballast: data_directory.map(Ballast::of),
@@ -316,6 +319,10 @@ impl Engine for DiskEngine {
 
     fn torn_tails(&self) -> u64 {
         self.torn_tails
+    }
+
+    fn last_torn_tail_spares(&self, bucket: BucketId) -> bool {
+        !self.torn_buckets.includes(BucketSet::of(bucket))
     }
 
     fn raise_format(&self) -> Result<(), Error> {

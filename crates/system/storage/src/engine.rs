@@ -147,6 +147,12 @@ pub trait Engine: Send + Sync + 'static {
         0
     }
 
+    /// Whether the last of the [torn tails](Engine::torn_tails) is known to include no Raft entry of this bucket whose sync had
+    /// returned. The answer is as durable and constant as their number.
+    fn last_torn_tail_spares(&self, _bucket: BucketId) -> bool {
+        false
+    }
+
     /// Which writes are accepted if they leave `growth` more bytes than before. Cheap, because every write
     /// asks.
     fn room(&self, _growth: u64) -> Room {

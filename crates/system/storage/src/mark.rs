@@ -4,6 +4,8 @@
 //! batch into this file. If the engine opens with a lower number, it has lost the batches between. A power
 //! failure may take writes that were not synced. So after a reboot the mark proves only the synced number.
 //!
+//! The mark also names the *busy* buckets: only those can have acknowledged Raft entries after its synced batch.
+//!
 //! Invariant: two slots are written alternately, so a torn write damages only the newest entry.
 
 use std::fs::{File, OpenOptions};
@@ -11,6 +13,7 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use slipring_model::BucketId;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Error;
@@ -21,6 +24,33 @@ const SLOT_BYTES: u64 = 4096;
 const MAGIC: [u8; 8] = *b"slipmrk2";
 /// Only format 2 counts torn tails.
 const MAGIC_WITH_TORN_TAILS: [u8; 8] = *b"slipmrk3";
+/// The sets of buckets follow here, with a checksum of their own. 0.1.3 reads no further, and erases them when it starts.
+const BUCKETS_OFFSET: usize = 56;
+
+/// A set of buckets. Numbers that differ by a multiple of 64 share a bit, so it may contain more buckets than were added.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct BucketSet(u64);
+
+impl BucketSet {
+    pub(crate) const EMPTY: Self = Self(0);
+    const ALL: Self = Self(u64::MAX);
+
+    pub(crate) fn of(bucket: BucketId) -> Self {
+        Self(1 << (bucket.0 % u64::BITS))
+    }
+
+    pub(crate) fn union(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+
+    pub(crate) fn intersection(self, other: Self) -> Self {
+        Self(self.0 & other.0)
+    }
+
+    pub(crate) fn includes(self, other: Self) -> bool {
+        self.union(other) == self
+    }
+}
 
 /// The file and the newest entry in it.
 #[derive(Debug)]
@@ -43,6 +73,10 @@ struct Entry {
     /// The boot during which the entry was written.
     boot: u64,
     torn_tails: u64,
+    /// Only these buckets can have acknowledged Raft entries after the batch `synced`.
+    busy: BucketSet,
+    /// The buckets that were busy at the last torn tail.
+    torn: BucketSet,
 }
 
 impl Entry {
@@ -55,6 +89,14 @@ impl Entry {
         if has_torn_tails {
             bytes.extend(self.torn_tails.to_le_bytes());
         }
+        bytes.extend(xxh3_64(&bytes).to_le_bytes());
+        bytes
+    }
+
+    fn encode_with_buckets(self) -> Vec<u8> {
+        let mut bytes = self.encode();
+        bytes.resize(BUCKETS_OFFSET, 0);
+        bytes.extend([self.busy.0, self.torn.0].map(u64::to_le_bytes).as_flattened());
         bytes.extend(xxh3_64(&bytes).to_le_bytes());
         bytes
     }
@@ -82,11 +124,17 @@ impl Mark {
                 _ => Error::io(path, &error),
             })?;
         let mut newest = None;
+        let mut has_lost_slot = false;
         for slot in 0..2 {
             let entry = read_slot(&file, slot).map_err(|error| Error::io(path, &error))?;
+            has_lost_slot |= entry.is_none();
             newest = newest.into_iter().chain(entry).max_by_key(|entry| entry.generation);
         }
-        let newest = newest.ok_or_else(|| damaged("neither of its two slots can be read"))?;
+        let mut newest = newest.ok_or_else(|| damaged("neither of its two slots can be read"))?;
+        if has_lost_slot {
+            // That slot may have been the newer one, and may have named more buckets.
+            newest.busy = BucketSet::ALL;
+        }
         Ok(Self { path: path.to_owned(), file, boot: this_boot(), newest })
     }
 
@@ -124,7 +172,12 @@ impl Mark {
 
     /// Records that this many batches are synced. When this returns, the entry is synced too.
     pub(crate) fn synced(&mut self, batches: u64) -> Result<(), Error> {
-        let newest = self.newest;
+        self.synced_with_busy(batches, self.newest.busy)
+    }
+
+    /// As [`Self::synced`]. The caller promises to acknowledge later Raft entries only for the `busy` buckets, until the next call.
+    pub(crate) fn synced_with_busy(&mut self, batches: u64, busy: BucketSet) -> Result<(), Error> {
+        let newest = Entry { busy, ..self.newest };
         let reached = batches.max(newest.reached);
         self.write(Entry { reached, synced: batches.max(newest.synced), boot: self.boot, ..newest })?;
         self.sync()
@@ -135,8 +188,14 @@ impl Mark {
         self.newest.torn_tails
     }
 
+    /// The buckets that can have lost acknowledged Raft entries in the last torn tail.
+    pub(crate) fn torn_buckets(&self) -> BucketSet {
+        self.newest.torn
+    }
+
     pub(crate) fn count_torn_tail(&mut self) {
         self.newest.torn_tails += 1;
+        self.newest.torn = self.newest.busy;
     }
 
     /// Syncs that count. The entry keeps its boot, because the log still shows the power failure.
@@ -151,7 +210,7 @@ impl Mark {
 
     fn write(&mut self, entry: Entry) -> Result<(), Error> {
         let entry = Entry { generation: self.newest.generation + 1, ..entry };
-        let mut slot = entry.encode();
+        let mut slot = entry.encode_with_buckets();
         slot.resize(SLOT_BYTES as usize, 0);
         let at = entry.generation % 2 * SLOT_BYTES;
         self.file.write_all_at(&slot, at).map_err(|error| Error::io(&self.path, &error))?;
@@ -162,14 +221,20 @@ impl Mark {
 
 /// The entry in a slot; `None` if the slot is empty or torn.
 fn read_slot(file: &File, slot: u64) -> io::Result<Option<Entry>> {
-    let mut words = [[0; 8]; 7];
+    let mut words = [[0; 8]; 10];
     match file.read_exact_at(words.as_flattened_mut(), slot * SLOT_BYTES) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
         result => result?,
     }
-    let [magic, generation, reached, synced, boot, fifth, _] = words.map(u64::from_le_bytes);
+    let [magic, generation, reached, synced, boot, fifth, _, busy, torn, _] = words.map(u64::from_le_bytes);
     let torn_tails = if magic.to_le_bytes() == MAGIC_WITH_TORN_TAILS { fifth } else { 0 };
-    let entry = Entry { generation, reached, synced, boot, torn_tails };
+    let entry =
+        Entry { generation, reached, synced, boot, torn_tails, busy: BucketSet(busy), torn: BucketSet(torn) };
+    if words.as_flattened().starts_with(&entry.encode_with_buckets()) {
+        return Ok(Some(entry));
+    }
+    // Without readable sets, no bucket is known to be idle.
+    let entry = Entry { busy: BucketSet::ALL, torn: BucketSet::ALL, ..entry };
     Ok(words.as_flattened().starts_with(&entry.encode()).then_some(entry))
 }
 
@@ -219,6 +284,24 @@ mod tests {
         let mut last = Mark::open(&mark.path).expect("kept");
         last.boot = 8;
         assert_eq!(last.floor(), 13);
+    }
+
+    #[test]
+    fn all_buckets_are_busy_unless_the_newest_slot_names_them() {
+        let busy = BucketSet::of(BucketId(3));
+        let torn_after = |place: u64, bytes: &[u8]| {
+            let (_dir, mut mark) = mark();
+            mark.synced_with_busy(1, busy).expect("written");
+            let newest = mark.newest.generation % 2 * SLOT_BYTES;
+            mark.file.write_all_at(bytes, newest + place).expect("written");
+            let mut next = Mark::open(&mark.path).expect("kept");
+            next.count_torn_tail();
+            (next.last_synced(), next.torn_buckets())
+        };
+        assert_eq!(torn_after(0, &[]), (1, busy));
+        assert_eq!(torn_after(BUCKETS_OFFSET as u64, &[0; 24]), (1, BucketSet::ALL), "as 0.1.3 writes it");
+        assert_eq!(torn_after(BUCKETS_OFFSET as u64, &[0]), (1, BucketSet::ALL), "a damaged set");
+        assert_eq!(torn_after(12, b"torn"), (0, BucketSet::ALL), "a damaged slot");
     }
 
     #[test]

@@ -319,6 +319,10 @@ impl Engine for PackedEngine {
         self.engine.torn_tails()
     }
 
+    fn last_torn_tail_spares(&self, bucket: BucketId) -> bool {
+        self.engine.last_torn_tail_spares(bucket)
+    }
+
     fn room(&self, growth: u64) -> Room {
         self.engine.room(growth)
     }

@@ -165,6 +165,10 @@ impl Engine for WatchedEngine {
         self.engine.torn_tails()
     }
 
+    fn last_torn_tail_spares(&self, bucket: BucketId) -> bool {
+        self.engine.last_torn_tail_spares(bucket)
+    }
+
     fn room(&self, growth: u64) -> Room {
         self.engine.room(growth)
     }

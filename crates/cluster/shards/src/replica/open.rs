@@ -47,7 +47,10 @@ impl Replica {
             raft.skip_damage(0);
         }
         let recovery = store.recovery(disk)?;
-        if recovery.settled_tails != disk.torn_tails() {
+        // The engine knows the buckets of its last torn tail only. A doubt from an earlier one remains.
+        let is_spared = disk.torn_tails().checked_sub(1) == Some(recovery.settled_tails)
+            && disk.last_torn_tail_spares(store.places().0);
+        if recovery.settled_tails != disk.torn_tails() && !is_spared {
             raft.doubt_tail();
         }
         let mut replica = Self {

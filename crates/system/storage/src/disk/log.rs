@@ -34,7 +34,7 @@ use slipring_model::{BucketId, Bug, Position};
 use slipring_tasks::{lock, lock_shared, lock_unless_crowded};
 
 use super::health::{Health, unsure};
-use crate::mark::Mark;
+use crate::mark::{BucketSet, Mark};
 use crate::seal::Seal;
 use crate::{Error, RecordKey, Write};
 pub(super) use background::Background;
@@ -86,6 +86,7 @@ pub(super) struct Log {
     tail: Mutex<Tail>,
     entries: Entries,
     options: Options,
+    busy: Mutex<BusyBuckets>,
     folder: Arc<Folder>,
     /// The number of the last synced batch.
     synced: AtomicU64,
@@ -98,6 +99,17 @@ pub(super) struct Log {
     entry_bytes_at_cut: AtomicU64,
     mark_due: Signal,
     supply_due: Signal,
+}
+
+/// Limits the buckets that a torn tail puts in doubt.
+///
+/// Invariant: when a sync returns, the durable mark covers each of its Raft entries, or names the entry's bucket as busy.
+#[derive(Default)]
+struct BusyBuckets {
+    /// The mark on disk names these, and so does any mark that is being written. Changes only under the lock of the mark.
+    named: BucketSet,
+    /// These have synced an entry since the last [`Log::forget_idle_buckets`].
+    recent: BucketSet,
 }
 
 /// The state of the log when a memtable was frozen.
@@ -160,6 +172,7 @@ impl Log {
             tail: Mutex::new(tail),
             entries: Entries::new(Arc::clone(&folder), applied.index),
             options,
+            busy: Mutex::default(),
             folder,
             synced: AtomicU64::new(synced),
             unsynced_bytes: AtomicU64::new(0),
@@ -189,6 +202,9 @@ impl Log {
         let mut tail = lock_unless_crowded(&self.tail).ok_or_else(|| health.overloaded())?;
         let synced = self.synced.load(Ordering::Acquire);
         let appended = health.accesses.run(|| tail.append(&mut batch, synced))?;
+        for write in writes.iter().filter(|write| batch::adds_entry(write)) {
+            tail.unsynced_buckets = tail.unsynced_buckets.union(BucketSet::of(write.at.bucket));
+        }
         self.unsynced_bytes.fetch_add(batch.bytes.len() as u64, Ordering::Relaxed);
         if tail.needs_next() {
             self.supply_due.raise();
@@ -247,6 +263,7 @@ impl Log {
     pub(super) fn sync(&self) -> Result<(), Error> {
         // Another sync may still write files that this one no longer sees.
         let _only = self.syncing.lock();
+        let mut needs_mark = false;
         self.options.health.change(|| {
             let mut tail = lock(&self.tail);
             // A log that was opened on a full disk takes no batch, but a replay may rely on those that are marked.
@@ -256,12 +273,21 @@ impl Log {
             let earlier = tail.begin_sync()?;
             let newest = Arc::clone(&tail.file);
             let last = tail.last;
+            let buckets = std::mem::take(&mut tail.unsynced_buckets);
             self.unsynced_bytes.store(0, Ordering::Relaxed);
             drop(tail);
             earlier.iter().chain([&newest]).try_for_each(|file| file.sync())?;
+            // Under this lock, a mark that drops one of these buckets either covers this sync, or has removed it from `named` already.
+            let mut busy = self.busy.lock();
             self.synced.store(last, Ordering::Release);
+            busy.recent = busy.recent.union(buckets);
+            needs_mark = !busy.named.includes(buckets);
             Ok(())
         })?;
+        // Damage could erase all that this sync has written. So the first entry of an idle bucket needs a trace elsewhere.
+        if needs_mark {
+            self.move_mark()?;
+        }
         self.mark_due.raise();
         Ok(())
     }
@@ -269,11 +295,39 @@ impl Log {
     /// Syncs a mark for the last synced batch.
     pub(super) fn move_mark(&self) -> Result<(), Error> {
         let mut mark = self.options.mark.lock();
-        let synced = self.synced.load(Ordering::Acquire);
-        if synced <= mark.last_synced() {
+        if self.synced.load(Ordering::Acquire) <= mark.last_synced() {
             return self.options.health.check();
         }
-        mark.synced(synced).map_err(unsure).inspect_err(|error| self.options.health.stop(error))
+        self.write_mark(&mut mark)
+    }
+
+    /// Removes the buckets from the mark that have synced no entry since the last call.
+    fn forget_idle_buckets(&self) -> Result<(), Error> {
+        let mut mark = self.options.mark.lock();
+        let mut busy = self.busy.lock();
+        let recent = std::mem::take(&mut busy.recent);
+        if recent.includes(busy.named) {
+            return Ok(());
+        }
+        busy.named = busy.named.intersection(recent);
+        drop(busy);
+        self.write_mark(&mut mark)
+    }
+
+    fn has_busy_buckets(&self) -> bool {
+        self.busy.lock().named != BucketSet::EMPTY
+    }
+
+    fn write_mark(&self, mark: &mut Mark) -> Result<(), Error> {
+        let busy = self.busy.lock();
+        let synced = self.synced.load(Ordering::Acquire);
+        let named = busy.named.union(busy.recent);
+        drop(busy);
+        mark.synced_with_busy(synced, named)
+            .map_err(unsure)
+            .inspect_err(|error| self.options.health.stop(error))?;
+        self.busy.lock().named = named;
+        Ok(())
     }
 
     /// Begins a new file, and calls `freeze` before any writer goes on.

@@ -1,10 +1,10 @@
 //! The two threads that keep work away from a commit: one moves the mark, the other prepares segments.
 //!
-//! They are two, so that a large segment never delays the mark. Neither wakes while the WAL is idle.
+//! They are two, so that a large segment never delays the mark. Both stop waking soon after the last write.
 
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
@@ -15,6 +15,8 @@ use crate::Error;
 const MARK_DELAY: Duration = Duration::from_millis(50);
 /// After this time without a batch, the space that was written ahead is given back.
 const PAUSE: Duration = Duration::from_secs(5);
+/// A bucket is idle after a whole period without a Raft entry. Its next entry costs a second sync, so this limits their rate.
+const BUSY_PERIOD: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Tells a thread that it has work.
@@ -95,11 +97,23 @@ impl Drop for Background {
 }
 
 fn follow_syncs(log: &Log) {
-    while log.mark_due.wait_for(State::Raised, Duration::MAX) != State::Closed {
-        log.mark_due.wait_for(State::Closed, MARK_DELAY);
-        log.mark_due.lower();
-        // The engine keeps a failure, and reports it to the next writer.
-        let _ = log.move_mark();
+    let mut period_start = Instant::now();
+    loop {
+        let timeout = if log.has_busy_buckets() { BUSY_PERIOD } else { Duration::MAX };
+        match log.mark_due.wait_for(State::Raised, timeout) {
+            State::Closed => return,
+            State::Idle => {}
+            State::Raised => {
+                log.mark_due.wait_for(State::Closed, MARK_DELAY);
+                log.mark_due.lower();
+                // The engine keeps a failure, and reports it to the next writer.
+                let _ = log.move_mark();
+            }
+        }
+        if period_start.elapsed() >= BUSY_PERIOD {
+            let _ = log.forget_idle_buckets();
+            period_start = Instant::now();
+        }
     }
 }
 

@@ -15,7 +15,7 @@ use super::supply::{Demand, Supply};
 use super::tail::Tail;
 use super::{Memtable, batch};
 use crate::Error;
-use crate::mark::Mark;
+use crate::mark::{BucketSet, Mark};
 use crate::seal::Seal;
 
 /// No log has more batches between two flushes.
@@ -228,6 +228,6 @@ impl Recovery<'_> {
         tail.file.sync()?;
         // From now on, batches are missing only after another power failure.
         self.mark.resume(tail.last);
-        self.mark.synced(tail.last)
+        self.mark.synced_with_busy(tail.last, BucketSet::EMPTY)
     }
 }

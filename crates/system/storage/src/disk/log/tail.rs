@@ -7,6 +7,7 @@ use super::folder::{LogFile, Name};
 use super::frame::{self, ALIGNMENT, MARKER_BYTES};
 use super::supply::{Demand, Prepared, SEGMENT_BYTES_MIN};
 use crate::Error;
+use crate::mark::BucketSet;
 
 /// Writing ahead doubles the bytes that the disk gets. That pays only with a sync for every so many bytes.
 const BYTES_PER_SYNC_MAX: u64 = 128 * 1024;
@@ -26,6 +27,8 @@ pub(super) struct Tail {
     pub(super) last: u64,
     /// Earlier files that may have batches that are not synced.
     pub(super) unsynced: Vec<Arc<LogFile>>,
+    /// The buckets with Raft entries since the last sync began.
+    pub(super) unsynced_buckets: BucketSet,
     /// The reason why the files are no longer reliable. They must be opened again then.
     pub(super) failure: Option<Error>,
 }
@@ -48,6 +51,7 @@ impl Tail {
             next: None,
             last,
             unsynced: Vec::new(),
+            unsynced_buckets: BucketSet::EMPTY,
             failure: None,
         }
     }

@@ -317,6 +317,61 @@ fn damage_is_a_torn_tail_only_in_the_last_sync_and_until_the_mark_follows() {
     assert_eq!(disk.start_with(&path, &flipped(&whole, 2 * frame), Boot::Next), None);
 }
 
+const OTHER: RecordKey<'_> = RecordKey { bucket: BucketId(1 << 31 | 1), position: Position(1), key: &[] };
+
+fn commit_other(node: &Node) {
+    node.log.append(&[Write { at: OTHER, record: Some(b"entry") }], &node.records).unwrap();
+    node.sync();
+}
+
+/// Damages the last batch, and starts twice. Returns whether the usual bucket and the other one are in doubt.
+fn doubts_after_damage(node: &Node) -> Result<[bool; 2], Error> {
+    let (path, frames) = node.newest();
+    std::fs::write(&path, flipped(&std::fs::read(&path).unwrap(), frames.len() - frame::ALIGNMENT)).unwrap();
+    node.disk.open(Boot::Next)?;
+    let node = node.disk.start();
+    assert_eq!(node.torn_tails(), 1);
+    let torn = node.log.options.mark.lock().torn_buckets();
+    Ok([at(1), OTHER].map(|entry| torn.includes(BucketSet::of(entry.bucket))))
+}
+
+#[test]
+fn torn_tail_spares_a_bucket_that_was_idle_for_a_whole_period() {
+    for (periods, is_in_doubt) in [(0, true), (1, true), (2, false)] {
+        let node = Disk::new().start();
+        commit_other(&node);
+        for _ in 0..periods {
+            node.append();
+            node.sync();
+            node.log.forget_idle_buckets().unwrap();
+        }
+        for _ in 0..2 {
+            node.append();
+            node.sync();
+        }
+        assert_eq!(doubts_after_damage(&node), Ok([true, is_in_doubt]), "{periods} periods");
+    }
+}
+
+#[test]
+fn damage_to_the_first_entries_of_an_idle_bucket_is_noticed() {
+    for commits in [1, 2] {
+        let node = Disk::new().start();
+        commit_other(&node);
+        for _ in 0..2 {
+            node.log.forget_idle_buckets().unwrap();
+        }
+        assert!(!node.log.has_busy_buckets());
+        for _ in 0..commits {
+            commit_other(&node);
+        }
+        match doubts_after_damage(&node) {
+            Err(error) => assert!(commits == 1 && matches!(error, Error::Damaged { .. }), "{error}"),
+            Ok(doubts) => assert_eq!((commits, doubts), (2, [false, true])),
+        }
+    }
+}
+
 #[test]
 fn quiet_entries_keep_little_space() {
     let disk = Disk::sealed();

@@ -269,6 +269,9 @@ fn old_content_that_is_accepted_is_caught() {
 fn commit_is_one_sync_within_the_length_of_a_file_and_one_write_within_a_page() {
     let disk = Disk::new();
     let node = disk.start();
+    // The first entry of an idle bucket also moves the mark.
+    node.append();
+    node.sync();
     // A start leaves no zeros behind the tail.
     drop(node.log.roll().unwrap());
     for _ in 0..40 {

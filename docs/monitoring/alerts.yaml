@@ -16,6 +16,21 @@ groups:
         annotations:
           summary: "{{ $value }} members are gone"
           description: "`slipring status` names them."
+      - alert: SlipringRivalCluster
+        expr: slipring_rival_clusters > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has met {{ $value }} other clusters at its join addresses, or is dialled by them"
+          description: "Clients may be writing to two clusters. See `slipring status`, then run `slipring dismiss CLUSTER` if the other cluster is meant to stay apart."
+      - alert: SlipringOperatorNeeded
+        # Only the leader of the layout group counts, so the maximum lasts through a change of the leader.
+        expr: max by (job) (slipring_reconciler_waits) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "the cluster waits for {{ $value }} things that need an operator"
+          description: "It cannot finish a change or a repair by itself. `slipring status` names them."
       - alert: SlipringDiskScarce
         expr: slipring_disk_room > 0
         for: 1m
@@ -194,6 +209,13 @@ groups:
         annotations:
           summary: "writes to the bucket {{ $labels.bucket }} do not reach cluster {{ $labels.cluster }}"
           description: "That cluster is away or full, or has another copy with this name. `slipring federation status` gives the reason."
+      - alert: SlipringGlobalBucketStale
+        expr: max by (job, bucket) (slipring_global_stale) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "the global bucket {{ $labels.bucket }} is stale, and may serve keys that other clusters have deleted"
+          description: "This cluster was removed, runs on an old copy, or reaches no other cluster. `slipring status` gives the reason and the next step."
       - alert: SlipringGlobalPurgeHeldUp
         expr: max by (job, bucket, cluster) (max_over_time(slipring_global_purge_waits_for[5m])) == 1
         for: 2h

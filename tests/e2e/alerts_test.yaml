@@ -18,6 +18,10 @@ tests:
       - {series: 'slipring_names_differences_total{instance="b", kind="value"}', values: "0x100 1x19"}
       - {series: 'slipring_federation_clusters_away{instance="b"}', values: "1x120"}
       - {series: 'slipring_federation_excluded{instance="b"}', values: "1x120"}
+      - {series: 'slipring_global_stale{instance="b", bucket="world"}', values: "1x120"}
+      - {series: 'slipring_rival_clusters{instance="b"}', values: "1x120"}
+      - {series: 'slipring_reconciler_waits{instance="b"}', values: "1x110 0x9"}
+      - {series: 'slipring_reconciler_waits{instance="c"}', values: "0x110 1x9"}
       - {series: 'slipring_last_panic_seconds{instance="b"}', values: "0x100 6000x19"}
       - {series: 'slipring_request_duration_seconds_bucket{instance="b", operation="read", le="1.048576"}', values: "0+90x120"}
       - {series: 'slipring_request_duration_seconds_bucket{instance="b", operation="read", le="2.097152"}', values: "0+100x120"}
@@ -41,6 +45,9 @@ tests:
           - {labels: '{alertname="SlipringNamesDiffer"}', value: 1}
           - {labels: '{alertname="SlipringClusterAway"}', value: 1}
           - {labels: '{alertname="SlipringClusterExcluded"}', value: 1}
+          - {labels: '{alertname="SlipringGlobalBucketStale"}', value: 1}
+          - {labels: '{alertname="SlipringRivalCluster"}', value: 1}
+          - {labels: '{alertname="SlipringOperatorNeeded"}', value: 1}
   - name: a healthy cluster
     interval: 1m
     input_series:
@@ -56,6 +63,9 @@ tests:
       - {series: 'slipring_healed_records_total{instance="a"}', values: "4x120"}
       - {series: 'slipring_shard_replicas_leaderless{instance="a"}', values: "0x119 1"}
       - {series: 'slipring_shard_differences_total{instance="a"}', values: "1x120"}
+      - {series: 'slipring_global_stale{instance="a", bucket="world"}', values: "0x119 1"}
+      - {series: 'slipring_rival_clusters{instance="a"}', values: "0x120"}
+      - {series: 'slipring_reconciler_waits{instance="a"}', values: "0x106 1x13"}
       - {series: 'slipring_last_panic_seconds{instance="a"}', values: "0x120"}
       - {series: 'slipring_request_duration_seconds_bucket{instance="a", operation="read", le="0.001024"}', values: "0+100x120"}
       - {series: 'slipring_request_duration_seconds_bucket{instance="a", operation="read", le="+Inf"}', values: "0+100x120"}

@@ -3,6 +3,7 @@
 The tests read the metrics of the nodes, and promtool runs the unchanged rules on them. Each reading counts as one minute.
 """
 
+import contextlib
 import json
 import os
 import re
@@ -102,6 +103,30 @@ def test_dead_node_fires_its_alerts():
         history.check("NodeDown", "MemberGone", "HintsRemain", "PurgeHeldUp")
     finally:
         cluster.close()
+
+
+def test_other_cluster_at_a_join_address_fires_its_alert():
+    with contextlib.closing(Cluster(1)) as own, contextlib.closing(Cluster(1)) as other:
+        (node,) = own.nodes
+        history = History(node)
+        node.terminate()
+        node.join = other.nodes[0].peer
+        node.start()
+        wait_until("it meets the other cluster", lambda: metric(node, "rival_clusters"))
+        history.read(7)
+        history.check("RivalCluster")
+
+
+def test_only_a_long_wait_for_an_operator_fires_its_alert():
+    with contextlib.closing(Cluster(1)) as cluster:
+        history = History(*cluster.nodes)
+        # The causes of a wait have alerts of their own, so only the value of the node's series is changed.
+        (series,) = [one for one in history.minutes[-1] if one.startswith("slipring_reconciler_waits{")]
+        waiting = history.minutes[-1] | {series: 1}
+        history.minutes += [waiting] * 14
+        history.check()
+        history.minutes += [waiting] * 3
+        history.check("OperatorNeeded")
 
 
 def test_missing_backups_fire_their_alerts(tmp_path):
@@ -357,6 +382,22 @@ def test_absent_and_removed_cluster_fire_their_alerts():
         history.nodes = [c.node]
         history.read(7)
         history.check("ClusterExcluded")
+
+
+def test_global_bucket_of_a_removed_cluster_fires_its_alert():
+    with regions.regions(1, 1, 1, prepare=test_global.prepare) as members:
+        a, _, c = members
+        test_global.spread(members, "shared")
+        wait_until("no cluster is away", lambda: metric(c.node, "federation_clusters_away") == 0)
+        wait_until("nothing is blocked", lambda: "BLOCKED" not in slipring("federation", "status", node=c.node).stdout)
+        history = History(c.node)
+        c.kill()
+        slipring("federation", "remove", "r2", node=a.node)
+        c.start()
+        wait_until("the cluster learns of its removal", lambda: metric(c.node, "federation_excluded"))
+        wait_until("the bucket is stale", lambda: metric(c.node, "global_stale", bucket="shared"))
+        history.read(7)
+        history.check("ClusterExcluded", "GlobalBucketStale")
 
 
 def test_global_bucket_of_an_absent_cluster_fires_its_alerts():

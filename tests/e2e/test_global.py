@@ -90,6 +90,22 @@ def wait_for_problem(member, other, words, bucket=BUCKET):
     wait_until(f"{member.name} reports: {words}", lambda: words in (lag(member, other, bucket).get("problem") or ""))
 
 
+def stale_alerts(member):
+    return [alert for alert in member.status()["alerts"] if f'"{BUCKET}" is stale' in alert]
+
+
+def wait_until_stale(member, step):
+    """The status and the gauge report the bucket, and the status names the next step."""
+    wait_until(f"{member.name} is stale", lambda: any(step in alert for alert in stale_alerts(member)))
+    assert step in slipring("status", node=member.node, check=False).stdout
+    wait_until("the gauge is set", lambda: metric(member.node, "global_stale", bucket=BUCKET) == 1)
+
+
+def wait_until_current(member):
+    wait_until(f"{member.name} is not stale", lambda: not stale_alerts(member))
+    wait_until("the gauge is clear", lambda: metric(member.node, "global_stale", bucket=BUCKET) == 0)
+
+
 def test_every_type_reaches_every_cluster(world):
     a, b, c = clients = clients_of(world)
     assert {described(node, BUCKET)["policy"]["scope"] for node in nodes_of(world)} == {"global"}
@@ -388,12 +404,15 @@ def test_cluster_from_an_old_copy_brings_nothing_back():
             wait_until_purged(nodes_of(members), "deleted", bucket=BUCKET)
         wait_for_problem(c, a, "has another history")
         wait_for_problem(a, c, "has another history")
+        wait_until_stale(c, "slipring bucket delete")
+        assert not stale_alerts(a)
         assert client(c.node, BUCKET).set("deleted", "again")
         assert f"slipring bucket delete {BUCKET}" in slipring("federation", "status", node=c.node, check=False).stdout
         wait_until("the write stays in r2", lambda: lag(c, a)["lag_seconds"] > 2)
         assert [scan(each) for each in clients[:2]] == [{"stays": b"v"}] * 2
         slipring("bucket", "delete", BUCKET, node=c.node)
         wait_for_scans(clients_of(members), {"stays": b"v"})
+        wait_until_current(c)
         assert client(c.node, BUCKET).delete("stays") == 1
         wait_until_purged(nodes_of(members), "stays", bucket=BUCKET)
 
@@ -575,6 +594,8 @@ def test_removed_region_rejects_writes_and_exports_its_unsent_ones(tmp_path):
         assert is_rejected(far, "EVAL", "return redis.call('SET', KEYS[1], 1)", 1, "sent")
         assert far.get("sent") == b"v" and client(c.node).set("local", "v")
         assert "global buckets reject writes" in slipring("federation", "status", node=c.node).stdout
+        wait_until_stale(c, "slipring export --unsent")
+        assert not stale_alerts(a)
 
         file = tmp_path / "unsent.json"
         slipring("export", "--unsent", "--bucket", BUCKET, file, node=c.node)
@@ -591,6 +612,7 @@ def test_removed_region_rejects_writes_and_exports_its_unsent_ones(tmp_path):
 
         slipring("federation", "join", a.invite(), node=c.node)
         assert client(c.node, BUCKET).set("joined", "v")
+        wait_until("the alert ends", lambda: not any("was removed" in alert for alert in stale_alerts(c)))
 
 
 def test_region_that_was_forced_out_rejects_writes_until_it_leaves():

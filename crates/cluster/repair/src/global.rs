@@ -3,7 +3,8 @@
 //! Each node keeps a `Neighbour` for each other cluster, with one outbox for each bucket. `catalogue.rs` learns the buckets of that
 //! cluster. `send.rs` sends this node's writes, and `compare.rs` finds those that were lost. `serve.rs` answers for the whole of
 //! this cluster. `rounds.rs` runs the purge over all clusters. `upgrade.rs` keeps new cells away from earlier releases.
-//! `unsent.rs` finds the writes that a removed cluster may not have sent.
+//! `unsent.rs` finds the writes that a removed cluster may not have sent. `stale.rs` reports the buckets that miss the writes
+//! of the others.
 //!
 //! Invariant: a cell travels with the round of the purge after which it was read. A cluster with a later round refuses it.
 
@@ -15,6 +16,7 @@ mod neighbour;
 mod rounds;
 mod send;
 mod serve;
+mod stale;
 mod unsent;
 mod upgrade;
 
@@ -175,12 +177,14 @@ impl Global {
             |neighbour: &Arc<Neighbour>| (neighbour.title.lock().clone(), neighbour.lags(self.local.now()));
         self.metrics.refresh(self.neighbours().iter().map(lags));
         self.metrics.expiry_waits.clear();
+        self.metrics.stale.clear();
         for BucketView { bucket, .. } in globals(&self.local.view()) {
             let labels = [("bucket", bucket.name.to_string())];
             self.metrics
                 .expiry_waits
                 .get_or_create(&labels)
                 .set(self.expiry_wait(bucket.id).as_secs() as i64);
+            self.metrics.stale.get_or_create(&labels).set(self.staleness(bucket.id).is_some().into());
         }
     }
 
@@ -212,8 +216,10 @@ impl Global {
                 for (member, title) in members.others {
                     let mut neighbours = self.neighbours.lock();
                     let neighbour = neighbours.entry(member).or_insert_with(|| {
-                        let neighbour = Arc::new(Neighbour::new(member, members.seat, member < members.own));
-                        neighbour.follow(&self.local.view(), self.local.now(), is_first);
+                        let now = self.local.now();
+                        let neighbour =
+                            Arc::new(Neighbour::new(member, members.seat, member < members.own, now));
+                        neighbour.follow(&self.local.view(), now, is_first);
                         workers.push(self.work_with(Arc::clone(&neighbour), requests, interval));
                         neighbour
                     });

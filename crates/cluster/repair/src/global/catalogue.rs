@@ -100,7 +100,10 @@ impl Global {
                 .next();
             let absent =
                 "it does not have the bucket yet; if that lasts, see `slipring federation status` there";
+            // Without a problem, the other copy is one that this cluster has deleted, and that will follow.
+            let is_apart = problem.is_some() && kinship == Some(Kinship::Apart);
             neighbour.with_outbox(bucket.id, |outbox| {
+                outbox.rounds_apart = offer.filter(|_| is_apart).map(|offer| offer.bucket.1.rounds);
                 outbox.is_open = problem.is_none() && matches!(kinship, Some(Kinship::Same | Kinship::Ahead));
                 outbox.problem = problem.or_else(|| offer.is_none().then(|| absent.to_owned()));
             });

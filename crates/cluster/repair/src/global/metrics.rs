@@ -18,6 +18,7 @@ pub(super) struct Metrics {
     pub(super) refused: Counter,
     pub(super) rounds: Counter,
     pub(super) expiry_waits: Family<[(&'static str, String); 1], Gauge>,
+    pub(super) stale: Family<[(&'static str, String); 1], Gauge>,
     seconds: Family<Labels, Gauge<f64, AtomicU64>>,
     keys: Family<Labels, Gauge>,
     problems: Family<Labels, Gauge>,
@@ -70,6 +71,8 @@ impl Metrics {
         let help =
             "The time for which the oldest expired value of a global bucket has kept its space on this node";
         registry.register("global_expiry_wait_seconds", help, metrics.expiry_waits.clone());
+        let help = "Whether a global bucket misses the writes and deletions of the other clusters: 0 or 1";
+        registry.register("global_stale", help, metrics.stale.clone());
         metrics
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -25,6 +26,8 @@ pub(super) struct Neighbour {
     pub(super) seat: u64,
     /// Of two clusters, the one with the higher number compares regularly. So a newcomer fills itself.
     pub(super) compares: bool,
+    /// When this node began to ask it.
+    known_since: Moment,
     pub(super) title: Mutex<String>,
     pub(super) outboxes: Mutex<BTreeMap<BucketId, Outbox>>,
     /// `None` before its first catalogue.
@@ -59,12 +62,14 @@ pub(super) struct Outbox {
     /// The compared partitions, and all of them.
     pub(super) progress: (u32, u32),
     pub(super) holds_up_purge: bool,
+    /// The rounds of the purge of the cluster's copy, if that copy has another history and cannot be merged.
+    pub(super) rounds_apart: Option<u64>,
 }
 
 impl Neighbour {
-    pub(super) fn new(member: u32, seat: u64, compares: bool) -> Self {
+    pub(super) fn new(member: u32, seat: u64, compares: bool, known_since: Moment) -> Self {
         let (title, outboxes, heard, has_notes, is_doubted, end) = Default::default();
-        Self { member, seat, compares, title, outboxes, heard, has_notes, is_doubted, end }
+        Self { member, seat, compares, known_since, title, outboxes, heard, has_notes, is_doubted, end }
     }
 
     /// Gives each global bucket of a view an outbox. With `has_lost`, the new ones begin with a comparison on both sides.
@@ -86,6 +91,7 @@ impl Neighbour {
                     comparison_problem,
                     progress,
                     holds_up_purge,
+                    rounds_apart: None,
                 }
             });
         }
@@ -114,6 +120,11 @@ impl Neighbour {
 
     pub(super) fn has_heard(&self) -> bool {
         self.heard.borrow().is_some()
+    }
+
+    /// The time for which no catalogue has come.
+    pub(super) fn silence(&self, now: Moment) -> Duration {
+        now.since(self.heard.borrow().as_ref().map_or(self.known_since, |heard| heard.received_at))
     }
 
     pub(super) fn clock_ahead_ms(&self) -> i64 {

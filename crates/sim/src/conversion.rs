@@ -38,6 +38,17 @@ enum Fault {
     PowerLoss,
     Blackout,
     Split,
+    /// All disks and ways are slow throughout.
+    Slow(Slowness),
+}
+
+/// The delays that every host adds, in simulated milliseconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Slowness {
+    /// The delay of each sync.
+    pub sync_ms: u64,
+    /// The delay of each packet.
+    pub distance_ms: u64,
 }
 
 const FAULTS: [Fault; 9] = [
@@ -71,6 +82,21 @@ pub fn run(seed: u64, bug: Option<Bug>) -> Report {
     report
 }
 
+/// Runs one seed on slow disks or ways, without other faults.
+#[must_use]
+pub fn run_slow(seed: u64, slowness: Slowness) -> Report {
+    let world = World::new(seed, Size { founders: HOSTS, hosts: HOSTS }, None);
+    run_world(world, Plan::default(), |world, _| {
+        form_cluster(world)?;
+        let rng = &mut Rng::with_seed(seed);
+        let clients = Clients::default();
+        for _ in 0..CONVERSIONS {
+            convert(world, &clients, Fault::Slow(slowness), rng)?;
+        }
+        Ok(())
+    })
+}
+
 /// Runs many seeds on this many threads. Calls `each` with every report, in no order.
 pub fn run_all(seeds: Range<u64>, threads: usize, bug: Option<Bug>, each: impl FnMut(Report) + Send) {
     run_each(seeds, threads, |seed| run(seed, bug), each);
@@ -87,6 +113,9 @@ fn convert(world: &mut World, clients: &Clients, fault: Fault, rng: &mut Rng) ->
         wait_until(world, "the link is down", |_| {
             !one.is_connected(other.id()) && !other.is_connected(one.id())
         })?;
+    }
+    if let Fault::Slow(slowness) = fault {
+        slow_down(world, slowness);
     }
     let first = node(world, driver)?;
     let layout = first.layout();
@@ -106,6 +135,9 @@ fn convert(world: &mut World, clients: &Clients, fault: Fault, rng: &mut Rng) ->
     wait_until(world, "the conversion has ended", |world| {
         world.layouts().all(|(_, now)| now.epoch() > layout.epoch() && now.conversions().running().is_none())
     })?;
+    if matches!(fault, Fault::Slow(_)) {
+        slow_down(world, Slowness::default());
+    }
     world.run_for(100)?;
     let troubles = clients.take_troubles();
     require(troubles.is_empty() || !matches!(fault, Fault::None | Fault::Cancel), "serving", || {
@@ -157,7 +189,7 @@ fn disturb(
         world.journal.count("faults within a fence", meets_fence.into());
     }
     match fault {
-        Fault::None => return Ok(false),
+        Fault::None | Fault::Slow(_) => return Ok(false),
         Fault::Cancel => {
             let asked = node(world, member)?;
             let cancel = async move { BucketConversions(&asked).cancel(source).await };
@@ -198,6 +230,15 @@ fn driver(world: &World) -> usize {
     let leads =
         |host: &usize| world.node(*host).is_some_and(|node| node.layout_group().leader == Some(node.id()));
     (0..HOSTS).find(leads).unwrap_or(0)
+}
+
+fn slow_down(world: &mut World, slowness: Slowness) {
+    for host in 0..HOSTS {
+        world.host(host).delay_syncs(slowness.sync_ms);
+        for peer in (0..HOSTS).filter(|peer| *peer != host) {
+            world.network.slow(host, peer, slowness.distance_ms);
+        }
+    }
 }
 
 fn cut(world: &World, host: usize, peers: &[usize]) {

@@ -5,13 +5,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use slipring_accounts::{Right, check};
+use slipring_consensus::PROPOSAL_PATIENCE;
 use slipring_interchange::StateKind;
 use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind};
 use slipring_repair::{CONVERSION_SERVICE, ConversionProgress, Converter, drive_conversions};
 use slipring_requests::CallOptions;
-use slipring_ring::{Amendment, ConversionChange, Layout, Proposal};
+use slipring_ring::{Amendment, ConversionChange, ConversionOutcome, Layout, Proposal};
 use slipring_service::RedisReply;
 use slipring_tasks::{Boxed, block_in_place};
+use tokio::time::timeout;
 
 use crate::application::Application;
 use crate::history::Edit;
@@ -27,10 +29,13 @@ impl<'n> BucketConversions<'n> {
         Boxed::new(async move {
             check(Right::Manage, None, &[], &[])?;
             let node = self.0;
+            let has_begun = |layout: &Layout| {
+                let conversions = layout.conversions();
+                let bucket = conversions.of_source(source).map_or(source, |running| running.target);
+                layout.buckets().get(&bucket).is_some_and(|entry| entry.policy == policy)
+            };
             let layout = node.layout();
-            let has_policy =
-                |bucket| layout.buckets().get(&bucket).is_some_and(|entry| entry.policy == policy);
-            if has_policy(layout.conversions().of_source(source).map_or(source, |running| running.target)) {
+            if has_begun(&layout) {
                 return Ok(());
             }
             if node.is_application_bucket(source) || !is_converted(StateKind::of_service(&policy.service)) {
@@ -51,9 +56,8 @@ impl<'n> BucketConversions<'n> {
             self.converter()?.probe_members().await.map_err(unchanged)?;
             check_applications(node.clone(), source).await?;
             let revision = node.running.shards.barrier(source).await.map_err(unchanged)?;
-            node.commit_edit(Edit::Conversion(ConversionChange::Begin { source, policy, revision }))
-                .await
-                .map(drop)
+            let change = ConversionChange::Begin { source, policy: policy.clone(), revision };
+            commit_patiently(node, Edit::Conversion(change), &has_begun).await
         })
     }
 
@@ -65,7 +69,12 @@ impl<'n> BucketConversions<'n> {
                 "the bucket is not being converted; to undo a finished conversion, convert it again";
             let running = self.0.layout().conversions().of_source(bucket).copied();
             let target = running.ok_or(Error::new(ErrorKind::Conflict, message))?.target;
-            self.0.commit_edit(Edit::Conversion(ConversionChange::Cancel(target))).await.map(drop)
+            let is_cancelled = |layout: &Layout| {
+                let conversions = layout.conversions();
+                conversions.of_target(target).is_none()
+                    && conversions.outcome(bucket) == Some(&ConversionOutcome::Cancelled)
+            };
+            commit_patiently(self.0, Edit::Conversion(ConversionChange::Cancel(target)), &is_cancelled).await
         })
     }
 
@@ -103,6 +112,27 @@ impl<'n> BucketConversions<'n> {
 
     fn converter(self) -> Result<Arc<Converter>, Error> {
         self.0.application().ok_or_else(|| Error::unavailable("the node stops; use another one"))
+    }
+}
+
+/// As [`Node::commit_edit`], but waits for a change that slow disks commit after its proposal has timed out.
+pub(crate) async fn commit_patiently(
+    node: &Node,
+    edit: Edit,
+    is_made: &(dyn Fn(&Layout) -> bool + Sync),
+) -> Result<(), Error> {
+    match node.commit_edit(edit).await {
+        Err(error) if error.kind == ErrorKind::OutcomeUnknown => {
+            // The leader appends a change only after a blank entry has committed in time, and the change takes about as long.
+            let mut epochs = node.running.local.routing.epochs();
+            let made = epochs.wait_for(|_| is_made(&node.layout()));
+            timeout(PROPOSAL_PATIENCE * 2, made)
+                .await
+                .is_ok_and(|made| made.is_ok())
+                .then_some(())
+                .ok_or(error)
+        }
+        committed => committed.map(drop),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Conversions of buckets under faults, and their planted bugs.
 
 use slipring_model::Bug;
-use slipring_sim::conversion::run;
+use slipring_sim::conversion::{Slowness, run, run_slow};
 
 /// These seeds begin without a fault, and with a loss of power. `cargo xtask sim --convert` runs more.
 #[test]
@@ -17,6 +17,18 @@ fn cancellation_within_the_fence_rejects_no_request() {
     let report = run(199, None);
     assert!(report.verdict.is_ok(), "{report}");
     assert!(report.to_string().contains(" 1 cancelled conversions"), "choose another seed: {report}");
+}
+
+#[test]
+fn conversions_end_on_slow_disks() {
+    let report = run_slow(0, Slowness { sync_ms: 200, distance_ms: 0 });
+    assert!(report.verdict.is_ok(), "{report}");
+}
+
+#[test]
+fn conversions_end_between_distant_hosts() {
+    let report = run_slow(1, Slowness { sync_ms: 0, distance_ms: 50 });
+    assert!(report.verdict.is_ok(), "{report}");
 }
 
 #[test]

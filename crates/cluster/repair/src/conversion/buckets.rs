@@ -129,7 +129,9 @@ impl Buckets<'_> {
         if shards.leader(bucket, position).is_none() {
             shards.confirm_leaders(bucket, &Region::whole()).await?;
         }
-        shards.leader(bucket, position).ok_or_else(|| Error::unavailable("a shard has no leader"))
+        shards
+            .leader(bucket, position)
+            .ok_or_else(|| Error::unavailable("a shard has no leader; see `slipring status`"))
     }
 
     /// Gives every replica of the target these records, so that a later write replaces all their versions.

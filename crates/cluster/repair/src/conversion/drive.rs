@@ -3,13 +3,16 @@
 //! Invariant: the last collection of dirty records begins after every member has sealed the source, and every shard has applied
 //! the writes from before its seal.
 
+use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use slipring_consensus::ProposeError;
 use slipring_model::bucket::EngineKind;
-use slipring_model::{Backoff, BucketId, Bug, Error, ErrorKind, SLOT_COUNT};
+use slipring_model::{Backoff, BucketId, Bug, Error, ErrorKind, Feature, SLOT_COUNT};
+use slipring_replica::PAUSE_MAX;
 use slipring_requests::check_handed_off;
 use slipring_ring::{Amendment, Applied, Conversion, ConversionChange, Proposal};
 use slipring_tasks::{Boxed, warn_limited};
@@ -17,15 +20,21 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::buckets::Buckets;
 use super::copier::Copier;
-use super::member::{Converter, outdated, too_slow};
+use super::delays::Delays;
+use super::member::{Converter, behind, outdated};
 use super::message::{ConversionProgress, Task};
 use super::translate::Translation;
 
-/// The time from the proposal of a fence to that of its end. The layout group needs the rest of a second.
-const FENCE_TIME: Duration = Duration::from_millis(750);
-/// A fence follows a round that was so short, or had so few records.
-const SHORT_ROUND: Duration = Duration::from_millis(150);
+/// A fence follows a round that was short, or had so few records.
 const FEW_RECORDS: usize = 256;
+/// After so many other rounds in a row, the writers are too fast, or the cluster is slower than assumed.
+const LONG_ROUNDS_MAX: u32 = 4;
+/// If a change of the layout takes longer, not even the first fence assumes a fast cluster.
+const SLOW_LAYOUT_CHANGE: Duration = Duration::from_millis(500);
+/// The time for a change of the layout. It takes many syncs in a row, so slow disks exceed the usual patience.
+const LAYOUT_PATIENCE: Duration = Duration::from_secs(30);
+/// [`Task::SetPause`] has the protocol version of this feature.
+const SET_PAUSE: Feature = Feature::LabelFences;
 /// The rounds before the seal, in which the last requests end.
 const DRAIN_ROUNDS_MAX: usize = 2;
 /// The least time for the comparison between two rounds.
@@ -66,6 +75,14 @@ struct Driver<'c> {
     retries: Backoff,
     fences: Backoff,
     next_fence_at: Instant,
+    /// The time in which the proposal of this attempt has reached every member.
+    layout_change: Duration,
+    /// Each attempt assumes a fast cluster until it has a reason to measure.
+    delays: Delays,
+    /// The rounds in a row that were too long for a fence to follow.
+    long_rounds: u32,
+    /// The reason why the last switch has failed. It stays on show until another error replaces it.
+    failed_switch: Option<String>,
 }
 
 impl<'c> Driver<'c> {
@@ -78,6 +95,10 @@ impl<'c> Driver<'c> {
             retries: Backoff::new(RETRY_DELAYS.0, RETRY_DELAYS.1),
             fences: Backoff::new(FENCE_DELAYS.0, FENCE_DELAYS.1),
             next_fence_at: Instant::now(),
+            layout_change: Duration::ZERO,
+            delays: Delays::default(),
+            long_rounds: 0,
+            failed_switch: None,
         }
     }
 
@@ -94,6 +115,8 @@ impl<'c> Driver<'c> {
     }
 
     async fn run(mut self) {
+        // An earlier term of this node may have left its progress.
+        self.publish();
         let mut copier = None;
         while let Err(error) = self.attempt(&mut copier).await {
             if self.current().is_none() {
@@ -106,7 +129,9 @@ impl<'c> Driver<'c> {
                 }
             }
             warn_limited!(%error, "the conversion of a bucket waits");
-            self.progress.problem = Some(error.to_string());
+            let problem = error.to_string();
+            self.failed_switch.take_if(|reason| *reason != problem);
+            self.progress.problem = Some(problem);
             self.publish();
             // Clients must not wait through the delay.
             if self.lift().await.is_ok() {
@@ -123,6 +148,7 @@ impl<'c> Driver<'c> {
         self.converter.probe_members().await?;
         let layout = Arc::clone(&self.converter.local.view().layout);
         copier.take_if(|copier| !layout.is_valid_run(copier.buckets.conversion.run));
+        let began = Instant::now();
         let copier = match copier {
             Some(copier) => {
                 let conversion = &mut copier.buckets.conversion;
@@ -130,13 +156,18 @@ impl<'c> Driver<'c> {
                 copier
             }
             None if layout.is_moving() => {
-                return Err(Error::unavailable("partitions are moving; it goes on afterwards"));
+                return Err(Error::unavailable(
+                    "partitions are moving; it goes on afterwards: see `slipring status`",
+                ));
             }
             None => copier.insert(self.begin_run().await?),
         };
         // After these two steps, each write of an earlier attempt is either visible or rejected.
         copier.collect().await?;
-        self.converter.shards.barrier(self.target).await?;
+        self.layout_change = began.elapsed();
+        self.barrier(self.target).await?;
+        self.delays = Delays::default();
+        self.long_rounds = 0;
         while self.current().is_some() {
             // The proposal of a fence may take effect after its timeout.
             self.lift().await?;
@@ -167,50 +198,78 @@ impl<'c> Driver<'c> {
         let took = began.elapsed();
         let was_compared = copier.dirty_slots() == 0;
         copier.compare_until(Instant::now() + COMPARE_TIME.max(took / 4)).await?;
-        // The reason for a lifted fence stays on show until the next one.
-        let mut problem = self.progress.problem.take().filter(|_| was_compared && began < self.next_fence_at);
-        if has_overflowed {
-            problem = Some(
-                "clients write faster than the conversion copies; it ends once they slow down".to_owned(),
-            );
-        }
+        let is_long = took > self.delays.short_round() && backlog > FEW_RECORDS;
+        self.long_rounds = if was_compared && is_long { self.long_rounds.saturating_add(1) } else { 0 };
+        let problem = if has_overflowed || self.long_rounds > LONG_ROUNDS_MAX {
+            let message = "clients write faster than the conversion catches up; it ends once they slow down: pause the \
+                           busiest writers";
+            Some(message.to_owned())
+        } else {
+            self.failed_switch.clone().filter(|_| was_compared)
+        };
         let percent = 100 - (100 * copier.dirty_slots()).div_ceil(SLOT_COUNT.into()) as u8;
         self.progress =
             ConversionProgress { percent, keys: copier.compared_keys, backlog: backlog as u64, problem };
         self.publish();
-        if !was_compared || took > SHORT_ROUND && backlog > FEW_RECORDS {
+        if self.long_rounds == LONG_ROUNDS_MAX {
+            self.measure_delays(&copier.buckets).await?;
+        }
+        if !was_compared || is_long {
             return Ok(());
         }
         if began < self.next_fence_at {
             sleep(REST).await;
             return Ok(());
         }
-        self.switch(copier).await
+        if !self.delays.are_measured && self.may_be_slow() {
+            // The changes of this time need another round before the fence.
+            return self.measure_delays(&copier.buckets).await;
+        }
+        self.switch(copier).await.inspect_err(|error| self.failed_switch = Some(error.to_string()))
+    }
+
+    fn may_be_slow(&self) -> bool {
+        self.layout_change > SLOW_LAYOUT_CHANGE || self.current().is_some_and(|running| running.fences > 0)
+    }
+
+    /// Also lets the members pause for as long as these delays need.
+    async fn measure_delays(&mut self, buckets: &Buckets<'_>) -> Result<(), Error> {
+        let delays = Delays::measure(buckets, self.layout_change).await?;
+        if self.can_set_pause() {
+            buckets.ask_all::<()>(Task::SetPause(PAUSE_MAX.max(delays.fence_steps()))).await?;
+        }
+        self.delays = delays;
+        Ok(())
+    }
+
+    /// Nothing is stored, so the members' versions are enough.
+    fn can_set_pause(&self) -> bool {
+        self.converter.local.view().layout.installed_level() >= SET_PAUSE.level()
+    }
+
+    /// Whether members of an older release may end their pause before the seal reaches them.
+    fn is_pause_too_short(&self) -> bool {
+        self.delays.fence_steps() > PAUSE_MAX && !self.can_set_pause()
     }
 
     async fn switch(&mut self, copier: &mut Copier<'_>) -> Result<(), Error> {
         let local = &self.converter.local;
-        let Conversion { source, attempt, .. } = copier.buckets.conversion;
+        let source = copier.buckets.conversion.source;
         self.next_fence_at = Instant::now() + FENCE_DELAYS.0;
         (self.check)(source).await?;
         check_handed_off(local, &local.view(), source).await?;
         let began = Instant::now();
-        self.next_fence_at = began + self.fences.next_delay();
-        let mut last_copy = pin!(async {
-            if Bug::SwitchWithoutFence.is_planted() {
-                self.make_durable(copier).await?;
-                return self.propose(ConversionChange::Fence(attempt)).await;
+        self.next_fence_at = began + self.fences.next_delay() + self.delays.fence_steps();
+        let fence = match self.copy_under_fence(copier).await {
+            Err(error) if error.kind == ErrorKind::Unavailable && self.is_pause_too_short() => {
+                return Err(Error::unavailable(
+                    "the disks or the network need a longer pause than nodes of release 0.1.3 allow; it is tried again: if \
+                     this lasts, upgrade every node",
+                ));
             }
-            let fence = self.propose(ConversionChange::Fence(attempt)).await?;
-            self.copy_rest(copier, fence, began).await.map(|()| fence)
-        });
-        let Ok(fence) = timeout_at(began + FENCE_TIME, &mut last_copy).await else {
-            // The copy goes on while clients write again, so that the next fence has less to do.
-            let (lifted, copied) = futures::join!(self.propose(ConversionChange::Lift(attempt)), last_copy);
-            return copied.and(lifted).and(Err(too_slow()));
+            copied => copied?,
         };
-        self.propose(ConversionChange::Switch { fence: fence?, at_ms: local.peering.time.agreed_ms() })
-            .await?;
+        self.propose(ConversionChange::Switch { fence, at_ms: local.peering.time.agreed_ms() }).await?;
         tracing::info!(
             bucket = self.target.0,
             pause_ms = began.elapsed().as_millis() as u64,
@@ -219,40 +278,84 @@ impl<'c> Driver<'c> {
         Ok(())
     }
 
-    async fn copy_rest(&self, copier: &mut Copier<'_>, fence: u64, began: Instant) -> Result<(), Error> {
-        let Converter { local, shards, .. } = self.converter;
+    /// Raises a fence, and makes the buckets equal in time. Returns the fence.
+    async fn copy_under_fence(&self, copier: &mut Copier<'_>) -> Result<u64, Error> {
+        let attempt = copier.buckets.conversion.attempt;
+        if Bug::SwitchWithoutFence.is_planted() {
+            self.make_durable(copier).await?;
+            return self.propose(ConversionChange::Fence(attempt)).await;
+        }
+        let began = Instant::now();
+        let fence = self.propose(ConversionChange::Fence(attempt)).await?;
+        let deadline = Instant::now() + self.delays.last_copy(began.elapsed());
+        let mut last_copy = pin!(self.copy_rest(copier, fence, began..deadline));
+        let Ok(copied) = timeout_at(deadline, &mut last_copy).await else {
+            // The copy goes on while clients write again, so that the next fence has less to do.
+            let (lifted, copied) = futures::join!(self.propose(ConversionChange::Lift(attempt)), last_copy);
+            return copied.and(lifted).and(Err(self.too_slow()));
+        };
+        copied.map(|()| fence)
+    }
+
+    /// `time` lasts from the proposal of the fence to its deadline.
+    async fn copy_rest(
+        &self,
+        copier: &mut Copier<'_>,
+        fence: u64,
+        time: Range<Instant>,
+    ) -> Result<(), Error> {
+        let local = &self.converter.local;
         let source = copier.buckets.conversion.source;
         // Safety needs only the seal. These steps spare the requests in flight its rejection, and keep the sealed time short.
         copier.buckets.ask_all::<()>(Task::Drain).await?;
-        for _ in 0..DRAIN_ROUNDS_MAX {
+        let drain_rounds = if self.is_pause_too_short() { 0 } else { DRAIN_ROUNDS_MAX };
+        for _ in 0..drain_rounds {
             copier.collect().await?;
             copier.copy_dirty().await?;
-            if began.elapsed() > SHORT_ROUND {
+            if time.start.elapsed() > self.delays.short_round() {
                 break;
             }
         }
-        copier.buckets.ask_all::<()>(Task::Seal(fence)).await?;
+        // If a member has failed instead, the next attempt names it.
+        copier.buckets.ask_all::<()>(Task::Seal(fence)).await.map_err(|_| self.too_slow())?;
         let view = local.view();
         check_handed_off(local, &view, source).await?;
-        if shards.barrier(source).await? >= view.layout.conversions().revision_floor(self.target) {
+        if self.barrier(source).await? >= view.layout.conversions().revision_floor(self.target) {
             let message = "the revisions of the bucket have overtaken those of its copy; convert again";
             return Err(Error::new(ErrorKind::Invalid, message));
         }
         copier.collect().await?;
         while copier.dirty_names() > 0 || copier.dirty_slots() > 0 {
-            if copier.dirty_slots() > 0 || began.elapsed() > FENCE_TIME {
-                return Err(too_slow());
+            if copier.dirty_slots() > 0 || Instant::now() > time.end {
+                return Err(self.too_slow());
             }
             copier.copy_dirty().await?;
         }
         self.make_durable(copier).await
     }
 
+    fn too_slow(&self) -> Error {
+        Error::unavailable(if self.delays.are_measured {
+            "the last copy did not fit into the pause; it is tried again: if this lasts, pause the busiest writers, and those \
+             of the largest collections"
+        } else {
+            "the last copy did not fit into the pause; it is tried again, with more time if the disks or the network are slow"
+        })
+    }
+
+    /// Returns the highest revision.
+    async fn barrier(&self, bucket: BucketId) -> Result<u64, Error> {
+        self.converter.shards.barrier(bucket).await.map_err(|error| {
+            let advice = "see `slipring status`, and raise --request-timeout-ms if its disks are slow";
+            Error::new(error.kind, format!("a shard does not confirm its writes ({error}); {advice}"))
+        })
+    }
+
     /// The switch deletes the source, so a loss of power must not take the last writes from the target.
     async fn make_durable(&self, copier: &Copier<'_>) -> Result<(), Error> {
         let spec = &copier.translation.to;
         if spec.is_strong() {
-            self.converter.shards.barrier(self.target).await?;
+            self.barrier(self.target).await?;
         } else if spec.engine() == EngineKind::Disk {
             copier.buckets.ask_all::<()>(Task::Sync).await?;
         }
@@ -268,12 +371,16 @@ impl<'c> Driver<'c> {
 
     /// Returns the epoch of a change, once this node uses it.
     async fn propose(&self, change: ConversionChange) -> Result<u64, Error> {
-        let local = &self.converter.local;
-        match local.routing.submit(Proposal::Amendment(Amendment::Convert { change, author: None })).await? {
-            Applied::Changed { epoch } if local.routing.at_least(epoch, local.timeouts.request).await => {
-                Ok(epoch)
+        let routing = &self.converter.local.routing;
+        let proposal = Proposal::Amendment(Amendment::Convert { change, author: None });
+        match routing.group().submit(proposal, LAYOUT_PATIENCE).await {
+            Ok(Applied::Changed { epoch }) => {
+                routing.at_least(epoch, LAYOUT_PATIENCE).await.then_some(epoch).ok_or_else(behind)
             }
-            _ => Err(outdated()),
+            Ok(_) | Err(ProposeError::Refused(_)) => Err(outdated()),
+            Err(ProposeError::Unavailable(_) | ProposeError::Unknown(_)) => Err(Error::unavailable(
+                "the layout group confirms no change; see `slipring status`, and check its voters and their disks",
+            )),
         }
     }
 

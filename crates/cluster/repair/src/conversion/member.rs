@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use slipring_model::bucket::{EngineKind, OnFull};
 use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position, Room, limits, record_name};
-use slipring_replica::{Bucket, BucketView, CellAddress, PAUSE_MAX, View};
+use slipring_replica::{Bucket, BucketView, CellAddress, View};
 use slipring_requests::{LocalNode, Requests};
 use slipring_ring::{Conversion, NodeState};
 use slipring_service::keyspace::KeyCopy;
@@ -31,7 +31,7 @@ use crate::spread::store_on;
 /// A page ends once it has so many bytes or records.
 const PAGE_BYTES: usize = 512 * 1024;
 const PAGE_RECORDS: usize = 4096;
-/// The time that a member has for a task, and for any other question.
+/// The least time that a member has for a task, and its time for any other question.
 const TASK_TIMEOUT: Duration = Duration::from_secs(10);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A conversion fails while this much room is left, so that it takes none from clients.
@@ -68,8 +68,8 @@ impl Converter {
                     Ok(encode(&known.map(|(_, progress)| progress).unwrap_or_default()))
                 }
                 Question::Task { epoch, attempt, task } => {
-                    if !self.local.routing.at_least(epoch, self.local.timeouts.request).await {
-                        return Err(outdated());
+                    if !self.local.routing.at_least(epoch, self.task_timeout() / 2).await {
+                        return Err(behind());
                     }
                     self.local.peering.check_may_serve()?;
                     let view = self.local.view();
@@ -122,7 +122,8 @@ impl Converter {
     ) -> Result<A, Error> {
         const SILENT: &str =
             "it does not answer, and a conversion needs every member; start it, or remove it";
-        let patience = if matches!(question, Question::Task { .. }) { TASK_TIMEOUT } else { PROBE_TIMEOUT };
+        let patience =
+            if matches!(question, Question::Task { .. }) { self.task_timeout() } else { PROBE_TIMEOUT };
         let data = encode(question);
         let answer = if node == self.local.me {
             timeout(patience, self.answer(&data)).await.unwrap_or_else(|_| Err(Error::unavailable(SILENT)))
@@ -132,6 +133,10 @@ impl Converter {
             self.local.peering.ask(node, asked, patience).await.map_err(|reason| reason.or(SILENT))
         };
         decode(&answer.map_err(|error| Error::new(error.kind, format!("node {}: {error}", node.short())))?)
+    }
+
+    fn task_timeout(&self) -> Duration {
+        TASK_TIMEOUT.max(self.local.timeouts.request * 2)
     }
 
     async fn work(&self, view: &View, conversion: &Conversion, task: Task) -> Result<Bytes, Error> {
@@ -148,15 +153,21 @@ impl Converter {
             }
             Task::Read(read) => return Ok(encode(&self.read(view, read).await?)),
             Task::Write(keys) => return Ok(encode(&self.write(view, target, &keys).await?)),
-            Task::Drain => timeout(PAUSE_MAX, self.drain(source.id)).await.map_err(|_| too_slow())?,
+            Task::Drain => {
+                let patience = source.capture.pause().min(self.task_timeout() / 2);
+                let message = "its requests on the bucket did not end within the pause; it is tried again: if this lasts, \
+                               stop long scripts and large pipelines";
+                timeout(patience, self.drain(source.id)).await.map_err(|_| Error::unavailable(message))?;
+            }
             Task::Seal(fence) => {
                 if !source.capture.seal(fence) {
-                    return Err(too_slow());
+                    return Err(Error::unavailable("its pause has ended before the seal"));
                 }
                 // After a split, writes hold the locks of a later view.
                 self.local.view().bucket(source.id).ok_or_else(outdated)?.bucket.wait_for_writes();
             }
             Task::Sync => self.local.stores.sync_now().await?,
+            Task::SetPause(pause) => source.capture.set_pause(pause),
         }
         Ok(Bytes::new())
     }
@@ -261,8 +272,12 @@ impl Converter {
                 stores.push(async move {
                     let acks =
                         store_on((&self.local, &self.hints), *node, (bucket, view.epoch()), rows).await;
-                    let refused =
-                        || Error::unavailable(format!("node {} has not stored some keys", node.short()));
+                    let refused = || {
+                        Error::unavailable(format!(
+                            "node {} has not stored some keys; see `slipring status`",
+                            node.short()
+                        ))
+                    };
                     acks.iter().all(|ack| *ack == Ack::Stored).then_some(()).ok_or_else(refused)
                 });
             }
@@ -324,11 +339,11 @@ fn name_largest_key(error: Error, keys: &[KeyCopy]) -> Error {
 }
 
 pub(super) fn outdated() -> Error {
-    Error::unavailable("the layout is changing")
+    Error::unavailable("the layout is changing; it goes on by itself")
 }
 
-pub(super) fn too_slow() -> Error {
+pub(super) fn behind() -> Error {
     Error::unavailable(
-        "the last copy did not fit into the pause; it is tried again, and fewer writes would help",
+        "the latest layout is not in use yet; if this lasts, check the node's disk and network",
     )
 }

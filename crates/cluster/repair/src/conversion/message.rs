@@ -1,5 +1,7 @@
 //! The questions of a conversion's driver, and their answers. They are in postcard, so new kinds must come at the end.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -33,6 +35,8 @@ pub(super) enum Task {
     Seal(u64),
     /// Forces all writes to disk.
     Sync,
+    /// Lets the later fences of this run pause clients for so long before their seal. Release 0.1.3 cannot read it.
+    SetPause(Duration),
 }
 
 #[derive(Clone, Serialize, Deserialize)]

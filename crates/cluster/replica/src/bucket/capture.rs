@@ -15,8 +15,10 @@ use slipring_ring::Conversion;
 use slipring_storage::Write;
 use tokio::time::Instant;
 
-/// A fence without a seal pauses clients for at most so long.
+/// A fence without a seal pauses clients for at most so long, unless its driver has found the cluster too slow for that.
 pub const PAUSE_MAX: Duration = Duration::from_millis(900);
+/// No driver can ask for a longer pause.
+const SLOW_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The memory for the names in one set.
 const NAMES_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// The memory of a name besides its bytes.
@@ -77,6 +79,8 @@ struct State {
     batch_number: u64,
     fence: Option<u64>,
     paused_until: Option<Instant>,
+    /// Replaces [`PAUSE_MAX`] in this run.
+    pause: Option<Duration>,
 }
 
 impl Capture {
@@ -88,7 +92,7 @@ impl Capture {
         if state.fence != fence {
             self.is_sealed.store(false, Ordering::SeqCst);
             state.fence = fence;
-            state.paused_until = fence.map(|_| Instant::now() + PAUSE_MAX);
+            state.paused_until = fence.map(|_| Instant::now() + state.pause.unwrap_or(PAUSE_MAX));
         }
         if state.run != run {
             *state = State { run, fence, paused_until: state.paused_until, ..State::default() };
@@ -107,6 +111,16 @@ impl Capture {
             state.batch_number = number;
         }
         (number == state.batch_number).then(|| state.batch.clone())
+    }
+
+    /// The longest time for which a fence without a seal pauses clients.
+    pub fn pause(&self) -> Duration {
+        self.state.lock().pause.unwrap_or(PAUSE_MAX)
+    }
+
+    /// Sets that time for the later fences of this run.
+    pub fn set_pause(&self, pause: Duration) {
+        self.state.lock().pause = Some(pause.min(SLOW_PAUSE_MAX));
     }
 
     /// Seals a fence. Returns `false` if the clients of this node have gone on already.

@@ -15,6 +15,7 @@ import strong
 from backups import backup, contents, running, write
 from conftest import freeze, http, slipring, wait_until
 from test_backup_moments import schedule
+from test_extremes import slow_disk
 
 LIBRARY = "#!lua name=answers\nredis.register_function('answer', function() return 42 end)"
 LONG_MEMBER = "m" * 5000
@@ -303,6 +304,29 @@ def test_writing_clients_get_no_error(three, record_property):
         assert writer.errors == []
         writer.check(client)
     record_property("figure", f"longest write in 5 conversions: {max(one.longest for one in writers) * 1000:.0f} ms")
+
+
+@pytest.mark.parametrize("milliseconds", [40, 200])
+def test_conversion_and_swap_end_on_slow_disks(three, tmp_path, milliseconds):
+    """The simulator cannot slow down the disks of the layout group."""
+    environment, setting = slow_disk(tmp_path)
+    for one in three.nodes:
+        assert one.terminate() == 0
+        one.environment = environment
+        one.start()
+        strong.wait_until_whole(three)
+    first = three.nodes[0]
+    convert(first, "default --preset strong --wait")
+    other = create(first, "other --preset strong")
+    strong.wait_until_whole(three)
+    writer = Writer(first, "writer")
+    writer.step(1)
+    setting.write_text(f"{milliseconds} syncs")
+    with repeating(lambda number: writer.step(number + 2)):
+        assert convert(first, "default --set replicas=2 --wait")["state"] == "done"
+    assert other.swapdb(0, other.get_connection_kwargs()["db"])
+    setting.unlink()
+    writer.check(other)
 
 
 def test_slot_of_many_pages_keeps_its_latest_writes(node):

@@ -10,6 +10,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use slipring_model::{BucketId, BucketPolicy, Bug};
 use slipring_node::BucketLabels;
+use slipring_ring::Layout;
 use tokio::time::sleep;
 
 use crate::check::linearizable::Verdict;
@@ -38,8 +39,19 @@ const SWAP_REST_MS: Range<u64> = 50..2_500;
 const RESTART_MS: u64 = 10;
 /// The time for a step without faults.
 const PATIENCE_MS: u64 = 60_000;
+/// The time in which an abandoned fence ends: an election, and four request timeouts.
+const LIFT_MS: u64 = 15_000;
 /// The commands before and after an unexplained one that its story shows.
 const STORY_COMMANDS: usize = 40;
+
+/// The last step of a swap that its host lives to see.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LastStep {
+    /// The fence is raised.
+    Raise,
+    /// The fence is sealed.
+    Seal,
+}
 
 /// Runs one seed. The same seed, options and bug give the same report.
 #[must_use]
@@ -72,6 +84,75 @@ pub fn run_all(
     each: impl FnMut(Report) + Send,
 ) {
     run_each(seeds, threads, |seed| run(seed, options, bug), each);
+}
+
+/// Kills a host within its swap. The other two must lift the fence, and serve the unswapped databases without it.
+///
+/// With an even seed, that host leads the layout group.
+#[must_use]
+pub fn run_abandoned(seed: u64, last_step: LastStep) -> Report {
+    let hosts = 3;
+    let world = World::new(seed, Size { founders: hosts, hosts }, None);
+    let log = Log::default();
+    run_world(world, Plan::default(), |world, _| {
+        form_cluster(world)?;
+        create_databases(world)?;
+        let leads = |host: &usize| {
+            world.node(*host).is_some_and(|node| node.layout_group().leader == Some(node.id()))
+        };
+        let victim = ((0..hosts).find(leads).unwrap_or(0) + usize::from(seed % 2 == 1)) % hosts;
+        ask_until_served(world, victim, &log, &["SET", "a", "unswapped"])?;
+        abandon_swap(world, victim, last_step, &log)?;
+        for host in (0..hosts).filter(|host| *host != victim) {
+            let value = ask_until_served(world, host, &log, &["GET", "a"])?;
+            require(value == ["unswapped"], "linearizable", || format!("host {host} reads {value:?}"))?;
+            ask_until_served(world, host, &log, &["SET", "b", "later"])?;
+        }
+        world.start(victim);
+        let is_back = world.run_until(PATIENCE_MS, |world| world.node(victim).is_some())?;
+        require(is_back, "serving", || format!("host {victim} does not start"))?;
+        become_whole(world)?;
+        serve_again(world, &log)?;
+        apply_rules(world, &log.lock())
+    })
+}
+
+/// Returns once the other hosts have lifted the fence.
+fn abandon_swap(world: &mut World, victim: usize, last_step: LastStep, log: &Log) -> Result<(), Violation> {
+    let mut console = first_database(world, victim, log)?;
+    world.spawn_on(victim, async move { drop(console.ask(&SWAP).await) });
+    let has_step = |layout: &Layout| {
+        layout.label_fences().running().is_some_and(|fence| fence.is_sealed == (last_step == LastStep::Seal))
+    };
+    let is_reached = world.run_until(PATIENCE_MS, |world| world.layouts().any(|(_, now)| has_step(&now)))?;
+    require(is_reached, "progress", || format!("the swap does not reach {last_step:?}"))?;
+    world.kill(victim, false);
+    let is_left = world.run_until(LIFT_MS, |world| world.layouts().all(|(_, now)| has_step(&now)))?;
+    require(is_left, "progress", || "the dead host has left no fence".to_owned())?;
+    let is_lifted = world
+        .run_until(LIFT_MS, |world| world.layouts().all(|(_, now)| now.label_fences().running().is_none()))?;
+    require(is_lifted, "serving", || "nobody lifts the abandoned fence".to_owned())
+}
+
+/// A new client of the first database.
+fn first_database(world: &World, host: usize, log: &Log) -> Result<Console, Violation> {
+    let name = format!("client-{host}.{}", log.lock().len());
+    let client = GuestClient::new(node(world, host)?, name, 0, Arc::clone(&world.workload));
+    let mut console = Console::new(&client, log, false);
+    console.bucket = BucketId(NUMBERS[0]);
+    Ok(console)
+}
+
+/// Repeats a command in the first database until it succeeds. Returns its reply.
+fn ask_until_served(
+    world: &mut World,
+    host: usize,
+    log: &Log,
+    words: &'static [&'static str],
+) -> Result<Vec<String>, Violation> {
+    let mut console = first_database(world, host, log)?;
+    let reply = world.run_task(host, PATIENCE_MS, async move { insist(&mut console, words).await })?;
+    reply.ok_or_else(|| Violation::new("serving", format!("host {host} does not serve {words:?}")))
 }
 
 fn create_databases(world: &mut World) -> Result<(), Violation> {
@@ -172,8 +253,11 @@ fn serve_again(world: &mut World, log: &Log) -> Result<(), Violation> {
     Ok(())
 }
 
-async fn insist(console: &mut Console, words: &[&str]) {
-    while console.ask(words).await.is_none() {
+async fn insist(console: &mut Console, words: &[&str]) -> Vec<String> {
+    loop {
+        if let Some(reply) = console.ask(words).await {
+            return reply;
+        }
         sleep(Duration::from_millis(200)).await;
     }
 }

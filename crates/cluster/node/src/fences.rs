@@ -11,10 +11,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use futures::future::{BoxFuture, join_all};
+use futures::future::{BoxFuture, join_all, try_join_all};
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use slipring_consensus::PROPOSAL_PATIENCE;
 use slipring_model::{Backoff, BucketId, Error, ErrorKind, Feature, NodeId};
 use slipring_ring::{Amendment, Applied, FenceChange, Layout, Proposal, Replica, Switch};
 use slipring_service::RedisReply;
@@ -22,6 +23,7 @@ use slipring_tasks::{Boxed, block_in_place, coarse_sleep};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::application::Application;
+use crate::conversions::commit_patiently;
 use crate::history::Edit;
 use crate::node::Node;
 
@@ -31,6 +33,10 @@ const SERVICE: &str = "label fence";
 const PATIENCE_TIMEOUTS: u32 = 8;
 /// The leader of the layout group lifts a fence that has not changed for so many request timeouts.
 const ABANDONED_TIMEOUTS: u32 = 4;
+/// The time for a step whose duration is unknown. It takes many syncs in a row, so slow disks exceed the usual patience.
+const FIRST_STEP_PATIENCE: Duration = Duration::from_secs(15);
+/// While clients pause, a step may take so many times as long as the raising of the fence.
+const STEP_PATIENCE_FACTOR: u32 = 3;
 /// The least and the most delay between two attempts.
 const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(500));
 /// The interval between two looks for an abandoned fence.
@@ -140,10 +146,17 @@ impl Fencer {
         }
         self.barrier(&buckets).await?;
         let id = u64::from_le_bytes(self.node.running.local.peering.own.entropy.bytes());
-        let committed = self.run_fence(id, switch, &buckets, &members).await;
+        let began = Instant::now();
+        let raised = self.propose(FenceChange::Raise(id, buckets.clone()), FIRST_STEP_PATIENCE).await;
+        let raising = if raised.is_ok() { began.elapsed() } else { Duration::ZERO };
+        let patience = (raising * STEP_PATIENCE_FACTOR).clamp(PROPOSAL_PATIENCE, FIRST_STEP_PATIENCE);
+        let committed = match raised {
+            Ok(epoch) => self.run_fence(Raised { id, epoch, patience }, switch, &buckets, &members).await,
+            Err(error) => Err(error.into()),
+        };
         if committed.is_err() {
             // If this fails too, the leader of the layout group lifts it.
-            drop(self.propose(FenceChange::Lift(id)).await);
+            drop(self.propose(FenceChange::Lift(id), patience).await);
         }
         // A member that does not answer now still knows the seal, so its clients wait for the commit.
         drop(self.ask_all(&members, &Question { epoch: committed?, drained: BTreeSet::new() }).await);
@@ -153,15 +166,14 @@ impl Fencer {
     /// Returns the epoch of the commit.
     async fn run_fence(
         &self,
-        id: u64,
+        Raised { id, epoch, patience }: Raised,
         mut switch: Switch,
         buckets: &BTreeSet<BucketId>,
         members: &BTreeSet<NodeId>,
     ) -> Result<u64, Failure> {
         // Safety needs only the seal. This step spares the requests in flight its rejection.
-        let epoch = self.propose(FenceChange::Raise(id, buckets.clone())).await?;
         self.ask_all(members, &Question { epoch, drained: buckets.clone() }).await?;
-        let epoch = self.propose(FenceChange::Seal(id)).await?;
+        let epoch = self.propose(FenceChange::Seal(id), patience).await?;
         self.ask_all(members, &Question { epoch, drained: BTreeSet::new() }).await?;
         // The replicas may have changed since the first check.
         check_majorities(&self.node.layout(), buckets, members)?;
@@ -170,8 +182,14 @@ impl Fencer {
             *revision = self.pass_revision(buckets, last_revision).await?;
         }
         let change = FenceChange::Commit { id, switch, at_ms: self.node.wall_ms() };
-        match self.node.commit_edit(Edit::Fence(change)).await {
-            Ok(_) => Ok(self.node.layout().epoch()),
+        let repeated = Proposal::Amendment(Amendment::Fence { change: change.clone(), author: None });
+        // Once the fence has ended, the layout accepts only the repetition of a commit.
+        let is_committed = |layout: &Layout| {
+            layout.label_fences().running().is_none_or(|fence| fence.id != id)
+                && block_in_place(|| layout.clone().apply_proposal(u64::MAX, &repeated)).is_ok()
+        };
+        match commit_patiently(&self.node, Edit::Fence(change), &is_committed).await {
+            Ok(()) => Ok(self.node.layout().epoch()),
             Err(error) if error.kind == ErrorKind::OutcomeUnknown => Err(Failure::Final(error)),
             Err(error) => Err(Failure::Passing(error)),
         }
@@ -182,11 +200,15 @@ impl Fencer {
         let layout = self.node.layout();
         let floors = buckets.iter().map(|bucket| layout.conversions().revision_floor(*bucket));
         let revision = floors.fold(last, u64::max) + 1;
+        let mut shards = Vec::new();
         for bucket in buckets.iter().filter(|bucket| layout.is_hidden(**bucket)) {
             for shard in 0..self.node.shard_count(*bucket).unwrap_or(0) {
-                self.node.running.shards.backup(*bucket, shard)?.load(Vec::new(), revision).await?;
+                shards.push(self.node.running.shards.backup(*bucket, shard)?);
             }
         }
+        // One after the other, many slow shards would take so long that the fence would count as abandoned.
+        let loads: Vec<_> = shards.iter().map(|shard| shard.load(Vec::new(), revision)).collect();
+        try_join_all(loads).await?;
         Ok(revision)
     }
 
@@ -254,9 +276,10 @@ impl Fencer {
     }
 
     /// Returns the epoch of the step, once this node uses it.
-    async fn propose(&self, change: FenceChange) -> Result<u64, Error> {
+    async fn propose(&self, change: FenceChange, patience: Duration) -> Result<u64, Error> {
         let proposal = Proposal::Amendment(Amendment::Fence { change, author: None });
-        let Applied::Changed { epoch } = self.node.running.local.routing.submit(proposal).await? else {
+        let group = self.node.running.local.routing.group();
+        let Applied::Changed { epoch } = group.submit(proposal, patience).await? else {
             return Err(unreadable());
         };
         self.reach(epoch).await.map(|()| epoch)
@@ -266,7 +289,9 @@ impl Fencer {
         let has_reached = self.node.running.local.routing.at_least(epoch, self.request_timeout()).await;
         has_reached
             .then_some(())
-            .ok_or_else(|| Error::unavailable("the node has an old layout; nothing was done: try again"))
+            .ok_or_else(|| Error::unavailable(
+"the node has an old layout; nothing was done: try again, and raise --request-timeout-ms if its disk is slow",
+))
     }
 
     async fn lift_abandoned(self: Arc<Self>) {
@@ -279,7 +304,7 @@ impl Fencer {
             while let Some(same) = fence.as_ref().filter(|_| current() == fence) {
                 if Instant::now() >= abandoned_at
                     && routing.group().is_leader()
-                    && self.propose(FenceChange::Lift(same.id)).await.is_ok()
+                    && self.propose(FenceChange::Lift(same.id), FIRST_STEP_PATIENCE).await.is_ok()
                 {
                     tracing::warn!(
                         "lifted the fence of a swap, a renaming or a rewind whose node has not ended it"
@@ -294,6 +319,15 @@ impl Fencer {
     fn request_timeout(&self) -> Duration {
         self.node.running.local.timeouts.request
     }
+}
+
+/// A fence that pauses clients.
+struct Raised {
+    id: u64,
+    /// The first layout with the fence.
+    epoch: u64,
+    /// The time for each further step of the layout group.
+    patience: Duration,
 }
 
 /// The failure of one attempt.

@@ -2,7 +2,7 @@
 
 use slipring_model::Bug;
 use slipring_sim::Options;
-use slipring_sim::swaps::run;
+use slipring_sim::swaps::{LastStep, run, run_abandoned};
 
 /// `cargo xtask sim --swaps` runs more seeds.
 #[test]
@@ -11,6 +11,16 @@ fn swapped_databases_are_linearizable() {
         assert!(report.verdict.is_ok(), "{report}");
         assert!(report.counts.contains_key("histories linearizable"), "{report}");
         assert!(report.counts.contains_key("swaps"), "choose another seed: {report}");
+    }
+}
+
+/// The dead host has led the layout group with the first seed, and followed with the second.
+#[test]
+fn leader_lifts_the_fence_of_a_dead_host() {
+    for last_step in [LastStep::Raise, LastStep::Seal] {
+        for report in [0, 1].map(|seed| run_abandoned(seed, last_step)) {
+            assert!(report.verdict.is_ok(), "{last_step:?}: {report}");
+        }
     }
 }
 

@@ -43,7 +43,7 @@ pub use pattern::{Pattern, TooLong};
 pub use position::{PartitionId, Position, SLOT_COUNT, Slot};
 pub use quorum::{InvalidQuorum, Quorum};
 pub use room::{Room, Space};
-pub use size_limits::{SizeLimits, check_message_size};
+pub use size_limits::check_message_size;
 pub use time::{Moment, Timestamp};
 pub use trace::TraceContext;
 pub use versions::Versions;

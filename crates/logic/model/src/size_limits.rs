@@ -2,19 +2,6 @@
 
 use crate::{Error, ErrorKind, limits};
 
-/// The sizes that all receivers of a message accept.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SizeLimits;
-
-impl SizeLimits {
-    /// The most bytes that [`check_message_size`] accepts.
-    #[must_use]
-    #[inline]
-    pub fn transaction_bytes(self) -> usize {
-        limits::TRANSACTION_BYTES_MAX
-    }
-}
-
 /// Checks that the bytes of a request, of its changes or of its replies fit into one frame. `subject` ends with its verb.
 ///
 /// # Errors

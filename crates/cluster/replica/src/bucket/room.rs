@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 use slipring_model::bucket::EngineKind;
-use slipring_model::{Error, ErrorKind, Feature, Room, SizeLimits, limits};
+use slipring_model::{Error, ErrorKind, Feature, Room, limits};
 use slipring_tasks::warn_limited;
 
 use super::Bucket;
@@ -73,12 +73,6 @@ fn too_many_siblings() -> Error {
 }
 
 impl Bucket {
-    /// The sizes that every node accepts that may ever receive its records.
-    #[inline]
-    pub fn size_limits(&self) -> SizeLimits {
-        SizeLimits
-    }
-
     /// The largest cell that every node accepts that may ever receive its records, in any cluster.
     #[must_use]
     pub fn sent_cell_bytes_max(&self) -> usize {

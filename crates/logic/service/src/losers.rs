@@ -1,7 +1,9 @@
 //! The values that lose against a concurrent write. No reader of a bucket with `latest` sees them, and the next write drops them.
 
+use slipring_model::Dot;
+
 use crate::cell::{Cell, Content, Sibling};
-use crate::order::{Rules, value_of};
+use crate::order::{Rules, Union, value_of};
 
 impl<'a> Cell<'a> {
     /// The values that do not win, unless the winner is the same, or is a score that they were not meant to replace.
@@ -26,12 +28,10 @@ impl<'a> Cell<'a> {
         &'c self,
         rules: &'c dyn Rules,
     ) -> impl Iterator<Item = (&'c Sibling<'a>, &'c [u8])> {
-        let first = self.values(0).next().unwrap_or_default();
-        let is_merged = rules.merged(first, self.values(0).nth(1).unwrap_or(first)).is_some();
+        let parts = Union::of(self, 0, rules).map(|union| union.parts).unwrap_or_default();
+        let merged: Vec<Dot> = parts.iter().map(|part| part.dot).collect();
         self.losers().filter_map(move |loser| match &loser.content {
-            Content::Register(bytes) if !is_merged || rules.merged(first, bytes).is_none() => {
-                Some((loser, &**bytes))
-            }
+            Content::Register(bytes) if !merged.contains(&loser.dot) => Some((loser, &**bytes)),
             _ => None,
         })
     }
@@ -68,7 +68,7 @@ impl Sibling<'_> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use slipring_model::{Actor, Dot, Timestamp};
+    use slipring_model::{Actor, Timestamp};
 
     use super::*;
     use crate::Change;
@@ -114,6 +114,10 @@ mod tests {
             ("+a +b", "", false),
             ("+a -", "", false),
             ("+a b", "+a", false),
+            ("+a +b c", "+a +b", false),
+            ("+a b +c", "b", false),
+            ("a +b +c", "a", false),
+            ("+a +b c -", "+a +b c", true),
         ];
         for (values, lost, has_only_losers) in cases {
             assert_eq!(discarded(values), (lost.to_owned(), has_only_losers), "{values}");

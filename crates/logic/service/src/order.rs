@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::cell::{Cell, Content, Value, ValueKind};
+use crate::cell::{Cell, Sibling, Value, ValueKind};
 
 /// The place of a cell in the order of its key: the sort key, and the subkey.
 pub type Place = (Bytes, Bytes);
@@ -53,19 +53,44 @@ pub fn value_of<'c>(cell: &'c Cell<'_>, now_ms: u64, rules: Option<&dyn Rules>) 
 }
 
 fn merged_value<'c>(cell: &'c Cell<'_>, now_ms: u64, rules: &dyn Rules) -> Option<Value<'c>> {
-    let latest = cell.value(now_ms);
-    let mut values = cell.values(now_ms);
-    let Some(first) = values.next() else { return latest };
-    // A single value also counts if it has a concurrent deletion.
-    let Some(mut merged) = rules.merged(first, values.next().unwrap_or(first)) else { return latest };
-    for value in values {
-        merged = rules.merged(&merged, value).unwrap_or(merged);
-    }
+    let Some(union) = Union::of(cell, now_ms, rules) else { return cell.value(now_ms) };
     // The longest TTL wins, as it does among concurrent changes of a TTL.
-    let registers = cell.siblings.iter().filter(|sibling| matches!(sibling.content, Content::Register(_)));
     let expires_at =
-        registers.map(|sibling| cell.deadline_of(sibling)).try_fold(0, |last, at| Some(at?.max(last)));
-    Some(Value { bytes: Cow::Owned(merged), expires_at, kind: ValueKind::Register })
+        union.parts.iter().map(|part| cell.deadline_of(part)).try_fold(0, |last, at| Some(at?.max(last)));
+    Some(Value { bytes: Cow::Owned(union.bytes), expires_at, kind: ValueKind::Register })
+}
+
+/// The concurrent values of a cell that its service merges.
+pub(crate) struct Union<'c> {
+    bytes: Vec<u8>,
+    /// The writes that it contains.
+    pub(crate) parts: Vec<&'c Sibling<'c>>,
+}
+
+impl<'c> Union<'c> {
+    /// The winning value with all others that merge with it. If the winner is a deletion or has expired, all values must merge.
+    pub(crate) fn of(cell: &'c Cell<'_>, now_ms: u64, rules: &dyn Rules) -> Option<Self> {
+        let mut values: Vec<_> = cell.registers(now_ms).collect();
+        let winner = cell.winner();
+        values.sort_by_key(|(write, _)| Some(write.dot) != winner);
+        let (&(first, first_bytes), others) = values.split_first()?;
+        let mut parts = vec![first];
+        if others.is_empty() {
+            return Some(Self { bytes: rules.merged(first_bytes, first_bytes)?, parts });
+        }
+        let mut bytes: Option<Vec<u8>> = None;
+        for &(write, value) in others {
+            match rules.merged(bytes.as_deref().unwrap_or(first_bytes), value) {
+                Some(merged) => {
+                    bytes = Some(merged);
+                    parts.push(write);
+                }
+                None if Some(first.dot) == winner => {}
+                None => return None,
+            }
+        }
+        Some(Self { bytes: bytes?, parts })
+    }
 }
 
 #[cfg(test)]

@@ -153,11 +153,16 @@ impl Cell<'_> {
 
     /// Every surviving register at `now_ms`, for buckets in which clients resolve conflicts.
     pub fn values(&self, now_ms: u64) -> impl Iterator<Item = &[u8]> {
+        self.registers(now_ms).map(|(_, bytes)| bytes)
+    }
+
+    /// As [`Cell::values`], each with its write.
+    pub(crate) fn registers(&self, now_ms: u64) -> impl Iterator<Item = (&Sibling<'_>, &[u8])> {
         let counts = move |sibling: &&Sibling<'_>| {
             (sibling.is_candidate() || self.winner() == Some(sibling.dot))
                 && self.deadline_of(sibling).is_none_or(|at| at > now_ms)
         };
-        self.siblings.iter().filter(counts).filter_map(Sibling::bytes)
+        self.siblings.iter().filter(counts).filter_map(|sibling| Some((sibling, sibling.bytes()?)))
     }
 
     /// As [`Cell::values`], with the increments: as a part of the winner, or as a value of their own.

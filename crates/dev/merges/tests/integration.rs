@@ -28,6 +28,29 @@ fn last_removal_keeps_unseen_members() {
 }
 
 #[test]
+fn write_is_concurrent_with_a_member_that_has_arrived_before_its_key() {
+    let histories: [(&str, &[&str], &[&str]); 7] = [
+        ("ZADD k 900 a", &["ZADD k GT 20 a"], &[]),
+        ("ZADD k 1 a", &["ZADD k LT 3 a"], &[]),
+        ("ZADD k 900 a", &["ZADD k 20 a"], &["a=900"]),
+        ("HSET k a 5", &["HSET k a 7"], &["a=5"]),
+        // No merge ever sees the loser.
+        ("HSET k a 5", &["HSET k a 7", "HSET k a 8"], &["a=5"]),
+        ("HINCRBY k a 5", &["HSET k a x"], &["a=5"]),
+        ("SADD k a", &["SADD k a"], &[]),
+    ];
+    for start in ["DEL k", "SET k 5", "ZADD k 5 a"] {
+        for (early, writes, journal) in histories {
+            let mut steps = vec![Run(0, start), Exchange, Run(0, "DEL k"), Exchange, Run(0, early)];
+            steps.push(Step::Send { from: 0, to: 1, part: Part::Members });
+            steps.extend(writes.iter().map(|write| Run(1, write)));
+            steps.extend([Exchange, Journal(journal)]);
+            check([Case::new(steps.clone()), Case::new(steps).in_one_cluster()]);
+        }
+    }
+}
+
+#[test]
 fn late_renewal_keeps_all_fields() {
     let start = Run(0, "HSET k a 5; EXPIRE k 200");
     let case =
@@ -214,6 +237,19 @@ fn three_writes_of_a_score_agree_with_the_oracle() {
                 Case::new([&[Run(0, "ZADD k 5 a"), Exchange], &concurrent[..], &[Exchange]].concat())
                     .with_replicas(3)
             }));
+        }
+    }
+}
+
+#[test]
+fn hyperloglogs_and_a_string_merge_alike_on_any_replicas() {
+    for string_rank in 0..3 {
+        let mut writes = vec!["PFADD k a", "PFADD k b"];
+        writes.insert(string_rank, "SET k x");
+        for first in 0..3 {
+            let mut steps: Vec<Step> = (first..).zip(&writes).map(|(at, write)| Run(at % 3, write)).collect();
+            steps.push(Exchange);
+            check([Case::new(steps).with_replicas(3)]);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Turns the intents of a request into writes, each with the writes that it replaces.
 
 use std::cmp::Ordering;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Effect, History, Seen, Write, WriteId};
 use crate::commands::{Action, Intent, Interpreter, Rejection, parse};
@@ -13,6 +13,8 @@ struct Request<'r> {
     seen: &'r mut Seen,
     /// The keys as the next command sees them.
     keys: Keys,
+    /// The type of each key before the request.
+    shown: BTreeMap<String, Kind>,
     /// The keys of which the request has read members.
     read: BTreeSet<String>,
     first_id: WriteId,
@@ -34,8 +36,9 @@ impl History {
         let default =
             self.settings.default_ttl_ms.map_or(Deadline::Never, |ttl_ms| Deadline::At(now_ms + ttl_ms));
         let first_id = self.next_id;
+        let shown = keys.iter().map(|(key, entry)| (key.clone(), entry.kind)).collect();
         let mut running =
-            Request { history: self, seen, keys, read: BTreeSet::new(), first_id, now_ms, default };
+            Request { history: self, seen, keys, shown, read: BTreeSet::new(), first_id, now_ms, default };
         parse(request).iter().map(|words| running.run(words)).collect()
     }
 
@@ -312,17 +315,48 @@ impl Request<'_> {
             .collect()
     }
 
+    /// Whether a member has arrived before its header, and the request has not found a collection of its type.
+    fn is_hidden(&self, record: &Record) -> bool {
+        record.member.is_some()
+            && record.kind() != Kind::Cells
+            && self.shown.get(&record.key) != Some(&record.kind())
+            && self.history.held(self.seen, record).any(|write| self.is_early(write))
+    }
+
+    fn is_early(&self, write: &Write) -> bool {
+        write.header.is_some_and(|id| !self.seen.contains(&id))
+    }
+
+    /// The hidden values with which an overwrite must be concurrent. It may replace a value that expires.
+    fn hidden_values(&self, record: &Record) -> Seen {
+        let held = || self.history.held(self.seen, record);
+        if held().any(|write| matches!(write.effect, Effect::Ttl { deadline: Deadline::At(_), .. })) {
+            return Seen::new();
+        }
+        let values =
+            held().filter(|write| matches!(write.effect, Effect::Overwrite(_)) && self.is_early(write));
+        values.map(|write| write.id).collect()
+    }
+
     /// Adds a write that replaces some of the writes that the replica holds of its record.
     fn write(&mut self, record: &Record, effect: Effect, replaces: impl Fn(&Effect) -> bool) -> &mut Write {
         let header = record.member.as_ref().and(self.history.writes(&Record::header(&record.key)).last());
+        let mut replaces = self.held(record, replaces);
+        let mut may_replace = Seen::new();
+        if self.is_hidden(record) {
+            may_replace = std::mem::take(&mut replaces);
+            if matches!(effect, Effect::Overwrite(_)) {
+                may_replace = &may_replace - &self.hidden_values(record);
+            }
+        }
         let write = Write {
             id: self.history.next_id,
             at_ms: self.now_ms,
             context: if matches!(effect, Effect::Increment { .. }) { self.seen.clone() } else { Seen::new() },
             effect,
             condition: None,
-            replaces: self.held(record, replaces),
-            may_replace: Seen::new(),
+            replaces,
+            may_replace,
             header: header.map(|write| write.id),
         };
         self.history.next_id += 1;

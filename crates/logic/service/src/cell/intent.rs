@@ -3,7 +3,8 @@
 //! A [`Change`] is the result of a command, which is all that a single copy needs. But `EXPIRE` and `SET` can have the same result, and
 //! must merge differently. So a replica with concurrent writers stores a sibling for each part that the command names.
 //!
-//! Invariant: on the replica that writes, the cell reads as it would after the plain change.
+//! Invariant: on the replica that writes, the cell reads as it would after the plain change, unless it has a value that the
+//! request could not see.
 
 use std::borrow::Cow;
 
@@ -25,6 +26,8 @@ pub struct Intent {
     pub(crate) creates: bool,
     /// The condition under which its overwrite replaces a concurrent score.
     pub(crate) extreme: Option<Extreme>,
+    /// Whether the stored value was hidden from the request, so that its overwrite is concurrent with that value.
+    pub(crate) is_blind: bool,
     pub(crate) increment: Option<Increment>,
     pub(crate) sets_ttl: bool,
     pub(crate) presence: Option<Presence>,
@@ -77,6 +80,11 @@ impl Intent {
     /// Makes a plain overwrite of an [`Intent::extreme`].
     pub fn drop_extreme(&mut self) {
         self.extreme = None;
+    }
+
+    /// Lets an overwrite keep the stored value as a sibling, because the request could not see it.
+    pub fn keep_hidden_value(&mut self) {
+        self.is_blind = true;
     }
 
     /// Changes only the TTL.
@@ -136,7 +144,11 @@ impl Intent {
     /// Whether the plain change says all of it.
     #[must_use]
     pub fn is_overwrite(&self) -> bool {
-        self.overwrites && self.increment.is_none() && self.presence.is_none() && self.extreme.is_none()
+        self.overwrites
+            && self.increment.is_none()
+            && self.presence.is_none()
+            && self.extreme.is_none()
+            && !self.is_blind
     }
 }
 
@@ -149,6 +161,8 @@ struct Update<'a> {
     kind: Kind,
     expires_at: Option<u64>,
     cleared: Option<Box<VersionVector>>,
+    /// As in [`Intent`].
+    is_blind: bool,
 }
 
 impl<'a> Cell<'a> {
@@ -180,7 +194,8 @@ impl<'a> Cell<'a> {
         if intent.presence.is_some() {
             cleared.get_or_insert_default();
         }
-        let mut update = Update { cell: self, next: dot, stamp, kind, expires_at, cleared };
+        let is_blind = intent.is_blind;
+        let mut update = Update { cell: self, next: dot, stamp, kind, expires_at, cleared, is_blind };
         match intent.presence {
             Some(Presence::Emptied) => update.empty(),
             Some(presence) if kind != Kind::String => update.announce(presence, creates || intent.overwrites),
@@ -284,7 +299,8 @@ impl<'a> Update<'a> {
     fn overwrite(&mut self, content: Content<'a>, extreme: Option<Extreme>) {
         let mut sibling = self.sibling(content, None);
         sibling.set_note(Note::Extreme, extreme.map(|extreme| extreme as i64));
-        self.supersede(|_| true, sibling);
+        let has_seen_value = !self.is_blind;
+        self.supersede(|_| has_seen_value, sibling);
     }
 
     /// Removes an expired value, and a TTL that has outlived its value.

@@ -70,12 +70,19 @@ impl Transaction<'_> {
             Snapshot { keys: &keys, bucket, partition: self.partition, memory: &memory, runner, now_ms };
         let outcome = run(&snapshot, context);
         let purpose = Purpose::consume_if(outcome.as_ref().is_ok_and(|outcome| !outcome.produces));
-        let mut writer =
-            MemberWriter { transaction: &mut self, keys: &keys, address, rules: runner.rules, now_ms };
+        let mut writer = MemberWriter {
+            transaction: &mut self,
+            keys: &keys,
+            address,
+            rules: runner.rules,
+            now_ms,
+            conflicts: Vec::new(),
+        };
         let written = outcome.map(|outcome| match uses.reconciles {
             true => writer.reconcile(address.key, now_ms.saturating_sub(uses.clock_lead_ms)),
             false => writer.change_keys(outcome.changes),
         });
+        let conflicts = writer.conflicts;
         for key in keys.iter().filter(|key| key.is_whole) {
             self.partition.summaries.release(key.header.name);
         }
@@ -85,7 +92,13 @@ impl Transaction<'_> {
         }
         // A partition may begin to move while its only copy waits for the disk. The changed members are known only here.
         let needs_bundle = !address.is_alone || bucket.spec.durability() == Durability::Fsync;
-        self.commit_for_quorum(purpose, address, needs_bundle)
+        let executed = self.commit_for_quorum(purpose, address, needs_bundle)?;
+        if let Some(journal) = &bucket.conflicts {
+            for (name, record) in &conflicts {
+                journal.add(name, record);
+            }
+        }
+        Ok(executed)
     }
 
     /// Reads each header, and then its named members.

@@ -1,4 +1,7 @@
 //! Turns the changes of a keyspace into the cells of headers and members, in a quorum bucket.
+//!
+//! A member may arrive before the header that creates its key, and is hidden until then. A request that creates the key here has not
+//! seen that member, so its write is concurrent with the stored one.
 
 use std::borrow::Cow;
 
@@ -8,8 +11,8 @@ use slipring_service::keyspace::{KeyChange, Removal, Write, revival, undeclared}
 use slipring_service::{Cell, Cells, Change, Kind, Rules};
 use smallvec::SmallVec;
 
-use super::super::CellAddress;
 use super::super::partition::Edit;
+use super::super::{CellAddress, decode};
 use super::Transaction;
 use super::read_set::{ReadSet, Stored};
 use super::removal::{HeldMembers, room_beside};
@@ -51,6 +54,8 @@ pub(super) struct MemberWriter<'w, 't> {
     pub(super) address: &'w CellAddress<'w>,
     pub(super) rules: &'static dyn Rules,
     pub(super) now_ms: u64,
+    /// The names and new records of the members whose hidden value has lost. The journal gets them after the commit.
+    pub(super) conflicts: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
 impl<'w> MemberWriter<'w, '_> {
@@ -175,6 +180,9 @@ impl<'w> MemberWriter<'w, '_> {
             (None, Removal::Clearing) => Kind::String,
             (None, _) => header.member_kind(),
         };
+        let shows_members =
+            header.member_kind() == kind && (cells.value().is_some() || header.is_emptied_at(self.now_ms));
+        let may_hide_members = key.header.is_some() && !shows_members && self.merges();
         if let Removal::Held(held) = &removal {
             cleared.to_mut().join(held);
         }
@@ -207,6 +215,13 @@ impl<'w> MemberWriter<'w, '_> {
             let stored = stored_member(&subkey, rank);
             let rest = stored.without(&cleared);
             let cell = rest.as_ref().unwrap_or(&stored.cell);
+            let is_hidden = may_hide_members && cell.value(self.now_ms).is_some();
+            if is_hidden {
+                if member.value.is_none() {
+                    continue;
+                }
+                member.intent.keep_hidden_value();
+            }
             let Some(write) = member.of_cell(cell, kind, self.now_ms) else { continue };
             let kind = if matches!(write.change, Change::Put { .. }) { kind } else { Kind::String };
             let edit = Edit { kind, is_member: true, ..self.address.write(&write, stamp) };
@@ -214,11 +229,25 @@ impl<'w> MemberWriter<'w, '_> {
             if rest.is_some() {
                 difference.was = self.transaction.partition.counts_of(&stored.cell);
             }
+            if is_hidden {
+                self.note_conflict(stored.name)?;
+            }
             self.transaction.put_scratch(stored.position, stored.name, &difference)?;
         }
         // The header gets the last dot, so that its context covers the cells. It travels first, because it gives them their meaning.
         self.write_header(declared.header, &header, &write, kind, stamp)?;
         self.transaction.writes.move_last_to(mark);
+        Ok(())
+    }
+
+    /// Keeps the record of the last change if it has a loser. The next write may drop that loser before any replica has merged it.
+    #[cold]
+    fn note_conflict(&mut self, name: &[u8]) -> Result<(), Error> {
+        let record = self.transaction.partition.scratch.as_slice();
+        let cell = decode(Some(record))?;
+        if cell.losers().next().is_some() || cell.hidden_increments().is_some() {
+            self.conflicts.push((name.to_vec(), record.to_vec()));
+        }
         Ok(())
     }
 

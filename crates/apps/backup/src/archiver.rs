@@ -225,9 +225,13 @@ impl<'a> Archiver<'a> {
         let began = Instant::now();
         let has_same_buckets =
             layout.visible_buckets().map(|(bucket, _)| &bucket.0).eq(self.segment.content.existing.keys());
-        if has_same_buckets {
+        let names = layout.visible_buckets().map(|(_, entry)| &entry.name);
+        let has_same_labels = has_same_buckets
+            && names.eq(self.segment.content.existing.values())
+            && *layout.databases() == self.segment.content.databases;
+        if has_same_labels {
             self.segment.summary.seen_ms = Some(now_ms());
-        } else {
+        } else if !has_same_buckets {
             self.close(|shard| !layout.buckets().contains_key(&shard.bucket));
         }
         let shard_count = self.shards.len();
@@ -253,11 +257,8 @@ impl<'a> Archiver<'a> {
         }
         self.close(|shard| shard.has_ended);
         let numbers = self.segment.content.buckets.iter().map(|saved| BucketId(saved.number));
-        let names = layout.visible_buckets().map(|(_, entry)| &entry.name);
         let is_over = !broken.is_empty()
-            || !has_same_buckets
-            || !names.eq(self.segment.content.existing.values())
-            || *layout.databases() != self.segment.content.databases
+            || !has_same_labels
             || !numbers.eq(self.wanted_buckets(layout).into_keys())
             || self.segment.files().count() >= SEGMENT_FILES
             || self.began_at.elapsed() >= SEGMENT_TIME;

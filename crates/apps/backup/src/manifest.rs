@@ -67,7 +67,7 @@ pub struct Summary {
     /// For an encrypted backup: plain files that name all its files, so that pruning can verify it without the key.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) inventory: Vec<FileName>,
-    /// In a segment: the last Unix millisecond at which its writer saw the cluster with the same buckets.
+    /// In a segment: the last Unix millisecond at which its writer saw the cluster with the same buckets, names and numbers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) seen_ms: Option<u64>,
 }

@@ -1,19 +1,24 @@
 //! The buckets of a cluster at a moment: their names and numbers, and the backups that have their data of then.
 //!
 //! Each backup and each segment is a snapshot of the labels. The history of the layout leads from the nearest one to the moment.
+//! That history may lack changes. They show as a difference between the snapshots around the moment.
 //!
 //! Invariant: a source has no write from after the moment.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use slipring_model::{BucketId, BucketName};
 use slipring_node::backup::Catalogue;
 use slipring_ring::{BucketHistory, Databases, Label, LabelMap, LabelRecord};
 
 use crate::archive::Archive;
-use crate::error::Error;
+use crate::error::{Error, time};
 use crate::manifest::{Manifest, SavedBucket, Summary};
 use crate::timeline::Timeline;
+
+/// Release 0.1.3 extends a segment once more after a change of labels. That is usually a second later.
+const LATE_SIGHTING_MS: u64 = 10_000;
 
 /// The buckets at a moment.
 #[derive(Default)]
@@ -27,14 +32,73 @@ pub(crate) struct BucketsAt {
     converted: BTreeMap<BucketId, BucketId>,
     /// Each id that a rewind or its undo has replaced, and the id that has taken its place.
     rewound: BTreeSet<(BucketId, BucketId)>,
-    nearest: Option<Snapshot>,
+    /// The last snapshot up to the moment, and the first one after it.
+    before: Option<Snapshot>,
+    after: Option<Snapshot>,
+    /// The last Unix millisecond at which the labels of a snapshot up to the moment still held.
+    seen_ms: u64,
 }
 
-/// The place of a set of labels in the life of its cluster.
-#[derive(Clone, Copy)]
+/// The labels of a cluster at one point of its life.
 struct Snapshot {
     epoch: u64,
     at_ms: u64,
+    labels: LabelMap,
+    databases: Databases,
+}
+
+/// A change of a label that may have happened before or after the moment, because no history has it.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct UndatedChange {
+    earlier: Label,
+    later: Label,
+    /// The last Unix millisecond that is known to have the earlier label.
+    from_ms: u64,
+    /// The first one from which the label is known again.
+    until_ms: u64,
+}
+
+impl Snapshot {
+    fn new<'n>(
+        epoch: u64,
+        at_ms: u64,
+        names: impl Iterator<Item = (u32, &'n BucketName)>,
+        databases: &Databases,
+    ) -> Self {
+        let label = |(bucket, name): (u32, &BucketName)| {
+            (BucketId(bucket), Label { name: name.clone(), number: databases.number_of(BucketId(bucket)) })
+        };
+        Self { epoch, at_ms, labels: names.map(label).collect(), databases: databases.clone() }
+    }
+
+    fn order(&self) -> (u64, u64) {
+        (self.epoch, self.at_ms)
+    }
+}
+
+impl UndatedChange {
+    /// Whether a choice of buckets by name may mean its bucket. An empty choice means all.
+    pub(crate) fn concerns(&self, chosen: &[String]) -> bool {
+        chosen.is_empty()
+            || chosen.contains(&self.earlier.name.to_string())
+            || chosen.contains(&self.later.name.to_string())
+    }
+}
+
+impl fmt::Display for UndatedChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { earlier, later, from_ms, until_ms } = self;
+        write!(
+            f,
+            "the bucket {} with the number {} became {} with the number {} at an unknown time between {} and {}",
+            earlier.name,
+            earlier.number,
+            later.name,
+            later.number,
+            time(*from_ms),
+            time(*until_ms)
+        )
+    }
 }
 
 /// A bucket in a backup that has its data of the moment, or earlier data.
@@ -72,12 +136,8 @@ impl BucketsAt {
         }
         if let Some(live) = live {
             let names = live.buckets.iter().map(|(bucket, entry)| (bucket.0, &entry.name));
-            buckets.add(
-                Snapshot { epoch: live.epoch, at_ms: live.now_ms },
-                names,
-                &live.databases,
-                &live.history,
-            );
+            let snapshot = Snapshot::new(live.epoch, live.now_ms, names, &live.databases);
+            buckets.add(snapshot, live.now_ms, &live.history);
         }
         buckets.replay();
         Ok(buckets)
@@ -120,6 +180,41 @@ impl BucketsAt {
         own.map(|(_, replacement)| *replacement).find(|replacement| self.labels.contains_key(replacement))
     }
 
+    /// The changes that leave the label of a bucket at the moment unknown. `labels` has the earlier label of each.
+    pub(crate) fn undated_changes(&self) -> Vec<UndatedChange> {
+        let (Some(before), Some(after)) = (&self.before, &self.after) else { return Vec::new() };
+        if self.at_ms <= self.seen_ms || after.epoch < before.epoch {
+            return Vec::new();
+        }
+        let mut undated = Vec::new();
+        for (bucket, earlier) in &self.labels {
+            let mut from_ms = self.seen_ms;
+            let mut next = (after.labels.get(bucket), after.at_ms);
+            let is_between =
+                |change: &&LabelRecord| before.epoch < change.epoch && change.epoch <= after.epoch;
+            for change in self.changes.values().filter(|change| change.bucket == *bucket).filter(is_between) {
+                // A recorded change also tells the label just before it.
+                if change.at_ms > self.at_ms {
+                    next = (change.before.as_ref(), change.at_ms);
+                    break;
+                }
+                from_ms = from_ms.max(change.at_ms);
+            }
+            if let (Some(later), until_ms) = next
+                && later != earlier
+                && from_ms < self.at_ms
+            {
+                undated.push(UndatedChange {
+                    earlier: earlier.clone(),
+                    later: later.clone(),
+                    from_ms,
+                    until_ms,
+                });
+            }
+        }
+        undated
+    }
+
     /// The newest source for each of these buckets that has one.
     pub(crate) fn sources(
         &self,
@@ -154,17 +249,15 @@ impl BucketsAt {
 
     fn add_manifest<'n>(&mut self, manifest: &Manifest, names: impl Iterator<Item = (u32, &'n BucketName)>) {
         let Manifest { summary, content } = manifest;
-        let snapshot = Snapshot { epoch: summary.epoch, at_ms: summary.started_ms };
-        self.add(snapshot, names, &content.databases, &content.history);
+        let snapshot = Snapshot::new(summary.epoch, summary.started_ms, names, &content.databases);
+        let is_from_earlier_release = !summary.follows_conversions;
+        let margin_ms = if is_from_earlier_release { LATE_SIGHTING_MS } else { 0 };
+        let seen_ms = summary.seen_ms.unwrap_or(0).saturating_sub(margin_ms);
+        self.add(snapshot, seen_ms.max(summary.started_ms), &content.history);
     }
 
-    fn add<'n>(
-        &mut self,
-        snapshot: Snapshot,
-        names: impl Iterator<Item = (u32, &'n BucketName)>,
-        databases: &Databases,
-        history: &BucketHistory,
-    ) {
+    /// The labels of the snapshot have held until `seen_ms` at least.
+    fn add(&mut self, snapshot: Snapshot, seen_ms: u64, history: &BucketHistory) {
         for change in &history.changes {
             self.changes.entry((change.epoch, change.bucket)).or_insert_with(|| change.clone());
         }
@@ -173,30 +266,23 @@ impl BucketsAt {
             *known = (*known).max(*later);
         }
         self.rewound.extend(history.rewound.clone());
-        // The last snapshot before the moment is best, because the history of an earlier release is empty.
-        let is_nearer = self.nearest.is_none_or(|nearest| {
-            match (snapshot.at_ms <= self.at_ms, nearest.at_ms <= self.at_ms) {
-                (true, true) => (snapshot.epoch, snapshot.at_ms) > (nearest.epoch, nearest.at_ms),
-                (false, false) => (snapshot.epoch, snapshot.at_ms) < (nearest.epoch, nearest.at_ms),
-                (is_before, _) => is_before,
+        if snapshot.at_ms <= self.at_ms {
+            self.seen_ms = self.seen_ms.max(seen_ms);
+            if self.before.as_ref().is_none_or(|before| snapshot.order() > before.order()) {
+                self.before = Some(snapshot);
             }
-        });
-        if is_nearer {
-            let label = |(bucket, name): (u32, &BucketName)| {
-                (
-                    BucketId(bucket),
-                    Label { name: name.clone(), number: databases.number_of(BucketId(bucket)) },
-                )
-            };
-            self.labels = names.map(label).collect();
-            self.databases = databases.clone();
-            self.nearest = Some(snapshot);
+        } else if self.after.as_ref().is_none_or(|after| snapshot.order() < after.order()) {
+            self.after = Some(snapshot);
         }
     }
 
     /// Goes from the nearest snapshot to the moment. It keeps the order of the epochs, even if the clocks of two nodes differed.
     fn replay(&mut self) {
-        let Some(Snapshot { epoch, .. }) = self.nearest else { return };
+        // The last snapshot before the moment is best, because the history of an earlier release is empty.
+        let Some(nearest) = self.before.as_ref().or(self.after.as_ref()) else { return };
+        let epoch = nearest.epoch;
+        self.labels = nearest.labels.clone();
+        self.databases = nearest.databases.clone();
         let (earlier, later): (Vec<_>, Vec<_>) =
             self.changes.values().partition(|change| change.epoch <= epoch);
         let undone: Vec<_> =

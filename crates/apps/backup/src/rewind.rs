@@ -56,6 +56,11 @@ pub(crate) fn plan(
     };
     let oldest_ms = oldest.started_ms;
     let then = BucketsAt::read(archive, &timeline, &backups, Some(live), request.to_ms)?;
+    if let Some(change) = then.undated_changes().iter().find(|change| change.concerns(&request.chosen)) {
+        let advice = "choose a moment that is not between them, or other buckets with --bucket, or run `slipring backup restore` \
+                      with --bucket, --as and --at";
+        return Err(refused(&format!("{change}; {advice}")).into());
+    }
     let label = |(bucket, entry): (&BucketId, &BucketEntry)| {
         (*bucket, Label { name: entry.name.clone(), number: live.databases.number_of(*bucket) })
     };

@@ -44,6 +44,13 @@ pub(super) fn choose(
     let (mut manifest, buckets) = match moment {
         Moment::At(at_ms) => {
             let buckets = BucketsAt::read(archive, timeline, &known, is_live.then_some(catalogue), at_ms)?;
+            for change in
+                buckets.undated_changes().iter().filter(|change| change.concerns(&selection.buckets))
+            {
+                progress.warn(&format!(
+                    "{change}; this restore assumes the earlier name and number, so check them before clients use the bucket"
+                ));
+            }
             let mut manifest = with_moment(archive, timeline, &candidates, selection, &buckets, progress)?;
             let earlier = archive.backups_of(&manifest.summary.cluster)?;
             exclude_later_writes(&mut manifest, (archive, timeline), &earlier, &buckets, selection)?;

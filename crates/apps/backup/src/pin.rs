@@ -4,7 +4,7 @@
 //! command would own, and no file is replaced. The archived logs after a chain stay as long as the chain does.
 //!
 //! Invariant: a reader writes its pin and then looks for a claim, and pruning writes its claim and then looks for pins. So at
-//! least one of them sees the other.
+//! least one of them sees the other. If the target rejects the claim, pruning deletes the manifests and then looks for pins again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};

@@ -272,6 +272,8 @@ fn saved_buckets(archive: &Archive, summary: &Summary) -> Result<Option<BTreeMap
 }
 
 /// Removes a chain or a segment. One manifest goes last, so that another call finds the files.
+///
+/// A full target rejects even small writes, so the removal depends on none.
 fn remove(
     archive: &Archive,
     newest_first: &[&Stored],
@@ -281,12 +283,11 @@ fn remove(
     let Some(Stored { folder, summary: oldest }) = newest_first.last() else {
         return Ok(Removal::Done { bytes: 0 });
     };
+    let is_pinned = |files: &BTreeMap<String, u64>| pinned_until_ms(files.keys()) > Some(retention.now_ms);
     let needs_claim = !retention.is_trial && newest_first.iter().any(|stored| stored.folder == FINISHED);
-    if needs_claim {
-        archive.target.put(&claim_of(&oldest.chain), &[])?;
-    }
+    let lacks_claim = needs_claim && archive.target.put(&claim_of(&oldest.chain), &[]).is_err();
     let files = archive.files(&oldest.chain).listed()?;
-    if pinned_until_ms(files.keys()) > Some(retention.now_ms) {
+    if is_pinned(&files) {
         if needs_claim {
             archive.target.delete(&claim_of(&oldest.chain))?;
         }
@@ -296,23 +297,45 @@ fn remove(
     if retention.is_trial {
         return Ok(Removal::Done { bytes });
     }
+
     let mut last = format!("{folder}/{}", oldest.id);
+    let mut unwritten = None;
     // An interrupted call must leave no backup that looks whole.
     if *folder == FINISHED {
         last = format!("{UNFINISHED}/{}", oldest.id);
-        archive.target.put(&last, &archive.read(folder, &oldest.id)?.0)?;
+        unwritten = Some(archive.read(folder, &oldest.id)?.0);
     } else if *folder == SEGMENTS {
         archive.target.delete(&format!("{SEGMENT_INDEX}/{}", oldest.id))?;
     }
-    let mut names: Vec<String> =
-        newest_first.iter().map(|stored| format!("{}/{}", stored.folder, stored.summary.id)).collect();
-    names.retain(|name| *name != last);
-    names.extend(files.keys().map(|name| format!("{}/{name}", folder_of(&oldest.chain))));
-    names.push(last);
-    for (done, name) in names.iter().enumerate() {
-        progress.show(&format!("removing {}", oldest.id), done as f64 / names.len() as f64);
-        archive.target.delete(name)?;
+    let mut write_last = || {
+        if unwritten.as_ref().is_some_and(|manifest| archive.target.put(&last, manifest).is_ok()) {
+            unwritten = None;
+        }
+    };
+    write_last();
+    for stored in newest_first {
+        let name = format!("{}/{}", stored.folder, stored.summary.id);
+        if name != last {
+            archive.target.delete(&name)?;
+        }
     }
+    write_last();
+    // A reader looks for its manifest after it has written its pin. So the deletion of the manifests serves as a claim too.
+    if lacks_claim && is_pinned(&archive.files(&oldest.chain).listed()?) {
+        return Err(Error::Refused(format!(
+            "a restore began to read the chain {} while it was being removed, so its files stay; prune again after the restore",
+            oldest.chain
+        )));
+    }
+    for (done, name) in files.keys().enumerate() {
+        progress.show(&format!("removing {}", oldest.id), done as f64 / files.len() as f64);
+        archive.target.delete(&format!("{}/{name}", folder_of(&oldest.chain)))?;
+        // Each deletion makes room, but a rejected write may take long.
+        if (done + 1).is_power_of_two() {
+            write_last();
+        }
+    }
+    archive.target.delete(&last)?;
     Ok(Removal::Done { bytes })
 }
 

@@ -1,5 +1,8 @@
 //! Pruning under damage, partial backups and wrong clocks.
 
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+
 use proptest::prelude::*;
 use slipring_model::{BucketId, BucketPolicy};
 use slipring_ring::BucketEntry;
@@ -158,6 +161,77 @@ fn pin_keeps_its_chain_and_the_later_logs_until_it_ends() {
         assert!(archive.files(&backups[1].chain).listed().expect("listed").is_empty());
         assert!(archive.pin(&backups[1], &mut Silent).is_err());
     }
+}
+
+/// An archive with backups of the days 1, 2 and 3. Afterwards, `check` gets the verb and the name of each request, and may reject it.
+fn with_faults(
+    check: impl Fn(&str, &str) -> Result<(), String> + Send + Sync + 'static,
+) -> (Archive, [Summary; 3]) {
+    let is_ready = Arc::new(AtomicBool::new(false));
+    let is_checked = Arc::clone(&is_ready);
+    let target =
+        Target::in_memory_with(
+            move |verb, name| {
+                if is_checked.load(Ordering::Relaxed) { check(verb, name) } else { Ok(()) }
+            },
+        );
+    let archive = Archive { target, key: None };
+    let backups = [1, 2, 3].map(|day| add(&archive, FINISHED, "own", day, None).summary);
+    is_ready.store(true, Ordering::Relaxed);
+    (archive, backups)
+}
+
+fn has_files(archive: &Archive, backup: &Summary) -> bool {
+    !archive.files(&backup.chain).listed().expect("listed").is_empty()
+}
+
+#[test]
+fn full_target_is_pruned_except_for_pinned_chains() {
+    let (archive, backups) = with_faults(|verb, name| {
+        if verb == "put" && !name.contains("pin-") { Err("no space".to_owned()) } else { Ok(()) }
+    });
+    let _pin = archive.pin(&backups[1], &mut Silent).expect("pinned");
+    let pruned = prune(&archive, &Retention::default(), &mut Silent).expect("pruned");
+    assert_eq!(pruned.removed, [backups[0].id.clone()]);
+    assert_eq!(days_in(&archive, FINISHED), [2, 3]);
+    assert!(!has_files(&archive, &backups[0]));
+}
+
+#[test]
+fn interrupted_pruning_of_a_full_target_continues() {
+    let deletions = AtomicUsize::new(0);
+    // The first deletion makes room, and the second one fails.
+    let (archive, backups) = with_faults(move |verb, _| match verb {
+        "put" if deletions.load(Ordering::Relaxed) == 0 => Err("no space".to_owned()),
+        "delete" if deletions.fetch_add(1, Ordering::Relaxed) == 1 => Err("no answer".to_owned()),
+        _ => Ok(()),
+    });
+    assert!(prune(&archive, &Retention::default(), &mut Silent).is_err());
+    assert_eq!((days_in(&archive, UNFINISHED), days_in(&archive, FINISHED)), (vec![1], vec![2, 3]));
+    prune(&archive, &Retention::default(), &mut Silent).expect("pruned");
+    assert_eq!((days_in(&archive, UNFINISHED), days_in(&archive, FINISHED)), (vec![], vec![3]));
+    assert!(!has_files(&archive, &backups[0]));
+}
+
+#[test]
+fn pin_that_overtakes_pruning_without_a_claim_keeps_its_files() {
+    let reader = Arc::new(Mutex::new(None::<(Archive, Summary)>));
+    let waiting = Arc::clone(&reader);
+    let pin = Mutex::new(None);
+    let (archive, backups) = with_faults(move |verb, name| {
+        if verb == "put" && !name.contains("pin-") {
+            return Err("no space".to_owned());
+        }
+        if verb == "delete" && name.starts_with(FINISHED) {
+            let (archive, backup) = waiting.lock().expect("no panic").take().expect("only one manifest goes");
+            *pin.lock().expect("no panic") = Some(archive.pin(&backup, &mut Silent).expect("pinned"));
+        }
+        Ok(())
+    });
+    *reader.lock().expect("no panic") = Some((archive.clone(), backups[0].clone()));
+    let manifest = archive.manifest(&backups[0].id).expect("read");
+    assert!(matches!(prune(&archive, &Retention::default(), &mut Silent), Err(Error::Refused(_))));
+    archive.files(&backups[0].chain).check_listed(manifest.files()).expect("all files stay");
 }
 
 /// The days that stay, of backups that have these buckets besides `default`.

@@ -88,14 +88,17 @@ fn describe(state: &Value) -> anyhow::Result<()> {
     if at(state, "/schedule/no_throttle").as_bool() == Some(true) {
         options.push_str("; a slow target causes gaps, and slows no writer");
     }
+    let kept = match number("/schedule/keep") {
+        1 => "1 full backup stays".to_owned(),
+        count => format!("{count} full backups stay"),
+    };
     match at(state, "/schedule").is_null() {
         true => say!("no schedule"),
         false => explain!(
-            "schedule: every {} to {}, {}; {} full backups stay{options}",
+            "schedule: every {} to {}, {}; {kept}{options}",
             seconds(number("/schedule/every_ms")),
             text("/schedule/target"),
-            if at(state, "/schedule/key_file").is_null() { "not encrypted" } else { "encrypted" },
-            number("/schedule/keep")
+            if at(state, "/schedule/key_file").is_null() { "not encrypted" } else { "encrypted" }
         ),
     }
     match at(state, "/last").is_null() {

@@ -1,12 +1,13 @@
 //! Commands that change the layout, and that show the progress of moves.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use slipring_client::output::say;
+use slipring_client::output::{note, say};
 use slipring_model::copies;
 use slipring_node::Proposal;
 use slipring_ring::{Layout, NodeState};
@@ -15,6 +16,13 @@ use super::{Client, Waiting, escape, table, titled};
 
 /// The interval between two requests for the progress.
 const INTERVAL: Duration = Duration::from_millis(200);
+
+/// The interval between two requests for the status of the cluster, which involves all nodes.
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+/// After this time without progress, the user learns what the cluster waits for.
+const STALLED_AFTER: Duration = Duration::from_secs(3);
+/// The interval between two lines about the progress, if there is no terminal for a bar.
+const LINE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The HTTP status if the layout group has no majority.
 const UNAVAILABLE: u16 = 503;
@@ -69,6 +77,56 @@ struct Progress {
     partitions: u32,
     moving: u64,
     under_replicated: u64,
+}
+
+/// The parts of the cluster's status that concern moves. Earlier releases have none of them.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Outlook {
+    move_progress: Option<BytesLeft>,
+    waits: Vec<Wait>,
+}
+
+#[derive(Clone, Copy, Default, Deserialize)]
+#[serde(default)]
+struct BytesLeft {
+    bytes_left: Option<u64>,
+    bytes_per_second: Option<u64>,
+    seconds_left: Option<u64>,
+}
+
+/// Something that the cluster waits for, and the command that ends the wait.
+#[derive(Deserialize)]
+struct Wait {
+    reason: String,
+    remedy: Option<String>,
+}
+
+impl Outlook {
+    /// The known figures, each after a comma.
+    fn figures(&self) -> String {
+        let BytesLeft { bytes_left, bytes_per_second, seconds_left } = self.move_progress.unwrap_or_default();
+        let figures = [
+            bytes_left.map(|bytes| format!(", {} left", HumanBytes(bytes))),
+            bytes_per_second.map(|bytes| format!(", {}/s", HumanBytes(bytes))),
+            seconds_left.map(|seconds| format!(", about {}", span(seconds))),
+        ];
+        figures.into_iter().flatten().collect()
+    }
+
+    /// A line for each wait whose reason is not in `told` yet. Adds these reasons.
+    fn new_waits(&self, told: &mut BTreeSet<String>) -> Vec<String> {
+        let mut lines = Vec::new();
+        for Wait { reason, remedy } in &self.waits {
+            if told.insert(reason.clone()) {
+                lines.push(match remedy {
+                    Some(remedy) => format!("waiting: {reason}; to go on: {remedy}"),
+                    None => format!("waiting: {reason}"),
+                });
+            }
+        }
+        lines
+    }
 }
 
 impl Changes {
@@ -169,7 +227,7 @@ impl Client {
             "{} partitions would move: {} copies with about {}, in about {}, or up to {} with active clients",
             plan.moves.len(),
             proposal.copies,
-            indicatif::HumanBytes(proposal.bytes),
+            HumanBytes(proposal.bytes),
             span(proposal.seconds),
             span(proposal.seconds_beside_clients)
         );
@@ -275,13 +333,29 @@ impl Client {
         let mut progress = self.progress()?;
         let mut most = progress.moving;
         let bar = if self.is_json { ProgressBar::hidden() } else { ProgressBar::new(most) };
-        let style = "{bar:40} {pos}/{len} partitions moved, {msg}";
+        let style = "{bar:20} {pos}/{len} partitions moved, {msg}";
         bar.set_style(ProgressStyle::with_template(style)?);
+        let mut outlook = Outlook::default();
+        let mut told = BTreeSet::new();
+        let [mut asked_at, mut printed_at, mut advanced_at] = [Instant::now(); 3];
         while progress.moving > 0 {
+            if asked_at.elapsed() >= STATUS_INTERVAL {
+                outlook = self.outlook();
+                asked_at = Instant::now();
+            }
+            if advanced_at.elapsed() >= STALLED_AFTER {
+                for line in outlook.new_waits(&mut told) {
+                    bar.suspend(|| note!("slipring: {line}"));
+                }
+            }
+            if bar.is_hidden() && !self.is_json && printed_at.elapsed() >= LINE_INTERVAL {
+                note!("slipring: {} partitions moving{}", progress.moving, outlook.figures());
+                printed_at = Instant::now();
+            }
             most = most.max(progress.moving);
             bar.set_length(most);
             bar.set_position(most - progress.moving);
-            bar.set_message(format!("epoch {}", progress.epoch));
+            bar.set_message(format!("epoch {}{}", progress.epoch, outlook.figures()));
             if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
                 bar.abandon();
                 bail!(
@@ -290,7 +364,10 @@ impl Client {
                 );
             }
             std::thread::sleep(INTERVAL);
-            progress = self.progress()?;
+            let before = std::mem::replace(&mut progress, self.progress()?);
+            if progress.moving < before.moving {
+                advanced_at = Instant::now();
+            }
         }
         bar.finish_and_clear();
         self.tell(
@@ -339,6 +416,12 @@ impl Client {
         serde_json::from_value(answer).context("the node is of another version")
     }
 
+    /// The moves go on without it, so an error only leaves it empty. A user may lack the permission for the status.
+    fn outlook(&self) -> Outlook {
+        let status = self.ask_json("GET", "/v1/cluster", None);
+        status.ok().and_then(|status| serde_json::from_value(status).ok()).unwrap_or_default()
+    }
+
     fn tell(&self, answer: &Value) -> anyhow::Result<()> {
         if self.is_json {
             say!("{answer}");
@@ -366,6 +449,37 @@ impl Client {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn outlook(status: Value) -> Outlook {
+        serde_json::from_value(status).expect("a status")
+    }
+
+    #[test]
+    fn only_known_figures_are_shown() {
+        let figures = |progress: Value| outlook(json!({ "move_progress": progress })).figures();
+        assert_eq!(outlook(json!({ "epoch": 3 })).figures(), "");
+        assert_eq!(figures(Value::Null), "");
+        assert_eq!(figures(json!({ "bytes_left": 2_048, "seconds_left": null })), ", 2.00 KiB left");
+        assert_eq!(
+            figures(json!({ "bytes_left": 10_240, "bytes_per_second": 1_024, "seconds_left": 10 })),
+            ", 10.00 KiB left, 1.00 KiB/s, about 10 seconds"
+        );
+    }
+
+    #[test]
+    fn each_wait_is_told_once() {
+        let down = json!({ "reason": "node a is down", "remedy": "slipring remove --lost a" });
+        let full = json!({ "reason": "node b is full", "remedy": null });
+        let mut told = BTreeSet::new();
+        assert_eq!(
+            outlook(json!({ "waits": [down] })).new_waits(&mut told),
+            ["waiting: node a is down; to go on: slipring remove --lost a"]
+        );
+        assert_eq!(
+            outlook(json!({ "waits": [down, full] })).new_waits(&mut told),
+            ["waiting: node b is full"]
+        );
+    }
 
     #[test]
     fn request_that_gives_up_a_node_is_recognized() {

@@ -5,6 +5,7 @@ pub(crate) mod archive;
 pub(crate) mod blobs;
 pub(crate) mod bounds;
 pub(crate) mod footprint;
+pub(crate) mod growth;
 pub(crate) mod hit_rates;
 pub(crate) mod idle;
 pub(crate) mod instructions;

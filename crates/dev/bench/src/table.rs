@@ -13,8 +13,8 @@ use crate::protocol::KEY_BYTES;
 use crate::protocol::Operation::{self, Get, Read, Set, Write};
 use crate::scenarios::hit_rates::Pattern;
 use crate::scenarios::{
-    applications, archive, blobs, bounds, footprint, hit_rates, idle, instructions, lag, large_keys, moving,
-    purge, queues, repair, rewind, transfer,
+    applications, archive, blobs, bounds, footprint, growth, hit_rates, idle, instructions, lag, large_keys,
+    moving, purge, queues, repair, rewind, transfer,
 };
 use crate::setup::{Access, Setup, Size, Storage, Variant};
 use crate::system::{Peer, Server};
@@ -362,6 +362,13 @@ fn maintenance(table: &mut Table, parameters: &Parameters) {
     }
     let group = Group::new("moving", QUORUM_3).keys(MILLION).long();
     table.add(group, "quorum3", "a join, and the latency during a drain and a repair", moving::measure);
+    let group = Group::new("growth", QUORUM_3).keys(300_000).long().seconds(15);
+    table.add(
+        group,
+        "quorum3",
+        "the speed of a join, and the latency, with light and heavy traffic",
+        growth::measure,
+    );
 
     let group = Group::new("convergence", QUORUM_3.through(Access::AllNodes)).long();
     let large = group.keys(10 * MILLION);

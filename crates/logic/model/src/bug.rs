@@ -56,6 +56,16 @@ pub enum Bug {
     OverwriteKeepsIncrements,
     /// `SWAPDB` commits without a fence, so a node with an older layout still uses the former numbers.
     SwapWithoutFence,
+    /// A start from a copied directory takes the id of a member that answers.
+    CopyTakesId,
+    /// No member is given up while partitions move, although the moves may wait for it.
+    ReplaceOnlyAtRest,
+    /// A move waits for a target that is away, although the others suffice.
+    MovesWaitForTheDead,
+    /// Members that are away keep their votes.
+    VotesStayWithTheDead,
+    /// A replica of a shard counts as caught up if it lacks few entries, however large they are.
+    CatchUpByEntries,
 }
 
 #[cfg(feature = "mutants")]

@@ -22,6 +22,10 @@ pub enum Feature {
     LargeCells,
     /// A replica reports the writes that an overwrite has missed. Nothing is stored, so the members' versions are enough.
     MissedWrites,
+    /// The driver of a conversion tells the members how long their clients must pause. Nothing is stored.
+    ConversionPauses,
+    /// Reserved stops, dismissed rivals, clones, and votes that prefer members with data.
+    Reconciler,
 }
 
 impl Feature {
@@ -36,7 +40,9 @@ impl Feature {
             | Self::ScheduleOptions
             | Self::ExtremeScores
             | Self::LargeCells
-            | Self::MissedWrites => 14,
+            | Self::MissedWrites
+            | Self::ConversionPauses
+            | Self::Reconciler => 14,
         }
     }
 }

@@ -16,6 +16,7 @@ mod fences;
 mod global;
 mod history;
 mod keepers;
+mod kin;
 mod label_history;
 mod losses;
 mod node;
@@ -27,6 +28,7 @@ mod rewinds;
 mod shards;
 mod split;
 mod spread;
+mod stops;
 mod table;
 mod trust;
 mod upgrades;
@@ -49,6 +51,7 @@ pub use databases::{DATABASES_MAX, Databases, HIDDEN_DATABASE, LabelChange, Labe
 pub use fences::{FenceChange, LabelFence, LabelFences, Switch};
 pub use global::{GlobalChange, Kinship, Lineage, Seat};
 pub use history::{Author, Record};
+pub use kin::clone_id;
 pub use label_history::{BucketHistory, Label, LabelMap, LabelRecord};
 pub use losses::giving_up;
 pub use node::{Addresses, NodeEntry, NodeState, Role, is_older, start_statement};
@@ -56,12 +59,15 @@ pub use proposal::{Amendment, INTENTS_LEVEL, NEWEST_LEVEL, Proposal};
 pub use purges::{LEVEL as PURGE_LEVEL, Round};
 pub use rewinds::{Rewind, RewindChange, RewindPlan, RewindStage, Rewinds, RewoundBucket};
 pub use spread::{Spread, TableId};
+pub use stops::StopChange;
 pub use table::{Holders, Move, MoveId, Replica};
 pub use trust::{LEVEL as TRUST_LEVEL, SealedAuthority, TokenEntry, Trust, TrustChange};
 
 use global::Globals;
+use kin::Kin;
 use purges::Purges;
 use replacement::StandIns;
+use stops::ReservedStop;
 use table::Table;
 
 /// The beginning of an id can name a member from this length on. Status tables show so many digits.
@@ -169,6 +175,10 @@ pub struct Layout {
     label_history: Vec<LabelRecord>,
     #[serde(default, skip_serializing_if = "Rewinds::is_empty")]
     rewinds: Rewinds,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    reserved_stop: Option<ReservedStop>,
+    #[serde(default, skip_serializing_if = "Kin::is_empty")]
+    kin: Kin,
 }
 
 impl Layout {
@@ -213,6 +223,8 @@ impl Layout {
             label_fences: LabelFences::default(),
             label_history: Vec::new(),
             rewinds: Rewinds::default(),
+            reserved_stop: None,
+            kin: Kin::default(),
         };
         layout.place(1, 1, &StandIns::new()).expect("one node can hold everything");
         layout
@@ -250,6 +262,8 @@ impl Layout {
             label_fences: LabelFences::default(),
             label_history: Vec::new(),
             rewinds: Rewinds::default(),
+            reserved_stop: None,
+            kin: Kin::default(),
             ..self.clone()
         }
     }
@@ -400,33 +414,7 @@ impl Layout {
         }
         load
     }
-
-    /// The nodes that should vote in the layout group: one of two nodes, three of three or four, five of
-    /// more.
-    ///
-    /// Voters spread over the zones, and within a zone the earliest members come first. A leaving node votes
-    /// only if there are too few others; a lost node never votes.
-    #[must_use]
-    pub fn voters(&self) -> BTreeSet<NodeId> {
-        let mut by_age: Vec<(&NodeId, &NodeEntry)> =
-            self.nodes.iter().filter(|(_, entry)| entry.role.state != NodeState::Lost).collect();
-        let wanted = match by_age.len() {
-            0..=2 => 1,
-            3..=4 => 3,
-            _ => limits::LAYOUT_VOTERS_MAX,
-        };
-        by_age.sort_by_key(|(_, entry)| entry.raft_id);
-        let mut taken_of_zone: BTreeMap<&str, usize> = BTreeMap::new();
-        let mut ranked: Vec<(bool, usize, u64, NodeId)> = Vec::new();
-        for (node, entry) in by_age {
-            let turn = taken_of_zone.entry(&entry.role.zone).or_default();
-            ranked.push((!entry.role.state.stays(), *turn, entry.raft_id, *node));
-            *turn += 1;
-        }
-        ranked.sort_unstable();
-        ranked.into_iter().take(wanted).map(|(.., node)| node).collect()
-    }
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

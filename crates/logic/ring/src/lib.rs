@@ -1,10 +1,12 @@
-//! Placement: partitions, the placement solver and the layout document.
+//! Placement: partitions, the placement solver, the layout document, and the reconciler that changes it.
 //!
 //! Pure: the same input gives the same table on every node.
 
 mod layout;
 mod objections;
 mod placement;
+#[doc(hidden)]
+pub mod reconciler;
 mod succession;
 
 #[doc(hidden)]
@@ -28,6 +30,8 @@ pub use layout::{Conversion, ConversionChange, ConversionOutcome, Conversions};
 pub use layout::{DATABASES_MAX, Databases, HIDDEN_DATABASE, LabelChange, Labels};
 #[doc(hidden)]
 pub use layout::{Rewind, RewindChange, RewindPlan, RewindStage, Rewinds, RewoundBucket};
+#[doc(hidden)]
+pub use layout::{StopChange, clone_id};
 pub use objections::{may_cost_writes, objection, objection_to_force};
 pub use placement::{Infeasible, Placement, Request, solve};
 pub use succession::{Succession, giving_up_failed_successors, objection_to_succession, predecessors};

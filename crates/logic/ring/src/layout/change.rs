@@ -198,6 +198,11 @@ impl Layout {
     #[must_use]
     pub fn wanted_copies(&self, policy: &BucketPolicy) -> usize {
         let holding = self.nodes.values().filter(|entry| entry.role.share() > 0).count();
+        Self::copies_among(policy, holding)
+    }
+
+    /// The number of copies that a bucket asks for if so many nodes have a share.
+    pub(crate) fn copies_among(policy: &BucketPolicy, holding: usize) -> usize {
         match policy.replicas {
             ON_ALL_NODES => holding,
             // The records of blobs follow the size of the cluster, as their code does. So a cluster of three lacks none.

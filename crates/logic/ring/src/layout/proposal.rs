@@ -7,11 +7,11 @@ use std::fmt;
 use serde::de::value::{EnumAccessDeserializer, StringDeserializer};
 use serde::de::{DeserializeSeed, EnumAccess, VariantAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
-use slipring_model::{BucketId, Feature};
+use slipring_model::{BucketId, ClusterId, Feature};
 
 use super::{
     Applied, Author, Command, ConversionChange, FenceChange, LabelChange, Layout, Refused, RewindChange,
-    history,
+    StopChange, history,
 };
 
 /// The first protocol version whose cells merge by intent. Earlier releases cannot read these cells.
@@ -137,6 +137,25 @@ pub enum Amendment {
         /// The proposal.
         proposal: Box<Proposal>,
     },
+    /// Reserves the next stop of a node, or releases it.
+    #[doc(hidden)]
+    Stop {
+        /// The change.
+        change: StopChange,
+        /// The client that has asked for it.
+        author: Option<Author>,
+    },
+    /// Ends the alert about another cluster.
+    #[doc(hidden)]
+    Dismiss {
+        /// The other cluster.
+        rival: ClusterId,
+        /// The client that has asked for it.
+        author: Option<Author>,
+    },
+    /// Makes the copies of a cluster a cluster of its own, with this id.
+    #[doc(hidden)]
+    BecomeClone(ClusterId),
 }
 
 impl Proposal {
@@ -154,6 +173,9 @@ impl Proposal {
             Self::Amendment(Amendment::Timed { proposal, .. }) => {
                 proposal.level().max(Feature::LabelHistory.level())
             }
+            Self::Amendment(
+                Amendment::Stop { .. } | Amendment::Dismiss { .. } | Amendment::BecomeClone(_),
+            ) => Feature::Reconciler.level(),
             Self::Amendment(_) => INTENTS_LEVEL,
             Self::Command(command) => command.level(),
         }
@@ -224,6 +246,8 @@ impl Layout {
             Proposal::Amendment(Amendment::FinishUpgrade { ends_hold: true, .. }) => {
                 self.check_installed(proposal.level())
             }
+            // The layout has the versions of the original's members.
+            Proposal::Amendment(Amendment::BecomeClone(_)) => Ok(()),
             _ => self.check_level(proposal.level()),
         }
     }
@@ -246,8 +270,10 @@ impl Layout {
     fn apply_unnoted(&mut self, index: u64, proposal: &Proposal) -> Result<Applied, Refused> {
         match proposal {
             Proposal::Command(command) => self.apply(index, command),
-            // This checks the versions of the members itself, because it may end their hold.
-            Proposal::Amendment(amendment @ Amendment::FinishUpgrade { .. }) => self.amend(index, amendment),
+            // These change the versions of the members, and raise the minimum themselves.
+            Proposal::Amendment(
+                amendment @ (Amendment::FinishUpgrade { .. } | Amendment::BecomeClone(_)),
+            ) => self.amend(index, amendment),
             Proposal::Amendment(amendment) => {
                 self.apply_at_level(proposal.level(), |next| next.amend(index, amendment))
             }
@@ -294,6 +320,13 @@ impl Layout {
             Amendment::Rewind { change, author } => {
                 return self.change_by(author.as_ref(), |layout| layout.change_rewind(index, change));
             }
+            Amendment::Stop { change, author } => {
+                return self.change_by(author.as_ref(), |layout| layout.change_stop(*change));
+            }
+            Amendment::Dismiss { rival, author } => {
+                return self.change_by(author.as_ref(), |layout| Ok(layout.dismiss(*rival)));
+            }
+            Amendment::BecomeClone(cluster) => return Ok(self.become_clone(*cluster)),
             Amendment::Timed { proposal, .. } => return self.apply_unnoted(index, proposal),
             Amendment::Schedule { schedule, options, author } => {
                 return self

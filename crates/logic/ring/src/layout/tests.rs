@@ -4,11 +4,11 @@ use slipring_model::StorageId;
 
 use super::*;
 
-pub(super) fn node(byte: u8) -> NodeId {
+pub(crate) fn node(byte: u8) -> NodeId {
     NodeId([byte; 32])
 }
 
-pub(super) fn entry(byte: u8, zone: &str) -> NodeEntry {
+pub(crate) fn entry(byte: u8, zone: &str) -> NodeEntry {
     NodeEntry {
         storage: StorageId([byte; 16]),
         incarnation: 1,
@@ -21,24 +21,24 @@ pub(super) fn entry(byte: u8, zone: &str) -> NodeEntry {
     }
 }
 
-pub(super) fn founded() -> Layout {
+pub(crate) fn founded() -> Layout {
     Layout::found(ClusterId([1; 16]), 8, (node(1), NodeEntry { raft_id: 1, ..entry(1, "a") }))
 }
 
-pub(super) fn join(layout: &mut Layout, index: u64, byte: u8) {
+pub(crate) fn join(layout: &mut Layout, index: u64, byte: u8) {
     let command = Command::AddNode { node: node(byte), entry: entry(byte, "a") };
     assert_eq!(layout.apply(index, &command), Ok(Applied::Node { raft_id: index }));
 }
 
 /// Ends every current move. Returns their number.
-pub(super) fn arrive(layout: &mut Layout, index: u64) -> usize {
+pub(crate) fn arrive(layout: &mut Layout, index: u64) -> usize {
     let moves: Vec<MoveId> = layout.moves().map(|(id, _)| id).collect();
     let count = moves.len();
     assert_eq!(layout.apply(index, &Command::Arrived { moves }), Ok(Applied::Done));
     count
 }
 
-pub(super) fn of_four() -> Layout {
+pub(crate) fn of_four() -> Layout {
     let mut layout = founded();
     for byte in 2..=4 {
         join(&mut layout, u64::from(byte) * 10, byte);
@@ -47,7 +47,7 @@ pub(super) fn of_four() -> Layout {
     layout
 }
 
-pub(super) fn change(node_byte: u8, change: NodeChange) -> Command {
+pub(crate) fn change(node_byte: u8, change: NodeChange) -> Command {
     Command::Change { changes: vec![Change { node: node(node_byte), change }], expected_epoch: None }
 }
 

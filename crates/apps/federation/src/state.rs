@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use slipring_acceptor::{Seat, Terms};
-use slipring_model::{Error, ErrorKind};
+use slipring_model::{ClusterId, Error, ErrorKind};
 use slipring_names::Member;
 use slipring_node::Node;
 use slipring_ring::{INTENTS_LEVEL, NodeState};
@@ -31,6 +31,9 @@ pub(crate) struct State {
     /// The seat of the only other member, after this cluster has removed it by force. It learns that when it returns.
     #[serde(default)]
     pub(crate) forced_out: Option<Seat>,
+    /// The clone that has made this document its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) clone: Option<ClusterId>,
 }
 
 /// The part of the document that ends with the membership.
@@ -83,6 +86,7 @@ impl State {
             finished: 0,
             place,
             forced_out: None,
+            clone: None,
         }
     }
 
@@ -145,6 +149,14 @@ impl State {
     pub(crate) fn stand_alone(&mut self, federation: u64) {
         self.place = Place::new(Member(1), Roster::alone(federation, self.epoch() + 1));
         self.joining = None;
+    }
+
+    /// Ends the membership that a clone has copied from its original. The other clusters never learn of the clone.
+    pub(crate) fn adopt_as_clone(&mut self, clone: ClusterId, federation: u64) {
+        self.stand_alone(federation);
+        self.issuer = None;
+        self.forced_out = None;
+        self.clone = Some(clone);
     }
 
     pub(crate) fn passport(&self, node: &Node) -> Result<Passport, Error> {

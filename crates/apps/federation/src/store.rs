@@ -96,7 +96,15 @@ impl Store {
             if bytes.is_empty() {
                 return Ok(None);
             }
-            let state = Arc::new(serde_json::from_slice(&bytes).map_err(|_| unreadable())?);
+            let mut state: State = serde_json::from_slice(&bytes).map_err(|_| unreadable())?;
+            // No part of the node may see the addresses of the original's regions.
+            let layout = self.node.layout();
+            if layout.original().is_some() && state.clone != Some(layout.cluster()) {
+                state.adopt_as_clone(layout.cluster(), u64::from_le_bytes(self.node.random()));
+                self.save(bucket, progress.version, state).await?;
+                return self.load().await;
+            }
+            let state = Arc::new(state);
             self.keep(bucket, progress.version, &state);
             Ok(Some((state, progress)))
         })

@@ -145,6 +145,11 @@ impl Bootstrap {
                 }
             };
             let known = Membership::admitted_to(&self.meta)?.ok_or(StartError::DamagedIdentity)?;
+            let known = if known.cluster() == membership.cluster {
+                known
+            } else {
+                known.cloned_as(membership.cluster)
+            };
             let trust = &self.peering.own.trust;
             trust.set_seal(Membership::seal(&self.meta, self.secret.as_ref())?);
             trust.follow(&known);
@@ -158,6 +163,10 @@ impl Bootstrap {
             // A recently admitted member may have applied only the beginning of the log.
             let layout =
                 agreed.filter(|agreed| agreed.epoch() > known.epoch()).unwrap_or_else(|| Arc::new(known));
+            if let Err(error) = self.check_no_original(&layout).await {
+                group.shutdown().await;
+                return Err(error);
+            }
             Ok(Joined { group, keys: self.keys(&layout)?, layout })
         })
     }
@@ -228,7 +237,7 @@ impl Bootstrap {
         seeds: &dyn Discovery,
         founding: &Founding,
     ) -> Result<Membership, StartError> {
-        self.rivals.watch();
+        self.rivals.begin_founding();
         let (survey, rival) =
             tokio::join!(self.introductions.survey(seeds.candidates().await), self.rivals.first(RIVALS_CALL));
         survey.check_not_refused()?;
@@ -276,7 +285,8 @@ impl Bootstrap {
         }
         let membership = Membership { cluster: founding.cluster, raft_id: FOUNDER };
         let founder = (self.peering.own.id, self.descriptor().entry(FOUNDER));
-        let mut layout = Layout::found(founding.cluster, self.wanted.partition_bits, founder);
+        let mut layout = Layout::found(founding.cluster, self.wanted.partition_bits, founder)
+            .founded_at(self.peering.time.agreed_ms());
         if let Some(replicas) = self.wanted.cache_replicas {
             let refused =
                 |refused| StartError::Settings(format!("the copies of the bucket cache: {refused}"));
@@ -341,7 +351,9 @@ impl Bootstrap {
         if !is_agreed && membership.raft_id == FOUNDER {
             return LayoutGroup::found(database, settings, me, known.clone(), courier).await.map_err(failed);
         }
-        LayoutGroup::resume(database, settings, me, courier).await.map_err(failed)
+        LayoutGroup::resume_in(Some(membership.cluster), database, settings, me, courier)
+            .await
+            .map_err(failed)
     }
 }
 

@@ -22,7 +22,12 @@ const MEMBERSHIP: &str = "identity/membership";
 const ADMISSION: &str = "identity/admission";
 const CLUSTER_KEY: &str = "identity/cluster key";
 const SEAL: &str = "identity/authority key";
+/// Unless its value is empty, the directory cannot be started.
 const ROLLED_BACK: &str = "identity/rolled back";
+/// The highest incarnation that another copy of the directory is known to have used.
+const LATER_START: &str = "identity/later start";
+/// The incarnation of the start that an operator has allowed to take the id back.
+const RECLAIMED: &str = "identity/reclaimed";
 
 /// The identity of a node in its data directory.
 #[derive(Clone, Debug)]
@@ -115,6 +120,26 @@ impl Identity {
         let Some((seed, membership)) = meta.get(KEY)?.zip(meta.get(MEMBERSHIP)?) else { return Ok(None) };
         Ok(Some((key_of(&seed)?.node(), Membership::from_bytes(&membership)?.raft_id)))
     }
+
+    /// The node, even if its directory is marked as an older copy. `None` if it belongs to no cluster.
+    pub(crate) fn node(meta: &MetaStore) -> Result<Option<NodeId>, StartError> {
+        let Some((seed, _)) = meta.get(KEY)?.zip(meta.get(MEMBERSHIP)?) else { return Ok(None) };
+        Ok(Some(key_of(&seed)?.node()))
+    }
+
+    /// Removes the mark of an older copy, and makes the next start later than `registered` and than all others that are known.
+    pub(crate) fn reclaim(meta: &MetaStore, registered: u64) -> Result<(), StartError> {
+        let mut latest = registered;
+        for name in [INCARNATION, LATER_START] {
+            latest = latest.max(meta.get(name)?.map_or(Ok(0), |bytes| number(&bytes))?);
+        }
+        let next = (latest + 1).to_be_bytes();
+        Ok(meta.put(&[(INCARNATION, &latest.to_be_bytes()), (RECLAIMED, &next), (ROLLED_BACK, &[])])?)
+    }
+
+    pub(crate) fn has_reclaimed(meta: &MetaStore, incarnation: u64) -> Result<bool, StartError> {
+        Ok(meta.get(RECLAIMED)?.is_some_and(|start| start == incarnation.to_be_bytes()))
+    }
 }
 
 /// The node's key and its storage. Creates both in an empty store. If only a part of an identity is present, the rest
@@ -134,8 +159,8 @@ fn key_and_storage(meta: &MetaStore, entropy: &Entropy) -> Result<(Vec<u8>, Stor
 
 fn refuse_retired(meta: &MetaStore) -> Result<(), StartError> {
     match meta.get(ROLLED_BACK)? {
-        Some(_) => Err(StartError::RolledBack),
-        None => Ok(()),
+        Some(mark) if !mark.is_empty() => Err(StartError::RolledBack),
+        _ => Ok(()),
     }
 }
 
@@ -150,6 +175,19 @@ fn key_of(seed: &[u8]) -> Result<NodeKey, StartError> {
 /// The meta store cannot be read or written, or the identity in it is damaged.
 pub fn retire(meta: &MetaStore) -> Result<(), slipring_storage::Error> {
     meta.put(&[(ROLLED_BACK, b"1")])
+}
+
+/// Remembers the start of another copy of this directory, which an operator may want to undo.
+///
+/// # Errors
+/// The meta store cannot be written.
+pub fn note_later_start(meta: &MetaStore, incarnation: u64) -> Result<(), slipring_storage::Error> {
+    let start = incarnation.to_be_bytes();
+    // Big-endian numbers compare as their bytes do.
+    if meta.get(LATER_START)?.is_some_and(|known| known[..] >= start[..]) {
+        return Ok(());
+    }
+    meta.put(&[(LATER_START, &start)])
 }
 
 impl Membership {
@@ -171,7 +209,7 @@ impl Membership {
     /// # Errors
     /// The meta store cannot be read or written, or the identity in it is damaged.
     pub fn keep(self, meta: &MetaStore, layout: &Layout, keys: &SharedKeys) -> Result<(), StartError> {
-        let bytes = [&self.cluster.0[..], &self.raft_id.to_be_bytes()].concat();
+        let bytes = self.to_bytes();
         let layout = serde_json::to_vec(layout).expect("a layout is plain data");
         let mut kept = vec![(MEMBERSHIP, &bytes[..]), (ADMISSION, &layout)];
         kept.extend(keys.gossip.as_ref().map(|key| (CLUSTER_KEY, &key.0[..])));
@@ -222,6 +260,15 @@ impl Membership {
     pub fn admitted_to(meta: &MetaStore) -> Result<Option<Layout>, StartError> {
         let layout = meta.get(ADMISSION)?;
         layout.map(|json| serde_json::from_slice(&json).map_err(|_| StartError::DamagedIdentity)).transpose()
+    }
+
+    /// Stores this membership in place of the former one, together with another entry.
+    pub(crate) fn replace(self, meta: &MetaStore, entry: (&str, &[u8])) -> Result<(), StartError> {
+        Ok(meta.put(&[(MEMBERSHIP, &self.to_bytes()), entry])?)
+    }
+
+    fn to_bytes(self) -> Vec<u8> {
+        [&self.cluster.0[..], &self.raft_id.to_be_bytes()].concat()
     }
 
     fn from_bytes(bytes: &[u8]) -> Result<Self, StartError> {

@@ -16,7 +16,7 @@ use slipring_model::{ClusterId, Error, ErrorKind, Moment, NodeId};
 use slipring_peering::Peering;
 use slipring_storage::MetaStore;
 use slipring_transport::AskError;
-use slipring_wire::{Reply, Request};
+use slipring_wire::{Hello, Reply, Request};
 
 use crate::error::StartError;
 
@@ -41,6 +41,17 @@ pub(crate) struct Introduction {
     address: String,
     /// The addresses of other nodes that are starting.
     others: Vec<String>,
+    #[serde(default)]
+    pub(crate) facts: ClusterFacts,
+}
+
+/// The state of a member's cluster, for a node of another one. Release 0.1.3 reports the default.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct ClusterFacts {
+    /// As in its layout.
+    pub(crate) founded_ms: Option<u64>,
+    /// Whether the member serves, and reaches most members that are not lost.
+    pub(crate) has_majority: bool,
 }
 
 /// The progress of a node on its way into a cluster.
@@ -94,6 +105,8 @@ pub(crate) struct Survey {
 /// The reason why an address gave no introduction.
 pub(crate) enum Unmet {
     Silent(String),
+    /// A process has accepted the connection, and has not answered.
+    Paused(String),
     Refused(String),
 }
 
@@ -223,7 +236,17 @@ impl Introductions {
             Phase::Joining => Standing::joiner(own.id, own.incarnation),
         };
         let others = self.acquaintance.heard(self.peering.now());
-        Introduction { standing, address: own.addresses.peer.clone(), others }
+        Introduction { standing, address: own.addresses.peer.clone(), others, facts: self.facts() }
+    }
+
+    fn facts(&self) -> ClusterFacts {
+        let peering = &self.peering;
+        let Some((layout, members)) = peering.layout().zip(peering.members()) else {
+            return ClusterFacts::default();
+        };
+        let reachable = members.nodes.iter().filter(|(node, _)| peering.is_reachable(*node)).count();
+        let has_majority = peering.is_agreed() && reachable > members.nodes.len() / 2;
+        ClusterFacts { founded_ms: layout.founded_ms(), has_majority }
     }
 
     /// Answers a node that has introduced itself.
@@ -279,7 +302,9 @@ impl Introductions {
                     }
                     answers.push(answer);
                 }
-                Err(Unmet::Silent(reason)) => drop(silent.insert(address, Some(reason))),
+                Err(Unmet::Silent(reason) | Unmet::Paused(reason)) => {
+                    drop(silent.insert(address, Some(reason)))
+                }
                 Err(Unmet::Refused(reason)) => {
                     silent.insert(address.clone(), Some(reason.clone()));
                     refusal.get_or_insert((address, reason));
@@ -294,6 +319,11 @@ impl Introductions {
 
     /// Introduces this node at an address.
     pub(crate) async fn introduce(&self, address: &str) -> Result<Introduction, Unmet> {
+        self.greet(address).await.map(|(_, introduction)| introduction)
+    }
+
+    /// As [`Introductions::introduce`], with the start of the node that answers.
+    pub(crate) async fn greet(&self, address: &str) -> Result<(Hello, Introduction), Unmet> {
         let request = Request::Introduce(self.introduction_json());
         let silent = |reason: &dyn std::fmt::Display| Unmet::Silent(format!("{address}: {reason}"));
         match self.peering.transport().ask(address.to_owned(), request, ASK_TIMEOUT).await {
@@ -301,11 +331,14 @@ impl Introductions {
                 let introduction: Introduction = serde_json::from_slice(&json)
                     .map_err(|error| silent(&format_args!("its introduction cannot be read: {error}")))?;
                 let speaks_for_itself = introduction.standing.node == hello.node;
-                speaks_for_itself.then_some(introduction).ok_or_else(|| silent(&"it introduced another node"))
+                speaks_for_itself
+                    .then_some((hello, introduction))
+                    .ok_or_else(|| silent(&"it introduced another node"))
             }
             Ok((_, Reply::Failed { message, .. })) => Err(silent(&message)),
             Ok(_) => Err(silent(&"its answer has an unexpected type")),
             Err(AskError::Refused { reason, .. }) => Err(Unmet::Refused(reason)),
+            Err(error @ AskError::TimedOut { .. }) => Err(Unmet::Paused(error.to_string())),
             Err(error) => Err(Unmet::Silent(error.to_string())),
         }
     }
@@ -322,7 +355,7 @@ mod tests {
     fn introduction(number: usize, others: impl IntoIterator<Item = usize>) -> Introduction {
         let others = others.into_iter().map(|other| format!("other:{other}")).collect();
         let standing = Standing::joiner(node(number), 1);
-        Introduction { standing, address: format!("host:{number}"), others }
+        Introduction { standing, address: format!("host:{number}"), others, facts: ClusterFacts::default() }
     }
 
     #[test]

@@ -7,12 +7,14 @@
 //! - `admission` admits other nodes.
 //! - `succeeding` lets a node without its data take the place of the member with its address.
 //! - `searching` finds members that have moved.
+//! - `copies` keeps a copied directory from taking the place of its original, and `dialled` looks for rival clusters.
 //! - `authority` keeps certificates valid.
 //! - `recovery` restores a layout group that has lost its majority.
 
 mod admission;
 mod authority;
 mod bootstrap;
+mod copies;
 mod courier;
 mod dialled;
 mod error;
@@ -29,8 +31,9 @@ mod waiting;
 
 pub use authority::{new_authority, run as run_authority};
 pub use bootstrap::{Bootstrap, DEFAULT_ZONE, Founding, Joined, Protection, Wanted};
+pub use copies::{make_clone, reclaim};
 pub use error::StartError;
-pub use identity::{Identity, Membership, SharedKeys, retire};
+pub use identity::{Identity, Membership, SharedKeys, note_later_start, retire};
 pub use recovery::{Losses, RecoverError, Remains, recover};
 pub use registration::register;
 pub use rival::Rival;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use slipring_consensus::{LayoutGroup, PROPOSAL_PATIENCE, ProposeError};
 use slipring_peering::Peering;
-use slipring_ring::{Command, Refused};
+use slipring_ring::{Amendment, Command, Proposal, Refused};
 use slipring_tasks::Boxed;
 
 /// The delay before the next attempt to register.
@@ -32,6 +32,13 @@ pub fn register(
             versions: own.registered_versions(layout.as_deref()),
             signature: own.sign_start(),
         };
+        // The amendment clears the addresses of all members, so it must precede each registration.
+        if let Some(clone) = layout.as_ref().filter(|layout| layout.original().is_some()) {
+            let proposal = Proposal::Amendment(Amendment::BecomeClone(clone.cluster()));
+            while group.submit(proposal.clone(), PROPOSAL_PATIENCE).await.is_err() {
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+        }
         let mut last = None;
         loop {
             match group.propose(command.clone(), PROPOSAL_PATIENCE).await {

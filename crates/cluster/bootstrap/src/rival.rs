@@ -3,17 +3,19 @@
 //! Members dial the addresses of their layout again and again until the member there answers. So a node that lost its
 //! data directory is dialled by its old cluster as soon as it listens at its old address.
 //!
-//! A founder waits for such a dial before it founds a cluster. It also watches for a while afterwards, because it may
-//! have founded behind a cut. Once it knows a rival, it serves no copy until it is started again.
+//! A founder waits for such a dial before it founds a cluster. It may also have founded while the others were down, so
+//! every member keeps watching. If the rival is older and has a live majority, the member serves no copy until it is started again.
+//! Any other rival raises an alert.
 //!
-//! Invariant: a node that has a token ignores dials from nodes that its authority has not certified.
-//! Invariant: a dial counts only after a node at the address that it names has confirmed it.
-//! Invariant: a dial counts only while this node founds a cluster or is alone in one.
+//! Invariant: a node that has a token never stops for nodes that its authority has not certified.
+//! Invariant: a dial stops a node only after a node at the address that it names has confirmed it.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use slipring_model::ClusterId;
 use tokio::sync::watch;
 
@@ -21,6 +23,8 @@ use tokio::sync::watch;
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(3);
 /// The wait for dials has so many parts. A process that stands still answers no dial, and loses only one part.
 const PARTS: u32 = 8;
+/// The most other clusters that a node remembers.
+const SIGHTINGS_MAX: usize = 16;
 
 /// A member of another cluster that dials this node's address.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,10 +37,21 @@ pub struct Rival {
     pub cluster: ClusterId,
 }
 
+/// How this node has met another cluster, with the address of one of its members.
+#[derive(Clone)]
+pub(crate) enum Sighting {
+    /// It dials this node.
+    Dials(String),
+    /// It is among this node's join addresses.
+    Listed(String),
+}
+
 /// The search for a rival.
 #[derive(Default)]
 pub(crate) struct Rivals {
-    pub(crate) is_watched: AtomicBool,
+    /// Whether this start founds a cluster alone, or has tried to.
+    pub(crate) is_founding: AtomicBool,
+    sightings: Mutex<BTreeMap<ClusterId, Sighting>>,
     has_warned: AtomicBool,
     known: watch::Sender<Known>,
 }
@@ -50,9 +65,19 @@ struct Known {
 }
 
 impl Rivals {
-    /// Starts to watch for dials.
-    pub(crate) fn watch(&self) {
-        self.is_watched.store(true, Ordering::Release);
+    pub(crate) fn begin_founding(&self) {
+        self.is_founding.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn sight(&self, cluster: ClusterId, sighting: Sighting) {
+        let mut sightings = self.sightings.lock();
+        if sightings.len() < SIGHTINGS_MAX {
+            sightings.entry(cluster).or_insert(sighting);
+        }
+    }
+
+    pub(crate) fn sightings(&self) -> BTreeMap<ClusterId, Sighting> {
+        self.sightings.lock().clone()
     }
 
     /// The first confirmed rival that dials within a time.
@@ -104,8 +129,8 @@ impl fmt::Display for Rival {
         write!(
             formatter,
             "the running cluster {} has a member at {own_address}, the address of this node, and {address} dials it \
-             there. If this node's data directory was lost, start it with an empty one and --join {address} --spare, \
-             and then run `slipring replace OLD_ID --by NEW_ID`. If the two clusters are unrelated, give this node \
+             there. If this node's data directory was lost, start it with another, empty one and --join {address} --spare, \
+             and then run `slipring replace OLD_ID --by NEW_ID`. The present directory keeps the writes that this node has taken. If the two clusters are unrelated, give this node \
              another address (--peer-port, --advertise), start it with a token from `slipring token create --founding`, or \
              first give up the member with `slipring remove --lost OLD_ID`",
             cluster.short()

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use slipring_consensus::LayoutGroup;
 use slipring_discovery::{Discovery, StaticSeeds};
 use slipring_membership::founding::Standing;
 use slipring_model::{Backoff, Mutant, NodeId};
@@ -29,47 +30,59 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), DELAY_MAX);
 /// The time that a reachable member has to report the addresses of others.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Searches whenever members have been missing for a while, until the node stops.
-pub fn run(bootstrap: Arc<Bootstrap>, sources: Arc<dyn Discovery>) -> Boxed<'static, ()> {
+/// Searches for moved members and for rival clusters, until the node stops.
+pub fn run(bootstrap: Arc<Bootstrap>, group: LayoutGroup, sources: Arc<dyn Discovery>) -> Boxed<'static, ()> {
     Boxed::new(async move {
-        let peering = &bootstrap.peering;
-        let mut search_at = None;
-        let mut backoff = BACKOFF;
-        loop {
-            coarse_sleep(INTERVAL).await;
-            let Some(layout) = peering.layout() else { continue };
-            let (reached, missed) = divide(&layout, peering.own.id, |node| peering.is_reachable(node));
-            if missed.is_empty() || Mutant::NeverSearch.is_planted() {
-                search_at = None;
-                backoff.reset();
-                continue;
-            }
-            let now = peering.now();
-            if now < *search_at.get_or_insert(now.after(PATIENCE)) {
-                continue;
-            }
-            let reports = reports_of(peering, &reached).await;
-            // A connection outlasts its authority. So a member with a later layout does not confirm the authority of this node.
-            let is_ahead =
-                |node: &NodeId| reports.iter().any(|(by, told)| by == node && told.epoch > layout.epoch());
-            let confirming: Vec<NodeId> = reached.iter().copied().filter(|node| !is_ahead(node)).collect();
-            let mut addresses = addresses_in(reports, &missed);
-            addresses.extend(sources.candidates().await);
-            if bootstrap.wanted.protection != Protection::Open {
-                // Members refuse the connections of this node if it has missed a change of their authority, but not its questions.
-                let known = missed.iter().filter_map(|node| layout.nodes().get(node));
-                addresses.extend(known.map(|entry| entry.addresses.peer.clone()));
-            }
-            addresses.sort();
-            addresses.dedup();
-            search(&bootstrap, &layout, addresses, reaches_voters(&layout, peering.own.id, &confirming))
-                .await;
-            let has_majority = reached.len() + 1 > missed.len();
-            let longest = if has_majority { DELAY_MAX } else { MINORITY_DELAY_MAX };
-            search_at = Some(peering.now().after(backoff.delay().min(longest)));
-            backoff.increase_up_to(longest);
-        }
+        let sources = sources.as_ref();
+        tokio::join!(find_moved(&bootstrap, &group, sources), bootstrap.watch_sources(sources));
     })
+}
+
+/// Searches whenever members have been missing for a while.
+async fn find_moved(bootstrap: &Bootstrap, group: &LayoutGroup, sources: &dyn Discovery) {
+    let peering = &bootstrap.peering;
+    let mut search_at = None;
+    let mut backoff = BACKOFF;
+    loop {
+        coarse_sleep(INTERVAL).await;
+        let Some(layout) = peering.layout() else { continue };
+        let (reached, missed) = divide(&layout, peering.own.id, |node| peering.is_reachable(node));
+        if missed.is_empty() || Mutant::NeverSearch.is_planted() {
+            search_at = None;
+            backoff.reset();
+            continue;
+        }
+        let now = peering.now();
+        if now < *search_at.get_or_insert(now.after(PATIENCE)) {
+            continue;
+        }
+        let reports = reports_of(peering, &reached).await;
+        // A connection outlasts its authority. So a member with a later layout does not confirm the authority of this node.
+        let is_ahead =
+            |node: &NodeId| reports.iter().any(|(by, told)| by == node && told.epoch > layout.epoch());
+        let confirming: Vec<NodeId> = reached.iter().copied().filter(|node| !is_ahead(node)).collect();
+        let mut addresses = addresses_in(reports, &missed);
+        addresses.extend(sources.candidates().await);
+        if bootstrap.wanted.protection != Protection::Open {
+            // Members refuse the connections of this node if it has missed a change of their authority, but not its questions.
+            let known = missed.iter().filter_map(|node| layout.nodes().get(node));
+            addresses.extend(known.map(|entry| entry.addresses.peer.clone()));
+        }
+        addresses.retain(|address| !address.is_empty());
+        addresses.sort();
+        addresses.dedup();
+        search(
+            bootstrap,
+            &layout,
+            addresses,
+            reaches_voters(&group.status().voters, peering.own.id, &confirming),
+        )
+        .await;
+        let has_majority = reached.len() + 1 > missed.len();
+        let longest = if has_majority { DELAY_MAX } else { MINORITY_DELAY_MAX };
+        search_at = Some(peering.now().after(backoff.delay().min(longest)));
+        backoff.increase_up_to(longest);
+    }
 }
 
 /// Asks reachable members for the members in their layouts. Silent ones are left out.
@@ -106,8 +119,7 @@ async fn search(bootstrap: &Bootstrap, layout: &Layout, addresses: Vec<String>, 
 }
 
 /// Whether this node and the reached ones contain a majority of the nodes that vote on the layout.
-fn reaches_voters(layout: &Layout, me: NodeId, reached: &[NodeId]) -> bool {
-    let voters = layout.voters();
+fn reaches_voters(voters: &[NodeId], me: NodeId, reached: &[NodeId]) -> bool {
     voters.iter().filter(|node| **node == me || reached.contains(node)).count() * 2 > voters.len()
 }
 
@@ -131,9 +143,9 @@ mod tests {
             layout.nodes().keys().filter(|node| !layout.voters().contains(node)).copied().collect();
         let voters: Vec<NodeId> = layout.voters().into_iter().collect();
         let [one, two, three, ..] = voters[..] else { panic!("five vote") };
-        assert!(!reaches_voters(&layout, others[0], &[others[1], one, two]));
+        assert!(!reaches_voters(&voters, others[0], &[others[1], one, two]));
         assert!(
-            reaches_voters(&layout, one, &[two, three]) && !reaches_voters(&layout, one, &[two, others[0]])
+            reaches_voters(&voters, one, &[two, three]) && !reaches_voters(&voters, one, &[two, others[0]])
         );
     }
 

@@ -3,13 +3,14 @@
 //! Its functions return boxed futures. The compiler compiles the body of an `async fn` again in every crate that
 //! awaits it. A boxed future is compiled once, here, with all the code of Raft and of the layout that it calls.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use redb::Database;
-use slipring_model::NodeId;
+use slipring_model::{ClusterId, NodeId};
 use slipring_raft::{AnswerError, Courier, Error, Group, GroupStatus, LAYOUT_GROUP, Settings, Store};
 use slipring_ring::Layout;
 use slipring_tasks::Opaque;
@@ -23,6 +24,7 @@ use crate::members;
 pub struct LayoutGroup {
     pub(crate) group: Opaque<Group<LayoutMachine>>,
     layouts: watch::Receiver<Option<Arc<Layout>>>,
+    chosen_voters: watch::Sender<BTreeSet<NodeId>>,
 }
 
 pub(crate) fn store(database: &Arc<Database>) -> Store {
@@ -66,12 +68,38 @@ impl LayoutGroup {
         me: (NodeId, u64),
         courier: Arc<dyn Courier>,
     ) -> BoxFuture<'static, Result<Self, Error>> {
+        Self::resume_in(None, database, settings, me, courier)
+    }
+
+    /// As [`LayoutGroup::resume`], for a node of `cluster`. If the stored layouts are those of another cluster, the node belongs to a
+    /// clone of that, and sees them as layouts of the clone.
+    ///
+    /// # Errors
+    /// A record cannot be read.
+    pub fn resume_in(
+        cluster: Option<ClusterId>,
+        database: Arc<Database>,
+        settings: Settings,
+        me: (NodeId, u64),
+        courier: Arc<dyn Courier>,
+    ) -> BoxFuture<'static, Result<Self, Error>> {
         Box::pin(async move {
-            let (machine, layouts) = LayoutMachine::new();
+            let (mut machine, layouts) = LayoutMachine::new();
+            machine.cluster = cluster;
             let group = Arc::new(Group::resume(store(&database), machine, settings, me, courier).await?);
-            tokio::spawn(group.with_own_draws(members::follow(Arc::clone(&group), layouts.clone())));
-            Ok(Self { group: group.into(), layouts })
+            let (chosen_voters, chosen) = watch::channel(BTreeSet::new());
+            tokio::spawn(group.with_own_draws(members::follow(Arc::clone(&group), layouts.clone(), chosen)));
+            Ok(Self { group: group.into(), layouts, chosen_voters })
         })
+    }
+
+    /// Lets these members vote, as soon as this member leads and most of them have caught up. An empty set changes no vote.
+    pub fn assign_votes(&self, voters: BTreeSet<NodeId>) {
+        self.chosen_voters.send_if_modified(|chosen| {
+            let is_new = *chosen != voters;
+            *chosen = voters;
+            is_new
+        });
     }
 
     /// The layout as far as this member has applied it; `None` until the first one arrives.

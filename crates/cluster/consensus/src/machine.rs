@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use slipring_model::Versions;
+use slipring_model::{ClusterId, Versions};
 use slipring_raft::Machine;
 use slipring_ring::{Amendment, Applied, Command, LabelChange, Layout, Proposal, Refused};
 use tokio::sync::watch;
@@ -19,13 +19,15 @@ pub(crate) enum Outcome {
 pub(crate) struct LayoutMachine {
     layout: Option<Layout>,
     layouts: watch::Sender<Option<Arc<Layout>>>,
+    /// The cluster of this node, if it is known. It differs from that of the layout until a clone has agreed on its id.
+    pub(crate) cluster: Option<ClusterId>,
 }
 
 impl LayoutMachine {
     /// A machine without a layout, and the watch that receives every later one.
     pub(crate) fn new() -> (Self, watch::Receiver<Option<Arc<Layout>>>) {
         let (layouts, receiver) = watch::channel(None);
-        (Self { layout: None, layouts }, receiver)
+        (Self { layout: None, layouts, cluster: None }, receiver)
     }
 
     pub(crate) fn layout(&self) -> Option<&Layout> {
@@ -65,7 +67,10 @@ impl Machine for LayoutMachine {
         self.layouts.send_if_modified(|current| {
             let is_newer = current.as_ref().map(|layout| layout.epoch()) != layout.map(Layout::epoch);
             if is_newer {
-                *current = layout.cloned().map(Arc::new);
+                *current = layout.map(|layout| match self.cluster {
+                    Some(own) if own != layout.cluster() => Arc::new(layout.cloned_as(own)),
+                    _ => Arc::new(layout.clone()),
+                });
             }
             is_newer
         });

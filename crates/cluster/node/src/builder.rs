@@ -49,6 +49,7 @@ pub struct Builder {
     pub(crate) clients: ClientLimits,
     pub(crate) versions: Versions,
     pub(crate) holds_upgrade: bool,
+    pub(crate) leaves_on_stop: bool,
     pub(crate) default_policy: Option<BucketPolicy>,
     pub(crate) cache_replicas: Option<u8>,
     pub(crate) databases: u32,
@@ -140,6 +141,7 @@ impl Node {
             clients: ClientLimits::default(),
             versions: PROTOCOL_VERSIONS,
             holds_upgrade: false,
+            leaves_on_stop: false,
             default_policy: None,
             cache_replicas: None,
             databases: 0,
@@ -325,6 +327,13 @@ impl Builder {
     #[must_use]
     pub fn hold_upgrade(mut self, holds: bool) -> Self {
         self.holds_upgrade = holds;
+        self
+    }
+
+    /// Whether [`Node::shutdown`] first calls [`Node::leave`]. That suits a cache in a program whose instances come and go.
+    #[must_use]
+    pub fn leave_on_stop(mut self, leaves: bool) -> Self {
+        self.leaves_on_stop = leaves;
         self
     }
 

@@ -109,7 +109,7 @@ impl Fencer {
         if !layout.uses(Feature::LabelFences) {
             return Ok(());
         }
-        let voters = layout.voters();
+        let voters = self.node.layout_group().voters;
         let question = Question::default();
         let mut answers: FuturesUnordered<_> =
             voters.iter().map(|voter| self.ask(*voter, &question)).collect();
@@ -140,7 +140,8 @@ impl Fencer {
         if buckets.is_empty() && matches!(switch, Switch::Labels(_)) {
             return Ok(());
         }
-        check_majorities(&layout, &buckets, &members).map_err(Failure::Final)?;
+        check_majorities(&layout, self.node.layout_group().voters, &buckets, &members)
+            .map_err(Failure::Final)?;
         if layout.label_fences().running().is_some() {
             return Err(Error::unavailable("another change of names or numbers has not ended").into());
         }
@@ -176,7 +177,7 @@ impl Fencer {
         let epoch = self.propose(FenceChange::Seal(id), patience).await?;
         self.ask_all(members, &Question { epoch, drained: BTreeSet::new() }).await?;
         // The replicas may have changed since the first check.
-        check_majorities(&self.node.layout(), buckets, members)?;
+        check_majorities(&self.node.layout(), self.node.layout_group().voters, buckets, members)?;
         let last_revision = self.barrier(buckets).await?;
         if let Switch::Rewind { revision, .. } = &mut switch {
             *revision = self.pass_revision(buckets, last_revision).await?;
@@ -346,6 +347,7 @@ impl From<Error> for Failure {
 /// Checks that the other members can neither elect a leader of a shard, nor confirm an old layout.
 fn check_majorities(
     layout: &Layout,
+    voters: Vec<NodeId>,
     buckets: &BTreeSet<BucketId>,
     members: &BTreeSet<NodeId>,
 ) -> Result<(), Error> {
@@ -353,7 +355,7 @@ fn check_majorities(
     let nodes = |replicas: &[Replica]| replicas.iter().map(|replica| replica.node).collect();
     let shards = layout.shards().filter(|(bucket, ..)| buckets.contains(bucket));
     let mut holders = shards.filter_map(|(bucket, number, _)| layout.shard_holders(bucket, number));
-    if has_majority(layout.voters())
+    if has_majority(voters.into_iter().collect())
         && holders
             .all(|holders| has_majority(nodes(&holders.replicas)) && has_majority(nodes(holders.target())))
     {

@@ -1,13 +1,13 @@
 //! Changes of the layout that clients ask for: each goes to the audit log, and with its author to the history.
 
 use slipring_accounts::{AUDIT, DEFAULT_USER, current_caller};
-use slipring_model::{Error, Feature};
+use slipring_model::{ClusterId, Error, Feature};
 use slipring_repair::Global;
 use slipring_requests::Routing;
 use slipring_ring::{
     Amendment, Applied, Author, BackupChange, Change, Changes, Command, ConversionChange, Databases,
-    FenceChange, LabelChange, Labels, Layout, NodeChange, Proposal, RewindChange, RewindStage, Switch,
-    TrustChange,
+    FenceChange, LabelChange, Labels, Layout, NodeChange, Proposal, RewindChange, RewindStage, StopChange,
+    Switch, TrustChange,
 };
 use slipring_tasks::Boxed;
 
@@ -25,6 +25,8 @@ pub(crate) enum Edit {
     Fence(FenceChange),
     Rewind(RewindChange),
     FinishUpgrade,
+    Stop(StopChange),
+    Dismiss(ClusterId),
 }
 
 impl Edit {
@@ -46,7 +48,9 @@ impl Edit {
             | Self::Conversion(_)
             | Self::Fence(_)
             | Self::Rewind(_)
-            | Self::FinishUpgrade => false,
+            | Self::FinishUpgrade
+            | Self::Stop(_)
+            | Self::Dismiss(_) => false,
         }
     }
 
@@ -78,6 +82,8 @@ impl Edit {
             Self::FinishUpgrade => {
                 return Proposal::Amendment(Amendment::FinishUpgrade { ends_hold: true, author });
             }
+            Self::Stop(change) => return Proposal::Amendment(Amendment::Stop { change, author }),
+            Self::Dismiss(rival) => return Proposal::Amendment(Amendment::Dismiss { rival, author }),
             Self::Command { command, number } => (command, number),
         };
         if let Some(author) = author {
@@ -134,6 +140,11 @@ impl Edit {
             }
             Self::Rewind(RewindChange::End { .. }) => "finish the rewind".to_owned(),
             Self::FinishUpgrade => "finish the upgrade".to_owned(),
+            Self::Stop(StopChange::Reserve { node, .. }) => {
+                format!("reserve the stop of node {}", node.short())
+            }
+            Self::Stop(StopChange::Release(node)) => format!("release the stop of node {}", node.short()),
+            Self::Dismiss(rival) => format!("dismiss the cluster {}", rival.short()),
             Self::Conversion(_) => "cancel the conversion of a bucket".to_owned(),
             Self::Labels(LabelChange::Open(number)) => format!("create the bucket of database {number}"),
             Self::Labels(LabelChange::Reserve(count)) => format!("reserve {count} databases"),

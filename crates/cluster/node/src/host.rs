@@ -72,6 +72,13 @@ pub fn tombstones_of(node: &Node) -> u64 {
     node.running.repair.purge().waiting()
 }
 
+/// The obstacles for which the reconciler waits, as this node sees them.
+#[must_use]
+#[doc(hidden)]
+pub fn waits_of(node: &Node) -> BoxFuture<'_, Vec<slipring_ring::reconciler::Wait>> {
+    Box::pin(async { node.running.decide(&node.running.local.view()).await.waits })
+}
+
 /// [`Node::status`] as JSON, with the release number of this node and of each member as `version`.
 ///
 /// Only gateways need it. A method of `Node` would be part of the library.

@@ -1,7 +1,8 @@
 //! A running node: it connects all parts, and offers the public [`Node`].
 //!
 //! Reading order: `start` creates a node, and `running` contains its parts. `inbox` passes each message to the part
-//! that answers it. `adopt` applies new layouts. The other modules are for operators.
+//! that answers it. `adopt` applies new layouts, and `reconciling` changes them as members come and go.
+//! The other modules are for operators.
 
 mod added_metrics;
 mod administrator;
@@ -24,11 +25,16 @@ mod host;
 mod inbox;
 mod key_usage;
 mod keys;
+mod liveness;
+mod move_progress;
 mod node;
 mod own_bucket;
 mod plan;
 pub mod process;
+mod readiness;
+mod reconciling;
 mod rewinds;
+mod rivals;
 mod running;
 mod service_table;
 mod settings;
@@ -36,6 +42,7 @@ mod shard_status;
 mod skipped_release;
 mod start;
 mod status;
+mod stops;
 mod tokens;
 mod upgrades;
 mod users;
@@ -61,17 +68,21 @@ pub use conversions::BucketConversions;
 #[doc(hidden)]
 pub use databases::BucketLabels;
 pub use explain::{CopyReport, Explanation, Version};
-pub use host::{WeakNode, budget_of, is_waking, load_of, stalls_of, status_json, tombstones_of};
+pub use host::{WeakNode, budget_of, is_waking, load_of, stalls_of, status_json, tombstones_of, waits_of};
 pub use key_usage::{HotKeyReport, LargeKeyPage};
 pub use node::{Force, Node};
 pub use plan::Proposal;
 #[doc(hidden)]
 pub use rewinds::BucketRewinds;
+#[doc(hidden)]
+pub use rivals::dismiss_rival;
 pub use service_table::{RedisAnswer, RedisOutcome, RedisTarget, RedisTurn, ServiceCommand};
 pub use settings::{SettingError, Settings, check_settings};
 pub use shard_status::{ReplicaStatus, ShardStatus};
 pub use slipring_accounts as accounts;
 pub use slipring_bootstrap::{Losses, RecoverError, Remains, Rival, StartError, recover};
+#[doc(hidden)]
+pub use slipring_bootstrap::{make_clone, reclaim};
 pub use slipring_channels::{
     Channels, Delivery, Inbox, Received, Receivers, Subscriber, Subscriptions, Topic, TopicKind,
 };
@@ -102,6 +113,8 @@ pub use slipring_traces::{Callers, OpenSpan, Sampler, Span, Traces};
 pub use slipring_transport::{ClusterLink, LinkListener, LinkSession};
 pub use slipring_wire::{GroupPlace, HotKey, LargeKey, OwnLag, OwnLoad, OwnShard, OwnStatus, Winner};
 pub use status::{BucketStatus, LayoutGroupStatus, NodeStatus, Status, StopAdvice};
+#[doc(hidden)]
+pub use stops::StopReservation;
 pub use tokens::{AuthorityStatus, TokenStatus};
 #[doc(hidden)]
 pub use upgrades::finish_upgrade;

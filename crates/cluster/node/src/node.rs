@@ -216,6 +216,11 @@ impl Node {
     ) -> Result<Applied, Error> {
         self.check_spreads(&changes)?;
         let peering = &self.running.local.peering;
+        if !self.running.keeps_majority(&self.layout(), &changes) {
+            let message = "the layout group would lose its majority with these nodes; nothing was changed: start the voters that are \
+                           down, and remove one node at a time";
+            return Err(Error::new(ErrorKind::Conflict, message));
+        }
         if let Force::On { named } = force {
             if let Some(objection) = objection_to_force(&changes, &named, |node| peering.is_up(node)) {
                 return Err(Error::new(ErrorKind::Conflict, format!("{objection}; nothing was changed")));
@@ -267,7 +272,7 @@ impl Node {
     /// # Errors
     /// `Conflict`: the changes would be refused.
     pub async fn plan(&self, changes: &Changes) -> Result<Proposal, Error> {
-        plan::plan(&self.running.local, &self.running.ranges, changes).await
+        plan::plan(&self.running.local, &self.running.ranges, self.running.shards.own(), changes).await
     }
 
     /// The plan of a split into `partitions` partitions. Changes nothing.
@@ -504,7 +509,8 @@ impl Node {
         self.running.local.peering.disputes.first()
     }
 
-    /// Hands the lead of shards over, finishes requests in flight, flushes, notifies the peers and stops. The node stays a member.
+    /// Hands the lead of shards over, finishes requests in flight, flushes, notifies the peers and stops. The node stays a member,
+    /// unless it was built with [`Builder::leave_on_stop`](crate::Builder::leave_on_stop).
     ///
     /// # Errors
     /// `Unavailable`: the last flush failed, and not for lack of space. Writes that were acknowledged as forced to disk
@@ -512,6 +518,11 @@ impl Node {
     pub async fn shutdown(&self) -> Result<(), Error> {
         let Running { local, shards, .. } = &*self.running;
         let peering = &local.peering;
+        if self.running.leaves_on_stop
+            && let Err(error) = self.leave().await
+        {
+            tracing::warn!("{}", error.message);
+        }
         self.running.stopping.send_replace(true);
         shards.hand_over().await;
         let deadline = local.now().after(local.timeouts.request);

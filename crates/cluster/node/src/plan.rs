@@ -67,20 +67,11 @@ impl Amount {
     }
 }
 
-/// As [`plan_with`], for a node without shards of its own.
-pub(crate) fn plan<'a>(
-    local: &'a LocalNode,
-    ranges: &'a Ranges,
-    changes: &'a Changes,
-) -> Boxed<'a, Result<Proposal, Error>> {
-    plan_with(local, ranges, Vec::new(), changes)
-}
-
 /// The plan of some changes, and its estimated cost.
 ///
 /// # Errors
 /// `Conflict`: the changes would be refused.
-pub(crate) fn plan_with<'a>(
+pub(crate) fn plan<'a>(
     local: &'a LocalNode,
     ranges: &'a Ranges,
     own_shards: Vec<OwnShard>,

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -21,6 +21,8 @@ use slipring_shards::Shards;
 
 use crate::added_metrics::AddedMetrics;
 use crate::application::Application;
+use crate::liveness::Silences;
+use crate::move_progress::MoveTracker;
 use crate::service_table::ServiceTable;
 use crate::settings::Settings;
 use crate::write_observers::WriteObservers;
@@ -41,6 +43,12 @@ pub(crate) struct Running {
     pub(crate) channels: Arc<Channels>,
     pub(crate) held: Arc<HeldPartitions>,
     pub(crate) bootstrap: Arc<Bootstrap>,
+    pub(crate) silences: Mutex<Silences>,
+    /// The reason why an application keeps an overdue member. Only the leader of the layout group asks them.
+    pub(crate) objection: Mutex<Option<String>>,
+    pub(crate) move_tracker: MoveTracker,
+    /// Whether the node leaves its cluster at its shutdown.
+    pub(crate) leaves_on_stop: bool,
     pub(crate) accounts: Accounts,
     pub(crate) added_metrics: AddedMetrics,
     pub(crate) write_observers: WriteObservers,
@@ -57,6 +65,8 @@ pub(crate) struct NodeMetrics {
     registry: Registry,
     pub(crate) epoch: Gauge,
     pub(crate) partitions: Gauge,
+    pub(crate) reconciler_waits: Gauge,
+    rivals: Gauge,
     failed_logins: Counter,
     is_open: Gauge,
     is_ready: Gauge,
@@ -91,6 +101,12 @@ impl NodeMetrics {
         let lacks_tls = gauge("clients_lack_tls", "Whether clients of other machines have no TLS: 0 or 1");
         let is_ready = gauge("ready", "Whether the node is ready for clients, as /readyz says: 0 or 1");
         let is_disk_hung = gauge("disk_hung", "Whether the disk hangs: 0 or 1");
+        let reconciler_waits = gauge(
+            "reconciler_waits",
+            "Obstacles to moves or to a replacement that need an operator, on the leader of the layout group",
+        );
+        let rivals =
+            gauge("rival_clusters", "Other clusters that dial this node, or answer at its join addresses");
         let failed_logins = Counter::default();
         let help = "Logins of clients with a wrong name, password or token";
         registry.register("failed_logins", help, failed_logins.clone());
@@ -108,6 +124,8 @@ impl NodeMetrics {
             registry,
             epoch,
             partitions,
+            reconciler_waits,
+            rivals,
             failed_logins,
             is_open,
             is_ready,
@@ -206,6 +224,7 @@ impl Running {
         self.metrics.failed_logins.inner().store(self.accounts.failed_logins(), Relaxed);
         self.metrics.is_open.set(self.accounts.are_open().into());
         self.metrics.is_ready.set(self.check_ready().is_ok().into());
+        self.metrics.rivals.set(self.bootstrap.rival_alerts().len() as i64);
         self.metrics.is_disk_hung.set(peering.stalls.is_disk_hung().into());
         let mut text = String::new();
         self.count_clients();

@@ -188,7 +188,6 @@ impl Settings {
             purge: Duration::from_millis(self.exchange_interval_ms.saturating_mul(ROUND_EXCHANGES)),
             expiry: Duration::from_millis(self.expiry_interval_ms),
             scrub: Duration::from_millis(self.scrub_interval_ms),
-            replace_after: Duration::from_millis(self.replace_after_ms),
         }
     }
 

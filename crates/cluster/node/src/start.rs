@@ -35,6 +35,7 @@ use crate::builder::{Builder, Entry, Storage};
 use crate::conversions::BucketConversions;
 use crate::fences::Fencer;
 use crate::inbox::{Receiver, Starting};
+use crate::move_progress::MoveTracker;
 use crate::node::Node;
 use crate::running::{NodeMetrics, Running};
 use crate::service_table::ServiceTable;
@@ -150,6 +151,7 @@ pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
         requests,
         log_entries,
         leaf_records: builder.leaf_records,
+        leaves_on_stop: builder.leaves_on_stop,
         registry,
     };
     match run((&starting, &receiver), parts, (group.clone(), layout)) {
@@ -197,6 +199,7 @@ struct Parts {
     requests: (ServiceTable, ClientLimits),
     log_entries: u64,
     leaf_records: usize,
+    leaves_on_stop: bool,
     registry: Registry,
 }
 
@@ -206,7 +209,8 @@ fn run(
     parts: Parts,
     (group, layout): (LayoutGroup, Arc<Layout>),
 ) -> Result<Arc<Running>, StartError> {
-    let Parts { settings, timeouts, held, requests, log_entries, leaf_records, mut registry } = parts;
+    let Parts { settings, timeouts, held, requests, log_entries, leaf_records, leaves_on_stop, mut registry } =
+        parts;
     let (peering, stores) = (Arc::clone(&starting.peering), Arc::clone(&starting.stores));
     let me = peering.own.id;
     let entry = layout.nodes().get(&me).ok_or(StartError::Removed)?;
@@ -244,6 +248,10 @@ fn run(
         held,
         services,
         bootstrap: Arc::clone(&starting.bootstrap),
+        silences: parking_lot::Mutex::default(),
+        objection: parking_lot::Mutex::default(),
+        move_tracker: MoveTracker::default(),
+        leaves_on_stop,
         accounts: Accounts::default(),
         added_metrics: AddedMetrics::default(),
         write_observers: WriteObservers::default(),
@@ -292,6 +300,8 @@ fn start_workers(
     tasks.run("demand for events", Arc::clone(&running.channels).run());
     tasks.run("clocks", run_clocks(peering()));
     tasks.run("layout group watch", Arc::clone(running).run_group_watch());
+    tasks.run("observation of members", Arc::clone(running).run_observer());
+    tasks.run("reconciler", Arc::clone(running).run_reconciler());
     tasks.run("greetings", Arc::clone(running).run_greetings());
     tasks.run(
         "registration",
@@ -315,5 +325,5 @@ fn start_workers(
     BucketConversions(&Node::new(Arc::clone(running))).start();
     Fencer::start(Node::new(Arc::clone(running)));
     tasks.run("succession", run_succession(Arc::clone(&running.bootstrap), local.routing.group().clone()));
-    tasks.run("search", run_search(Arc::clone(&running.bootstrap), sources));
+    tasks.run("search", run_search(Arc::clone(&running.bootstrap), local.routing.group().clone(), sources));
 }

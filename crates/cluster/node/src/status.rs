@@ -4,20 +4,25 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::join_all;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 use slipring_model::{ClusterId, Moment, NodeId, PartitionId, Versions};
 use slipring_peering::{GossipStatus, MemberStatus};
 use slipring_repair::Wholeness;
+use slipring_ring::reconciler::Wait;
 use slipring_ring::{Addresses, NodeState};
 use slipring_tasks::Boxed;
-use slipring_wire::{GroupPlace, OwnLoad, OwnStatus, StatusReport};
+use slipring_wire::{GroupPlace, OwnLoad, OwnShard, OwnStatus, StatusReport};
 
+use crate::move_progress::MoveProgress;
 use crate::running::{Running, VERSION};
 use crate::shard_status::{self, ShardStatus};
 
 /// The time that a peer has to report its status.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+/// The delays before a member is asked again whether its replicas have applied what their leaders had committed.
+const CATCH_UP_DELAYS_MS: [u64; 3] = [10, 100, 200];
 
 /// The state of a cluster, as one node sees it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -154,6 +159,11 @@ pub(crate) struct VersionedStatus {
     versions: BTreeMap<NodeId, String>,
     /// The copies that each bucket asks for in a cluster of this size.
     wanted_copies: Vec<usize>,
+    waits: Vec<Wait>,
+    /// The alerts of all members, each once.
+    alerts: Vec<String>,
+    move_progress: Option<MoveProgress>,
+    reserved_stop: Option<NodeId>,
 }
 
 impl VersionedStatus {
@@ -176,6 +186,13 @@ impl VersionedStatus {
         for (fields, wanted) in buckets.iter_mut().filter_map(Value::as_object_mut).zip(&self.wanted_copies) {
             fields.insert("wanted_copies".to_owned(), (*wanted).into());
         }
+        let waits =
+            self.waits.iter().map(|wait| json!({ "reason": wait.to_string(), "remedy": wait.remedy() }));
+        let fields = json.as_object_mut().expect("a struct becomes an object");
+        fields.insert("waits".to_owned(), waits.collect());
+        fields.insert("alerts".to_owned(), json!(self.alerts));
+        fields.insert("move_progress".to_owned(), json!(self.move_progress));
+        fields.insert("reserved_stop".to_owned(), json!(self.reserved_stop));
         json
     }
 }
@@ -186,19 +203,29 @@ impl Running {
         Boxed::new(async move {
             let (local, peering) = (&self.local, &self.local.peering);
             let view = local.view();
-            let reports =
-                futures::future::join_all(view.layout.nodes().keys().map(|node| self.status_of(*node))).await;
+            let (reports, decision, move_progress) = tokio::join!(
+                self.reports(view.layout.nodes().keys().copied().collect()),
+                self.decide(&view),
+                self.move_tracker.progress(local, &self.ranges, &self.shards),
+            );
+            let mut alerts = Vec::new();
             let mut versions = BTreeMap::from([(local.me, VERSION.to_owned())]);
             let mut own = Vec::new();
             for (node, report) in view.layout.nodes().keys().zip(reports) {
                 if let Some(version) = report.as_ref().and_then(|report| report.version.clone()) {
                     versions.insert(*node, version);
                 }
+                for alert in report.iter().flat_map(|report| &report.alerts) {
+                    if !alerts.contains(alert) {
+                        alerts.push(alert.clone());
+                    }
+                }
                 own.push(report.map(|report| report.own));
             }
             let group = local.routing.group().status();
             let told = view.layout.nodes().keys().copied().zip(&own).collect();
-            let wholeness = Wholeness::of(&view.layout, &told, &group);
+            let wholeness =
+                Wholeness::judged_by(Some(local.me), &decision.voters, &view.layout, &told, &group);
             let mut shards = shard_status::of_all(&view.layout, &told);
             let (now, clocks) = (local.now(), peering.time.judgement());
             let nodes = view.layout.nodes().iter().zip(own).map(|((id, entry), own)| NodeStatus {
@@ -246,11 +273,46 @@ impl Running {
             };
             let wanted_copies =
                 status.buckets.iter().map(|bucket| view.layout.wanted_copies(&bucket.policy)).collect();
-            VersionedStatus { status, versions, wanted_copies }
+            let (waits, reserved_stop) = (decision.waits, view.layout.reserved_stop());
+            VersionedStatus { status, versions, wanted_copies, waits, alerts, move_progress, reserved_stop }
         })
     }
 
-    async fn status_of(&self, node: NodeId) -> Option<StatusReport> {
+    /// The reports of these members. Under load a follower is always a little behind its leader. So one that is behind gets a moment,
+    /// and its new state is compared with the leader's first report.
+    async fn reports(&self, members: Vec<NodeId>) -> Vec<Option<StatusReport>> {
+        let mut reports = join_all(members.iter().map(|node| self.status_of(*node))).await;
+        let mut commits = BTreeMap::new();
+        for (node, report) in members.iter().zip(&reports) {
+            let shards = report.iter().flat_map(|report| &report.own.shards);
+            let led = shards.filter(|shard| shard.leader == Some(*node));
+            commits.extend(led.map(|shard| ((shard.bucket, shard.shard), shard.commit)));
+        }
+        let is_behind = |shard: &OwnShard| {
+            shard.is_whole
+                && commits.get(&(shard.bucket, shard.shard)).is_some_and(|commit| shard.applied < *commit)
+        };
+        let catch_up = async |(node, report): (&NodeId, &mut Option<StatusReport>)| {
+            let Some(StatusReport { own, .. }) = report else { return };
+            for delay_ms in CATCH_UP_DELAYS_MS {
+                if !own.shards.iter().any(is_behind) {
+                    return;
+                }
+                tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+                let Some(later) = self.status_of(*node).await else { return };
+                for shard in &mut own.shards {
+                    let is_same = |new: &&OwnShard| (new.bucket, new.shard) == (shard.bucket, shard.shard);
+                    if let Some(new) = later.own.shards.iter().find(is_same) {
+                        shard.applied = new.applied;
+                    }
+                }
+            }
+        };
+        join_all(members.iter().zip(&mut reports).map(catch_up)).await;
+        reports
+    }
+
+    pub(crate) async fn status_of(&self, node: NodeId) -> Option<StatusReport> {
         if node == self.local.me {
             return Some(self.own_report());
         }
@@ -258,7 +320,10 @@ impl Running {
     }
 
     fn own_report(&self) -> StatusReport {
-        StatusReport { own: self.own_status(), version: Some(VERSION.to_owned()) }
+        let mut alerts = self.bootstrap.rival_alerts();
+        alerts.extend(self.repair.global().alerts());
+        alerts.extend(self.objection.lock().clone());
+        StatusReport { own: self.own_status(), version: Some(VERSION.to_owned()), alerts }
     }
 
     fn own_status(&self) -> OwnStatus {
@@ -282,6 +347,13 @@ impl Running {
         let mut hints = self.repair.hints();
         let mut cautions: Vec<String> =
             self.applications().iter().flat_map(|application| application.cautions()).collect();
+        if let shards @ 1.. = self.shards.in_doubt() {
+            cautions.push(format!(
+                "node {} has lost power within a write, or its disk has damaged its last write. It may have acknowledged that, so {shards} \
+                 of its shards elect a leader only when their other replicas answer: start the nodes that are down",
+                local.me.short()
+            ));
+        }
         for known in view.buckets() {
             if let held @ 1.. = self.repair.held_keys(known.bucket.id) {
                 hints += held;
@@ -322,31 +394,5 @@ impl Running {
 
     pub(crate) fn own_status_json(&self) -> Bytes {
         serde_json::to_vec(&self.own_report()).expect("a status is plain data").into()
-    }
-
-    /// Checks that this node can serve clients now, and has the writes that it missed before its start.
-    pub(crate) fn check_ready(&self) -> Result<(), String> {
-        self.check_serves()?;
-        self.shards.check_leaders_reachable()?;
-        self.repair.check_caught_up()
-    }
-
-    /// Checks that this node can serve clients now.
-    ///
-    /// # Errors
-    /// The reason why it cannot.
-    pub(crate) fn check_serves(&self) -> Result<(), String> {
-        let peering = &self.local.peering;
-        if let Some(reason) = peering.tasks.end_reason() {
-            return Err(reason);
-        }
-        peering.check_may_serve().map_err(|error| error.message.into_owned())?;
-        let view = self.local.view();
-        let nodes = view.layout.nodes();
-        let reachable = nodes.keys().filter(|node| peering.is_reachable(**node)).count();
-        if reachable * 2 <= nodes.len() && nodes.len() > 1 {
-            return Err(format!("only {reachable} of {} nodes can be reached", nodes.len()));
-        }
-        Ok(())
     }
 }

@@ -5,7 +5,8 @@
 //! such a claim, this node serves no copy and reports the reason. Other nodes serve its clients. Only a layout of its
 //! own group ends the claim.
 //!
-//! A node that has founded a cluster also stops serving if an older cluster looks for a member at its address.
+//! A node that has founded a cluster also stops serving if an older cluster looks for a member at its address, and so does a
+//! node whose id a copy of its directory has taken.
 //!
 //! Invariant: a claim ends no node. It counts until the group gives the claiming member up, or this node starts again.
 
@@ -17,14 +18,13 @@ use slipring_model::NodeId;
 use slipring_ring::{Layout, NodeState};
 
 /// The reason that a removed node reports.
-pub const NO_MEMBER: &str =
-    "this node is no member of its cluster any more; remove its data directory and join as a new node";
+pub const NO_MEMBER: &str = "this node is no member of its cluster any more; to join as a new node, start it with another, empty data directory";
 
 /// The reasons why this node must not serve.
 #[derive(Default)]
 pub struct Disputes {
     claims: Mutex<BTreeMap<NodeId, String>>,
-    /// Another living cluster that expects a member at this node's address.
+    /// Another living cluster that expects a member at this node's address, or a copy of this node.
     rival: Mutex<Option<String>>,
     /// Whether there is a claim or a rival. Requests check only this.
     has_any: AtomicBool,
@@ -39,8 +39,8 @@ impl Disputes {
         self.rival.lock().clone()
     }
 
-    /// Records that another living cluster expects a member at this node's address. That counts until this node starts
-    /// again.
+    /// Records that another living cluster expects a member at this node's address, or that a copy has taken the place of this node.
+    /// That counts until this node starts again.
     pub fn note_rival(&self, rival: String) {
         *self.rival.lock() = Some(rival);
         self.has_any.store(true, Ordering::Release);

@@ -95,6 +95,14 @@ impl Peering {
         self.moved_members.of(node, &entry.addresses.peer)
     }
 
+    /// Whether a peer is a member at the address that the layout has for it.
+    #[must_use]
+    pub fn is_member_in_place(&self, node: NodeId) -> bool {
+        let is_in_place = |entry: &NodeEntry| self.moved_to(node, entry) == entry.addresses.peer;
+        self.standing(node) == Standing::Member
+            && self.layout().is_some_and(|layout| layout.nodes().get(&node).is_some_and(is_in_place))
+    }
+
     /// The address of a member for Redis Cluster clients; empty if it is unknown.
     #[must_use]
     pub fn redis_cluster_address(&self, node: NodeId) -> String {

@@ -224,7 +224,8 @@ impl Peering {
 
     /// Connects to these nodes at these addresses, and to no others.
     pub(crate) fn connect_with(&self, mut peers: BTreeMap<NodeId, String>) {
-        peers.remove(&self.own.id);
+        // A member of a clone has no address until its first start.
+        peers.retain(|node, address| *node != self.own.id && !address.is_empty());
         self.transport.set_peers(peers);
     }
 

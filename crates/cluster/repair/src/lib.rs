@@ -22,7 +22,6 @@ mod moves;
 mod purge;
 mod rebuild;
 mod repair;
-mod replacement;
 mod room;
 mod spread;
 mod sweep;

@@ -1,13 +1,12 @@
-//! Moves of partitions between nodes: taking data over, completing moves, and removing old copies.
+//! Moves of partitions between nodes: taking data over, and removing old copies.
 //!
 //! The layout group agrees on a move. From then on, requests need quorums of both the old and the next replicas. Each
-//! next replica takes over the data of a quorum of the old ones. When all of them have it, the leader of the layout
-//! group proposes the arrival of the partition. The nodes that no longer hold the partition then remove it.
+//! next replica takes over the data of a quorum of the old ones. When enough of them have it, the reconciler
+//! ends the move. The nodes that no longer hold the partition then remove it.
 //!
 //! Invariant: a replica hands data over only after it has begun to refuse requests that do not know of the move. So the
 //! data of a quorum includes every write that such a request had acknowledged.
 
-mod drive;
 mod hand_over;
 mod held;
 mod take_over;
@@ -45,6 +44,5 @@ impl Moves {
         let tasks = &self.local.peering.tasks;
         tasks.run("taking over", Arc::clone(self).run_taking_over());
         tasks.run("removal of old copies", Arc::clone(self).run_wiper());
-        tasks.run("moves", Arc::clone(self).run_driver());
     }
 }

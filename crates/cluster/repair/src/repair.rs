@@ -24,7 +24,7 @@ use crate::metrics::RepairMetrics;
 use crate::moves::{HeldPartitions, Moves};
 use crate::purge::Purge;
 use crate::sweep::Sweeper;
-use crate::{deleted, heal, rebuild, replacement, room, upgrade, upkeep, watchdog};
+use crate::{deleted, heal, rebuild, room, upgrade, upkeep, watchdog};
 
 /// How long a piece of background work for a peer may wait for its turn, in request timeouts.
 const PATIENCE_TIMEOUTS: u32 = 4;
@@ -40,8 +40,6 @@ pub struct Intervals {
     pub expiry: Duration,
     /// Between the scrubs of two partitions.
     pub scrub: Duration,
-    /// How long a node may be gone before it is given up. Zero means that it is never given up.
-    pub replace_after: Duration,
 }
 
 /// The workers that keep replicas equal and move data between nodes.
@@ -148,9 +146,6 @@ impl Repair {
         tasks.run("room", room::run(local(), Arc::clone(&self.in_sync)));
         tasks.run("caches", room::shrink_caches(local()));
         tasks.run("counting", upkeep::count_keys(local()));
-        if !intervals.replace_after.is_zero() {
-            tasks.run("replacement", replacement::run(local(), intervals.replace_after));
-        }
     }
 
     /// The sink in which requests store hints.

@@ -13,12 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use slipring_consensus::GroupStatus;
-use slipring_model::{NodeId, PartitionId, Room};
+use slipring_model::{Bug, NodeId, PartitionId, Room};
 use slipring_ring::{Layout, Replica};
 use slipring_wire::{OwnShard, OwnStatus};
 
-/// The entries by which a replica of a shard may be behind its leader. The reports of two nodes are from different moments.
-const SHARD_LAG_MAX: u64 = 1000;
 /// The number of reasons that are listed one by one.
 const REASONS_MAX: usize = 8;
 
@@ -38,13 +36,33 @@ pub struct Wholeness {
 impl Wholeness {
     /// Judges the wholeness from the members' own reports. A member without an answer has no report.
     ///
-    /// `group` is the state of the layout group on the judging node.
+    /// `group` is the state of the layout group on the judging node. A replica of a shard must have applied all that its leader
+    /// reports as committed, so under load the leader's report must be the earlier one.
     #[must_use]
     pub fn of(layout: &Layout, members: &BTreeMap<NodeId, &Option<OwnStatus>>, group: &GroupStatus) -> Self {
+        Self::judged_by(None, &layout.voters(), layout, members, group)
+    }
+
+    /// As [`Wholeness::of`], on the node `judge`, which may have reserved the next stop, and with the reconciler's choice of voters.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn judged_by(
+        judge: Option<NodeId>,
+        chosen_voters: &BTreeSet<NodeId>,
+        layout: &Layout,
+        members: &BTreeMap<NodeId, &Option<OwnStatus>>,
+        group: &GroupStatus,
+    ) -> Self {
         let members = Members(members);
         let moving = layout.moves().count() as u64;
         let short = short(layout, &members);
-        let mut reasons = members.reasons_of_group(layout, group);
+        let mut reasons = members.reasons_of_group(chosen_voters, group);
+        if let Some(holder) = layout.reserved_stop().filter(|holder| Some(*holder) != judge) {
+            reasons.push(format!(
+                "node {} has reserved the next stop: restart or remove it, or run `slipring ok-to-stop --release` on it",
+                holder.short()
+            ));
+        }
         reasons.extend(members.0.values().flat_map(|own| own.iter()).flat_map(|own| own.cautions.clone()));
         reasons.extend(members.reasons(layout));
         reasons.extend(members.reasons_of_shards(layout));
@@ -100,7 +118,7 @@ impl Members<'_> {
         self.own(node).is_some_and(|own| own.group.as_ref().is_none_or(|place| place.leader.is_some()))
     }
 
-    fn reasons_of_group(&self, layout: &Layout, group: &GroupStatus) -> Vec<String> {
+    fn reasons_of_group(&self, chosen: &BTreeSet<NodeId>, group: &GroupStatus) -> Vec<String> {
         if group.deciding().is_none() {
             return vec!["the layout group has no leader".to_owned()];
         }
@@ -115,14 +133,15 @@ impl Members<'_> {
                 "{answering} of the {all} voters of the layout group answer: with one fewer it would have no majority"
             ));
         }
-        let missing = layout.voters().into_iter().filter(|node| !voters.contains(node));
+        let missing = chosen.difference(&voters);
         reasons.extend(
             missing.map(|node| format!("node {} does not vote in the layout group yet", node.short())),
         );
         reasons
     }
 
-    /// A copy of a shard counts if it votes, has all records, and follows a leader closely.
+    /// A copy of a shard counts if it votes, has all records, and has applied all that its leader has committed. A few entries may
+    /// be many megabytes, or may have left the log.
     fn reasons_of_shards(&self, layout: &Layout) -> Vec<String> {
         let mut reasons = Vec::new();
         for (bucket, shard, _) in layout.shards() {
@@ -135,11 +154,12 @@ impl Members<'_> {
                 reasons.push(format!("shard {shard} of the bucket {name} has no leader"));
                 continue;
             };
+            let tolerated = if Bug::CatchUpByEntries.is_planted() { 1_000 } else { 0 };
             let counts = |own: &OwnShard| {
                 own.is_voter
                     && own.is_whole
                     && own.leader == leader.leader
-                    && own.applied + SHARD_LAG_MAX >= leader.commit
+                    && own.applied + tolerated >= leader.commit
             };
             let nodes = layout.shard_holders(bucket, shard).into_iter().flat_map(|holders| &holders.replicas);
             let behind = nodes

@@ -234,6 +234,7 @@ impl Replica {
             arrived: has_arrived.then_some(voters.epoch),
             can_hand_over: raft.can_hand_over(),
             is_stranded: raft.is_stranded(),
+            is_in_doubt: raft.is_in_doubt(),
             last_term: raft.log().last().term,
         }
     }

@@ -65,6 +65,8 @@ pub(crate) enum Report {
         arrived: Option<u64>,
         can_hand_over: bool,
         is_stranded: bool,
+        /// Whether its log may lack entries that it has acknowledged.
+        is_in_doubt: bool,
         last_term: u64,
     },
 }

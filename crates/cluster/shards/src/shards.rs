@@ -288,6 +288,13 @@ impl Shards {
         self.buckets.load().values().flatten().filter_map(|shard| shard.own()).collect()
     }
 
+    /// The number of shards without a leader whose replica on this node may have lost the end of its log.
+    #[must_use]
+    pub fn in_doubt(&self) -> usize {
+        let waits = |shard: &&Arc<Shard>| matches!(&*shard.report.lock(), Report::Open { is_in_doubt: true, own, .. } if own.leader.is_none());
+        self.buckets.load().values().flatten().filter(waits).count()
+    }
+
     /// Whether all shards that follow a moving partition have its target as their voters, with this node among them.
     #[must_use]
     pub fn has_arrived(&self, view: &View, id: MoveId) -> bool {

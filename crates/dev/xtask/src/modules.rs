@@ -36,7 +36,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "bootstrap",
-        "courier registration rival error identity introduction bootstrap recovery waiting admission succeeding joining authority dialled searching starting",
+        "courier registration rival error identity introduction bootstrap recovery copies waiting admission succeeding joining authority dialled searching starting",
     ),
     (
         "bench",
@@ -89,7 +89,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "http",
-        "base64 handler bytes_field watch_pages body disconnection connections pauses failure decoded cors hosts openapi bodies explorer dashboard grpc+measured access json memory parameters call_options stream error_format refusal guard registry routes status users policy layout+buckets conversions key_usage tokens upgrade key_path watch channels services router port side_port",
+        "base64 handler bytes_field watch_pages body disconnection connections pauses failure decoded cors hosts openapi bodies explorer dashboard grpc+measured access json memory parameters call_options stream error_format refusal guard registry routes status stops users policy layout+buckets conversions key_usage tokens upgrade key_path watch channels services router port side_port",
     ),
     (
         "harness",
@@ -109,7 +109,7 @@ const MODULES: &[(&str, &str)] = &[
     ("merges", "case replica custom redis run search"),
     (
         "node",
-        "process skipped_release added_metrics write_observers history plan settings service_table application running adopt shard_status status+wholeness inbox node applications conversions fences keys key_usage export explain conflicts gateways host tokens own_bucket databases users backups backup_schedule rewinds upgrades administrator builder+start",
+        "process skipped_release added_metrics write_observers history plan move_progress liveness settings service_table application running adopt shard_status status reconciling readiness inbox node stops rivals applications conversions fences keys key_usage export explain conflicts gateways host tokens own_bucket databases users backups backup_schedule rewinds upgrades administrator builder+start",
     ),
     (
         "peering",
@@ -121,24 +121,24 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "repair",
-        "deleted heal metrics replacement upgrade wholeness anti_entropy in_sync upkeep headers sweep purge moves hints spread handoff backup conversion journal global room rebuild watchdog repair",
+        "deleted heal metrics upgrade wholeness anti_entropy in_sync upkeep headers sweep purge moves hints spread handoff backup conversion journal global room rebuild watchdog repair",
     ),
     (
         "redis",
         "slots spec admit reader time_slice write reply server executor commands+session reference input blocking connection inspect port",
     ),
-    ("replica", "budget failure syncer bucket stand_in stores view"),
+    ("replica", "pressure budget failure syncer bucket stand_in stores view"),
     ("replication", "exchange hint quorums read tree unsent write"),
     (
         "requests",
         "labels time_slice absences tenures failure target hot_keys metrics operation+batching/list local_node protocol call batching/mailbox params batch stand_ins in_flight batching/forming batching/prefetch batching/shared acks copies execution+requests+strong+on_demand+memory claims batching/read_set batching/replica read write forward batching/start durability ranges replies permission admission search commit fence entrance transaction turn batching own_writes",
     ),
     ("resp", "parse sink reply"),
-    ("ring", "placement layout objections succession"),
+    ("ring", "placement layout objections succession reconciler"),
     ("samples", "layouts"),
     (
         "server",
-        "huge_pages warm_up give_back limit_files machine_memory open_files audit_log table owner panics local_socket threads initial_password port_tls certificate http announced+settings log reload join_token disk_key data_dir declared inputs ports s3_port loading reachable client demo shell sidecar top transfer recover start cli",
+        "huge_pages warm_up give_back limit_files machine_memory open_files audit_log table owner panics local_socket threads initial_password port_tls certificate http announced+settings log reload join_token disk_key data_dir declared inputs ports s3_port loading reachable client demo shell sidecar top transfer recover clone start cli",
     ),
     ("shard", "voters log message raft"),
     (

@@ -13,6 +13,9 @@ pub struct StatusReport {
     pub own: OwnStatus,
     /// The number of the node's release. `None` before 0.1.3.
     pub version: Option<String>,
+    /// The matters that need an operator and do not forbid a stop, as sentences for people.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub alerts: Vec<String>,
 }
 
 /// The part of the status that only the node itself knows.

@@ -332,6 +332,8 @@ impl Settings {
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_every),
             max_in_snapshot_log_to_keep: ENTRIES_KEPT,
             enable_pre_vote: Some(true),
+            // A member that has reclaimed its id lacks the entries that a copy of it has acknowledged.
+            allow_log_reversion: Some(true),
             ..Config::default()
         }
         .validate()

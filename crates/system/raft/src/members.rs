@@ -23,7 +23,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Members {
     /// All nodes that follow the group, by their number in it.
     pub nodes: BTreeMap<u64, NodeId>,
-    /// The numbers of those that vote.
+    /// The numbers of those that vote. If there are none, the voters stay as they are.
     pub voters: BTreeSet<u64>,
 }
 
@@ -67,7 +67,10 @@ impl<M: Machine> Group<M> {
             let added = timeout(STEP_TIMEOUT, self.raft.add_learner(*id, *node, false));
             added.await.map_err(Error::of)?.map_err(Error::of)?;
         }
-        if wanted.voters != voters {
+        // An interrupted change leaves a joint configuration, which may have just the wanted voters, and still needs both majorities.
+        let is_joint =
+            self.raft.metrics().borrow_watched().membership_config.membership().get_joint_config().len() > 1;
+        if !wanted.voters.is_empty() && (wanted.voters != voters || is_joint) {
             if !self.can_decide(&wanted.voters) {
                 return Err(Error("most of the next voters have not caught up yet".to_owned()));
             }

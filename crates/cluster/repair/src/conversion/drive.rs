@@ -34,7 +34,7 @@ const SLOW_LAYOUT_CHANGE: Duration = Duration::from_millis(500);
 /// The time for a change of the layout. It takes many syncs in a row, so slow disks exceed the usual patience.
 const LAYOUT_PATIENCE: Duration = Duration::from_secs(30);
 /// [`Task::SetPause`] has the protocol version of this feature.
-const SET_PAUSE: Feature = Feature::LabelFences;
+const SET_PAUSE: Feature = Feature::ConversionPauses;
 /// The rounds before the seal, in which the last requests end.
 const DRAIN_ROUNDS_MAX: usize = 2;
 /// The least time for the comparison between two rounds.

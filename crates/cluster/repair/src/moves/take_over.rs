@@ -10,7 +10,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use slipring_model::{BucketSpec, Error, Mutant, NodeId, PartitionId, Position};
+use slipring_peering::Presence;
 use slipring_replica::{BucketView, Class, PIECE_RECORDS, Refusal, View, Writer};
+use slipring_ring::reconciler::sources_needed;
 use slipring_ring::{Holders, MoveId, NodeState};
 use slipring_wire::{Page, Pull};
 
@@ -88,8 +90,11 @@ impl Moves {
             if has_enough(self.local.me, &bucket.bucket.spec, holders) {
                 continue;
             }
-            let (mut told, needed) = sources(view, self.local.me, &bucket.bucket.spec, holders);
+            let quorum = bucket.bucket.spec.quorum(u8::try_from(holders.replicas.len()).unwrap_or(u8::MAX));
+            let is_away = |node| self.local.peering.presence(node) == Presence::Absent;
+            let needed = sources_needed(holders, quorum, |node| is_given_up(view, node), is_away);
             let all = if Mutant::CopyFromNext.is_planted() { holders.target() } else { &holders.replicas };
+            let mut told = usize::from(all.iter().any(|replica| replica.node == self.local.me));
             for source in all.iter().map(|replica| replica.node).filter(|node| *node != self.local.me) {
                 if !is_current() {
                     break;
@@ -220,20 +225,6 @@ fn has_enough(me: NodeId, spec: &BucketSpec, holders: &Holders) -> bool {
         && holders.replicas.iter().all(|replica| stays(replica.node))
 }
 
-/// Returns how many sources need not be asked, and how many sources must answer in total. At least one of these took
-/// part in each acknowledged write, and the other replicas alone could neither acknowledge nor answer a request. Data
-/// that only lost replicas held is lost. In that case all remaining replicas must answer.
-fn sources(view: &View, me: NodeId, spec: &BucketSpec, holders: &Holders) -> (usize, usize) {
-    let n = holders.replicas.len();
-    let left = holders.replicas.iter().filter(|replica| !is_given_up(view, replica.node)).count();
-    let quorum = spec.quorum(u8::try_from(n).unwrap_or(u8::MAX));
-    let least = usize::from(quorum.r.min(quorum.w)).clamp(1, n);
-    let least = if Mutant::AskOneSource.is_planted() { n } else { least };
-    let from = if Mutant::CopyFromNext.is_planted() { holders.target() } else { &holders.replicas };
-    let is_mine = from.iter().any(|replica| replica.node == me);
-    (usize::from(is_mine), (n + 1 - least).min(left))
-}
-
 #[cfg(test)]
 mod tests {
     use slipring_model::BucketId;
@@ -269,27 +260,12 @@ mod tests {
     }
 
     #[test]
-    fn sources_needed_overlap_every_quorum() {
-        let view = view_of(&settled(5), 1);
-        let needed = |spec: &BucketSpec, nodes: &[u8]| sources(&view, node(9), spec, &holders(nodes)).1;
-        for (n, r, w, told) in
-            [(3, 2, 2, 2), (3, 3, 1, 3), (3, 3, 3, 1), (5, 3, 3, 3), (5, 4, 2, 4), (1, 1, 1, 1)]
-        {
-            let nodes: Vec<u8> = (1..=n).collect();
-            assert_eq!(needed(&acks(n, r, w), &nodes), told, "{n} {r} {w}");
-        }
-        let mine = |me| sources(&view, node(me), &acks(3, 2, 2), &holders(&[1, 2, 3])).0;
-        assert_eq!((mine(2), mine(4)), (1, 0));
-    }
-
-    #[test]
     fn lost_replicas_are_not_waited_for() {
         let mut layout = settled(4);
         give_state(&mut layout, 2, NodeState::Lost);
         let view = view_of(&layout, 1);
         let given_up = [1, 2, 9].map(|byte| is_given_up(&view, node(byte)));
         assert_eq!(given_up, [false, true, true], "a node outside of the layout does not count either");
-        assert_eq!(sources(&view, node(4), &acks(3, 3, 1), &holders(&[1, 2, 3])), (0, 2));
     }
 
     #[test]

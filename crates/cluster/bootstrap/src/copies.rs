@@ -1,0 +1,94 @@
+//! Copies of a data directory: the search for the original at a start, the way back for an original whose id a copy has taken, and
+//! clones.
+//!
+//! Invariant: a start never takes the id of a node that answers at the member's address, or that may be paused there.
+
+use std::time::Duration;
+
+use slipring_consensus::LayoutGroup;
+use slipring_model::{Bug, ClusterId};
+use slipring_ring::{Layout, clone_id};
+use slipring_storage::MetaStore;
+use slipring_tasks::warn_limited;
+
+use crate::bootstrap::Bootstrap;
+use crate::error::StartError;
+use crate::identity::{Identity, Membership};
+use crate::introduction::Unmet;
+use crate::recovery::RecoverError;
+
+/// The name of the clone to which the directory belongs.
+const CLONE: &str = "identity/clone";
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+impl Bootstrap {
+    /// Checks that this node does not run at the address that the layout has for it, if that is not its present one.
+    ///
+    /// # Errors
+    /// `Refused`: it does, so this directory is a copy.
+    pub(crate) async fn check_no_original(&self, layout: &Layout) -> Result<(), StartError> {
+        let own = &self.peering.own;
+        let Some(address) = layout.nodes().get(&own.id).map(|entry| &entry.addresses.peer) else {
+            return Ok(());
+        };
+        if address.is_empty() || *address == own.addresses.peer || Bug::CopyTakesId.is_planted() {
+            return Ok(());
+        }
+        loop {
+            match self.introductions.greet(address).await {
+                // Two addresses may lead to this very process.
+                Ok((hello, _))
+                    if hello.node == own.id
+                        && hello.boot != own.boot
+                        && hello.cluster == Some(layout.cluster()) =>
+                {
+                    let reason = format!(
+                        "node {} runs there, so this data directory is a copy of its directory. For a cluster of its own, run \
+                         `slipring clone NAME --data DIR` on each copy. To move the node, stop it, and copy its directory again",
+                        own.id.short()
+                    );
+                    return Err(StartError::Refused { address: address.clone(), reason });
+                }
+                Err(Unmet::Paused(_)) if !Identity::has_reclaimed(&self.meta, own.incarnation)? => {
+                    warn_limited!(
+                        address,
+                        "this node waits, because a process at its former address accepts connections and does not answer. That may \
+                         be the original of this data directory: resume it or end it. If it is another program, stop this node, and \
+                         run `slipring recover --data DIR --reclaim`"
+                    );
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+                _ => return Ok(()),
+            }
+        }
+    }
+}
+
+/// Lets the next start of a stopped node take its id back from a copy, or from any later start.
+///
+/// # Errors
+/// The directory cannot be used, or belongs to no cluster.
+pub fn reclaim(meta: &MetaStore) -> Result<(), RecoverError> {
+    let node = Identity::node(meta)?.ok_or(RecoverError::NoMember)?;
+    let remains = LayoutGroup::remains(&meta.database())?;
+    let registered = remains.and_then(|remains| Some(remains.layout.nodes().get(&node)?.incarnation));
+    Ok(Identity::reclaim(meta, registered.unwrap_or(0))?)
+}
+
+/// Moves a copied directory into the clone with this name, and returns the clone's id. Does nothing if it is there already.
+///
+/// The layout changes at the next start, when the members of the clone agree on that. Until then, each hides the addresses and the
+/// backup target of the original from itself.
+///
+/// # Errors
+/// The directory cannot be used, or belongs to no cluster.
+pub fn make_clone(meta: &MetaStore, name: &str) -> Result<ClusterId, RecoverError> {
+    Identity::member(meta)?;
+    let membership = Membership::read(meta)?.ok_or(RecoverError::NoMember)?;
+    if meta.get(CLONE).map_err(StartError::from)?.as_deref() == Some(name.as_bytes()) {
+        return Ok(membership.cluster);
+    }
+    let cluster = clone_id(membership.cluster, name);
+    Membership { cluster, ..membership }.replace(meta, (CLONE, name.as_bytes()))?;
+    Ok(cluster)
+}

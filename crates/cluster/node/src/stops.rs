@@ -1,0 +1,151 @@
+//! Planned stops: the reservation of the next one, and a node that leaves its cluster before it stops.
+
+use std::time::Duration;
+
+use slipring_accounts::{Right, check};
+use slipring_model::{Error, ErrorKind, Feature, NodeId};
+use slipring_ring::reconciler::Wait;
+use slipring_ring::{Change, Changes, Layout, NodeChange, NodeState, StopChange};
+use slipring_tasks::Boxed;
+use tokio::time::{Instant, sleep};
+
+use crate::history::Edit;
+use crate::node::Node;
+use crate::status::StopAdvice;
+
+/// The interval between two looks at the layout while a node leaves.
+const LEAVING_INTERVAL: Duration = Duration::from_millis(100);
+/// A node gives up leaving after an obstacle has stopped all its moves for so long. Its operator wants it to stop.
+const BLOCKED_MAX: Duration = Duration::from_secs(30);
+
+/// The reservation of the next stop, for gateways.
+pub struct StopReservation<'n>(pub &'n Node);
+
+impl<'n> StopReservation<'n> {
+    /// Reserves the next stop for this node, if the advice allows a stop. Until an upgrade has finished, it only gives the advice.
+    ///
+    /// # Errors
+    /// Those of [`Node::propose`]. A reservation of another node is no error, but a reason in the advice.
+    pub fn reserve(self, is_strict: bool) -> Boxed<'n, Result<StopAdvice, Error>> {
+        Boxed::new(async move {
+            check(Right::Manage, None, &[], &[])?;
+            let node = self.0;
+            let status = node.status().await;
+            let mut advice = StopAdvice::of(&status);
+            if !advice.allows_stop(is_strict) || !node.layout().uses(Feature::Reconciler) {
+                return Ok(advice);
+            }
+            let change = StopChange::Reserve { node: node.id(), expected_epoch: status.epoch };
+            match node.commit_edit(Edit::Stop(change)).await {
+                Ok(_) => {}
+                Err(error) if error.kind == ErrorKind::Conflict => {
+                    advice.wholeness.is_whole = false;
+                    advice.wholeness.reasons.push(error.message.into_owned());
+                }
+                Err(error) => return Err(error),
+            }
+            Ok(advice)
+        })
+    }
+
+    /// Ends the reservation of this node, if it has one.
+    ///
+    /// # Errors
+    /// Those of [`Node::propose`].
+    pub fn release(self) -> Boxed<'n, Result<(), Error>> {
+        Boxed::new(async move {
+            check(Right::Manage, None, &[], &[])?;
+            if self.0.layout().uses(Feature::Reconciler) {
+                self.0.commit_edit(Edit::Stop(StopChange::Release(self.0.id()))).await?;
+            }
+            Ok(())
+        })
+    }
+}
+
+impl Node {
+    /// Hands this node's data and its vote over, and leaves the cluster for good. The node serves its clients meanwhile. Call
+    /// [`Node::shutdown`] afterwards, also after an error.
+    ///
+    /// Unlike `slipring remove`, it also leaves a cluster that then has fewer nodes than a bucket has copies.
+    ///
+    /// # Errors
+    /// - `Conflict`: all other nodes leave too, or hold no data. This node has taken over their data, and stays a member.
+    /// - `Unavailable`: an obstacle has lasted for 30 seconds. The node stays a member, and keeps the data that has not moved.
+    pub fn leave(&self) -> Boxed<'_, Result<(), Error>> {
+        Boxed::new(async move {
+            check(Right::Manage, None, &[], &[])?;
+            let mut moves_before = 0;
+            let mut progressed_at = Instant::now();
+            while !self.has_left() {
+                if let Some(reason) =
+                    self.running.local.peering.tasks.end_reason().filter(|_| !self.has_left())
+                {
+                    return Err(Error::unavailable(reason));
+                }
+                let layout = self.layout();
+                let obstacle = match self.begin_leaving(&layout).await {
+                    Ok(()) => self.obstacle_to_moves().await,
+                    Err(_)
+                        if layout.nodes().values().all(|entry| entry.role.state != NodeState::Leaving)
+                            && self.is_last(&layout) =>
+                    {
+                        let message = "no other node could take the data, so this node stays a member, and keeps the data in its directory";
+                        return Err(Error::new(ErrorKind::Conflict, message));
+                    }
+                    // The nodes that leave need this one until their moves have ended.
+                    Err(_) if self.is_last(&layout) => self.obstacle_to_moves().await,
+                    Err(error) => Some(error.message.into_owned()),
+                };
+                let moves = layout.moves().count();
+                let has_moved = std::mem::replace(&mut moves_before, moves) != moves;
+                match obstacle.filter(|_| !has_moved) {
+                    None => progressed_at = Instant::now(),
+                    Some(obstacle) if progressed_at.elapsed() >= BLOCKED_MAX => {
+                        return Err(Error::unavailable(format!(
+                            "this node cannot leave, and stays a member with the data in its directory: {obstacle}"
+                        )));
+                    }
+                    Some(_) => {}
+                }
+                sleep(LEAVING_INTERVAL).await;
+            }
+            Ok(())
+        })
+    }
+
+    async fn begin_leaving(&self, layout: &Layout) -> Result<(), Error> {
+        if layout.nodes().get(&self.id()).is_none_or(|entry| entry.role.state == NodeState::Leaving) {
+            return Ok(());
+        }
+        if !self.heirs(layout).any(|node| self.is_connected(node)) {
+            return Err(Error::unavailable("no node that could take the data answers"));
+        }
+        let changes =
+            Changes::from(vec![Change { node: self.id(), change: NodeChange::State(NodeState::Leaving) }]);
+        if !self.running.keeps_majority(layout, &changes) {
+            return Err(Error::unavailable("the layout group needs the vote of this node"));
+        }
+        self.commit(changes.command(Some(layout.epoch()))).await.map(drop)
+    }
+
+    fn heirs<'l>(&self, layout: &'l Layout) -> impl Iterator<Item = NodeId> + use<'l> {
+        let me = self.id();
+        layout
+            .nodes()
+            .iter()
+            .filter(move |(node, entry)| **node != me && entry.role.share() > 0)
+            .map(|(node, _)| *node)
+    }
+
+    fn is_last(&self, layout: &Layout) -> bool {
+        self.heirs(layout).next().is_none()
+    }
+
+    async fn obstacle_to_moves(&self) -> Option<String> {
+        let view = self.running.local.view();
+        let waits = self.running.decide(&view).await.waits;
+        let blocks = |wait: &&Wait| !matches!(wait, Wait::Return { .. }) || !view.layout.is_moving();
+        waits.iter().find(blocks).map(Wait::to_string)
+    }
+}

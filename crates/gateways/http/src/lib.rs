@@ -41,6 +41,7 @@ mod routes;
 mod services;
 mod side_port;
 mod status;
+mod stops;
 mod stream;
 mod tokens;
 mod upgrade;

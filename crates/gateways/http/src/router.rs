@@ -18,7 +18,7 @@ use super::routes::Routes;
 use super::watch_pages::WatchPages;
 use super::{
     access, buckets, channels, conversions, dashboard, decoded, error_format, explorer, grpc, key_usage,
-    layout, memory, parameters, registry, services, status, tokens, upgrade, users, watch,
+    layout, memory, parameters, registry, services, status, stops, tokens, upgrade, users, watch,
 };
 
 /// The routes in OpenAPI 3.1. `cargo xtask fix` derives the file from the handlers.
@@ -83,7 +83,12 @@ fn http_router(
         .route("/v1/cluster/hot-keys", get(erased(key_usage::hot)))
         .route("/v1/cluster/key-counts", get(erased(key_usage::counts)))
         .route("/v1/cluster/large-keys/{bucket}", get(erased(key_usage::large)))
-        .route("/v1/cluster/ok-to-stop", get(erased(status::ok_to_stop)))
+        .route("/v1/cluster/ok-to-stop", get(erased(stops::advise)))
+        .route(
+            "/v1/cluster/ok-to-stop/reservation",
+            post(erased(stops::reserve)).delete(erased(stops::release)),
+        )
+        .route("/v1/cluster/rivals/{cluster}", delete(erased(status::dismiss)))
         .route("/v1/cluster/upgrade", get(erased(upgrade::show)))
         .route("/v1/cluster/upgrade/finish", post(erased(upgrade::finish)))
         .route("/v1/join-tokens", get(erased(tokens::list)).post(erased(tokens::create)))

@@ -1,12 +1,14 @@
 //! Routes for the state of the node and its cluster.
 
-use axum::extract::State;
+use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Json};
 use serde::Deserialize;
+use slipring_model::{Error, ErrorKind};
 use slipring_node::accounts::{Right, check};
-use slipring_node::{Node, StopAdvice};
+use slipring_node::{Node, dismiss_rival};
 
+use super::failure::Failure;
 use super::parameters::Parameters;
 
 /// Whether the process runs. /health is the same as /healthz, for clients of older systems.
@@ -30,38 +32,36 @@ pub(super) async fn alive(State(text): State<Option<&'static str>>) -> &'static 
 ///   is_voter, is_whole and lag, in log entries. own.load has the requests of a member's clients since its start:
 ///   rejected, unknown, and the histograms reads and writes, in which entry n counts durations of up to 2^n
 ///   microseconds that no earlier entry counts. Its at_ms is the time of the report on a steady clock of that member.
-///   wanted_copies is the number of copies that a bucket asks for in a cluster of this size.
-///   `{ properties = { version.type = "string", nodes.items.properties.version.type = ["string", "null"],
+///   wanted_copies is the number of copies that a bucket asks for in a cluster of this size. waits has the obstacles
+///   to moves and to the replacement of nodes, each with the command that ends it, or null. alerts has other matters for
+///   an operator. move_progress has estimates while partitions move. reserved_stop is the node that may stop next.
+///   `{ properties = { waits = { type = "array", items = { type = "object", properties = { reason.type = "string",
+///   remedy.type = ["string", "null"] } } }, alerts = { type = "array", items.type = "string" },
+///   reserved_stop.type = ["string", "null"], move_progress = { type = ["object", "null"], properties = {
+///   bytes_left.type = ["integer", "null"], bytes_per_second.type = ["integer", "null"],
+///   seconds_left.type = ["integer", "null"] } },
+///   version.type = "string", nodes.items.properties.version.type = ["string", "null"],
 ///   buckets.items.properties.wanted_copies.type = "integer",
 ///   wholeness.properties.outage = { type = "array", items.type = "string" } } }`
 pub(super) async fn cluster(State(node): State<Node>) -> impl IntoResponse {
     Json(slipring_node::status_json(&node).await)
 }
 
-/// The parameters of the question whether a node may be stopped.
-#[derive(Deserialize)]
-pub(super) struct Stop {
-    /// Whether every bucket must stay available, too.
-    #[serde(default, deserialize_with = "slipring_input::field::boolean")]
-    strict: bool,
-}
-
-/// Whether any one node may be stopped now: no partition lacks a copy that it could have, and the layout group would
-/// keep a majority of its voters.
+/// Ends the alert about another cluster, on all members.
 ///
 /// # Operation
 /// - Tag: Cluster
-/// - Query `strict`: Also answer 503 if a stop is an outage of a bucket. `{ type = "boolean" }`
-/// - 200: A node may be stopped. outage lists the buckets that need every copy, and so fail until it returns.
-/// - 503 [`StopAdvice`]: No node should be stopped: is_whole, short, moving, reasons, outage.
-pub(super) async fn ok_to_stop(
+/// - Path `cluster`: The whole id of the other cluster, as the alert shows it.
+/// - 204: The other cluster counts as unrelated.
+/// - 409: The upgrade from 0.1.3 has not finished.
+pub(super) async fn dismiss(
     State(node): State<Node>,
-    Parameters(stop): Parameters<Stop>,
-) -> (StatusCode, Json<StopAdvice>) {
-    let advice = StopAdvice::of(&node.status().await);
-    let status =
-        if advice.allows_stop(stop.strict) { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    (status, Json(advice))
+    Path(cluster): Path<String>,
+) -> Result<StatusCode, Failure> {
+    let message = "that is not the id of a cluster; copy the whole id from the alert in `slipring status`";
+    let rival = cluster.parse().map_err(|_| Error::new(ErrorKind::Invalid, message))?;
+    dismiss_rival(&node, rival).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 /// The parameters of a readiness probe.

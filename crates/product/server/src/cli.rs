@@ -12,7 +12,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use slipring_client::credentials;
-use slipring_client::grammar::{FILE, MILLISECONDS, seconds_in};
+use slipring_client::grammar::{MILLISECONDS, seconds_in};
 use slipring_client::output::{self, note, say};
 use slipring_client::tls;
 
@@ -27,8 +27,8 @@ use crate::demo;
 use crate::disk_key::KeyCommand;
 use crate::recover;
 use crate::reload::Configuration;
-use crate::settings::{Origin, Place, Sources};
-use crate::{http, inputs, shell, sidecar, start, top, transfer};
+use crate::settings::{Origin, Sources};
+use crate::{clone, http, inputs, shell, sidecar, start, top, transfer};
 
 /// A peer-to-peer data store: replicated keys without a master, for Redis, HTTP and gRPC clients.
 #[derive(Parser)]
@@ -257,12 +257,11 @@ enum Command {
     /// Check whether any one node may be stopped now.
     ///
     /// That is so if no partition lacks a copy that it could have. The exit code is 1 if not.
-    OkToStop {
-        /// Also exit with 1 if a stop is an outage of a bucket, as in a cluster of one or two nodes.
-        #[arg(long)]
-        strict: bool,
-        #[command(flatten)]
-        waiting: Waiting,
+    OkToStop(client::Stop),
+    /// End the alert about another cluster that is unrelated to this one.
+    Dismiss {
+        /// The id of the other cluster, as the alert in `slipring status` shows it.
+        cluster: String,
     },
     /// Show or finish an upgrade that `start --hold-upgrade` holds.
     #[command(subcommand)]
@@ -277,20 +276,13 @@ enum Command {
     ///
     /// Without --lost, the command shows the state in the data directory, and changes nothing. With --lost, the node
     /// becomes the only voter, and the named nodes are given up. Layout changes that only those nodes know are lost.
-    Recover {
-        /// A node that will never return: its name, the beginning of its id, or one of its addresses. May be repeated.
-        #[arg(long, value_name = "NODE")]
-        lost: Vec<String>,
-        /// Give this user a new password and all permissions, in the whole cluster. This happens at the next start of the
-        /// node. The password comes from a prompt, or from the first line of the input.
-        #[arg(long, value_name = "USER", conflicts_with = "lost")]
-        admin: Option<String>,
-        /// A file with the new password of --admin.
-        #[arg(long, value_name = "FILE", value_parser = FILE, requires = "admin")]
-        new_password_file: Option<PathBuf>,
-        #[command(flatten)]
-        place: Place,
-    },
+    Recover(recover::Options),
+    /// Turn a copied data directory into a node of a cluster of its own.
+    ///
+    /// Run it on the copy of each node, with the same NAME, and then start the copies with --join and each other's addresses. The
+    /// clone has the data and the users of the original. It never contacts the original's nodes or regions, and has no schedule of
+    /// backups.
+    Clone(clone::Options),
     /// Replace the disk key of a stopped node.
     #[command(subcommand)]
     Key(KeyCommand),
@@ -488,13 +480,12 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<bool> {
             client.set_state(&name, state, &force, &waiting)?;
         }
         Command::Replace { dead, by, force, waiting } => client.replace(&dead, &by, &force, &waiting)?,
-        Command::OkToStop { strict, waiting } => return client.ok_to_stop(&waiting, strict),
+        Command::OkToStop(stop) => return stop.run(&client),
+        Command::Dismiss { cluster } => client.dismiss(&cluster)?,
         Command::Upgrade(command) => command.run(&client)?,
         Command::Health(health) => return health.check(&client),
-        Command::Recover { admin: Some(name), new_password_file, place, .. } => {
-            recover::set_administrator(&place.settings(own)?, &name, new_password_file.as_deref())?;
-        }
-        Command::Recover { lost, place, .. } => recover::run(&place.settings(own)?, &lost, cli.json)?,
+        Command::Recover(options) => options.run(own, cli.json)?,
+        Command::Clone(options) => options.run(own, cli.json)?,
         Command::Key(command) => command.run(own)?,
         Command::Config { sources } => show_config(sources, own, cli.json)?,
         Command::Completions { shell } => write_completions(shell)?,

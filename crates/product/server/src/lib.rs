@@ -11,6 +11,7 @@ mod audit_log;
 mod certificate;
 mod cli;
 mod client;
+mod clone;
 mod data_dir;
 mod declared;
 mod demo;

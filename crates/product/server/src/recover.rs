@@ -1,11 +1,14 @@
-//! `slipring recover`: restores the layout group on a stopped node after the loss of its majority, or an administrator.
+//! `slipring recover`: restores the layout group on a stopped node after the loss of its majority, an administrator, or the id
+//! of a node.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use clap::ArgMatches;
 use serde::Serialize;
 use serde_json::json;
 use slipring_client::credentials::new_password;
+use slipring_client::grammar::FILE;
 use slipring_client::output::say;
 use slipring_model::NodeId;
 use slipring_model::bucket::EngineKind;
@@ -14,7 +17,38 @@ use slipring_storage::{DataDir, MetaStore};
 
 use crate::client::table;
 use crate::owner::Owner;
-use crate::settings::Settings;
+use crate::settings::{Place, Settings};
+
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// A node that will never return: its name, the beginning of its id, or one of its addresses. May be repeated.
+    #[arg(long, value_name = "NODE")]
+    lost: Vec<String>,
+    /// Give this user a new password and all permissions, in the whole cluster. This happens at the next start of the
+    /// node. The password comes from a prompt, or from the first line of the input.
+    #[arg(long, value_name = "USER", conflicts_with = "lost")]
+    admin: Option<String>,
+    /// A file with the new password of --admin.
+    #[arg(long, value_name = "FILE", value_parser = FILE, requires = "admin")]
+    new_password_file: Option<PathBuf>,
+    /// Let this directory take its place back from a copy that was started elsewhere. Stop the copy first. Never use it on the
+    /// older of the two: the cluster would count on writes that it lacks.
+    #[arg(long, conflicts_with_all = ["lost", "admin"])]
+    reclaim: bool,
+    #[command(flatten)]
+    place: Place,
+}
+
+impl Options {
+    pub(crate) fn run(self, matches: &ArgMatches, is_json: bool) -> anyhow::Result<()> {
+        let settings = self.place.settings(matches)?;
+        match &self.admin {
+            Some(name) => set_administrator(&settings, name, self.new_password_file.as_deref()),
+            None if self.reclaim => reclaim(&settings, is_json),
+            None => run(&settings, &self.lost, is_json),
+        }
+    }
+}
 
 /// What one bucket loses with the nodes that are given up.
 #[derive(Serialize)]
@@ -26,7 +60,7 @@ struct BucketLosses {
 }
 
 /// Claims the data directory of a stopped node, and reads its state.
-fn open(settings: &Settings) -> anyhow::Result<(DataDir, MetaStore, Remains)> {
+pub(crate) fn open(settings: &Settings) -> anyhow::Result<(DataDir, MetaStore, Remains)> {
     settings.check_used()?;
     let directory = crate::data_dir::claim(settings)?;
     let meta = directory.meta()?;
@@ -35,8 +69,23 @@ fn open(settings: &Settings) -> anyhow::Result<(DataDir, MetaStore, Remains)> {
     Ok((directory, meta, remains))
 }
 
+fn reclaim(settings: &Settings, is_json: bool) -> anyhow::Result<()> {
+    let _owner = Owner::of(&settings.data);
+    settings.check_used()?;
+    let directory = crate::data_dir::claim(settings)?;
+    slipring_node::reclaim(&directory.meta()?)?;
+    match is_json {
+        true => say!("{}", json!({ "ok": true })),
+        false => say!(
+            "Now start this node as usual. It takes its place back, and receives the writes that it has missed from the other \
+             replicas. Never start the copy again, except as a clone."
+        ),
+    }
+    Ok(())
+}
+
 /// Gives a user a new password and all permissions, from the next start of the node on.
-pub(crate) fn set_administrator(settings: &Settings, name: &str, file: Option<&Path>) -> anyhow::Result<()> {
+fn set_administrator(settings: &Settings, name: &str, file: Option<&Path>) -> anyhow::Result<()> {
     let _owner = Owner::of(&settings.data);
     let (_directory, meta, _) = open(settings)?;
     let password = new_password(name, file)?;
@@ -49,7 +98,7 @@ pub(crate) fn set_administrator(settings: &Settings, name: &str, file: Option<&P
 }
 
 /// Shows the state in the data directory. With names of lost nodes, recovers the cluster without them.
-pub(crate) fn run(settings: &Settings, lost: &[String], is_json: bool) -> anyhow::Result<()> {
+fn run(settings: &Settings, lost: &[String], is_json: bool) -> anyhow::Result<()> {
     let _owner = Owner::of(&settings.data);
     let (_directory, meta, remains) = open(settings)?;
     let lost: BTreeSet<NodeId> =

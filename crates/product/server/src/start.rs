@@ -136,6 +136,7 @@ async fn serve(
         .script_timeout(Duration::from_millis(settings.script_timeout_ms))
         .replace_self(settings.replace_self)
         .hold_upgrade(settings.hold_upgrade)
+        .background_cap(settings.background_cap)
         .secret(inputs.secret);
     let started = tokio::select! {
         started = join_and_wait(with_applications(builder, settings, &directory), settings, &seeds, inputs.password) => {
@@ -176,6 +177,16 @@ async fn serve(
         () = stdin_closed(), if supervision.exit_with_stdin => None,
         reason = failed.wait_for(Option::is_some) => reason.ok().and_then(|reason| reason.clone()),
     };
+    if settings.leave_on_stop && reason.is_none() {
+        note!("slipring: handing over the data of this node; send a second signal to stop at once");
+        tokio::select! {
+            () = stop.next() => anyhow::bail!("stopped by a second signal, before this node had left; its next start continues"),
+            left = node.leave() => match left {
+                Ok(()) => note!("slipring: this node has left its cluster"),
+                Err(error) => note!("slipring: {}", error.message),
+            },
+        }
+    }
     note!("slipring: stopping; send a second signal to stop at once");
     stopping.send_replace(true);
     // The node knows nothing of a request until its body has arrived.
@@ -219,7 +230,10 @@ async fn join_and_wait(
         let _ = node.shutdown().await;
         return Err(error);
     }
-    await_share(&node).await;
+    // A signal during this wait would end the node without a hand-over.
+    if !settings.leave_on_stop {
+        await_share(&node).await;
+    }
     Ok(node)
 }
 

@@ -8,7 +8,8 @@ use slipring_input::address::{self, HTTP_PORT};
 use slipring_model::ClusterId;
 use slipring_ring::Layout;
 
-use crate::client::{Client, is_local};
+use crate::client::Client;
+use crate::client::status::is_local;
 use crate::http::{HttpPort, is_secure};
 
 /// The time limit for the layout. A node answers from its memory.

@@ -82,7 +82,7 @@ struct Progress {
 /// The parts of the cluster's status that concern moves. Earlier releases have none of them.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Outlook {
+pub(super) struct Outlook {
     move_progress: Option<BytesLeft>,
     waits: Vec<Wait>,
 }
@@ -104,7 +104,7 @@ struct Wait {
 
 impl Outlook {
     /// The known figures, each after a comma.
-    fn figures(&self) -> String {
+    pub(super) fn figures(&self) -> String {
         let BytesLeft { bytes_left, bytes_per_second, seconds_left } = self.move_progress.unwrap_or_default();
         let figures = [
             bytes_left.map(|bytes| format!(", {} left", HumanBytes(bytes))),

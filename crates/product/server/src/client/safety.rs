@@ -7,8 +7,9 @@ use slipring_client::grammar::SECONDS;
 use slipring_client::output::{explain, note, say};
 use slipring_node::{StopAdvice, Wholeness};
 
-use super::{Client, cluster, few};
+use super::{Answer, Client, at, cluster, few, status};
 
+const RESERVATION: &str = "/v1/cluster/ok-to-stop/reservation";
 /// The interval between two requests.
 const INTERVAL: Duration = Duration::from_millis(250);
 /// The highest timeout, which avoids an overflow.
@@ -51,18 +52,64 @@ pub(super) fn tell(StopAdvice { wholeness, outage }: &StopAdvice) -> anyhow::Res
     Ok(())
 }
 
-impl Client {
-    /// Prints whether one node may be stopped now. With --wait, waits until one may.
-    pub(crate) fn ok_to_stop(&self, waiting: &Waiting, is_strict: bool) -> anyhow::Result<bool> {
-        Ok(self.wait_until_whole(waiting.deadline())?.allows_stop(is_strict))
-    }
+/// The options of `slipring ok-to-stop`.
+#[derive(clap::Args)]
+pub(crate) struct Stop {
+    /// Also exit with 1 if a stop is an outage of a bucket, as in a cluster of one or two nodes.
+    #[arg(long)]
+    strict: bool,
+    /// Reserve the stop for the node that is asked. No other node is granted one until this node has started again, or has left.
+    #[arg(long)]
+    reserve: bool,
+    /// End the reservation of the node that is asked, because it will not be stopped after all.
+    #[arg(long, conflicts_with_all = ["reserve", "strict", "wait"])]
+    release: bool,
+    #[command(flatten)]
+    waiting: Waiting,
+}
 
+impl Stop {
+    /// Prints whether one node may be stopped now, and returns that. With --wait, waits until one may.
+    pub(crate) fn run(&self, client: &Client) -> anyhow::Result<bool> {
+        if self.release {
+            return client.done(&client.ask("DELETE", RESERVATION, None)?).map(|()| true);
+        }
+        let ask = || if self.reserve { client.reserve_stop(self.strict) } else { client.stop_advice() };
+        let is_allowed = client.wait_for_advice(self.waiting.deadline(), &ask)?.allows_stop(self.strict);
+        // The exit code must not depend on these details.
+        if !client.is_json
+            && (self.reserve || !is_allowed)
+            && let Ok(cluster) = client.ask_json("GET", "/v1/cluster", None)
+        {
+            match is_allowed {
+                true if at(&cluster, "/reserved_stop").is_null() => {
+                    note!(
+                        "slipring: nothing is reserved until the upgrade has finished, so stop only one node at a time"
+                    );
+                }
+                true => say!("the stop is reserved for this node"),
+                false => status::tell_obstacles(&cluster)?,
+            }
+        }
+        Ok(is_allowed)
+    }
+}
+
+impl Client {
     /// Waits until the cluster is whole, or until the deadline. Prints the state, and returns it.
     pub(super) fn wait_until_whole(&self, deadline: Option<Instant>) -> anyhow::Result<StopAdvice> {
+        self.wait_for_advice(deadline, &|| self.stop_advice())
+    }
+
+    fn wait_for_advice(
+        &self,
+        deadline: Option<Instant>,
+        ask: &dyn Fn() -> anyhow::Result<StopAdvice>,
+    ) -> anyhow::Result<StopAdvice> {
         let mut told = Instant::now();
         loop {
             let is_over = deadline.is_none_or(|deadline| Instant::now() >= deadline);
-            match self.stop_advice() {
+            match ask() {
                 Ok(advice) if advice.wholeness.is_whole || is_over => {
                     match self.is_json {
                         true => say!("{}", serde_json::to_string(&advice)?),
@@ -88,7 +135,16 @@ impl Client {
     }
 
     fn stop_advice(&self) -> anyhow::Result<StopAdvice> {
-        let answer = self.ask("GET", "/v1/cluster/ok-to-stop", None)?;
+        self.read_advice(&self.ask("GET", "/v1/cluster/ok-to-stop", None)?)
+    }
+
+    fn reserve_stop(&self, is_strict: bool) -> anyhow::Result<StopAdvice> {
+        let answer = self.ask("POST", &format!("{RESERVATION}?strict={is_strict}"), None)?;
+        // Release 0.1.3 has no reservations, and the loop that upgrades it must still run.
+        if answer.status == 404 { self.stop_advice() } else { self.read_advice(&answer) }
+    }
+
+    fn read_advice(&self, answer: &Answer) -> anyhow::Result<StopAdvice> {
         match serde_json::from_slice(&answer.body) {
             Ok(advice) => Ok(advice),
             // Releases before 0.1.3 report no outage.

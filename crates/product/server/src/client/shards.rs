@@ -35,7 +35,7 @@ pub(super) fn tell(status: &Status) -> anyhow::Result<()> {
         let numbers: Vec<String> = leaderless.map(|shard| shard.shard.to_string()).collect();
         if !numbers.is_empty() {
             explain!(
-                "bucket \"{}\" has no leader in shard {}; if that lasts, start or reconnect a majority of the replicas",
+                "bucket \"{}\" has no leader in shard {}; if that lasts, start or reconnect the nodes of its replicas",
                 bucket.name,
                 few(&numbers)
             );

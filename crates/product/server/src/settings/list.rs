@@ -168,6 +168,10 @@ settings! {
         /// The time in milliseconds until a dead node counts as lost, and other nodes take over its share. 0 disables this.
         /// Must be the same on all nodes, at least 1,000, and longer than a restart.
         replace_after_ms: u64 = 0, MILLISECONDS, "SLIPRING_REPLACE_AFTER_MS";
+        /// At SIGTERM or Ctrl-C, hand over the data and the vote of this node, and leave the cluster for good. For machines of an
+        /// autoscaler. The data directory cannot be started again.
+        #[arg(num_args = 0..=1, default_missing_value = "true")]
+        leave_on_stop: bool = false, SWITCH, "SLIPRING_LEAVE_ON_STOP";
     }
     "Network" {
         /// The address or host name to listen on. Any address but loopback needs TLS and a user with a password, or

@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use indicatif::HumanBytes;
-use slipring_apps::blobs::{BlobStatus, Census};
+use slipring_apps::blobs::{BlobStatus, Census, SERVICE as BLOBS};
 use slipring_client::output::{explain, say};
 use slipring_node::Status;
 
-use crate::client::{BLOBS, Client, Waiting, table};
+use crate::client::{Client, Waiting, table};
 
 const INTERVAL: Duration = Duration::from_millis(250);
 

@@ -1,0 +1,68 @@
+//! Routes for the stop of a node: whether it is safe, and its reservation.
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Json;
+use serde::Deserialize;
+use slipring_node::{Node, StopAdvice, StopReservation};
+
+use super::failure::Failure;
+use super::json::JsonBody;
+use super::parameters::Parameters;
+
+/// The parameters of the question whether a node may be stopped.
+#[derive(Deserialize)]
+pub(super) struct Stop {
+    /// Whether every bucket must stay available, too.
+    #[serde(default, deserialize_with = "slipring_input::field::boolean")]
+    strict: bool,
+}
+
+/// Whether any one node may be stopped now: no partition lacks a copy that it could have, and the layout group would
+/// keep a majority of its voters.
+///
+/// # Operation
+/// - Tag: Cluster
+/// - Query `strict`: Also answer 503 if a stop is an outage of a bucket. `{ type = "boolean" }`
+/// - 200: A node may be stopped. outage lists the buckets that need every copy, and so fail until it returns.
+/// - 503 [`StopAdvice`]: No node should be stopped: is_whole, short, moving, reasons, outage.
+pub(super) async fn advise(
+    State(node): State<Node>,
+    Parameters(stop): Parameters<Stop>,
+) -> (StatusCode, Json<StopAdvice>) {
+    stop.answer(StopAdvice::of(&node.status().await))
+}
+
+/// Reserves the next stop for this node, if it may be stopped now. No other node is granted a stop until this one has started again,
+/// has left the cluster, or has released it. Until an upgrade from 0.1.3 has finished, nothing is reserved.
+///
+/// # Operation
+/// - Tag: Cluster
+/// - Query `strict`: Also answer 503 if a stop is an outage of a bucket. `{ type = "boolean" }`
+/// - 200: This node may be stopped.
+/// - 503 [`StopAdvice`]: It must not be stopped, and nothing was reserved.
+pub(super) async fn reserve(
+    State(node): State<Node>,
+    Parameters(stop): Parameters<Stop>,
+    _: JsonBody,
+) -> Result<(StatusCode, Json<StopAdvice>), Failure> {
+    Ok(stop.answer(StopReservation(&node).reserve(stop.strict).await?))
+}
+
+/// Ends the reservation of this node, if it has one.
+///
+/// # Operation
+/// - Tag: Cluster
+/// - 204: This node has no reservation.
+pub(super) async fn release(State(node): State<Node>) -> Result<StatusCode, Failure> {
+    StopReservation(&node).release().await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+impl Stop {
+    fn answer(&self, advice: StopAdvice) -> (StatusCode, Json<StopAdvice>) {
+        let status =
+            if advice.allows_stop(self.strict) { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+        (status, Json(advice))
+    }
+}

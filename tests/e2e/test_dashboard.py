@@ -235,16 +235,57 @@ def test_ring_shows_partitions_that_move(page):
         first = cluster.nodes[0]
         spare = cluster.join((*LOCAL, "--spare"))
         cluster.wait_until_whole()
+        name = cluster.status(3)["node"][:8]
         page.open(first)
         # A move to a node that is down does not end.
         spare.kill()
         slipring("restore", spare.peer, "--force", node=first)
         page.wait_for("192 moving", ".ring")
         assert sorted(row[4] for row in page.rows("Nodes")) == ["0 → 192", *["256 → 192"] * 3]
+        told = page.wait_for("The moves of 192 partitions wait for node", ".waits")
+        assert f"slipring remove --lost {name}" in told
+        assert re.search(r"192 partitions, [\d.]+ \w*B left", page.wait_for(" left", ".pending"))
         spare.start()
         page.wait_for("The cluster is healthy", "#banner")
         wait_until("the moves have ended", lambda: [row[4] for row in page.rows("Nodes")] == ["192"] * 4)
         assert page.run("document.querySelector('.moves').getAttribute('d')") == ""
+        assert page.text(".pending") == ""
+
+
+def test_banner_names_the_node_that_has_reserved_a_stop(page):
+    with contextlib.closing(Cluster(3, LOCAL)) as cluster:
+        page.open(cluster.nodes[0])
+        for index, advice in enumerate(("Only node {} may be stopped", "Stop no node now")):
+            holder, name = cluster.nodes[index], cluster.status(index)["node"][:8]
+            slipring("ok-to-stop", "--reserve", "--wait", node=holder)
+            page.wait_for(f"Node {name} has reserved the next stop", "#banner")
+            page.wait_for(advice.format(name), "#banner")
+            slipring("ok-to-stop", "--release", node=holder)
+            page.wait_for("The cluster is healthy", "#banner")
+
+
+def test_waits_alerts_and_estimates_stay_text(filled, page):
+    added = {
+        "waits": [{"reason": MARKUP, "remedy": f"`{MARKUP}`"}, {"reason": "votes move", "remedy": None}],
+        "alerts": [f"another cluster runs at {MARKUP}: run `slipring dismiss 1`"],
+        "moving": 7,
+        "move_progress": {"bytes_left": 3 << 30, "bytes_per_second": 10 << 20, "seconds_left": 307},
+    }
+    page.open(filled.nodes[0])
+    page.run(
+        """const fetchUnchanged = fetch;
+        fetch = async (address, options) => {
+          const answer = await fetchUnchanged(address, options);
+          return answer.url.endsWith("/v1/cluster") ? Response.json({ ...(await answer.json()), ...ADDED }) : answer;
+        }; 0""".replace("ADDED", json.dumps(added))
+    )
+    page.wait_for(f"Another cluster runs at {MARKUP}: run slipring dismiss 1.", "#banner")
+    page.wait_for("7 partitions, 3 GiB left, 10 MiB/s, about 5 min", ".pending")
+    assert page.text(".waits") == f"{MARKUP}. `{MARKUP}`Votes move. This ends by itself."
+    assert page.run("document.querySelectorAll('img').length") == 0
+    for width, scheme in ((1280, "light"), (360, "dark")):
+        page.look(width, scheme=scheme)
+        assert page.barriers() == [], scheme
 
 
 def test_conflicts_and_siblings_are_shown_as_text(page):

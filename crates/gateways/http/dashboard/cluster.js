@@ -17,9 +17,12 @@ import { ApiError, get, refusal } from "./api.js";
  *   durability: string, on_conflict: string, ttl_ms: number | null, scope?: string, on_full?: string,
  *   quorum?: string }} Policy
  * @typedef {{ number: number, name: string, copies: number, wanted_copies: number, policy: Policy, shards?: Shard[] }} Bucket
+ * @typedef {{ reason: string, remedy: string | null }} Wait
+ * @typedef {{ bytes_left: number | null, bytes_per_second: number | null, seconds_left: number | null }} MoveProgress
  * @typedef {{ cluster: string, node: string, epoch: number, partitions: number, nodes: Member[], buckets: Bucket[],
  *   moving: number, under_replicated: number, layout_leader: string | null, layout_voters: string[], clocks_agree: boolean,
- *   wholeness: { is_whole: boolean, short: number, reasons: string[], outage?: string[] }, rival: string | null }} Status
+ *   wholeness: { is_whole: boolean, short: number, reasons: string[], outage?: string[] }, rival: string | null,
+ *   waits?: Wait[], alerts?: string[], move_progress?: MoveProgress | null, reserved_stop?: string | null }} Status
  * @typedef {{ id: string, region: string, member: number, role: string, is_own: boolean, is_connected: boolean,
  *   problem: string | null, round_trip_ms: number | null, nodes: { http: string }[] }} Region
  * @typedef {{ bucket: string, member: number, lag_seconds: number, lag_keys: number, partitions: number, compared: number,

@@ -39,10 +39,11 @@ export function judge(status, federation, backups) {
 }
 
 /** @param {Status} status */
-function detail({ nodes, wholeness, under_replicated }) {
+function detail({ nodes, wholeness, under_replicated, reserved_stop }) {
   const answering = `Nodes that answer: ${nodes.filter((node) => node.own).length} of ${nodes.length}.`;
   if (wholeness.short > 0) return `${answering} Some keys lack a copy, so stop no node now.`;
   if (!wholeness.is_whole) return `${answering} Stop no node now.`;
+  if (reserved_stop) return `${answering} Only node ${nodeName(reserved_stop)} may be stopped.`;
   if (under_replicated > 0) return `${answering} Some buckets ask for more copies than there are nodes: add nodes.`;
   if (wholeness.outage?.length) return `${answering} Stopping a node is an outage of: ${wholeness.outage.join(", ")}.`;
   return `${answering} Every key has all its copies, and one node may be stopped.`;
@@ -79,6 +80,11 @@ function* ofCluster(status) {
   }
   if (!status.clocks_agree && status.nodes.every((node) => node.own)) {
     yield bad("The clocks disagree, so writes with an expiry are refused.", "Run a time service on every node.");
+  }
+  for (const alert of status.alerts ?? []) yield warn("Alert:", sentence(alert));
+  if (status.reserved_stop) {
+    const step = "Restart or remove it. If it will not stop after all, run `slipring ok-to-stop --release` on it.";
+    yield warn(`Node ${nodeName(status.reserved_stop)} has reserved the next stop.`, step);
   }
 }
 

@@ -1,16 +1,16 @@
-// The ring, the load and the nodes.
+// What the cluster waits for, its moves, the ring, the load and the nodes.
 
 import { ApiError, get, path, refusal } from "../api.js";
 import { latencyChart, rateChart } from "../chart.js";
 import { cluster, knownStatus, members, short } from "../cluster.js";
 import { html } from "../dom.js";
-import { count, duration, rate, size, UNKNOWN } from "../format.js";
+import { count, counted, duration, rate, sentence, size, UNKNOWN } from "../format.js";
 import { latest, percentile, requests, sum } from "../rates.js";
 import { ring } from "../ring.js";
 import { addView, go, link } from "../view.js";
 import { badge, bucketField, card, nodeColours, nodeLabel, note, refused, table } from "../widgets.js";
 
-/** @import { Member, Status } from "../cluster.js" */
+/** @import { Member, Status, Wait } from "../cluster.js" */
 /** @import { Placement } from "../ring.js" */
 
 /** The last placement. It changes only with the epoch. @type {{ bucket: string, placement: Placement } | undefined} */
@@ -35,11 +35,33 @@ addView({
     );
     const charts = [card("Requests", rateChart()), card("Latency", latencyChart(requests))];
     return [
+      // The frame is always there, so that the elements below keep their places and the focus.
+      html("div", { class: "stack pending" }, waiting(status.waits ?? []), moves(status)),
       html("div", { class: "overview" }, picture, charts),
       nodes(status, placement instanceof ApiError ? undefined : placement, bucket, chosen),
     ];
   },
 });
+
+/** @param {Wait[]} waits */
+function waiting(waits) {
+  const items = waits.map(({ reason, remedy }) =>
+    html("li", {}, sentence(reason), " ", remedy ? html("code", {}, remedy) : "This ends by itself."),
+  );
+  return items.length > 0 && card("The cluster waits", html("ul", { class: "waits" }, items));
+}
+
+/** @param {Status} status */
+function moves({ moving, move_progress }) {
+  const { bytes_left, bytes_per_second, seconds_left } = move_progress ?? {};
+  const figures = [
+    counted(moving, "partition"),
+    typeof bytes_left === "number" && `${size(bytes_left)} left`,
+    typeof bytes_per_second === "number" && `${size(bytes_per_second)}/s`,
+    typeof seconds_left === "number" && `about ${duration(Math.max(1, seconds_left) * 1000)}`,
+  ];
+  return moving > 0 && card("Moves", html("p", {}, figures.filter(Boolean).join(", ")));
+}
 
 /** @param {Status} status @param {string} bucket */
 async function placementOf(status, bucket) {

@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures::future::join_all;
 use slipring_discovery::{Discovery, StaticSeeds};
 use slipring_model::{Backoff, ClusterId, Moment, NodeId};
+use slipring_ring::{Layout, clone_id};
 use slipring_tasks::coarse_sleep;
 use slipring_wire::Hello;
 
@@ -20,6 +22,8 @@ const CONFIRMATION_PAUSE: Duration = Duration::from_secs(2);
 /// The delays between two looks at the join addresses, and the most addresses in one look.
 const LOOKS: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(60));
 const LOOKED_AT_MAX: usize = 8;
+/// A join address counts as that of another cluster after so many refusals in a row.
+const REFUSALS_NEEDED: usize = 3;
 
 impl Bootstrap {
     /// Notes that a node has dialled this node's address. Members dial the addresses in their layout.
@@ -36,7 +40,7 @@ impl Bootstrap {
         }
         let protection = self.wanted.protection;
         if is_member {
-            self.rivals.sight(cluster, Sighting::Dials(by.peer_address.clone()));
+            self.rivals.note_dial(cluster, &by.peer_address);
         }
         if !is_trusted && (protection == Protection::WithToken || !is_young) {
             return self.rivals.warn_of_stranger(&by.peer_address, cluster);
@@ -68,16 +72,35 @@ impl Bootstrap {
             for (_, entry) in layout.nodes().iter().filter(|(node, _)| self.peering.is_reachable(**node)) {
                 addresses.retain(|address| *address != entry.addresses.peer);
             }
+            let mut rivals = self.rivals.listed();
+            rivals.retain(|address, _| addresses.contains(address));
             let first = looked_at % addresses.len().max(1);
             addresses.rotate_left(first);
             addresses.truncate(LOOKED_AT_MAX);
             looked_at += addresses.len();
-            for answer in self.introductions.survey(addresses).await.answers {
-                if let Some(cluster) = answer.standing.cluster.filter(|cluster| self.is_other(*cluster)) {
-                    self.rivals.sight(cluster, Sighting::Listed(answer.address));
-                }
+            let clusters = join_all(addresses.iter().map(|address| self.cluster_at(address, &layout))).await;
+            for (address, cluster) in addresses.into_iter().zip(clusters) {
+                match cluster.filter(|cluster| self.is_other(*cluster)) {
+                    Some(cluster) => rivals.insert(address, cluster),
+                    None => rivals.remove(&address),
+                };
+            }
+            self.rivals.set_listed(rivals);
+        }
+    }
+
+    /// A cluster with another authority does not tell its id. Its address then gives the id by which an operator dismisses it.
+    async fn cluster_at(&self, address: &str, layout: &Layout) -> Option<ClusterId> {
+        for _ in 0..REFUSALS_NEEDED {
+            match self.introductions.introduce(address).await {
+                Ok(told) => return told.standing.cluster,
+                Err(Unmet::Paused(_) | Unmet::Silent(_)) => return None,
+                // A node that is about to join has no certificate yet.
+                Err(Unmet::Refused(_)) => coarse_sleep(CONFIRMATION_PAUSE).await,
             }
         }
+        let is_of_member = layout.nodes().values().any(|entry| entry.addresses.peer == address);
+        (!is_of_member).then(|| clone_id(layout.cluster(), address))
     }
 
     /// A sentence for each other cluster that this node has met, unless an operator has dismissed it.

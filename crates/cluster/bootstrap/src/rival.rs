@@ -51,7 +51,10 @@ pub(crate) enum Sighting {
 pub(crate) struct Rivals {
     /// Whether this start founds a cluster alone, or has tried to.
     pub(crate) is_founding: AtomicBool,
-    sightings: Mutex<BTreeMap<ClusterId, Sighting>>,
+    /// The clusters that have dialled this node since its start, each with the address of a member.
+    dialling: Mutex<BTreeMap<ClusterId, String>>,
+    /// The join addresses at which the latest look has found another cluster.
+    listed: Mutex<BTreeMap<String, ClusterId>>,
     has_warned: AtomicBool,
     known: watch::Sender<Known>,
 }
@@ -69,15 +72,30 @@ impl Rivals {
         self.is_founding.store(true, Ordering::Release);
     }
 
-    pub(crate) fn sight(&self, cluster: ClusterId, sighting: Sighting) {
-        let mut sightings = self.sightings.lock();
-        if sightings.len() < SIGHTINGS_MAX {
-            sightings.entry(cluster).or_insert(sighting);
+    pub(crate) fn note_dial(&self, cluster: ClusterId, address: &str) {
+        let mut dialling = self.dialling.lock();
+        if dialling.len() < SIGHTINGS_MAX {
+            dialling.entry(cluster).or_insert_with(|| address.to_owned());
         }
     }
 
+    pub(crate) fn listed(&self) -> BTreeMap<String, ClusterId> {
+        self.listed.lock().clone()
+    }
+
+    pub(crate) fn set_listed(&self, listed: BTreeMap<String, ClusterId>) {
+        *self.listed.lock() = listed.into_iter().take(SIGHTINGS_MAX).collect();
+    }
+
     pub(crate) fn sightings(&self) -> BTreeMap<ClusterId, Sighting> {
-        self.sightings.lock().clone()
+        let listed = self.listed().into_iter().map(|(address, cluster)| (cluster, Sighting::Listed(address)));
+        let dialling = self
+            .dialling
+            .lock()
+            .clone()
+            .into_iter()
+            .map(|(cluster, address)| (cluster, Sighting::Dials(address)));
+        listed.chain(dialling).collect()
     }
 
     /// The first confirmed rival that dials within a time.

@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::failed::Failed;
-use super::handshake::{Proven, secure_dialled};
+use super::handshake::{Proven, Purpose, secure_dialled};
 use super::stream::Origin;
 use super::{Shared, links, stream};
 use crate::cluster_link::ClusterLink;
@@ -78,7 +78,7 @@ pub(super) async fn keep_dialling(shared: Arc<Shared>, peer: NodeId, hastened: A
 async fn dial(shared: &Shared, peer: NodeId, address: &str) -> Result<(), Failed> {
     let opening = async {
         let mut secured = secure_dialled(shared, connect(shared, address).await?).await?;
-        let proven = secured.greet(shared, Some(peer)).await?;
+        let proven = secured.greet(shared, Purpose::Peer(peer)).await?;
         Ok::<_, Failed>((proven, secured))
     };
     let (proven, secured) =
@@ -119,7 +119,9 @@ async fn ask_on(shared: &Shared, stream: PeerStream, request: Request) -> Result
         _ => ANSWER_BYTES_MAX,
     };
     let mut secured = secure_dialled(shared, stream).await?;
-    let Proven { hello, version, .. } = secured.greet(shared, None).await?;
+    let purpose =
+        if matches!(request, Request::Introduce(_)) { Purpose::Introduction } else { Purpose::Question };
+    let Proven { hello, version, .. } = secured.greet(shared, purpose).await?;
     secured.incoming.allow(bytes_max);
     let frame = Frame::new(shared.cluster(), 0, vec![Message::request(1, request)]);
     secured.outgoing.send(frame.encode_as(version)).await?;

@@ -72,6 +72,16 @@ pub(super) async fn secure_accepted(
     Secured::new(shared, TlsStream::from(stream), chain)
 }
 
+/// The reason for which a node dials.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// A connection with this peer.
+    Peer(NodeId),
+    Introduction,
+    /// Any other single question.
+    Question,
+}
+
 impl Secured {
     fn new(
         shared: &Shared,
@@ -90,12 +100,14 @@ impl Secured {
         self.peer.node
     }
 
-    /// Greets as the dialler. Without an `expected` node, the connection is for one question.
-    pub(super) async fn greet(
-        &mut self,
-        shared: &Shared,
-        expected: Option<NodeId>,
-    ) -> Result<Proven, Failed> {
+    /// Greets as the dialler.
+    pub(super) async fn greet(&mut self, shared: &Shared, purpose: Purpose) -> Result<Proven, Failed> {
+        let expected = if let Purpose::Peer(node) = purpose { Some(node) } else { None };
+        // An introduction asks which cluster a node belongs to, so a different one must not end it.
+        let as_seen = |hello: Hello| Hello {
+            cluster: hello.cluster.filter(|_| purpose != Purpose::Introduction),
+            ..hello
+        };
         let (is_question, node) = (expected.is_none(), self.peer.node);
         if Mutant::ShowSecretFirst.is_planted() && self.peer.distrust.is_some() {
             let secret = shared.credentials.token().map(|token| token.secret.0);
@@ -112,11 +124,11 @@ impl Secured {
         }
         let token = shared.credentials.token().filter(|_| is_question && self.peer.distrust.is_none());
         let secret = token.map(|token| token.secret.0);
-        let greeting = Greeting { hello: shared.hello(is_question), secret, to: expected };
+        let greeting = Greeting { hello: as_seen(shared.hello(is_question)), secret, to: expected };
         self.outgoing.send(greeting.encode()).await?;
         let answer = self.incoming.next().await?;
         let Greeting { hello, .. } = self.decode(&answer)?;
-        let version = shared.check(&hello, is_question)?;
+        let version = shared.check(&as_seen(hello.clone()), is_question)?;
         expected.map_or(Ok(()), |expected| check_expected(expected, node))?;
         match &self.peer.distrust {
             Some(distrust) if !is_question => Err(refused(node, distrust)),

@@ -127,6 +127,14 @@ async fn greeting_of_another_cluster_is_refused_by_both_sides() {
 }
 
 #[tokio::test]
+async fn introduction_finds_the_cluster_of_the_other_side() {
+    let (one, other) = (side(1, Some(OURS)).await, side(2, Some(THEIRS)).await);
+    let introduction = Request::Introduce(Default::default());
+    let asked = one.transport.ask(other.address.clone(), introduction, Duration::from_secs(5)).await;
+    assert_eq!(asked.expect("an answer").0.cluster, Some(THEIRS));
+}
+
+#[tokio::test]
 async fn a_frame_of_another_cluster_ends_the_connection_unread() {
     // At the time of their greetings, one of them belonged to no cluster yet.
     let (one, other) = (side(1, Some(OURS)).await, side(2, None).await);

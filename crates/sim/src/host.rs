@@ -46,6 +46,10 @@ pub(crate) struct Host {
     pub(crate) is_spare: bool,
     /// Whether a new node of this host takes the place of the former one by itself.
     pub(crate) replaces_itself: bool,
+    /// The zone of its node, unless that is the default one.
+    pub(crate) zone: Option<String>,
+    /// The time after which its next processes give up an absent node; 0 for never.
+    pub(crate) replace_after_ms: u64,
     /// The token of its node. Without one, the cluster has no certificates.
     pub(crate) token: Option<Token>,
     /// The request timeout of its next processes.
@@ -84,6 +88,8 @@ impl Host {
             follows: None,
             is_spare: false,
             replaces_itself: false,
+            zone: None,
+            replace_after_ms: 0,
             token: None,
             request_timeout_ms: REQUEST_TIMEOUT_MS,
             versions: None,
@@ -149,6 +155,8 @@ impl Host {
             as_new: self.disks.times_replaced() > 0 && !self.replaces_itself,
             follow: self.follows,
             request_timeout_ms: self.request_timeout_ms,
+            zone: self.zone.clone().unwrap_or_else(|| settings().zone),
+            replace_after_ms: self.replace_after_ms,
             ..settings()
         };
         let (sync_delay_ms, guest) = (Arc::clone(&self.sync_delay_ms), self.guest.clone());

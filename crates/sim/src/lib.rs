@@ -14,6 +14,7 @@ compile_error!(
      [build]\nrustflags = [\"--cfg\", \"tokio_unstable\"]\n"
 );
 
+pub mod availability;
 pub mod blobs;
 mod channels;
 pub mod check;

@@ -24,7 +24,7 @@ use bytes::Bytes;
 use fastrand::Rng;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use slipring_model::{ClusterId, NodeId};
+use slipring_model::{Bug, ClusterId, NodeId};
 use slipring_security::{Credentials, Distrust};
 use slipring_transport::{Identity, Inbox};
 use slipring_wire::{Frame, Greeting, Hello, Message, Reply, Request};
@@ -403,6 +403,10 @@ impl State {
             journal.note(format_args!("host {low} and host {high} refuse each other"));
             return self.pair(low, high).0.redial_at(now + REFUSED_MS);
         }
+        if Bug::CopyTakesId.is_planted() {
+            self.drop_earlier_start(low, &high_hello, journal);
+            self.drop_earlier_start(high, &low_hello, journal);
+        }
         // These two hosts have no connection, so one with the same node leads to another start at another address.
         if self.connected_host(low, high_hello.node).is_some()
             || self.connected_host(high, low_hello.node).is_some()
@@ -417,6 +421,14 @@ impl State {
         self.pair(low, high).0.open(now, low_hello.node, high_hello.node);
         self.port(low).deliveries.push(Delivery::Connected(high_hello));
         self.port(high).deliveries.push(Delivery::Connected(low_hello));
+    }
+
+    /// Ends the connection of a host with an earlier start of the node that greets it.
+    fn drop_earlier_start(&mut self, host: usize, later: &Hello, journal: &Journal) {
+        let Some(other) = self.connected_host(host, later.node) else { return };
+        if self.port(other).life.as_ref().is_some_and(|life| life.hello.incarnation < later.incarnation) {
+            self.close(host, other, journal, "replaced by a later start");
+        }
     }
 
     /// Delivers the questions that are due. One that cannot be delivered is dropped, so that its sender gets an error.

@@ -166,11 +166,16 @@ impl World {
         if self.host(host).process.is_some() {
             return;
         }
-        let expected = self.expected;
-        let is_founder = expected.is_none() && host == 0 && self.host(0).lives() == 0;
+        let is_founder = self.expected.is_none() && host == 0 && self.host(0).lives() == 0;
         let others = (0..self.founders).filter(|other| *other != host);
         let seeds =
             if is_founder { Vec::new() } else { others.map(|other| self.network.address(other)).collect() };
+        self.start_with(host, seeds);
+    }
+
+    /// Starts the process of a host that has none, with these addresses to join.
+    pub(crate) fn start_with(&mut self, host: usize, seeds: Vec<String>) {
+        let expected = self.expected;
         self.ledger.repair_disk(host);
         let network = Arc::clone(&self.network);
         let host = self.host(host);

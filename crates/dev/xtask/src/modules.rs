@@ -154,7 +154,7 @@ const MODULES: &[(&str, &str)] = &[
     ("service", "cell order cell/sloppy losers query bundle codec redis key_event keyspace contract cells"),
     (
         "sim",
-        "bin history journal plan violation check network pure report workload guest host ledger shrink world operator supervisor faults recovery run time forming drills conversion pairs kit fields limits channels strong collections swaps logs federation merging one_client sloppy blobs hunt",
+        "bin history journal plan violation check network pure report workload guest host ledger shrink world operator supervisor faults recovery run time forming drills conversion pairs kit fields limits channels strong collections swaps availability logs federation merging one_client sloppy blobs hunt",
     ),
     (
         "storage",

@@ -89,6 +89,24 @@ struct Cli {
     /// Plant a swap without the fence.
     #[arg(long, requires = "swaps")]
     swap_without_fence: bool,
+    /// Check that data is served and the cluster heals, without an operator, while machines die, leave, join and are copied.
+    #[arg(long, conflicts_with_all = ["swaps", "one_client", "convert", "sloppy", "clocks", "degraded", "federation", "global", "blobs", "logs", "merging", "collections", "strong", "plan", "hosts", "mutant", "figures"])]
+    availability: bool,
+    /// Plant a start from copied disks that takes the id of a live node.
+    #[arg(long, requires = "availability", group = "availability_bug")]
+    copy_takes_id: bool,
+    /// Plant a reconciler that gives up no node while partitions move.
+    #[arg(long, requires = "availability", group = "availability_bug")]
+    replace_only_at_rest: bool,
+    /// Plant moves that wait for every absent target.
+    #[arg(long, requires = "availability", group = "availability_bug")]
+    moves_wait_for_the_dead: bool,
+    /// Plant votes that stay with absent nodes.
+    #[arg(long, requires = "availability", group = "availability_bug")]
+    votes_stay_with_the_dead: bool,
+    /// Plant advice that allows a stop while a replica lacks a few large entries.
+    #[arg(long, requires = "availability", group = "availability_bug")]
+    catch_up_by_entries: bool,
     /// Let the clients use an audit log, under the faults of --strong.
     #[arg(long, conflicts_with_all = ["federation", "global", "collections", "strong", "figures"])]
     logs: bool,
@@ -130,6 +148,11 @@ impl Cli {
             (self.copy_from_one_replica, Bug::LastCopyFromOneReplica),
             (self.overwrite_keeps_increments, Bug::OverwriteKeepsIncrements),
             (self.swap_without_fence, Bug::SwapWithoutFence),
+            (self.copy_takes_id, Bug::CopyTakesId),
+            (self.replace_only_at_rest, Bug::ReplaceOnlyAtRest),
+            (self.moves_wait_for_the_dead, Bug::MovesWaitForTheDead),
+            (self.votes_stay_with_the_dead, Bug::VotesStayWithTheDead),
+            (self.catch_up_by_entries, Bug::CatchUpByEntries),
         ];
         flags.into_iter().find_map(|(is_set, bug)| is_set.then_some(bug))
     }
@@ -150,6 +173,7 @@ impl Cli {
             _ if self.clocks => slipring_sim::wrong_clocks::run(seed, None),
             _ if self.degraded => slipring_sim::degraded::run(seed, None),
             _ if self.convert => slipring_sim::conversion::run(seed, self.bug()),
+            _ if self.availability => slipring_sim::availability::run(seed, self.bug()),
             _ if self.swaps => slipring_sim::swaps::run(seed, options, self.bug()),
             _ if self.sloppy => slipring_sim::sloppy::run(seed, self.bug()),
             _ if self.merging => slipring_sim::merging::run(seed, None),
@@ -240,6 +264,7 @@ fn many(cli: &Cli, options: &Options) -> Sum {
         _ if cli.clocks => slipring_sim::wrong_clocks::run_all(seeds, cli.threads, each),
         _ if cli.degraded => slipring_sim::degraded::run_all(seeds, cli.threads, each),
         _ if cli.convert => slipring_sim::conversion::run_all(seeds, cli.threads, cli.bug(), each),
+        _ if cli.availability => slipring_sim::availability::run_all(seeds, cli.threads, cli.bug(), each),
         _ if cli.swaps => slipring_sim::swaps::run_all(seeds, cli.threads, options, cli.bug(), each),
         _ if cli.sloppy => slipring_sim::sloppy::run_all(seeds, cli.threads, cli.bug(), each),
         _ if cli.merging => slipring_sim::merging::run_all(seeds, cli.threads, each),
@@ -335,6 +360,7 @@ fn tell(report: &Report, options: &Options, cli: &Cli) -> Result<(), String> {
         ("sloppy", cli.sloppy),
         ("degraded", cli.degraded),
         ("clocks", cli.clocks),
+        ("availability", cli.availability),
     ];
     if let Some((kind, _)) = kinds.into_iter().find(|(_, is_chosen)| *is_chosen) {
         println!("\n{report}\n  replay: cargo xtask sim --{kind} --seed {} --trace", report.seed);

@@ -41,6 +41,11 @@ impl Disks {
         self.cells = FaultyEngine::on_files(tempfile::tempdir().expect("a folder for temporary files"));
     }
 
+    /// A snapshot of the disks, for another host.
+    pub(crate) fn duplicate(&self) -> Self {
+        Self { cells: self.cells.copy(), meta: self.meta.after_death(), ..Self::new() }
+    }
+
     /// Keeps a copy for [`roll_back`](Self::roll_back).
     pub(super) fn keep_copy(&mut self, incarnation: u64) {
         self.copy = Some(Copy { cells: self.cells.copy(), meta: self.meta.after_death(), incarnation });

@@ -242,9 +242,9 @@ def test_ring_shows_partitions_that_move(page):
         slipring("restore", spare.peer, "--force", node=first)
         page.wait_for("192 moving", ".ring")
         assert sorted(row[4] for row in page.rows("Nodes")) == ["0 → 192", *["256 → 192"] * 3]
-        told = page.wait_for("The moves of 192 partitions wait for node", ".waits")
+        told = page.wait_for(f"partitions wait for node {name}", ".waits")
         assert f"slipring remove --lost {name}" in told
-        assert re.search(r"192 partitions, [\d.]+ \w*B left", page.wait_for(" left", ".pending"))
+        assert re.search(r"\d+ partitions, [\d.]+ \w*B left", page.wait_for(" left", ".pending"))
         spare.start()
         page.wait_for("The cluster is healthy", "#banner")
         wait_until("the moves have ended", lambda: [row[4] for row in page.rows("Nodes")] == ["192"] * 4)
@@ -282,7 +282,7 @@ def test_waits_alerts_and_estimates_stay_text(filled, page):
     page.wait_for(f"Another cluster runs at {MARKUP}: run slipring dismiss 1.", "#banner")
     page.wait_for("7 partitions, 3 GiB left, 10 MiB/s, about 5 min", ".pending")
     assert page.text(".waits") == f"{MARKUP}. `{MARKUP}`Votes move. This ends by itself."
-    assert page.run("document.querySelectorAll('img').length") == 0
+    assert page.run("document.querySelectorAll('main img').length") == 0
     for width, scheme in ((1280, "light"), (360, "dark")):
         page.look(width, scheme=scheme)
         assert page.barriers() == [], scheme

@@ -194,16 +194,10 @@ spec:
               value: "/run/secrets/slipring/password"
             - name: SLIPRING_JOIN
               value: "dns://slipring-peers:7946"
-            - name: SLIPRING_NODE
-              value: "https://127.0.0.1:7379"
-            - name: SLIPRING_PASSWORD_FILE
-              value: "/run/secrets/slipring/password"
             - name: SLIPRING_REPLACE_SELF
               value: "true"
             - name: SLIPRING_TLS
               value: "auto"
-            - name: SLIPRING_USER
-              value: "default"
           ports:
             - { name: redis, containerPort: 6379 }
             - { name: redis-cluster, containerPort: 6479 }
@@ -224,9 +218,9 @@ spec:
             httpGet: { path: /readyz, port: http, scheme: HTTPS }
             periodSeconds: 5
             timeoutSeconds: 5
-          # Before a node stops, no partition may lack a copy. So a rolling update waits for the repair after each node.
+          # Only one node stops at a time, and only while no partition lacks a copy. So a rolling update waits for each repair.
           lifecycle:
-            preStop: { exec: { command: [slipring, health, --whole, --within, "240"] } }
+            preStop: { exec: { command: [slipring, ok-to-stop, --reserve, --wait, --timeout, "240"] } }
           resources:
             limits:
               memory: 2Gi

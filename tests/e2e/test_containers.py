@@ -6,6 +6,7 @@ Only places differ: each container gets a folder and free ports, and reaches the
 import json
 import re
 import secrets
+import shlex
 import shutil
 import subprocess
 
@@ -14,6 +15,7 @@ import redis
 import yaml
 
 from conftest import BINARY, COMMAND_TIMEOUT, PATIENCE, SOONER, free_port, keep_logs, slipring, wait_until
+from machines import needs_root, run
 from packagers import compose, render, tool
 
 pytestmark = pytest.mark.feature_22
@@ -40,13 +42,22 @@ class Container:
 
     def start(self):
         with open(self.log, "ab") as log:
-            self.process = subprocess.Popen([BINARY, *self.arguments, *SOONER], env=self.variables, stdout=log, stderr=log)
+            self.process = subprocess.Popen(
+                [BINARY, *self.arguments, *SOONER], env=self.variables, stdout=log, stderr=log
+            )
 
     def execute(self, name, *arguments, input=None):
         assert name == "slipring", "the image has no other program"
         assert self.process.poll() is None, self.log.read_text()
-        return subprocess.run([BINARY, *arguments], env=self.variables, input=input, capture_output=True, text=True,
-                              timeout=COMMAND_TIMEOUT)
+        return subprocess.run(
+            [BINARY, *arguments],
+            env=self.variables,
+            input=input,
+            capture_output=True,
+            text=True,
+            timeout=COMMAND_TIMEOUT,
+            check=False,
+        )
 
     def wait_for(self, *command):
         wait_until(f"{command} succeeds", lambda: self.execute(*command).returncode == 0)
@@ -58,8 +69,13 @@ class Container:
         return tool("curl", "-fsk", "--max-time", "5", url, check=False).returncode == 0
 
     def client(self, password):
-        return redis.Redis(port=self.ports["redis"], password=password, ssl=True, ssl_check_hostname=True,
-                           ssl_ca_certs=self.variables["SLIPRING_CA"])
+        return redis.Redis(
+            port=self.ports["redis"],
+            password=password,
+            ssl=True,
+            ssl_check_hostname=True,
+            ssl_ca_certs=self.variables["SLIPRING_CA"],
+        )
 
 
 @pytest.fixture
@@ -70,7 +86,9 @@ def start(tmp_path):
     def start(descriptions):
         containers.extend(Container(tmp_path, *description) for description in descriptions)
         for container in containers:
-            container.variables["SLIPRING_JOIN"] = ",".join(other.variables["SLIPRING_ADVERTISE"] for other in containers)
+            container.variables["SLIPRING_JOIN"] = ",".join(
+                other.variables["SLIPRING_ADVERTISE"] for other in containers
+            )
             container.start()
         return containers
 
@@ -99,19 +117,27 @@ def variables_of_pod(entries, name, config):
     return variables
 
 
-def start_pods(start, secret, *settings):
-    """Starts the pods of the chart, and waits until all probes and `preStop` succeed."""
+def pods_of_chart(*settings):
+    """The container of the chart, and the variables of each pod."""
     objects = {one["kind"]: one for one in yaml.safe_load_all(render(*settings).stdout) if one}
     stateful_set = objects["StatefulSet"]["spec"]
-    spec, = stateful_set["template"]["spec"]["containers"]
-    mount, = (mount["mountPath"] for mount in spec["volumeMounts"] if mount["name"] == "secret")
+    (spec,) = stateful_set["template"]["spec"]["containers"]
+    names = [f"slipring-{index}" for index in range(stateful_set["replicas"])]
+    return spec, [variables_of_pod(spec["env"], name, objects["ConfigMap"]["data"]) for name in names]
+
+
+def start_pods(start, secret, *settings):
+    """Starts the pods of the chart, and waits until all probes succeed, and one pod may stop."""
+    spec, variables = pods_of_chart(*settings)
+    (mount,) = (mount["mountPath"] for mount in spec["volumeMounts"] if mount["name"] == "secret")
     files = {f"{mount}/{key}": text for key, text in secret.items()}
-    pods = start((spec["args"], variables_of_pod(spec["env"], f"slipring-{index}", objects["ConfigMap"]["data"]), files)
-                 for index in range(stateful_set["replicas"]))
+    # These pods share a network, so a command that names no node could find another one.
+    login = {"SLIPRING_NODE": "https://127.0.0.1:7379", "SLIPRING_PASSWORD_FILE": f"{mount}/password"}
+    pods = start((spec["args"], own | (login if "password" in secret else {}), files) for own in variables)
     for pod in pods:
         for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
-            wait_until(f"{probe} succeeds", lambda: pod.answers(spec[probe]["httpGet"]))
-        pod.wait_for(*spec["lifecycle"]["preStop"]["exec"]["command"])
+            wait_until(f"{probe} succeeds", lambda pod=pod, probe=probe: pod.answers(spec[probe]["httpGet"]))
+        pod.wait_for("slipring", "ok-to-stop")
     return pods
 
 
@@ -122,7 +148,7 @@ def check_protection(containers):
             container.client(None).get("key")
         with pytest.raises((redis.ConnectionError, redis.InvalidResponse, redis.ResponseError)):
             redis.Redis(port=container.ports["redis"], password=PASSWORD).ping()
-        wait_until("a write succeeds", lambda: container.client(PASSWORD).set("key", "value"))
+        wait_until("a write succeeds", lambda one=container: one.client(PASSWORD).set("key", "value"))
     count = lambda: len(json.loads(containers[0].execute("slipring", "status", "--json").stdout)["nodes"])
     wait_until("all containers are one cluster", lambda: count() == len(containers))
 
@@ -133,8 +159,19 @@ def test_pods_need_tls_and_the_password(start):
     authority, port = pods[0].root / "authority.pem", pods[1].ports["http"]
     authority.write_text(pods[0].execute("slipring", "ca", "show", "--pem").stdout)
     for service in ("slipring", "slipring.blue.svc"):
-        tool("curl", "-fsS", "--noproxy", "*", "--cacert", authority, "--resolve", f"{service}:{port}:127.0.0.1",
-             "-u", f"default:{PASSWORD}", f"https://{service}:{port}/v1/kv/default/key")
+        tool(
+            "curl",
+            "-fsS",
+            "--noproxy",
+            "*",
+            "--cacert",
+            authority,
+            "--resolve",
+            f"{service}:{port}:127.0.0.1",
+            "-u",
+            f"default:{PASSWORD}",
+            f"https://{service}:{port}/v1/kv/default/key",
+        )
 
 
 def test_pods_replace_themselves_after_the_loss_of_a_volume(start):
@@ -166,13 +203,13 @@ def test_compose_services_need_tls_and_the_password(start):
     services = json.loads(compose(**secret).stdout)["services"].values()
     files = lambda service: {f"/run/secrets/{one['source']}": secret[one["source"]] for one in service["secrets"]}
     containers = start((service["command"], service["environment"], files(service)) for service in services)
-    for container, service in zip(containers, services):
+    for container, service in zip(containers, services, strict=True):
         container.wait_for(*service["healthcheck"]["test"][1:])
     check_protection(containers)
 
 
 def test_restart_keeps_a_changed_password(start):
-    pod, = start_pods(start, {"token": founding_token(), "password": PASSWORD}, "replicas=1")
+    (pod,) = start_pods(start, {"token": founding_token(), "password": PASSWORD}, "replicas=1")
     check_protection([pod])
     assert "--initial-password-file" in pod.execute("slipring", "audit", "--json").stdout
     changed = secrets.token_hex()
@@ -188,5 +225,62 @@ def test_restart_keeps_a_changed_password(start):
 
 
 def test_insecure_pod_needs_no_password(start):
-    pod, = start_pods(start, {"token": founding_token()}, "replicas=1", "insecure=true", "settings.bind=127.0.0.1")
+    (pod,) = start_pods(start, {"token": founding_token()}, "replicas=1", "insecure=true", "settings.bind=127.0.0.1")
     assert redis.Redis(port=pod.ports["redis"]).set("key", "value")
+
+
+@needs_root
+@pytest.mark.parametrize(
+    "settings",
+    [
+        (),
+        ("insecure=true",),
+        ("tls.secret=own", "settings.tls_client_ca=/run/secrets/tls/ca.crt", "settings.http_port=8000"),
+    ],
+    ids=["password", "insecure", "certificates"],
+)
+def test_stop_hook_lets_one_pod_stop_at_a_time(tmp_path, settings):
+    """Each pod has its own network here, and the user of the image."""
+    spec, variables = pods_of_chart(*settings)
+    _, *hook = spec["lifecycle"]["preStop"]["exec"]["command"]
+    assert hook[-2] == "--timeout"
+    hook, impatient_hook = shlex.join(hook), shlex.join([*hook[:-1], "1"])
+
+    def in_pod(index, commands):
+        own = variables[index] | {
+            "SLIPRING_DATA": f"/run/pods/{index}",
+            "SLIPRING_JOIN": "10.0.0.1,10.0.0.2,10.0.0.3",
+            "SLIPRING_ADVERTISE": f"10.0.0.{index + 1}:7946",
+        }
+        environment = shlex.join(f"{name}={value}" for name, value in own.items())
+        program = f"setpriv --reuid 65532 --regid 65532 --clear-groups env -i {environment} /run/slipring"
+        return f"# on 10.0.0.{index + 1}\n{commands.replace('SLIPRING', program)}"
+
+    files = f"""
+    cp $(command -v slipring) /run/slipring
+    mkdir -p /run/pods /run/secrets/slipring /run/secrets/tls
+    cd /run/secrets
+    slipring token create --founding > slipring/token
+    echo {PASSWORD} > slipring/password
+    openssl req -x509 -newkey rsa:2048 -nodes -keyout tls/tls.key -out tls/tls.crt -subj /CN=slipring \\
+        -addext subjectAltName=DNS:slipring -addext basicConstraints=CA:FALSE
+    cp tls/tls.crt tls/ca.crt
+    chown -R 65532 /run/pods /run/secrets
+    """
+    start_node = f"SLIPRING {shlex.join(spec['args'])} >&2 & echo $! > pid"
+    shown = run(
+        tmp_path,
+        files,
+        *(in_pod(index, start_node) for index in range(3)),
+        # The secret keeps the first password.
+        in_pod(
+            0, f"SLIPRING health --local --whole --within 2m; echo {secrets.token_hex()} | SLIPRING user passwd default"
+        ),
+        in_pod(0, f"SLIPRING {hook}"),
+        in_pod(1, f"! SLIPRING {impatient_hook}"),
+        in_pod(
+            0, f"kill $(cat pid); while grep -qs slipring /proc/$(cat pid)/cmdline; do sleep 0.1; done; {start_node}"
+        ),
+        in_pod(1, f"SLIPRING {hook}"),
+    )
+    assert shown.count("the stop is reserved for this node") == 2 and "has reserved the next stop" in shown

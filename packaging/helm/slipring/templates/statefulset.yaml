@@ -91,9 +91,9 @@ spec:
             {{- include "slipring.probe" (dict "node" $node "path" "/readyz") | nindent 12 }}
             periodSeconds: 5
             timeoutSeconds: 5
-          # Before a node stops, no partition may lack a copy. So a rolling update waits for the repair after each node.
+          # Only one node stops at a time, and only while no partition lacks a copy. So a rolling update waits for each repair.
           lifecycle:
-            preStop: { exec: { command: [slipring, health, {{ if $node.tls_client_ca }}--local, {{ end }}--whole, --within, "240"] } }
+            preStop: { exec: { command: [slipring, ok-to-stop, --reserve, --wait, --timeout, "240"] } }
           resources: {{- toYaml .Values.resources | nindent 12 }}
           securityContext:
             allowPrivilegeEscalation: false

@@ -10,10 +10,11 @@ use slipring_model::{Bug, ClusterId};
 use slipring_ring::{Layout, clone_id};
 use slipring_storage::MetaStore;
 use slipring_tasks::warn_limited;
+use slipring_wire::StartProof;
 
 use crate::bootstrap::Bootstrap;
 use crate::error::StartError;
-use crate::identity::{Identity, Membership};
+use crate::identity::{Identity, Membership, note_later_start, retire};
 use crate::introduction::Unmet;
 use crate::recovery::RecoverError;
 
@@ -21,7 +22,53 @@ use crate::recovery::RecoverError;
 const CLONE: &str = "identity/clone";
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
+/// The stop reason if the node's own signature proves a later start.
+const OLDER_COPY: &str = "the cluster has another start of this node that is not earlier than this one: this data \
+                          directory was rolled back to an older copy, or a copy of it runs elsewhere (`slipring \
+                          status` shows the address). If this directory is the older one, start the node with \
+                          another, empty directory. If it has the newer data, stop the other one, and run `slipring recover \
+                          --data DIR --reclaim`";
+/// The reason why a running node stops serving. It has held the lock of its directory all the time, so the later start is that of a copy.
+const DISPLACED: &str = "a copy of its data directory has started elsewhere, and has taken its place in the cluster (`slipring status` \
+                         on another node shows the address). Keep this directory. Stop the copy and this node, run `slipring recover \
+                         --data DIR --reclaim` here, and start this node again";
+
 impl Bootstrap {
+    /// Handles the verified proof of a later start of this node. `is_from_member` says whether a member has sent it from its own address.
+    pub fn heard_of_later_start(&self, proof: &StartProof, is_from_member: bool) {
+        if self.is_original() && !is_from_member {
+            // The sender is a copy too, and speaks for a history that has branched from this cluster's.
+            warn_limited!(
+                "copies of this cluster's data directories run elsewhere: stop them, and use `slipring clone`"
+            );
+        } else if let Err(reason) = self.give_way_to(proof) {
+            self.peering.tasks.fail(reason);
+        }
+    }
+
+    /// Stops serving, because the members refuse this node in favour of a later start.
+    ///
+    /// # Errors
+    /// The reason why the node must end, if its directory may be an older copy. The directory is marked then.
+    pub fn give_way_to(&self, proof: &StartProof) -> Result<(), String> {
+        let is_original = self.is_original();
+        let noted = note_later_start(&self.meta, proof.incarnation);
+        if let Err(error) = noted.and(if is_original { Ok(()) } else { retire(&self.meta) }) {
+            warn_limited!(%error, "cannot note a later start of this node in its data directory");
+        }
+        if !is_original {
+            return Err(OLDER_COPY.to_owned());
+        }
+        self.peering.disputes.note_rival(DISPLACED.to_owned());
+        warn_limited!("this node answers no client: {DISPLACED}");
+        Ok(())
+    }
+
+    /// Whether a later start of this node must come from a copy, because the cluster has agreed to the start that is still running.
+    fn is_original(&self) -> bool {
+        self.peering.starts.is_agreed() && !Bug::CopyTakesId.is_planted()
+    }
+
     /// Checks that this node does not run at the address that the layout has for it, if that is not its present one.
     ///
     /// # Errors

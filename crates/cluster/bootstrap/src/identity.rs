@@ -28,6 +28,8 @@ const ROLLED_BACK: &str = "identity/rolled back";
 const LATER_START: &str = "identity/later start";
 /// The incarnation of the start that an operator has allowed to take the id back.
 const RECLAIMED: &str = "identity/reclaimed";
+/// A reclaim also passes so many starts of a copy of which this directory has not heard.
+const UNKNOWN_STARTS: u64 = 100;
 
 /// The identity of a node in its data directory.
 #[derive(Clone, Debug)]
@@ -133,6 +135,7 @@ impl Identity {
         for name in [INCARNATION, LATER_START] {
             latest = latest.max(meta.get(name)?.map_or(Ok(0), |bytes| number(&bytes))?);
         }
+        latest += UNKNOWN_STARTS;
         let next = (latest + 1).to_be_bytes();
         Ok(meta.put(&[(INCARNATION, &latest.to_be_bytes()), (RECLAIMED, &next), (ROLLED_BACK, &[])])?)
     }
@@ -173,7 +176,7 @@ fn key_of(seed: &[u8]) -> Result<NodeKey, StartError> {
 ///
 /// # Errors
 /// The meta store cannot be read or written, or the identity in it is damaged.
-pub fn retire(meta: &MetaStore) -> Result<(), slipring_storage::Error> {
+pub(crate) fn retire(meta: &MetaStore) -> Result<(), slipring_storage::Error> {
     meta.put(&[(ROLLED_BACK, b"1")])
 }
 
@@ -181,7 +184,7 @@ pub fn retire(meta: &MetaStore) -> Result<(), slipring_storage::Error> {
 ///
 /// # Errors
 /// The meta store cannot be written.
-pub fn note_later_start(meta: &MetaStore, incarnation: u64) -> Result<(), slipring_storage::Error> {
+pub(crate) fn note_later_start(meta: &MetaStore, incarnation: u64) -> Result<(), slipring_storage::Error> {
     let start = incarnation.to_be_bytes();
     // Big-endian numbers compare as their bytes do.
     if meta.get(LATER_START)?.is_some_and(|known| known[..] >= start[..]) {

@@ -13,10 +13,10 @@ use serde::{Deserialize, Serialize};
 use slipring_discovery::StaticSeeds;
 use slipring_membership::founding::{Founding, Standing};
 use slipring_model::{ClusterId, Error, ErrorKind, Moment, NodeId};
-use slipring_peering::Peering;
+use slipring_peering::{Peering, proof_of};
 use slipring_storage::MetaStore;
 use slipring_transport::AskError;
-use slipring_wire::{Hello, Reply, Request};
+use slipring_wire::{Hello, Reply, Request, StartProof};
 
 use crate::error::StartError;
 
@@ -43,6 +43,9 @@ pub(crate) struct Introduction {
     others: Vec<String>,
     #[serde(default)]
     pub(crate) facts: ClusterFacts,
+    /// In the answer to a member: its latest start. While another start of it is connected, it gets no connection to learn that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    latest_start: Option<StartProof>,
 }
 
 /// The state of a member's cluster, for a node of another one. Release 0.1.3 reports the default.
@@ -88,6 +91,10 @@ struct Recent<K, V>(BTreeMap<K, (V, Moment)>);
 pub(crate) struct Answer {
     pub(crate) address: String,
     pub(crate) standing: Standing,
+    /// The address that it announces itself.
+    pub(crate) own_address: String,
+    /// The latest start of this node in its layout.
+    pub(crate) latest_start: Option<StartProof>,
 }
 
 /// The result of introducing this node at many addresses.
@@ -108,6 +115,12 @@ pub(crate) enum Unmet {
     /// A process has accepted the connection, and has not answered.
     Paused(String),
     Refused(String),
+}
+
+impl Introduction {
+    fn to_json(&self) -> Bytes {
+        serde_json::to_vec(self).expect("an introduction is plain data").into()
+    }
 }
 
 impl Survey {
@@ -236,7 +249,13 @@ impl Introductions {
             Phase::Joining => Standing::joiner(own.id, own.incarnation),
         };
         let others = self.acquaintance.heard(self.peering.now());
-        Introduction { standing, address: own.addresses.peer.clone(), others, facts: self.facts() }
+        Introduction {
+            standing,
+            address: own.addresses.peer.clone(),
+            others,
+            facts: self.facts(),
+            latest_start: None,
+        }
     }
 
     fn facts(&self) -> ClusterFacts {
@@ -261,11 +280,10 @@ impl Introductions {
             return Err(Error::new(ErrorKind::Invalid, "a node can introduce only itself"));
         }
         self.heard(&introduction);
-        Ok(Reply::Introduced(self.introduction_json()))
-    }
-
-    fn introduction_json(&self) -> Bytes {
-        serde_json::to_vec(&self.introduction()).expect("an introduction is plain data").into()
+        let layout =
+            self.peering.layout().filter(|layout| introduction.standing.cluster == Some(layout.cluster()));
+        let latest_start = layout.and_then(|layout| proof_of(layout.nodes().get(&asker)?));
+        Ok(Reply::Introduced(Introduction { latest_start, ..self.introduction() }.to_json()))
     }
 
     fn heard(&self, introduction: &Introduction) {
@@ -296,7 +314,8 @@ impl Introductions {
                 Ok(introduction) => {
                     silent.remove(&address);
                     self.heard(&introduction);
-                    let answer = Answer { address, standing: introduction.standing };
+                    let Introduction { standing, address: own_address, latest_start, .. } = introduction;
+                    let answer = Answer { address, standing, own_address, latest_start };
                     if answer.is_member() && grace.is_none() {
                         grace = Some(tokio::time::Instant::now() + GRACE);
                     }
@@ -324,7 +343,7 @@ impl Introductions {
 
     /// As [`Introductions::introduce`], with the start of the node that answers.
     pub(crate) async fn greet(&self, address: &str) -> Result<(Hello, Introduction), Unmet> {
-        let request = Request::Introduce(self.introduction_json());
+        let request = Request::Introduce(self.introduction().to_json());
         let silent = |reason: &dyn std::fmt::Display| Unmet::Silent(format!("{address}: {reason}"));
         match self.peering.transport().ask(address.to_owned(), request, ASK_TIMEOUT).await {
             Ok((hello, Reply::Introduced(json))) => {
@@ -355,7 +374,13 @@ mod tests {
     fn introduction(number: usize, others: impl IntoIterator<Item = usize>) -> Introduction {
         let others = others.into_iter().map(|other| format!("other:{other}")).collect();
         let standing = Standing::joiner(node(number), 1);
-        Introduction { standing, address: format!("host:{number}"), others, facts: ClusterFacts::default() }
+        Introduction {
+            standing,
+            address: format!("host:{number}"),
+            others,
+            facts: ClusterFacts::default(),
+            latest_start: None,
+        }
     }
 
     #[test]

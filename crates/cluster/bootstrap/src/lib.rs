@@ -33,7 +33,7 @@ pub use authority::{new_authority, run as run_authority};
 pub use bootstrap::{Bootstrap, DEFAULT_ZONE, Founding, Joined, Protection, Wanted};
 pub use copies::{make_clone, reclaim};
 pub use error::StartError;
-pub use identity::{Identity, Membership, SharedKeys, note_later_start, retire};
+pub use identity::{Identity, Membership, SharedKeys};
 pub use recovery::{Losses, RecoverError, Remains, recover};
 pub use registration::register;
 pub use rival::Rival;

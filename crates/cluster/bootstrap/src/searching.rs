@@ -12,7 +12,7 @@ use slipring_consensus::LayoutGroup;
 use slipring_discovery::{Discovery, StaticSeeds};
 use slipring_membership::founding::Standing;
 use slipring_model::{Backoff, Mutant, NodeId};
-use slipring_peering::Peering;
+use slipring_peering::{Peering, outdates};
 use slipring_ring::{Layout, NodeEntry, NodeState};
 use slipring_tasks::{Boxed, coarse_sleep};
 use slipring_wire::{Members, WhichMembers};
@@ -107,6 +107,11 @@ async fn search(bootstrap: &Bootstrap, layout: &Layout, addresses: Vec<String>, 
     let peering = &bootstrap.peering;
     for answer in bootstrap.introductions.survey(addresses).await.answers {
         let Standing { node, incarnation, cluster, .. } = answer.standing;
+        if let Some(proof) = answer.latest_start.filter(|proof| outdates(proof, &peering.own)) {
+            let is_in_place =
+                layout.nodes().get(&node).is_some_and(|entry| entry.addresses.peer == answer.own_address);
+            bootstrap.heard_of_later_start(&proof, is_in_place);
+        }
         // A copy of an older data directory has the same key.
         let is_current = layout.nodes().get(&node).is_some_and(|entry| entry.incarnation <= incarnation);
         if is_current && cluster == Some(layout.cluster()) && !peering.is_reachable(node) {

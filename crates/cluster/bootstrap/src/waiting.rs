@@ -83,7 +83,12 @@ mod tests {
         let itself = told(Survey { has_met_itself: true, ..Survey::default() });
         assert!(itself.ends_with("returned only this node"), "{itself}");
         let standing = Standing::joiner(NodeId([1; 32]), 1);
-        let answers = vec![Answer { address: "a:1".to_owned(), standing }];
+        let answers = vec![Answer {
+            address: "a:1".to_owned(),
+            standing,
+            own_address: String::new(),
+            latest_start: None,
+        }];
         assert_eq!(
             told(Survey { answers, has_met_itself: true, ..Survey::default() }),
             "all addresses answer"

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use slipring_bootstrap::{note_later_start, retire};
-use slipring_model::{BucketId, Bug, Mutant, NodeId};
-use slipring_peering::{NO_MEMBER, Peering, outdates, proof_of};
+use slipring_bootstrap::Bootstrap;
+use slipring_model::{BucketId, Mutant, NodeId};
+use slipring_peering::{NO_MEMBER, ThisNode, outdates, proof_of};
 use slipring_repair::HeldPartitions;
 use slipring_replica::{Bucket, Stores, View};
 use slipring_ring::{Layout, NEWEST_LEVEL, NodeEntry, NodeState};
@@ -22,16 +22,6 @@ const GREETING_INTERVAL: Duration = Duration::from_secs(2);
 /// The time that a member has to answer a greeting.
 const GREETING_PATIENCE: Duration = Duration::from_secs(1);
 
-/// The stop reason if the node's own signature proves a later start.
-const OLDER_COPY: &str = "the cluster has another start of this node that is not earlier than this one: this data \
-                          directory was rolled back to an older copy, or a copy of it runs elsewhere (`slipring \
-                          status` shows the address). If this directory is the older one, start the node with \
-                          another, empty directory. If it has the newer data, stop the other one, and run `slipring recover \
-                          --data DIR --reclaim`";
-/// The reason why a running node stops serving. It has held the lock of its directory all the time, so the later start is that of a copy.
-const DISPLACED: &str = "a copy of its data directory has started elsewhere, and has taken its place in the cluster (`slipring status` \
-                         on another node shows the address). Keep this directory. Stop the copy and this node, run `slipring recover \
-                         --data DIR --reclaim` here, and start this node again";
 /// The stop reason if the layout has a start of this node that the node has not signed.
 const UNKNOWN_START: &str = "the layout has a start of this node that this node has not signed: start the node again. \
                              If that does not help, compare `slipring status` on the other nodes";
@@ -86,42 +76,20 @@ pub(crate) fn prepare(
 /// Checks this node's entry in a layout. The latest start in it must be the current one.
 ///
 /// # Errors
-/// The reason why the node must stop. If its own signature proves a later start, its data directory is marked.
+/// The reason why the node must stop. A node whose place a copy has taken only stops serving.
 pub(crate) fn check_own_start(
-    own: &slipring_peering::ThisNode,
-    stores: &Stores,
+    bootstrap: &Bootstrap,
+    own: &ThisNode,
     entry: &NodeEntry,
 ) -> Result<(), String> {
     if !entry.is_rolled_back(own.incarnation, own.boot) {
         return Ok(());
     }
     match proof_of(entry).filter(|proof| outdates(proof, own)) {
-        Some(proof) => Err(mark_as_older_copy(stores, proof.incarnation)),
+        Some(proof) => bootstrap.give_way_to(&proof),
         // The node must stop as well, but its directory may be the right one.
         None => Err(UNKNOWN_START.to_owned()),
     }
-}
-
-/// Marks the data directory as an older copy. Returns the reason why the node must stop.
-pub(crate) fn mark_as_older_copy(stores: &Stores, later_start: u64) -> String {
-    if let Err(error) = note_later_start(&stores.meta, later_start).and_then(|()| retire(&stores.meta)) {
-        tracing::error!(%error, "cannot mark the data directory as rolled back");
-    }
-    OLDER_COPY.to_owned()
-}
-
-/// Whether a later start of this node must come from a copy, because the cluster has agreed to the start that is still running.
-pub(crate) fn is_original(peering: &Peering) -> bool {
-    peering.starts.is_agreed() && !Bug::CopyTakesId.is_planted()
-}
-
-/// Stops serving, because the members refuse this node in favour of a copy. The directory stays as it is.
-pub(crate) fn give_way_to_copy(peering: &Peering, stores: &Stores, later_start: u64) {
-    if let Err(error) = note_later_start(&stores.meta, later_start) {
-        warn_limited!(%error, "cannot note the start of a copy of this node");
-    }
-    peering.disputes.note_rival(DISPLACED.to_owned());
-    warn_limited!("this node answers no client: {DISPLACED}");
 }
 
 impl Running {
@@ -140,12 +108,7 @@ impl Running {
             return Ok(());
         }
         let own = layout.nodes().get(&local.me);
-        let later_start = own.and_then(proof_of).filter(|proof| outdates(proof, &local.peering.own));
-        if let Some(proof) = later_start.filter(|_| is_original(&local.peering)) {
-            give_way_to_copy(&local.peering, &local.stores, proof.incarnation);
-            return Ok(());
-        }
-        own.map_or(Ok(()), |entry| check_own_start(&local.peering.own, &local.stores, entry))?;
+        own.map_or(Ok(()), |entry| check_own_start(&self.bootstrap, &local.peering.own, entry))?;
         if own.is_none() && before.layout.nodes().contains_key(&local.me) {
             self.was_removed(&before);
             return Ok(());

@@ -20,7 +20,6 @@ use slipring_wire::{
     StoreRooms,
 };
 
-use crate::adopt::{give_way_to_copy, is_original, mark_as_older_copy};
 use crate::running::Running;
 
 /// The longest wait for the node's parts. Without a limit, a transport whose creation waits for such a thread would never start.
@@ -75,18 +74,12 @@ impl Present {
     }
 }
 
-/// Checks the proof of a start from a peer. Only a later start that this node itself has signed counts.
-fn check_start(peering: &Peering, stores: &Stores, from: NodeId, proof: &StartProof) -> Reply {
-    if !outdates(proof, &peering.own) {
+fn check_start(peering: &Peering, bootstrap: &Bootstrap, from: NodeId, proof: &StartProof) -> Reply {
+    if outdates(proof, &peering.own) {
+        bootstrap.heard_of_later_start(proof, peering.is_member_in_place(from));
+    } else {
         peering.metrics.refusals.starts.inc();
         warn_limited!("a peer claims a later start of this node, and has no proof of it");
-    } else if !is_original(peering) {
-        peering.tasks.fail(mark_as_older_copy(stores, proof.incarnation));
-    } else if peering.is_member_in_place(from) {
-        give_way_to_copy(peering, stores, proof.incarnation);
-    } else {
-        // The sender is a copy too, and speaks for a history that has branched from this cluster's.
-        warn_limited!(peer = %from.short(), "copies of this cluster's data directories run elsewhere: stop them, and use `slipring clone`");
     }
     Reply::Done
 }
@@ -222,7 +215,7 @@ impl Inbox for Receiver {
 fn deny(node: &Present, (from, standing): (NodeId, Standing), id: u64, request: Request) {
     let peering = node.peering();
     if let (Present::Starting(node), Request::LaterStart(proof)) = (node, &request) {
-        return peering.answer(from, id, check_start(peering, &node.stores, from, proof));
+        return peering.answer(from, id, check_start(peering, &node.bootstrap, from, proof));
     }
     peering.metrics.refusals.requests.inc();
     let reply = match (standing, request) {
@@ -281,7 +274,7 @@ impl Running {
             }
             Sorted::Shard(message) => return self.shards.receive(from, id, &message),
             Sorted::Member(request) => return self.serve_member(from, id, request),
-            Sorted::LaterStart(proof) => check_start(&self.local.peering, &self.local.stores, from, &proof),
+            Sorted::LaterStart(proof) => check_start(&self.local.peering, &self.bootstrap, from, &proof),
             // These requests never arrive on a connection between members.
             Sorted::Newcomer(NewcomerRequest::Join(_) | NewcomerRequest::Introduce(_)) => {
                 no_member(&self.local.peering, from).into()

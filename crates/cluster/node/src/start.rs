@@ -214,7 +214,7 @@ fn run(
     let (peering, stores) = (Arc::clone(&starting.peering), Arc::clone(&starting.stores));
     let me = peering.own.id;
     let entry = layout.nodes().get(&me).ok_or(StartError::Removed)?;
-    check_own_start(&peering.own, &stores, entry).map_err(StartError::Group)?;
+    check_own_start(&starting.bootstrap, &peering.own, entry).map_err(StartError::Group)?;
     let view = prepare(&stores, &held, me, None, &layout).map_err(StartError::Group)?;
     view.raise_fences(peering.own.incarnation);
     let routing = Arc::new(Routing::new(group, Arc::clone(&view)));

@@ -194,10 +194,16 @@ spec:
               value: "/run/secrets/slipring/password"
             - name: SLIPRING_JOIN
               value: "dns://slipring-peers:7946"
+            - name: SLIPRING_NODE
+              value: "https://127.0.0.1:7379"
+            - name: SLIPRING_PASSWORD_FILE
+              value: "/run/secrets/slipring/password"
             - name: SLIPRING_REPLACE_SELF
               value: "true"
             - name: SLIPRING_TLS
               value: "auto"
+            - name: SLIPRING_USER
+              value: "default"
           ports:
             - { name: redis, containerPort: 6379 }
             - { name: redis-cluster, containerPort: 6479 }
@@ -220,7 +226,7 @@ spec:
             timeoutSeconds: 5
           # Only one node stops at a time, and only while no partition lacks a copy. So a rolling update waits for each repair.
           lifecycle:
-            preStop: { exec: { command: [slipring, ok-to-stop, --reserve, --wait, --timeout, "240"] } }
+            preStop: { exec: { command: [slipring, ok-to-stop, --local, --reserve, --wait, --timeout, "240"] } }
           resources:
             limits:
               memory: 2Gi

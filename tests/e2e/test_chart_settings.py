@@ -101,7 +101,7 @@ def test_ports_services_and_commands_follow_the_settings():
     assert [port["containerPort"] for port in container["ports"]] == [6000, 6100, 8000, 7000, 7000]
     assert [port["port"] for port in objects["Service"]["spec"]["ports"]] == [7000, 7000]
     assert found["advertise"]["value"] == "slipring-0.slipring-peers.blue.svc:7000"
-    assert "SLIPRING_NODE" not in str(container["env"]), "commands find the node by its data directory"
+    assert {"name": "SLIPRING_NODE", "value": "https://127.0.0.1:8000"} in container["env"]
     assert container["readinessProbe"]["httpGet"] == {"path": "/readyz", "port": "http", "scheme": "HTTPS"}
     assert (container["image"], container["args"]) == ("slipring:20260101", ["start"])
 

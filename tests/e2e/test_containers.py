@@ -131,9 +131,7 @@ def start_pods(start, secret, *settings):
     spec, variables = pods_of_chart(*settings)
     (mount,) = (mount["mountPath"] for mount in spec["volumeMounts"] if mount["name"] == "secret")
     files = {f"{mount}/{key}": text for key, text in secret.items()}
-    # These pods share a network, so a command that names no node could find another one.
-    login = {"SLIPRING_NODE": "https://127.0.0.1:7379", "SLIPRING_PASSWORD_FILE": f"{mount}/password"}
-    pods = start((spec["args"], own | (login if "password" in secret else {}), files) for own in variables)
+    pods = start((spec["args"], own, files) for own in variables)
     for pod in pods:
         for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
             wait_until(f"{probe} succeeds", lambda pod=pod, probe=probe: pod.answers(spec[probe]["httpGet"]))
@@ -246,8 +244,8 @@ def test_stop_hook_lets_one_pod_stop_at_a_time(tmp_path, settings):
     assert hook[-2] == "--timeout"
     hook, impatient_hook = shlex.join(hook), shlex.join([*hook[:-1], "1"])
 
-    def in_pod(index, commands):
-        own = variables[index] | {
+    def in_pod(index, commands, without=()):
+        own = {name: value for name, value in variables[index].items() if name not in without} | {
             "SLIPRING_DATA": f"/run/pods/{index}",
             "SLIPRING_JOIN": "10.0.0.1,10.0.0.2,10.0.0.3",
             "SLIPRING_ADVERTISE": f"10.0.0.{index + 1}:7946",
@@ -274,7 +272,9 @@ def test_stop_hook_lets_one_pod_stop_at_a_time(tmp_path, settings):
         *(in_pod(index, start_node) for index in range(3)),
         # The secret keeps the first password.
         in_pod(
-            0, f"SLIPRING health --local --whole --within 2m; echo {secrets.token_hex()} | SLIPRING user passwd default"
+            0,
+            f"SLIPRING health --local --whole --within 2m; echo {secrets.token_hex()} | SLIPRING user passwd default",
+            without=("SLIPRING_NODE", "SLIPRING_USER", "SLIPRING_PASSWORD_FILE"),
         ),
         in_pod(0, f"SLIPRING {hook}"),
         in_pod(1, f"! SLIPRING {impatient_hook}"),

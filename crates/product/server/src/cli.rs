@@ -416,7 +416,9 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<bool> {
     let limit = Duration::from_secs(cli.answer_within);
     let own = matches.subcommand().map_or(matches, |(_, own)| own);
     cli.prepare(own)?;
-    let node = (matches.value_source("node") != Some(ValueSource::DefaultValue)).then_some(cli.node.as_str());
+    let names_node =
+        matches.value_source("node") != Some(ValueSource::DefaultValue) && !cli.command.is_local();
+    let node = names_node.then_some(cli.node.as_str());
     let client = Client::new(node, cli.json, limit).reaching(cli.command.reach())?;
     match cli.command {
         Command::Start { sources, supervision } => start_node(sources, &supervision, own)?,
@@ -495,6 +497,10 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<bool> {
 }
 
 impl Command {
+    fn is_local(&self) -> bool {
+        matches!(self, Self::OkToStop(stop) if stop.local)
+    }
+
     fn reach(&self) -> Reach {
         match self {
             Self::Get { .. }
@@ -522,6 +528,9 @@ impl Cli {
         if matches!(self.command, Command::Start { .. } | Command::Join { .. } | Command::Config { .. }) {
             arguments::note_unknown_variables(&Self::command());
             arguments::note_client_flags(matches);
+            return Ok(());
+        }
+        if self.command.is_local() {
             return Ok(());
         }
         self.login.apply()?;

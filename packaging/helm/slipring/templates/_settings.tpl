@@ -57,18 +57,20 @@
 {{- $host := printf "$(POD_NAME).%s-peers.$(POD_NAMESPACE).svc" $release -}}
 {{- $all := dict "name" "$(POD_NAME)" "advertise" (printf "%s:%s" $host $node.peer_port) "data" $node.data "bind" "0.0.0.0" -}}
 {{- if eq (toString .Values.replaceSelf) "true" }}{{ $_ := set $all "replace_self" "true" }}{{ end -}}
-{{- /* Without `node` and `user`, commands in the container log in as the owner of the data directory. So preStop needs neither a
-       client certificate nor the present password. `ca` is for commands that name another node. */ -}}
+{{- /* `user`, `password_file`, `ca` and `node` are for client commands in the container. */ -}}
 {{- if $node.isInsecure -}}
   {{- $_ := set $all "insecure" "true" -}}
 {{- else -}}
-  {{- $_ := set $all "initial_password_file" "/run/secrets/slipring/password" -}}
+  {{- $password := $node.initial_password_file | default "/run/secrets/slipring/password" -}}
+  {{- $_ := merge $all (dict "initial_password_file" $password "user" "default" "password_file" $password) -}}
 {{- end -}}
 {{- if $node.isAutomatic -}}
   {{- $_ := merge $all (dict "tls" "auto" "ca" (printf "%s/client-authority.pem" $node.data)) -}}
 {{- else if .Values.tls.secret -}}
   {{- $_ := merge $all (dict "tls_cert" "/run/secrets/tls/tls.crt" "tls_key" "/run/secrets/tls/tls.key" "ca" "/run/secrets/tls/ca.crt") -}}
 {{- end -}}
+{{- $named := or .Values.tls.secret $node.tls_cert | empty | ternary "127.0.0.1" $host -}}
+{{- $_ := set $all "node" (printf "%s://%s:%s" (lower $node.scheme) $named $node.http_port) -}}
 {{- /* Clients use the names of the service. The node refuses unknown names, because web pages can invent them. */ -}}
 {{- $hosts := list $release -}}
 {{- range list "" ".svc" ".svc.cluster.local" }}{{ $hosts = append $hosts (printf "%s.$(POD_NAMESPACE)%s" $release .) }}{{ end -}}

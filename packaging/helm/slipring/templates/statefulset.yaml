@@ -93,7 +93,7 @@ spec:
             timeoutSeconds: 5
           # Only one node stops at a time, and only while no partition lacks a copy. So a rolling update waits for each repair.
           lifecycle:
-            preStop: { exec: { command: [slipring, ok-to-stop, --reserve, --wait, --timeout, "240"] } }
+            preStop: { exec: { command: [slipring, ok-to-stop, --local, --reserve, --wait, --timeout, "240"] } }
           resources: {{- toYaml .Values.resources | nindent 12 }}
           securityContext:
             allowPrivilegeEscalation: false

@@ -64,6 +64,9 @@ pub(crate) struct Stop {
     /// End the reservation of the node that is asked, because it will not be stopped after all.
     #[arg(long, conflicts_with_all = ["reserve", "strict", "wait"])]
     release: bool,
+    /// Ask the node on this machine, as its owner. --node and any login are ignored, also in variables.
+    #[arg(long)]
+    pub(crate) local: bool,
     #[command(flatten)]
     waiting: Waiting,
 }

@@ -20,6 +20,7 @@ use crate::run::{run_each, run_world};
 use crate::world::{Size, World};
 use cluster::Cluster;
 use episodes::Episode;
+use probes::PROBES_SERVED;
 
 /// The seed, modulo their number, selects the first episode. Any of those before `Replacement` may follow it.
 const EPISODES: [Episode; 8] = [
@@ -52,7 +53,7 @@ pub fn run(seed: u64, bug: Option<Bug>) -> Report {
         host.replace_after_ms = if episodes.contains(&Episode::Departures) { 0 } else { REPLACE_AFTER_MS };
     }
     Bug::plant(bug);
-    let report = run_world(world, Plan::default(), |world, _| {
+    let mut report = run_world(world, Plan::default(), |world, _| {
         let mut cluster = Cluster::form(world, rng)?;
         progress::settle(&mut cluster)?;
         for episode in episodes {
@@ -63,6 +64,8 @@ pub fn run(seed: u64, bug: Option<Bug>) -> Report {
         check_layouts(&world.observations)
     });
     Bug::plant(None);
+    // Each is a read and a write.
+    report.operations += 2 * report.counts.get(PROBES_SERVED).map_or(0, |served| *served as usize);
     report
 }
 

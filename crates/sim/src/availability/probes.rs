@@ -28,6 +28,8 @@ pub(super) const CONVERTED: &str = "converted";
 /// A connection to a dead machine ends after two seconds. An election and a request that times out may follow.
 pub(super) const SERVING: Bound = Bound { checker: "serving", pause_ms: 5_000 };
 
+pub(super) const PROBES_SERVED: &str = "probes served";
+
 const KEYS_PER_PROBE: usize = 8;
 /// The rests after a success and after a failure. A probe returns to a key only after all late writes of it have timed out.
 const REST: Duration = Duration::from_millis(250);
@@ -209,7 +211,7 @@ impl Probes {
         let next = self.acknowledged(key) + 1;
         call(node, key.bucket, key.name(), Request::set(next.to_string().into())).await?;
         self.state.lock().acknowledged.insert(key, next);
-        self.journal.count("probes served", 1);
+        self.journal.count(PROBES_SERVED, 1);
         Ok(())
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use slipring_consensus::LayoutGroup;
 use slipring_model::{Bug, ClusterId};
+use slipring_peering::forget_known_peers;
 use slipring_ring::{Layout, clone_id};
 use slipring_storage::MetaStore;
 use slipring_tasks::warn_limited;
@@ -135,6 +136,7 @@ pub fn make_clone(meta: &MetaStore, name: &str) -> Result<ClusterId, RecoverErro
     if meta.get(CLONE).map_err(StartError::from)?.as_deref() == Some(name.as_bytes()) {
         return Ok(membership.cluster);
     }
+    forget_known_peers(meta).map_err(StartError::from)?;
     let cluster = clone_id(membership.cluster, name);
     Membership { cluster, ..membership }.replace(meta, (CLONE, name.as_bytes()))?;
     Ok(cluster)

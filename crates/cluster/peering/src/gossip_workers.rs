@@ -7,6 +7,8 @@ mod driver;
 mod keeper;
 mod listing;
 
+pub use keeper::forget_known_peers;
+
 use std::sync::Arc;
 
 use crate::gossip::Dependencies;

@@ -38,6 +38,7 @@ pub use gossip::{
     ClusterSecret, Datagrams, Dependencies as GossipDependencies, Gossip, GossipCarrier, GossipStatus,
     InvalidSecret, MemberState, MemberStatus, UdpDatagrams,
 };
+pub use gossip_workers::forget_known_peers;
 pub use gossip_workers::start as start_gossip;
 pub use health::{Health, Outcome};
 pub use metrics::PeerMetrics;

@@ -55,6 +55,16 @@ pub(super) fn channel(meta: &MetaStore) -> (Keeper, watch::Receiver<Kept>) {
     (Keeper(sender), receiver)
 }
 
+/// Removes the addresses of peers from the meta store of a stopped node.
+///
+/// # Errors
+/// The meta store cannot be written.
+pub fn forget_known_peers(meta: &MetaStore) -> Result<(), slipring_storage::Error> {
+    let start = channel(meta).0.0.borrow().start;
+    let json = serde_json::to_vec(&Kept { start, peers: Vec::new() }).expect("a number is plain data");
+    meta.put(&[(NAME, &json)])
+}
+
 /// Stores each record that the driver supplies, until the driver ends.
 pub(super) async fn run(meta: MetaStore, mut kept: watch::Receiver<Kept>) {
     while kept.changed().await.is_ok() {
@@ -83,6 +93,9 @@ mod tests {
         let (keeper, _) = channel(&meta);
         assert_eq!((keeper.next_start(5), keeper.known_peers()), (10, vec![peer]));
         assert_eq!(keeper.next_start(12), 12);
+        forget_known_peers(&meta).expect("written");
+        let (keeper, _) = channel(&meta);
+        assert_eq!((keeper.next_start(5), keeper.known_peers()), (10, Vec::new()));
         meta.put(&[(NAME, b"damaged")]).expect("kept");
         assert_eq!(channel(&meta).0.known_peers(), Vec::new());
     }

@@ -10,7 +10,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use slipring_model::{BucketSpec, Error, Mutant, NodeId, PartitionId, Position};
-use slipring_peering::Presence;
 use slipring_replica::{BucketView, Class, PIECE_RECORDS, Refusal, View, Writer};
 use slipring_ring::reconciler::sources_needed;
 use slipring_ring::{Holders, MoveId, NodeState};
@@ -91,7 +90,8 @@ impl Moves {
                 continue;
             }
             let quorum = bucket.bucket.spec.quorum(u8::try_from(holders.replicas.len()).unwrap_or(u8::MAX));
-            let is_away = |node| self.local.peering.presence(node) == Presence::Absent;
+            // The gossip of a newcomer may need a minute to report a member that it has never heard.
+            let is_away = |node| !self.local.peering.is_reachable(node);
             let needed = sources_needed(holders, quorum, |node| is_given_up(view, node), is_away);
             let all = if Mutant::CopyFromNext.is_planted() { holders.target() } else { &holders.replicas };
             let mut told = usize::from(all.iter().any(|replica| replica.node == self.local.me));

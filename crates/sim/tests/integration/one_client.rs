@@ -3,7 +3,7 @@
 use slipring_sim::Options;
 use slipring_sim::one_client::{Bug, LATE_MERGE, run};
 
-const SEEDS_PER_HUNT: u64 = 20;
+const SEEDS_PER_HUNT: u64 = 100;
 
 #[test]
 fn one_client_is_never_surprised() {

@@ -37,7 +37,7 @@ EXEMPT = {
         """audit, backup list, backup status, blob get, blob list, blob sample, blob status, bucket list, ca show,
         completions, config, conflicts list, conflicts show, credits balances, explain, federation status, get, health,
         history, layout plan, layout show, layout watch, log checkpoint, log get, log key, log list, log prove,
-        log verify, man, names get, names inspect, names list, ok-to-stop, queue stats, status, token list, top,
+        log verify, man, names get, names inspect, names list, queue stats, status, token list, top,
         upgrade status, user keys, user list, user tokens, watch"""
     ),
     "It is a client's request, and changes only the key, blob, queue or entry that it names.": tool(
@@ -55,11 +55,12 @@ EXEMPT = {
     "It changes where or how copies are stored, and no key, name or number.": tool(
         "drain, join, key rotate, layout commit, layout revert, remove, replace, restore, start, upgrade finish"
     ),
+    "It changes which node may stop or which alert is shown, and no data.": tool("dismiss, ok-to-stop"),
     "It changes which clusters share the global buckets, and no local bucket.": tool(
         "federation join, federation leave, federation remove"
     ),
-    "It works on no cluster that serves clients: on its own nodes, or on one that has lost its majority.": tool(
-        "demo, recover"
+    "It works on no cluster that serves clients: on its own nodes, or on a stopped node's directory.": tool(
+        "clone, demo, recover"
     ),
     "It only reads, or resets statistics.": redis(
         """ACL DRYRUN, ACL GETUSER, ACL LIST, ACL LOG, ACL USERS, CLIENT LIST, CLUSTER COUNT-FAILURE-REPORTS,

@@ -202,7 +202,7 @@ def http_requests(node):
     }
     for path, methods in described.items():
         place = path.replace("{bucket}", "default").replace("{service}", "kv").replace("{name}", "admin").replace("{key}", "k").replace("{id}", "0" * 16)
-        place = place.replace("{log}", "l").replace("{index}", "0").replace("{size}", "0")
+        place = place.replace("{log}", "l").replace("{index}", "0").replace("{size}", "0").replace("{cluster}", "0" * 32)
         for method in set(methods) - {"parameters"}:
             body = json.dumps(bodies.get(path, {})).encode() if "requestBody" in methods[method] else None
             # This step of an import deletes the key k.

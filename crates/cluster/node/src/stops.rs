@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use slipring_accounts::{Right, check};
 use slipring_model::{Error, ErrorKind, Feature, NodeId};
 use slipring_ring::reconciler::Wait;
@@ -72,8 +73,8 @@ impl Node {
     /// # Errors
     /// - `Conflict`: all other nodes leave too, or hold no data. This node has taken over their data, and stays a member.
     /// - `Unavailable`: an obstacle has lasted for 30 seconds. The node stays a member, and keeps the data that has not moved.
-    pub fn leave(&self) -> Boxed<'_, Result<(), Error>> {
-        Boxed::new(async move {
+    pub fn leave(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
             check(Right::Manage, None, &[], &[])?;
             let mut moves_before = 0;
             let mut progressed_at = Instant::now();

@@ -29,7 +29,7 @@ const SUBJECTS: &[(&str, &str)] = &[
     ("forming", "addresses discovery forming founding membership recover"),
     (
         "rebalancing",
-        "coordinators copies moving placing recovering replace_self replacing returning rolling splitting stop_advice",
+        "clone coordinators copies healing move_sizes moving placing rivals stops recovering replace_self replacing returning rolling splitting stop_advice",
     ),
     (
         "replication",

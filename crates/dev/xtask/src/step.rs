@@ -83,7 +83,7 @@ pub(crate) enum Step {
     Soak,
     Storms,
     Histories,
-    /// The benchmark rows that fail beyond a bound of real time.
+    /// The benchmark rows and the drill of replaced machines, which fail beyond a bound of real time.
     TimeBounds,
     Clients,
     Applications,
@@ -249,7 +249,12 @@ impl Step {
             Self::Histories => histories::run(&release_binary, &[]),
             Self::TimeBounds => {
                 let binary = release_binary.to_string_lossy();
-                one_test(build::run("slipring-bench", &["bench", "steps", "overload", "--binary", &binary]))
+                let rows = ["bench", "steps", "overload", "--binary", &binary];
+                let mut tally = one_test(build::run("slipring-bench", &rows))?;
+                let drill =
+                    ["tests/e2e/test_healing.py", "-k", "every_machine", "--slow=only"].map(str::to_owned);
+                tally.add(&e2e::run_with(&release_binary, &drill, &[("SLIPRING_TIME_BOUNDS", "1")])?);
+                Ok(tally)
             }
             Self::Clients => clients::run(&release_binary, &[]),
             Self::Applications => apps::run(&release_binary, &[]),

@@ -26,9 +26,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The stop reason if the node's own signature proves a later start.
 const OLDER_COPY: &str = "the cluster has another start of this node that is not earlier than this one: this data \
                           directory was rolled back to an older copy, or a copy of it runs elsewhere (`slipring \
-                          status` shows the address). If this directory is the older one, start the node with \
-                          another, empty directory. If it has the newer data, stop the other one, and run `slipring recover \
-                          --data DIR --reclaim`";
+                          status` shows the address). If this directory is the older one, its machine can return \
+                          only as a new node: start it with another, empty directory. If this one has the newer data, stop \
+                          the other one, and run `slipring recover --data DIR --reclaim`";
 /// The reason why a running node stops serving. It has held the lock of its directory all the time, so the later start is that of a copy.
 const DISPLACED: &str = "a copy of its data directory has started elsewhere, and has taken its place in the cluster (`slipring status` \
                          on another node shows the address). Keep this directory. Stop the copy and this node, run `slipring recover \

@@ -8,8 +8,9 @@ use std::str::FromStr;
 use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
-use slipring_tlog::{
-    ConsistencyProof, InclusionProof, SignedCheckpoint, Signer, Tile, VerifierKey, bundle, leaf_hash, node_hash,
+use slipring_logstore::tlog::{
+    ConsistencyProof, InclusionProof, SignedCheckpoint, Signer, Tile, VerifierKey, bundle, leaf_hash,
+    node_hash,
 };
 
 static LOG: LazyLock<Signer> = LazyLock::new(|| Signer::of_log("example.org/log", &[1; 32]).expect("a name"));

@@ -6,7 +6,11 @@ mod seeds;
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 use slipring_model::{BucketId, ClusterId, ErrorKind, NodeId, Position, Signature, StorageId};
-use slipring_wire::{Ack, Clear, Cleared, Count, Differences, DigestMany, Execute, ExecuteMany, Fetch, Frame, Greeting, Hello, Keys, Members, MergeCleared, Message, Packed, Page, Reply, Request, Roots, StartProof, Store, StoreMany, PROTOCOL_VERSIONS};
+use slipring_wire::{
+    Ack, Clear, Cleared, Count, Differences, DigestMany, Execute, ExecuteMany, Fetch, Frame, Greeting, Hello,
+    Keys, Members, MergeCleared, Message, PROTOCOL_VERSIONS, Packed, Page, Reply, Request, Roots, StartProof,
+    Store, StoreMany,
+};
 
 /// Frames with one message of many kinds, one with all of them, and a greeting.
 fn examples() -> Vec<Bytes> {
@@ -28,12 +32,29 @@ fn examples() -> Vec<Bytes> {
         }),
         Request::Count(Count { bucket, bits: 8, partitions: vec![1, 2], is_ending: true }),
         Request::Clear(Clear { bucket, from, to, deadline: None }),
-        Request::MergeCleared(MergeCleared { bucket, epoch, from, to, cells: vec![(key.clone(), cell.clone())] }),
+        Request::MergeCleared(MergeCleared {
+            bucket,
+            epoch,
+            from,
+            to,
+            cells: vec![(key.clone(), cell.clone())],
+        }),
         Request::Roots(Roots { bucket, bits: 8, roots: vec![(1, Bytes::from_static(&[7; 16]))] }),
         Request::Join(Bytes::from("{}")),
         Request::DigestMany(DigestMany { bucket, epoch, keys: Packed::of([[&key[..]]; 2].into_iter()) }),
-        Request::StoreMany(StoreMany { bucket, epoch, is_overwrite: true, cells: Packed::of([[&key[..], &cell]; 2].into_iter()) }),
-        Request::ExecuteMany(ExecuteMany { bucket, epoch, deadline_ms: 500, deadline: None, requests: Packed::of([[&key[..], &cell]; 2].into_iter()) }),
+        Request::StoreMany(StoreMany {
+            bucket,
+            epoch,
+            is_overwrite: true,
+            cells: Packed::of([[&key[..], &cell]; 2].into_iter()),
+        }),
+        Request::ExecuteMany(ExecuteMany {
+            bucket,
+            epoch,
+            deadline_ms: 500,
+            deadline: None,
+            requests: Packed::of([[&key[..], &cell]; 2].into_iter()),
+        }),
         Request::Status,
         Request::LaterStart(StartProof {
             storage: StorageId([2; 16]),

@@ -14,8 +14,12 @@ const CODE: &str = "
     pcall(struct.unpack, half, data)
     pcall(string.gsub, data, half, '%0')
     return 1";
-const EXAMPLES: [&[u8]; 4] =
-    [br#"{"a":[1.5e3,null,"\u00e9"]}"#, b"\x82\xa1a\x92\x01\xc3\xa1b\xcd\x01\x00", b">I2sc0b!4d0123456789", b"(%a+)%b()[^x]-ab(c)de(fg)hij"];
+const EXAMPLES: [&[u8]; 4] = [
+    br#"{"a":[1.5e3,null,"\u00e9"]}"#,
+    b"\x82\xa1a\x92\x01\xc3\xa1b\xcd\x01\x00",
+    b">I2sc0b!4d0123456789",
+    b"(%a+)%b()[^x]-ab(c)de(fg)hij",
+];
 const TICKS_MAX: u32 = 100;
 
 struct Ticks(u32);

@@ -13,7 +13,8 @@ const NOW: Duration = Duration::from_secs(1_800_000_000);
 
 fn examples() -> Vec<Vec<u8>> {
     let cluster = Some((ClusterId([2; 16]), AuthorityId([3; 32])));
-    let tokens = [cluster, None].map(|cluster| Token { secret: Secret([1; 32]), cluster }.to_string().into_bytes());
+    let tokens =
+        [cluster, None].map(|cluster| Token { secret: Secret([1; 32]), cluster }.to_string().into_bytes());
     let authority = Authority::from_seed(&Secret([4; 32]));
     let chain = authority.certify(&Secret([5; 32]), &[NODE_NAME], NOW).expect("a valid name");
     tokens.into_iter().chain(chain.iter().map(|certificate| certificate.to_vec())).collect()

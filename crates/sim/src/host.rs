@@ -178,7 +178,7 @@ impl Host {
             let node = Node::builder(settings, meta, disk, addresses, Box::new(transport));
             let node = slipring_redis::install(node)
                 .service(&slipring_kv::KV)
-                .service(&slipring_limiter::LIMITER)
+                .service(&slipring_coordination::limiter::LIMITER)
                 .join(seeds)
                 .expect(expected)
                 .replace_self(replaces_itself)

@@ -7,7 +7,7 @@
 pub(crate) mod periods;
 
 use bytes::Bytes;
-use slipring_limiter::{Algorithm, LIMITER, Limiter, Request, Response, Rule, Verdict};
+use slipring_coordination::limiter::{Algorithm, LIMITER, Limiter, Request, Response, Rule, Verdict};
 
 use crate::guest::GuestFactory;
 use crate::kit::{Answer, Exchange, Scenario, Simulation};

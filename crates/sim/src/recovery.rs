@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use fastrand::Rng;
-use slipring_consensus::GroupStatus;
+use slipring_layout_group::GroupStatus;
 use slipring_model::{Mutant, NodeId, PartitionId};
 use slipring_node::{RecoverError, Remains};
 use slipring_ring::{Holders, Layout, NodeState};

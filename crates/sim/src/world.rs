@@ -10,7 +10,7 @@ mod outage;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use slipring_consensus::GroupStatus;
+use slipring_layout_group::GroupStatus;
 use slipring_node::Node;
 use slipring_ring::Layout;
 

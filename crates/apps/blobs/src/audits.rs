@@ -8,8 +8,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use slipring_catalog::erasure::Table;
 use slipring_catalog::{Coding, ExtentId, Request, ShardId};
-use slipring_erasure::Table;
 use slipring_model::{Error, ErrorKind};
 
 use crate::catalog::{Damage, Records};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use slipring_erasure::PIECE_BYTES;
+use slipring_catalog::erasure::PIECE_BYTES;
 use tokio::time::Instant;
 
 use crate::files::{FileId, ShardFiles};

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use slipring_catalog::erasure::Table;
 use slipring_catalog::{Coding, ExtentId};
-use slipring_erasure::Table;
 use slipring_model::{Error, ErrorKind};
 use slipring_tasks::Boxed;
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use slipring_erasure::PIECE_BYTES;
+use slipring_catalog::erasure::PIECE_BYTES;
 use slipring_model::{Error, ErrorKind, Mutant};
 use slipring_node::Node;
 use slipring_ring::NodeState;

@@ -63,11 +63,11 @@ pub use limits::{
 };
 pub use range::Wanted;
 pub use reader::{Blob, Reader, Sample};
+pub use slipring_catalog::erasure::{Content, Hash};
 pub use slipring_catalog::{
     Attributes, BucketSettings, Condition, DAY_MS, Expiry, Id as UploadId, Info, Lifecycle, LifecycleRule,
     Part, Tags, Upload,
 };
-pub use slipring_erasure::{Content, Hash};
 pub use status::{BlobStatus, Census, NodeBlobs};
 pub use transfers::{Accounts, Balances, Receipt};
 pub use writer::Writer;

@@ -2,8 +2,8 @@
 //!
 //! It notes the plan in the record, reads the content, writes the new shards, and switches the record. The old shards stay until then.
 
+use slipring_catalog::erasure::Plan;
 use slipring_catalog::{Coding, ExtentId, Request, Shard};
-use slipring_erasure::Plan;
 use slipring_model::{Error, ErrorKind};
 
 use crate::catalog::Records;

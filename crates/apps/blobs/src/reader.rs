@@ -5,8 +5,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use slipring_catalog::erasure::{Content, Hash, PIECE_BYTES};
 use slipring_catalog::{Body, ExtentId, Info};
-use slipring_erasure::{Content, Hash, PIECE_BYTES};
 use slipring_model::{Error, ErrorKind};
 use slipring_node::Held;
 use slipring_tasks::Boxed;

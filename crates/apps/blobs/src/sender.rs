@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use slipring_catalog::erasure::{Encoder, Plan, Table};
 use slipring_catalog::{ExtentId, ShardId};
-use slipring_erasure::{Encoder, Plan, Table};
 use slipring_model::{Error, ErrorKind, NodeId};
 use tokio::sync::oneshot;
 use tokio::time::Instant;

@@ -2,7 +2,7 @@
 
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
-use slipring_erasure::Code;
+use slipring_catalog::erasure::Code;
 use slipring_model::NodeId;
 use slipring_tasks::Boxed;
 use std::collections::BTreeMap;

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use slipring_catalog::erasure::Hash;
 use slipring_catalog::{Attributes, BucketSettings, Id};
-use slipring_erasure::Hash;
 use slipring_model::BucketId;
 
 /// The most bytes of a blob in one step.

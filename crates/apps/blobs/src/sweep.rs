@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use slipring_catalog::erasure::Table;
 use slipring_catalog::{Coding, Extent, Request, ShardId};
-use slipring_erasure::Table;
 use slipring_model::{Error, ErrorKind, Mutant};
 use slipring_tasks::coarse_sleep;
 use tokio::time::Instant;

@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use slipring_catalog::erasure::{Candidates, Code, Health, Member, Plan};
 use slipring_catalog::{Coding, ExtentId};
-use slipring_erasure::{Candidates, Code, Health, Member, Plan};
 use slipring_model::NodeId;
 
 use crate::message::Purpose;

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use slipring_catalog::erasure::{Candidates, Content, EXTENT_BYTES, Hash, Health, Member, PIECE_BYTES};
 use slipring_catalog::{
     Actor, Answer, Attributes, Body, Coding, Condition, ExtentId, Id, Info, Refusal, Request, Shard, Written,
 };
-use slipring_erasure::{Candidates, Content, EXTENT_BYTES, Hash, Health, Member, PIECE_BYTES};
 use slipring_model::{Error, ErrorKind, NodeId};
 use slipring_node::Held;
 use slipring_node::accounts::WriteScope;

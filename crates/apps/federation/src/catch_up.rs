@@ -9,8 +9,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
-use slipring_acceptor::{Claim, Record};
 use slipring_model::Error;
+use slipring_names::acceptor::{Claim, Record};
 use slipring_names::{Member, Request, Response, Step};
 
 use crate::federation::Federation;

@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, Weak};
 
-use slipring_acceptor::ACCEPTOR;
 use slipring_model::Error;
+use slipring_names::acceptor::ACCEPTOR;
 use slipring_node::{Builder, LinkListener, Node, OtherClusters};
 
 use crate::federation::Federation;

@@ -1,8 +1,8 @@
 //! Lists of names for clients, in the order of this cluster's log.
 
 use bytes::Bytes;
-use slipring_acceptor::{RESERVED, Record};
 use slipring_model::Error;
+use slipring_names::acceptor::{RESERVED, Record};
 use slipring_node::accounts::{Right, check, sees};
 use slipring_tasks::Boxed;
 

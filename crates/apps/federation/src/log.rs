@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use slipring_acceptor::{Claim, Record};
 use slipring_model::Error;
+use slipring_names::acceptor::{Claim, Record};
 
 use crate::store::Store;
 

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use slipring_acceptor::{Claim, Seat};
 use slipring_model::{Error, ErrorKind};
 use slipring_names::Member;
+use slipring_names::acceptor::{Claim, Seat};
 use slipring_node::accounts::{AUDIT, Right, check, current_caller};
 use slipring_tasks::Boxed;
 use tokio::time::{Instant, sleep};

@@ -5,8 +5,8 @@
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use slipring_acceptor::{Ask, Claim, Seat};
 use slipring_model::Error;
+use slipring_names::acceptor::{Ask, Claim, Seat};
 use slipring_names::{Member, Response};
 
 use crate::passport::Passport;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use slipring_acceptor::{Claim, Seat};
 use slipring_model::{Error, ErrorKind};
+use slipring_names::acceptor::{Claim, Seat};
 use slipring_names::{Effect, Goal, Input, Member, Outcome, Proposer, Request, Response, Step, Wait};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout_at};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
 use futures::{FutureExt, TryFutureExt};
-use slipring_acceptor::Acceptor;
 use slipring_model::{Error, ErrorKind};
+use slipring_names::acceptor::Acceptor;
 use slipring_node::Application;
 use slipring_service::{RedisReply, Service};
 

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use slipring_acceptor::RESERVED;
 use slipring_model::{AuthorityId, ClusterId, NodeId};
+use slipring_names::acceptor::RESERVED;
 use slipring_names::{Member, Members};
 use slipring_ring::INTENTS_LEVEL;
 

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use slipring_acceptor::{Ask, RESERVED, Seat};
 use slipring_model::{AuthorityId, Error, ErrorKind, NodeId};
 use slipring_names::Member;
+use slipring_names::acceptor::{Ask, RESERVED, Seat};
 use slipring_node::{LinkListener, LinkSession};
 
 use crate::federation::Federation;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use slipring_acceptor::{Seat, Terms};
 use slipring_model::{ClusterId, Error, ErrorKind};
 use slipring_names::Member;
+use slipring_names::acceptor::{Seat, Terms};
 use slipring_node::Node;
 use slipring_ring::{INTENTS_LEVEL, NodeState};
 

@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use slipring_acceptor::{
-    ACCEPTOR, Acceptor, Answer, Ask, Call, Claim, GATE, Progress, Record, Request, Seat,
-};
 use slipring_discovery::Discovery;
 use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind};
 use slipring_names::Response;
+use slipring_names::acceptor::{
+    ACCEPTOR, Acceptor, Answer, Ask, Call, Claim, GATE, Progress, Record, Request, Seat,
+};
 use slipring_node::{CallOptions, Node};
 use slipring_service::Service;
 use slipring_tasks::Boxed;

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use slipring_acceptor::Seat;
 use slipring_model::Error;
+use slipring_names::acceptor::Seat;
 use slipring_names::{Goal, Member};
 use tokio::time::Instant;
 

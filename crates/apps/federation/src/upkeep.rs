@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
-use slipring_acceptor::{Claim, RESERVED, Record};
 use slipring_model::Error;
 use slipring_names::Member;
+use slipring_names::acceptor::{Claim, RESERVED, Record};
 use slipring_tasks::coarse_sleep;
 use tokio::time::{Instant, timeout};
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
-use slipring_acceptor::{Ask, Claim, Seat};
 use slipring_model::Error;
+use slipring_names::acceptor::{Ask, Claim, Seat};
 use slipring_names::{Member, Response, Step};
 use tokio::sync::{mpsc, oneshot};
 

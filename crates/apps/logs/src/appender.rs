@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use slipring_logstore::tlog::{Extension, Frontier, Hash, InclusionProof, SignedCheckpoint};
 use slipring_logstore::{Answer, Era, Reply, Request};
 use slipring_model::{Error, ErrorKind, Mutant};
 use slipring_tasks::Boxed;
-use slipring_tlog::{Extension, Frontier, Hash, InclusionProof, SignedCheckpoint};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
 

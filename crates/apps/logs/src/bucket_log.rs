@@ -14,11 +14,11 @@ use futures::future::{join_all, try_join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use slipring_logstore::tlog::sha256;
 use slipring_model::{BucketId, ClusterId, Error, ErrorKind};
 use slipring_node::accounts::{Right, check};
 use slipring_node::{Changed, Node, Watch, Watched};
 use slipring_tasks::{Boxed, run_for};
-use slipring_tlog::sha256;
 use tokio::time::sleep;
 
 use crate::journal::{Journal, JournalEntry};

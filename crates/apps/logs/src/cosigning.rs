@@ -9,10 +9,10 @@ use futures::future::join_all;
 use futures::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use slipring_federation::Witnesses;
+use slipring_logstore::tlog::{ConsistencyProof, SignedCheckpoint, VerifierKey};
 use slipring_logstore::{Answer, Query, Request};
 use slipring_model::{Error, ErrorKind};
 use slipring_tasks::Boxed;
-use slipring_tlog::{ConsistencyProof, SignedCheckpoint, VerifierKey};
 use tokio::time::{sleep, timeout};
 
 use crate::limits::INTERVAL;

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Deserialize;
+use slipring_logstore::tlog::{InclusionProof, VerifierKey};
 use slipring_model::{Error, Position, record_name};
 use slipring_node::Watched;
 use slipring_tasks::Boxed;
-use slipring_tlog::{InclusionProof, VerifierKey};
 use tokio::time::{Instant, sleep};
 
 use crate::bucket_log::{self, key_field, log_of};

@@ -32,7 +32,7 @@ pub use limits::{BATCH_BYTES_MAX, BATCH_ENTRIES_MAX};
 pub use log::{Log, LogStatus};
 pub use logs::Logs;
 pub use name::{BUCKET_LOG_PREFIX, CLUSTER_LOG};
-pub use slipring_tlog as tlog;
+pub use slipring_logstore::tlog;
 pub use store::BUCKET;
 pub use system_note::SystemNote;
 

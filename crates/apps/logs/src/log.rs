@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use slipring_logstore::tlog::{
+    ConsistencyProof, InclusionProof, SignedCheckpoint, VerifierKey, bundle, leaf_hash,
+};
 use slipring_logstore::{Answer, Query, Request};
 use slipring_model::{Error, ErrorKind};
 use slipring_node::accounts::{Right, check};
-use slipring_tlog::{ConsistencyProof, InclusionProof, SignedCheckpoint, VerifierKey, bundle, leaf_hash};
 
 use crate::appender::{Appender, Entries};
 use crate::limits::{BATCH_BYTES_MAX, BATCH_ENTRIES_MAX};

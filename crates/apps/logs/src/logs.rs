@@ -6,12 +6,12 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use slipring_federation::Witness;
+use slipring_logstore::tlog::{Tile, VerifierKey};
 use slipring_logstore::{Answer, LogStore, Query, Request, SYSTEM_PREFIX};
 use slipring_model::{BucketId, ClusterId, Error};
 use slipring_node::accounts::{Right, check, sees};
 use slipring_node::{Application, Node};
 use slipring_service::{RedisReply, Service};
-use slipring_tlog::{Tile, VerifierKey};
 
 use crate::appender::Appender;
 use crate::journal::Journals;

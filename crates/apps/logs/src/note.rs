@@ -7,9 +7,9 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use slipring_logstore::tlog::bundle;
 use slipring_logstore::{Answer, Era, NoteChange, Request};
 use slipring_model::{Error, ErrorKind};
-use slipring_tlog::bundle;
 
 use crate::name::invalid;
 use crate::store::{Store, wrong_answer};

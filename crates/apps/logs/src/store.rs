@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use slipring_logstore::tlog::{Hash, SignedCheckpoint, Signer};
 use slipring_logstore::{Answer, Call, Era, LOG_STORE, LogStore, Query, Reply, Request};
 use slipring_model::{BucketId, BucketPolicy, ClusterId, Error, ErrorKind};
 use slipring_node::accounts::with_all_rights;
@@ -16,7 +17,6 @@ use slipring_node::security::Secret;
 use slipring_node::{CallOptions, Node};
 use slipring_service::Service;
 use slipring_tasks::Boxed;
-use slipring_tlog::{Hash, SignedCheckpoint, Signer};
 
 use crate::journal::{Journal, Journals};
 use crate::metrics::{Incident, Metrics};

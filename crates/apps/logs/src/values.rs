@@ -8,11 +8,11 @@ use bytes::Bytes;
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::{Map, Value, json};
 use slipring_interchange::native::SavedQueue;
+use slipring_logstore::tlog::sha256;
 use slipring_node::Changed;
 use slipring_queue::saved;
 use slipring_service::is_queue;
 use slipring_service::keyspace::{Edit, Operand, take_sized};
-use slipring_tlog::sha256;
 
 /// With a value and edits of this size, an entry still has room for a key whose bytes JSON must all escape.
 const INLINE_BYTES_MAX: usize = 12_000;

@@ -7,8 +7,8 @@
 //! Source: c2sp.org/tlog-witness. The federation proves the sender, so the first key for an origin is trusted.
 
 use serde::{Deserialize, Serialize};
+use slipring_logstore::tlog::{ConsistencyProof, Hash, VerifierKey, empty_root, tree};
 use slipring_model::{ClusterId, Error, ErrorKind};
-use slipring_tlog::{ConsistencyProof, Hash, VerifierKey, empty_root, tree};
 
 use crate::metrics::Incident;
 use crate::name::invalid;
@@ -156,7 +156,7 @@ fn judge(seen: Option<&Seen>, key: &VerifierKey, proof: &ConsistencyProof) -> Re
 
 #[cfg(test)]
 mod tests {
-    use slipring_tlog::{Signer, leaf_hash, node_hash};
+    use slipring_logstore::tlog::{Signer, leaf_hash, node_hash};
 
     use super::*;
 

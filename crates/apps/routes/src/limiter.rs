@@ -6,8 +6,8 @@ mod http;
 
 pub(crate) use decision::verdict;
 pub use decision::{DecidedBy, Decision, Question, decide};
+pub use slipring_coordination::limiter::*;
 use slipring_http::Routes;
-pub use slipring_limiter::*;
 use slipring_node::Node;
 
 /// The HTTP routes and the gRPC service of the rate limiter.

@@ -5,8 +5,8 @@ mod handle;
 mod http;
 
 pub use handle::Lock;
+pub use slipring_coordination::lock::*;
 use slipring_http::Routes;
-pub use slipring_lock::*;
 use slipring_node::Node;
 
 /// The HTTP routes and the gRPC service for locks.

@@ -3,9 +3,9 @@
 mod grpc;
 mod http;
 
+pub use slipring_coordination::txn::*;
 use slipring_http::Routes;
 use slipring_node::Node;
-pub use slipring_txn::*;
 
 /// The HTTP route and the gRPC service for transactions with conditions.
 #[must_use]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use slipring_consensus::{LayoutGroup, PROPOSAL_PATIENCE};
+use slipring_layout_group::{LayoutGroup, PROPOSAL_PATIENCE};
 use slipring_model::{ClusterId, Error, ErrorKind, NodeId, Signature, StorageId, TokenId, Versions};
 use slipring_ring::{Addresses, Command, Layout, NodeEntry, NodeState, Role, Trust};
 use slipring_security::{Distrust, Secret};

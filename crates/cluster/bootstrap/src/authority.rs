@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use slipring_consensus::{LayoutGroup, PROPOSAL_PATIENCE};
+use slipring_layout_group::{LayoutGroup, PROPOSAL_PATIENCE};
 use slipring_model::{Mutant, NodeId};
 use slipring_peering::{NodeTrust, Peering, opens};
 use slipring_ring::{Command, Layout, NodeState, SealedAuthority, TRUST_LEVEL, TrustChange};

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use slipring_consensus::LayoutGroup;
 use slipring_discovery::{Discovery, StaticSeeds};
+use slipring_layout_group::LayoutGroup;
 use slipring_membership::{ClusterKey, Keyring};
 use slipring_model::{BucketId, ClusterId, Error, NodeId, Position, limits};
 use slipring_peering::{ClusterSecret, Peering};
@@ -134,7 +134,7 @@ impl Bootstrap {
         disk: &'a dyn Engine,
         seeds: &'a dyn Discovery,
         founding: Founding,
-        group: slipring_consensus::Settings,
+        group: slipring_layout_group::Settings,
     ) -> Boxed<'a, Result<Joined, StartError>> {
         Boxed::new(async move {
             let membership = match self.membership {
@@ -341,12 +341,12 @@ impl Bootstrap {
         &self,
         membership: Membership,
         known: &Layout,
-        settings: slipring_consensus::Settings,
+        settings: slipring_layout_group::Settings,
     ) -> Result<LayoutGroup, StartError> {
         let database = self.meta.database();
         let me = (self.peering.own.id, membership.raft_id);
         let courier = Arc::new(PeerCourier(Arc::clone(&self.peering)));
-        let failed = |error: slipring_consensus::Error| StartError::Group(error.to_string());
+        let failed = |error: slipring_layout_group::Error| StartError::Group(error.to_string());
         let is_agreed = LayoutGroup::has_state(&database).map_err(failed)?;
         if !is_agreed && membership.raft_id == FOUNDER {
             return LayoutGroup::found(database, settings, me, known.clone(), courier).await.map_err(failed);

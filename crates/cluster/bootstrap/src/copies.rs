@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use slipring_consensus::LayoutGroup;
+use slipring_layout_group::LayoutGroup;
 use slipring_model::{Bug, ClusterId};
 use slipring_peering::forget_known_peers;
 use slipring_ring::{Layout, clone_id};

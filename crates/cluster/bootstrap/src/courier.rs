@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use slipring_consensus::{Courier, CourierError};
+use slipring_layout_group::{Courier, CourierError};
 use slipring_model::NodeId;
 use slipring_peering::Peering;
 use slipring_wire::{Reply, Request};

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use slipring_consensus::LayoutGroup;
+use slipring_layout_group::LayoutGroup;
 use slipring_membership::ClusterKey;
 use slipring_model::{ClusterId, NodeId, StorageId};
 use slipring_peering::{ClusterSecret, Entropy, NodeTrust};
@@ -291,7 +291,7 @@ mod tests {
 
     use bytes::Bytes;
     use futures::future::BoxFuture;
-    use slipring_consensus::{Courier, CourierError};
+    use slipring_layout_group::{Courier, CourierError};
     use slipring_model::Versions;
     use slipring_ring::{Command, NodeEntry, SealedAuthority, TRUST_LEVEL, Trust, TrustChange};
     use slipring_security::{Authority, Distrust, NODE_NAME};
@@ -374,7 +374,7 @@ mod tests {
         for (index, step) in (2..).zip(steps) {
             layout.apply(index, &Command::Trust(step)).expect("a step of a rotation");
         }
-        let (settings, me) = (slipring_consensus::Settings::default(), (identity.node, 1));
+        let (settings, me) = (slipring_layout_group::Settings::default(), (identity.node, 1));
         let group = LayoutGroup::found(meta.database(), settings, me, layout, Arc::new(NoNetwork)).await;
         group.expect("it founds").shutdown().await;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use slipring_consensus::PROPOSAL_PATIENCE;
 use slipring_discovery::Discovery;
+use slipring_layout_group::PROPOSAL_PATIENCE;
 use slipring_membership::ClusterKey;
 use slipring_model::{Backoff, ErrorKind};
 use slipring_security::Secret;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use slipring_consensus::{EntryId, LayoutGroup};
+use slipring_layout_group::{EntryId, LayoutGroup};
 use slipring_model::{NodeId, PartitionId};
 use slipring_ring::{BucketEntry, Layout, NodeState, may_cost_writes};
 use slipring_storage::MetaStore;
@@ -48,7 +48,7 @@ pub enum RecoverError {
     },
     /// The stored state of the group cannot be read, or the nodes cannot be given up.
     #[error("the layout group cannot be recovered: {0}")]
-    Group(#[from] slipring_consensus::Error),
+    Group(#[from] slipring_layout_group::Error),
 }
 
 /// The data that is lost with nodes that are given up, in partitions.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use slipring_consensus::{LayoutGroup, PROPOSAL_PATIENCE, ProposeError};
+use slipring_layout_group::{LayoutGroup, PROPOSAL_PATIENCE, ProposeError};
 use slipring_peering::Peering;
 use slipring_ring::{Amendment, Command, Proposal, Refused};
 use slipring_tasks::Boxed;

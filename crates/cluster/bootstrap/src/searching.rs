@@ -8,8 +8,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use slipring_consensus::LayoutGroup;
 use slipring_discovery::{Discovery, StaticSeeds};
+use slipring_layout_group::LayoutGroup;
 use slipring_membership::founding::Standing;
 use slipring_model::{Backoff, Mutant, NodeId};
 use slipring_peering::{Peering, outdates};

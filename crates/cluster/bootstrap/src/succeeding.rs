@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use slipring_consensus::{LayoutGroup, PROPOSAL_PATIENCE};
+use slipring_layout_group::{LayoutGroup, PROPOSAL_PATIENCE};
 use slipring_model::{Error, NodeId};
 use slipring_peering::MemberState;
 use slipring_ring::{

@@ -9,12 +9,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_accounts::{Right, check, current_caller};
 use slipring_model::{BucketId, Error, ErrorKind, KeyEvents, Position};
+use slipring_raft_host::{LogHold, LogMark};
 use slipring_requests::Region;
 use slipring_ring::{
     BackupChange, Backups, BucketEntry, BucketHistory, Changes, Command, Databases, LabelChange, Spread,
 };
 use slipring_service::{Kind, SavedRecord};
-use slipring_shards::{LogHold, LogMark};
 use slipring_tasks::{Boxed, run_for};
 use slipring_wire::ToApplication;
 

@@ -43,7 +43,7 @@ pub struct Builder {
     /// They are added after all others.
     pub(crate) built_in: Vec<AddService>,
     pub(crate) on_start: Vec<OnStart>,
-    pub(crate) group: slipring_consensus::Settings,
+    pub(crate) group: slipring_layout_group::Settings,
     pub(crate) gossip: Option<GossipCarrier>,
     pub(crate) secret: Option<ClusterSecret>,
     pub(crate) clients: ClientLimits,
@@ -135,7 +135,7 @@ impl Node {
             built_in: Vec::new(),
             on_start: Vec::new(),
             // Fewer heartbeats let an idle node sleep. The default of the type stays, because programs combine it with short elections.
-            group: slipring_consensus::Settings { heartbeat_ms: 200, ..Default::default() },
+            group: slipring_layout_group::Settings { heartbeat_ms: 200, ..Default::default() },
             gossip: None,
             secret: None,
             clients: ClientLimits::default(),
@@ -367,7 +367,7 @@ impl Builder {
 
     /// Runs the layout group with these settings.
     #[must_use]
-    pub fn group(mut self, group: slipring_consensus::Settings) -> Self {
+    pub fn group(mut self, group: slipring_layout_group::Settings) -> Self {
         self.group = group;
         self
     }

@@ -3,7 +3,7 @@
 //! Each node resolves a label with its own layout, so a swap and a renaming need a fence.
 
 use slipring_accounts::{Right, check};
-use slipring_consensus::PROPOSAL_PATIENCE;
+use slipring_layout_group::PROPOSAL_PATIENCE;
 use slipring_model::{BucketId, BucketName, BucketPolicy, Bug, Error, ErrorKind, Feature};
 use slipring_ring::{Command, LabelChange, Labels, Switch};
 use slipring_tasks::Boxed;

@@ -15,7 +15,7 @@ use futures::future::{BoxFuture, join_all, try_join_all};
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use slipring_consensus::PROPOSAL_PATIENCE;
+use slipring_layout_group::PROPOSAL_PATIENCE;
 use slipring_model::{Backoff, BucketId, Error, ErrorKind, Feature, NodeId};
 use slipring_ring::{Amendment, Applied, FenceChange, Layout, Proposal, Replica, Switch};
 use slipring_service::RedisReply;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::{ReentrantMutex, ReentrantMutexGuard, RwLock};
 use slipring_bootstrap::Bootstrap;
-use slipring_consensus::AnswerError;
+use slipring_layout_group::AnswerError;
 use slipring_model::{Error, ErrorKind, NodeId, TraceContext};
 use slipring_peering::{Peering, Standing, is_question, may_ask, outdates};
 use slipring_replica::Stores;
@@ -355,7 +355,7 @@ impl Running {
             MemberRequest::Room(rooms) => return self.record_room(from, rooms),
             MemberRequest::Publish(message) => Reply::Count(self.channels.receive(&message)),
             MemberRequest::SubscriberCounts(report) => {
-                slipring_channels::SubscriberCounter::of(&self.channels).record(from, report);
+                crate::channels::SubscriberCounter::of(&self.channels).record(from, report);
                 Reply::Done
             }
             MemberRequest::SkipEvents(skip) => {

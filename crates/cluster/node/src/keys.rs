@@ -7,9 +7,9 @@ use bytes::Bytes;
 use slipring_accounts::{KeyUse, Right, check, sees};
 use slipring_model::bucket::Durability;
 use slipring_model::{BucketId, Cursor, Error, ErrorKind, Mutant, Position, record_name};
+use slipring_raft_host::{Watch, Watched};
 use slipring_requests::{Counted, Region, ScanPage, ShardLeaders, resolved_under};
 use slipring_ring::{Amendment, Applied, Proposal};
-use slipring_shards::{Watch, Watched};
 use slipring_tasks::Boxed;
 use slipring_wire::OwnShard;
 
@@ -244,7 +244,7 @@ impl Node {
     /// A new waiter, for a client that may wait for a change of keys in a strong bucket.
     #[must_use]
     #[doc(hidden)]
-    pub fn waiter(&self) -> slipring_shards::WakeUp {
+    pub fn waiter(&self) -> slipring_raft_host::WakeUp {
         self.running.shards.waiter()
     }
 

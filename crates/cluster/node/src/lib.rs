@@ -13,6 +13,7 @@ mod applications;
 pub mod backup_schedule;
 mod backups;
 mod builder;
+mod channels;
 mod conflicts;
 mod conversions;
 mod databases;
@@ -54,13 +55,18 @@ pub use applications::AuthoritySignature;
 /// The steps of backups and restores, and their answers.
 #[doc(hidden)]
 pub mod backup {
-    pub use slipring_shards::{Backlog, LogHold, LogMark, LogReader, SavedEntry};
+    pub use slipring_raft_host::{Backlog, LogHold, LogMark, LogReader, SavedEntry};
     pub use slipring_wire::SavedPage;
 
     pub use crate::backups::{Catalogue, Setting, Step};
     pub use crate::rewinds::{REWIND_SERVICE, RewindEffect, RewindPreview, RewindRequest, RewoundData};
 }
 
+pub use crate::channels::{
+    Channels, Delivery, Inbox, Received, Receivers, Subscriber, Subscriptions, Topic, TopicKind,
+};
+#[doc(hidden)]
+pub use crate::channels::{LocalChannels, SubscriberCounter};
 pub use builder::{Builder, TransportFactory};
 pub use conflicts::{CONFLICTS_LISTED_MAX, Conflict, ConflictPage};
 #[doc(hidden)]
@@ -83,19 +89,16 @@ pub use slipring_accounts as accounts;
 pub use slipring_bootstrap::{Losses, RecoverError, Remains, Rival, StartError, recover};
 #[doc(hidden)]
 pub use slipring_bootstrap::{make_clone, reclaim};
-pub use slipring_channels::{
-    Channels, Delivery, Inbox, Received, Receivers, Subscriber, Subscriptions, Topic, TopicKind,
-};
-#[doc(hidden)]
-pub use slipring_channels::{LocalChannels, SubscriberCounter};
 pub use slipring_clients::{
     ClientLimits, ClientMemory, ConnectionRate, Held, MemoryBudget, Quotas, REQUEST_BYTES, Seat, UserLimits,
 };
 pub use slipring_membership::Settings as MembershipSettings;
+pub use slipring_peering::traces::{Callers, OpenSpan, Sampler, Span, Traces};
 pub use slipring_peering::{
     Clock, ClusterSecret, Datagrams, Entropy, GossipStatus, InvalidSecret, MemberState, MemberStatus,
     Presence, STALL_TICK, StallCounts, SystemClock, UdpDatagrams,
 };
+pub use slipring_raft_host::{Changed, WakeUp, Watch, Watched};
 pub use slipring_repair::Wholeness;
 #[doc(hidden)]
 pub use slipring_repair::{Membership, OtherClusters, UnsentKeys};
@@ -108,8 +111,6 @@ pub use slipring_requests::{
 #[doc(hidden)]
 pub use slipring_requests::{note_resolved, resolved_under};
 pub use slipring_security as security;
-pub use slipring_shards::{Changed, WakeUp, Watch, Watched};
-pub use slipring_traces::{Callers, OpenSpan, Sampler, Span, Traces};
 pub use slipring_transport::{ClusterLink, LinkListener, LinkSession};
 pub use slipring_wire::{GroupPlace, HotKey, LargeKey, OwnLag, OwnLoad, OwnShard, OwnStatus, Winner};
 pub use status::{BucketStatus, LayoutGroupStatus, NodeStatus, Status, StopAdvice};

@@ -9,9 +9,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::Serialize;
 use slipring_model::{Moment, PartitionId};
+use slipring_raft_host::Shards;
 use slipring_requests::{LocalNode, Ranges};
 use slipring_ring::{Layout, MoveId};
-use slipring_shards::Shards;
 use slipring_tasks::Boxed;
 
 use crate::plan::sizes::SizeEstimator;

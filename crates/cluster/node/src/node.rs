@@ -4,15 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::channels::Channels;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use slipring_accounts::{Accounts, Right, check};
-use slipring_channels::Channels;
 use slipring_clients::{ClientLimits, ClientMemory, Quotas};
-use slipring_consensus::{GroupStatus, PROPOSAL_PATIENCE};
+use slipring_layout_group::{GroupStatus, PROPOSAL_PATIENCE};
 use slipring_model::{
     BucketId, BucketPolicy, ClusterId, Error, ErrorKind, NodeId, Position, Space, limits, record_name,
 };
+use slipring_peering::traces::Traces;
 use slipring_peering::{MemberStatus, Presence};
 use slipring_replica::View;
 use slipring_requests::{Call, CallOptions, Durations, Transaction};
@@ -21,7 +22,6 @@ use slipring_ring::{
 };
 use slipring_service::Service;
 use slipring_tasks::{Boxed, Opaque, block_in_place};
-use slipring_traces::Traces;
 use slipring_wire::Request;
 use tokio::sync::watch;
 

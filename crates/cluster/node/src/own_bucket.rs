@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use slipring_accounts::{Right, check};
-use slipring_consensus::PROPOSAL_PATIENCE;
+use slipring_layout_group::PROPOSAL_PATIENCE;
 use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind};
 use slipring_requests::{CallOptions, Mailbox, Turn};
 use slipring_ring::Command;

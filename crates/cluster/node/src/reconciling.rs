@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use slipring_consensus::PROPOSAL_PATIENCE;
+use slipring_layout_group::PROPOSAL_PATIENCE;
 use slipring_model::{BucketId, Mutant, NodeId};
 use slipring_replica::View;
 use slipring_requests::held_by;

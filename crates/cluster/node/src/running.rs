@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
+use crate::channels::Channels;
 use parking_lot::{Mutex, RwLock};
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
@@ -11,13 +12,12 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use slipring_accounts::Accounts;
 use slipring_bootstrap::Bootstrap;
-use slipring_channels::Channels;
 use slipring_clients::Quotas;
 use slipring_model::Space;
+use slipring_raft_host::Shards;
 use slipring_repair::{HeldPartitions, Repair};
 use slipring_requests::{Copies, LocalNode, Ranges, Requests};
 use slipring_ring::Backups;
-use slipring_shards::Shards;
 
 use crate::added_metrics::AddedMetrics;
 use crate::application::Application;

@@ -3,29 +3,29 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::channels::Channels;
 use prometheus_client::registry::Registry;
 use slipring_accounts::Accounts;
 use slipring_bootstrap::{
     Bootstrap, Founding, Identity, Joined, Protection, StartError, register, run_authority, run_search,
     run_succession,
 };
-use slipring_channels::Channels;
 use slipring_clients::ClientLimits;
-use slipring_consensus::LayoutGroup;
 use slipring_discovery::Discovery;
+use slipring_layout_group::LayoutGroup;
 use slipring_membership::{ClusterKey, Keyring, Zone};
 use slipring_model::ClusterId;
+use slipring_peering::traces::Traces;
 use slipring_peering::{
     AgreedTime, Entropy, GossipCarrier, GossipDependencies, Peering, ThisNode, run_clocks, start_gossip,
 };
+use slipring_raft_host::Shards;
 use slipring_repair::{HeldPartitions, Repair};
 use slipring_replica::Stores;
 use slipring_requests::{Copies, EventSink, LocalNode, Ranges, RequestMetrics, Requests, Routing};
 use slipring_ring::Layout;
 use slipring_security::{Secret, Token};
-use slipring_shards::Shards;
 use slipring_tasks::Tasks;
-use slipring_traces::Traces;
 use slipring_transport::{Identity as TransportIdentity, Inbox};
 
 use crate::added_metrics::AddedMetrics;
@@ -138,7 +138,7 @@ pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
         expected,
         is_founder,
     };
-    let group = slipring_consensus::Settings { seed: draws.group, ..builder.group };
+    let group = slipring_layout_group::Settings { seed: draws.group, ..builder.group };
     let disk = starting.stores.disk.as_ref();
     let joined = starting.bootstrap.enter(disk, seeds.as_ref(), founding, group).await;
     let Joined { group, layout, keys } = joined.inspect_err(|_| starting.peering.transport().shutdown())?;

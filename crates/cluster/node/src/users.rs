@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::channels::{Inbox, Received};
 use futures::future::join_all;
 use slipring_accounts::{
     Caller, DEFAULT_USER, LastAdministrator, Right, TokenLimits, User, check, current_caller,
     is_redis_command, is_user_name, keeper,
 };
-use slipring_channels::{Inbox, Received};
 use slipring_model::{Error, ErrorKind, NodeId};
 use slipring_peering::MemberState;
 use slipring_ring::{Command, Keeper, NodeState, Record};

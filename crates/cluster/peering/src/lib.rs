@@ -26,6 +26,7 @@ mod stalls;
 mod start_proof;
 mod starts;
 mod this_node;
+pub mod traces;
 mod trust;
 
 pub use authority::{Refusals, Standing, may_ask, may_ask_without_a_connection};

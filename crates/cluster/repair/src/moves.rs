@@ -14,8 +14,8 @@ mod wipe;
 
 use std::sync::Arc;
 
+use slipring_raft_host::Shards;
 use slipring_requests::LocalNode;
-use slipring_shards::Shards;
 
 pub use held::HeldPartitions;
 

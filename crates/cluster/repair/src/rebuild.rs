@@ -13,9 +13,9 @@ use std::time::Duration;
 use prometheus_client::metrics::counter::Counter;
 use slipring_model::bucket::EngineKind;
 use slipring_model::{Backoff, Error, Mutant, PartitionId};
+use slipring_raft_host::Shards;
 use slipring_replica::{BucketView, View, stored};
 use slipring_requests::LocalNode;
-use slipring_shards::Shards;
 use slipring_storage::Unreadable;
 use slipring_tasks::warn_limited;
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use slipring_model::{BucketId, Error, NodeId, Position};
+use slipring_raft_host::Shards;
 use slipring_replica::{Class, Outline, StandInStore, View};
 use slipring_requests::{HintSink, LocalNode, Requests};
-use slipring_shards::Shards;
 use slipring_tasks::Boxed;
 use slipring_wire::{Digests, HandOff, Inspect, Inspected, Invalidate, Pull, Reply, Sums};
 

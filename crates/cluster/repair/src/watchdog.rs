@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use slipring_model::Mutant;
 use slipring_peering::STALL_TICK;
+use slipring_raft_host::Shards;
 use slipring_requests::LocalNode;
-use slipring_shards::Shards;
 use slipring_tasks::{COARSE_TICK, coarse_sleep};
 use tokio::time::sleep;
 

@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use slipring_consensus::GroupStatus;
+use slipring_layout_group::GroupStatus;
 use slipring_model::{Bug, NodeId, PartitionId, Room};
 use slipring_ring::{Layout, Replica};
 use slipring_wire::{OwnShard, OwnStatus};
@@ -225,7 +225,7 @@ fn short(layout: &Layout, members: &Members<'_>) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use slipring_consensus::Ballot;
+    use slipring_layout_group::Ballot;
     use slipring_samples::{join, layout, node};
     use slipring_wire::GroupPlace;
 

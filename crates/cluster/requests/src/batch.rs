@@ -3,7 +3,7 @@
 //! Invariant: only a shared batch has more than one request, and a request that has left it never shares again.
 
 use slipring_model::Position;
-use slipring_traces::Trace;
+use slipring_peering::traces::Trace;
 use smallvec::{SmallVec, smallvec};
 
 use crate::batching::list::List;
@@ -43,7 +43,7 @@ impl Batch {
     /// A batch of one request, within the current trace.
     pub(crate) fn of(params: RequestParams, position: Position, operation: impl Operation + 'static) -> Self {
         let mut batch = Self::new(params, position, Box::new(vec![Some(operation)]));
-        batch.trace = Trace::new(slipring_traces::current());
+        batch.trace = Trace::new(slipring_peering::traces::current());
         batch
     }
 

@@ -16,7 +16,7 @@ use slipring_service::Context;
 
 use crate::operation::events::EventSink;
 use routing::Routing;
-use slipring_traces::Traces;
+use slipring_peering::traces::Traces;
 
 /// The timeouts of requests.
 #[derive(Clone, Copy, Debug)]

@@ -17,15 +17,12 @@ use crate::{parts, suite};
 
 /// The crates that serve one feature. Each selects the end-to-end files in which a word begins with one of its keywords.
 const FEATURE_CRATES: &[(&str, &[&str])] = &[
-    ("slipring-acceptor", &["federation", "regions", "names"]),
     ("slipring-backup", &["backup"]),
     ("slipring-blobs", &["blob"]),
     ("slipring-catalog", &["blob"]),
-    ("slipring-erasure", &["blob"]),
+    ("slipring-coordination", &["limiter", "envoy", "throttle", "lock", "txn", "transaction"]),
     ("slipring-federation", &["federation", "regions", "names", "global"]),
     ("slipring-interchange", &["export", "rdb", "sources"]),
-    ("slipring-limiter", &["limiter", "envoy", "throttle"]),
-    ("slipring-lock", &["lock"]),
     ("slipring-logs", &["audit", "logs"]),
     ("slipring-logstore", &["audit", "logs"]),
     ("slipring-names", &["federation", "regions", "names"]),
@@ -33,7 +30,6 @@ const FEATURE_CRATES: &[(&str, &[&str])] = &[
     ("slipring-s3", &["s3"]),
     ("slipring-scripts", &["script", "eval", "fcall"]),
     ("slipring-telemetry", &["otlp", "otel", "trace"]),
-    ("slipring-tlog", &["audit", "logs"]),
 ];
 
 /// These tests walk through all commands, routes, settings, metrics or stored data, so every feature affects them.

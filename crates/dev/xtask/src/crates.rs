@@ -5,9 +5,10 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use xtask::shell::root;
 
-/// The folders in `crates`, from the lowest to the highest. Programs name the two crates without a group by their paths.
-const GROUPS: [&str; 10] =
-    ["logic", "services", "system", "cluster", "gateways", "apps", "product", "slipring", "sim", "dev"];
+/// The folders in `crates`, from the lowest to the highest. Programs name the crates without a group by their paths.
+const GROUPS: [&str; 11] = [
+    "logic", "services", "system", "cluster", "gateways", "apps", "core", "product", "slipring", "sim", "dev",
+];
 
 /// One crate.
 pub(crate) struct Crate {

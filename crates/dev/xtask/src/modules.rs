@@ -26,10 +26,8 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "catalog",
-        "record request tables extents pins trash bodies snapshots journal names uploads settings tags lifecycle service tests",
+        "erasure/code erasure/shape erasure/hash erasure/table erasure/encoder erasure/placement erasure record request tables extents pins trash bodies snapshots journal names uploads settings tags lifecycle service tests",
     ),
-    ("erasure", "code shape hash table encoder placement tests"),
-    ("acceptor", "claim keys record gate request service tests"),
     (
         "federation",
         "limits metrics roster passport invitation state store log message greeting remote vote_queues proposals federation names listing redis membership redemption joining catch_up sweep data_links witness session upkeep status install",
@@ -42,11 +40,18 @@ const MODULES: &[(&str, &str)] = &[
         "bench",
         "figures processes syncs protobuf client template grpc+protocol load nats s3 cluster nodes distance distant_target regions setup confined system measure scenarios table report manual driver released training",
     ),
-    ("client", "byte_size grammar output local credentials tls connection"),
+    (
+        "client",
+        "byte_size grammar output local credentials tls connection transfer/progress transfer/cluster transfer/report transfer/server transfer/buckets transfer/fetch transfer/pipeline transfer/file transfer/loader transfer/patch transfer/sink transfer/records transfer/compare transfer/loss transfer/standing transfer/primary transfer/feed transfer/interrupts transfer/follow transfer/export transfer/import transfer",
+    ),
     ("clients", "pool budget clients load quotas"),
     ("code-speed", ""),
+    (
+        "coordination",
+        "lock/request lock/value lock/service lock limiter/rule limiter/ledger limiter/judge limiter/redis+limiter/service limiter txn/program txn/outcome txn/request txn/write_set txn/events txn/service txn",
+    ),
     ("features", ""),
-    ("formats", "double geo hyperloglog rdb"),
+    ("formats", "double geo hyperloglog rdb resp/parse resp/sink resp/reply resp"),
     (
         "scripts",
         "limits host digest flags number header run native buffer catch compiler pattern strings bit random records msgpack json resp_reader resp_writer redis registration globals engine script library tests",
@@ -66,23 +71,19 @@ const MODULES: &[(&str, &str)] = &[
         "kv",
         "bits bitwise common_runs decimal payload request forwarded key execute+precondition events redis+service tests",
     ),
-    ("limiter", "rule ledger judge redis+service tests"),
-    ("txn", "txn outcome request write_set events service tests"),
-    ("tlog", "hash text tree frontier tile bundle key checkpoint proof"),
-    ("logstore", "request records log service tests"),
+    (
+        "logstore",
+        "tlog/hash tlog/text tlog/tree tlog/frontier tlog/tile tlog/bundle tlog/key tlog/checkpoint tlog/proof tlog request records log service tests",
+    ),
     (
         "logs",
         "limits metrics journal store name note appender cluster_log values bucket_log witness cosigning log system_note logs history install",
     ),
-    ("lock", "request value service tests"),
     ("queue", "limits header receipt refusal record saved request queue service tests"),
     (
-        "transfer",
-        "progress cluster report server buckets fetch pipeline file loader patch sink records compare loss standing primary feed interrupts follow export import",
+        "layout-group",
+        "engine/courier engine/encoding engine/error engine/machine engine/types engine/status engine/store engine/lineage engine/state engine/messages engine/recover engine/peers engine/group+engine/members engine/propose engine/sample engine machine members group propose recover",
     ),
-    ("traces", "sampler traces"),
-    ("channels", "counts peers census demand hub channels inbox key_events"),
-    ("consensus", "machine members group propose recover"),
     (
         "discovery",
         "incident resolv_conf address backoff discovery location seeds source announcement dns etcd follower http kubernetes zookeeper registry dht sources",
@@ -104,20 +105,19 @@ const MODULES: &[(&str, &str)] = &[
         "backoff bug causality cursor feature identity key_events limits copies mutant outcome parts pattern record_name position quorum room time floor trace versions bucket size_limits",
     ),
     ("http-client", "error response_first body connection request tests"),
-    ("names", "mutant members message register proposer"),
+    (
+        "names",
+        "mutant members message register proposer acceptor/claim acceptor/keys acceptor/record acceptor/gate acceptor/request acceptor/service acceptor",
+    ),
     ("oracle", "entry commands history cases table bounds"),
     ("merges", "case replica custom redis run search"),
     (
         "node",
-        "process skipped_release added_metrics write_observers history plan move_progress liveness settings service_table application running adopt shard_status status reconciling readiness inbox node stops rivals applications conversions fences keys key_usage export explain conflicts gateways host tokens own_bucket databases users backups backup_schedule rewinds upgrades administrator builder+start",
+        "channels/counts channels/peers channels/census channels/demand channels/hub channels/publisher channels/inbox channels/key_events channels process skipped_release added_metrics write_observers history plan move_progress liveness settings service_table application running adopt shard_status status reconciling readiness inbox node stops rivals applications conversions fences keys key_usage export explain conflicts gateways host tokens own_bucket databases users backups backup_schedule rewinds upgrades administrator builder+start",
     ),
     (
         "peering",
-        "authority clock disputes gossip health moved_members newer_members peer_rooms questions starts trust this_node clocks metrics stalls peering+deadlines clock_rounds gossip_workers presence serving start_proof members",
-    ),
-    (
-        "raft",
-        "courier encoding error machine types status store lineage state messages recover peers group+members propose sample",
+        "authority clock disputes gossip health moved_members newer_members peer_rooms questions starts trust this_node clocks metrics stalls peering+deadlines clock_rounds gossip_workers presence serving start_proof members traces/sampler traces/recorder traces",
     ),
     (
         "repair",
@@ -133,16 +133,15 @@ const MODULES: &[(&str, &str)] = &[
         "requests",
         "labels time_slice absences tenures failure target hot_keys metrics operation+batching/list local_node protocol call batching/mailbox params batch stand_ins in_flight batching/forming batching/prefetch batching/shared acks copies execution+requests+strong+on_demand+memory claims batching/read_set batching/replica read write forward batching/start durability ranges replies permission admission search commit fence entrance transaction turn batching own_writes",
     ),
-    ("resp", "parse sink reply"),
     ("ring", "placement layout objections succession reconciler"),
     ("samples", "layouts"),
     (
         "server",
         "huge_pages warm_up give_back limit_files machine_memory open_files audit_log table owner panics local_socket threads initial_password port_tls certificate http announced+settings log reload join_token disk_key data_dir declared inputs ports s3_port loading reachable client demo shell sidecar top transfer recover clone start cli",
     ),
-    ("shard", "voters log message raft"),
+    ("raft", "voters log message raft"),
     (
-        "shards",
+        "raft-host",
         "clock holds message watch_index metrics generations waiters wake_ups host store job queues replica+shard admin forward fill poll backup watch unsafe_recovery reachability node_heartbeats receive supervise shards",
     ),
     ("slipring", "bucket node+builder handles collections logs"),

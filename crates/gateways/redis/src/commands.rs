@@ -35,8 +35,8 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use slipring_formats::resp::{Command, decimal};
 use slipring_node::{Builder, ServiceCommand};
-use slipring_resp::{Command, decimal};
 
 use super::executor;
 use super::executor::keyless::{Context, Keyless};

@@ -5,9 +5,9 @@ use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use slipring_formats::resp::{Command, ProtocolError};
 use slipring_model::limits;
 use slipring_node::stalls_of;
-use slipring_resp::{Command, ProtocolError};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::Instant;

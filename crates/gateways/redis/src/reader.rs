@@ -5,8 +5,8 @@
 //! Invariant: a command that may block is the last one of its window, so no parsed command pins the input during that wait.
 
 use bytes::{Bytes, BytesMut};
+use slipring_formats::resp::{Command, Parser, ProtocolError, UsualCommand};
 use slipring_model::{Position, limits, record_name};
-use slipring_resp::{Command, Parser, ProtocolError, UsualCommand};
 
 use crate::spec::Spec;
 use crate::spec::catalogue::Catalogue;

@@ -33,9 +33,9 @@ mod watch;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use slipring_formats::resp::Command;
 use slipring_model::{BucketId, Error, ErrorKind, Position};
 use slipring_node::{CallOptions, ConnectionRate, Held, Node, Region, Seat, prefetch_window};
-use slipring_resp::Command;
 
 pub(crate) use super::admit::wrong_arity;
 use super::executor::message::Unsent;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use slipring_resp::Sink;
+use slipring_formats::resp::Sink;
 
 /// The first words of the errors that the log shows. Other errors are mistakes in commands, and may quote their arguments.
 pub(crate) const REFUSALS: [&str; 9] = [

@@ -6,3 +6,4 @@ pub mod double;
 pub mod geo;
 pub mod hyperloglog;
 pub mod rdb;
+pub mod resp;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 pub use reply::Reply;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
-use slipring_resp::Digits;
+use slipring_formats::resp::Digits;
 use socket2::{SockRef, Socket, TcpKeepalive};
 
 use crate::local::{LocalNode, Question};

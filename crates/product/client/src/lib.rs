@@ -13,3 +13,4 @@ pub mod grammar;
 pub mod local;
 pub mod output;
 pub mod tls;
+pub mod transfer;

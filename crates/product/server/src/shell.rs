@@ -16,8 +16,8 @@ use bytes::Bytes;
 use slipring_client::connection::Reply;
 use slipring_client::output::note;
 use slipring_client::{credentials, tls};
+use slipring_formats::resp::{Command, words};
 use slipring_input::text;
-use slipring_resp::{Command, words};
 
 use crate::client::Client;
 use format::Format;

@@ -6,9 +6,9 @@ use anyhow::Context;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::Value;
+use slipring_client::transfer::{Cluster, Nodes};
+pub(crate) use slipring_client::transfer::{Export, Import};
 use slipring_http::base64;
-use slipring_transfer::{Cluster, Nodes};
-pub(crate) use slipring_transfer::{Export, Import};
 
 use crate::client::Client;
 use crate::shell;

@@ -8,6 +8,7 @@
 //! Pure: no sockets, files, threads, clocks or randomness.
 
 mod bodies;
+pub mod erasure;
 mod extents;
 mod journal;
 mod lifecycle;

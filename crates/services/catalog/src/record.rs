@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
+use crate::erasure::{Code, Content, Hash, Shape};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use slipring_erasure::{Code, Content, Hash, Shape};
 use slipring_model::NodeId;
 
 /// The random id of a stream, or of an upload in parts. Its text has 32 hexadecimal digits.

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::erasure::{Code, Content, Hash};
 use bytes::Bytes;
-use slipring_erasure::{Code, Content, Hash};
 use slipring_model::{Error, NodeId, Position};
 use slipring_service::keyspace::{Keyspace, Source};
 use slipring_service::{Context, Service};

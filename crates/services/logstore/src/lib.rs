@@ -9,6 +9,7 @@ mod request;
 mod service;
 #[cfg(test)]
 mod tests;
+pub mod tlog;
 
 pub use request::{Answer, Call, Era, Head, LOGS_MAX, NoteChange, Query, Reply, Request, SYSTEM_PREFIX};
 pub use service::{LOG_STORE, LogStore};

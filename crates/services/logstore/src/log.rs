@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
 
+use crate::tlog::tree::{self, Subtree};
+use crate::tlog::{Frontier, Hash, TILE_HEIGHT, TILE_WIDTH, Tile, bundle, leaf_hash};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_model::{Error, ErrorKind};
-use slipring_tlog::tree::{self, Subtree};
-use slipring_tlog::{Frontier, Hash, TILE_HEIGHT, TILE_WIDTH, Tile, bundle, leaf_hash};
 
 use crate::records::{Key, Records, damaged};
 use crate::request::{Answer, Head, Query};

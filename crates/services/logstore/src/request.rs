@@ -1,8 +1,8 @@
 //! The requests of the service, and their answers. New variants must come at the end.
 
+use crate::tlog::{Frontier, Hash};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use slipring_tlog::{Frontier, Hash};
 
 /// The most logs of clients. The cluster may have as many of its own.
 pub const LOGS_MAX: usize = 4096;

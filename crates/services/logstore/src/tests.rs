@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use crate::tlog::{Frontier, Hash, bundle, leaf_hash, tree};
 use bytes::Bytes;
 use fastrand::Rng;
 use slipring_model::{Error, ErrorKind, Position};
 use slipring_service::keyspace::{Header, Keyspace, Source};
 use slipring_service::{Context, Service};
-use slipring_tlog::{Frontier, Hash, bundle, leaf_hash, tree};
 
 use crate::{Answer, Call, Era, LOG_STORE, NoteChange, Query, Reply, Request};
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use mlua::Value;
-use slipring_resp::Digits;
+use slipring_formats::resp::Digits;
 
 use crate::buffer::Buffer;
 use crate::native::{Call, Module, Results, number_of, until_zero};

@@ -1,7 +1,7 @@
 //! Turns the reply of a command into a Lua value.
 
 use mlua::{Table, Value};
-use slipring_resp::{Element, Elements};
+use slipring_formats::resp::{Element, Elements};
 
 use crate::limits::DEPTH_MAX;
 use crate::native::{Call, VALUE_WORK};

@@ -1,7 +1,7 @@
 //! Turns the result of a script into a reply. All reads are raw, so no code of the script runs here.
 
 use mlua::{Lua, Table, Value};
-use slipring_resp::Sink;
+use slipring_formats::resp::Sink;
 
 use crate::host::{Invocation, Stopped};
 use crate::limits::DEPTH_MAX;

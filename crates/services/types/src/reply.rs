@@ -3,8 +3,8 @@
 use std::ops::{Deref, DerefMut};
 
 use slipring_formats::double;
+use slipring_formats::resp::Sink;
 use slipring_model::{Error, ErrorKind, limits};
-use slipring_resp::Sink;
 use slipring_service::RedisReply;
 use slipring_service::keyspace::Keyspace;
 

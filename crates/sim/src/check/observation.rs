@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use slipring_consensus::GroupStatus;
+use slipring_layout_group::GroupStatus;
 use slipring_node::Node;
 use slipring_ring::Layout;
 

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 
-use slipring_consensus::{Ballot, EntryId, GroupStatus};
+use slipring_layout_group::{Ballot, EntryId, GroupStatus};
 use slipring_model::NodeId;
 
 use crate::violation::Violation;

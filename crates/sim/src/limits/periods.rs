@@ -1,7 +1,7 @@
 //! Short periods, which end during a run: requests count for one period, and then others pass in their place.
 
 use bytes::Bytes;
-use slipring_limiter::{Algorithm, LIMITER, Limiter, Request, Rule};
+use slipring_coordination::limiter::{Algorithm, LIMITER, Limiter, Request, Rule};
 
 use super::{COPIES, Turn, take};
 use crate::guest::GuestFactory;
@@ -86,7 +86,7 @@ fn check_key(turns: &[Turn], is_bucket: bool) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use slipring_limiter::Verdict;
+    use slipring_coordination::limiter::Verdict;
     use slipring_model::Mutant;
 
     use super::*;

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use slipring_lock::{self as lock, LOCKS};
+use slipring_coordination::lock::{self as lock, LOCKS};
 use slipring_node::{Builder, CallOptions, Node};
 use slipring_queue::{self as queue, Outgoing, QUEUES};
 

@@ -7,10 +7,10 @@ use axum::response::Json;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use slipring_formats::resp::{Element, Elements};
 use slipring_http::{Failure, JsonBody, base64, bucket_of};
 use slipring_model::Error;
 use slipring_node::{ClientMemory, Node};
-use slipring_resp::{Element, Elements};
 
 use crate::body::{self, Bounded};
 

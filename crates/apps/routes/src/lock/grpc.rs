@@ -5,9 +5,9 @@ mod generated;
 use std::time::Duration;
 
 use bytes::Bytes;
+use slipring_coordination::lock::{Holding, Locks, TTL_MS_DEFAULT};
 use slipring_http::MayWait;
 use slipring_http::grpc::{Deadline, Services, failed, services_of};
-use slipring_lock::{Holding, Locks, TTL_MS_DEFAULT};
 use slipring_node::Node;
 use tonic::{Request, Response, Status};
 

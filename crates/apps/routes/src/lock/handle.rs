@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use slipring_lock::{Holding, LOCKS, Request, Response};
+use slipring_coordination::lock::{Holding, LOCKS, Request, Response};
 use slipring_model::{BucketId, Error};
 use slipring_node::Node;
 

@@ -8,9 +8,9 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::post;
 use serde::{Deserialize, Serialize};
+use slipring_coordination::lock::{Locks, TTL_MS_DEFAULT};
 use slipring_http::{Failure, JsonBody, KeyPath, MayWait, Parameters, erased};
 use slipring_input::field;
-use slipring_lock::{Locks, TTL_MS_DEFAULT};
 use slipring_node::Node;
 
 use super::handle::Lock;

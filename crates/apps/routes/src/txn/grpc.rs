@@ -2,11 +2,13 @@
 
 mod generated;
 
+use slipring_coordination::txn::{
+    Action, Condition, Operation, Refusal, Reply, Request as TxnRequest, TXN, Test, Txn,
+};
 use slipring_http::grpc::{
     Call, REQUEST_BYTES_MAX, RESPONSE_BYTES_MAX, Services, invalid, refused, services_of,
 };
 use slipring_node::Node;
-use slipring_txn::{Action, Condition, Operation, Refusal, Reply, Request as TxnRequest, TXN, Test, Txn};
 use tonic::{Code, Request, Response, Status};
 
 use generated::v1;

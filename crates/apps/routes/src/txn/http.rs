@@ -7,11 +7,11 @@ use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::post;
 use serde::Serialize;
+use slipring_coordination::txn::{Found, Outcome, Reply, Request, TXN};
 use slipring_http::{BytesField, Failure, JsonBody, Options, bucket_of, erased};
 use slipring_model::Error;
 use slipring_node::Node;
 use slipring_tasks::run_for;
-use slipring_txn::{Found, Outcome, Reply, Request, TXN};
 
 /// The routes in OpenAPI 3.1. `cargo xtask fix` derives the file from the handlers.
 pub(super) const OPENAPI: &str = include_str!("http/openapi.json");

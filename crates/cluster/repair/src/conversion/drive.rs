@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use slipring_consensus::ProposeError;
+use slipring_layout_group::ProposeError;
 use slipring_model::bucket::EngineKind;
 use slipring_model::{Backoff, BucketId, Bug, Error, ErrorKind, Feature, SLOT_COUNT};
 use slipring_replica::PAUSE_MAX;

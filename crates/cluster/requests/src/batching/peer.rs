@@ -23,7 +23,7 @@ use crate::operation::transaction::QuorumTransaction;
 use crate::params::{Origin, RequestParams};
 use crate::requests::Requests;
 use crate::target::Target;
-use slipring_traces::Trace;
+use slipring_peering::traces::Trace;
 
 /// Forwarded requests that start together. The owner must call [`PeerBatch::run`] after the last one.
 pub struct PeerBatch {

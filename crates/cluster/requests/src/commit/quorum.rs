@@ -87,7 +87,7 @@ impl QuorumCommitter {
             || shared(false).try_next())
             && can_share(target, &params)
             && options.deadline.is_none_or(|timeout| timeout >= TIMEOUT_MIN)
-            && slipring_traces::current().is_none();
+            && slipring_peering::traces::current().is_none();
         let previous = std::mem::replace(&mut self.previous_write, is_only_copy.then_some(kind.id));
         if !may_join {
             return None;

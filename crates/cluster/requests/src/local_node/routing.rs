@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, Cache, Guard};
-use slipring_consensus::{LayoutGroup, PROPOSAL_PATIENCE, ProposeError};
+use slipring_layout_group::{LayoutGroup, PROPOSAL_PATIENCE, ProposeError};
 use slipring_replica::View;
 use slipring_ring::{Applied, Command, Proposal};
 use tokio::sync::watch;

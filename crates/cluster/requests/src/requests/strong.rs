@@ -10,9 +10,9 @@ use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 use slipring_clients::{Held, REQUEST_BYTES, Waiting};
 use slipring_model::{Error, ErrorKind, Position, check_message_size, limits};
+use slipring_peering::traces::Trace;
 use slipring_replica::{Bucket, Proposal, Purpose, View};
 use slipring_service::{Cells, Context};
-use slipring_traces::Trace;
 
 use crate::call::CallOptions;
 use crate::execution::step_of;
@@ -132,7 +132,7 @@ impl ShardRequest {
     /// Notes the options and the trace of its client.
     #[inline]
     pub(crate) fn set_options(&mut self, options: &CallOptions) {
-        self._trace = Trace::new(slipring_traces::current());
+        self._trace = Trace::new(slipring_peering::traces::current());
         self.accepts_stale = options.read_acks == Some(1) && self.is_read();
     }
 

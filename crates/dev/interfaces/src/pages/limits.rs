@@ -59,7 +59,7 @@ const FEDERATION: &[Stated] = &[
 const LOGS: &[Stated] = &[
     ("services/logstore/src/request.rs", "LOGS_MAX", "the logs of clients"),
     ("apps/logs/src/limits.rs", "NAME_BYTES_MAX", "the name of a log"),
-    ("logic/tlog/src/bundle.rs", "ENTRY_BYTES_MAX", "an entry"),
+    ("services/logstore/src/tlog/bundle.rs", "ENTRY_BYTES_MAX", "an entry"),
     ("apps/logs/src/limits.rs", "BATCH_ENTRIES_MAX", "the entries of one append, or of one read"),
     ("apps/logs/src/limits.rs", "BATCH_BYTES_MAX", "the entries of one append together"),
     ("apps/logs/src/limits.rs", "WAITING_BYTES_MAX", "the appends that wait on one node"),

@@ -44,7 +44,7 @@ fn core_crate_selects_itself_first_and_then_all_above_it() {
 
 #[test]
 fn feature_crate_selects_its_files_and_those_of_features_above_it() {
-    let steps = steps("crates/logic/erasure/src/lib.rs");
+    let steps = steps("crates/services/catalog/src/erasure.rs");
     for module in ["test_blobs", "test_s3", "test_backup", "test_users"] {
         assert!(tests_module(&steps, module), "{module}");
     }

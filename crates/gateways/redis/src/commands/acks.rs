@@ -2,9 +2,9 @@
 //!
 //! A request fails if its key has fewer copies.
 
+use slipring_formats::resp::{Command, decimal};
 use slipring_model::limits::REPLICAS_MAX;
 use slipring_node::CallOptions;
-use slipring_resp::{Command, decimal};
 
 use super::row::{Row, row};
 use super::{SYNTAX, argument, word};

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use slipring_formats::resp::{Command, decimal};
 use slipring_model::{Error, ErrorKind, Parts};
 use slipring_node::accounts::{Caller, DEFAULT_USER, Denied, Selector, User, rule_as_text, with_caller};
-use slipring_resp::{Command, decimal};
 
 use super::row::{Row, family, row};
 use super::{NOT_INTEGER, argument, help_row, shown, too_many, word};

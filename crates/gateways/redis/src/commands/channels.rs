@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use slipring_formats::resp::Command;
 use slipring_model::{Pattern, Slot, limits};
 use slipring_node::{Receivers, Topic, TopicKind};
-use slipring_resp::Command;
 
 use super::row::{Row, family, row};
 use super::{argument, help_row, too_many};

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
+use slipring_formats::resp::{Command, decimal};
 use slipring_model::NodeId;
 use slipring_node::Held;
-use slipring_resp::{Command, decimal};
 use tokio::time::Instant;
 
 use super::row::{Row, family, row};

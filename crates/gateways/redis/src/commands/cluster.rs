@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use slipring_formats::resp::decimal;
 use slipring_model::{Cursor, Error, NodeId, SLOT_COUNT, Slot};
 use slipring_node::{Node, Presence, Region};
-use slipring_resp::decimal;
 use slipring_ring::Layout;
 
 use super::row::{Row, family, row};

@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use slipring_formats::resp::{Command, decimal};
 use slipring_model::{KeyEvents, Pattern, UnknownClass, limits};
-use slipring_resp::{Command, decimal};
 use slipring_ring::Command::SelectKeyEvents;
 
 use super::info::memory_policy;

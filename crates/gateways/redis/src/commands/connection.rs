@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use slipring_formats::resp::{Command, decimal};
 use slipring_node::accounts::DEFAULT_USER;
-use slipring_resp::{Command, decimal};
 
 use super::row::{Row, row};
 use super::{SYNTAX, argument, client, databases, shown, word};

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use slipring_formats::resp::{Command, Element, Elements, decimal};
 use slipring_model::{BucketId, Error, ErrorKind};
 use slipring_node::BucketLabels;
-use slipring_resp::{Command, Element, Elements, decimal};
 use slipring_tasks::run_for;
 
 use super::row::{Row, row};

@@ -1,8 +1,8 @@
 //! COMMAND: describes the command table for clients.
 
 use bytes::Bytes;
+use slipring_formats::resp::Command;
 use slipring_model::Pattern;
-use slipring_resp::Command;
 use slipring_types::Find;
 
 use super::row::{Row, row};

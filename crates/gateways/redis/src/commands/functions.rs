@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use slipring_formats::rdb::{self, Invalid};
+use slipring_formats::resp::Command;
 use slipring_model::Pattern;
 use slipring_node::Held;
-use slipring_resp::Command;
 use slipring_scripts::{COMPILED_GROWTH, Function, Library};
 use slipring_service::keyspace::OWN_RECORD_KEY;
 use slipring_tasks::block_in_place;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use slipring_resp::{Command, decimal};
+use slipring_formats::resp::{Command, decimal};
 
 use super::row::{Row, family, row};
 use super::{NOT_INTEGER, argument, help_row};

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use slipring_formats::resp::{Command, decimal};
 use slipring_model::{BucketId, Cursor, Error, Mutant, Parts, Pattern, Position, limits};
-use slipring_resp::{Command, decimal};
 
 use super::row::{Row, row};
 use super::{NOT_INTEGER, SYNTAX, argument, word};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use slipring_resp::Command;
+use slipring_formats::resp::Command;
 
 use super::row::{Row, family, row};
 use super::{argument, help_row, shown, word};

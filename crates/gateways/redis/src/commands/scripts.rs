@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use futures::StreamExt;
-use slipring_resp::{Command, decimal};
+use slipring_formats::resp::{Command, decimal};
 use slipring_scripts::Flags as ScriptFlags;
 use slipring_tasks::run_for;
 use slipring_types::{Find, KeySpec};

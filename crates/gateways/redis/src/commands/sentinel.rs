@@ -3,7 +3,7 @@
 //! The replies have all fields of a real Sentinel, because some clients require them. Timers and offsets without a meaning here are 0.
 
 use futures::future::BoxFuture;
-use slipring_resp::Command;
+use slipring_formats::resp::Command;
 
 use super::cluster::id;
 use super::row::{Row, family, row};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use slipring_resp::{Command, Digits, decimal};
+use slipring_formats::resp::{Command, Digits, decimal};
 
 use super::row::{Row, family, row};
 use super::{NOT_INTEGER, SYNTAX, argument, help_row, info, word};

@@ -1,7 +1,7 @@
 //! SLOWLOG: the latest slow commands of this node.
 
 use bytes::Bytes;
-use slipring_resp::decimal;
+use slipring_formats::resp::decimal;
 
 use super::responder::Responder;
 use super::row::{Row, family, row};

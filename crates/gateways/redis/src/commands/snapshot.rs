@@ -8,9 +8,9 @@ use std::io;
 use bytes::Bytes;
 use futures::future::join_all;
 use slipring_formats::rdb::FileWriter;
+use slipring_formats::resp::Command;
 use slipring_model::{BucketId, Cursor, Error, ErrorKind, limits};
 use slipring_node::{CallOptions, Node, Region};
-use slipring_resp::Command;
 
 use super::row::{Row, row};
 use super::{SYNTAX, functions, word};

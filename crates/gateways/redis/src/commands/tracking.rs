@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use slipring_formats::resp::{Command, decimal};
 use slipring_node::accounts::Caller;
-use slipring_resp::{Command, decimal};
 
 use super::{NOT_INTEGER, SYNTAX, shown, word};
 use crate::server::clients::Client;

@@ -1,6 +1,6 @@
 //! Commands for transactions.
 
-use slipring_resp::Command;
+use slipring_formats::resp::Command;
 
 use super::row::{Row, row};
 use crate::session::Handler::{Now, Wait};

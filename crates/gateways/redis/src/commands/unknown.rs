@@ -1,6 +1,6 @@
 //! Refuses unknown commands. For commands of Redis that Slipring does not have, the error names the alternative.
 
-use slipring_resp::Command;
+use slipring_formats::resp::Command;
 
 use super::row::{Row, row};
 use super::{argument, missing, shown};

@@ -1,10 +1,10 @@
 //! The commands that a script calls. Each is checked as a command of its client would be.
 
 use bytes::Bytes;
+use slipring_formats::resp::{Sink, decimal};
 use slipring_model::{BucketId, Error, ErrorKind, Slot, limits};
 use slipring_node::TopicKind;
 use slipring_node::accounts::Caller;
-use slipring_resp::{Sink, decimal};
 use slipring_scripts::{COMPILED_GROWTH, Interrupted, Invocation, MEMORY_BYTES_MAX, Stopped, call_function};
 use slipring_service::keyspace::{Keyspace, undeclared};
 use slipring_tasks::warn_limited;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
+use slipring_formats::resp::Sink;
 use slipring_model::{Error, Slot};
 use slipring_node::{Node, Topic, TopicKind, WeakNode};
-use slipring_resp::Sink;
 
 use super::message::{Script, WriteAcks};
 use crate::server::Server;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use slipring_formats::resp::{Digits, Element, Elements};
 use slipring_model::{BucketId, Error, ErrorKind};
 use slipring_node::accounts::{current_caller, with_all_rights};
 use slipring_node::{CallOptions, Node};
-use slipring_resp::{Digits, Element, Elements};
 use tokio::time::{Instant, timeout};
 
 use super::message::{Request, Response, Task};

@@ -7,8 +7,8 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
+use slipring_formats::resp::{Element, Elements, decimal};
 use slipring_model::{Error, ErrorKind, SLOT_COUNT, Slot};
-use slipring_resp::{Element, Elements, decimal};
 use slipring_scripts::sha1_hex;
 use slipring_service::keyspace::{Keyspace, Waiter};
 use slipring_types::{Client, Effects};

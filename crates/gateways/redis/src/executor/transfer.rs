@@ -3,8 +3,8 @@
 //! A step recognizes an unchanged key by the fingerprint of its dump and its expiry, because quorum buckets have no revisions.
 
 use bytes::Bytes;
+use slipring_formats::resp::{Command, decimal};
 use slipring_model::{Error, ErrorKind};
-use slipring_resp::{Command, decimal};
 use slipring_scripts::sha1_hex;
 use slipring_service::is_queue;
 use slipring_service::keyspace::Keyspace;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use slipring_resp::Command;
+use slipring_formats::resp::Command;
 
 #[derive(Clone)]
 pub(crate) struct Words {

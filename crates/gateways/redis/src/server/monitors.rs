@@ -102,7 +102,7 @@ fn add_escaped(line: &mut Vec<u8>, byte: u8) {
 
 #[cfg(test)]
 mod tests {
-    use slipring_resp::Command;
+    use slipring_formats::resp::Command;
 
     use super::*;
 

@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use slipring_formats::resp::decimal;
 use slipring_model::{BucketId, Error, ErrorKind, limits};
 use slipring_node::{BucketConversions, BucketLabels, Node, note_resolved};
-use slipring_resp::decimal;
 use slipring_ring::Layout;
 use slipring_tasks::warn_limited;
 use tokio::time::Instant;

@@ -8,9 +8,9 @@
 use std::mem::take;
 
 use bytes::Bytes;
+use slipring_formats::resp::Command;
 use slipring_model::{Error, ErrorKind, limits};
 use slipring_node::Transaction;
-use slipring_resp::Command;
 
 use super::pipeline::PendingReply;
 use super::watch::Watched;

@@ -1,9 +1,9 @@
 //! Commands that the executor runs: those for collections, and scripts.
 
 use bytes::Bytes;
+use slipring_formats::resp::{Command, Sink};
 use slipring_model::{Error, Parts};
 use slipring_node::{Call, WakeUp};
-use slipring_resp::{Command, Sink};
 use smallvec::SmallVec;
 
 use super::pipeline::Source;

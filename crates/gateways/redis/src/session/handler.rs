@@ -1,8 +1,8 @@
 //! The function that runs a command.
 
 use futures::future::BoxFuture;
+use slipring_formats::resp::Command;
 use slipring_node::ServiceCommand;
-use slipring_resp::Command;
 
 use super::Session;
 use crate::executor::keyless::{NowFunction, WaitFunction};

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use slipring_formats::resp::Command;
 use slipring_model::{BucketId, Mutant};
 use slipring_node::accounts::{Accounts, Caller, DEFAULT_USER, Denied, LoginError};
 use slipring_node::{Node, TopicKind};
-use slipring_resp::Command;
 
 use super::{Session, quota, topics};
 use crate::admit::{Origin, Rejection, admit};

@@ -8,9 +8,9 @@ use std::pin::Pin;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use slipring_formats::resp::Command;
 use slipring_model::{Error, limits};
 use slipring_node::{Call, OpenSpan, RedisAnswer, RedisOutcome, Turn};
-use slipring_resp::Command;
 use slipring_service::{Lookup, RedisReply};
 use slipring_tasks::{Company, let_others_run};
 use tokio::time::Instant;

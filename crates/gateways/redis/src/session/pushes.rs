@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use slipring_formats::resp::Command;
 use slipring_model::limits;
-use slipring_resp::Command;
 
 use super::subscriptions::Subscribed;
 use super::{Session, login};

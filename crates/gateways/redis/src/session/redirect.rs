@@ -8,9 +8,9 @@
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
+use slipring_formats::resp::Command;
 use slipring_model::{NodeId, Slot};
 use slipring_node::{Node, Presence};
-use slipring_resp::Command;
 use tokio::time::Instant;
 
 use super::{Session, View, login};

@@ -8,8 +8,8 @@
 use std::mem::take;
 
 use bytes::Bytes;
+use slipring_formats::resp::Command;
 use slipring_model::Error;
-use slipring_resp::Command;
 
 use super::watch::Watched;
 use super::{Session, copy};

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, bail};
+use slipring_client::transfer::{Nodes, Unsupported};
 use slipring_model::{BucketId, Position};
 use slipring_node::backup::Step;
-use slipring_transfer::{Nodes, Unsupported};
 
 use crate::client::members::Members;
 use crate::client::{Answer, Client};

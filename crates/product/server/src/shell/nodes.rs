@@ -13,7 +13,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use slipring_client::connection::{Closer, Connection, LOCAL, Reply};
 use slipring_client::output::visible;
-use slipring_resp::Command;
+use slipring_formats::resp::Command;
 use slipring_ring::Addresses;
 
 use crate::client::Client;
@@ -268,7 +268,7 @@ mod tests {
     use super::*;
 
     fn command(line: &str) -> Command {
-        slipring_resp::words(&Bytes::copy_from_slice(line.as_bytes())).expect("words")
+        slipring_formats::resp::words(&Bytes::copy_from_slice(line.as_bytes())).expect("words")
     }
 
     /// A server that sends these replies on one connection, one for each command. Returns its address, and a thread with

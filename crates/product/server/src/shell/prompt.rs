@@ -13,7 +13,7 @@ use rustyline::history::FileHistory;
 use rustyline::validate::Validator;
 use rustyline::{CompletionType, Config, Context, Editor, Helper};
 use slipring_client::output::{note, say};
-use slipring_resp::Command;
+use slipring_formats::resp::Command;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::docs::Docs;

@@ -1,7 +1,7 @@
 //! `cjson.encode`. A table with only positive integers as keys is an array, and an empty table is an object.
 
 use mlua::{Table, Value};
-use slipring_resp::Digits;
+use slipring_formats::resp::Digits;
 
 use super::settings::{Settings, Switch};
 use crate::buffer::Buffer;

@@ -6,9 +6,9 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use slipring_formats::rdb::{Invalid, Value};
+use slipring_formats::resp::Digits;
 use slipring_kv::{Found, InvalidPayload, Key, Stored, Written};
 use slipring_model::Error;
-use slipring_resp::Digits;
 use slipring_service::keyspace::{Header, Intent, PagedString, expiry_of_hash};
 use slipring_service::{Cells, Kind, integer, is_queue};
 

@@ -1,6 +1,6 @@
 //! The id of an entry in a stream: a time in milliseconds, and a sequence number.
 
-use slipring_resp::Digits;
+use slipring_formats::resp::Digits;
 use slipring_service::integer;
 
 use crate::encoding::{Scratch, joined, split_number};

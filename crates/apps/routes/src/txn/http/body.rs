@@ -6,8 +6,8 @@ use std::marker::PhantomData;
 use bytes::Bytes;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
+use slipring_coordination::txn::{Action, Condition, LIST_ITEMS_MAX, Operation, Test, Txn};
 use slipring_http::{Failure, base64};
-use slipring_txn::{Action, Condition, LIST_ITEMS_MAX, Operation, Test, Txn};
 
 /// A transaction. `{ example = { if = [{ key = "greeting", exists = false }], then = [{ op = "put", key = "greeting",
 /// value = "hello" }], else = [{ op = "get", key = "greeting" }] } }`

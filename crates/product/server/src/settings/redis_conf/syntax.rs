@@ -173,7 +173,7 @@ fn parse(path: &Path, text: &str, quotes: Quotes) -> anyhow::Result<Vec<Directiv
         let place = format!("{}, line {number}", path.display());
         let copy = |text: &str| Bytes::copy_from_slice(text.as_bytes());
         let words = match quotes {
-            Quotes::Enclosing => slipring_resp::words(&copy(line)),
+            Quotes::Enclosing => slipring_formats::resp::words(&copy(line)),
             Quotes::Literal => Some(line.split_ascii_whitespace().map(copy).collect()),
         };
         let mut words = words

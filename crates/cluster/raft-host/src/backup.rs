@@ -1,0 +1,229 @@
+//! The part of a shard in backups, restores and conversions.
+//!
+//! A backup notes a mark in the log, and then reads pages and the entries after the mark alternately. A splice names the version that
+//! it changes, so the pages and the entries up to any index after the last page are the shard at that index.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use slipring_model::{Error, ErrorKind, Position};
+use slipring_raft::{Body as EntryBody, Entry};
+use slipring_replica::{Bucket, Class, PIECE_RECORDS, changes};
+use slipring_service::keyspace::{KeyCopy, splice};
+use slipring_service::{Cell, SavedRecord};
+use slipring_tasks::Boxed;
+use slipring_wire::SavedPage;
+use tokio::time::Instant;
+
+use crate::admin;
+use crate::holds::LogHold;
+use crate::message::{AdminTask, Body, LogMark, Page};
+use crate::shard::Shard;
+
+/// An answer ends once it has so many bytes, or after this time.
+const ANSWER_BYTES: usize = 512 * 1024;
+const ANSWER_TIME: Duration = Duration::from_millis(500);
+/// The bytes of the log that the leader reads in one piece.
+const PIECE_BYTES: u64 = 256 * 1024;
+/// A conversion waits while the clock of its source lags by more. The target would end leases early by that lag.
+const LAG_MS_MAX: u64 = 20;
+/// The time that the leader has for one piece.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// An entry, as a backup has it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedEntry {
+    /// Its name.
+    pub mark: LogMark,
+    /// The records that it changes, in order. The value of a record may be a splice.
+    pub records: Vec<SavedRecord>,
+}
+
+/// One shard, for a backup or a restore.
+pub struct ShardBackup(pub(crate) Arc<Shard>);
+
+impl ShardBackup {
+    /// The last entry, which is not before any acknowledged write.
+    ///
+    /// # Errors
+    /// `Unavailable`: the shard has no leader.
+    pub fn mark(&self) -> Boxed<'_, Result<LogMark, Error>> {
+        Boxed::new(async move {
+            let revision = admin::revision(&self.0).await?;
+            let (mark, _) = self.ask_log(None).await?;
+            // A former leader may have answered.
+            Some(mark).filter(|mark| mark.revision >= revision).ok_or_else(no_leader)
+        })
+    }
+
+    /// The next records, in a state that is not before the entry at `index`. Also returns an index that they are not newer than.
+    ///
+    /// # Errors
+    /// `Unavailable`: the shard has no leader.
+    pub fn page(&self, from: Position, index: u64) -> Boxed<'_, Result<(SavedPage, u64), Error>> {
+        Boxed::new(async move {
+            let (shard, host) = (&self.0, &self.0.host);
+            match shard.leader().ok_or_else(no_leader)?.node {
+                node if node == host.local.me => save(Arc::clone(shard), from, index).await,
+                node => host.ask((node, shard.id), &Body::Save { from, applied: index }, PATIENCE).await,
+            }
+        })
+    }
+
+    /// The next entries after a mark. There is at least one.
+    ///
+    /// # Errors
+    /// `Conflict`: the log does not have that mark. `Unavailable`: the shard has no leader.
+    pub fn log(&self, after: LogMark) -> Boxed<'_, Result<Vec<SavedEntry>, Error>> {
+        Boxed::new(async move {
+            let (_, entries) = self.ask_log(Some(after)).await?;
+            let convert = |entry: Entry| {
+                let bytes: &[u8] =
+                    if let EntryBody::Changes { changes, .. } = &entry.body { changes } else { &[] };
+                let mut names = changes::SpliceNames::default();
+                let mut records = Vec::new();
+                for change in changes::each(bytes).filter(|change| !change.is_blank()) {
+                    let mut record = saved(change.name, change.record)?;
+                    if let Some(write) = record.writes.first_mut().filter(|_| change.is_splice()) {
+                        write.kind |= splice::SAVED_FLAG;
+                        record.name = names.complete(&change);
+                    }
+                    records.push(record);
+                }
+                Ok(SavedEntry { mark: mark_of((entry.id, entry.totals)), records })
+            };
+            entries.into_iter().map(convert).collect()
+        })
+    }
+
+    /// Writes records, and raises the revision to at least this one. Each cell follows its header.
+    ///
+    /// # Errors
+    /// Those of a write. The caller may send the records again.
+    pub fn load(&self, records: Vec<SavedRecord>, revision: u64) -> Boxed<'_, Result<(), Error>> {
+        Boxed::new(async move { admin::run(&self.0, AdminTask::Load { records, revision }).await.map(drop) })
+    }
+
+    /// Writes keys in an attempt of a conversion. Returns the number of parts whose key was gone.
+    ///
+    /// # Errors
+    /// Those of a write. Some keys may be written, also later within this attempt.
+    pub fn overwrite(&self, attempt: u64, keys: Vec<KeyCopy>) -> Boxed<'_, Result<u64, Error>> {
+        Boxed::new(
+            async move { Ok(admin::run(&self.0, AdminTask::Overwrite { attempt, keys }).await?.deleted) },
+        )
+    }
+
+    /// Reads this node's replica for a conversion, in a state that is not before the entry at `index`.
+    ///
+    /// # Errors
+    /// That of `read`. `Unavailable`: the replica is behind, or its clock is.
+    pub fn read<R>(&self, index: u64, read: impl FnOnce(&Bucket) -> Result<R, Error>) -> Result<R, Error> {
+        self.0.with(|replica, ctx| {
+            if !replica.is_readable() || replica.raft.applied().0.index < index {
+                return Err(no_leader());
+            }
+            let is_source = ctx.view.layout.conversions().of_source(ctx.bucket.id).is_some();
+            if is_source && self.0.lag_ms.load(Ordering::Relaxed) > LAG_MS_MAX {
+                return Err(Error::unavailable(
+                    "the clock of a shard is still catching up with the agreed time",
+                ));
+            }
+            read(ctx.bucket)
+        })
+    }
+
+    /// Tells the replicas which entries a reader still needs. Followers keep them too, because one of them may lead next.
+    pub fn hold(&self, hold: LogHold) {
+        let shard = &self.0;
+        let view = shard.host.local.view();
+        let Some(holders) = view.layout.shard_holders(shard.id.bucket, shard.id.number) else { return };
+        let nodes: BTreeSet<_> =
+            holders.replicas.iter().chain(holders.target()).map(|replica| replica.node).collect();
+        for node in nodes {
+            if node == shard.host.local.me {
+                note_hold(shard, hold);
+            } else {
+                shard.host.send(node, shard.id, &Body::Hold(hold));
+            }
+        }
+    }
+
+    async fn ask_log(&self, after: Option<LogMark>) -> Result<(LogMark, Vec<Entry>), Error> {
+        let (shard, host) = (&self.0, &self.0.host);
+        match shard.leader().ok_or_else(no_leader)?.node {
+            node if node == host.local.me => serve(shard, after),
+            node => host.ask((node, shard.id), &Body::Entries { after }, PATIENCE).await,
+        }
+    }
+}
+
+pub(crate) fn note_hold(shard: &Shard, hold: LogHold) {
+    shard.holds.lock().note(hold, shard.host.local.now());
+    // Writes may have waited for this report.
+    shard.wake_replica.notify_one();
+}
+
+/// The next records of this node's replica, as in [`ShardBackup::page`].
+pub(crate) async fn save(shard: Arc<Shard>, from: Position, index: u64) -> Result<(SavedPage, u64), Error> {
+    let (local, range) = (&shard.host.local, shard.id.range());
+    local.peering.check_may_serve()?;
+    let (began, mut bytes, mut latest) = (Instant::now(), 0, index);
+    let mut page = SavedPage { records: Vec::new(), next: Some(from.max(*range.start())) };
+    while let Some(from) = page.next.filter(|_| bytes < ANSWER_BYTES && began.elapsed() < ANSWER_TIME) {
+        // Requests wait for the replica's lock, so a piece is short. Its conversion needs no lock, but counts for the budget.
+        let piece = || {
+            let Page { applied, records, next } =
+                shard.with(|replica, ctx| replica.page(ctx, from..=*range.end(), index, PIECE_RECORDS))?;
+            for (name, record) in records {
+                let record = saved(&name, Some(&record))?;
+                bytes += record.bytes();
+                page.records.extend((!record.writes.is_empty()).then_some(record));
+            }
+            (page.next, latest) = (next, latest.max(applied));
+            Ok::<(), Error>(())
+        };
+        local.stores.budget.run(Class::Asked, piece).await?;
+    }
+    Ok((page, latest))
+}
+
+/// The last applied entry, and the first ones after a mark.
+pub(crate) fn serve(shard: &Shard, after: Option<LogMark>) -> Result<(LogMark, Vec<Entry>), Error> {
+    // The rests of background work would let the log of a busy shard outrun the backup.
+    shard.with(|replica, ctx| {
+        let (log, last) = (replica.raft.log(), mark_of(replica.raft.applied()));
+        let Some(after) = after else { return Ok((last, Vec::new())) };
+        let first = after.index.saturating_add(1);
+        let indices = match log.at(after.index).map(mark_of) {
+            Some(mark) if mark == after && after.index < last.index => {
+                first..=log.run_end(first, PIECE_BYTES).min(last.index)
+            }
+            Some(mark) if mark == after => return Err(no_leader()),
+            _ => return Err(gone()),
+        };
+        let entries = indices.map(|index| replica.entry(ctx, index)).collect::<Option<_>>();
+        Ok((last, entries.ok_or_else(gone)?))
+    })
+}
+
+fn mark_of((id, totals): (slipring_raft::EntryId, slipring_raft::Totals)) -> LogMark {
+    LogMark { term: id.term, index: id.index, revision: totals.revision, time_ms: totals.time_ms }
+}
+
+fn saved(name: &[u8], record: Option<&[u8]>) -> Result<SavedRecord, Error> {
+    let cell = record.map(Cell::decode).transpose();
+    let cell = cell.map_err(|_| Error::new(ErrorKind::Corrupt, "a record of the shard is damaged"))?;
+    Ok(SavedRecord::of(name, &cell.unwrap_or_default()))
+}
+
+fn gone() -> Error {
+    Error::new(ErrorKind::Conflict, "the log of the shard no longer has the entries that the backup needs")
+}
+
+fn no_leader() -> Error {
+    Error::unavailable("the shard has no leader that this node reaches; see `slipring status`")
+}

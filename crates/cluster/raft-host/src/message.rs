@@ -1,0 +1,249 @@
+//! The messages about a shard between nodes. New variants must come at the end, and fields must not change.
+
+use std::fmt;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use slipring_model::{BucketId, Error, Moment, Position};
+use slipring_raft::{EntryId, Envelope};
+use slipring_service::SavedRecord;
+use slipring_service::keyspace::KeyCopy;
+
+use crate::holds::LogHold;
+
+/// Names a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct ShardId {
+    pub(crate) bucket: BucketId,
+    pub(crate) number: u8,
+    /// The number of the bucket's shards.
+    pub(crate) of: u8,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Body {
+    Raft(Envelope),
+    /// The leader answers with `Leads`.
+    FindLeader,
+    /// The sender leads, and has applied all earlier terms.
+    Leads {
+        term: u64,
+        commit: u64,
+    },
+    /// Requests for the leader. They may run only in this term. `origin` is the sender's number in the layout group.
+    Run {
+        term: u64,
+        origin: u64,
+        jobs: Vec<Forwarded>,
+    },
+    /// The outcomes of some requests that were sent in this term, by their numbers.
+    Ran {
+        term: u64,
+        commit: u64,
+        outcomes: Vec<(u64, Outcome)>,
+    },
+    Sum(Sum),
+    /// A question for records. The answer is a [`Page`] of a state that is not before `applied`.
+    Page {
+        from: Position,
+        to: Position,
+        applied: u64,
+    },
+    /// A question for changes after a revision. The answer is `Changes`, and waits a moment for the first one.
+    Changes {
+        after: u64,
+        filter: Filter,
+    },
+    /// A question for the receiver's replica, once it has a layout with this epoch. The answer is `Shard::heard` and `Shard::candidate`.
+    Report {
+        epoch: u64,
+    },
+    /// The key with this name has changed, so a waiter of the receiver should ask again.
+    Wake {
+        number: u64,
+        name: Bytes,
+    },
+    /// That waiter is gone, so the leader should wake the next.
+    Unwoken {
+        name: Bytes,
+    },
+    /// A question for the last applied entry, and for the entries after a mark.
+    Entries {
+        after: Option<LogMark>,
+    },
+    /// A question of a backup for the next records, not older than `applied`. The answer is a `SavedPage`, and the index that it is not
+    /// newer than.
+    Save {
+        from: Position,
+        applied: u64,
+    },
+    /// A backup reports how far it has saved the log. Supported since version 13.
+    Hold(LogHold),
+    /// A question of a replica in doubt. The answer is a `PolledLog`. Only a cluster with version 13 has such replicas.
+    Poll,
+    /// The sender's replicas of these shards sleep after these entries. Since version 13.
+    NodeHeartbeat(Vec<(ShardId, EntryId)>),
+    /// As `Changes`. The answer also has the `Detail` of each change. Since version 13.
+    DetailedChanges {
+        after: u64,
+        filter: Filter,
+    },
+    /// The leader of this term is still at work on these jobs of the receiver. Since version 13.
+    Running {
+        term: u64,
+        numbers: Vec<u64>,
+    },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Forwarded {
+    /// Never used again by the sender's node.
+    pub(crate) number: u64,
+    pub(crate) doubt: Option<Doubt>,
+    pub(crate) left_ms: u32,
+    /// The deadline on the receiver's clock, in microseconds, if the sender knows that clock.
+    pub(crate) deadline: Option<u64>,
+    pub(crate) task: EncodedTask,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum EncodedTask {
+    Request(Bytes),
+    Admin(AdminTask),
+    /// Several requests of one connection, in order. Since version 13.
+    Pipeline(Bytes),
+}
+
+/// Work on a shard that belongs to no service. Its response is a [`AdminOutcome`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum AdminTask {
+    Revision,
+    /// Deletes the first keys of a range.
+    Clear {
+        from: Position,
+        to: Position,
+    },
+    /// Writes records of a backup, and raises the revision to at least this one.
+    Load {
+        records: Vec<SavedRecord>,
+        revision: u64,
+    },
+    /// As `Revision`, after the removal of the key with this name if it has expired. Since version 13.
+    RevisionOf(Bytes),
+    /// As `Revision`, after all writes that have begun. The target of a conversion also skips revisions. Since version 13.
+    Barrier,
+    /// Writes keys in an attempt of a conversion. `deleted` counts the parts whose key was gone. Since version 13.
+    Overwrite {
+        attempt: u64,
+        keys: Vec<KeyCopy>,
+    },
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct AdminOutcome {
+    pub(crate) revision: u64,
+    pub(crate) deleted: u64,
+    pub(crate) next: Option<Position>,
+}
+
+/// An earlier attempt of a write has no answer. If it has run, its entry is after this index, and has at least this term.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Doubt {
+    pub(crate) term: u64,
+    pub(crate) after: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Outcome {
+    Done(Bytes),
+    Failed(Error),
+    /// The receiver does not lead in that term any more. This attempt has had no effect.
+    NotRun,
+}
+
+/// The sum of the leader's records in a range, after the entry at an index.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Sum {
+    pub(crate) applied: u64,
+    pub(crate) from: Position,
+    pub(crate) to: Position,
+    pub(crate) sum: u64,
+}
+
+/// All records of a range before `next`, after the entry at an index.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Page {
+    pub(crate) applied: u64,
+    pub(crate) records: Vec<(Bytes, Bytes)>,
+    pub(crate) next: Option<Position>,
+}
+
+/// Names an entry. Time and revision tell it from one of another history, as after a forced recovery.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogMark {
+    /// The term of its leader.
+    pub term: u64,
+    /// Its place in the log.
+    pub index: u64,
+    /// The revision of the shard after it.
+    pub revision: u64,
+    /// The Unix millisecond at which its requests ran.
+    pub time_ms: u64,
+}
+
+/// Selects keys.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Filter {
+    pub(crate) key: Bytes,
+    pub(crate) is_prefix: bool,
+}
+
+impl Body {
+    /// Whether it overtakes data on its connection.
+    pub(crate) fn is_urgent(&self) -> bool {
+        match self {
+            Self::Raft(envelope) => envelope.message.is_urgent(),
+            other => matches!(
+                other,
+                Self::FindLeader | Self::Leads { .. } | Self::NodeHeartbeat(_) | Self::Running { .. }
+            ),
+        }
+    }
+}
+
+impl AdminTask {
+    /// Whether a client may have found its bucket by a name or a number.
+    pub(crate) fn is_of_client(&self) -> bool {
+        matches!(self, Self::Revision | Self::RevisionOf(_) | Self::Clear { .. })
+    }
+}
+
+impl Filter {
+    pub(crate) fn matches(&self, key: &[u8]) -> bool {
+        if self.is_prefix { key.starts_with(&self.key) } else { *key == *self.key }
+    }
+}
+
+impl Forwarded {
+    /// The deadline on this node's clock. The time on the way counts against it if the sender knows this clock.
+    pub(crate) fn deadline(&self, now: Moment) -> Moment {
+        let at_most = now.after(std::time::Duration::from_millis(self.left_ms.into()));
+        self.deadline.map_or(at_most, |deadline| at_most.min(Moment(deadline)))
+    }
+}
+
+impl ShardId {
+    pub(crate) fn range(self) -> std::ops::RangeInclusive<Position> {
+        Position::of_shard(self.number, self.of)
+    }
+}
+
+impl fmt::Display for ShardId {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}/{}", self.bucket.0, self.number)
+    }
+}
+
+pub(crate) fn encode(value: &impl Serialize) -> Bytes {
+    postcard::to_stdvec(value).expect("messages are plain data").into()
+}

@@ -1,0 +1,431 @@
+//! A replica of a shard: its Raft machine, its log on disk, and the records to which it applies entries.
+//!
+//! One step takes all events that have arrived, stores their effects, applies committed entries, lets a leader run the waiting jobs,
+//! and sends the messages. The step never waits for a sync.
+//!
+//! Invariant: no message leaves before its effects are stored. After a failed write the replica is closed, and opened again from
+//! the disk, as after a crash.
+
+mod apply;
+mod conversion;
+mod leading;
+mod long_run;
+mod memory;
+mod new_ttls;
+mod open;
+mod pages;
+mod propose;
+mod receipts;
+mod recovery;
+mod sleep;
+mod splices;
+mod time;
+mod upkeep;
+mod watched_keys;
+
+use std::collections::VecDeque;
+use std::ops::RangeInclusive;
+use std::sync::atomic::Ordering;
+
+use slipring_model::{Error, NodeId, PartitionId, Position, Room};
+use slipring_raft::{Aim, Effect, Entry, Envelope, Health, Input, Message, Raft};
+use slipring_replica::{Bucket, BucketView, View};
+use slipring_requests::LocalNode;
+use slipring_ring::NodeState;
+use slipring_storage::Engine;
+use slipring_wire::OwnShard;
+
+use crate::job::Answers;
+use crate::message::{Body, Sum};
+use crate::queues::{Event, Leader};
+use crate::shard::{Report, Shard};
+use crate::store::{Applied, Batch, Gap, Recovery, State, Store};
+use leading::Leading;
+pub(crate) use long_run::{GRACE, check_moment};
+pub(crate) use pages::{no_other_copy, overlap};
+pub(crate) use recovery::salvage_entries;
+
+/// The shard of a replica, and the layout for one piece of its work.
+pub(crate) struct ReplicaContext<'s> {
+    pub(crate) shard: &'s Shard,
+    pub(crate) local: &'s LocalNode,
+    pub(crate) view: &'s View,
+    known: &'s BucketView,
+    pub(crate) bucket: &'s Bucket,
+}
+
+pub(crate) struct Replica {
+    pub(crate) raft: Raft,
+    store: Store,
+    effects: Vec<Effect>,
+    /// Messages that wait for the end of the step.
+    outbox: Vec<(NodeId, Envelope, Option<RangeInclusive<u64>>)>,
+    /// The last entries. All that are not applied are here, so damage on disk cannot stop a running replica.
+    tail: VecDeque<Entry>,
+    memory: memory::LogMemory,
+    /// As in [`State`] and [`Applied`].
+    missing: Option<RangeInclusive<Position>>,
+    whole_at: u64,
+    kept_from: u64,
+    gap: Gap,
+    /// The index of the last applied entry with before-images, or 0.
+    last_images: u64,
+    is_state_changed: bool,
+    /// As it was last stored.
+    recovery: Recovery,
+    /// The state that the last checkpoint has made durable, as far as this replica knows.
+    checkpointed: Applied,
+    wants_checkpoint: bool,
+    /// A range that differs from the leader's.
+    differing: Option<RangeInclusive<Position>>,
+    /// The keys of this range must be counted again once the records are whole.
+    uncounted: Option<RangeInclusive<Position>>,
+    /// The leader's sum, until this replica has applied the same entry.
+    sum: Option<Sum>,
+    /// For so many ticks it applies no entries, so that the page on its way is not older than its records.
+    paused_ticks: u8,
+    /// The length of that pause for the next page.
+    page_ticks: u8,
+    /// The leader for which the keepalive of the shard was made.
+    keepalive_leader: Option<Leader>,
+    /// The epoch of the layout that the machine aims at.
+    epoch: u64,
+    target: Vec<NodeId>,
+    leading: Option<Leading>,
+    /// The first long request of the current step.
+    long_run: Option<long_run::Start>,
+    own_splices: Option<splices::OwnSplices>,
+    heard_time: Option<time::HeardTime>,
+    /// The failure of a write outside of a step. The next step ends with it.
+    failure: Option<Error>,
+}
+
+/// The next duties of the task that runs a replica.
+pub(crate) struct Stepped {
+    pub(crate) sync: Option<SyncKind>,
+    pub(crate) has_more: bool,
+    pub(crate) are_notices_paused: bool,
+}
+
+/// Whether a sync also waits for the mark of the WAL.
+#[derive(Clone, Copy)]
+pub(crate) enum SyncKind {
+    Plain,
+    Marked,
+}
+
+impl<'s> ReplicaContext<'s> {
+    /// Returns `None` if the view does not have the bucket.
+    pub(crate) fn of(shard: &'s Shard, view: &'s View) -> Option<Self> {
+        let known = view.bucket(shard.id.bucket)?;
+        Some(Self { shard, local: &shard.host.local, view, known, bucket: &known.bucket })
+    }
+
+    fn disk(&self) -> &dyn Engine {
+        self.local.stores.disk.as_ref()
+    }
+
+    fn range(&self) -> RangeInclusive<Position> {
+        self.shard.id.range()
+    }
+
+    /// The least room on the other replicas that a majority with this one needs.
+    fn room_of_others(&self) -> Room {
+        let first: PartitionId = self.range().start().partition(self.view.bits);
+        let place = self.known.places.get(first.index());
+        place.map_or(Room::Ample, |place| {
+            self.local.room_of_others(&self.bucket.spec, || place.write_quorums(None))
+        })
+    }
+}
+
+impl Replica {
+    /// Does all work that is due. `is_synced`: the sync that the last step has asked for is complete.
+    ///
+    /// # Errors
+    /// A write has failed, and the replica must be closed.
+    pub(crate) fn step(&mut self, ctx: &ReplicaContext<'_>, is_synced: bool) -> Result<Stepped, Error> {
+        self.failure.take().map_or(Ok(()), Err)?;
+        let sleeping = ctx.shard.queues.lock().sleeping.take();
+        let has_slept = self.wake(ctx, sleeping);
+        if is_synced {
+            self.input(Input::Synced);
+        }
+        if self.epoch != ctx.view.epoch() {
+            self.aim(ctx);
+        }
+        let events = ctx.shard.queues.lock().events.replace(Vec::new()).unwrap_or_default();
+        let has_ticked = events.iter().any(|event| matches!(event, Event::Tick));
+        match ctx.local.peering.may_serve() {
+            true => events.into_iter().for_each(|event| self.handle(ctx, event)),
+            false => self.input(Input::Suspended),
+        }
+        self.renew_keepalive(ctx, has_ticked || has_slept);
+        self.raft.count_answers();
+        self.persist(ctx)?;
+        let mut answers = ctx.shard.answers();
+        answers.commit = self.raft.commit();
+        let applied_before = self.raft.applied().0;
+        let mut has_more = self.apply(ctx, &mut answers)?;
+        self.follow_role(ctx, &mut answers);
+        self.answer_confirmed(ctx, &mut answers);
+        answers.send();
+        let pauses = self.raft.applied().0 != applied_before && self.gains_from_pause(ctx);
+        has_more |= pauses || self.run_jobs(ctx, &mut answers);
+        self.raft.flush(&mut self.effects);
+        // The store may block this thread while other shards run their requests.
+        self.count_memory();
+        self.persist(ctx)?;
+        self.send(ctx);
+        self.follow_role(ctx, &mut answers);
+        // The only voter confirms its own rounds at once.
+        has_more |= self.answer_confirmed(ctx, &mut answers) && ctx.shard.queues.lock().waiting() > 0;
+        self.fall_asleep(ctx);
+        let kind = if self.raft.needs_marked_sync() { SyncKind::Marked } else { SyncKind::Plain };
+        Ok(Stepped {
+            sync: self.raft.begin_sync().then_some(kind),
+            has_more,
+            are_notices_paused: self.raft.are_commit_notices_paused(),
+        })
+    }
+
+    /// Ends the lead, before the replica is dropped.
+    pub(crate) fn close(mut self, shard: &Shard, view: &View) {
+        shard.queues.lock().sleeping = None;
+        self.input(Input::Suspended);
+        ReplicaContext::of(shard, view)
+            .inspect(|ctx| self.follow_role(ctx, &mut Answers::new(&shard.host, shard.id)));
+    }
+
+    /// Whether the records are the state after the applied entry.
+    pub(crate) fn is_readable(&self) -> bool {
+        self.missing.is_none() && (self.raft.applied().0.index >= self.whole_at || self.leading.is_some())
+    }
+
+    /// Whether it leads, and has an entry that is not applied.
+    pub(crate) fn has_pending_proposal(&self) -> bool {
+        self.leading.is_some() && self.raft.applied().0 != self.raft.log().last()
+    }
+
+    pub(crate) fn report(&self) -> Report {
+        let (raft, id) = (&self.raft, self.store.0);
+        let (applied, totals) = raft.applied();
+        let own = OwnShard {
+            bucket: id.bucket.0,
+            shard: id.number,
+            life: raft.me().generation,
+            term: raft.vote().term,
+            leader: raft.leader(),
+            is_voter: raft.is_voter(),
+            is_whole: self.missing.is_none(),
+            last: raft.log().last().index,
+            commit: raft.commit(),
+            applied: applied.index,
+            applied_term: applied.term,
+            revision: totals.revision,
+            bytes: totals.bytes,
+        };
+        let voters = raft.log().voters_at(applied.index);
+        let is_target = voters.members.len() == self.target.len()
+            && self.target.iter().all(|node| voters.has_node(*node));
+        let has_arrived = is_target && voters.members.contains(&raft.me()) && self.missing.is_none();
+        Report::Open {
+            own,
+            arrived: has_arrived.then_some(voters.epoch),
+            can_hand_over: raft.can_hand_over(),
+            is_stranded: raft.is_stranded(),
+            is_in_doubt: raft.is_in_doubt(),
+            last_term: raft.log().last().term,
+        }
+    }
+
+    fn input(&mut self, input: Input) {
+        self.raft.handle(input, &mut self.effects);
+    }
+
+    fn handle(&mut self, ctx: &ReplicaContext<'_>, event: Event) {
+        match event {
+            // A new log cannot repeat the changes that are only in memory. The leader sends this message again.
+            Event::Raft(_, Envelope { message: Message::Restart(_), .. }) if !self.is_checkpointed() => {
+                self.request_checkpoint(ctx);
+            }
+            Event::NoticePauseEnded => self.input(Input::NoticePauseEnded),
+            Event::Polled(answers) => self.input(Input::Polled(answers)),
+            Event::Raft(from, envelope) => self.input(Input::Received(from, envelope)),
+            Event::Disconnected(node) => self.input(Input::Disconnected(node)),
+            Event::HeardSleeping(from, last) => self.input(Input::HeardSleeping(from, last)),
+            Event::Sum(sum) => self.sum = Some(sum),
+            Event::Unwoken(name) => {
+                self.leading.iter_mut().for_each(|leading| leading.wake(ctx, &name, true))
+            }
+            Event::Tick => {
+                self.paused_ticks = self.paused_ticks.saturating_sub(1);
+                self.examine(ctx);
+                self.input(Input::Ticked { time_ms: ctx.local.peering.time.agreed_ms() });
+                self.tick_leader(ctx);
+                if self.wants_checkpoint || self.range_to_fetch(ctx).is_some() {
+                    ctx.shard.wake_filler.notify_one();
+                }
+            }
+        }
+    }
+
+    fn aim(&mut self, ctx: &ReplicaContext<'_>) {
+        let (layout, id) = (&ctx.view.layout, ctx.shard.id);
+        let Some(holders) = layout.shard_holders(id.bucket, id.number) else { return };
+        self.epoch = layout.epoch();
+        self.target = holders.target().iter().map(|replica| replica.node).collect();
+        let voters = self.raft.log().voters();
+        // A voter that the layout does not know was removed, unless the voters are newer than the layout.
+        let is_removed = |node: &NodeId| !layout.nodes().contains_key(node) && voters.epoch <= layout.epoch();
+        let removed = voters.members.iter().map(|member| member.node).filter(is_removed);
+        let lost = layout.nodes().iter().filter(|(_, entry)| entry.role.state == NodeState::Lost);
+        let lost = lost.map(|(node, _)| *node).chain(removed).collect();
+        let aim = Aim {
+            target: self.target.clone(),
+            epoch: holders.since,
+            is_moving: holders.next.is_some(),
+            lost,
+        };
+        self.input(Input::Aimed(aim));
+        self.examine(ctx);
+    }
+
+    /// Tells the machine the health of this replica.
+    fn examine(&mut self, ctx: &ReplicaContext<'_>) {
+        let (host, spec) = (&ctx.shard.host, &ctx.bucket.spec);
+        let room = ctx.disk().room_for_copy(0);
+        let with_room = self
+            .target
+            .iter()
+            .filter(|node| **node != ctx.local.me && ctx.local.peering.is_reachable(**node));
+        let others_suffice = || {
+            2 * with_room.clone().filter(|node| ctx.local.has_room(**node, spec)).count() > self.target.len()
+        };
+        let is_sound = self.missing.is_none()
+            && self.differing.is_none()
+            && !ctx.disk().has_damaged_table()
+            && ctx.bucket.first_damage(&ctx.range()).is_none();
+        let wants_lead = is_sound
+            && ctx.disk().room(0) == Room::Ample
+            && !host.is_stopping.load(Ordering::Relaxed)
+            && host.requests().runs(spec.service());
+        // A log cannot skip entries. So a replica with little room keeps its reserve, unless deletions need it for a majority.
+        let has_room = room == Room::Ample || room == Room::Scarce && !others_suffice();
+        self.input(Input::Examined(Health { is_whole: self.missing.is_none(), has_room, wants_lead }));
+    }
+
+    fn state(&self) -> State {
+        let voters = self.raft.log().voters_at(self.raft.applied().0.index).clone();
+        State {
+            generation: self.raft.me().generation,
+            vote: self.raft.vote(),
+            voters,
+            missing: self.missing.clone(),
+            whole_at: self.whole_at,
+        }
+    }
+
+    fn applied(&self) -> Applied {
+        let (id, totals) = self.raft.applied();
+        Applied { id, totals, kept_from: self.kept_from }
+    }
+
+    /// Stores the effects of the machine in one batch, and keeps its messages for later.
+    fn persist(&mut self, ctx: &ReplicaContext<'_>) -> Result<(), Error> {
+        let saved_bytes = |effect: &Effect| if let Effect::Save(entry) = effect { entry.size() } else { 0 };
+        let bytes = self.effects.iter().map(saved_bytes).sum();
+        long_run::copy_entries(ctx, bytes, || self.take_effects(ctx).apply(ctx.disk()))
+    }
+
+    /// Returns the writes for the effects of the machine. The caller must store them.
+    fn take_effects(&mut self, ctx: &ReplicaContext<'_>) -> Batch {
+        let (mut batch, mut has_restarted) = (self.store.batch(), false);
+        for effect in self.effects.drain(..) {
+            match effect {
+                Effect::Send { to, envelope, entries } => self.outbox.push((to, envelope, entries)),
+                Effect::SaveVote => self.is_state_changed = true,
+                Effect::Save(entry) => {
+                    self.raft.excuse_silence(apply::ticks_for(&entry));
+                    if matches!(entry.body, slipring_raft::Body::Changes { .. }) {
+                        self.heard_time =
+                            Some(time::HeardTime { time_ms: entry.totals.time_ms, at: ctx.local.now() });
+                    }
+                    batch.entry(&entry);
+                    self.tail.push_back(entry);
+                }
+                Effect::Remove(indices) => {
+                    self.tail.retain(|entry| !indices.contains(&entry.id.index));
+                    batch.remove(indices);
+                }
+                Effect::ReportDivergence => {
+                    ctx.shard.host.metrics.differences.inc();
+                    tracing::error!(
+                        bucket = %ctx.bucket.name,
+                        shard = ctx.shard.id.number,
+                        "the majority of a shard lacks writes that this replica has committed, so they are lost, and the replica \
+                         fetches the shard again; find the node whose disk was restored from a snapshot, or drops synced writes"
+                    );
+                }
+                Effect::Restart { last } => {
+                    batch.remove(self.kept_from..=last);
+                    self.tail.clear();
+                    (self.kept_from, has_restarted) = (last + 1, true);
+                }
+            }
+        }
+        if has_restarted {
+            tracing::info!(shard = %ctx.shard.id, "the log of a replica begins again, so it fetches all records");
+            self.kept_from = self.raft.log().base().index;
+            // A log begins again only after a checkpoint of all that it has applied.
+            let before = self.checkpointed;
+            if self.missing.is_none() && before.id.index >= self.whole_at {
+                self.gap.after = before.totals.revision;
+            }
+            self.gap.until = before.totals.revision.max(self.raft.applied().1.revision);
+            batch.gap(self.gap);
+            // Earlier pages may belong to another history, with higher indices. All of them are fetched again.
+            self.whole_at = 0;
+            self.last_images = 0;
+            self.lose(ctx, ctx.range());
+            self.checkpointed = self.applied();
+            batch.applied(&self.checkpointed);
+        }
+        if std::mem::take(&mut self.is_state_changed) {
+            batch.state(&self.state());
+        }
+        self.update_recovery(ctx, &mut batch);
+        batch
+    }
+
+    fn send(&mut self, ctx: &ReplicaContext<'_>) {
+        for (to, mut envelope, indices) in std::mem::take(&mut self.outbox) {
+            let mut bytes = 0;
+            if let (Message::Append { entries, .. }, Some(indices)) = (&mut envelope.message, indices) {
+                *entries = indices.map_while(|index| self.entry(ctx, index)).collect();
+                bytes = entries.iter().map(Entry::size).sum();
+            }
+            long_run::copy_entries(ctx, bytes, || {
+                ctx.shard.host.send(to, ctx.shard.id, &Body::Raft(envelope))
+            });
+        }
+    }
+
+    /// An entry of the log. If it is damaged, the log begins after it from now on.
+    pub(crate) fn entry(&mut self, ctx: &ReplicaContext<'_>, index: u64) -> Option<Entry> {
+        let first = self.tail.front().map_or(u64::MAX, |entry| entry.id.index);
+        if let Some(at) = index.checked_sub(first) {
+            return self.tail.get(at as usize).cloned();
+        }
+        let found = self.store.entry(ctx.disk(), index);
+        if found.as_ref().map_or_else(slipring_replica::is_damage, Option::is_none)
+            && index > self.raft.log().base().index
+        {
+            tracing::warn!(shard = %ctx.shard.id, index, "an applied entry is damaged, so the log begins after it");
+            self.raft.skip_damage(index);
+            // A start could not apply it again.
+            self.request_checkpoint(ctx);
+        }
+        found.ok().flatten()
+    }
+}

@@ -1,0 +1,89 @@
+//! Opens a replica from its records on disk.
+
+use std::collections::VecDeque;
+
+use slipring_model::{Error, ErrorKind};
+use slipring_raft::{Base, Log, Member, Raft};
+
+use super::{Replica, ReplicaContext};
+use crate::store::{Applied, Gap, Store};
+
+impl Replica {
+    /// # Errors
+    /// `Corrupt`: its vote is lost, or an entry after the last flush. Otherwise, a later attempt may work.
+    pub(crate) fn open(ctx: &ReplicaContext<'_>, generation: u64) -> Result<Self, Error> {
+        let (store, disk) = (Store(ctx.shard.id), ctx.disk());
+        let (state, applied) = store.state(disk)?;
+        if state.generation != generation {
+            return Err(Error::new(ErrorKind::Corrupt, "the log belongs to another life of the replica"));
+        }
+        let mut log = Log::new(Base { id: applied.id, totals: applied.totals, voters: state.voters });
+        // Applied entries only serve watchers and slow followers, so damage merely shortens the log.
+        let older = (applied.kept_from..=applied.id.index).rev();
+        let mut last_images = 0;
+        let older = older.map_while(|index| store.entry(disk, index).ok().flatten().filter(|_| index > 0));
+        let mut older = older.inspect(|entry| {
+            if super::splices::has_before_images(entry) {
+                last_images = last_images.max(entry.id.index);
+            }
+        });
+        let mut size = older.next().map_or(0, |entry| entry.size());
+        for entry in older {
+            log.extend_back(&entry, std::mem::replace(&mut size, entry.size()));
+        }
+        while let Some(entry) = store.entry(disk, log.last().index + 1)? {
+            if entry.id.index != log.last().index + 1 {
+                return Err(Error::new(ErrorKind::Corrupt, "an entry of the log is in the wrong place"));
+            }
+            log.push(&entry);
+        }
+        let seed = u64::from_le_bytes(ctx.local.peering.own.entropy.bytes());
+        let is_whole = state.missing.is_none() && applied.id.index >= state.whole_at;
+        // A log that has begun again has no entry at its base.
+        let is_damaged = log.base().index > applied.kept_from + 1;
+        let mut raft =
+            Raft::new(Member { node: ctx.local.me, generation }, (state.vote, log, applied.id.index), seed);
+        if is_damaged {
+            raft.skip_damage(0);
+        }
+        let recovery = store.recovery(disk)?;
+        // The engine knows the buckets of its last torn tail only. A doubt from an earlier one remains.
+        let is_spared = disk.torn_tails().checked_sub(1) == Some(recovery.settled_tails)
+            && disk.last_torn_tail_spares(store.places().0);
+        if recovery.settled_tails != disk.torn_tails() && !is_spared {
+            raft.doubt_tail();
+        }
+        let mut replica = Self {
+            raft,
+            store,
+            effects: Vec::new(),
+            outbox: Vec::new(),
+            tail: VecDeque::new(),
+            memory: super::memory::LogMemory::new(ctx),
+            missing: state.missing,
+            whole_at: state.whole_at,
+            kept_from: applied.kept_from,
+            gap: if is_whole { Gap::default() } else { store.gap(disk)? },
+            last_images,
+            is_state_changed: false,
+            recovery,
+            checkpointed: Applied::default(),
+            wants_checkpoint: false,
+            differing: None,
+            uncounted: (!is_whole).then(|| ctx.range()),
+            sum: None,
+            paused_ticks: 0,
+            page_ticks: super::pages::PAUSE_TICKS,
+            keepalive_leader: None,
+            long_run: None,
+            epoch: 0,
+            target: Vec::new(),
+            leading: None,
+            own_splices: None,
+            heard_time: None,
+            failure: None,
+        };
+        replica.replay(ctx)?;
+        Ok(replica)
+    }
+}

@@ -1,0 +1,434 @@
+//! A leader runs the waiting jobs: all writes in one proposal, which becomes one entry, and all reads with one round.
+//!
+//! A proposal begins only when the last entry is applied. So each entry is computed on the state after its predecessor, and the jobs
+//! that arrive during one sync share the next one.
+//!
+//! Invariant: a job is answered after its entry is applied. If it has none, it is answered after a round that began after its run.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use slipring_model::{Error, Moment, Mutant};
+use slipring_raft::{EntryId, Totals};
+use slipring_replica::{Proposal, is_damage, too_late};
+use slipring_requests::{EncodedOutcomes, Pipeline, Progress, ShardRequest};
+
+use super::apply::image_bytes_max;
+use super::long_run::{self, run_apart, run_long};
+use super::receipts::{self, Earlier};
+use super::splices::OwnSplices;
+use super::watched_keys::{self, ExpiredFields};
+use super::{Replica, ReplicaContext, conversion};
+use crate::holds::Throttle;
+use crate::job::{Answers, Job, PeerJob, Task, unknown};
+use crate::message::{AdminOutcome, AdminTask, encode};
+use crate::queues::{Leader, Proof};
+
+/// A proposal takes no further job after so many requests.
+const REQUESTS_MAX: usize = 1024;
+/// A proposal ends once it has changed so many bytes.
+const CHANGED_BYTES_MAX: usize = 1024 * 1024;
+/// It also ends once it has read so many bytes.
+const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// A proposal with scripts, collections or large requests also ends after this time.
+const TIME_SLICE: Duration = Duration::from_millis(10);
+/// The keys that are prefetched together.
+const PREFETCH_KEYS: usize = 32;
+
+/// The jobs that run on one proposal, sorted by their results.
+#[derive(Default)]
+pub(super) struct JobBatch {
+    is_of_reads: bool,
+    began: Moment,
+    is_out_of_time: bool,
+    requests: usize,
+    pub(super) long_run: Option<long_run::Start>,
+    /// They have not begun.
+    pub(super) waiting: VecDeque<Job>,
+    /// The job that runs now, if a peer has sent it.
+    pub(super) running: Option<PeerJob>,
+    pub(super) done: Vec<Job>,
+    /// They need the next proposal of writes.
+    later: Vec<Job>,
+    /// They need another leader, or a later layout.
+    parked: Vec<Job>,
+    receipts: Vec<u8>,
+}
+
+/// Why a request has no outcome yet. It has had no effect.
+enum Deferral {
+    NextProposal,
+    NextTick,
+}
+
+impl JobBatch {
+    fn has_room(&self, proposal: &Proposal<'_>) -> bool {
+        let (changed, read) = proposal.sizes();
+        !self.is_out_of_time && changed + self.receipts.len() < CHANGED_BYTES_MAX && read < READ_BYTES_MAX
+    }
+}
+
+impl Replica {
+    /// Whether the next proposal should wait until the replies of the last one have left, and the sockets were polled.
+    ///
+    /// A worker that syncs reads no requests meanwhile. So an early sync overlaps with nothing, and serves fewer writes.
+    pub(super) fn gains_from_pause(&self, ctx: &ReplicaContext<'_>) -> bool {
+        self.leading.is_some()
+            && ctx.local.stores.syncer.runs_on_worker()
+            && !ctx.shard.queues.lock().writes.is_empty()
+    }
+
+    /// Returns whether more jobs can run at once.
+    pub(super) fn run_jobs(&mut self, ctx: &ReplicaContext<'_>, answers: &mut Answers<'_>) -> bool {
+        if !self.steer_clock(ctx) {
+            return false;
+        }
+        let Some(leading) = &self.leading else { return false };
+        let mut queues = ctx.shard.queues.lock();
+        if queues.leader != Some(Leader { node: ctx.local.me, term: leading.term }) {
+            return false;
+        }
+        let is_free = |wanted| {
+            !queues.ran.iter().any(
+                |(proof, _)| matches!(proof, Proof::ReadIndex { is_of_reads, .. } if *is_of_reads == wanted),
+            )
+        };
+        let (may_read, may_write) = (is_free(true), is_free(false) && self.raft.accepts_changes());
+        let may_write = may_write && self.readers_admit(ctx, &queues.writes);
+        // A step can take long. A job that has arrived meanwhile may rely on a later layout, such as the end of a restore.
+        let is_current = || ctx.local.view().epoch() == ctx.view.epoch();
+        let take = |queue: &mut VecDeque<Job>, may: bool| -> VecDeque<Job> {
+            let may = may && !queue.is_empty() && is_current();
+            queue.drain(..if may { queue.len().min(REQUESTS_MAX) } else { 0 }).collect()
+        };
+        let reads = take(&mut queues.reads, may_read);
+        drop(queues);
+        // Reads come first, because the orders of keys follow the proposal of the writes.
+        let (has_upkeep, mut has_run) = (may_write && leading.upkeep.is_due(), !reads.is_empty());
+        if has_run {
+            self.propose(ctx, reads, true, answers);
+        }
+        // The writes have stayed in the queue, where they end at their deadlines even if a read runs for long.
+        let writes = take(&mut ctx.shard.queues.lock().writes, may_write);
+        if has_upkeep || !writes.is_empty() {
+            has_run = true;
+            self.propose(ctx, writes, false, answers);
+        }
+        let queues = ctx.shard.queues.lock();
+        let has_jobs = !queues.reads.is_empty() || self.raft.accepts_changes() && !queues.writes.is_empty();
+        has_jobs && (has_run || !is_current())
+    }
+
+    /// Whether the readers that save the log let the waiting writes run now. The next tick asks again.
+    fn readers_admit(&self, ctx: &ReplicaContext<'_>, writes: &VecDeque<Job>) -> bool {
+        let now = ctx.local.now();
+        let spares_writers = ctx.view.layout.schedule_options().no_throttle;
+        match ctx.shard.holds.lock().throttle(self.raft.log(), ctx.shard.id.of, spares_writers, now) {
+            Throttle::Open => true,
+            // The other half of the timeout is for the commit.
+            Throttle::Delay => {
+                writes.iter().any(|job| job.deadline.since(now) <= ctx.local.timeouts.request / 2)
+            }
+            Throttle::Block => false,
+        }
+    }
+
+    fn propose(
+        &mut self,
+        ctx: &ReplicaContext<'_>,
+        mut jobs: VecDeque<Job>,
+        is_of_reads: bool,
+        answers: &mut Answers<'_>,
+    ) {
+        let totals = if is_of_reads { self.raft.applied().1 } else { self.raft.log().totals() };
+        let context = self.context(ctx, totals, is_of_reads);
+        let mut proposal = Proposal::new(ctx.bucket, totals.revision, context);
+        if !is_of_reads {
+            proposal = proposal.writing(ctx.room_of_others());
+            let log = self.raft.log();
+            let log_start = log.at(log.base().index).map_or(0, |(_, totals)| totals.revision);
+            proposal = proposal.splicing(log_start, image_bytes_max(ctx) as usize);
+            if ctx.view.layout.records_edits(ctx.bucket.id) {
+                proposal.record_edits();
+            }
+            let leading = self.leading.as_mut().filter(|leading| leading.upkeep.is_due());
+            leading.into_iter().for_each(|leading| leading.upkeep(ctx, &mut proposal, context.now_ms));
+        }
+        let is_held =
+            !is_of_reads && self.leading.as_ref().is_some_and(|leading| leading.upkeep.holds_writes());
+        if is_held && !jobs.is_empty() {
+            ctx.shard.host.metrics.write_stalls.inc();
+        }
+        prefetch(ctx, &mut jobs);
+        let earlier = self.earlier(ctx, &jobs);
+        let mut batch =
+            JobBatch { is_of_reads, began: ctx.local.now(), waiting: jobs, ..JobBatch::default() };
+        while !is_held
+            && batch.requests < REQUESTS_MAX
+            && batch.has_room(&proposal)
+            && let Some(job) = batch.waiting.pop_front()
+        {
+            if let Some(job) = self.admit(ctx, job, &earlier, answers) {
+                self.run(ctx, job, &mut proposal, &mut batch, answers);
+            }
+        }
+        self.long_run = self.long_run.or(batch.long_run);
+        let mut proposed = proposal.finish();
+        self.leading.iter_mut().for_each(|leading| leading.wake_for(ctx, &mut proposed));
+        let must_log_lag = !is_of_reads && self.must_log_lag(ctx, context.now_ms);
+        let proof = if proposed.changes.is_empty() && !must_log_lag {
+            (!batch.done.is_empty()).then(|| Proof::ReadIndex { round: self.raft.begin_round(), is_of_reads })
+        } else {
+            let mut lag = Vec::new();
+            if let Some(leading) = &mut self.leading {
+                leading.note(ctx, &mut proposed, context.now_ms);
+                leading.time.note(&proposed, &mut lag);
+            }
+            let totals = Totals { time_ms: context.now_ms, ..totals };
+            // They change nothing, so a later leader may keep them without the entry that follows.
+            for images in proposed.before_images {
+                self.append(ctx, totals, images, lag.clone());
+            }
+            batch.receipts.extend(lag);
+            let bytes = totals.bytes.saturating_add_signed(proposed.growth);
+            let totals = Totals { revision: proposed.revision, bytes, ..totals };
+            let entry = self.append(ctx, totals, proposed.changes, batch.receipts);
+            self.own_splices = Some(OwnSplices { entry, records: proposed.spliced });
+            Some(Proof::Entry(entry))
+        };
+        let mut queues = ctx.shard.queues.lock();
+        queues.ran.extend(proof.filter(|_| !batch.done.is_empty()).map(|proof| (proof, batch.done)));
+        queues.parked.extend(batch.parked);
+        queues.put_back(batch.waiting.into_iter());
+        batch.later.into_iter().rev().for_each(|job| queues.writes.push_front(job));
+    }
+
+    fn append(
+        &mut self,
+        ctx: &ReplicaContext<'_>,
+        totals: Totals,
+        changes: Vec<u8>,
+        receipts: Vec<u8>,
+    ) -> EntryId {
+        ctx.shard.host.metrics.entries.inc();
+        ctx.shard.host.metrics.entry_bytes.inc_by((changes.len() + receipts.len()) as u64);
+        self.raft.propose(totals, (changes.into(), receipts.into()), &mut self.effects)
+    }
+
+    /// Returns the job if it must run. Otherwise answers it.
+    fn admit(
+        &self,
+        ctx: &ReplicaContext<'_>,
+        mut job: Job,
+        earlier: &Earlier,
+        answers: &mut Answers<'_>,
+    ) -> Option<Job> {
+        if job.peer.as_ref().is_some_and(|peer| peer.term != self.raft.vote().term) {
+            return answers.send_back(job);
+        }
+        let now = ctx.local.now();
+        job.excuse_pause(ctx.local, now);
+        match earlier.of(ctx, &job) {
+            Ok(None) if now < job.deadline => match job.check_labels(ctx.view, ctx.bucket.id) {
+                Ok(()) => return Some(job),
+                Err(error) => answers.give(job, Err(error)),
+            },
+            Ok(None) => answers.give(job, Err(too_late())),
+            Ok(Some(response)) => {
+                ctx.shard.host.metrics.repeats_found.inc();
+                answers.give_response(job, response);
+            }
+            Err(()) => answers.give(job, Err(unknown())),
+        }
+        None
+    }
+
+    fn run(
+        &self,
+        ctx: &ReplicaContext<'_>,
+        mut job: Job,
+        proposal: &mut Proposal<'_>,
+        batch: &mut JobBatch,
+        answers: &mut Answers<'_>,
+    ) {
+        batch.running = job.of_peer();
+        let ran = match &mut job.task {
+            // The sender has passed the fence of a conversion, so it knows of its end before this node does.
+            Task::Pipeline(_) | Task::Admin { task: AdminTask::Clear { .. }, .. }
+                if ctx.bucket.capture.check_unsealed().is_err() =>
+            {
+                Err(Deferral::NextTick)
+            }
+            // The sender may know of the end of the restore, such as the switch of a rewind, before this node does.
+            Task::Pipeline(_) if job.epoch > ctx.view.epoch() && is_restoring(ctx) => Err(Deferral::NextTick),
+            Task::Pipeline(pipeline) => {
+                let mut outcomes = job.peer.is_some().then(|| pipeline.begin_response());
+                let ran = self.run_pipeline(ctx, pipeline, outcomes.as_mut(), proposal, batch);
+                if let Some((peer, outcomes)) = job.peer.as_mut().zip(outcomes) {
+                    if outcomes.needs_receipt() {
+                        receipts::add(&mut batch.receipts, (peer.origin, job.number), outcomes.receipt());
+                    }
+                    peer.response = Some(outcomes.finish());
+                }
+                ran.map(Ok)
+            }
+            Task::Admin { task, outcome, .. } => {
+                let before = proposal.revision();
+                let result = run_admin_task(ctx, task, outcome, proposal);
+                let ran = self.outcome_of(result, proposal);
+                if let Some(peer) = job.peer.as_mut().filter(|_| matches!(ran, Ok(Ok(())))) {
+                    let response = encode(outcome);
+                    if proposal.revision() > before {
+                        receipts::add(&mut batch.receipts, (peer.origin, job.number), Some(&response));
+                    }
+                    peer.response = Some(Ok(response));
+                }
+                ran
+            }
+        };
+        match ran {
+            Ok(Ok(())) => batch.done.push(job),
+            Ok(Err(error)) => answers.give(job, Err(error)),
+            Err(Deferral::NextProposal) => batch.later.push(job),
+            Err(Deferral::NextTick) => batch.parked.push(job),
+        }
+    }
+
+    /// Runs the first requests of a pipeline. It stops before the first one that must wait, so no later request overtakes it.
+    fn run_pipeline(
+        &self,
+        ctx: &ReplicaContext<'_>,
+        pipeline: &mut Pipeline,
+        mut outcomes: Option<&mut EncodedOutcomes>,
+        proposal: &mut Proposal<'_>,
+        batch: &mut JobBatch,
+    ) -> Result<(), Deferral> {
+        let mut count = 0;
+        for request in pipeline.requests_mut().take(REQUESTS_MAX) {
+            if !batch.has_room(proposal) || outcomes.as_ref().is_some_and(|all| !all.has_room_for(request)) {
+                break;
+            }
+            let before = proposal.revision();
+            let result = self.run_request(ctx, request, proposal, batch);
+            match self.outcome_of(result, proposal) {
+                Ok(outcome) => request.set_outcome(outcome),
+                Err(deferral) if count == 0 => return Err(deferral),
+                Err(_) => break,
+            }
+            count += 1;
+            if let Some(outcomes) = &mut outcomes {
+                outcomes.push(request);
+                // A read may remove an expired key, but it can run again.
+                if proposal.revision() > before && !request.is_read() {
+                    outcomes.note_change();
+                }
+            }
+        }
+        pipeline.note_ran(count);
+        batch.requests += count;
+        Ok(())
+    }
+
+    fn run_request(
+        &self,
+        ctx: &ReplicaContext<'_>,
+        request: &mut ShardRequest,
+        proposal: &mut Proposal<'_>,
+        batch: &mut JobBatch,
+    ) -> Result<Progress, Error> {
+        // A collection is broken until all its pages are there.
+        if is_restoring(ctx) {
+            let message = "a restore is filling the bucket; nothing was done: see `slipring backup status`";
+            return Err(Error::unavailable(message));
+        }
+        if batch.is_of_reads && self.has_pending_proposal() && request.is_search()
+            || self.check_watched(ctx, request.watched(), proposal)? == Progress::Later
+        {
+            return Ok(Progress::Later);
+        }
+        let on = (ctx.shard.host.requests(), ctx.view, ctx.bucket);
+        let result = if request.is_on_demand() {
+            run_long(ctx, batch, |check_time| request.run(on, proposal, check_time))
+        } else if request.is_large() {
+            run_apart(ctx, batch, || request.run(on, proposal, &|| Ok(())))
+        } else {
+            return request.run(on, proposal, &|| Ok(()));
+        };
+        batch.is_out_of_time = ctx.local.now().since(batch.began) > TIME_SLICE;
+        result
+    }
+
+    /// The outcome that a client may hear after a run.
+    fn outcome_of(
+        &self,
+        result: Result<Progress, Error>,
+        proposal: &mut Proposal<'_>,
+    ) -> Result<Result<(), Error>, Deferral> {
+        // The log must have the expiry before a client hears of it.
+        let needs_entry = proposal.take_met_expired() && !Mutant::ExpireWithoutEntry.is_planted();
+        match result {
+            Ok(Progress::Done) if !needs_entry => Ok(Ok(())),
+            Ok(_) => Err(Deferral::NextProposal),
+            // The next tick sees the damage, and hands the lead over. Another voter has the record, even if it is away for now.
+            Err(error) if is_damage(&error) && self.raft.log().voters().members.len() > 1 => {
+                Err(Deferral::NextTick)
+            }
+            Err(error) => Ok(Err(error)),
+        }
+    }
+}
+
+/// Lets the CPU cache misses of the next requests overlap.
+fn prefetch(ctx: &ReplicaContext<'_>, jobs: &mut VecDeque<Job>) {
+    let pipelines = jobs.iter_mut().filter_map(|job| match &mut job.task {
+        Task::Pipeline(pipeline) => Some(pipeline),
+        Task::Admin { .. } => None,
+    });
+    let requests = pipelines.flat_map(Pipeline::requests_mut).take(REQUESTS_MAX);
+    let mut positions: Vec<_> = requests.map(ShardRequest::position).collect();
+    positions.dedup();
+    for positions in positions.chunks(PREFETCH_KEYS).filter(|positions| positions.len() > 1) {
+        ctx.bucket.prefetch(positions);
+    }
+}
+
+fn is_restoring(ctx: &ReplicaContext<'_>) -> bool {
+    ctx.view.layout.backups().restores.get(&ctx.bucket.id).is_some_and(|restore| !restore.is_served)
+}
+
+fn run_admin_task(
+    ctx: &ReplicaContext<'_>,
+    task: &AdminTask,
+    outcome: &mut AdminOutcome,
+    proposal: &mut Proposal<'_>,
+) -> Result<Progress, Error> {
+    let is_restoring = is_restoring(ctx);
+    let (deleted, next) = match *task {
+        AdminTask::Revision => (0, None),
+        AdminTask::RevisionOf(_) if is_restoring => (0, None),
+        AdminTask::RevisionOf(ref name) => match watched_keys::expire(ctx, proposal, name)? {
+            ExpiredFields::Left => return Ok(Progress::Later),
+            ExpiredFields::None | ExpiredFields::Removed => (0, None),
+        },
+        // The way back from a rewind only raises the revision.
+        AdminTask::Load { ref records, .. }
+            if !(is_restoring || records.is_empty() && ctx.view.layout.is_hidden(ctx.bucket.id)) =>
+        {
+            return Err(Error::unavailable("the leader knows of no restore of the bucket"));
+        }
+        AdminTask::Load { revision, .. } if !proposal.pass_revision(revision) => {
+            return Ok(Progress::Later);
+        }
+        AdminTask::Load { ref records, .. } => proposal.restore(records).map(|()| (0, None))?,
+        AdminTask::Barrier if !conversion::skip_revisions(ctx, proposal) => return Ok(Progress::Later),
+        AdminTask::Barrier => (0, None),
+        AdminTask::Overwrite { attempt, ref keys } => {
+            (conversion::overwrite(ctx, proposal, attempt, keys)?, None)
+        }
+        AdminTask::Clear { from, to } => {
+            proposal.clear(from.max(*ctx.range().start())..=to.min(*ctx.range().end()))?
+        }
+    };
+    *outcome = AdminOutcome { revision: proposal.revision(), deleted, next };
+    Ok(Progress::Done)
+}

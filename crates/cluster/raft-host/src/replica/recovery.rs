@@ -1,0 +1,127 @@
+//! Restores the changes that a crash has taken from the memtable, and stores what the next start needs for that.
+//!
+//! Invariant: at the end of each step, the WAL shows that every applied entry is committed. So after the death of the process, a
+//! replica opens with all that it had applied, without a leader.
+
+use slipring_model::{Error, ErrorKind};
+use slipring_raft::Body;
+use slipring_replica::{Bucket, Fetching, is_damage, stored};
+use slipring_storage::Engine;
+
+use super::{Replica, ReplicaContext};
+use crate::store::{Applied, Batch, Gap, Recovery, Store};
+
+impl Replica {
+    /// Applies the committed entries after the last flush, and loads the other ones. Only those stay in memory.
+    pub(super) fn replay(&mut self, ctx: &ReplicaContext<'_>) -> Result<(), Error> {
+        let commit = self.stored_commit(ctx)?;
+        self.raft.restore_commit(commit);
+        for index in self.raft.applied().0.index + 1..=self.raft.log().last().index {
+            let entry = self.store.entry(ctx.disk(), index)?.ok_or_else(missing_entry)?;
+            if index <= commit {
+                self.apply_entry(ctx, &entry)?;
+            } else {
+                self.tail.push_back(entry);
+            }
+        }
+        Ok(())
+    }
+
+    fn stored_commit(&self, ctx: &ReplicaContext<'_>) -> Result<u64, Error> {
+        let log = self.raft.log();
+        let commit = self.recovery.commit;
+        if commit.index > log.last().index {
+            return Err(missing_entry());
+        }
+        if self.raft.is_only_voter() && self.raft.applied().0 != log.last() {
+            // Once they are synced, no other replica can replace its entries.
+            ctx.disk().sync().map_err(stored)?;
+            return Ok(log.last().index);
+        }
+        // After a downgrade, 0.1.2 may have begun the log again.
+        let is_of_this_log = log.at(commit.index).is_some_and(|(id, _)| id == commit);
+        Ok(if is_of_this_log { commit.index } else { 0 })
+    }
+
+    /// Adds the [`Recovery`] record to a batch with the latest entries, if it is due.
+    pub(super) fn update_recovery(&mut self, ctx: &ReplicaContext<'_>, batch: &mut Batch) {
+        let Recovery { mut commit, mut settled_tails } = self.recovery;
+        // Under load, the next entry brings a batch within the same step.
+        let is_due = !batch.is_empty() || commit.index < self.raft.applied().0.index;
+        if is_due && !self.raft.is_only_voter() {
+            commit = self.raft.log().at(self.raft.commit()).expect("the log has its commit index").0;
+        }
+        if !self.raft.is_in_doubt() {
+            settled_tails = ctx.disk().torn_tails();
+        }
+        let recovery = Recovery { commit, settled_tails };
+        if recovery != self.recovery {
+            self.recovery = recovery;
+            batch.recovery(&recovery);
+        }
+    }
+
+    /// Whether the records need no entry of the log after a crash.
+    pub(super) fn is_checkpointed(&self) -> bool {
+        self.checkpointed == self.applied()
+    }
+
+    /// A checkpoint may take seconds, so it runs in the task that fetches pages.
+    pub(super) fn request_checkpoint(&mut self, ctx: &ReplicaContext<'_>) {
+        self.wants_checkpoint = true;
+        ctx.shard.wake_filler.notify_one();
+    }
+
+    /// The state that a checkpoint would make durable, if the replica waits for one.
+    pub(crate) fn begin_checkpoint(&self) -> Option<Applied> {
+        self.wants_checkpoint.then(|| self.applied())
+    }
+
+    pub(crate) fn end_checkpoint(&mut self, durable: Applied) {
+        self.checkpointed = durable;
+        self.wants_checkpoint = false;
+    }
+}
+
+/// Applies the readable entries of a log that is lost, because the records may be the last copy of their shard.
+///
+/// The records then count as missing, so only an unsafe recovery serves them. That commits all entries too. Returns their gap.
+///
+/// # Errors
+/// Any error but damage. The log must then stay for another attempt.
+pub(crate) fn salvage_entries(store: Store, disk: &dyn Engine, bucket: &Bucket) -> Result<Gap, Error> {
+    let stored = store.state(disk).ok();
+    let mut revision = stored.as_ref().map_or(0, |(_, applied)| applied.totals.revision);
+    match apply_unflushed(store, disk, bucket, &mut revision) {
+        Err(error) if !is_damage(&error) => Err(error),
+        _ if stored.is_some_and(|(state, _)| state.missing.is_some()) => {
+            Ok(store.gap(disk).unwrap_or_default())
+        }
+        _ => Ok(Gap { after: revision, until: 0 }),
+    }
+}
+
+fn apply_unflushed(
+    store: Store,
+    disk: &dyn Engine,
+    bucket: &Bucket,
+    revision: &mut u64,
+) -> Result<(), Error> {
+    let Some(mut index) = store.first_unapplied(disk)? else { return Ok(()) };
+    let fetching = Fetching { missing: Some(store.0.range()), is_ahead: true };
+    while let Some(entry) = store.entry(disk, index)? {
+        if let Body::Changes { changes, .. } = entry.body {
+            bucket.apply(&changes, &bucket.resolve_splices(&changes, &fetching)?, &[])?;
+        }
+        *revision = entry.totals.revision;
+        index += 1;
+    }
+    Ok(())
+}
+
+fn missing_entry() -> Error {
+    Error::new(ErrorKind::Corrupt, "a committed entry of the log is missing")
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,117 @@
+//! Connects the clock of a shard with the agreed time, the proposals and the log.
+//!
+//! Invariant: an entry with a lease carries the lag of the clock that has granted it, so every later leader knows that lag.
+
+use std::sync::atomic::Ordering;
+
+use slipring_model::{Moment, Mutant, Room};
+use slipring_raft::{Body, Totals};
+use slipring_replica::Proposed;
+use slipring_service::Context;
+
+use super::{Replica, ReplicaContext, receipts};
+use crate::clock::{Lag, ShardClock};
+
+/// The time of a shard waits for its clock if the log is ahead by less than so many milliseconds. With a larger lead, most
+/// clocks were wrong.
+const LEAD_MS_MAX: u64 = 10_000;
+/// An idle shard repeats its lag at this interval, for replicas whose log has begun again.
+const LAG_INTERVAL_MS: u64 = 1_000;
+
+/// The time in the last entry with changes, and the moment at which the replica received that entry.
+#[derive(Clone, Copy)]
+pub(super) struct HeardTime {
+    pub(super) time_ms: u64,
+    pub(super) at: Moment,
+}
+
+/// The time of one leader.
+pub(super) struct LeaderTime {
+    clock: ShardClock,
+    /// Whether the last entry with changes carries a lag.
+    is_lag_logged: bool,
+}
+
+impl Replica {
+    /// Continues the time of the last leader.
+    pub(super) fn resume_time(&mut self, ctx: &ReplicaContext<'_>) -> LeaderTime {
+        let time_ms = self.raft.log().totals().time_ms;
+        let heard = self.heard_time.filter(|heard| heard.time_ms == time_ms);
+        let at = heard.map_or_else(|| ctx.local.now(), |heard| heard.at);
+        let lag = self.logged_lag(ctx);
+        LeaderTime { clock: ShardClock::resume(time_ms, at, lag), is_lag_logged: lag.is_some() }
+    }
+
+    fn logged_lag(&mut self, ctx: &ReplicaContext<'_>) -> Option<Lag> {
+        for index in (self.raft.log().base().index + 1..=self.raft.log().last().index).rev() {
+            if let Body::Changes { receipts, .. } = self.entry(ctx, index)?.body {
+                return receipts::lag(&receipts);
+            }
+        }
+        None
+    }
+
+    /// Steers the clock of a leader. Returns whether the leader knows the time well enough to run jobs.
+    pub(super) fn steer_clock(&mut self, ctx: &ReplicaContext<'_>) -> bool {
+        let Some(leading) = &mut self.leading else { return false };
+        let clock = &mut leading.time.clock;
+        let time = &ctx.local.peering.time;
+        let judgement = time.judgement();
+        let now = time.now();
+        if !judgement.possible_us.is_empty() {
+            clock.steer(now, &judgement.possible_us);
+        } else if self.raft.log().voters().members.len() == 1 {
+            clock.steer(now, &[time.offset_us()]);
+        } else {
+            // The own clock may be hours ahead. The nodes that have elected this leader will tell theirs within a second.
+            return false;
+        }
+        let lag_ms = time.agreed_ms_at(now).saturating_sub(clock.time_ms(now));
+        ctx.shard.lag_ms.store(lag_ms, Ordering::Relaxed);
+        true
+    }
+
+    /// The context of a proposal that runs on the state with these totals.
+    pub(super) fn context(&self, ctx: &ReplicaContext<'_>, totals: Totals, is_of_reads: bool) -> Context {
+        let peering = &ctx.local.peering;
+        let leading = self.leading.as_ref().expect("only a leader runs turns");
+        let now = peering.now();
+        let mut now_ms = leading.time.clock.time_ms(now);
+        if totals.time_ms.saturating_sub(now_ms) < LEAD_MS_MAX {
+            now_ms = now_ms.max(totals.time_ms);
+        }
+        if is_of_reads && Mutant::ExpireWithoutEntry.is_planted() {
+            now_ms = peering.time.wall_ms();
+        }
+        let random = (totals.revision ^ peering.own.boot).wrapping_add(now.0 << 20);
+        Context { now_ms, random, ..ctx.local.context(&ctx.bucket.spec) }
+    }
+
+    /// Whether a proposal of writes at this time needs an entry even without changes, to repeat the lag or to end it.
+    pub(super) fn must_log_lag(&self, ctx: &ReplicaContext<'_>, now_ms: u64) -> bool {
+        self.leading.as_ref().is_some_and(|leading| leading.time.is_lag_logged)
+            && now_ms.abs_diff(self.raft.log().totals().time_ms) >= LAG_INTERVAL_MS
+            && ctx.disk().room(0) == Room::Ample
+            && ctx.room_of_others() == Room::Ample
+    }
+}
+
+impl LeaderTime {
+    /// Whether the clock, or the log's note of it, may be behind the agreed time.
+    pub(super) fn may_lag(&self) -> bool {
+        self.is_lag_logged || self.clock.may_lag()
+    }
+
+    /// Notes the leases in the next entry, and appends the lag to its receipts.
+    pub(super) fn note(&mut self, proposed: &Proposed, receipts: &mut Vec<u8>) {
+        if self.clock.may_lag()
+            && let Some(until_ms) = proposed.last_deadline_ms()
+        {
+            self.clock.grant(until_ms);
+        }
+        self.is_lag_logged = self.clock.lag().is_some();
+        if let Some(lag) = self.clock.lag() {
+            receipts::add_lag(receipts, lag);
+        }
+    }
+}

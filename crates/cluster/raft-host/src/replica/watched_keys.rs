@@ -1,0 +1,198 @@
+//! Decides whether the watched keys of a transaction have changed.
+//!
+//! A record contains the revision of its last change, but a deletion leaves no record. So a leader remembers its latest deletions,
+//! and finds earlier ones in the log.
+//!
+//! Invariant: a transaction aborts only for a committed change of a watched key, or if the log has dropped the watched revision.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use slipring_model::{Bug, Error, ErrorKind, record_name};
+use slipring_raft::Body;
+use slipring_replica::{Proposal, Proposed, changes};
+use slipring_requests::Progress;
+use slipring_service::Kind;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{Replica, ReplicaContext};
+
+/// The leaders of a bucket remember so many deletions.
+const DELETIONS_MAX: usize = 65_536;
+/// A search through more bytes of the log runs on a thread without other tasks.
+const LONG_SEARCH_BYTES: u64 = 256 * 1024;
+
+/// All deletions after a revision, in order.
+pub(super) struct RecentDeletions {
+    after: u64,
+    deletions: VecDeque<Deletion>,
+    capacity: usize,
+}
+
+#[derive(Clone, Copy)]
+struct Deletion {
+    fingerprint: u64,
+    revision: u64,
+}
+
+/// The fingerprints of watched keys without a record, each with its watched revision.
+type AbsentKeys = BTreeMap<u64, u64>;
+
+/// The expired fields of a hash, after an attempt to remove them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ExpiredFields {
+    None,
+    Removed,
+    /// Some need a later proposal that takes changes.
+    Left,
+}
+
+impl RecentDeletions {
+    /// Begins after a revision, in a bucket with so many shards.
+    pub(super) fn new(after: u64, shards: u8) -> Self {
+        Self { after, deletions: VecDeque::new(), capacity: DELETIONS_MAX / usize::from(shards) }
+    }
+
+    /// Notes the deletions of the next entry.
+    pub(super) fn note(&mut self, proposed: &Proposed) {
+        for deletion in deletions(&proposed.changes, proposed.revision) {
+            if self.deletions.len() == self.capacity
+                && let Some(oldest) = self.deletions.pop_front()
+            {
+                self.after = oldest.revision;
+            }
+            self.deletions.push_back(deletion);
+        }
+    }
+}
+
+impl Deletion {
+    fn aborts(&self, keys: &AbsentKeys) -> bool {
+        keys.get(&self.fingerprint).is_some_and(|watched| self.revision > *watched)
+    }
+}
+
+impl Replica {
+    /// Checks that no key has changed after its revision.
+    ///
+    /// # Errors
+    /// `Conflict`: a key has changed, or the log cannot tell.
+    pub(super) fn check_watched(
+        &self,
+        ctx: &ReplicaContext<'_>,
+        watched: &[(Bytes, u64)],
+        proposal: &mut Proposal<'_>,
+    ) -> Result<Progress, Error> {
+        let applied = self.raft.applied().1.revision;
+        let mut absent = AbsentKeys::new();
+        for (name, revision) in watched {
+            // The log has no deletions from before a conversion.
+            if *revision < ctx.view.layout.conversions().revision_floor(ctx.bucket.id) {
+                return Err(has_changed());
+            }
+            match proposal.last_change(name)? {
+                // A change in this proposal may never be committed, or may only free the space of an old deletion.
+                Some(changed) if changed > applied && proposal.revision() > applied => {
+                    return Ok(Progress::Later);
+                }
+                Some(changed) if changed > *revision => return Err(has_changed()),
+                // The next proposal finds the removal of a field as a committed change.
+                Some(_) if expire(ctx, proposal, name)? != ExpiredFields::None => return Ok(Progress::Later),
+                Some(_) => {}
+                None => {
+                    let earliest = absent.entry(fingerprint(name)).or_insert(*revision);
+                    *earliest = (*earliest).min(*revision);
+                }
+            }
+        }
+        match self.has_deleted(ctx, &absent) {
+            Some(false) => Ok(Progress::Done),
+            Some(true) => Err(has_changed()),
+            None => {
+                ctx.shard.host.metrics.unproven_aborts.inc();
+                let message = "the log no longer shows whether a key of the transaction has changed; nothing was done: read it \
+                               again, and repeat";
+                Err(Error::new(ErrorKind::Conflict, message))
+            }
+        }
+    }
+
+    /// Whether an applied entry has deleted one of the keys after its revision. `None` if the log cannot tell.
+    fn has_deleted(&self, ctx: &ReplicaContext<'_>, keys: &AbsentKeys) -> Option<bool> {
+        let Some(since) = keys.values().copied().min() else { return Some(false) };
+        let recent = &self.leading.as_ref()?.deletions;
+        let (applied, totals) = self.raft.applied();
+        let mut later = recent.deletions.iter().rev().take_while(|deletion| deletion.revision > since);
+        if later.any(|deletion| deletion.revision <= totals.revision && deletion.aborts(keys)) {
+            return Some(true);
+        }
+        if since >= recent.after {
+            return Some(false);
+        }
+        let log = self.raft.log();
+        let before = log.last_up_to(since)?;
+        let last = applied.index.min(log.last_up_to(recent.after)? + 1);
+        let search = || {
+            for index in before + 1..=last {
+                let entry = self.store.entry(ctx.disk(), index).ok()??;
+                if let Body::Changes { changes, .. } = &entry.body
+                    && deletions(changes, entry.totals.revision).any(|deletion| deletion.aborts(keys))
+                {
+                    return Some(true);
+                }
+            }
+            Some(false)
+        };
+        if log.bytes_between(before, last) > LONG_SEARCH_BYTES {
+            slipring_tasks::block_in_place(search)
+        } else {
+            search()
+        }
+    }
+}
+
+/// Removes a key that has expired, or its expired fields. A field has no record, so its expiry has no revision until then.
+pub(super) fn expire(
+    ctx: &ReplicaContext<'_>,
+    proposal: &mut Proposal<'_>,
+    name: &Bytes,
+) -> Result<ExpiredFields, Error> {
+    if proposal.kind(name)? != Kind::Hash {
+        return Ok(ExpiredFields::None);
+    }
+    let key = Bytes::copy_from_slice(&record_name::key_of(name));
+    let wants_events = ctx.view.layout.key_events().are_on();
+    let mut is_complete = true;
+    let mut outcome = proposal.run_on_demand(ctx.range(), wants_events, &|| Ok(()), |keys| {
+        is_complete = slipring_types::expire_fields(keys, &key)?;
+        Ok(())
+    })?;
+    if outcome.changes.is_empty() {
+        return Ok(ExpiredFields::None);
+    }
+    // A full disk must accept the removal.
+    outcome.produces = false;
+    if !proposal.take(&mut outcome)? {
+        return Ok(ExpiredFields::Left);
+    }
+    proposal.note_events(outcome.events);
+    Ok(if is_complete { ExpiredFields::Removed } else { ExpiredFields::Left })
+}
+
+/// The deletions and expiries of keys among changes that end at a revision.
+fn deletions(bytes: &[u8], last: u64) -> impl Iterator<Item = Deletion> {
+    changes::with_revisions(bytes, last).filter_map(|(change, revision)| {
+        let is_sweep = !change.is_visible() && change.record.is_none();
+        let is_deletion = !change.has_value() && !is_sweep && !record_name::is_cell(change.name);
+        is_deletion.then(|| Deletion { fingerprint: fingerprint(change.name), revision })
+    })
+}
+
+fn fingerprint(name: &[u8]) -> u64 {
+    if Bug::SharedDeletionNotes.is_planted() { xxh3_64(name) % 16 } else { xxh3_64(name) }
+}
+
+fn has_changed() -> Error {
+    let message = "a key of the transaction has changed; nothing was done: read it again, and repeat";
+    Error::new(ErrorKind::Conflict, message)
+}

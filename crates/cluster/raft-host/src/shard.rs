@@ -1,0 +1,295 @@
+//! One shard on one node, with or without a replica: the state that its tasks share.
+//!
+//! Lock order: `slot`, then `queues`, `report` or `watches`, then `holds`. Only `slot` is held while the disk works.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use slipring_model::{Error, ErrorKind, Moment, Room, limits};
+use slipring_raft::EntryId;
+use slipring_replica::{Proposal, View, too_late};
+use slipring_requests::{Progress, ShardRequest};
+use slipring_tasks::lock_unless_crowded;
+use slipring_wire::OwnShard;
+use tokio::sync::{Notify, watch};
+
+use crate::holds::Holds;
+use crate::host::ShardHost;
+use crate::job::{Answers, Job, Task};
+use crate::message::{Body, ShardId};
+use crate::queues::{Event, Leader, Queues};
+use crate::replica::{Replica, ReplicaContext, check_moment};
+use crate::watch_index::WatchIndex;
+
+/// A replica that is so many events behind drops messages. Raft sends them again.
+const EVENTS_MAX: usize = 1024;
+
+pub(crate) struct Shard {
+    pub(crate) id: ShardId,
+    pub(crate) host: Arc<ShardHost>,
+    pub(crate) queues: Mutex<Queues>,
+    pub(crate) slot: Mutex<Slot>,
+    pub(crate) report: Mutex<Report>,
+    pub(crate) holds: Mutex<Holds>,
+    pub(crate) wake_replica: Notify,
+    pub(crate) wake_forwarder: Notify,
+    pub(crate) wake_filler: Notify,
+    /// The revision that the replica has applied.
+    pub(crate) revision: watch::Sender<u64>,
+    pub(crate) watches: Mutex<WatchIndex>,
+    /// The milliseconds by which the shard's clock is behind the agreed time, while this node leads.
+    pub(crate) lag_ms: AtomicU64,
+}
+
+/// The replica, and the worth of its records. They keep that worth if a failed write closes the replica.
+#[derive(Default)]
+pub(crate) struct Slot {
+    pub(crate) replica: Option<Replica>,
+    /// Whether the records are the state after some entry.
+    pub(crate) is_readable: bool,
+    /// Whether they have every acknowledged write, because no other replica votes.
+    pub(crate) is_only_copy: bool,
+}
+
+/// The state of the replica, for readers that must not wait for the disk.
+#[derive(Clone, Default)]
+pub(crate) enum Report {
+    /// This node should have a replica, and it is not open.
+    #[default]
+    Closed,
+    Absent,
+    Open {
+        own: OwnShard,
+        /// The epoch of the applied voters, if they are the target and the replica is one of them with all records.
+        arrived: Option<u64>,
+        can_hand_over: bool,
+        is_stranded: bool,
+        /// Whether its log may lack entries that it has acknowledged.
+        is_in_doubt: bool,
+        last_term: u64,
+    },
+}
+
+impl Shard {
+    pub(crate) fn new(host: Arc<ShardHost>, id: ShardId) -> Self {
+        Self {
+            id,
+            host,
+            queues: Mutex::default(),
+            slot: Mutex::default(),
+            report: Mutex::default(),
+            holds: Mutex::default(),
+            wake_replica: Notify::new(),
+            wake_forwarder: Notify::new(),
+            wake_filler: Notify::new(),
+            revision: watch::Sender::new(0),
+            watches: Mutex::default(),
+            lag_ms: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn answers(&self) -> Answers<'_> {
+        Answers::new(&self.host, self.id)
+    }
+
+    pub(crate) fn leader(&self) -> Option<Leader> {
+        self.queues.lock().leader
+    }
+
+    pub(crate) fn own(&self) -> Option<OwnShard> {
+        if let Report::Open { own, .. } = &*self.report.lock() { Some(own.clone()) } else { None }
+    }
+
+    /// The highest term and index that this node has heard of. It would ignore a leader below them.
+    pub(crate) fn heard(&self) -> EntryId {
+        let queues = self.queues.lock();
+        EntryId { term: queues.term, index: queues.commit }
+    }
+
+    /// The replica as other nodes learn of it, with the term of its last entry.
+    pub(crate) fn candidate(&self) -> Option<(OwnShard, u64)> {
+        if let Report::Open { own, last_term, .. } = &*self.report.lock() {
+            // The report of a replica that waits for its disk may name a leader that has died since.
+            let leader = own.leader.filter(|leader| self.host.local.peering.is_reachable(*leader));
+            Some((OwnShard { leader, ..own.clone() }, *last_term))
+        } else {
+            None
+        }
+    }
+
+    /// Takes a task of a client of this node. It has entered under the layout `epoch`.
+    pub(crate) fn submit(&self, task: Task, deadline: Moment, epoch: u64) {
+        let number = self.host.next_job.fetch_add(1, Ordering::Relaxed);
+        let job = Job { task, number, deadline, epoch, doubt: None, peer: None };
+        let mut queues = self.queues.lock();
+        // A pause may have caught this write on its way here, so that a newer one is ahead of it.
+        let is_overtaken = || self.host.local.now() >= deadline && !job.task.is_read();
+        let rejection = queues.end.clone().or_else(|| is_full(&queues).then(overloaded));
+        if let Some(error) = rejection.or_else(|| is_overtaken().then(too_late)) {
+            drop(queues);
+            return self.answers().give(job, Err(error));
+        }
+        if queues.push(job) {
+            self.wake(&queues);
+        }
+    }
+
+    /// Wakes the task that takes the waiting jobs.
+    pub(crate) fn wake(&self, queues: &Queues) {
+        if queues.is_led_by(self.host.local.me) { &self.wake_replica } else { &self.wake_forwarder }
+            .notify_one();
+    }
+
+    pub(crate) fn follow(&self, leader: Leader, commit: u64) {
+        let (mut answers, mut queues) = (self.answers(), self.queues.lock());
+        self.host.metrics.repeats.inc_by(queues.follow(leader, commit, &mut answers));
+        self.wake(&queues);
+    }
+
+    pub(crate) fn post(&self, event: Event) {
+        let mut queues = self.queues.lock();
+        let Some(events) = queues.events.as_mut().filter(|events| events.len() < EVENTS_MAX) else { return };
+        events.push(event);
+        drop(queues);
+        self.wake_replica.notify_one();
+    }
+
+    /// Passes a tick to the replica, or speaks for it if it has not taken the last one. A busy replica reads no messages, so more
+    /// ticks would count as the silence of the others.
+    pub(crate) fn tick(&self) {
+        let local = &self.host.local;
+        let queues = self.queues.lock();
+        for (node, numbers) in queues.postponed(local.now()) {
+            self.host.send(node, self.id, &Body::Running { term: queues.term, numbers });
+        }
+        let is_busy = queues.events.iter().flatten().any(|event| matches!(event, Event::Tick));
+        if let Some(keepalive) = &queues.keepalive
+            && is_busy
+            && local.now() < keepalive.until
+            && !local.peering.stalls.is_disk_hung()
+        {
+            for node in &keepalive.receivers {
+                self.host.send(*node, self.id, &keepalive.body);
+            }
+            return;
+        }
+        drop(queues);
+        self.post(Event::Tick);
+    }
+
+    /// Ends the jobs with a deadline up to a moment.
+    pub(crate) fn end_late(&self, now: Moment) {
+        let mut queues = self.queues.lock();
+        if queues.len() == 0 {
+            return;
+        }
+        let local = &self.host.local;
+        // After a pause, the answers of the disk and of the leader are about to arrive.
+        if queues.end.is_none() && local.peering.stalls.is_waking(now) {
+            for job in queues.jobs_mut() {
+                job.excuse_pause(local, now);
+            }
+            return;
+        }
+        let (unrun, unsure) = queues.take_late(now);
+        let error = queues.end.clone().unwrap_or_else(|| Error::unavailable(late(&queues)));
+        self.wake(&queues);
+        drop(queues);
+        let mut answers = self.answers();
+        unrun.into_iter().for_each(|job| answers.give(job, Err(error.clone())));
+        unsure.into_iter().for_each(|job| answers.give_up(job));
+    }
+
+    /// Ends all jobs, and refuses later ones with this error.
+    pub(crate) fn end(&self, error: Error) {
+        self.queues.lock().end = Some(error);
+        self.end_late(Moment(u64::MAX));
+        [&self.wake_replica, &self.wake_forwarder, &self.wake_filler]
+            .into_iter()
+            .for_each(Notify::notify_one);
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.queues.lock().end.is_some()
+    }
+
+    /// Runs a read on this node's records, if its client allows that. A full disk can keep the only copy from leading, and its
+    /// records are as good as a leader's then. Returns `None` if the read needs the leader.
+    pub(crate) fn read_here(&self, request: &mut ShardRequest) -> Option<Result<(), Error>> {
+        let is_allowed = request.accepts_stale();
+        let local = &self.host.local;
+        let is_stuck =
+            || request.is_read() && self.leader().is_none() && local.stores.disk.room(0) != Room::Ample;
+        if !(is_allowed || is_stuck()) || !local.peering.may_serve() {
+            return None;
+        }
+        // Only a leader knows the deletions since a revision.
+        if !request.watched().is_empty() {
+            return None;
+        }
+        // A leader would send no heartbeats during the read.
+        if request.is_large() && self.queues.lock().is_led_by(local.me) {
+            return None;
+        }
+        // Each reader would block a thread until the run ends.
+        if self.queues.lock().long_run.is_some() {
+            return None;
+        }
+        let slot = lock_unless_crowded(&self.slot)
+            .filter(|slot| slot.is_only_copy || is_allowed && slot.is_readable)?;
+        let view = local.view();
+        let bucket = &view.bucket(self.id.bucket)?.bucket;
+        // The orders of a leader follow changes that are not committed.
+        if slot.replica.as_ref().is_some_and(Replica::has_pending_proposal) && request.is_search() {
+            return None;
+        }
+        let revision = *self.revision.borrow();
+        let mut proposal = Proposal::new(bucket, revision, local.context(&bucket.spec));
+        let began = local.now();
+        match request
+            .run((self.host.requests(), &view, bucket), &mut proposal, &|| check_moment(local, began))
+        {
+            // Only the leader has the shard's clock.
+            Ok(Progress::Done) if proposal.take_met_expired() && self.leader().is_some() => None,
+            Ok(Progress::Done) => Some(Ok(())),
+            Err(error) if slot.is_only_copy && error.kind != ErrorKind::Unavailable => Some(Err(error)),
+            Ok(Progress::Later) | Err(_) => None,
+        }
+    }
+
+    /// Calls `work` with the replica, if there is one.
+    ///
+    /// # Errors
+    /// `Unavailable`: there is none, or it waits for the disk.
+    pub(crate) fn with<R>(
+        &self,
+        work: impl FnOnce(&mut Replica, &ReplicaContext<'_>) -> Result<R, Error>,
+    ) -> Result<R, Error> {
+        let none = || Error::unavailable("this node cannot use its replica of the shard now; try again");
+        let mut slot = lock_unless_crowded(&self.slot).ok_or_else(none)?;
+        let view: Arc<View> = self.host.local.view();
+        work(slot.replica.as_mut().ok_or_else(none)?, &ReplicaContext::of(self, &view).ok_or_else(none)?)
+    }
+}
+
+pub(crate) fn is_full(queues: &Queues) -> bool {
+    queues.waiting() + queues.sent.len() >= limits::REQUESTS_IN_FLIGHT_MAX
+}
+
+pub(crate) fn overloaded() -> Error {
+    Error::new(ErrorKind::Overloaded, "too many requests wait for this shard; nothing was done: back off")
+}
+
+fn late(queues: &Queues) -> &'static str {
+    match queues.leader.is_some() {
+        true if queues.long_run.is_some() => {
+            "the shard is busy with a long script or command; nothing was done: try again, or stop it with SCRIPT KILL"
+        }
+        true => "the leader of the shard did not get to the request in time; nothing was done: try again",
+        false => {
+            "the shard has no leader that this node reaches, and needs a majority of its replicas for one; nothing was \
+             done: try again, and see `slipring status` for the nodes that are away"
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! The log and the state of a replica, as records of the disk engine.
+//!
+//! They are in a bucket of their own, with the number of the strong bucket and the highest bit set. The position of an entry has
+//! the shard in its top six bits, and the index below. Index 0 has the records of the state. Each record is a byte of
+//! version, and then postcard. So all shards of a node share one sync, and their logs are encrypted and checked as all records are.
+//!
+//! The engine keeps entries only in its WAL. [`Applied`] changes with the records in unlogged batches, so a crash takes both back to
+//! the last flush.
+//!
+//! Invariant: the WAL has every entry after the flushed [`Applied`]. So applied entries leave the log only in an unlogged batch, or
+//! after a checkpoint.
+
+use std::ops::RangeInclusive;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use slipring_model::{BucketId, Error, ErrorKind, Position};
+use slipring_raft::{Entry, EntryId, Totals, Vote, Voters};
+use slipring_replica::stored;
+use slipring_storage::{Engine, RecordKey, Write};
+
+use crate::message::ShardId;
+
+const VERSION: u8 = 1;
+const INDEX_BITS: u32 = 58;
+const STATE: &[u8] = b"state";
+const APPLIED: &[u8] = b"applied";
+const RECOVERY: &[u8] = b"recovery";
+const GAP: &[u8] = b"gap";
+
+/// The part of the state that rarely changes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct State {
+    pub(crate) generation: u64,
+    pub(crate) vote: Vote,
+    /// The voters at the applied entry.
+    pub(crate) voters: Voters,
+    /// The records of this range do not fit the log, and must be fetched.
+    pub(crate) missing: Option<RangeInclusive<Position>>,
+    /// Fetched records may be as new as the entry at this index.
+    pub(crate) whole_at: u64,
+}
+
+/// The part of the state that changes with the records, in the same batch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Applied {
+    pub(crate) id: EntryId,
+    pub(crate) totals: Totals,
+    /// No entry before this index is stored.
+    pub(crate) kept_from: u64,
+}
+
+/// The part of the state that only a start reads. Logs of 0.1.2 lack it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Recovery {
+    /// A start applies the entries up to this one again. The only voter does not update it, because its whole log is committed.
+    pub(crate) commit: EntryId,
+    /// So many torn tails of the WAL are known to have left this log without a gap in its committed entries.
+    pub(crate) settled_tails: u64,
+}
+
+/// The revisions that the records in [`State::missing`] may lack. Only an unsafe recovery uses it. Logs of 0.1.2 lack it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Gap {
+    /// All records were whole at this revision.
+    pub(crate) after: u64,
+    /// The replica has applied every later change.
+    pub(crate) until: u64,
+}
+
+/// The place of one replica's log.
+#[derive(Clone, Copy)]
+pub(crate) struct Store(pub(crate) ShardId);
+
+/// Writes to a log that are stored together.
+pub(crate) struct Batch {
+    store: Store,
+    records: Vec<(u64, &'static [u8], Option<Vec<u8>>)>,
+}
+
+impl Store {
+    /// The engine's bucket, and the positions in it.
+    pub(crate) fn places(self) -> (BucketId, RangeInclusive<Position>) {
+        let (first, last) = (self.at(0, &[]), self.at(u64::MAX, &[]));
+        (first.bucket, first.position..=last.position)
+    }
+
+    pub(crate) fn batch(self) -> Batch {
+        Batch { store: self, records: Vec::new() }
+    }
+
+    /// # Errors
+    /// `Corrupt`: a record is damaged or missing.
+    pub(crate) fn state(self, engine: &dyn Engine) -> Result<(State, Applied), Error> {
+        let both = self.read(engine, 0, STATE)?.zip(self.read(engine, 0, APPLIED)?);
+        both.ok_or_else(|| Error::new(ErrorKind::Corrupt, "the state of the replica is missing"))
+    }
+
+    pub(crate) fn recovery(self, engine: &dyn Engine) -> Result<Recovery, Error> {
+        Ok(self.read(engine, 0, RECOVERY)?.unwrap_or_default())
+    }
+
+    pub(crate) fn gap(self, engine: &dyn Engine) -> Result<Gap, Error> {
+        Ok(self.read(engine, 0, GAP)?.unwrap_or_default())
+    }
+
+    /// The first index that the records may lack, if a damaged log can still tell.
+    pub(crate) fn first_unapplied(self, engine: &dyn Engine) -> Result<Option<u64>, Error> {
+        if let Ok(Some(applied)) = self.read::<Applied>(engine, 0, APPLIED) {
+            return Ok(Some(applied.id.index + 1));
+        }
+        // Entries may be applied twice, if all later ones follow. So this is the start of the last run without a gap.
+        let (bucket, positions) = self.places();
+        let mut first = None;
+        let mut next = 0;
+        let visit = &mut |position: Position, _: &[u8], record: Option<&[u8]>| {
+            let index = position.0 - positions.start().0;
+            first = record.and(first.filter(|_| index == next).or(Some(index)));
+            next = index + 1;
+            true
+        };
+        engine.scan(bucket, self.at(1, &[]).position..=*positions.end(), None, visit).map_err(stored)?;
+        Ok(first)
+    }
+
+    pub(crate) fn entry(self, engine: &dyn Engine, index: u64) -> Result<Option<Entry>, Error> {
+        self.read(engine, index, &[])
+    }
+
+    fn read<T: DeserializeOwned>(
+        self,
+        engine: &dyn Engine,
+        index: u64,
+        key: &[u8],
+    ) -> Result<Option<T>, Error> {
+        let mut found = None;
+        let decode = |record: &[u8]| postcard::from_bytes(record.strip_prefix(&[VERSION])?).ok();
+        engine.read(self.at(index, key), &mut |record| found = record.map(decode)).map_err(stored)?;
+        let damaged = || Error::new(ErrorKind::Corrupt, "a record of the log cannot be read");
+        found.map(|decoded| decoded.ok_or_else(damaged)).transpose()
+    }
+
+    fn at(self, index: u64, key: &[u8]) -> RecordKey<'_> {
+        let position = Position(u64::from(self.0.number) << INDEX_BITS | index & ((1 << INDEX_BITS) - 1));
+        RecordKey { bucket: BucketId(self.0.bucket.0 | 1 << 31), position, key }
+    }
+}
+
+impl Batch {
+    pub(crate) fn state(&mut self, state: &State) {
+        self.put(0, STATE, state, 256);
+    }
+
+    pub(crate) fn applied(&mut self, applied: &Applied) {
+        self.put(0, APPLIED, applied, 64);
+    }
+
+    pub(crate) fn recovery(&mut self, recovery: &Recovery) {
+        self.put(0, RECOVERY, recovery, 32);
+    }
+
+    pub(crate) fn gap(&mut self, gap: Gap) {
+        self.put(0, GAP, &gap, 32);
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.records.is_empty()
+    }
+
+    pub(crate) fn entry(&mut self, entry: &Entry) {
+        self.put(entry.id.index, &[], entry, entry.size() as usize);
+    }
+
+    pub(crate) fn remove(&mut self, indices: impl Iterator<Item = u64>) {
+        self.records.extend(indices.map(|index| (index, &[][..], None)));
+    }
+
+    pub(crate) fn writes(&self) -> Vec<Write<'_>> {
+        let all = self.records.iter();
+        all.map(|(index, key, record)| Write { at: self.store.at(*index, key), record: record.as_deref() })
+            .collect()
+    }
+
+    pub(crate) fn apply(&self, engine: &dyn Engine) -> Result<(), Error> {
+        if self.is_empty() { Ok(()) } else { engine.apply(&self.writes()).map_err(stored) }
+    }
+
+    pub(crate) fn apply_unlogged(&self, engine: &dyn Engine) -> Result<(), Error> {
+        engine.apply_unlogged(&self.writes()).map_err(stored)
+    }
+
+    fn put(&mut self, index: u64, key: &'static [u8], value: &impl Serialize, bytes: usize) {
+        let mut record = Vec::with_capacity(bytes);
+        record.push(VERSION);
+        postcard::to_io(value, &mut record).expect("a log has plain data");
+        self.records.push((index, key, Some(record)));
+    }
+}

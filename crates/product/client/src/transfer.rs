@@ -1,0 +1,36 @@
+//! `slipring import` and `slipring export`: keys move between buckets and files, or come from a running Redis.
+//!
+//! Both are ordinary clients with the rights of their user. They use the Redis port, and the HTTP port for data that Redis
+//! commands do not reach. The crate `interchange` has the formats.
+//! Each key passes through this module, so its crate is compiled with optimization, unlike the other commands.
+
+mod cluster;
+mod progress;
+mod report;
+mod server;
+
+mod buckets;
+mod fetch;
+mod pipeline;
+
+mod file;
+mod loader;
+
+mod patch;
+mod records;
+mod sink;
+
+mod compare;
+mod feed;
+mod follow;
+mod interrupts;
+mod loss;
+mod primary;
+mod standing;
+
+mod export;
+mod import;
+
+pub use cluster::{Cluster, Nodes, Unsupported};
+pub use export::Export;
+pub use import::Import;

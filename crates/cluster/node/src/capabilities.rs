@@ -1,0 +1,1 @@
+//! Which member runs which services, and in which versions.

@@ -1,0 +1,1 @@
+//! Scans of a whole bucket, and queries on all of its partitions.

@@ -1,7 +1,7 @@
 //! Handles for hashes, sets, sorted sets and lists. They use the same keys as Redis clients do.
 //!
 //! ```
-//! use slipring::prelude::*;
+//! use slipring_core::prelude::*;
 //!
 //! # async fn example(folder: &std::path::Path) -> Result<(), Box<dyn std::error::Error>> {
 //! # let node = Node::builder(folder).start().await?;

@@ -38,7 +38,7 @@ impl Bucket {
     /// reads, which may be stale.
     ///
     /// ```
-    /// # use slipring::prelude::*;
+    /// # use slipring_core::prelude::*;
     /// async fn write_to_three(bucket: &Bucket) -> Result<(), Error> {
     ///     let safest = bucket.with(CallOptions { write_acks: Some(3), ..CallOptions::default() });
     ///     safest.set("key", "value").await
@@ -69,7 +69,7 @@ impl Bucket {
     /// replica stores all their changes or none.
     ///
     /// ```
-    /// # use slipring::{Bucket, Error};
+    /// # use slipring_core::{Bucket, Error};
     /// # use slipring_example_scores::{Request, SCORES};
     /// async fn start(bucket: &Bucket) -> Result<u64, Error> {
     ///     let mut transaction = bucket.transaction();
@@ -86,8 +86,8 @@ impl Bucket {
     /// Runs a transaction with conditions on keys of one shard of a strong bucket.
     ///
     /// ```
-    /// # use slipring::{Bucket, Error};
-    /// use slipring::txn::{Condition, Operation, Txn};
+    /// # use slipring_core::{Bucket, Error};
+    /// use slipring_core::txn::{Condition, Operation, Txn};
     ///
     /// async fn claim(names: &Bucket) -> Result<bool, Error> {
     ///     let txn = Txn::new()
@@ -109,8 +109,8 @@ impl Bucket {
     /// Watches a key or a prefix in a strong bucket.
     ///
     /// ```
-    /// # use slipring::{Bucket, Error, Watched};
-    /// # use slipring::txn::{Operation, Txn};
+    /// # use slipring_core::{Bucket, Error, Watched};
+    /// # use slipring_core::txn::{Operation, Txn};
     /// async fn follow(config: &Bucket) -> Result<(), Error> {
     ///     let read = config.txn(Txn::new().then(Operation::get("limit"))).await?;
     ///     println!("{:?}", read.results);

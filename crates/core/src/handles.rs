@@ -19,7 +19,7 @@ impl Node {
     /// ```
     /// use std::time::Duration;
     ///
-    /// use slipring::prelude::*;
+    /// use slipring_core::prelude::*;
     ///
     /// # async fn example(folder: &std::path::Path) -> Result<(), Box<dyn std::error::Error>> {
     /// # let node = Node::builder(folder).start().await?;
@@ -49,8 +49,8 @@ impl Node {
     /// ```
     /// use std::time::Duration;
     ///
-    /// use slipring::NewMessage;
-    /// use slipring::prelude::*;
+    /// use slipring_core::NewMessage;
+    /// use slipring_core::prelude::*;
     ///
     /// # async fn example(folder: &std::path::Path) -> Result<(), Box<dyn std::error::Error>> {
     /// # let node = Node::builder(folder).start().await?;
@@ -79,8 +79,8 @@ impl Node {
     /// The names that are unique over all clusters of this node's federation. They also work in a single cluster.
     ///
     /// ```
-    /// use slipring::names::{Nearest, Put, Reading};
-    /// use slipring::prelude::*;
+    /// use slipring_core::names::{Nearest, Put, Reading};
+    /// use slipring_core::prelude::*;
     ///
     /// # async fn example(folder: &std::path::Path) -> Result<(), Box<dyn std::error::Error>> {
     /// # let node = Node::builder(folder).region("eu-west").http("127.0.0.1:0".parse()?).start().await?;
@@ -114,8 +114,8 @@ impl Node {
     /// The audit log with this name. The first append creates it.
     ///
     /// ```
-    /// use slipring::logs::InclusionProof;
-    /// use slipring::prelude::*;
+    /// use slipring_core::logs::InclusionProof;
+    /// use slipring_core::prelude::*;
     ///
     /// # async fn example(folder: &std::path::Path) -> Result<(), Box<dyn std::error::Error>> {
     /// # let node = Node::builder(folder).start().await?;
@@ -148,8 +148,8 @@ impl Node {
     /// The bucket of blobs with this name. Creates it if it is missing.
     ///
     /// ```
-    /// use slipring::blobs::{Attributes, Condition};
-    /// use slipring::prelude::*;
+    /// use slipring_core::blobs::{Attributes, Condition};
+    /// use slipring_core::prelude::*;
     ///
     /// # async fn example(folder: &std::path::Path) -> Result<(), Box<dyn std::error::Error>> {
     /// # let node = Node::builder(folder).start().await?;

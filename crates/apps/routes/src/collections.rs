@@ -3,8 +3,11 @@
 #![expect(clippy::missing_errors_doc, reason = "the library's module says them once")]
 
 mod hash;
+#[cfg(feature = "http")]
 pub(crate) mod http;
 mod list;
+#[cfg(feature = "http")]
+mod remote;
 mod set;
 mod sorted_set;
 
@@ -21,12 +24,7 @@ pub use list::List;
 pub use set::Set;
 pub use sorted_set::SortedSet;
 
-use crate::regions::{Effect, RemoteBucket};
 use crate::target::Target;
-
-/// The commands that change nothing, so that another cluster may repeat them.
-const READS: &str = "hget hgetall hlen hscan scard sismember smembers sscan lindex llen lrange \
-                     zcard zcount zrange zrangebyscore zrank zrevrange zrevrank zscan zscore";
 
 /// A part of a collection. A scan has each member that stays from its first page to its last one.
 #[derive(Clone, Debug, PartialEq)]
@@ -38,32 +36,6 @@ pub struct Page<T> {
     pub next: Option<u64>,
 }
 
-impl RemoteBucket {
-    /// The hash at a key.
-    #[must_use]
-    pub fn hash(&self, key: impl Into<Bytes>) -> Hash {
-        Hash(Key(Place::Remote(self.clone(), key.into())))
-    }
-
-    /// The set at a key. [`RemoteBucket::set`] writes a string.
-    #[must_use]
-    pub fn members(&self, key: impl Into<Bytes>) -> Set {
-        Set(Key(Place::Remote(self.clone(), key.into())))
-    }
-
-    /// The sorted set at a key.
-    #[must_use]
-    pub fn sorted_set(&self, key: impl Into<Bytes>) -> SortedSet {
-        SortedSet(Key(Place::Remote(self.clone(), key.into())))
-    }
-
-    /// The list at a key of this bucket, which must be strong.
-    #[must_use]
-    pub fn list(&self, key: impl Into<Bytes>) -> List {
-        List(Key(Place::Remote(self.clone(), key.into())))
-    }
-}
-
 /// The key of a handle.
 #[derive(Clone)]
 pub struct Key(Place);
@@ -71,7 +43,8 @@ pub struct Key(Place);
 #[derive(Clone)]
 enum Place {
     Local(Target),
-    Remote(RemoteBucket, Bytes),
+    #[cfg(feature = "http")]
+    Remote(crate::regions::RemoteBucket, Bytes),
 }
 
 /// The values in the reply of a command.
@@ -91,8 +64,9 @@ impl Key {
                 let words = [command.into(), key.clone()].into_iter().chain(arguments).collect();
                 slipring_redis::run_command(node, *bucket, words, *options, Duration::MAX).await?
             }
+            #[cfg(feature = "http")]
             Place::Remote(bucket, key) => {
-                bucket.run_command(effect(command), command, key, &arguments).await?
+                bucket.run_command(remote::effect(command), command, key, &arguments).await?
             }
         };
         slipring_redis::reply_values(&reply).map(Reply).map_err(|text| Error::new(ErrorKind::Invalid, text))
@@ -151,10 +125,6 @@ impl Reply {
         let mut values = self.0.into_iter().flatten();
         std::iter::from_fn(|| values.next().zip(values.next())).collect()
     }
-}
-
-fn effect(command: &str) -> Effect {
-    if READS.split(' ').any(|read| read.eq_ignore_ascii_case(command)) { Effect::Read } else { Effect::Write }
 }
 
 fn text(number: impl ToString) -> Bytes {

@@ -1,13 +1,17 @@
 //! The key of a lock or a queue, and the bucket that a client names for it.
 
+#[cfg(feature = "http")]
+mod buckets;
+
 use std::time::Duration;
 
 use bytes::Bytes;
-use slipring_http::{Failure, grpc};
 use slipring_model::{BucketId, Error, ErrorKind, limits};
 use slipring_node::{CallOptions, Node};
 use slipring_service::Service;
-use tonic::Status;
+
+#[cfg(feature = "http")]
+pub(crate) use buckets::{grpc_bucket, http_bucket};
 
 /// A key of a bucket, and the options of its requests.
 #[derive(Clone)]
@@ -43,21 +47,6 @@ impl Target {
         }
         self.node.call_shared(service, self.bucket, self.key.clone(), request, self.options).await
     }
-}
-
-/// The bucket that an HTTP request names, or else the service's own.
-pub(crate) async fn http_bucket<S: Service>(node: &Node, name: Option<&str>) -> Result<BucketId, Failure> {
-    let name = name.or(S::BUCKET).unwrap_or_default();
-    node.bucket_for(S::NAME, name).await?.map_or_else(|| slipring_http::bucket_of(node, name), Ok)
-}
-
-/// The bucket that a gRPC call names. An empty name means the service's own.
-pub(crate) async fn grpc_bucket<S: Service>(node: &Node, name: &str) -> Result<BucketId, Status> {
-    let name = if name.is_empty() { S::BUCKET.unwrap_or_default() } else { name };
-    node.bucket_for(S::NAME, name)
-        .await
-        .map_err(grpc::failed)?
-        .map_or_else(|| grpc::bucket_of(node, name), Ok)
 }
 
 /// A duration for a service. A fraction of a millisecond counts as a whole one.

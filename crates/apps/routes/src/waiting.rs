@@ -6,18 +6,21 @@
 //!
 //! Invariant: neither the end of the wait nor a stop of the node interrupts an attempt, which may have leased something.
 
+#[cfg(feature = "http")]
+mod deadline;
 mod line;
 
 use std::future::{Future, pending};
 use std::time::Duration;
 
-use slipring_http::grpc::Deadline;
 use slipring_model::{Error, ErrorKind};
 use slipring_node::accounts::{KeyUse, Right, check, current_caller};
 use slipring_node::{Watch, Watched};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::target::Target;
+#[cfg(feature = "http")]
+pub(crate) use deadline::before;
 pub(crate) use line::Awaited;
 use line::Place;
 
@@ -27,8 +30,6 @@ pub const WAIT_MAX: Duration = Duration::from_secs(300);
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two attempts while the shard has no leader, or no watch works.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// The end of a gRPC deadline that is kept for the last attempt and its response.
-const DEADLINE_RESERVE: Duration = Duration::from_millis(500);
 
 /// The outcome of one attempt.
 pub(crate) enum Attempt<T> {
@@ -80,14 +81,6 @@ where
             }
         }
     }
-}
-
-/// The wait of a gRPC call. It ends before the deadline, so that the client gets the result of the last attempt.
-pub(crate) fn before(deadline: Deadline, wait_ms: u64) -> Duration {
-    let wait = Duration::from_millis(wait_ms);
-    // A wait beyond the limit is an error with any deadline.
-    let left = deadline.left().filter(|_| wait <= WAIT_MAX);
-    left.map_or(wait, |left| wait.min(left - DEADLINE_RESERVE.min(left / 2)))
 }
 
 /// Decides whether the outcome of an attempt is the answer.

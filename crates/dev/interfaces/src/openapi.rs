@@ -23,11 +23,11 @@ use schema::{Direction, Schemas, merge};
 /// The modules of `slipring-apps` with a router. Each has its document in its folder.
 const APPLICATIONS: [&str; 15] = [
     "backups",
-    "blobs",
+    "blobs/http",
     "collections/http",
     "compatibility",
     "diagnosis",
-    "federation",
+    "federation/http",
     "kv/http",
     "limiter/http",
     "lock/http",

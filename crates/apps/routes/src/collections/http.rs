@@ -11,7 +11,7 @@ use slipring_http::{Failure, JsonBody, KeyPath, Routes, base64, bucket_of, erase
 use slipring_node::{CallOptions, ClientMemory, Node};
 use slipring_tasks::run_for;
 
-use super::effect;
+use super::remote::effect;
 use crate::body::{self, Bounded};
 use crate::regions::Effect;
 

@@ -21,8 +21,8 @@ use libp2p::Multiaddr;
 use libp2p::kad::RecordKey;
 use parking_lot::Mutex;
 
+use crate::book;
 use crate::location::{InvalidLocation, Location};
-use crate::registry::book;
 use crate::source::{Failure, Found, Kept, Source, Withdrawn};
 
 /// The interval between lookups.

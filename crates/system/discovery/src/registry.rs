@@ -1,7 +1,5 @@
 //! A registry that a Slipring node serves over HTTP: addresses under a name, each with a time to live.
 
-pub(crate) mod book;
-
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,6 +7,7 @@ use futures::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode};
 use serde::{Deserialize, Serialize};
 
+use crate::book;
 use crate::http::{Limits, send};
 use crate::location::{InvalidLocation, Location};
 use crate::source::{Failure, Found, Kept, Source, Withdrawn, keep_up};

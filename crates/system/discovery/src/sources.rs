@@ -11,11 +11,9 @@ use thiserror::Error;
 use crate::Discovery;
 use crate::address::{InvalidAddress, completed};
 use crate::announcement::Announcement;
-use crate::dns::Dns;
 use crate::follower::Follower;
 use crate::incident::SourceIncident;
 use crate::location::{InvalidLocation, Location};
-use crate::registry::Registry;
 use crate::seeds::StaticSeeds;
 use crate::source::Source;
 
@@ -25,15 +23,15 @@ const SOURCES_MAX: usize = 16;
 const CANDIDATES_MAX: usize = 1024;
 /// The time limit for withdrawals.
 const WITHDRAWING: Duration = Duration::from_millis(1500);
-/// Every scheme, and the feature that it needs, if any.
-const SCHEMES: &[(&str, Option<&str>)] = &[
-    ("dns", None),
-    ("dns+srv", None),
-    ("registry", None),
-    ("etcd", Some("etcd")),
-    ("zookeeper", Some("zookeeper")),
-    ("kubernetes", Some("kubernetes")),
-    ("libp2p", Some("libp2p")),
+/// Every scheme, and the feature that it needs.
+const SCHEMES: &[(&str, &str)] = &[
+    ("dns", "dns"),
+    ("dns+srv", "dns"),
+    ("registry", "registries"),
+    ("etcd", "etcd"),
+    ("zookeeper", "zookeeper"),
+    ("kubernetes", "kubernetes"),
+    ("libp2p", "libp2p"),
 ];
 
 /// Why a text is not a valid source.
@@ -190,25 +188,26 @@ fn in_turn(lists: Vec<Vec<String>>) -> Vec<String> {
 fn open(location: &Location, folder: Option<&Path>) -> Result<Arc<dyn Source>, InvalidSource> {
     // Only some sources store files.
     let _ = folder;
-    Ok(match location.scheme.as_str() {
-        "dns" => Arc::new(Dns::addresses(location)?),
-        "dns+srv" => Arc::new(Dns::services(location)?),
-        "registry" => Arc::new(Registry::new(location)?),
+    match location.scheme.as_str() {
+        #[cfg(feature = "dns")]
+        "dns" => Ok(Arc::new(crate::dns::Dns::addresses(location)?)),
+        #[cfg(feature = "dns")]
+        "dns+srv" => Ok(Arc::new(crate::dns::Dns::services(location)?)),
+        #[cfg(feature = "registries")]
+        "registry" => Ok(Arc::new(crate::registry::Registry::new(location)?)),
         #[cfg(feature = "etcd")]
-        "etcd" => Arc::new(crate::etcd::Etcd::new(location)?),
+        "etcd" => Ok(Arc::new(crate::etcd::Etcd::new(location)?)),
         #[cfg(feature = "kubernetes")]
-        "kubernetes" => Arc::new(crate::kubernetes::Kubernetes::new(location)?),
+        "kubernetes" => Ok(Arc::new(crate::kubernetes::Kubernetes::new(location)?)),
         #[cfg(feature = "libp2p")]
-        "libp2p" => Arc::new(crate::dht::Dht::new(location, folder)?),
+        "libp2p" => Ok(Arc::new(crate::dht::Dht::new(location, folder)?)),
         #[cfg(feature = "zookeeper")]
-        "zookeeper" => Arc::new(crate::zookeeper::ZooKeeper::new(location)?),
-        scheme => match SCHEMES.iter().find(|(known, _)| *known == scheme) {
-            Some((_, Some(feature))) => {
-                return Err(InvalidSource::NotBuilt { text: location.text.clone(), feature });
-            }
-            _ => return Err(InvalidSource::Unknown(location.text.clone())),
-        },
-    })
+        "zookeeper" => Ok(Arc::new(crate::zookeeper::ZooKeeper::new(location)?)),
+        scheme => Err(match SCHEMES.iter().find(|(known, _)| *known == scheme) {
+            Some((_, feature)) => InvalidSource::NotBuilt { text: location.text.clone(), feature },
+            None => InvalidSource::Unknown(location.text.clone()),
+        }),
+    }
 }
 
 #[cfg(test)]

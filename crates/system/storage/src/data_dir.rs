@@ -20,7 +20,7 @@ use crate::files::{DATA, FIRST_START, META, OWNER, make_directory, sync_entries,
 use crate::lock::Lock;
 use crate::private::restrict;
 use crate::seal::{self, Seal};
-use crate::{DiskEngine, Error, MetaStore, Migrated, format, migration};
+use crate::{DiskEngine, Error, MetaStore, Migrated, format, old_formats};
 
 /// The first bytes of a meta store in clear.
 const META_START: &[u8; 4] = b"redb";
@@ -71,6 +71,9 @@ impl DataDir {
         make_directory(path)?;
         let lock_path = path.join("lock");
         [path, &lock_path, &path.join(META), &path.join(DATA)].into_iter().try_for_each(check_writable)?;
+        if !cfg!(feature = "old-formats") {
+            old_formats::reject(path)?;
+        }
         let lock = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&lock_path);
         let lock = lock.map_err(|error| Error::io(&lock_path, &error))?;
         match Lock::take(lock) {
@@ -79,7 +82,8 @@ impl DataDir {
                 let is_named = format::check(path)?;
                 let mut directory = Self { path: path.to_owned(), seal: None, _lock: lock };
                 directory.seal = directory.unlock(disk_key)?.map(Arc::new);
-                migration::run(path, is_named, report)?;
+                #[cfg(feature = "old-formats")]
+                crate::migration::run(path, is_named, report)?;
                 if directory.trace()?.is_none() {
                     write(&path.join(FIRST_START), b"")?;
                 }

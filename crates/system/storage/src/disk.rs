@@ -10,8 +10,10 @@
 mod accesses;
 mod cache;
 mod compaction;
+#[cfg(feature = "old-formats")]
 mod fjall_store;
 mod flusher;
+#[cfg(feature = "old-formats")]
 mod format_0;
 mod health;
 mod log;
@@ -50,6 +52,7 @@ use crate::seal::Seal;
 use crate::{Engine, Error, RecordKey, Unreadable, Write};
 use cache::Cache;
 use flusher::Flusher;
+#[cfg(feature = "old-formats")]
 pub(crate) use format_0::Format0;
 use health::Health;
 use log::Background;
@@ -58,6 +61,7 @@ use reopen::Retry;
 use sizes::Sizes;
 pub use sizes::record_cache_share;
 use store::Store;
+pub(crate) use store::has_old_store;
 
 /// A brief scan passes about so many removals in the tables.
 const BRIEF_REMOVALS: usize = 1024;

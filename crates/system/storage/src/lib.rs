@@ -3,6 +3,15 @@
 //! Records are ordered by bucket, position and key, so a partition is one contiguous range. Replicas repair
 //! each other's records. Identity and the layout group's log have no other copy; [`MetaStore`] holds them.
 
+#![cfg_attr(
+    not(feature = "old-formats"),
+    allow(
+        dead_code,
+        unused_variables,
+        reason = "the readers of old formats share files with the current one"
+    )
+)]
+
 mod ballast;
 mod data_dir;
 mod disk;
@@ -23,7 +32,9 @@ mod memory;
 mod meta;
 mod meta_check;
 mod meta_file;
+#[cfg(feature = "old-formats")]
 mod migration;
+mod old_formats;
 mod open_files;
 mod packed;
 mod private;
@@ -39,7 +50,7 @@ pub use format::FORMAT;
 pub use machine_memory::memory_of_process;
 pub use memory::{MemoryEngine, hint_all};
 pub use meta::MetaStore;
-pub use migration::Migrated;
+pub use old_formats::Migrated;
 pub use open_files::store_files_max;
 pub use packed::{PackCache, PackLookup, PackedEngine, scan_unpacked};
 pub use watched::{KeyRecords, Observer, WatchedEngine};

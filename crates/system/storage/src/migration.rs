@@ -14,11 +14,11 @@ use slipring_model::{BucketId, record_name};
 
 use crate::disk::Format0;
 use crate::files::{DATA, FIRST_START, META, OWNER, sync_entries, sync_folders, write};
-use crate::{DiskEngine, Engine, Error, MetaStore, RecordKey, Write, format};
+use crate::old_formats::OLD;
+use crate::{DiskEngine, Engine, Error, MetaStore, Migrated, RecordKey, Write, format};
 
-/// The folder of the new records until they are whole, and that of the old ones from then on.
+/// The folder of the new records until they are whole.
 const NEW: &str = "data-new";
-const OLD: &str = "data-format-0";
 /// The note in the new folder.
 const COPIED: &str = "copied";
 
@@ -34,17 +34,6 @@ const PIECE_BYTES: usize = 4 * 1024 * 1024;
 /// The room for the engine's log beside the records, at most; and the room that the node needs to start.
 const LOG_BYTES_MAX: u64 = 256 * 1024 * 1024;
 const SPARE_BYTES: u64 = 16 * 1024 * 1024;
-
-/// The progress of a migration.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Migrated {
-    /// The records that are copied.
-    pub records: u64,
-    /// An upper bound for the number of all records.
-    pub records_max: u64,
-    /// Whether the migration continues one that was interrupted.
-    pub is_resumed: bool,
-}
 
 /// Migrates a locked directory if it has format 0, or finishes an interrupted migration. `is_named`: it has a format file.
 pub(crate) fn run(directory: &Path, is_named: bool, report: &mut dyn FnMut(Migrated)) -> Result<(), Error> {

@@ -9,19 +9,14 @@ use std::path::Path;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions};
 
 use super::sstable;
+use super::store::{LOCK, RECORDS, VERSION};
 use crate::files::sync_folders;
 use crate::mark::Mark;
 use crate::open_files::tables_of_process;
 use crate::private::restrict;
 use crate::{Error, journal, lsm_files};
 
-/// The folder of the store, and its lock file, in all formats.
-pub(super) const RECORDS: &str = "records";
-pub(super) const LOCK: &str = "lock";
-/// The key of the number of the last batch. It precedes the keys of all records.
-pub(super) const COUNT_KEY: &[u8] = &[0];
-/// The file that names the version of fjall's format, and its length.
-pub(super) const VERSION: &str = "version";
+/// The length of the file that names the version of fjall's format.
 const VERSION_BYTES: u64 = 4;
 
 /// Opens the keyspace that has the records, and finishes an interrupted creation. Only format 0 has records in its journal.

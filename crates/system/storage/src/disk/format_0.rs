@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use fjall::{AbstractTree, Database, Keyspace};
 
-use super::fjall_store::{COUNT_KEY, RECORDS, failure, open_keyspace};
+use super::fjall_store::{failure, open_keyspace};
 use super::record::{record_key, unseal};
 use super::records::LOG;
-use super::store::{MANIFEST, Store};
+use super::store::{COUNT_KEY, MANIFEST, RECORDS, Store};
 use crate::mark::Mark;
 use crate::{Error, RecordKey, journal};
 

@@ -13,17 +13,23 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::fjall_store::{self, COUNT_KEY, LOCK, RECORDS, VERSION};
 use super::sstable::{Sstable, TableFolder, VALUES, failure};
 use super::version::{Run, Version, lookup};
-use crate::Error;
 use crate::fields::Fields;
 use crate::files::{self, make_directory, sync_entries, sync_folders};
 use crate::lock::Lock;
 use crate::lsm_files::{self, CURRENT, KEYSPACES, NAMES_TREE, TABLES, damaged, unreadable};
 use crate::mark::Mark;
 use crate::private::restrict;
+use crate::{Error, old_formats};
 
+/// The folder of the store, and its lock file, in all formats.
+pub(super) const RECORDS: &str = "records";
+pub(super) const LOCK: &str = "lock";
+/// The key of the number of the last batch. It precedes the keys of all records.
+pub(super) const COUNT_KEY: &[u8] = &[0];
+/// The file that names the version of fjall's format.
+pub(super) const VERSION: &str = "version";
 pub(super) const MANIFEST: &str = "manifest";
 /// The folder of a new store, until it is whole.
 const UNFINISHED: &str = "records.unfinished";
@@ -69,8 +75,12 @@ impl Store {
         let manifest = path.join(MANIFEST);
         let is_format_2 = has_format_2(&path)?;
         if !is_format_2 {
+            if !cfg!(feature = "old-formats") {
+                return Err(old_formats::not_built(dir));
+            }
             remove_value_files(dir)?;
-            fjall_store::open_keyspace(dir, mark, 0)?;
+            #[cfg(feature = "old-formats")]
+            super::fjall_store::open_keyspace(dir, mark, 0)?;
         }
         let lock = lock(dir)?;
         let keyspace = lsm_files::records_keyspace(&path)?;
@@ -196,6 +206,11 @@ fn create(dir: &Path) -> Result<(), Error> {
     sync_folders(&unfinished)?;
     std::fs::rename(&unfinished, dir.join(RECORDS)).map_err(|error| Error::io(&unfinished, &error))?;
     sync_entries(dir)
+}
+
+/// Whether `dir` contains a store of format 0 or 1.
+pub(crate) fn has_old_store(dir: &Path) -> Result<bool, Error> {
+    Ok(Store::is_in(dir)? && !has_format_2(&dir.join(RECORDS))?)
 }
 
 /// Whether a store has a manifest, or has lost it. fjall would take the latter for an unfinished store.

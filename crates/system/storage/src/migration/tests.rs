@@ -77,6 +77,26 @@ fn records_are_migrated_once() {
 }
 
 #[test]
+fn build_without_the_reader_rejects_only_old_directories() {
+    let is_rejected = |directory: &Path| {
+        crate::old_formats::reject(directory).is_err_and(|error| error.to_string().contains("`old-formats`"))
+    };
+    assert_eq!(crate::old_formats::reject(tempfile::tempdir().expect("a folder").path()), Ok(()));
+
+    let (folder, _) = format_0();
+    let directory = folder.path();
+    assert!(is_rejected(directory));
+
+    // Between the two renames of a migration, the directory has no records under their usual name.
+    rename(&directory.join(DATA), &directory.join(OLD)).expect("renamed");
+    assert!(is_rejected(directory));
+    rename(&directory.join(OLD), &directory.join(DATA)).expect("renamed");
+
+    start(directory);
+    assert_eq!(crate::old_formats::reject(directory), Ok(()));
+}
+
+#[test]
 fn interrupted_copy_continues() {
     for reports in 1..=3 {
         let (folder, records) = format_0();

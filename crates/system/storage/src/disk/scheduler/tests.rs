@@ -7,9 +7,9 @@ use std::sync::Arc;
 use slipring_model::{BucketId, Position};
 
 use super::*;
-use crate::disk::fjall_store::COUNT_KEY;
 use crate::disk::record::{seal, store_key};
 use crate::disk::sizes::Sizes;
+use crate::disk::store::COUNT_KEY;
 use crate::disk::tests::open_with;
 use crate::seal::Seal;
 use crate::{RecordKey, Write};

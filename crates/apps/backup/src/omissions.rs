@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde::Serialize;
-use slipring_interchange::StateKind;
+use slipring_model::StateKind;
 use slipring_ring::BackupSchedule;
 
 use crate::manifest::{Content, Gap, SavedBucket};

@@ -6,9 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
-use slipring_interchange::StateKind;
 use slipring_model::bucket::{EngineKind, OnFull};
-use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind, Feature, Room};
+use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind, Feature, Room, StateKind};
 use slipring_ring::{Label, Rewind, RewindChange, RewindPlan, RewindStage, Switch};
 use slipring_tasks::Boxed;
 

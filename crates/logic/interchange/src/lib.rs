@@ -22,13 +22,11 @@ mod steps;
 
 mod changes;
 mod digest;
-mod state;
 
 pub use aof::Item;
 pub use changes::{Changes, Extent};
 pub use command::{Command, Logged, command, read_command};
 pub use digest::Digest;
 pub use fit::{Bucket, Misfit};
-pub use state::StateKind;
 pub use steps::{Step, StepKind, Steps};
 pub use text::{id_text, parse_id, quoted};

@@ -4,8 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use slipring_interchange::StateKind;
-use slipring_model::BucketName;
+use slipring_model::{BucketName, StateKind};
 use slipring_node::backup::{Catalogue, Step};
 use slipring_ring::{INTENTS_LEVEL, LabelChange, Labels};
 

@@ -13,8 +13,7 @@ use crate::output::{note, say};
 use anyhow::Context;
 use serde_json::json;
 use slipring_formats::rdb::Record;
-use slipring_interchange::StateKind;
-use slipring_model::Position;
+use slipring_model::{Position, StateKind};
 
 use crate::transfer::buckets::{Buckets, Databases};
 use crate::transfer::cluster::{Cluster, Unsupported};

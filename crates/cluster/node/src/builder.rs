@@ -1,5 +1,7 @@
 //! Builds and starts a node: it founds a cluster, joins one, or continues in its own.
 
+mod guide;
+
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +24,9 @@ use crate::node::Node;
 use crate::service_table::ServiceTable;
 use crate::settings::Settings;
 use crate::start::start;
+use guide::Guide;
+
+pub use guide::StartingNode;
 
 /// Starts a node's transport, given the node's greeting and key, and the receiver of its messages.
 pub type TransportFactory =
@@ -39,6 +44,7 @@ pub struct Builder {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Entropy,
     pub(crate) entry: Entry,
+    pub(crate) guide: Option<Guide>,
     pub(crate) services: ServiceTable,
     /// They are added after all others.
     pub(crate) built_in: Vec<AddService>,
@@ -131,6 +137,7 @@ impl Node {
                 replace_self: false,
                 token: None,
             },
+            guide: None,
             services: ServiceTable::default(),
             built_in: Vec::new(),
             on_start: Vec::new(),
@@ -280,6 +287,14 @@ impl Builder {
     #[must_use]
     pub fn join(mut self, seeds: impl Discovery) -> Self {
         self.entry.seeds = Arc::new(seeds);
+        self
+    }
+
+    /// Lets `guide` decide at each start which nodes to join, in place of [`Builder::join`] and [`Builder::found`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn guide(mut self, guide: Guide) -> Self {
+        self.guide = Some(guide);
         self
     }
 

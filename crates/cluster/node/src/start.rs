@@ -31,7 +31,7 @@ use slipring_transport::{Identity as TransportIdentity, Inbox};
 use crate::added_metrics::AddedMetrics;
 use crate::administrator::Administrator;
 use crate::adopt::{check_own_start, prepare};
-use crate::builder::{Builder, Entry, Storage};
+use crate::builder::{Builder, Entry, StartingNode, Storage};
 use crate::conversions::BucketConversions;
 use crate::fences::Fencer;
 use crate::inbox::{Receiver, Starting};
@@ -130,6 +130,23 @@ pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
     });
     receiver.start(&starting);
     drop(paused);
+    let (seeds, is_founder) = match builder.guide {
+        None => (seeds, is_founder),
+        Some(guide) => {
+            let transport = starting.peering.transport();
+            let node = StartingNode {
+                id: starting.peering.own.id,
+                is_member: identity.membership.is_some(),
+                is_founder,
+                expects_others: expected.is_some(),
+                sources: seeds,
+                meta: starting.stores.meta.clone(),
+                transport: Arc::clone(transport),
+            };
+            let members = guide(node).await.inspect_err(|_| transport.shutdown())?;
+            (Arc::new(members) as Arc<dyn Discovery>, false)
+        }
+    };
     let founding = Founding {
         cluster: draws.cluster,
         key: draws.key,

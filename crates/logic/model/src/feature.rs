@@ -24,6 +24,8 @@ pub enum Feature {
     MissedWrites,
     /// The driver of a conversion tells the members how long their clients must pause. Nothing is stored.
     ConversionPauses,
+    /// A federation admits clusters that form by themselves, and only one for each region.
+    Formation,
     /// Reserved stops, dismissed rivals, clones, and votes that prefer members with data.
     Reconciler,
 }
@@ -42,6 +44,7 @@ impl Feature {
             | Self::LargeCells
             | Self::MissedWrites
             | Self::ConversionPauses
+            | Self::Formation
             | Self::Reconciler => 14,
         }
     }

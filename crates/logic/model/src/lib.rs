@@ -21,6 +21,7 @@ mod position;
 mod quorum;
 pub mod record_name;
 mod room;
+pub mod saved_queue;
 mod size_limits;
 mod state_kind;
 mod time;

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use slipring_interchange::native::SavedQueue;
+use slipring_model::saved_queue::SavedQueue;
 use slipring_service::Cells;
 
 use crate::header::Stats;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use slipring_interchange::native::SavedQueue;
+use slipring_model::saved_queue::SavedQueue;
 
 use crate::header::Stats;
 use crate::limits::{BATCH_MAX, BODY_BYTES_MAX, DELAY_MS_MAX, LEASE_MS_MAX};

@@ -3,8 +3,8 @@
 //! Receipts are revisions of one bucket, so no lease travels. A leased message stays invisible until its lease would have ended.
 
 use bytes::Bytes;
-use slipring_interchange::native::{SavedMessage, SavedQueue};
 use slipring_model::Error;
+use slipring_model::saved_queue::{SavedMessage, SavedQueue};
 
 use crate::header::Stats;
 use crate::record::{self, Record};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use slipring_interchange::native::SavedQueue;
+use slipring_model::saved_queue::SavedQueue;
 use slipring_model::{Actor, Dot, Timestamp};
 use slipring_service::{Cell, Cells, Change, Context, Footprint, Service, Subcells};
 

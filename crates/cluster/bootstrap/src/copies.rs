@@ -58,6 +58,7 @@ impl Bootstrap {
             warn_limited!(%error, "cannot note a later start of this node in its data directory");
         }
         if !is_original {
+            self.peering.report_lone_writes();
             return Err(OLDER_COPY.to_owned());
         }
         self.peering.disputes.note_rival(DISPLACED.to_owned());

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use slipring_bootstrap::Bootstrap;
 use slipring_model::{BucketId, Mutant, NodeId};
-use slipring_peering::{NO_MEMBER, ThisNode, outdates, proof_of};
+use slipring_peering::{NO_MEMBER, Peering, outdates, proof_of};
 use slipring_repair::HeldPartitions;
 use slipring_replica::{Bucket, Stores, View};
 use slipring_ring::{Layout, NEWEST_LEVEL, NodeEntry, NodeState};
@@ -79,9 +79,15 @@ pub(crate) fn prepare(
 /// The reason why the node must stop. A node whose place a copy has taken only stops serving.
 pub(crate) fn check_own_start(
     bootstrap: &Bootstrap,
-    own: &ThisNode,
+    peering: &Peering,
     entry: &NodeEntry,
 ) -> Result<(), String> {
+    // The node would go on to remove its partitions, and with them the writes that it has accepted alone.
+    if entry.role.state == NodeState::Lost && peering.starts.is_lone() {
+        peering.report_lone_writes();
+        return Err(NO_MEMBER.to_owned());
+    }
+    let own = &peering.own;
     if !entry.is_rolled_back(own.incarnation, own.boot) {
         return Ok(());
     }
@@ -108,7 +114,7 @@ impl Running {
             return Ok(());
         }
         let own = layout.nodes().get(&local.me);
-        own.map_or(Ok(()), |entry| check_own_start(&self.bootstrap, &local.peering.own, entry))?;
+        own.map_or(Ok(()), |entry| check_own_start(&self.bootstrap, &local.peering, entry))?;
         if own.is_none() && before.layout.nodes().contains_key(&local.me) {
             self.was_removed(&before);
             return Ok(());
@@ -147,7 +153,10 @@ impl Running {
         let tasks = &self.local.peering.tasks;
         match own.is_some_and(|entry| entry.role.state == NodeState::Leaving) {
             true => tasks.finish(NO_MEMBER.to_owned()),
-            false => tasks.fail(NO_MEMBER.to_owned()),
+            false => {
+                self.local.peering.report_lone_writes();
+                tasks.fail(NO_MEMBER.to_owned());
+            }
         }
     }
 

@@ -56,6 +56,7 @@ pub struct Builder {
     pub(crate) versions: Versions,
     pub(crate) holds_upgrade: bool,
     pub(crate) leaves_on_stop: bool,
+    pub(crate) serves_alone: bool,
     pub(crate) default_policy: Option<BucketPolicy>,
     pub(crate) cache_replicas: Option<u8>,
     pub(crate) databases: u32,
@@ -149,6 +150,7 @@ impl Node {
             versions: PROTOCOL_VERSIONS,
             holds_upgrade: false,
             leaves_on_stop: false,
+            serves_alone: false,
             default_policy: None,
             cache_replicas: None,
             databases: 0,
@@ -349,6 +351,15 @@ impl Builder {
     #[must_use]
     pub fn leave_on_stop(mut self, leaves: bool) -> Self {
         self.leaves_on_stop = leaves;
+        self
+    }
+
+    /// Whether the node serves its buckets with one acknowledgement after a restart without a majority of the layout group.
+    ///
+    /// The node then counts as ready without a majority. If the cluster later refuses the start, it never gets these writes.
+    #[must_use]
+    pub fn serve_alone(mut self, serves: bool) -> Self {
+        self.serves_alone = serves;
         self
     }
 

@@ -6,17 +6,16 @@
 
 use slipring_model::{NodeId, Versions};
 use slipring_requests::LocalNode;
-use slipring_ring::NodeState;
+use slipring_ring::{Layout, NodeState};
 
 /// Returns once no member can pass this node's records to a release that cannot read them.
 pub(crate) async fn wait_until_safe(local: &LocalNode) {
     let mut reported = None;
     let is_safe = |_: &u64| {
         let view = local.routing.load();
-        // A lost member leaves only after its share is rebuilt, which may need this node.
-        let members = view.layout.nodes().iter().filter(|(_, entry)| entry.role.state != NodeState::Lost);
-        let members: Vec<_> = members.map(|(node, entry)| (*node, entry.versions)).collect();
-        let Some(outdated) = outdated_behind_relay(local.peering.own.versions, &members) else { return true };
+        let Some(outdated) = outdated_behind_relay(local.peering.own.versions, &view.layout) else {
+            return true;
+        };
         if reported.replace(outdated) != Some(outdated) {
             tracing::error!(
                 member = %outdated.short(),
@@ -30,7 +29,10 @@ pub(crate) async fn wait_until_safe(local: &LocalNode) {
 }
 
 /// A member that is too old for this node, and shares a version with one of this node's peers.
-fn outdated_behind_relay(own: Versions, members: &[(NodeId, Versions)]) -> Option<NodeId> {
+pub(crate) fn outdated_behind_relay(own: Versions, layout: &Layout) -> Option<NodeId> {
+    // A lost member leaves only after its share is rebuilt, which may need this node.
+    let members = layout.nodes().iter().filter(|(_, entry)| entry.role.state != NodeState::Lost);
+    let members: Vec<_> = members.map(|(node, entry)| (*node, entry.versions)).collect();
     let has_relay = |outdated: Versions| {
         members.iter().any(|(_, relay)| relay.agree(own).is_some() && relay.agree(outdated).is_some())
     };

@@ -159,6 +159,9 @@ pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
     let disk = starting.stores.disk.as_ref();
     let joined = starting.bootstrap.enter(disk, seeds.as_ref(), founding, group).await;
     let Joined { group, layout, keys } = joined.inspect_err(|_| starting.peering.transport().shutdown())?;
+    if builder.serves_alone && skipped_release::outdated_behind_relay(builder.versions, &layout).is_none() {
+        starting.peering.starts.allow_alone();
+    }
     let (requests, log_entries) = ((builder.services, builder.clients), builder.shard_log_entries);
     let timeouts = settings.timeouts(builder.script_timeout);
     let parts = Parts {
@@ -231,7 +234,7 @@ fn run(
     let (peering, stores) = (Arc::clone(&starting.peering), Arc::clone(&starting.stores));
     let me = peering.own.id;
     let entry = layout.nodes().get(&me).ok_or(StartError::Removed)?;
-    check_own_start(&starting.bootstrap, &peering.own, entry).map_err(StartError::Group)?;
+    check_own_start(&starting.bootstrap, &peering, entry).map_err(StartError::Group)?;
     let view = prepare(&stores, &held, me, None, &layout).map_err(StartError::Group)?;
     view.raise_fences(peering.own.incarnation);
     let routing = Arc::new(Routing::new(group, Arc::clone(&view)));

@@ -22,6 +22,26 @@ impl Peering {
         is_agreed && !self.disputes.has_any()
     }
 
+    /// Whether this node may answer its own clients from copies that promise no fresh reads, with or without the cluster's agreement.
+    #[must_use]
+    pub fn may_serve_alone(&self) -> bool {
+        self.starts.allows_alone()
+            && !self.disputes.has_any()
+            && !self.stalls.is_disk_hung()
+            && self.tasks.end_reason().is_none()
+    }
+
+    /// Tells the operator about the writes that are stranded because the cluster refuses this start. An earlier start may have
+    /// accepted them.
+    pub fn report_lone_writes(&self) {
+        if self.starts.is_lone() {
+            tracing::error!(
+                "the cluster refuses this node, so it lacks any writes that this node has accepted alone. They are only in this \
+                 data directory: keep it if you need them"
+            );
+        }
+    }
+
     fn is_only_member(&self) -> bool {
         self.layout.borrow().as_ref().is_some_and(|layout| layout.nodes().len() == 1)
     }
@@ -78,6 +98,7 @@ impl Peering {
             && let Err(error) = self.check_undisputed()
         {
             tracing::error!("{}", error.message);
+            self.report_lone_writes();
         }
     }
 

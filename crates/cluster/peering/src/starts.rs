@@ -4,7 +4,7 @@
 //! of every member. Peers refuse a node with an older start, or with a second start of the same incarnation. They send
 //! it the proof of the later start (`start_proof`).
 //!
-//! Invariant: a node serves no copy until the cluster has agreed to its start.
+//! Invariant: a node serves no copy to a peer until the cluster has agreed to its start.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,6 +21,8 @@ const STARTS_MAX: usize = 2 * limits::NODES_MAX;
 #[derive(Default)]
 pub struct Starts {
     is_agreed: AtomicBool,
+    /// Whether this node may answer its own clients before that agreement.
+    allows_alone: AtomicBool,
     told: Mutex<BTreeMap<NodeId, Start>>,
     refused: Mutex<BTreeSet<NodeId>>,
     /// Whether any peer is refused. Most requests check only this.
@@ -85,6 +87,25 @@ impl Starts {
     #[inline]
     pub fn is_agreed(&self) -> bool {
         self.is_agreed.load(Ordering::Acquire)
+    }
+
+    /// Lets this node answer its own clients before the cluster has agreed to its start.
+    pub fn allow_alone(&self) {
+        self.allows_alone.store(true, Ordering::Release);
+    }
+
+    /// Whether [`Starts::allow_alone`] was called.
+    #[must_use]
+    #[inline]
+    pub fn allows_alone(&self) -> bool {
+        self.allows_alone.load(Ordering::Acquire)
+    }
+
+    /// Whether this node may accept writes although the cluster has not agreed to its start.
+    #[must_use]
+    #[inline]
+    pub fn is_lone(&self) -> bool {
+        !self.is_agreed() && self.allows_alone()
     }
 
     /// Whether this node refuses a peer because the peer's start is not its latest.

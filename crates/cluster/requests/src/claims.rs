@@ -94,7 +94,7 @@ impl Requests {
             // A new choice of the coordinator could return the write to a replica that has already refused it.
             Ok(target)
                 if target.place.mine.is_some()
-                    && self.local.peering.may_serve()
+                    && (self.local.peering.may_serve() || self.may_answer_alone(target, &batch.params))
                     && check_epoch(&view, batch.params.bucket, batch.params.epoch).is_ok() =>
             {
                 batch.tenures.push(Arc::clone(tenure));

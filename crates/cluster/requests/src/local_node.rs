@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
 use slipring_model::bucket::OnFull;
-use slipring_model::{Actor, BucketSpec, Bug, Error, ErrorKind, Moment, Mutant, NodeId, Room};
+use slipring_model::{
+    Actor, BucketId, BucketSpec, Bug, Error, ErrorKind, Moment, Mutant, NodeId, Quorum, Room,
+};
 use slipring_peering::Peering;
 use slipring_replica::{BucketView, Place, Stores, View};
 use slipring_replication::Quorums;
@@ -93,7 +95,32 @@ impl LocalNode {
     pub fn actor(&self, bucket: &BucketView, assignment: u64) -> Actor {
         let incarnation = if Mutant::ReuseDots.is_planted() { 0 } else { self.peering.own.incarnation };
         let actor = Actor { assignment, incarnation };
-        bucket.tag.map_or(actor, |tag| actor.in_global(tag, self.peering.own.boot))
+        let boot = self.peering.own.boot;
+        match bucket.tag {
+            Some(tag) => actor.in_global(tag, boot),
+            None if self.peering.starts.is_lone() && !Bug::LoneStartRepeatsDots.is_planted() => {
+                Actor::of_lone_start(boot, incarnation)
+            }
+            None => actor,
+        }
+    }
+
+    /// Whether this node may answer its own clients from its copy of a place, even before the cluster has agreed to its start.
+    ///
+    /// Such a place already allows a replica that is cut off: its reads may miss writes, the purge waits for every replica, and a
+    /// move waits for every replica that gives its copy up. The stored layout is as new as any that this node has acted on.
+    #[must_use]
+    pub fn may_serve_alone(&self, view: &View, bucket: BucketId, place: &Place) -> bool {
+        let suffices = |replicas: &[NodeId], Quorum { n, r, w }: Quorum| {
+            replicas.contains(&self.me) && r == 1 && w == 1 && n > 1
+        };
+        self.peering.may_serve_alone()
+            && place.mine.is_some()
+            && !place.is_global
+            && suffices(&place.replicas, place.quorum)
+            && place.next.as_ref().is_none_or(|next| suffices(&next.replicas, next.quorum))
+            // The node may have sealed this bucket before its restart, and the conversion may have switched since.
+            && view.layout.conversions().of_source(bucket).is_none()
     }
 
     /// The context in which a service runs on a bucket.

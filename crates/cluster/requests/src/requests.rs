@@ -214,7 +214,7 @@ impl Requests {
 
     pub(crate) fn coordinator(
         &self,
-        Target { bucket, place, .. }: Target<'_>,
+        target @ Target { bucket, place, .. }: Target<'_>,
         params: &RequestParams,
         tried: &[NodeId],
     ) -> Option<NodeId> {
@@ -236,6 +236,15 @@ impl Requests {
             .or_else(best)
             .or_else(|| place.members().find(usable))
             .filter(|node| node == me || !params.stays_here)
+            // This comes last, because the cluster may still refuse this start, and then never gets its writes.
+            .or_else(|| (!tried.contains(me) && self.may_answer_alone(target, params)).then_some(*me))
+    }
+
+    /// Whether this node may coordinate requests before the cluster has agreed to its start. Its copy may have been rolled back,
+    /// so it must not count towards a larger quorum.
+    pub(crate) fn may_answer_alone(&self, target: Target<'_>, params: &RequestParams) -> bool {
+        params.read_acks.max(params.write_acks).is_none_or(|acks| acks == 1)
+            && self.local.may_serve_alone(target.view, params.bucket, target.place)
     }
 
     /// Passes a request to another replica. It could not run on this node's copy, and it had no effect.

@@ -114,7 +114,13 @@ fn find<'a>(
             };
             (node, answer)
         };
-        let mut answers: FuturesUnordered<_> = place.members().map(ask).collect();
+        let answers: FuturesUnordered<_> = place.members().map(ask).collect();
+        // As for other requests, a node that serves alone uses its own copy only if no other replica answers.
+        let last_resort = FuturesUnordered::new();
+        if needed.is_met(|node| node == local.me) && local.may_serve_alone(&view, bucket, place) {
+            last_resort.push(async { (local.me, first_in_own_copy(requests, &first).await) });
+        }
+        let mut answers = answers.chain(last_resort);
         let (mut found, mut answered, mut refusal) = (Found::default(), Vec::new(), None::<Error>);
         while let Some((node, answer)) = answers.next().await {
             let Places { places, is_whole } = match answer {
@@ -152,8 +158,14 @@ fn find<'a>(
 /// - `Invalid`: the key has too many cells.
 pub fn first_here<'a>(requests: &'a Requests, first: &'a First) -> Boxed<'a, Result<Places, Error>> {
     Boxed::new(async move {
+        requests.local.peering.check_may_serve()?;
+        first_in_own_copy(requests, first).await
+    })
+}
+
+fn first_in_own_copy<'a>(requests: &'a Requests, first: &'a First) -> Boxed<'a, Result<Places, Error>> {
+    Boxed::new(async move {
         let (local, position) = (&requests.local, Position::of(&first.key));
-        local.peering.check_may_serve()?;
         wait_for_copy(local, first.bucket, first.epoch, position).await?;
         let deadline = local.now().after(local.timeouts.request);
         while local.now() < deadline {

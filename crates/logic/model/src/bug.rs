@@ -66,6 +66,8 @@ pub enum Bug {
     VotesStayWithTheDead,
     /// A replica of a shard counts as caught up if it lacks few entries, however large they are.
     CatchUpByEntries,
+    /// A node that serves alone writes under its usual actor, which a copy of its directory may have used.
+    LoneStartRepeatsDots,
 }
 
 #[cfg(feature = "mutants")]

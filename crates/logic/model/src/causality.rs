@@ -12,6 +12,8 @@ use smallvec::SmallVec;
 const BOOT_BITS: u32 = 21;
 /// The assignment of a stand-in is its number in the layout group with this bit.
 const STAND_IN_BIT: u32 = 62;
+/// The assignment of a start that the cluster has not agreed to has this bit, and random bits below it.
+const LONE_BIT: u32 = 61;
 
 /// The issuer of dots: one replica assignment, during one incarnation of its node.
 ///
@@ -34,6 +36,14 @@ impl Actor {
     #[doc(hidden)]
     pub const fn of_stand_in(raft_id: u64, incarnation: u64) -> Self {
         Self { assignment: 1 << STAND_IN_BIT | raft_id, incarnation }
+    }
+
+    /// The actor of a start that the cluster has not agreed to. A copy of the data directory may have used the same incarnation,
+    /// so the start's random `boot` replaces the assignment.
+    #[must_use]
+    #[doc(hidden)]
+    pub const fn of_lone_start(boot: u64, incarnation: u64) -> Self {
+        Self { assignment: 1 << LONE_BIT | boot >> (u64::BITS - LONE_BIT), incarnation }
     }
 
     /// Whether this actor of a local bucket is a stand-in.

@@ -2,14 +2,18 @@
 //!
 //! Each connection has one task. The task parses all complete commands in its buffer, runs them, and writes all replies
 //! at once. A command that this node can answer alone needs no task and no wait.
+//!
+//! The feature `lua` adds the engine for scripts and functions.
 
 mod admit;
 mod blocking;
 mod commands;
 mod connection;
+mod digest;
 mod executor;
 mod input;
 pub mod inspect;
+mod lua;
 mod port;
 mod reader;
 mod reference;

@@ -5,7 +5,6 @@ use slipring_formats::resp::{Sink, decimal};
 use slipring_model::{BucketId, Error, ErrorKind, Slot, limits};
 use slipring_node::TopicKind;
 use slipring_node::accounts::Caller;
-use slipring_scripts::{COMPILED_GROWTH, Interrupted, Invocation, MEMORY_BYTES_MAX, Stopped, call_function};
 use slipring_service::keyspace::{Keyspace, undeclared};
 use slipring_tasks::warn_limited;
 use slipring_types::{Client, Effects};
@@ -16,6 +15,7 @@ use super::message::{Request, Response, Script, ScriptCall, traced_bytes};
 use super::table::{Body, Table};
 use super::transfer::CopyOptions;
 use crate::admit::{self, Rejection};
+use crate::lua::{self, COMPILED_GROWTH, Interrupted, Invocation, MEMORY_BYTES_MAX, Stopped};
 use crate::reply::error_text;
 use crate::server::running::{Owner, Running};
 use crate::slots;
@@ -96,18 +96,7 @@ pub(super) fn run_script(
         shares_batch: batch_length > 1,
         failure: None,
     };
-    let ran = match <[u8; 40]>::try_from(&script.name[..]) {
-        Ok(sha) if !script.is_function => {
-            slipring_scripts::Script { sha, body: script.code.clone(), flags: None }.run(
-                &invocation,
-                &mut host,
-                reply,
-            )
-        }
-        _ => {
-            call_function(&script.code, &String::from_utf8_lossy(&script.name), &invocation, &mut host, reply)
-        }
-    };
+    let ran = lua::run(script, &invocation, &mut host, reply)?;
     host.running.end()?;
     ran.map(|()| host.effects).map_err(|stopped| match (stopped, host.failure) {
         (_, Some(failure)) => failure,
@@ -269,7 +258,7 @@ impl Host<'_> {
     }
 }
 
-impl slipring_scripts::Host for Host<'_> {
+impl lua::Host for Host<'_> {
     fn call(&mut self, words: &[Bytes], is_resp3: bool, reply: &mut Vec<u8>) -> Result<(), Interrupted> {
         let ran = self.run(words, &mut Sink { out: reply, is_resp3 });
         self.interrupt(ran)

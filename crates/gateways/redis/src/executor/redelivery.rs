@@ -9,12 +9,12 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use slipring_formats::resp::{Element, Elements, decimal};
 use slipring_model::{Error, ErrorKind, SLOT_COUNT, Slot};
-use slipring_scripts::sha1_hex;
 use slipring_service::keyspace::{Keyspace, Waiter};
 use slipring_types::{Client, Effects};
 
 use super::message::Unsent;
 use super::table::Table;
+use crate::digest::sha1_hex;
 
 /// A node has so long to confirm a reply. That spans several elections, so only a lost reply leads to a second delivery.
 const OVERDUE_MS: u64 = 30_000;

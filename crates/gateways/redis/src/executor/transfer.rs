@@ -5,13 +5,13 @@
 use bytes::Bytes;
 use slipring_formats::resp::{Command, decimal};
 use slipring_model::{Error, ErrorKind};
-use slipring_scripts::sha1_hex;
 use slipring_service::is_queue;
 use slipring_service::keyspace::Keyspace;
 use slipring_types::{Client, Effects};
 
 use super::message::Step;
 use super::table::Table;
+use crate::digest::sha1_hex;
 
 /// The reply of [`Step::Remove`] if it has removed the key.
 pub(crate) const REMOVED: &[u8] = b":1\r\n";

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use slipring_model::BucketId;
-use slipring_scripts::{Library, SOURCE_BYTES_MAX, Script};
 use slipring_tasks::run_for;
 
+use crate::digest::sha1_hex;
+use crate::lua::{self, Library, SOURCE_BYTES_MAX, Script};
 use crate::spec::Spec;
 
 /// The most bytes of scripts from `SCRIPT LOAD`, and of those from `EVAL`. The oldest go first, and clients send them again.
@@ -69,7 +70,7 @@ impl QueuedScripts {
     }
 
     fn add(&mut self, body: &Bytes) {
-        self.loaded.insert(slipring_scripts::sha1_hex(body), body.clone());
+        self.loaded.insert(sha1_hex(body), body.clone());
     }
 }
 
@@ -92,7 +93,7 @@ impl Scripts {
     /// Begins without a script, on a node with so many bytes for clients.
     pub(crate) fn new(clients_bytes: usize) -> Self {
         let share = (clients_bytes / MEMORY_SHARE).max(SOURCE_BYTES_MAX + SCRIPT_BYTES);
-        slipring_scripts::limit_idle_states(share);
+        lua::limit_idle_states(share);
         Self {
             bytes_max: share.min(BYTES_MAX),
             loaded: Mutex::default(),
@@ -112,13 +113,13 @@ impl Scripts {
 
     /// Whether a script has come with `SCRIPT LOAD`.
     pub(crate) fn is_loaded(&self, body: &[u8]) -> bool {
-        let sha = slipring_scripts::sha1_hex(body);
+        let sha = sha1_hex(body);
         self.loaded.lock().by_sha.contains_key(&sha)
     }
 
     /// Compiles and keeps a script, unless it is known.
     pub(crate) fn add(&self, body: &[u8], is_loaded: bool) -> Result<Script, String> {
-        let script = match self.get(&slipring_scripts::sha1_hex(body)) {
+        let script = match self.get(&sha1_hex(body)) {
             Some(known) if !is_loaded => return Ok(known),
             Some(known) => known,
             // A copy, because the argument would keep the whole input buffer in memory.

@@ -22,7 +22,7 @@ pub trait Application: Any + Send + Sync {
         arguments: &[Bytes],
     ) -> BoxFuture<'static, Result<RedisReply, Error>>;
 
-    /// Answers a question that the application has asked with [`Node::ask_application`](crate::Node::ask_application).
+    /// Answers a question that the application has asked with [`Internals::ask_application`](crate::Internals::ask_application).
     fn answer(self: Arc<Self>, _question: Bytes, _data: Bytes) -> BoxFuture<'static, Result<Bytes, Error>> {
         Box::pin(std::future::ready(Err(Error::new(
             ErrorKind::Invalid,

@@ -17,6 +17,7 @@ use slipring_transport::{ClusterLink, LinkListener, NodeKey};
 use slipring_wire::ToApplication;
 
 use crate::application::Application;
+use crate::internals::Internals;
 use crate::node::Node;
 use crate::running::Running;
 use crate::service_table::{RedisAnswer, RedisOutcome, ServiceCommand};
@@ -45,38 +46,6 @@ impl AuthoritySignature {
 }
 
 impl Node {
-    /// Adds an application. The node does not keep it alive, so its workers must.
-    pub fn add_application<A: Application>(&self, application: &Arc<A>) {
-        self.running.applications.write().push(Arc::downgrade(application) as Weak<dyn Application>);
-    }
-
-    /// The application of this type. `None` if the node has none, or has stopped.
-    #[must_use]
-    pub fn application<A: Application>(&self) -> Option<Arc<A>> {
-        let all = self.running.applications.read();
-        all.iter()
-            .filter_map(Weak::upgrade)
-            .find_map(|one| (one as Arc<dyn Any + Send + Sync>).downcast().ok())
-    }
-
-    /// Whether a bucket belongs to an [`Application`].
-    #[must_use]
-    pub fn is_application_bucket(&self, bucket: BucketId) -> bool {
-        self.application_of(bucket).is_some()
-    }
-
-    /// Creates a bucket for an application, without a check of the caller's rights. Does nothing if a bucket has that name.
-    ///
-    /// # Errors
-    /// Those of [`Node::propose`].
-    pub async fn create_application_bucket(
-        &self,
-        name: &str,
-        policy: BucketPolicy,
-    ) -> Result<BucketId, Error> {
-        self.create_once(name, policy).await
-    }
-
     /// Runs a worker until the node stops. If it panics, the node ends.
     pub fn run_worker(&self, name: &'static str, worker: impl Future<Output = ()> + Send + 'static) {
         self.running.local.peering.tasks.run(name, worker);
@@ -87,55 +56,10 @@ impl Node {
         self.running.local.peering.tasks.spawn(name, task);
     }
 
-    /// Asks the application with a service on a member, which may be this node. `data` travels beside the question.
-    ///
-    /// # Errors
-    /// That of [`Application::answer`]. `Unavailable`: no answer came in time, so the member may have done the work.
-    pub async fn ask_application(
-        &self,
-        (member, service): (NodeId, &str),
-        (question, data): (Bytes, Bytes),
-        patience: Duration,
-    ) -> Result<Bytes, Error> {
-        const SILENT: &str = "the node does not answer";
-        let question = ToApplication { service: service.to_owned(), question, data };
-        if member == self.id() {
-            let answer = tokio::time::timeout(patience, self.running.answer_application(question));
-            return answer.await.unwrap_or_else(|_| Err(Error::unavailable(SILENT)));
-        }
-        self.running.local.peering.ask(member, question, patience).await.map_err(|reason| reason.or(SILENT))
-    }
-
-    /// Says whether this node keeps files of an application. A node that leaves stays a member while it does.
-    ///
-    /// # Errors
-    /// Those of [`Node::propose`].
-    pub async fn keep_files(&self, keeps: bool) -> Result<(), Error> {
-        let routing = &self.running.local.routing;
-        if let slipring_ring::Applied::Changed { epoch } =
-            routing.propose(Command::Keep { node: self.id(), keeps }).await?
-        {
-            routing.at_least(epoch, self.running.local.timeouts.request).await;
-        }
-        Ok(())
-    }
-
     /// Runs a short piece of work within the budget of background work. Urgent work restores lost redundancy.
     pub async fn in_background<R>(&self, is_urgent: bool, piece: impl FnOnce() -> R) -> R {
         let class = if is_urgent { Class::Recovery } else { Class::Upkeep };
         self.running.local.stores.budget.run(class, piece).await
-    }
-
-    /// Data that expired before this Unix millisecond may be deleted for good. `None` while too few clocks confirm the time.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn confirmed_ms(&self) -> Option<u64> {
-        self.running.local.peering.time.drop_ms()
-    }
-
-    /// Notes that an application serves a client without a request to a bucket, so that background work rests.
-    pub fn note_serving(&self) {
-        self.running.local.stores.budget.serves();
     }
 
     /// A key that all members have, and no client or backup. `None` if the cluster has no authority.
@@ -148,76 +72,6 @@ impl Node {
     #[must_use]
     pub fn random<const N: usize>(&self) -> [u8; N] {
         self.running.local.peering.own.entropy.bytes()
-    }
-
-    /// Signs a statement as a present or former authority of the cluster. `None` if this node cannot open it.
-    #[must_use]
-    pub fn sign_as(&self, authority: &SealedAuthority, statement: &[u8]) -> Option<AuthoritySignature> {
-        let key = NodeKey::from_seed(&self.running.local.peering.own.trust.open(authority)?.0)?;
-        Some(AuthoritySignature { key: key.node().0, signature: key.sign(&[STATEMENT, statement].concat()) })
-    }
-
-    /// Opens a link to the peer port of a node of another cluster.
-    #[must_use]
-    pub fn open_link(&self, address: String) -> BoxFuture<'static, Result<Arc<dyn ClusterLink>, String>> {
-        self.running.local.peering.transport().open_link(address)
-    }
-
-    /// Passes the links that other clusters open to `listener`. Only the first call has an effect.
-    pub fn accept_links(&self, listener: Weak<dyn LinkListener>) {
-        self.running.local.peering.transport().accept_links(listener);
-    }
-
-    /// Lets global buckets reach the other clusters. Only the first call has an effect.
-    #[doc(hidden)]
-    pub fn connect_clusters(&self, clusters: Weak<dyn OtherClusters>) {
-        self.running.repair.global().connect(clusters);
-    }
-
-    /// Answers a question about global buckets. The caller must have checked that it comes from a member of the federation.
-    ///
-    /// # Errors
-    /// `Unavailable`: this node serves no copy.
-    #[doc(hidden)]
-    pub async fn answer_cluster(&self, question: &[u8]) -> Result<Bytes, Error> {
-        self.running.repair.global().answer(&self.running.requests, question).await
-    }
-
-    /// Whether this node has learned the global buckets of another member of the federation.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn has_heard_cluster(&self, member: u32) -> bool {
-        self.running.repair.global().has_heard(member)
-    }
-
-    /// Records whether this cluster is excluded from its federation, and so rejects writes to global buckets.
-    ///
-    /// # Errors
-    /// The layout group has not agreed.
-    #[doc(hidden)]
-    pub async fn set_excluded(&self, is_excluded: bool) -> Result<(), Error> {
-        self.running.repair.global().set_excluded(is_excluded).await
-    }
-
-    /// The time for which the oldest expired value of a global bucket has kept its space on this node.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn expiry_wait(&self, bucket: BucketId) -> Duration {
-        self.running.repair.global().expiry_wait(bucket)
-    }
-
-    /// One page of the keys of a global bucket with writes that other clusters may lack. It contains only keys that the caller may
-    /// read.
-    ///
-    /// # Errors
-    /// `Forbidden`: the caller may not read the bucket. `Invalid`: the bucket is not global. `Unavailable`: too few replicas answer.
-    #[doc(hidden)]
-    pub async fn unsent_keys(&self, bucket: BucketId, from: Position) -> Result<UnsentKeys, Error> {
-        check(Right::Read, Some(bucket), &[], &[])?;
-        self.check_no_application(bucket)?;
-        let mut page = self.running.repair.global().unsent_keys(bucket, from).await?;
-        page.keys.retain(|key| check(Right::Read, Some(bucket), &[(key, KeyUse::READS)], &[]).is_ok());
-        Ok(page)
     }
 
     /// Refuses work on many keys of an application's bucket, because its keys are not those of clients.
@@ -249,6 +103,154 @@ impl Node {
         let view = self.running.local.routing.load();
         let service = view.bucket(bucket)?.bucket.spec.service();
         self.running.applications.read().iter().filter_map(Weak::upgrade).find(|one| one.service() == service)
+    }
+}
+
+impl Internals<'_> {
+    /// Adds an application. The node does not keep it alive, so its workers must.
+    pub fn add_application<A: Application>(self, application: &Arc<A>) {
+        self.node.running.applications.write().push(Arc::downgrade(application) as Weak<dyn Application>);
+    }
+
+    /// The application of this type. `None` if the node has none, or has stopped.
+    #[must_use]
+    pub fn application<A: Application>(self) -> Option<Arc<A>> {
+        let all = self.node.running.applications.read();
+        all.iter()
+            .filter_map(Weak::upgrade)
+            .find_map(|one| (one as Arc<dyn Any + Send + Sync>).downcast().ok())
+    }
+
+    /// Whether a bucket belongs to an [`Application`].
+    #[must_use]
+    pub fn is_application_bucket(self, bucket: BucketId) -> bool {
+        self.node.application_of(bucket).is_some()
+    }
+
+    /// Creates a bucket for an application, without a check of the caller's rights. Does nothing if a bucket has that name.
+    ///
+    /// # Errors
+    /// Those of [`Node::propose`].
+    pub async fn create_application_bucket(
+        self,
+        name: &str,
+        policy: BucketPolicy,
+    ) -> Result<BucketId, Error> {
+        self.node.create_once(name, policy).await
+    }
+
+    /// Asks the application with a service on a member, which may be this node. `data` travels beside the question.
+    ///
+    /// # Errors
+    /// That of [`Application::answer`]. `Unavailable`: no answer came in time, so the member may have done the work.
+    pub async fn ask_application(
+        self,
+        (member, service): (NodeId, &str),
+        (question, data): (Bytes, Bytes),
+        patience: Duration,
+    ) -> Result<Bytes, Error> {
+        const SILENT: &str = "the node does not answer";
+        let question = ToApplication { service: service.to_owned(), question, data };
+        if member == self.node.id() {
+            let answer = tokio::time::timeout(patience, self.node.running.answer_application(question));
+            return answer.await.unwrap_or_else(|_| Err(Error::unavailable(SILENT)));
+        }
+        self.node
+            .running
+            .local
+            .peering
+            .ask(member, question, patience)
+            .await
+            .map_err(|reason| reason.or(SILENT))
+    }
+
+    /// Says whether this node keeps files of an application. A node that leaves stays a member while it does.
+    ///
+    /// # Errors
+    /// Those of [`Node::propose`].
+    pub async fn keep_files(self, keeps: bool) -> Result<(), Error> {
+        let routing = &self.node.running.local.routing;
+        if let slipring_ring::Applied::Changed { epoch } =
+            routing.propose(Command::Keep { node: self.node.id(), keeps }).await?
+        {
+            routing.at_least(epoch, self.node.running.local.timeouts.request).await;
+        }
+        Ok(())
+    }
+
+    /// Data that expired before this Unix millisecond may be deleted for good. `None` while too few clocks confirm the time.
+    #[must_use]
+    pub fn confirmed_ms(self) -> Option<u64> {
+        self.node.running.local.peering.time.drop_ms()
+    }
+
+    /// Notes that an application serves a client without a request to a bucket, so that background work rests.
+    pub fn note_serving(self) {
+        self.node.running.local.stores.budget.serves();
+    }
+
+    /// Signs a statement as a present or former authority of the cluster. `None` if this node cannot open it.
+    #[must_use]
+    pub fn sign_as(self, authority: &SealedAuthority, statement: &[u8]) -> Option<AuthoritySignature> {
+        let key = NodeKey::from_seed(&self.node.running.local.peering.own.trust.open(authority)?.0)?;
+        Some(AuthoritySignature { key: key.node().0, signature: key.sign(&[STATEMENT, statement].concat()) })
+    }
+
+    /// Opens a link to the peer port of a node of another cluster.
+    #[must_use]
+    pub fn open_link(self, address: String) -> BoxFuture<'static, Result<Arc<dyn ClusterLink>, String>> {
+        self.node.running.local.peering.transport().open_link(address)
+    }
+
+    /// Passes the links that other clusters open to `listener`. Only the first call has an effect.
+    pub fn accept_links(self, listener: Weak<dyn LinkListener>) {
+        self.node.running.local.peering.transport().accept_links(listener);
+    }
+
+    /// Lets global buckets reach the other clusters. Only the first call has an effect.
+    pub fn connect_clusters(self, clusters: Weak<dyn OtherClusters>) {
+        self.node.running.repair.global().connect(clusters);
+    }
+
+    /// Answers a question about global buckets. The caller must have checked that it comes from a member of the federation.
+    ///
+    /// # Errors
+    /// `Unavailable`: this node serves no copy.
+    pub async fn answer_cluster(self, question: &[u8]) -> Result<Bytes, Error> {
+        self.node.running.repair.global().answer(&self.node.running.requests, question).await
+    }
+
+    /// Whether this node has learned the global buckets of another member of the federation.
+    #[must_use]
+    pub fn has_heard_cluster(self, member: u32) -> bool {
+        self.node.running.repair.global().has_heard(member)
+    }
+
+    /// Records whether this cluster is excluded from its federation, and so rejects writes to global buckets.
+    ///
+    /// # Errors
+    /// The layout group has not agreed.
+    pub async fn set_excluded(self, is_excluded: bool) -> Result<(), Error> {
+        self.node.running.repair.global().set_excluded(is_excluded).await
+    }
+
+    /// The time for which the oldest expired value of a global bucket has kept its space on this node.
+    #[must_use]
+    pub fn expiry_wait(self, bucket: BucketId) -> Duration {
+        self.node.running.repair.global().expiry_wait(bucket)
+    }
+
+    /// One page of the keys of a global bucket with writes that other clusters may lack. It contains only keys that the caller may
+    /// read.
+    ///
+    /// # Errors
+    /// `Forbidden`: the caller may not read the bucket. `Invalid`: the bucket is not global. `Unavailable`: too few replicas answer.
+    pub async fn unsent_keys(self, bucket: BucketId, from: Position) -> Result<UnsentKeys, Error> {
+        check(Right::Read, Some(bucket), &[], &[])?;
+        self.node.check_no_application(bucket)?;
+        let mut page = self.node.running.repair.global().unsent_keys(bucket, from).await?;
+        page.keys.retain(|key| check(Right::Read, Some(bucket), &[(key, KeyUse::READS)], &[]).is_ok());
+        Ok(page)
     }
 }
 

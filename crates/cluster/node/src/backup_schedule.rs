@@ -14,6 +14,7 @@ use slipring_tasks::Boxed;
 
 use crate::backups::check_administrator;
 use crate::history::Edit;
+use crate::internals::Internals;
 use crate::node::Node;
 
 /// The name under which peers reach the application. It has no buckets.
@@ -102,7 +103,10 @@ impl Problem {
 pub fn set(node: &Node, schedule: BackupSchedule, options: ScheduleOptions) -> Boxed<'_, Result<(), Error>> {
     Boxed::new(async move {
         if options.is_default() {
-            return node.change_backups(BackupChange::Schedule(Some(schedule))).await.map(drop);
+            return Internals::of(node)
+                .change_backups(BackupChange::Schedule(Some(schedule)))
+                .await
+                .map(drop);
         }
         check_administrator()?;
         node.layout().check_feature(Feature::ScheduleOptions)?;
@@ -188,7 +192,8 @@ async fn ask<A: DeserializeOwned>(
         return Err(format!("node {} runs an earlier release", member.short()));
     }
     let question = Bytes::from(serde_json::to_vec(question).expect("plain data"));
-    let answer = node.ask_application((member, SERVICE), (question, Bytes::new()), patience).await;
+    let answer =
+        Internals::of(node).ask_application((member, SERVICE), (question, Bytes::new()), patience).await;
     let read = |answer: Bytes| {
         serde_json::from_slice(&answer).map_err(|error| Error::new(ErrorKind::Invalid, error.to_string()))
     };

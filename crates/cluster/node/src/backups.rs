@@ -19,6 +19,7 @@ use slipring_tasks::{Boxed, run_for};
 use slipring_wire::ToApplication;
 
 use crate::history::Edit;
+use crate::internals::Internals;
 use crate::node::Node;
 
 /// One step.
@@ -136,16 +137,36 @@ pub struct Catalogue {
     pub history: BucketHistory,
 }
 
-impl Node {
+impl Internals<'_> {
     /// Takes one step. The question is an epoch that this node must have, and a [`Step`].
     ///
     /// # Errors
     /// `Forbidden`: the caller is no administrator. Others are those of the step.
-    #[doc(hidden)]
-    pub async fn backup_step(&self, question: &[u8]) -> Result<Bytes, Error> {
-        self.take_backup_step(question).await
+    pub async fn backup_step(self, question: &[u8]) -> Result<Bytes, Error> {
+        self.node.take_backup_step(question).await
     }
 
+    /// Changes the state of the backups. Returns an epoch that has the change.
+    ///
+    /// # Errors
+    /// Those of [`Node::propose`].
+    pub async fn change_backups(self, change: BackupChange) -> Result<u64, Error> {
+        check_administrator()?;
+        match &change {
+            BackupChange::Begin { policy, .. } => self.node.running.requests.check_policy(policy)?,
+            // These would push the changes of people out of the history.
+            BackupChange::Took(_) | BackupChange::Progress(..) => {
+                let applied = self.node.running.local.routing.propose(Command::Backup(change)).await?;
+                return Ok(if let slipring_ring::Applied::Changed { epoch } = applied { epoch } else { 0 });
+            }
+            _ => {}
+        }
+        self.node.commit(Command::Backup(change)).await?;
+        Ok(self.node.layout().epoch())
+    }
+}
+
+impl Node {
     fn take_backup_step<'a>(&'a self, question: &'a [u8]) -> Boxed<'a, Result<Bytes, Error>> {
         Boxed::new(async move {
             check_administrator()?;
@@ -187,7 +208,7 @@ impl Node {
                 Step::Change(change) => {
                     let change = serde_json::from_str(&change)
                         .map_err(|error| Error::new(ErrorKind::Invalid, error.to_string()))?;
-                    encode(&self.change_backups(change).await?)
+                    encode(&Internals::of(self).change_backups(change).await?)
                 }
                 Step::Load(bucket, records, revision) => {
                     encode(&self.load(self.existing(bucket)?, &records, revision).await?)
@@ -210,31 +231,11 @@ impl Node {
                     self.users().add_missing(users).await?;
                     self.commit(Command::Backup(BackupChange::End(buckets))).await?;
                     // The leader of a shard rejects clients until it knows of the end.
-                    self.await_members().await;
+                    self.poll_members().await;
                     encode(&())
                 }
             })
         })
-    }
-
-    /// Changes the state of the backups. Returns an epoch that has the change.
-    ///
-    /// # Errors
-    /// Those of [`Node::propose`].
-    #[doc(hidden)]
-    pub async fn change_backups(&self, change: BackupChange) -> Result<u64, Error> {
-        check_administrator()?;
-        match &change {
-            BackupChange::Begin { policy, .. } => self.running.requests.check_policy(policy)?,
-            // These would push the changes of people out of the history.
-            BackupChange::Took(_) | BackupChange::Progress(..) => {
-                let applied = self.running.local.routing.propose(Command::Backup(change)).await?;
-                return Ok(if let slipring_ring::Applied::Changed { epoch } = applied { epoch } else { 0 });
-            }
-            _ => {}
-        }
-        self.commit(Command::Backup(change)).await?;
-        Ok(self.layout().epoch())
     }
 
     async fn catalogue(&self) -> Result<Catalogue, Error> {

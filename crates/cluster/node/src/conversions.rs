@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use crate::application::Application;
 use crate::history::Edit;
+use crate::internals::Internals;
 use crate::node::Node;
 
 /// The conversions of a cluster's buckets, for the gateways. Each change has the errors of [`Node::propose`].
@@ -37,7 +38,9 @@ impl<'n> BucketConversions<'n> {
             if has_begun(&layout) {
                 return Ok(());
             }
-            if node.is_application_bucket(source) || !is_converted(StateKind::of_service(&policy.service)) {
+            if Internals::of(&node).is_application_bucket(source)
+                || !is_converted(StateKind::of_service(&policy.service))
+            {
                 let message = format!(
                     "the service \"{}\" manages its buckets itself, so they cannot be converted; `slipring bucket set` changes \
                      their number of copies",
@@ -104,13 +107,15 @@ impl<'n> BucketConversions<'n> {
     pub(crate) fn start(self) {
         let node = self.0.clone();
         let converter = Arc::new(node.running.repair.converter(&node.running.requests));
-        node.add_application(&converter);
+        Internals::of(&node).add_application(&converter);
         let check = Box::new(move |bucket| check_applications(node.clone(), bucket));
         self.0.run_worker("conversion", drive_conversions(converter, check));
     }
 
     fn converter(self) -> Result<Arc<Converter>, Error> {
-        self.0.application().ok_or_else(|| Error::unavailable("the node stops; use another one"))
+        Internals::of(self.0)
+            .application()
+            .ok_or_else(|| Error::unavailable("the node stops; use another one"))
     }
 }
 

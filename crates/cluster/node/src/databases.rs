@@ -10,6 +10,7 @@ use slipring_tasks::Boxed;
 
 use crate::fences::Fencer;
 use crate::history::Edit;
+use crate::internals::Internals;
 use crate::node::Node;
 
 /// The labels of a cluster's buckets, for the gateways. Each change has the errors of [`Node::propose`].
@@ -29,7 +30,7 @@ impl<'n> BucketLabels<'n> {
             check(Right::Manage, None, &[], &[])?;
             let command = Command::CreateBucket { name, policy };
             self.0.commit_edit(Edit::Command { command, number: Some(number) }).await?;
-            self.0.await_members().await;
+            Internals::of(self.0).await_members().await;
             Ok(())
         })
     }
@@ -50,7 +51,7 @@ impl<'n> BucketLabels<'n> {
                 node.running.requests.check_room_for_bucket()?;
                 node.commit_edit(Edit::Labels(LabelChange::Open(number))).await?;
                 drop(turn);
-                node.await_members().await;
+                Internals::of(&node).await_members().await;
             }
             find().ok_or_else(|| Error::unavailable("the bucket was deleted again"))
         })
@@ -71,10 +72,13 @@ impl<'n> BucketLabels<'n> {
                 .layout()
                 .buckets()
                 .get(&bucket)
-                .map(|entry| (entry.name.to_string(), node.own_bucket_name(&entry.policy.service)))
+                .map(|entry| {
+                    (entry.name.to_string(), Internals::of(&node).own_bucket_name(&entry.policy.service))
+                })
                 .unwrap_or_default();
             // The service would begin again in a new bucket, and grant a lock twice, for example.
-            if node.is_application_bucket(bucket) || node.running.services.is_own_bucket(&old) {
+            if Internals::of(&node).is_application_bucket(bucket) || node.running.services.is_own_bucket(&old)
+            {
                 let message = format!(
                     "the bucket \"{old}\" cannot be renamed, because its service finds it by this name"
                 );

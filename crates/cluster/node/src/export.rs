@@ -7,39 +7,34 @@ use slipring_requests::{Region, ScanPage};
 use slipring_tasks::Boxed;
 use slipring_wire::SavedPage;
 
-use crate::node::Node;
+use crate::internals::Internals;
 
-impl Node {
+impl<'n> Internals<'n> {
     /// The next records that the caller may read, and the number of the other keys among them.
     ///
     /// # Errors
     /// `Unavailable`: too few replicas answer to find every acknowledged write.
-    #[doc(hidden)]
-    pub fn export_page(
-        &self,
-        bucket: BucketId,
-        from: Position,
-    ) -> Boxed<'_, Result<(SavedPage, u64), Error>> {
+    pub fn export_page(self, bucket: BucketId, from: Position) -> Boxed<'n, Result<(SavedPage, u64), Error>> {
         Boxed::new(async move {
             check(Right::List, Some(bucket), &[], &[])?;
             check(Right::Read, Some(bucket), &[], &[])?;
-            if self.layout().buckets().get(&bucket).is_none_or(|entry| entry.policy.service != "kv") {
+            if self.node.layout().buckets().get(&bucket).is_none_or(|entry| entry.policy.service != "kv") {
                 return Err(Error::new(
                     ErrorKind::Invalid,
                     "only a bucket of the service kv can be exported",
                 ));
             }
-            let mut page = match self.shard_count(bucket) {
-                None => self.running.repair.backup().page(bucket, from).await?,
+            let mut page = match self.node.shard_count(bucket) {
+                None => self.node.running.repair.backup().page(bucket, from).await?,
                 Some(count) => {
-                    let shard = self.running.shards.backup(bucket, from.shard(count))?;
+                    let shard = self.node.running.shards.backup(bucket, from.shard(count))?;
                     let (mut page, _) = shard.page(from, shard.mark().await?.index).await?;
                     let end = *Position::of_shard(from.shard(count), count).end();
                     page.next = page.next.or(end.0.checked_add(1).map(Position));
                     page
                 }
             };
-            let now_ms = self.wall_ms();
+            let now_ms = self.node.wall_ms();
             let mut forbidden = 0;
             page.records.retain(|record| {
                 let key = record_name::key_of(&record.name);
@@ -52,39 +47,42 @@ impl Node {
         })
     }
 
-    /// Like [`Node::scan_region`], but also finds the keys that one replica lacks. In a quorum bucket, bytes limit a page
+    /// Like [`Node::scan_region`](crate::Node::scan_region), but also finds the keys that one replica lacks. In a quorum bucket, bytes limit a page
     /// instead of `count`.
     ///
     /// # Errors
     /// `Unavailable`: too few replicas answer to find every acknowledged write. `Forbidden`: the page has a key that the
     /// caller may not see.
-    #[doc(hidden)]
-    pub fn scan_quorum<'a>(
-        &'a self,
+    pub fn scan_quorum(
+        self,
         bucket: BucketId,
-        region: &'a Region,
+        region: &'n Region,
         cursor: Cursor,
         count: usize,
-    ) -> Boxed<'a, Result<ScanPage, Error>> {
+    ) -> Boxed<'n, Result<ScanPage, Error>> {
         Boxed::new(async move {
             // The leader of a shard has every key, and the replicas of a cache differ on purpose.
             let is_cache = self
+                .node
                 .layout()
                 .buckets()
                 .get(&bucket)
                 .is_some_and(|entry| entry.policy.on_full == OnFull::Evict);
             check(Right::List, Some(bucket), &[], &[])?;
-            self.check_no_application(bucket)?;
-            if is_cache || self.shard_count(bucket).is_some() {
-                self.running.shards.confirm_leaders(bucket, region).await?;
-                return check_visible(bucket, self.running.ranges.scan(bucket, region, cursor, count).await?);
+            self.node.check_no_application(bucket)?;
+            if is_cache || self.node.shard_count(bucket).is_some() {
+                self.node.running.shards.confirm_leaders(bucket, region).await?;
+                return check_visible(
+                    bucket,
+                    self.node.running.ranges.scan(bucket, region, cursor, count).await?,
+                );
             }
-            let now_ms = self.wall_ms();
+            let now_ms = self.node.wall_ms();
             let mut names = Vec::new();
             let mut next = Some(cursor.position());
             // A cursor is coarser than a position, so a page must pass all positions of its own cursor.
             while let Some(from) = next.filter(|from| *from <= cursor.last_position()) {
-                let page = self.running.repair.backup().page(bucket, from).await?;
+                let page = self.node.running.repair.backup().page(bucket, from).await?;
                 let live = page.records.into_iter().filter(|record| record.is_live(now_ms));
                 names.extend(live.map(|record| record.name).filter(|name| !record_name::is_cell(name)));
                 next = page.next;

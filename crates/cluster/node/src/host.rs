@@ -1,10 +1,8 @@
 //! The methods for the program that runs a node: its own metrics, and secrets that change.
 
-use futures::future::BoxFuture;
-use prometheus_client::registry::Registry;
-use slipring_peering::{ClusterSecret, Stalls};
+use prometheus_client::registry::{Metric, Registry};
+use slipring_peering::ClusterSecret;
 use slipring_tasks::WeakOpaque;
-use slipring_wire::OwnLoad;
 
 use crate::node::Node;
 use crate::running::Running;
@@ -33,6 +31,15 @@ impl Node {
         self.running.added_metrics.add(add);
     }
 
+    /// A metric of your program. The first call adds it to [`Self::metrics`], as `slipring_NAME`.
+    ///
+    /// # Panics
+    /// If an earlier call has given the name another type.
+    #[must_use]
+    pub fn metric<M: Metric + Clone + Default>(&self, name: &'static str, help: &str) -> M {
+        self.running.added_metrics.get(name, help)
+    }
+
     /// Seals gossip with another secret. Only for a node that has started with one. Returns `false` if gossip is too busy.
     #[must_use]
     pub fn replace_secret(&self, secret: &ClusterSecret) -> bool {
@@ -40,49 +47,12 @@ impl Node {
     }
 }
 
-/// The memory budget of a node. [`Node::client_memory`] is one of its pools.
-#[must_use]
-pub fn budget_of(node: &Node) -> &slipring_clients::MemoryBudget {
-    &node.running.requests.clients.budget
+/// As [`Internals::load`](crate::Internals::load).
+pub fn load_of(node: &Node) -> slipring_wire::OwnLoad {
+    crate::Internals::of(node).load()
 }
 
-/// The stalls of a node, for the gateways that decide which requests still run after one.
-#[must_use]
-#[inline]
-pub fn stalls_of(node: &Node) -> &Stalls {
-    &node.running.local.peering.stalls
-}
-
-/// [`Stalls::is_waking`] at this moment.
-#[must_use]
-#[inline]
-pub fn is_waking(node: &Node) -> bool {
-    stalls_of(node).is_waking(node.running.local.now())
-}
-
-/// The requests of a node's clients since its start.
-#[must_use]
-pub fn load_of(node: &Node) -> OwnLoad {
-    node.running.own_load()
-}
-
-/// The number of tombstones on a node that wait for the purge.
-#[must_use]
+/// As [`Internals::tombstones`](crate::Internals::tombstones).
 pub fn tombstones_of(node: &Node) -> u64 {
-    node.running.repair.purge().waiting()
-}
-
-/// The obstacles for which the reconciler waits, as this node sees them.
-#[must_use]
-#[doc(hidden)]
-pub fn waits_of(node: &Node) -> BoxFuture<'_, Vec<slipring_ring::reconciler::Wait>> {
-    Box::pin(async { node.running.decide(&node.running.local.view()).await.waits })
-}
-
-/// [`Node::status`] as JSON, with the release number of this node and of each member as `version`.
-///
-/// Only gateways need it. A method of `Node` would be part of the library.
-#[must_use]
-pub fn status_json(node: &Node) -> BoxFuture<'_, serde_json::Value> {
-    Box::pin(async { node.running.versioned_status().await.to_json() })
+    crate::Internals::of(node).tombstones()
 }

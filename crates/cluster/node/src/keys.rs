@@ -5,11 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use slipring_accounts::{KeyUse, Right, check, sees};
-use slipring_model::bucket::Durability;
-use slipring_model::{BucketId, Cursor, Error, ErrorKind, Mutant, Position, record_name};
+use slipring_model::{BucketId, Cursor, Error, ErrorKind, Mutant, record_name};
 use slipring_raft_host::{Watch, Watched};
 use slipring_requests::{Counted, Region, ScanPage, ShardLeaders, resolved_under};
-use slipring_ring::{Amendment, Applied, Proposal};
 use slipring_tasks::Boxed;
 use slipring_wire::OwnShard;
 
@@ -166,93 +164,6 @@ impl Node {
         self.check_no_application(bucket)?;
         let bucket = BucketConversions(self).pass_fence(bucket).await?;
         self.running.shards.watch(bucket, watched).await
-    }
-
-    /// Sets whether the shards of a bucket record the edits of collections. Returns when the members that answer know it.
-    #[doc(hidden)]
-    pub fn record_edits(&self, bucket: BucketId, is_wanted: bool) -> Boxed<'_, Result<(), Error>> {
-        Boxed::new(async move {
-            let local = &self.running.local;
-            let proposal = Proposal::Amendment(Amendment::RecordEdits(bucket, is_wanted));
-            if let Applied::Changed { epoch } = local.routing.submit(proposal).await? {
-                local.routing.at_least(epoch, local.timeouts.request).await;
-            }
-            if self.layout().records_edits(bucket) == is_wanted && self.poll_members().await {
-                return Ok(());
-            }
-            Err(Error::unavailable("some nodes have an old layout; try again, and see `slipring status`"))
-        })
-    }
-
-    /// Whether a bucket is strong, and belongs to the service with this name.
-    #[must_use]
-    pub fn is_strong_bucket_of(&self, bucket: BucketId, service: &str) -> bool {
-        let view = self.running.local.routing.load();
-        view.bucket(bucket)
-            .is_some_and(|known| known.bucket.spec.is_strong() && known.bucket.spec.service() == service)
-    }
-
-    /// The number of records and their hash in this node's tree of a partition, if it has built that tree.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn tree_of(&self, bucket: BucketId, partition: slipring_model::PartitionId) -> Option<(u64, u64)> {
-        let view = self.running.local.routing.load();
-        let sum = view
-            .bucket(bucket)?
-            .bucket
-            .known_sum(&(partition.start(view.bits)..=partition.end(view.bits)))?;
-        Some((sum.count, sum.hash))
-    }
-
-    /// Checks that a bucket has Redis' collections and scripts.
-    ///
-    /// # Errors
-    /// The reason, and the next step.
-    #[doc(hidden)]
-    pub fn check_collections(&self, bucket: BucketId) -> Result<(), &'static str> {
-        let view = self.running.local.routing.load();
-        match view.bucket(view.layout.conversions().current_id(bucket)).map(|known| &known.bucket.spec) {
-            Some(spec) if spec.service() == "kv" && spec.is_strong() => Ok(()),
-            Some(spec) if spec.service() == "kv" && spec.keeps_siblings() => {
-                Err("it keeps siblings; nothing was done: SELECT a bucket with on_conflict=latest")
-            }
-            Some(spec) if spec.service() == "kv" => Ok(()),
-            _ => Err("it is no bucket of the service kv; nothing was done: SELECT one"),
-        }
-    }
-
-    /// Whether requests on a key wait for a sync or another node, and need the same replicas in a transaction as on their own.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn gains_from_batch(&self, bucket: BucketId, key: &[u8]) -> bool {
-        let view = self.running.local.routing.load();
-        let Some((known, place)) = view.place(bucket, Position::of(&record_name::of_key(key))) else {
-            return false;
-        };
-        let spec = &known.bucket.spec;
-        let waits = place.alone().is_none() || spec.durability() == Durability::Fsync;
-        (spec.is_strong() || waits && place.quorum.r == place.quorum.w)
-            && self.check_collections(bucket).is_ok()
-    }
-
-    /// Counts a command for the hot keys, if it shares the request of another one.
-    #[doc(hidden)]
-    pub fn note_shared_use(&self, bucket: BucketId, key: &[u8], is_read: bool) {
-        self.running.requests.hot_keys.note_shared(bucket, key, is_read);
-    }
-
-    /// A new waiter, for a client that may wait for a change of keys in a strong bucket.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn waiter(&self) -> slipring_raft_host::WakeUp {
-        self.running.shards.waiter()
-    }
-
-    /// Whether this node knows a leader for the shard of a key.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn has_shard_leader(&self, bucket: BucketId, key: &[u8]) -> bool {
-        self.running.shards.leader(bucket, Position::of(&record_name::of_key(key))).is_some()
     }
 
     /// This node's replicas of shards.

@@ -1,5 +1,8 @@
 //! A running node: it connects all parts, and offers the public [`Node`].
 //!
+//! Programs reach each public method of [`Node`], so it stays for ever. Gateways and built-in applications use [`Internals`]
+//! instead, and `released` adapts the internal methods that earlier releases offered.
+//!
 //! Reading order: `start` creates a node, and `running` contains its parts. `inbox` passes each message to the part
 //! that answers it. `adopt` applies new layouts, and `reconciling` changes them as members come and go.
 //! The other modules are for operators.
@@ -22,10 +25,10 @@ mod events;
 mod explain;
 mod export;
 mod fences;
-mod gateways;
 mod history;
 mod host;
 mod inbox;
+mod internals;
 mod key_usage;
 mod keys;
 mod liveness;
@@ -36,6 +39,7 @@ mod plan;
 pub mod process;
 mod readiness;
 mod reconciling;
+mod released;
 mod rewinds;
 mod rivals;
 mod running;
@@ -77,7 +81,8 @@ pub use conversions::BucketConversions;
 #[doc(hidden)]
 pub use databases::BucketLabels;
 pub use explain::{CopyReport, Explanation, Version};
-pub use host::{WeakNode, budget_of, is_waking, load_of, stalls_of, status_json, tombstones_of, waits_of};
+pub use host::{WeakNode, load_of, tombstones_of};
+pub use internals::Internals;
 pub use key_usage::{HotKeyReport, LargeKeyPage};
 pub use node::{Force, Node};
 pub use plan::Proposal;

@@ -1,22 +1,18 @@
-//! A running node, for programs that embed it and for its gateways.
+//! A running node, as programs and operators use it. Gateways reach its insides through [`Internals`].
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::channels::Channels;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use slipring_accounts::{Accounts, Right, check};
-use slipring_clients::{ClientLimits, ClientMemory, Quotas};
+use slipring_accounts::{Right, check};
 use slipring_layout_group::{GroupStatus, PROPOSAL_PATIENCE};
 use slipring_model::{
     BucketId, BucketPolicy, ClusterId, Error, ErrorKind, NodeId, Position, Space, limits, record_name,
 };
-use slipring_peering::traces::Traces;
 use slipring_peering::{MemberStatus, Presence};
 use slipring_replica::View;
-use slipring_requests::{Call, CallOptions, Durations, Transaction};
+use slipring_requests::{Call, CallOptions, Transaction};
 use slipring_ring::{
     Addresses, Applied, Changes, Command, LabelChange, Layout, Spread, objection, objection_to_force,
 };
@@ -25,10 +21,11 @@ use slipring_tasks::{Boxed, Opaque, block_in_place};
 use slipring_wire::Request;
 use tokio::sync::watch;
 
+use crate::channels::Channels;
 use crate::history::{self, Edit};
+use crate::internals::Internals;
 use crate::plan::{self, Proposal};
 use crate::running::Running;
-use crate::service_table::ServiceCommand;
 use crate::status::Status;
 
 /// The end of an objection to a change.
@@ -53,6 +50,17 @@ pub enum Force {
 }
 
 /// A handle for a running node. Clones refer to the same node.
+///
+/// | task | methods |
+/// |---|---|
+/// | run requests | [`call`](Self::call), [`call_shared`](Self::call_shared), [`transaction`](Self::transaction) |
+/// | use many keys | [`scan`](Self::scan), [`count`](Self::count), [`clear`](Self::clear), [`watch`](Self::watch) |
+/// | run your own tasks | [`run_worker`](Self::run_worker), [`spawn`](Self::spawn), [`in_background`](Self::in_background) |
+/// | check health | [`is_ready`](Self::is_ready), [`status`](Self::status), [`metrics`](Self::metrics) |
+/// | inspect data | [`explain`](Self::explain), [`hot_keys`](Self::hot_keys), [`conflicts`](Self::conflicts) |
+/// | change the cluster | [`layout`](Self::layout), [`plan`](Self::plan), [`change`](Self::change), [`split`](Self::split) |
+/// | manage access | [`users`](Self::users), [`create_token`](Self::create_token) |
+/// | stop | [`shutdown`](Self::shutdown), [`leave`](Self::leave), [`stopped`](Self::stopped) |
 #[derive(Clone)]
 pub struct Node {
     pub(crate) running: Opaque<Running>,
@@ -120,6 +128,22 @@ impl Node {
         slipring_requests::call(&self.running.requests, service, bucket, &key, request, &options, None)
     }
 
+    /// As [`Self::call`], but the request shares messages and writes to the disk with those of other tasks that are ready now.
+    /// It starts only when it is awaited.
+    ///
+    /// # Errors
+    /// Those of [`Self::call`].
+    pub async fn call_shared<S: Service>(
+        &self,
+        service: &'static S,
+        bucket: BucketId,
+        key: Bytes,
+        request: S::Request,
+        options: CallOptions,
+    ) -> Result<S::Response, Error> {
+        Internals::of(self).call_with_ttl(service, bucket, key, request, options, None).await
+    }
+
     /// Begins a transaction on keys of a bucket with one hash tag, or on keys of one shard of a strong bucket.
     pub fn transaction(&self, bucket: BucketId) -> Transaction {
         Transaction::new(Arc::clone(&self.running.requests), bucket)
@@ -139,12 +163,6 @@ impl Node {
         options: CallOptions,
     ) -> BoxFuture<'static, Result<Bytes, Error>> {
         self.running.services.call_json(&self.running.requests, service, (bucket, key), (request, options))
-    }
-
-    /// The Redis commands of this node's services.
-    #[must_use]
-    pub fn redis_commands(&self) -> &[ServiceCommand] {
-        self.running.services.commands()
     }
 
     /// Changes the layout through its group: creates or deletes a bucket, or changes roles of nodes.
@@ -322,13 +340,6 @@ impl Node {
         self.running.local.peering.presence(node)
     }
 
-    /// The address of a member for Redis Cluster clients. Empty if the member has not announced one, as in older
-    /// releases.
-    #[must_use]
-    pub fn redis_cluster_address(&self, node: NodeId) -> String {
-        self.running.local.peering.redis_cluster_address(node)
-    }
-
     /// The state of another member according to gossip: a hint for people and for routing. `None` without gossip.
     #[must_use]
     pub fn member(&self, peer: NodeId) -> Option<MemberStatus> {
@@ -365,23 +376,6 @@ impl Node {
         self.running.check_ready()
     }
 
-    /// The number of times that this process stood still, or that its disk began to hang.
-    #[must_use]
-    #[inline]
-    pub fn stalls(&self) -> u64 {
-        self.running.local.peering.stalls.count()
-    }
-
-    /// Checks that a request from a socket has not waited there through a stall. `before` is [`Node::stalls`] at its reading.
-    ///
-    /// # Errors
-    /// `Unavailable`: its client may have given up, so a gateway must not run it.
-    #[inline]
-    pub fn check_not_stalled(&self, before: u64) -> Result<(), Error> {
-        let peering = &self.running.local.peering;
-        peering.stalls.check(before, peering.now())
-    }
-
     /// The reason why this node accepts only reads and deletions, or only reads. `None` if it accepts all writes.
     ///
     /// The node is ready even so, because it passes other writes to replicas with room.
@@ -411,58 +405,6 @@ impl Node {
     #[must_use]
     pub fn channels(&self) -> &Channels {
         &self.running.channels
-    }
-
-    /// The users of the client ports, and their logins on this node.
-    #[must_use]
-    pub fn accounts(&self) -> &Accounts {
-        &self.running.accounts
-    }
-
-    /// The limits for clients of this node.
-    #[must_use]
-    pub fn client_limits(&self) -> &ClientLimits {
-        &self.running.requests.clients.limits
-    }
-
-    /// Whether this node has so many requests that a client should wait for its answers before it sends more.
-    #[must_use]
-    pub fn is_load_high(&self) -> bool {
-        self.running.requests.is_load_high()
-    }
-
-    /// The memory for requests of clients in flight.
-    #[must_use]
-    pub fn client_memory(&self) -> &ClientMemory {
-        &self.running.requests.clients.memory
-    }
-
-    /// Shows in the status and in the metrics that this node serves clients of other machines without TLS.
-    pub fn report_missing_tls(&self) {
-        self.running.metrics.lacks_tls.set(1);
-    }
-
-    /// The limits of each user, if there are any.
-    #[must_use]
-    pub fn quotas(&self) -> Option<&Quotas> {
-        self.running.requests.quotas.as_ref()
-    }
-
-    /// The durations of clients' requests. Each gateway adds those that it answers.
-    #[must_use]
-    pub fn durations(&self) -> &Durations {
-        &self.running.requests.metrics.durations
-    }
-
-    /// The recorder of traces.
-    #[must_use]
-    pub fn traces(&self) -> &Traces {
-        &self.running.local.traces
-    }
-
-    /// Counts a transaction that a gateway runs as commands in order, without isolation from others.
-    pub fn count_transaction(&self) {
-        self.running.requests.clients.transactions.fetch_add(1, Ordering::Relaxed);
     }
 
     /// The node's counters, in Prometheus' text format.

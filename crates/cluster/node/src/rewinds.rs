@@ -15,6 +15,7 @@ use crate::backups::check_administrator;
 use crate::conversions::{check_applications, is_converted};
 use crate::fences::Fencer;
 use crate::history::Edit;
+use crate::internals::Internals;
 use crate::node::Node;
 
 /// The application that answers a [`RewindRequest`] with a [`RewindPreview`], both as JSON.
@@ -107,8 +108,9 @@ impl<'n> BucketRewinds<'n> {
             let no_leader = || Error::unavailable("the layout group has no leader; see `slipring status`");
             let leader = node.layout_group().leader.ok_or_else(no_leader)?;
             let request = serde_json::to_vec(&request).expect("a request is plain data").into();
-            let answer =
-                node.ask_application((leader, REWIND_SERVICE), (Bytes::new(), request), PLAN_TIMEOUT).await?;
+            let answer = Internals::of(&node)
+                .ask_application((leader, REWIND_SERVICE), (Bytes::new(), request), PLAN_TIMEOUT)
+                .await?;
             serde_json::from_slice(&answer)
                 .map_err(|_| Error::unavailable("the plan cannot be read; upgrade the older node"))
         })
@@ -177,7 +179,7 @@ impl<'n> BucketRewinds<'n> {
     pub fn change(self, change: RewindChange) -> Boxed<'n, Result<(), Error>> {
         Boxed::new(async move {
             self.0.commit_edit(Edit::Rewind(change)).await?;
-            self.0.await_members().await;
+            Internals::of(self.0).await_members().await;
             Ok(())
         })
     }
@@ -234,7 +236,7 @@ impl<'n> BucketRewinds<'n> {
         if let Some(reason) = Self::obstacle(policy) {
             return Ok(Some(reason));
         }
-        if self.0.is_application_bucket(bucket) {
+        if Internals::of(self.0).is_application_bucket(bucket) {
             return Ok(Some("its application manages it"));
         }
         match check_applications(self.0.clone(), bucket).await {

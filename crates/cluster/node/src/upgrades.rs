@@ -6,6 +6,7 @@ use slipring_ring::NEWEST_LEVEL;
 use slipring_tasks::Boxed;
 
 use crate::history::Edit;
+use crate::internals::Internals;
 use crate::node::Node;
 
 /// Lets the cluster use this release's formats. Does nothing if it does already.
@@ -30,7 +31,7 @@ pub fn finish_upgrade(node: &Node) -> Boxed<'_, Result<(), Error>> {
             return Err(Error::new(ErrorKind::Conflict, message));
         }
         node.commit_edit(Edit::FinishUpgrade).await?;
-        node.await_members().await;
+        Internals::of(node).await_members().await;
         Ok(())
     })
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::channels::{Inbox, Received};
+use crate::internals::Internals;
 use futures::future::join_all;
 use slipring_accounts::{
     Caller, DEFAULT_USER, LastAdministrator, Right, TokenLimits, User, check, current_caller,
@@ -37,9 +38,6 @@ const QUESTION_DELAY: Duration = Duration::from_millis(5);
 const LAST_ADMINISTRATOR: &str = "no user could log in and change users afterwards; first create another administrator with \
                                   `slipring user add NAME --admin`";
 
-/// The secret of an access key has two digits for each of these bytes, so it is as long as those of AWS.
-const KEY_SECRET_BYTES: usize = 20;
-
 /// The users of a cluster, through one node.
 pub struct Users<'n>(&'n Node);
 
@@ -49,14 +47,6 @@ impl Node {
     pub fn users(&self) -> Users<'_> {
         Users(self)
     }
-
-    /// The secret of the access key with a seed. `None` if the cluster has no authority.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn access_key_secret(&self, seed: &str) -> Option<String> {
-        let secret = self.cluster_secret(&format!("access key {seed}"))?;
-        Some(hex::encode(secret.0.split_at(KEY_SECRET_BYTES).0))
-    }
 }
 
 /// Whether a subscriber may have a message. An event names a key, which may be outside of the user's keys.
@@ -64,7 +54,7 @@ impl Node {
 pub fn may_receive(node: &Node, caller: &Caller, channel: &[u8], message: &[u8]) -> bool {
     let Some((database, key)) = key_of_event(channel, message) else { return true };
     // The user may have changed since it subscribed.
-    node.accounts().renew(caller, node.wall_ms()).is_some_and(|caller| {
+    Internals::of(node).accounts().renew(caller, node.wall_ms()).is_some_and(|caller| {
         caller.is_free()
             || node
                 .layout()
@@ -101,7 +91,7 @@ impl Users<'_> {
     /// `Forbidden`: the client may not see them.
     pub fn all(&self) -> Result<Arc<BTreeMap<String, Arc<User>>>, Error> {
         check(Right::Govern, None, &[], &[])?;
-        Ok(self.0.accounts().users())
+        Ok(Internals::of(self.0).accounts().users())
     }
 
     /// The latest changes that clients have made to the cluster, the oldest first.
@@ -132,7 +122,7 @@ impl Users<'_> {
             )));
         }
         let own: BTreeSet<&'static str> =
-            self.0.redis_commands().iter().map(|command| command.name).collect();
+            Internals::of(self.0).redis_commands().iter().map(|command| command.name).collect();
         let apply = move |user: &mut User| {
             let knows = |word: &str| is_redis_command(word) || own.contains(word);
             user.apply(rules.iter().map(String::as_str), &knows).map_err(|error| error.to_string())
@@ -186,9 +176,9 @@ impl Users<'_> {
         let lacking = || {
             Error::unavailable("access keys need the authority of the cluster, and this node has none yet")
         };
-        self.0.access_key_secret("").ok_or_else(lacking)?;
+        Internals::of(self.0).access_key_secret("").ok_or_else(lacking)?;
         let (id, seed) = self.create(name, limits, User::create_access_key).await?;
-        let secret = self.0.access_key_secret(&seed).ok_or_else(lacking)?;
+        let secret = Internals::of(self.0).access_key_secret(&seed).ok_or_else(lacking)?;
         Ok((id, secret))
     }
 
@@ -216,7 +206,7 @@ impl Users<'_> {
     /// - The errors of [`Node::propose`].
     pub async fn revoke_token(&self, id: &str) -> Result<bool, Error> {
         check(Right::Govern, None, &[], &[])?;
-        let users = self.0.accounts().users();
+        let users = Internals::of(self.0).accounts().users();
         let owner = users.iter().find_map(|(name, user)| {
             let token = user.tokens().iter().find(|token| token.id == id || token.is_access_key(id))?;
             Some((name, token.id.clone()))
@@ -306,7 +296,7 @@ impl Users<'_> {
                 None => return Err(invalid("there is no such user; `slipring user list` shows all")),
             };
             let edit = Arc::clone(&edit);
-            let edited = self.0.accounts().hash(move || {
+            let edited = Internals::of(self.0).accounts().hash(move || {
                 let mut user = user;
                 let result = edit(&mut user)?;
                 Ok::<_, String>((user.text()?, user, result))

@@ -19,7 +19,7 @@ use futures::future::BoxFuture;
 use http_body::{Frame, SizeHint};
 use slipring_model::Error;
 use slipring_node::accounts::{Caller, LoginError, Right, User, check, with_caller, with_caller_now};
-use slipring_node::{Node, Seat};
+use slipring_node::{Internals, Node, Seat};
 use tokio::time::timeout;
 
 use super::disconnection::Disconnection;
@@ -83,7 +83,7 @@ pub(super) async fn identify(State(node): State<Node>, mut request: Request, nex
 
 /// Counts a request for its user, if users have limits. The request gets the memory of its user as an extension.
 fn admit(node: &Node, caller: &Caller, request: &mut Request) -> Result<Option<Seat>, Error> {
-    let Some(quotas) = node.quotas() else { return Ok(None) };
+    let Some(quotas) = Internals::of(node).quotas() else { return Ok(None) };
     let seat = quotas.seat(caller.name())?;
     seat.count_request()?;
     request.extensions_mut().insert(seat.memory().clone());
@@ -91,7 +91,7 @@ fn admit(node: &Node, caller: &Caller, request: &mut Request) -> Result<Option<S
 }
 
 async fn log_in(node: &Node, headers: &HeaderMap, address: &str) -> Result<Option<Caller>, LoginError> {
-    let accounts = node.accounts();
+    let accounts = Internals::of(node).accounts();
     let Some(value) = headers.get(header::AUTHORIZATION) else { return Ok(accounts.anonymous(address)) };
     let (scheme, secret) =
         value.to_str().ok().and_then(|text| text.split_once(' ')).ok_or(LoginError::Wrong)?;
@@ -129,10 +129,10 @@ pub(super) async fn check_cluster(request: Request, next: Next) -> Response {
 
 /// Waits until the caller has other permissions, or none. They may have changed since the login.
 async fn revoked(node: Node, caller: Caller) {
-    let mut revisions = node.accounts().revisions();
+    let mut revisions = Internals::of(&node).accounts().revisions();
     loop {
         let now_ms = node.wall_ms();
-        let now = node.accounts().renew(&caller, now_ms);
+        let now = Internals::of(&node).accounts().renew(&caller, now_ms);
         if !now.is_some_and(|now| now.may_as(&caller)) {
             return;
         }

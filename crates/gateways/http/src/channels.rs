@@ -10,7 +10,7 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use futures::Stream;
 use futures::stream::unfold;
 use serde::{Deserialize, Serialize};
-use slipring_node::{Node, Received, Topic, TopicKind, next_permitted};
+use slipring_node::{Internals, Node, Received, Topic, TopicKind, next_permitted};
 
 use super::base64;
 use super::bytes_field::BytesField;
@@ -94,7 +94,7 @@ pub(super) async fn subscribe(
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, Failure> {
     let kind = if pattern { TopicKind::Pattern } else { TopicKind::Channel };
     let topic = Topic { kind, name: path.key };
-    let inbox = node.channels().subscribe(&[topic], node.client_memory())?;
+    let inbox = node.channels().subscribe(&[topic], Internals::of(&node).client_memory())?;
     let events = unfold((node, inbox), |(node, mut inbox)| async {
         let Some(Received { channel, message }) = next_permitted(&node, &mut inbox).await else {
             Disconnection::Subscriber.note("HTTP");

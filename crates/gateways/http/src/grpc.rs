@@ -27,7 +27,7 @@ use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use slipring_model::{BucketId, limits};
-use slipring_node::Node;
+use slipring_node::{Internals, Node};
 use tokio::sync::watch;
 use tonic::server::NamedService;
 use tonic::{Code, Status};
@@ -141,8 +141,10 @@ async fn call(
     next: Next,
 ) -> Response {
     let measured = |request| measure_grpc(&node, request, next);
-    filter::pass(request, |request| body::receive_whole((node.client_memory(), &shapes), request, measured))
-        .await
+    filter::pass(request, |request| {
+        body::receive_whole((Internals::of(node).client_memory(), &shapes), request, measured)
+    })
+    .await
 }
 
 /// Reflection in both versions that clients use.

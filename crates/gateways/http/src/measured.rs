@@ -4,7 +4,7 @@ use axum::extract::{MatchedPath, Request, State};
 use axum::http::{HeaderMap, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use slipring_node::{Gateway, Node, RequestGroup, is_waking};
+use slipring_node::{Gateway, Internals, Node, RequestGroup};
 use tokio::time::Instant;
 use tonic::Code;
 
@@ -60,7 +60,7 @@ pub(super) async fn measure_grpc(node: &Node, request: Request, next: Next) -> R
 }
 
 async fn measure(node: &Node, of: (Gateway, RequestGroup), mut request: Request, next: Next) -> Response {
-    if of.1 == RequestGroup::Write && is_waking(node) {
+    if of.1 == RequestGroup::Write && Internals::of(node).is_waking() {
         request = match Box::pin(pauses::review(node, request)).await {
             Ok(request) => request,
             Err(error) if of.0 == Gateway::Grpc => return grpc::failed(error).into_http(),
@@ -69,7 +69,7 @@ async fn measure(node: &Node, of: (Gateway, RequestGroup), mut request: Request,
     }
     let began = Instant::now();
     let caller = request.headers().get("traceparent").and_then(|header| header.to_str().ok());
-    let response = match node.traces().begin_request(caller, || name(of.0, &request)) {
+    let response = match Internals::of(node).traces().begin_request(caller, || name(of.0, &request)) {
         None => next.run(request).await,
         Some(mut span) => {
             let response = span.within(next.run(request)).await;
@@ -81,7 +81,7 @@ async fn measure(node: &Node, of: (Gateway, RequestGroup), mut request: Request,
     };
     let group =
         if matches!(response.extensions().get(), Some(MayWait(true))) { RequestGroup::Other } else { of.1 };
-    node.durations().add((of.0, group), began.elapsed());
+    Internals::of(node).durations().add((of.0, group), began.elapsed());
     response
 }
 

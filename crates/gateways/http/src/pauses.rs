@@ -8,7 +8,7 @@ use axum::body::{Body, HttpBody, to_bytes};
 use axum::extract::Request;
 use axum::http::Version;
 use slipring_model::Error;
-use slipring_node::{Node, STALL_TICK, stalls_of};
+use slipring_node::{Internals, Node, STALL_TICK};
 
 use crate::connections::Connection;
 
@@ -17,7 +17,7 @@ const BODY_BYTES_MAX: usize = 64 * 1024;
 
 /// Returns a write that has arrived just after a pause, if it may run.
 pub(super) async fn review(node: &Node, request: Request) -> Result<Request, Error> {
-    let stalls = stalls_of(node);
+    let stalls = Internals::of(node).stalls();
     let before = stalls.counts();
     let (head, mut body) = request.into_parts();
     let Some(connection) = head.extensions.get::<Arc<Connection>>().filter(|_| stalls.is_only_node()) else {

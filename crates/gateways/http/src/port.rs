@@ -12,7 +12,7 @@ use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use hyper_util::service::TowerToHyperService;
 use slipring_model::limits;
 use slipring_node::security::{ClientListener, ClientStream, ClientTls};
-use slipring_node::{ClientLimits, ConnectionRate, Node};
+use slipring_node::{ClientLimits, ConnectionRate, Internals, Node};
 use slipring_transport::keep_alive;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::{mpsc, watch};
@@ -85,7 +85,7 @@ pub fn serve_with_local(
         Disconnection::register(registry);
     });
     let router = router(&node, added, health_text, stopping.clone());
-    let port = Port::new(router, hosts, node.client_limits(), stopping.clone());
+    let port = Port::new(router, hosts, Internals::of(&node).client_limits(), stopping.clone());
     Box::pin(accept(listener, local, port, stopping))
 }
 

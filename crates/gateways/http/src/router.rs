@@ -8,7 +8,7 @@ use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::Response;
 use axum::routing::{delete, get, post, put};
 use slipring_model::limits;
-use slipring_node::Node;
+use slipring_node::{Internals, Node};
 use tokio::sync::watch::Receiver;
 
 use super::handler::erased;
@@ -118,14 +118,14 @@ fn http_router(
         .route("/v1/watch/{bucket}/{*key}", get(watch::keys).with_state(pages))
         .route("/openapi.json", get(openapi::show).with_state(Arc::clone(&description)))
         .merge(cluster)
-        .route_layer(from_fn_with_state(node.client_memory().clone(), decoded::hold_json));
+        .route_layer(from_fn_with_state(Internals::of(&node).client_memory().clone(), decoded::hold_json));
     added
         .into_iter()
         .fold(own, Router::merge)
         .route_layer(check())
         .layer(from_fn_with_state(node.clone(), measure_http))
         .layer(DefaultBodyLimit::max(limits::VALUE_BYTES_MAX))
-        .layer(from_fn_with_state(node.client_memory().clone(), memory::hold))
+        .layer(from_fn_with_state(Internals::of(&node).client_memory().clone(), memory::hold))
         .merge(health)
         .with_state(node)
 }

@@ -2,7 +2,7 @@
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use slipring_node::Node;
+use slipring_node::{Internals, Node};
 
 use super::buckets::bucket_of;
 use super::call_options::Options;
@@ -39,7 +39,7 @@ pub(super) async fn call(
     Options(options): Options,
     JsonBody(request): JsonBody,
 ) -> Result<Response, Failure> {
-    node.bucket_for(&path.service, &path.bucket).await?;
+    Internals::of(&node).bucket_for(&path.service, &path.bucket).await?;
     let at = (bucket_of(&node, &path.bucket)?, path.key);
     let response = node.call_json(&path.service, at, &request, options).await?;
     Ok(([("content-type", "application/json")], response).into_response())

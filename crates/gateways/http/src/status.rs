@@ -6,7 +6,7 @@ use axum::response::{IntoResponse, Json};
 use serde::Deserialize;
 use slipring_model::{Error, ErrorKind};
 use slipring_node::accounts::{Right, check};
-use slipring_node::{Node, dismiss_rival};
+use slipring_node::{Internals, Node, dismiss_rival};
 
 use super::failure::Failure;
 use super::parameters::Parameters;
@@ -44,7 +44,7 @@ pub(super) async fn alive(State(text): State<Option<&'static str>>) -> &'static 
 ///   buckets.items.properties.wanted_copies.type = "integer",
 ///   wholeness.properties.outage = { type = "array", items.type = "string" } } }`
 pub(super) async fn cluster(State(node): State<Node>) -> impl IntoResponse {
-    Json(slipring_node::status_json(&node).await)
+    Json(Internals::of(&node).status_json().await)
 }
 
 /// Ends the alert about another cluster, on all members.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::stream::{Stream, StreamExt, once, try_unfold};
 use slipring_model::{BucketId, Error, ErrorKind, limits};
 use slipring_node::accounts::{Right, check};
-use slipring_node::{Changed, ClientMemory, Node, Watch, Watched};
+use slipring_node::{Changed, ClientMemory, Internals, Node, Watch, Watched};
 use tokio::sync::watch::Receiver;
 use tokio::time::{Instant, sleep};
 
@@ -58,7 +58,7 @@ impl WatchPages {
         // The node checks the keys. This check comes first, so that no error describes the bucket to a user without rights.
         check(Right::Read, Some(asked.bucket), &[], &[])?;
         let watch = self.node.watch(asked.bucket, watched(&asked)?).await?;
-        let memory = asked.memory.unwrap_or_else(|| self.node.client_memory().clone());
+        let memory = asked.memory.unwrap_or_else(|| Internals::of(&self.node).client_memory().clone());
         let first = Page { changes: Vec::new(), revision: watch.revision() };
         let rest = try_unfold((watch, self.stopping, memory), |(mut watch, mut stopping, memory)| async {
             let page = next(&mut watch, &mut stopping).await?;

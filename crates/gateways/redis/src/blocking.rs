@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use slipring_model::{ErrorKind, Mutant};
-use slipring_node::is_waking;
+use slipring_node::Internals;
 use tokio::io::AsyncRead;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
@@ -104,14 +104,14 @@ impl Wait {
         let result = session.try_again(&self.blocked).await;
         let has_leader = || {
             let first_key = keys(self.blocked.spec, &self.blocked.command).next();
-            first_key.is_some_and(|key| session.node.has_shard_leader(session.bucket, key))
+            first_key.is_some_and(|key| Internals::of(&session.node).has_shard_leader(session.bucket, key))
         };
         // A long script or a pause of the node has used up the time of this attempt, but not that of the wait.
         // A rejected last attempt has taken nothing, so the client gets its usual timeout.
         let is_interrupted = result.as_ref().is_err_and(|error| error.kind == ErrorKind::Unavailable)
             && (is_last
                 || has_leader()
-                || is_waking(&session.node)
+                || Internals::of(&session.node).is_waking()
                 || session.staleness.has_new_pause(&session.node));
         if is_interrupted || matches!(result, Ok(Response { blocked: Some(_), .. })) {
             return true;

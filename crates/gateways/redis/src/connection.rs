@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use slipring_formats::resp::{Command, ProtocolError};
 use slipring_model::limits;
-use slipring_node::stalls_of;
+use slipring_node::Internals;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -60,7 +60,7 @@ async fn exchange(
     mut stopping: watch::Receiver<bool>,
 ) -> std::io::Result<()> {
     let mut reader = Reader::new(session.commands());
-    let mut input = Input::new(session.node.client_memory().bytes_max(), stopping.clone());
+    let mut input = Input::new(Internals::of(&session.node).client_memory().bytes_max(), stopping.clone());
     let mut room = READ_BYTES.0;
     let mut stranger_since = None;
     // One future serves the whole connection. A new one for each read would take two locks.
@@ -321,7 +321,7 @@ async fn overcome(
         }
         Obstacle::Stale => {
             // The further commands of the pipeline may rely on this one.
-            let error = error_text(&stalls_of(&session.node).refuse());
+            let error = error_text(&Internals::of(&session.node).stalls().refuse());
             end_with(&error, Closing::Stalled, session, input, stream).await?;
         }
     }

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use slipring_model::{Error, ErrorKind};
-use slipring_node::{Builder, ServiceCommand};
+use slipring_node::{Builder, Internals, ServiceCommand};
 use slipring_service::keyspace::{Indexer, KeyUse, Keyspace, Members};
 use slipring_service::{Access, Cells, Consistency, Context, Service};
 use slipring_types::{Client, Effects};
@@ -63,7 +63,9 @@ pub(crate) fn install(
     // A service must be static, and a process may have several nodes. Only weak references outlive a node here.
     let executor: &Executor = Box::leak(Box::new(Executor { node: OnceLock::new() }));
     builder.internal(executor).on_start(move |node| {
-        executor.node.get_or_init(|| ScriptNode::of(node, catalogue_of(node.redis_commands())));
+        executor
+            .node
+            .get_or_init(|| ScriptNode::of(node, catalogue_of(Internals::of(&node).redis_commands())));
     })
 }
 

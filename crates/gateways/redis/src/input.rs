@@ -9,7 +9,7 @@ use std::pin::{Pin, pin};
 use std::task::Poll;
 
 use bytes::BytesMut;
-use slipring_node::{STALL_TICK, stalls_of};
+use slipring_node::{Internals, STALL_TICK};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -204,7 +204,7 @@ impl Input {
         session: &mut Session,
         stream: &mut (impl AsyncRead + Unpin),
     ) -> std::io::Result<()> {
-        let counts = stalls_of(&session.node).counts();
+        let counts = Internals::of(&session.node).stalls().counts();
         let before = self.buffer.len();
         let socket = self.drain(session, stream).await?;
         session.writer.counts.input_bytes += (self.buffer.len() - before) as u64;
@@ -239,7 +239,7 @@ impl Input {
     /// Describes a full buffer, for the log.
     pub(super) fn describe_full(&self, session: &Session) -> String {
         let (bytes, most, memory) =
-            (self.buffer.len(), self.bytes_max, session.node.client_memory().bytes_max());
+            (self.buffer.len(), self.bytes_max, Internals::of(&session.node).client_memory().bytes_max());
         format!("the client fills the input buffer with {bytes} of {most} bytes; clients_memory is {memory}")
     }
 }

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use slipring_formats::resp::Sink;
 use slipring_model::{BucketId, Error, ErrorKind, NodeId};
 use slipring_node::accounts::{Caller, current_caller};
-use slipring_node::{Held, Node};
+use slipring_node::{Held, Internals, Node};
 use slipring_tasks::Boxed;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::task::JoinHandle;
@@ -137,12 +137,16 @@ async fn survey<A: DeserializeOwned>(
 
 /// The state of the node's Redis ports. An embedded node without such a port gets an empty state.
 fn server_of(node: &Node) -> Result<Arc<Server>, Error> {
-    if let Some(responder) = node.application::<Responder>() {
+    if let Some(responder) = Internals::of(node).application::<Responder>() {
         return Ok(Arc::clone(&responder.server));
     }
-    let catalogue = commands::catalogue(node.redis_commands())
+    let catalogue = commands::catalogue(Internals::of(node).redis_commands())
         .map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
-    Ok(Arc::new(Server::new((node.client_limits(), node.durations(), Reports::of(node)), catalogue, None)))
+    Ok(Arc::new(Server::new(
+        (Internals::of(node).client_limits(), Internals::of(node).durations(), Reports::of(node)),
+        catalogue,
+        None,
+    )))
 }
 
 /// Returns the current caller, if it may run at least one of the commands.

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use slipring_node::Node;
 use slipring_node::security::{ClientListener, ClientStream, ClientTls};
+use slipring_node::{Internals, Node};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;
@@ -52,9 +52,9 @@ impl Port {
     /// # Errors
     /// A Redis command of the node's services cannot be offered.
     pub fn new(node: Node, stopping: watch::Receiver<bool>) -> Result<Self, InvalidCommand> {
-        let catalogue = commands::catalogue(node.redis_commands())?;
+        let catalogue = commands::catalogue(Internals::of(&node).redis_commands())?;
         let server = Arc::new(Server::new(
-            (node.client_limits(), node.durations(), Reports::of(&node)),
+            (Internals::of(&node).client_limits(), Internals::of(&node).durations(), Reports::of(&node)),
             catalogue,
             None,
         ));
@@ -81,8 +81,12 @@ impl Port {
     #[must_use]
     pub fn with_changes(self, changes: Changes) -> Self {
         let tracking = changes.clone();
-        self.node.observe_writes(move |bucket, key| tracking.report_write(bucket, key));
-        let of = (self.node.client_limits(), self.node.durations(), Reports::of(&self.node));
+        Internals::of(&self.node).observe_writes(move |bucket, key| tracking.report_write(bucket, key));
+        let of = (
+            Internals::of(&self.node).client_limits(),
+            Internals::of(&self.node).durations(),
+            Reports::of(&self.node),
+        );
         let mut server = Server::new(of, self.server.catalogue, Some(changes));
         server.sentinel = Arc::clone(&self.server.sentinel);
         Self::of_server(self.node, Arc::new(server), self.view, self.stopping)
@@ -138,7 +142,7 @@ async fn accept(listener: ClientListener, mut port: Port) {
     if is_demotable {
         port.stopping = demotion.signal();
     }
-    let mut revisions = port.node.accounts().revisions();
+    let mut revisions = Internals::of(&port.node).accounts().revisions();
     let (mut ticks, mut checked_ms) = (tokio::time::interval(EXPIRY_INTERVAL), port.node.wall_ms());
     loop {
         let accepted = tokio::select! {
@@ -153,7 +157,7 @@ async fn accept(listener: ClientListener, mut port: Port) {
                 continue;
             }
             _ = ticks.tick() => {
-                let (accounts, now_ms) = (port.node.accounts(), port.node.wall_ms());
+                let (accounts, now_ms) = (Internals::of(&port.node).accounts(), port.node.wall_ms());
                 if accounts.has_ended_token(checked_ms, now_ms) {
                     end_revoked(&port.server, &port.node);
                 }

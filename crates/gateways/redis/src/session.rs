@@ -35,7 +35,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use slipring_formats::resp::Command;
 use slipring_model::{BucketId, Error, ErrorKind, Position};
-use slipring_node::{CallOptions, ConnectionRate, Held, Node, Region, Seat, prefetch_window};
+use slipring_node::{CallOptions, ConnectionRate, Held, Internals, Node, Region, Seat, prefetch_window};
 
 pub(crate) use super::admit::wrong_arity;
 use super::executor::message::Unsent;
@@ -136,18 +136,18 @@ struct Mark {
 
 impl Session {
     pub(crate) fn new(node: Node, server: Arc<Server>, registration: Registration, view: View) -> Self {
-        let rate = node.client_limits().connection_rate.map(ConnectionRate::new);
+        let rate = Internals::of(&node).client_limits().connection_rate.map(ConnectionRate::new);
         let mut session = Self {
             memory: Memory {
                 input_bytes: 0,
-                held: node.client_memory().held(),
+                held: Internals::of(&node).client_memory().held(),
                 seat: None,
-                has_limits: rate.is_some() || node.quotas().is_some(),
+                has_limits: rate.is_some() || Internals::of(&node).quotas().is_some(),
                 rate,
                 refusals: 0,
             },
             redirections: Redirections::new(&node),
-            pipeline: Pipeline::new(node.turn()),
+            pipeline: Pipeline::new(Internals::of(&node).turn()),
             last_script: None,
             rules: BucketRules::of(&node, database::NO_BUCKET),
             staleness: Staleness::new(&node),

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use slipring_model::{BucketId, NodeId, PartitionId, SLOT_COUNT, Slot};
-use slipring_node::{Node, Presence};
+use slipring_node::{Internals, Node, Presence};
 use slipring_ring::{Layout, NodeState};
 
 /// Slots with the same master.
@@ -42,7 +42,10 @@ struct Member {
 
 impl Member {
     fn new(node: &Node, member: NodeId) -> Self {
-        Self { presence: node.presence(member), has_address: !node.redis_cluster_address(member).is_empty() }
+        Self {
+            presence: node.presence(member),
+            has_address: !Internals::of(node).redis_cluster_address(member).is_empty(),
+        }
     }
 }
 
@@ -104,7 +107,7 @@ impl SlotTable {
 
 /// The address of a member for cluster clients. Without one, they get its only Redis port.
 pub(crate) fn address(node: &Node, layout: &Layout, member: NodeId) -> (String, i64) {
-    let advertised = node.redis_cluster_address(member);
+    let advertised = Internals::of(node).redis_cluster_address(member);
     let listed =
         || layout.nodes().get(&member).map(|entry| entry.addresses.redis.clone()).unwrap_or_default();
     split_address(&if advertised.is_empty() { listed() } else { advertised })

@@ -1,5 +1,8 @@
 //! The Redis protocol over streams in memory, on a clock that advances only while all tasks wait.
 
+#[path = "streams/released.rs"]
+mod released;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +10,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use slipring_kv::KV;
 use slipring_model::{ClusterId, NodeId};
-use slipring_node::{ClientLimits, Clock, DiskWaits, Entropy, Node, Settings};
+use slipring_node::{ClientLimits, Clock, DiskWaits, Entropy, Internals, Node, Settings};
 use slipring_redis::{Port, View};
 use slipring_ring::Addresses;
 use slipring_storage::faults::FaultyFile;
@@ -217,8 +220,8 @@ async fn writes_get_their_replies_while_the_memory_is_full() {
     let (port, _stopping) = port_on(node.clone());
     let (mut stream, value) = (connect(&port, 4096), "v".repeat(900));
     exchange(&mut stream, &format!("SELECT 1\r\nSET k {value}\r\n"), "+OK\r\n+OK\r\n").await;
-    let mut held = node.client_memory().held();
-    held.set(node.client_memory().bytes_max());
+    let mut held = Internals::of(&node).client_memory().held();
+    held.set(Internals::of(&node).client_memory().bytes_max());
     // Each reply is small enough to run, and together they outgrow the buffer that is not counted.
     let replies = format!("$900\r\n{value}\r\n").repeat(60);
     exchange(&mut stream, &"GETEX k EX 100\r\n".repeat(60), &replies).await;
@@ -258,4 +261,29 @@ async fn expired_values_are_dropped_within_three_seconds() {
     stream.write_all(b"INFO stats\r\nQUIT\r\n").await.expect("the other end reads");
     let stats = rest(&mut stream).await;
     assert!(stats.contains("expired_keys:2000\r\n"), "{stats}");
+}
+
+#[cfg(not(feature = "lua"))]
+#[tokio::test(start_paused = true)]
+async fn scripting_commands_name_the_missing_feature() {
+    const MISSING: &str =
+        "-ERR this node was built without Lua; nothing was done: build it with the Cargo feature `lua`\r\n";
+    let (port, _stopping) = port().await;
+    let mut stream = connect(&port, 1024);
+    let digest = "0".repeat(40);
+    for command in [
+        "EVAL return 0",
+        "EVAL_RO return 1 k",
+        &format!("EVALSHA {digest} 0"),
+        "FCALL f 0",
+        "SCRIPT LOAD return",
+        &format!("SCRIPT EXISTS {digest}"),
+        "SCRIPT FLUSH",
+        "SCRIPT KILL",
+        "SCRIPT DEBUG NO",
+        "FUNCTION LOAD code",
+        "FUNCTION LIST",
+    ] {
+        exchange(&mut stream, &format!("{command}\r\nSET k v\r\n"), &format!("{MISSING}+OK\r\n")).await;
+    }
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use slipring_node::{Node, Span};
+use slipring_node::{Internals, Node, Span};
 use tokio::sync::mpsc::Receiver;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -47,7 +47,8 @@ impl Exporter {
             Sending { node: node.clone(), resource, delivery, stopping: stopping.subscribe() }
         };
         if let Some(target) = config.traces
-            && let Some(queue) = node.traces().open_with(config.sampler, config.batching.waiting_max)
+            && let Some(queue) =
+                Internals::of(node).traces().open_with(config.sampler, config.batching.waiting_max)
         {
             loops.spawn(sending(target).spans(queue, config.batching));
         }
@@ -68,7 +69,7 @@ impl Exporter {
 
 impl Sending {
     async fn metrics(mut self, every: Duration) {
-        let start = self.node.traces().now_us() * 1000;
+        let start = Internals::of(&self.node).traces().now_us() * 1000;
         let mut due = interval(every);
         due.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut is_last = false;
@@ -78,7 +79,7 @@ impl Sending {
                 () = self.stopped() => true,
                 _ = due.tick() => false,
             };
-            let times = metrics::Times { start, now: self.node.traces().now_us() * 1000 };
+            let times = metrics::Times { start, now: Internals::of(&self.node).traces().now_us() * 1000 };
             self.delivery.send(&metrics::message(self.resource.clone(), &self.node.metrics(), times)).await;
         }
     }
@@ -99,7 +100,9 @@ impl Sending {
                 let count = batch.len() as u64;
                 let dropped =
                     self.delivery.send(&spans::message(self.resource.clone(), batch.drain(..))).await;
-                self.node.traces().count_dropped(dropped.map_or(count, |dropped| dropped.min(count)));
+                Internals::of(&self.node)
+                    .traces()
+                    .count_dropped(dropped.map_or(count, |dropped| dropped.min(count)));
             }
         }
     }

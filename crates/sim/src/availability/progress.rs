@@ -4,7 +4,7 @@
 //! of the voters or fills a disk, so neither is ever an excuse.
 
 use slipring_model::{NodeId, PartitionId};
-use slipring_node::{BucketConversions, tombstones_of, waits_of};
+use slipring_node::{BucketConversions, Internals};
 use slipring_ring::reconciler::Wait;
 use slipring_ring::{Holders, Layout, NodeState};
 
@@ -57,7 +57,7 @@ fn ask_for_account(cluster: &mut Cluster<'_>) -> Result<Account, Violation> {
             Some(target) => BucketConversions(&node).progress(target).await.ok().and_then(|now| now.problem),
             None => None,
         };
-        let waits = waits_of(&node).await;
+        let waits = Internals::of(&node).waits().await;
         Account { waits, conversion_problem, purge_waits_for, reasons_against_stop: status.wholeness.reasons }
     })
 }
@@ -163,7 +163,7 @@ fn judge_conversion(layout: &Layout, down: &[NodeId], account: &Account) -> Resu
 
 /// The purge needs every replica, and waits for moves.
 fn judge_purge(layout: &Layout, reachable: &Reachable, account: &Account) -> Result<(), String> {
-    let tombstones: u64 = reachable.0.values().map(tombstones_of).sum();
+    let tombstones: u64 = reachable.0.values().map(|node| Internals::of(node).tombstones()).sum();
     let awaited = &account.purge_waits_for;
     let names_obstacle = awaited.iter().any(|node| !reachable.contains(*node));
     if tombstones > 0 && !layout.is_moving() && !names_obstacle {

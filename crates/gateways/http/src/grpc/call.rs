@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use slipring_model::{BucketId, Error, limits};
-use slipring_node::{CallOptions, Node};
+use slipring_node::{CallOptions, Internals, Node};
 use slipring_service::{Access, Service};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
@@ -65,7 +65,8 @@ impl Call {
     ) -> Result<S::Response, Status> {
         let outcome = if service.access(&request) == Access::Read { UNCHANGED } else { UNKNOWN };
         let (bucket, key) = self.at;
-        let call = node.call_with_ttl(service, bucket, key, request, self.options, self.ttl_start_ms);
+        let call =
+            Internals::of(node).call_with_ttl(service, bucket, key, request, self.options, self.ttl_start_ms);
         finish(self.deadline, outcome, call).await
     }
 

@@ -1,7 +1,7 @@
 //! Publish/subscribe.
 
 use futures::stream::{BoxStream, StreamExt, unfold};
-use slipring_node::{Node, Topic, TopicKind, next_permitted};
+use slipring_node::{Internals, Node, Topic, TopicKind, next_permitted};
 use tonic::{Code, Request, Response, Status};
 
 use super::failure::{failed, invalid, refused};
@@ -35,7 +35,8 @@ impl v1::ChannelsService for Channels {
         if topics.is_empty() {
             return Err(invalid("name at least one channel or pattern"));
         }
-        let inbox = self.0.channels().subscribe(&topics, self.0.client_memory()).map_err(failed)?;
+        let inbox =
+            self.0.channels().subscribe(&topics, Internals::of(&self.0).client_memory()).map_err(failed)?;
         let messages = unfold(Some((self.0.clone(), inbox)), |state| async {
             let (node, mut inbox) = state?;
             Some(match next_permitted(&node, &mut inbox).await {

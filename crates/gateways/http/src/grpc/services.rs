@@ -1,6 +1,6 @@
 //! Requests of any service, as JSON.
 
-use slipring_node::Node;
+use slipring_node::{Internals, Node};
 use tonic::{Request, Response, Status};
 
 use super::call::Call;
@@ -18,13 +18,13 @@ impl v1::ServicesService for Services {
         let (metadata, _, message) = request.into_parts();
         let v1::CallRequest { service, bucket, key, request, options } = message;
         let bucket = if bucket.is_empty() { unnamed_bucket(&self.0, &service) } else { &bucket };
-        self.0.bucket_for(&service, bucket).await.map_err(failed)?;
+        Internals::of(&self.0).bucket_for(&service, bucket).await.map_err(failed)?;
         let call = Call::new(&self.0, &metadata, (bucket, key), options)?;
-        let _held = body::hold_json(&request, self.0.client_memory())?;
+        let _held = body::hold_json(&request, Internals::of(&self.0).client_memory())?;
         let response = call.run_json(&self.0, &service, request.as_bytes()).await?;
         let response = String::from_utf8(response.into()).map_err(|_| wrong_response())?;
         let bytes = response.len();
-        body::response(v1::CallResponse { response }, bytes, self.0.client_memory())
+        body::response(v1::CallResponse { response }, bytes, Internals::of(&self.0).client_memory())
     }
 }
 
@@ -32,5 +32,5 @@ impl v1::ServicesService for Services {
 fn unnamed_bucket(node: &Node, service: &str) -> &'static str {
     let has_default =
         node.layout().bucket_named(DEFAULT).is_some_and(|(_, entry)| entry.policy.service == service);
-    node.own_bucket_name(service).filter(|_| !has_default).unwrap_or(DEFAULT)
+    Internals::of(node).own_bucket_name(service).filter(|_| !has_default).unwrap_or(DEFAULT)
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use slipring_formats::resp::{Command, decimal};
 use slipring_model::{Error, ErrorKind, Parts};
+use slipring_node::Internals;
 use slipring_node::accounts::{Caller, DEFAULT_USER, Denied, Selector, User, rule_as_text, with_caller};
 
 use super::row::{Row, family, row};
@@ -127,7 +128,9 @@ async fn set_user(session: &mut Session, name: &str, rules: Vec<String>) {
     // A client that sets its own password needs no new login.
     let may_be_stored = result.as_ref().err().is_none_or(|error| error.kind == ErrorKind::OutcomeUnknown);
     let (caller, node) = (caller.filter(|caller| may_be_stored && caller.name() == name), &session.node);
-    if let Some(caller) = caller.and_then(|caller| node.accounts().confirm(&caller, node.wall_ms())) {
+    if let Some(caller) =
+        caller.and_then(|caller| Internals::of(&node).accounts().confirm(&caller, node.wall_ms()))
+    {
         login::accept(session, caller);
     }
     login::end_change(session);
@@ -173,7 +176,7 @@ fn delete<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, (
 /// The user with the name in an argument.
 fn user_in(session: &Session, command: &Command, at: usize) -> Option<Arc<User>> {
     let name = argument(command, at);
-    session.node.accounts().users().get(std::str::from_utf8(&name).ok()?).cloned()
+    Internals::of(&session.node).accounts().users().get(std::str::from_utf8(&name).ok()?).cloned()
 }
 
 fn dry_run(session: &mut Session, command: &Command) {
@@ -261,7 +264,7 @@ fn permissions(selector: &Selector, writer: &mut Writer) {
 }
 
 fn list(session: &mut Session, _command: &Command) {
-    let users = session.node.accounts().users();
+    let users = Internals::of(&session.node).accounts().users();
     let lines: Vec<_> = users.iter().map(|(name, user)| format!("user {name} {user}")).collect();
     session.writer.bulks(&lines);
 }
@@ -315,7 +318,7 @@ fn log_entry(entry: &Denial, now_ms: u64, writer: &mut Writer) {
 }
 
 fn users(session: &mut Session, _command: &Command) {
-    let users = session.node.accounts().users();
+    let users = Internals::of(&session.node).accounts().users();
     session.writer.bulks(&users.keys().collect::<Vec<_>>());
 }
 

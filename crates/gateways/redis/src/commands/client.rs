@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use slipring_formats::resp::{Command, decimal};
 use slipring_model::NodeId;
-use slipring_node::Held;
+use slipring_node::{Held, Internals};
 use tokio::time::Instant;
 
 use super::row::{Row, family, row};
@@ -170,7 +170,7 @@ fn kept(session: &Session, name: &[u8]) -> Result<Bytes, String> {
             &self.name
         }
     }
-    let held = session.node.client_memory().hold(name.len().saturating_sub(SHORT_NAME_BYTES));
+    let held = Internals::of(&session.node).client_memory().hold(name.len().saturating_sub(SHORT_NAME_BYTES));
     let held = held.map_err(|error| error_text(&error))?;
     Ok(Bytes::from_owner(Counted { name: name.to_vec(), _held: held }))
 }
@@ -343,8 +343,10 @@ async fn kill(session: &mut Session, command: &Command) {
         Ok(filter) => filter,
         Err(error) => return session.writer.error(error),
     };
-    if let Some(user) =
-        filter.user.as_ref().filter(|user| !session.node.accounts().users().contains_key(*user))
+    if let Some(user) = filter
+        .user
+        .as_ref()
+        .filter(|user| !Internals::of(&session.node).accounts().users().contains_key(*user))
     {
         return session.writer.error([b"ERR No such user '", shown(user.as_bytes()), b"'"].concat());
     }

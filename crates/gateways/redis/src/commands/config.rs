@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use slipring_formats::resp::{Command, decimal};
 use slipring_model::{KeyEvents, Pattern, UnknownClass, limits};
+use slipring_node::Internals;
 use slipring_ring::Command::SelectKeyEvents;
 
 use super::info::memory_policy;
@@ -98,7 +99,9 @@ static SETTINGS: &[Setting] = &[
         |server, limit| server.clients.set_limit(usize::try_from(limit).unwrap_or(usize::MAX)),
     ),
     fixed("maxmemory", |session| session.node.spaces().1.limit.to_string()),
-    fixed("maxmemory-clients", |session| session.node.client_memory().bytes_max().to_string()),
+    fixed("maxmemory-clients", |session| {
+        Internals::of(&session.node).client_memory().bytes_max().to_string()
+    }),
     fixed("maxmemory-policy", |session| memory_policy(session).to_owned()),
     Setting {
         name: "notify-keyspace-events",

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use slipring_formats::resp::{Command, decimal};
+use slipring_node::Internals;
 use slipring_node::accounts::DEFAULT_USER;
 
 use super::row::{Row, row};
@@ -118,7 +119,7 @@ fn select(context: &mut dyn Context, command: &[Bytes]) {
 fn auth<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()> {
     Box::pin(async move {
         let (name, password) = match command.len() {
-            2 if session.node.accounts().anonymous("").is_some() => {
+            2 if Internals::of(&session.node).accounts().anonymous("").is_some() => {
                 return session.writer.error(
                     "ERR AUTH <password> called without any password configured for the default user. Are you sure \
                      your configuration is correct?",

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use slipring_formats::resp::{Command, Element, Elements, decimal};
 use slipring_model::{BucketId, Error, ErrorKind};
-use slipring_node::BucketLabels;
+use slipring_node::{BucketLabels, Internals};
 use slipring_tasks::run_for;
 
 use super::row::{Row, row};
@@ -177,8 +177,7 @@ async fn find_target(session: &mut Session, command: &Command, word: &[u8]) -> R
     }
     login::check_in(session, target, command)?;
     for (number, bucket) in [(session.database.number(), session.bucket), (number, target)] {
-        session
-            .node
+        Internals::of(&session.node)
             .check_collections(bucket)
             .map_err(|problem| format!("ERR the command cannot use database {number}, because {problem}"))?;
     }

@@ -9,8 +9,7 @@ use bytes::Bytes;
 use slipring_formats::rdb::{self, Invalid};
 use slipring_formats::resp::Command;
 use slipring_model::Pattern;
-use slipring_node::Held;
-use slipring_scripts::{COMPILED_GROWTH, Function, Library};
+use slipring_node::{Held, Internals};
 use slipring_service::keyspace::OWN_RECORD_KEY;
 use slipring_tasks::block_in_place;
 
@@ -18,6 +17,7 @@ use super::row::{Row, family, row};
 use super::scripts::{self, KILLS, READ, RUNS, WRITTEN};
 use super::{argument, help_row, shown, too_many, word};
 use crate::executor::message::{Request, Response, Script, Task};
+use crate::lua::{COMPILED_GROWTH, Function, Library, MEMORY_BYTES_MAX};
 use crate::reply::error_text;
 use crate::server::scripts::Functions;
 use crate::session::Handler::{self, Wait};
@@ -225,7 +225,7 @@ fn code_bytes(libraries: &[Library]) -> usize {
 
 /// Counts memory that a command keeps while it waits.
 fn hold(session: &Session, bytes: usize) -> Result<Held, String> {
-    slipring_node::budget_of(&session.node).execution().hold(bytes).map_err(|error| error_text(&error))
+    Internals::of(&session.node).budget().execution().hold(bytes).map_err(|error| error_text(&error))
 }
 
 fn payload_of(libraries: &[Library]) -> Vec<u8> {
@@ -236,8 +236,8 @@ fn payload_of(libraries: &[Library]) -> Vec<u8> {
 fn load_library(session: &Session, code: Bytes) -> Result<Library, String> {
     /// The top level gets the available memory divided by this. Its need is unknown, and other requests run beside it.
     const SHARE: usize = 4;
-    let pool = slipring_node::budget_of(&session.node).execution();
-    let granted = (pool.available() / SHARE).min(slipring_scripts::MEMORY_BYTES_MAX);
+    let pool = Internals::of(&session.node).budget().execution();
+    let granted = (pool.available() / SHARE).min(MEMORY_BYTES_MAX);
     let _held = hold(session, granted + COMPILED_GROWTH * code.len())?;
     block_in_place(|| Library::load_within(code, granted))
 }
@@ -245,7 +245,7 @@ fn load_library(session: &Session, code: Bytes) -> Result<Library, String> {
 fn libraries_in(session: &Session, payload: &[u8]) -> Result<Vec<Library>, String> {
     const BYTES_MAX: usize = 2 * LIBRARIES_BYTES_MAX;
     // A short payload can be compressed code of that size.
-    let pool = slipring_node::budget_of(&session.node).execution();
+    let pool = Internals::of(&session.node).budget().execution();
     let room = (pool.available() / COMPILED_GROWTH).max(2 * payload.len()).min(BYTES_MAX);
     let codes = rdb::restore_libraries(payload, room).map_err(|invalid| match invalid {
         Invalid::Checksum => "ERR DUMP payload version or checksum are wrong".to_owned(),

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use slipring_model::Room;
 use slipring_model::bucket::OnFull;
-use slipring_node::process;
+use slipring_node::{Internals, process};
 
 use crate::REDIS_VERSION;
 use crate::executor::keyless::{Context, Fields};
@@ -143,7 +143,7 @@ fn human(bytes: u64) -> String {
 
 fn memory(session: &Session) -> Vec<(&'static str, String)> {
     let ((_, buckets), clients, resident) =
-        (session.node.spaces(), session.node.client_memory(), resident_bytes());
+        (session.node.spaces(), Internals::of(&session.node).client_memory(), resident_bytes());
     // The memory of a strong bucket is in memtables, caches and logs, which only the size of the process adds up.
     let is_strong = session.node.shard_count(session.bucket).is_some();
     let used = if is_strong { resident } else { buckets.used + clients.bytes() as u64 };

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use slipring_formats::resp::{Command, decimal};
 use slipring_model::{BucketId, Cursor, Error, Mutant, Parts, Pattern, Position, limits};
+use slipring_node::Internals;
 
 use super::row::{Row, row};
 use super::{NOT_INTEGER, SYNTAX, argument, word};
@@ -71,7 +72,7 @@ fn flush<'s>(session: &'s mut Session, command: &'s Command, takes_all: bool) ->
             return session.writer.error(SYNTAX);
         }
         let mut buckets = if takes_all { session.buckets() } else { vec![session.bucket] };
-        buckets.retain(|bucket| !takes_all || !session.node.is_application_bucket(*bucket));
+        buckets.retain(|bucket| !takes_all || !Internals::of(&session.node).is_application_bucket(*bucket));
         // This comes first, so that only keys that a client reads during the flush get a message of their own.
         session.server.tracking.announce_flush();
         match clear_buckets(session, buckets, Parts::default()).await {
@@ -142,7 +143,9 @@ fn scan<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()>
         };
         let region = session.region();
         let scanned = match filter.needs_quorum {
-            true => session.node.scan_quorum(session.bucket, &region, cursor, filter.count).await,
+            true => {
+                Internals::of(&session.node).scan_quorum(session.bucket, &region, cursor, filter.count).await
+            }
             false => session.node.scan_region(session.bucket, &region, cursor, filter.count).await,
         };
         match scanned {
@@ -211,7 +214,7 @@ fn keys<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()>
             }
             if !session.count_values(bytes) {
                 session.count_values(0);
-                let error = session.node.client_memory().refusal();
+                let error = Internals::of(&session.node).client_memory().refusal();
                 return session.writer.error(error_text(&error));
             }
             if cursor.is_start() {

@@ -1,6 +1,7 @@
 //! MEMORY: the memory usage of a key and of the node.
 
 use bytes::Bytes;
+use slipring_node::Internals;
 
 use super::row::{Row, family, row};
 use super::{help_row, info};
@@ -34,7 +35,7 @@ const TELLS: u64 = ALL_SHARDS | SPECIAL_RESPONSE | VARYING;
 fn doctor(context: &mut dyn Context, _command: &[Bytes]) {
     let Some(node) = context.node() else { return };
     let (_, buckets) = node.spaces();
-    let text = match (node.client_memory().refused(), buckets.used > buckets.limit / 10 * 9) {
+    let text = match (Internals::of(&node).client_memory().refused(), buckets.used > buckets.limit / 10 * 9) {
         (_, true) => "Buckets in memory use more than 90% of their limit; see `slipring status`.\n",
         (1.., _) => {
             "The memory for clients was full, and the node refused requests; see clients_memory in `slipring config`.\n"
@@ -57,7 +58,7 @@ fn stats(context: &mut dyn Context, _command: &[Bytes]) {
     let (_, buckets) = node.spaces();
     let figures = [
         ("total.allocated", info::resident_bytes()),
-        ("clients.normal", node.client_memory().bytes() as u64),
+        ("clients.normal", Internals::of(&node).client_memory().bytes() as u64),
         ("dataset.bytes", buckets.used),
     ];
     context.writer().map(figures.len());

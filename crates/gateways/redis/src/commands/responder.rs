@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
 use slipring_model::{Error, ErrorKind};
-use slipring_node::{Application, Node};
+use slipring_node::{Application, Internals, Node};
 use slipring_service::RedisReply;
 use slipring_tasks::run_for;
 
@@ -22,7 +22,7 @@ impl Responder {
     /// Answers for a server until the result is dropped.
     pub(crate) fn register(node: &Node, server: &Arc<Server>) -> Arc<Self> {
         let responder = Arc::new(Self { node: node.clone(), server: Arc::clone(server) });
-        node.add_application(&responder);
+        Internals::of(node).add_application(&responder);
         responder
     }
 

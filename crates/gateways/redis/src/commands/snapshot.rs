@@ -10,7 +10,7 @@ use futures::future::join_all;
 use slipring_formats::rdb::FileWriter;
 use slipring_formats::resp::Command;
 use slipring_model::{BucketId, Cursor, Error, ErrorKind, limits};
-use slipring_node::{CallOptions, Node, Region};
+use slipring_node::{CallOptions, Internals, Node, Region};
 
 use super::row::{Row, row};
 use super::{SYNTAX, functions, word};
@@ -74,9 +74,9 @@ fn sync(session: &mut Session, _command: &Command) {
         return session.writer.error("ERR use the plain Redis port of any node: its RDB file has all keys");
     }
     let layout = session.node.layout();
-    let of_keys = layout
-        .visible_buckets()
-        .filter(|(id, entry)| entry.policy.service == "kv" && !session.node.is_application_bucket(**id));
+    let of_keys = layout.visible_buckets().filter(|(id, entry)| {
+        entry.policy.service == "kv" && !Internals::of(&session.node).is_application_bucket(**id)
+    });
     asked.snapshot = Some(Box::new(Snapshot {
         file: FileWriter::new(Vec::new(), io::empty()),
         mark: format!("{:040x}", fastrand::u128(..)),
@@ -176,7 +176,9 @@ impl Snapshot {
                 }
             }
         } else if let Some(cursor) = self.cursor {
-            let page = node.scan_quorum(bucket, &Region::whole(), cursor, limits::PAGE_RECORDS_MAX).await?;
+            let page = Internals::of(node)
+                .scan_quorum(bucket, &Region::whole(), cursor, limits::PAGE_RECORDS_MAX)
+                .await?;
             self.cursor = Some(page.cursor).filter(|next| !next.is_start());
             self.keys = page.keys;
         } else {
@@ -189,7 +191,7 @@ impl Snapshot {
 
 /// The payload of a key, and its expiry. `None` if the key is gone.
 async fn dump(node: &Node, bucket: BucketId, key: &Bytes) -> Result<Option<(Bytes, Option<u64>)>, Error> {
-    node.check_collections(bucket).map_err(|problem| {
+    Internals::of(node).check_collections(bucket).map_err(|problem| {
         Error::new(ErrorKind::Invalid, format!("the bucket cannot be dumped, because {problem}"))
     })?;
     // One transaction reads both, or the file could pair the value of one write with the expiry of another.

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use slipring_formats::resp::{Command, decimal};
+use slipring_node::Internals;
 use slipring_node::accounts::Caller;
 
 use super::{NOT_INTEGER, SYNTAX, shown, word};
@@ -170,7 +171,8 @@ fn begin(session: &mut Session, options: Options) {
     prefixes.dedup();
     redirect.iter().for_each(|client| client.activity.tracking.is_target.store(true, Relaxed));
     let receiver = redirect.as_ref().map(Arc::downgrade);
-    if session.server.tracking.add(listener, session.node.client_memory(), prefixes, receiver) {
+    if session.server.tracking.add(listener, Internals::of(&session.node).client_memory(), prefixes, receiver)
+    {
         slipring_tasks::spawn(watch_changes(Arc::downgrade(&session.server), session.node.clone()));
     }
     session.pushes.tracking = Some(mode);

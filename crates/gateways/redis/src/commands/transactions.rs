@@ -1,6 +1,7 @@
 //! Commands for transactions.
 
 use slipring_formats::resp::Command;
+use slipring_node::Internals;
 
 use super::row::{Row, row};
 use crate::session::Handler::{Now, Wait};
@@ -48,7 +49,7 @@ fn multi(session: &mut Session, _command: &Command) {
 fn exec(session: &mut Session, _command: &Command) {
     match session.transaction.execute() {
         Ok(count) => {
-            session.node.count_transaction();
+            Internals::of(&session.node).count_transaction();
             // In a strong bucket, the reply depends on the outcome.
             if !session.is_transaction_strong() {
                 session.writer.array(count);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use slipring_formats::resp::{Digits, Element, Elements};
 use slipring_model::{BucketId, Error, ErrorKind};
 use slipring_node::accounts::{current_caller, with_all_rights};
-use slipring_node::{CallOptions, Node};
+use slipring_node::{CallOptions, Internals, Node};
 use tokio::time::{Instant, timeout};
 
 use super::message::{Request, Response, Task};
@@ -53,10 +53,11 @@ pub async fn run_command(
         );
         return Err(Error::new(ErrorKind::Forbidden, message));
     }
-    node.check_collections(bucket)
+    Internals::of(node)
+        .check_collections(bucket)
         .map_err(|problem| invalid(format!("the bucket has no collections, because {problem}")))?;
     let key = words.get(1).cloned().unwrap_or_default();
-    let wake_up = spec.has(BLOCKING).then(|| node.waiter());
+    let wake_up = spec.has(BLOCKING).then(|| Internals::of(node).waiter());
     let began = Instant::now();
     let mut is_retry = false;
     loop {

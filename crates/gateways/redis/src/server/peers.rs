@@ -7,7 +7,7 @@ use futures::stream::{FuturesUnordered, Stream};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use slipring_model::NodeId;
-use slipring_node::Node;
+use slipring_node::{Internals, Node};
 use slipring_ring::{Layout, NodeState};
 
 /// The name under which the node routes the questions.
@@ -74,7 +74,11 @@ pub(crate) fn ask<A: DeserializeOwned>(
         let question = encoded.get_or_insert_with(|| encode(question)).clone();
         answers.push(async move {
             // The node reports its own timeout as any other failure, so this shorter one tells them apart.
-            let asked = node.ask_application((peer, APPLICATION), (question, Bytes::new()), 2 * TIMEOUT);
+            let asked = Internals::of(&node).ask_application(
+                (peer, APPLICATION),
+                (question, Bytes::new()),
+                2 * TIMEOUT,
+            );
             let answer = match tokio::time::timeout(TIMEOUT, asked).await {
                 Ok(Ok(bytes)) => postcard::from_bytes(&bytes).map_err(|_| NoAnswer::Failed),
                 Ok(Err(_)) => Err(NoAnswer::Failed),

@@ -9,7 +9,9 @@ use std::mem::take;
 
 use bytes::Bytes;
 use slipring_model::{Error, ErrorKind};
-use slipring_node::{Address, Mailbox, RequestDelivery as Delivery, begin_sequence, submit_to_batch};
+use slipring_node::{
+    Address, Internals, Mailbox, RequestDelivery as Delivery, begin_sequence, submit_to_batch,
+};
 
 use super::Session;
 use super::rules::KeyGroup;
@@ -154,7 +156,7 @@ impl Session {
             if let Some(key) = key {
                 // The batch itself counts as its first write, or else as its first read.
                 let is_read = request.is_read || batch.requests.iter().all(|earlier| earlier.is_read);
-                self.node.note_shared_use(self.bucket, key, is_read);
+                Internals::of(&self.node).note_shared_use(self.bucket, key, is_read);
             }
             batch.bytes += request.bytes();
             if batch.requests.len() == 1 {
@@ -221,7 +223,7 @@ impl Session {
         // The only copy runs its requests one after another, so its scripts would use up the timeouts of other requests.
         let delays_others = !batch.is_for_shard
             && requests.iter().any(is_script)
-            && !self.node.gains_from_batch(self.bucket, &batch.key);
+            && !Internals::of(&self.node).gains_from_batch(self.bucket, &batch.key);
         if delays_others && next == Next::WritingScript {
             begin_sequence(&mut pipeline.requests);
         }

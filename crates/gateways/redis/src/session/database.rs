@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use slipring_formats::resp::decimal;
 use slipring_model::{BucketId, Error, ErrorKind, limits};
-use slipring_node::{BucketConversions, BucketLabels, Node, note_resolved};
+use slipring_node::{BucketConversions, BucketLabels, Internals, Node, note_resolved};
 use slipring_ring::Layout;
 use slipring_tasks::warn_limited;
 use tokio::time::Instant;
@@ -203,7 +203,8 @@ impl Session {
         self.database.is_unopened = found.is_none() && self.database.number < databases.count();
         let is_of_service = |bucket: &BucketId| {
             layout.buckets().get(bucket).is_some_and(|entry| {
-                self.node.own_bucket_name(&entry.policy.service) == Some(entry.name.to_string().as_str())
+                Internals::of(&self.node).own_bucket_name(&entry.policy.service)
+                    == Some(entry.name.to_string().as_str())
             })
         };
         let relabeled = layout.label_fences().running().into_iter().flat_map(|fence| &fence.buckets);

@@ -10,7 +10,7 @@ use std::mem::take;
 use bytes::Bytes;
 use slipring_formats::resp::Command;
 use slipring_model::{Error, ErrorKind, limits};
-use slipring_node::Transaction;
+use slipring_node::{Internals, Transaction};
 
 use super::pipeline::PendingReply;
 use super::watch::Watched;
@@ -60,7 +60,7 @@ impl Session {
             done += self.run(commands.split_at_mut(done).1).await.commands;
         }
         let transaction = self.end_collecting();
-        match self.node.traces().begin_request(None, || "exec".to_owned()) {
+        match Internals::of(&self.node).traces().begin_request(None, || "exec".to_owned()) {
             None => transaction.run(),
             Some(span) => {
                 span.within(async { transaction.run() }).await;
@@ -160,7 +160,7 @@ impl Session {
         for ((_, key), revision) in watched.keys {
             transaction.unless_changed(key, revision);
         }
-        match self.node.traces().begin_request(None, || "exec".to_owned()) {
+        match Internals::of(&self.node).traces().begin_request(None, || "exec".to_owned()) {
             None => transaction.commit().await?,
             Some(span) => span.within(async { transaction.commit().await }).await?,
         }
@@ -215,7 +215,9 @@ impl Session {
             return options.stays_in(self.database.number());
         }
         spec.needs_executor()
-            || spec.service.is_some_and(|service| self.node.bucket_instead(service, self.bucket).is_none())
+            || spec.service.is_some_and(|service| {
+                Internals::of(&self.node).bucket_instead(service, self.bucket).is_none()
+            })
     }
 }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use slipring_formats::resp::{Command, Sink};
 use slipring_model::{Error, Parts};
-use slipring_node::{Call, WakeUp};
+use slipring_node::{Call, Internals, WakeUp};
 use smallvec::SmallVec;
 
 use super::pipeline::Source;
@@ -176,7 +176,9 @@ impl Session {
             && response.flushes_all()
         {
             let mut others = self.buckets();
-            others.retain(|bucket| *bucket != self.bucket && !self.node.is_application_bucket(*bucket));
+            others.retain(|bucket| {
+                *bucket != self.bucket && !Internals::of(&self.node).is_application_bucket(*bucket)
+            });
             let mut parts = Parts::default();
             parts.note_done();
             if let Err(error) = Box::pin(clear_buckets(self, others, parts)).await {
@@ -248,7 +250,7 @@ impl Session {
         if let Err(refusal) = self.rules.grouping.group_of(keys(spec, command)) {
             return self.writer.error(refusal);
         }
-        let wake_up = self.node.waiter();
+        let wake_up = Internals::of(&self.node).waiter();
         let waiting = Waiting { wake_up: &wake_up, is_retry: false };
         match Response::only(self.attempt(spec, command, Some(waiting)).await) {
             Ok(mut nothing @ Response { blocked: Some(_), .. }) => {

@@ -7,7 +7,7 @@ use std::slice::ChunksExact;
 
 use bytes::Bytes;
 use slipring_model::{BucketId, Error, ErrorKind, Parts, limits};
-use slipring_node::{RedisAnswer, RedisOutcome, RedisTarget, ServiceCommand, add_transaction};
+use slipring_node::{Internals, RedisAnswer, RedisOutcome, RedisTarget, ServiceCommand, add_transaction};
 use slipring_service::RedisReply;
 
 use super::pipeline::Source;
@@ -77,7 +77,7 @@ impl Session {
             return self.writer.error("ERR the key is longer than 4096 bytes");
         }
         self.submit_earlier_batches();
-        let own_bucket = self.node.bucket_instead(service, self.bucket);
+        let own_bucket = Internals::of(&self.node).bucket_instead(service, self.bucket);
         if spec.has(ALL_OR_NONE) {
             return match self.find_bucket(service, own_bucket).await {
                 Ok(bucket) => self.request_all_or_none(bucket, spec, service, requests),
@@ -109,7 +109,7 @@ impl Session {
         let Some(name) = own else { return Ok(self.bucket) };
         // Earlier commands must not wait for the creation.
         self.pipeline.requests.run();
-        let bucket = self.node.bucket_for(service.service, name).await?;
+        let bucket = Internals::of(&self.node).bucket_for(service.service, name).await?;
         bucket.ok_or_else(|| Error::unavailable("the bucket of the service is missing; nothing was done"))
     }
 
@@ -141,8 +141,8 @@ impl Session {
             }
             if is_pending && may_wait {
                 let running = fan_out.answers.len() - fan_out.ready;
-                let is_full =
-                    running >= window || running >= REQUESTS_AT_ONCE_IF_BUSY && self.node.is_load_high();
+                let is_full = running >= window
+                    || running >= REQUESTS_AT_ONCE_IF_BUSY && Internals::of(&self.node).is_load_high();
                 // A write that is refused once runs later. So a second write to its key must wait for it.
                 if is_full
                     || is_write && arguments.first().is_some_and(|key| self.pipeline.in_flight.is_busy(key))
@@ -206,7 +206,7 @@ impl Session {
         for arguments in in_order.values() {
             let target =
                 RedisTarget { bucket, options: &options, transaction: Some(&mut *transaction), turn: None };
-            match self.node.call_redis(service, target, arguments) {
+            match Internals::of(&self.node).call_redis(service, target, arguments) {
                 // The arguments are wrong, so nothing runs.
                 RedisAnswer::Ready(refused) => {
                     transaction.remove_last(answers.len());

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use slipring_formats::resp::Command;
 use slipring_model::{BucketId, Mutant};
 use slipring_node::accounts::{Accounts, Caller, DEFAULT_USER, Denied, LoginError};
-use slipring_node::{Node, TopicKind};
+use slipring_node::{Internals, Node, TopicKind};
 
 use super::{Session, quota, topics};
 use crate::admit::{Origin, Rejection, admit};
@@ -74,7 +74,7 @@ pub(crate) fn host(address: &str) -> &str {
 pub(crate) fn renew(session: &mut Session) {
     let login = &session.choices.login;
     let can_end = login.caller.as_ref().is_some_and(|caller| caller.expires_at_ms().is_some());
-    if can_end || login.revision != session.node.accounts().revision() {
+    if can_end || login.revision != Internals::of(&session.node).accounts().revision() {
         read_again(session);
     }
 }
@@ -84,7 +84,7 @@ fn read_again(session: &mut Session) {
     let login = &mut session.choices.login;
     let is_first = login.revision == 0 && !login.has_logged_in;
     let before = login.caller.clone().filter(|_| client.receives_pushes());
-    login.renew(node.accounts(), &client.ends.peer, || node.wall_ms());
+    login.renew(Internals::of(&node).accounts(), &client.ends.peer, || node.wall_ms());
     if let Some(caller) = login.caller.as_ref().filter(|_| is_first) {
         client.relabel(|label| label.caller = Some(Arc::clone(caller)));
     }
@@ -207,7 +207,8 @@ pub(crate) fn check(
 
 /// The bucket in which a command runs.
 fn bucket_of(session: &Session, spec: &Spec) -> BucketId {
-    let instead = spec.service.and_then(|service| session.node.bucket_instead(service, session.bucket));
+    let instead =
+        spec.service.and_then(|service| Internals::of(&session.node).bucket_instead(service, session.bucket));
     // A bucket that does not exist yet is in no rule.
     instead.map_or(session.bucket, |name| session.node.bucket_named(name).unwrap_or(BucketId(u32::MAX)))
 }
@@ -223,7 +224,7 @@ fn note(session: &Session, user: &str, reason: Reason, object: Vec<u8>) {
 /// Logs the client of a session in.
 pub(crate) async fn log_in(session: &mut Session, name: &[u8], password: &[u8]) -> Result<(), String> {
     let address = host(&session.registration.client.ends.peer).to_owned();
-    let accounts = session.node.accounts();
+    let accounts = Internals::of(&session.node).accounts();
     let (name, token) = (String::from_utf8_lossy(name), std::str::from_utf8(password).ok());
     let logged_in = match token.filter(|token| accounts.names_token(token)) {
         Some(token) => {
@@ -276,12 +277,13 @@ pub(crate) fn end_revoked(server: &crate::server::Server, node: &Node) {
     let now_ms = node.wall_ms();
     for client in server.clients.open() {
         let caller = client.label().caller.filter(|caller| !caller.is_anonymous());
-        let is_revoked = caller.is_some_and(|caller| node.accounts().renew(&caller, now_ms).is_none());
+        let is_revoked =
+            caller.is_some_and(|caller| Internals::of(node).accounts().renew(&caller, now_ms).is_none());
         if is_revoked && !client.activity.is_changing_users.load(Relaxed) {
             client.end(Closing::Revoked);
         } else if client.receives_pushes() {
             // An empty line wakes the connection, and sends nothing.
-            client.push(&Bytes::new(), node.client_memory());
+            client.push(&Bytes::new(), Internals::of(node).client_memory());
         }
     }
 }

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use slipring_formats::resp::Command;
 use slipring_model::limits;
+use slipring_node::Internals;
 
 use super::subscriptions::Subscribed;
 use super::{Session, login};
@@ -132,7 +133,7 @@ impl Session {
 
     fn send_to_monitors(&self, client: &str, words: &[Bytes]) {
         let line = monitors::line(self.node.wall_ms(), self.database.number(), client, words);
-        self.server.monitors.send(&line, self.node.client_memory());
+        self.server.monitors.send(&line, Internals::of(&self.node).client_memory());
     }
 
     /// Whether the response to a script must list its calls.

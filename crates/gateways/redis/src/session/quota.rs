@@ -4,6 +4,7 @@
 //! would run in the wrong bucket, or outside its transaction.
 
 use slipring_model::{Error, ErrorKind};
+use slipring_node::Internals;
 
 use super::{Memory, Session, login};
 use crate::reply::error_text;
@@ -67,7 +68,9 @@ pub(crate) fn end_refusals(session: &mut Session) {
 
 /// Counts the connection and its memory for its present user. If the user has too many connections, this one closes.
 pub(crate) fn take_seat(session: &mut Session) -> Result<(), String> {
-    let (Some(quotas), Some(caller)) = (session.node.quotas(), session.choices.login.caller()) else {
+    let (Some(quotas), Some(caller)) =
+        (Internals::of(&session.node).quotas(), session.choices.login.caller())
+    else {
         return Ok(());
     };
     if session.memory.seat.as_ref().is_some_and(|seat| seat.user() == caller.name()) {

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use slipring_model::limits;
-use slipring_node::{Held, REQUEST_BYTES};
+use slipring_node::{Held, Internals, REQUEST_BYTES};
 
 use super::Session;
 use crate::reply::error_text;
@@ -59,7 +59,7 @@ impl Session {
         let total = memory.bytes + bytes;
         if total > FREE_BYTES {
             let held =
-                memory.held.get_or_insert_with(|| slipring_node::budget_of(&self.node).execution().held());
+                memory.held.get_or_insert_with(|| Internals::of(&self.node).budget().execution().held());
             if !held.try_set(total - FREE_BYTES) {
                 return Err(error_text(&held.refusal()));
             }

@@ -10,7 +10,7 @@ use std::hash::BuildHasher;
 
 use foldhash::fast::RandomState;
 use slipring_model::BucketId;
-use slipring_node::CallOptions;
+use slipring_node::{CallOptions, Internals};
 
 use super::batches::BatchId;
 use super::rules::Grouping;
@@ -95,7 +95,7 @@ impl Session {
     #[inline(always)]
     pub(super) fn destination(&self, spec: &Spec) -> Destination {
         if let Some(service) = spec.service.filter(|service| service.own_bucket.is_some())
-            && let Some(name) = self.node.bucket_instead(service, self.bucket)
+            && let Some(name) = Internals::of(&self.node).bucket_instead(service, self.bucket)
         {
             let bucket = self.node.bucket_named(name);
             return Destination {
@@ -257,7 +257,7 @@ impl Session {
     /// On a busy node, each connection has one request at a time.
     #[inline]
     fn unless_overloaded(&self, handler: Handler) -> Option<Handler> {
-        (!self.node.is_load_high()).then_some(handler)
+        (!Internals::of(&self.node).is_load_high()).then_some(handler)
     }
 
     /// Whether string commands on one key would wait for each other, and a batch would spare them that.
@@ -268,6 +268,6 @@ impl Session {
             && self.pipeline.in_flight.is_busy(key)
             && later.iter().filter(|other| other.position == command.position).count() >= HOT_COMMANDS_MIN
             && self.choices.options == CallOptions::default()
-            && self.node.gains_from_batch(self.bucket, key)
+            && Internals::of(&self.node).gains_from_batch(self.bucket, key)
     }
 }

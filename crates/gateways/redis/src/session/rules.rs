@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use slipring_model::{BucketId, Slot};
-use slipring_node::Node;
+use slipring_node::{Internals, Node};
 
 use crate::spec::{Spec, keys};
 
@@ -40,7 +40,7 @@ impl BucketRules {
     pub(super) fn of(node: &Node, bucket: BucketId) -> Self {
         let grouping = Grouping::of(node, bucket);
         let is_atomic = grouping != Grouping::Slots;
-        let without_executor = node.check_collections(bucket).err();
+        let without_executor = Internals::of(node).check_collections(bucket).err();
         let has_pages = is_atomic && without_executor.is_none();
         let reaches_all_keys = has_pages && grouping == Grouping::Shards(1);
         Self { grouping, is_atomic, without_executor, has_pages, reaches_all_keys }

@@ -6,7 +6,7 @@
 //! Invariant: nothing waits within a burst, so what it has read stays true for all its commands.
 
 use slipring_model::Mutant;
-use slipring_node::{Arrival, OpenSpan};
+use slipring_node::{Arrival, Internals, OpenSpan};
 
 use super::pipeline::{Fate, Source};
 use super::route::Obstacle;
@@ -56,7 +56,7 @@ impl Session {
         if progress.obstacle.is_some() {
             return None;
         }
-        let is_traced = self.node.traces().is_open();
+        let is_traced = Internals::of(&self.node).traces().is_open();
         let output_max = self.writer.out.len() + SMALL_BYTES;
         let mut arrival = None;
         while let [command, later @ ..] = commands {
@@ -160,7 +160,7 @@ impl Session {
         if self.transaction.collected.is_some() || spec.facts.is_exec {
             return None;
         }
-        self.node.traces().begin_request(None, || spec.name.clone()).map(Box::new)
+        Internals::of(&self.node).traces().begin_request(None, || spec.name.clone()).map(Box::new)
     }
 
     /// Starts a command, which writes its reply or defers it. Returns `false`, without any effect, if that needs a future.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use slipring_model::{Error, limits};
-use slipring_node::{Arrival, RedisAnswer, RedisOutcome, RedisTarget, RedisTurn, ServiceCommand};
+use slipring_node::{Arrival, Internals, RedisAnswer, RedisOutcome, RedisTarget, RedisTurn, ServiceCommand};
 use slipring_service::RedisReply;
 use slipring_tasks::run_for;
 
@@ -38,7 +38,7 @@ impl Session {
                 Some(RedisTurn { turn: &mut self.pipeline.requests, arrival, position: command.position });
             let target =
                 RedisTarget { bucket: self.bucket, options: &self.choices.options, transaction: None, turn };
-            self.node.call_redis(service, target, arguments)
+            Internals::of(&self.node).call_redis(service, target, arguments)
         } else {
             self.request(spec, service, arguments)
         };
@@ -101,7 +101,7 @@ impl Session {
                 position: None,
             }),
         };
-        run_for(bytes, || self.node.call_redis(service, target, arguments))
+        run_for(bytes, || Internals::of(&self.node).call_redis(service, target, arguments))
     }
 
     /// Notes a pending request, whose key is the first of its arguments.

@@ -6,7 +6,7 @@
 //! Invariant: no write begins between a stall and its review.
 
 use slipring_model::Error;
-use slipring_node::{Node, StallCounts, is_waking, stalls_of};
+use slipring_node::{Internals, Node, StallCounts};
 
 use crate::executor::message::Request;
 use crate::spec::Spec;
@@ -32,31 +32,33 @@ pub(crate) struct Staleness {
 
 impl Staleness {
     pub(super) fn new(node: &Node) -> Self {
-        Self { known: stalls_of(node).counts(), reviewed_pauses: 0, stale: None }
+        Self { known: Internals::of(node).stalls().counts(), reviewed_pauses: 0, stale: None }
     }
 
     /// Whether the node has counted a stall that is new to this connection.
     #[inline]
     pub(crate) fn has_new_stall(&self, node: &Node) -> bool {
-        stalls_of(node).counts() != self.known
+        Internals::of(node).stalls().counts() != self.known
     }
 
     /// As [`Self::has_new_stall`], for pauses alone.
     #[inline]
     pub(crate) fn has_new_pause(&self, node: &Node) -> bool {
-        stalls_of(node).counts().pauses != self.known.pauses
+        Internals::of(node).stalls().counts().pauses != self.known.pauses
     }
 
     /// Notes that the connection was idle during the new stalls.
     #[inline]
     pub(crate) fn skip_stalls(&mut self, node: &Node) {
-        self.known = stalls_of(node).counts();
+        self.known = Internals::of(node).stalls().counts();
     }
 
     /// Whether the commands that have arrived may have waited through a stall without a review.
     #[inline]
     pub(crate) fn needs_review(&self, node: &Node) -> bool {
-        is_waking(node) && self.reviewed_pauses != stalls_of(node).counts().pauses || self.has_new_stall(node)
+        Internals::of(node).is_waking()
+            && self.reviewed_pauses != Internals::of(node).stalls().counts().pauses
+            || self.has_new_stall(node)
     }
 
     /// Ends a review that began at these counts.
@@ -65,7 +67,7 @@ impl Staleness {
         let is_only_late = socket == Socket::Drained
             && self.stale.is_none()
             && counts.hangs == self.known.hangs
-            && stalls_of(node).is_only_node();
+            && Internals::of(node).stalls().is_only_node();
         self.stale = (!is_only_late).then_some(socket);
         self.known = counts;
         self.reviewed_pauses = counts.pauses;
@@ -100,6 +102,10 @@ impl Staleness {
     /// Checks a write that has waited for earlier requests, just before it begins.
     #[inline]
     pub(super) fn check_write(&self, node: &Node) -> Result<(), Error> {
-        if self.is_stale() || self.needs_review(node) { Err(stalls_of(node).refuse()) } else { Ok(()) }
+        if self.is_stale() || self.needs_review(node) {
+            Err(Internals::of(node).stalls().refuse())
+        } else {
+            Ok(())
+        }
     }
 }

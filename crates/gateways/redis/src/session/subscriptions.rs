@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use slipring_node::{Delivery, Node, Subscriber, Subscriptions, Topic, TopicKind, may_receive};
+use slipring_node::{Delivery, Internals, Node, Subscriber, Subscriptions, Topic, TopicKind, may_receive};
 
 use super::{Session, View};
 use crate::reply::error_text;
@@ -54,7 +54,7 @@ impl Subscriber for Connection {
         let is_resp3 = self.listener.client.is_resp3();
         let [resp2, resp3] = delivery.encoded;
         let line = if is_resp3 { resp3 } else { resp2 }.get_or_init(|| line(delivery, is_resp3));
-        self.listener.send(line, self.node.client_memory())
+        self.listener.send(line, Internals::of(&self.node).client_memory())
     }
 
     fn takes_remote_events(&self) -> bool {
@@ -130,7 +130,7 @@ pub(crate) async fn subscribe(session: &mut Session, word: &[u8], topic: &Topic)
     *session.pushes.subscribed.count_mut(topic.kind) += usize::from(is_new);
     if is_new && !session.has_room() {
         end_subscription(session, topic);
-        let refusal = session.node.client_memory().refusal();
+        let refusal = Internals::of(&session.node).client_memory().refusal();
         return session.writer.error(error_text(&refusal));
     }
     confirm(session, word, Some(&topic.name), topic.kind);

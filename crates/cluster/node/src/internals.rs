@@ -1,0 +1,54 @@
+//! The internal handle of a node, for gateways, built-in applications and the simulator.
+//!
+//! Invariant: no signature of the library mentions [`Internals`], and neither `slipring` nor `slipring_core` exports it. So its
+//! methods and their types may change in any release, while each public method of [`Node`] stays for ever.
+
+mod buckets;
+mod clients;
+mod redis;
+
+use futures::future::BoxFuture;
+use slipring_ring::reconciler::Wait;
+use slipring_wire::OwnLoad;
+
+use crate::node::Node;
+
+/// The insides of a node. This is only a reference, so create it where you need it.
+#[derive(Clone, Copy)]
+pub struct Internals<'n> {
+    pub(crate) node: &'n Node,
+}
+
+impl<'n> Internals<'n> {
+    /// The handle for this node.
+    #[must_use]
+    #[inline(always)]
+    pub fn of(node: &'n Node) -> Self {
+        Self { node }
+    }
+
+    /// The requests of the node's clients since its start.
+    #[must_use]
+    pub fn load(self) -> OwnLoad {
+        self.node.running.own_load()
+    }
+
+    /// The number of tombstones on the node that wait for the purge.
+    #[must_use]
+    pub fn tombstones(self) -> u64 {
+        self.node.running.repair.purge().waiting()
+    }
+
+    /// The obstacles for which the reconciler waits, as this node sees them.
+    #[must_use]
+    pub fn waits(self) -> BoxFuture<'n, Vec<Wait>> {
+        let running = &self.node.running;
+        Box::pin(async move { running.decide(&running.local.view()).await.waits })
+    }
+
+    /// [`Node::status`] as JSON, with the release number of this node and of each member as `version`.
+    #[must_use]
+    pub fn status_json(self) -> BoxFuture<'n, serde_json::Value> {
+        Box::pin(async move { self.node.running.versioned_status().await.to_json() })
+    }
+}

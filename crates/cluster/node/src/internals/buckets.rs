@@ -1,0 +1,152 @@
+//! Requests of gateways on buckets, and the facts about a bucket by which a gateway chooses their path.
+
+use bytes::Bytes;
+use slipring_model::bucket::Durability;
+use slipring_model::{BucketId, Error, Position, record_name};
+use slipring_requests::CallOptions;
+use slipring_ring::{Amendment, Applied, Proposal};
+use slipring_service::{Access, Footprint, Service};
+use slipring_tasks::Boxed;
+
+use super::Internals;
+
+impl<'n> Internals<'n> {
+    /// As [`Node::call_shared`](crate::Node::call_shared). `ttl_start_ms` is the time to which a TTL was added for the deadline in the request. A strong
+    /// bucket counts that TTL on the clock of its shard, so that no wrong clock shortens it.
+    ///
+    /// # Errors
+    /// Those of [`Node::call`](crate::Node::call).
+    pub async fn call_with_ttl<S: Service>(
+        self,
+        service: &'static S,
+        bucket: BucketId,
+        key: Bytes,
+        request: S::Request,
+        options: CallOptions,
+        ttl_start_ms: Option<u64>,
+    ) -> Result<S::Response, Error> {
+        let written =
+            (service.access(&request) != Access::Read).then(|| (key.clone(), service.footprint(&request)));
+        let requests = &self.node.running.requests;
+        let result =
+            slipring_requests::call_shared(requests, service, bucket, key, request, options, ttl_start_ms)
+                .await;
+        if let Some((key, footprint)) = written {
+            let others = if let Footprint::Keys(others) = &footprint { others.as_slice() } else { &[] };
+            std::iter::once(&key)
+                .chain(others)
+                .for_each(|key| self.node.running.write_observers.report(bucket, key));
+        }
+        result
+    }
+
+    /// Calls `observer` with the keys of each write of [`Node::call_shared`](crate::Node::call_shared), when the write has ended. It must return quickly.
+    pub fn observe_writes(self, observer: impl Fn(BucketId, &[u8]) + Send + Sync + 'static) {
+        self.node.running.write_observers.add(Box::new(observer));
+    }
+
+    /// The name of the own bucket of the service with this name, if this node runs it and it has one.
+    #[must_use]
+    pub fn own_bucket_name(self, service: &str) -> Option<&'static str> {
+        self.node.running.services.own_bucket(service)
+    }
+
+    /// The bucket with this name, for a request of a service. Creates it if it is the service's own and is missing.
+    /// Returns `None` if another bucket is missing.
+    ///
+    /// # Errors
+    /// Those of [`Node::propose`](crate::Node::propose).
+    pub async fn bucket_for(self, service: &str, name: &str) -> Result<Option<BucketId>, Error> {
+        match self.node.bucket_named(name) {
+            None if self.own_bucket_name(service) == Some(name) => {
+                self.node.own_bucket_named(name, service).await.map(Some)
+            }
+            found => Ok(found),
+        }
+    }
+
+    /// Waits a short time until all members that answer have the layout of this node.
+    pub async fn await_members(self) {
+        self.node.poll_members().await;
+    }
+
+    /// Whether a bucket is strong, and belongs to the service with this name.
+    #[must_use]
+    pub fn is_strong_bucket_of(self, bucket: BucketId, service: &str) -> bool {
+        let view = self.node.running.local.routing.load();
+        view.bucket(bucket)
+            .is_some_and(|known| known.bucket.spec.is_strong() && known.bucket.spec.service() == service)
+    }
+
+    /// Checks that a bucket has Redis' collections and scripts.
+    ///
+    /// # Errors
+    /// The reason, and the next step.
+    pub fn check_collections(self, bucket: BucketId) -> Result<(), &'static str> {
+        let view = self.node.running.local.routing.load();
+        match view.bucket(view.layout.conversions().current_id(bucket)).map(|known| &known.bucket.spec) {
+            Some(spec) if spec.service() == "kv" && spec.is_strong() => Ok(()),
+            Some(spec) if spec.service() == "kv" && spec.keeps_siblings() => {
+                Err("it keeps siblings; nothing was done: SELECT a bucket with on_conflict=latest")
+            }
+            Some(spec) if spec.service() == "kv" => Ok(()),
+            _ => Err("it is no bucket of the service kv; nothing was done: SELECT one"),
+        }
+    }
+
+    /// Whether requests on a key wait for a sync or another node, and need the same replicas in a transaction as on their own.
+    #[must_use]
+    pub fn gains_from_batch(self, bucket: BucketId, key: &[u8]) -> bool {
+        let view = self.node.running.local.routing.load();
+        let Some((known, place)) = view.place(bucket, Position::of(&record_name::of_key(key))) else {
+            return false;
+        };
+        let spec = &known.bucket.spec;
+        let waits = place.alone().is_none() || spec.durability() == Durability::Fsync;
+        (spec.is_strong() || waits && place.quorum.r == place.quorum.w)
+            && self.check_collections(bucket).is_ok()
+    }
+
+    /// Counts a command for the hot keys, if it shares the request of another one.
+    pub fn note_shared_use(self, bucket: BucketId, key: &[u8], is_read: bool) {
+        self.node.running.requests.hot_keys.note_shared(bucket, key, is_read);
+    }
+
+    /// A new waiter, for a client that may wait for a change of keys in a strong bucket.
+    #[must_use]
+    pub fn waiter(self) -> slipring_raft_host::WakeUp {
+        self.node.running.shards.waiter()
+    }
+
+    /// Whether this node knows a leader for the shard of a key.
+    #[must_use]
+    pub fn has_shard_leader(self, bucket: BucketId, key: &[u8]) -> bool {
+        self.node.running.shards.leader(bucket, Position::of(&record_name::of_key(key))).is_some()
+    }
+
+    /// Sets whether the shards of a bucket record the edits of collections. Returns when the members that answer know it.
+    pub fn record_edits(self, bucket: BucketId, is_wanted: bool) -> Boxed<'n, Result<(), Error>> {
+        Boxed::new(async move {
+            let local = &self.node.running.local;
+            let proposal = Proposal::Amendment(Amendment::RecordEdits(bucket, is_wanted));
+            if let Applied::Changed { epoch } = local.routing.submit(proposal).await? {
+                local.routing.at_least(epoch, local.timeouts.request).await;
+            }
+            if self.node.layout().records_edits(bucket) == is_wanted && self.node.poll_members().await {
+                return Ok(());
+            }
+            Err(Error::unavailable("some nodes have an old layout; try again, and see `slipring status`"))
+        })
+    }
+
+    /// The number of records and their hash in this node's tree of a partition, if it has built that tree.
+    #[must_use]
+    pub fn tree_of(self, bucket: BucketId, partition: slipring_model::PartitionId) -> Option<(u64, u64)> {
+        let view = self.node.running.local.routing.load();
+        let sum = view
+            .bucket(bucket)?
+            .bucket
+            .known_sum(&(partition.start(view.bits)..=partition.end(view.bits)))?;
+        Some((sum.count, sum.hash))
+    }
+}

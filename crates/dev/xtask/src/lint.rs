@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use xtask::build::{NO_FLAGS, SIMULATOR_CLI, plain_target};
 use xtask::shell::{output, root, run_in, run_with, words};
 use xtask::{tools, workspace};
 
+use crate::small_program::CORE;
 use crate::{e2e, git, web};
 
 /// The step for applications lints these folders, because their linters need its installations.
@@ -35,6 +36,22 @@ pub(crate) fn rust() -> Result<()> {
 /// Runs Clippy on every target, with the large libraries of the optional discovery sources.
 pub(crate) fn rust_with_all_features() -> Result<()> {
     clippy(&[&TARGETS[..], &["--test=*", "--all-features"]].concat())
+}
+
+/// Runs Clippy on the crate for embedding and the crates below it, without any feature.
+pub(crate) fn without_features() -> Result<()> {
+    clippy(&["--package", CORE, "--no-default-features"])
+}
+
+/// As [`without_features`], with each feature alone. The workspace turns many on together, which hides a missing one.
+pub(crate) fn each_feature() -> Result<()> {
+    let packages = workspace::packages()?;
+    let core =
+        packages.iter().find(|package| package.name == CORE).with_context(|| format!("{CORE} is gone"))?;
+    for feature in &core.features {
+        clippy(&["--package", CORE, "--no-default-features", "--features", feature])?;
+    }
+    Ok(())
 }
 
 /// Runs Clippy on the fuzz targets and on the test client.

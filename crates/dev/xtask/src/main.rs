@@ -26,6 +26,7 @@ mod release;
 mod runs;
 mod sbom;
 mod simulation;
+mod small_program;
 mod soak;
 mod sources;
 mod step;
@@ -141,6 +142,8 @@ enum Task {
     Soak(soak::Options),
     /// Measure Slipring, alone or against other binaries and stores; see `cargo xtask bench --help`.
     Bench(Passed),
+    /// Measure the build and the memory of a small program that embeds a node, against the last release. Builds both.
+    SmallProgram(small_program::Options),
     /// Start nodes on this machine and leave them running until Ctrl-C.
     Cluster(Passed),
     /// Package a release: an archive with the binary, its manual and its service, a list of libraries, and checksums.
@@ -180,6 +183,7 @@ fn main() -> ExitCode {
         Task::Histories(passed) => with_test_binary(|binary| histories::run(binary, &passed.arguments)),
         Task::Soak(options) => build::release().and_then(|binary| soak::run(&options, &binary)?.verdict()),
         Task::Bench(passed) => bench("bench", &passed),
+        Task::SmallProgram(options) => small_program::measure(&options),
         Task::Cluster(passed) => bench("cluster", &passed),
         Task::Package { binary } => package::run(binary).map(drop),
     };

@@ -56,6 +56,7 @@ pub(crate) fn all(packages: &[Package]) -> Vec<Part> {
         }
     }
     add("lints", &[Step::ClippyAllFeatures, Step::ClippyOtherWorkspaces]);
+    add("features", &[Step::ClippyEachFeature]);
     add("docs", &[Step::Rustdoc, Step::AllDocExamples]);
     add("library", &[Step::OutsideProgram]);
     add("sources", &[Step::Sources, Step::Archive]);

@@ -69,7 +69,7 @@ pub(crate) fn build(revision: &str) -> Result<PathBuf> {
 }
 
 /// Writes the files of a commit into `target/releases`, and returns their folder.
-fn unpack(revision: &str) -> Result<PathBuf> {
+pub(crate) fn unpack(revision: &str) -> Result<PathBuf> {
     let commit = git::commit(revision)?;
     let folder = root().join("target/releases").join(&commit);
     extract(&[&commit], &folder)?;

@@ -14,8 +14,8 @@ use crate::lint::{self, Language};
 use crate::release::{self, LAST_RELEASE};
 use crate::simulation::Scenario;
 use crate::{
-    apps, book, circles, clients, edges, fuzz, histories, install, modules, package, processes, soak,
-    sources, subjects, tidy,
+    apps, book, circles, clients, edges, fuzz, histories, install, modules, package, processes,
+    small_program, soak, sources, subjects, tidy,
 };
 
 /// The package of the binary and of the public library.
@@ -37,11 +37,14 @@ pub(crate) enum Step {
 
     Edges,
     Features,
+    SmallProgramLibraries,
     Circles,
     Modules,
     Tidy,
     Format,
     Clippy,
+    ClippyWithoutFeatures,
+    ClippyEachFeature,
     ClippyAllFeatures,
     ClippyOtherWorkspaces,
     Lint(Language),
@@ -108,11 +111,14 @@ impl Step {
             Self::BuildFuzzTargets => "fuzz targets".into(),
             Self::Edges => "crate edges".into(),
             Self::Features => "features".into(),
+            Self::SmallProgramLibraries => "libraries of a small program".into(),
             Self::Circles => "circles".into(),
             Self::Modules => "modules".into(),
             Self::Tidy => "tidy".into(),
             Self::Format => "format".into(),
             Self::Clippy => "lints".into(),
+            Self::ClippyWithoutFeatures => "lints without features".into(),
+            Self::ClippyEachFeature => "lints with each feature alone".into(),
             Self::ClippyAllFeatures => "lints with all features".into(),
             Self::ClippyOtherWorkspaces => "lints of other workspaces".into(),
             Self::Lint(language) => format!("lints of other languages: {language:?}"),
@@ -202,11 +208,14 @@ impl Step {
             Self::BuildFuzzTargets => one_test(fuzz::build()),
             Self::Edges => one_test(edges::check()),
             Self::Features => one_test(edges::check_features()),
+            Self::SmallProgramLibraries => one_test(small_program::check_libraries()),
             Self::Circles => one_test(circles::check()),
             Self::Modules => one_test(modules::check()),
             Self::Tidy => one_test(tidy::check()),
             Self::Format => one_test(cargo(&["fmt", "--all", "--", "--check"])),
             Self::Clippy => one_test(lint::rust()),
+            Self::ClippyWithoutFeatures => one_test(lint::without_features()),
+            Self::ClippyEachFeature => one_test(lint::each_feature()),
             Self::ClippyAllFeatures => one_test(lint::rust_with_all_features()),
             Self::ClippyOtherWorkspaces => one_test(lint::other_workspaces()),
             Self::Lint(language) => one_test(language.lint()),

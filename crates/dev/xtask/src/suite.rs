@@ -10,13 +10,15 @@ use crate::simulation::SCENARIOS;
 use crate::step::Step;
 
 /// The checks that read source files and build nothing.
-pub(crate) const TIDY: [Step; 5] = [Step::Edges, Step::Features, Step::Circles, Step::Modules, Step::Tidy];
+pub(crate) const TIDY: [Step; 6] =
+    [Step::Edges, Step::Features, Step::SmallProgramLibraries, Step::Circles, Step::Modules, Step::Tidy];
+const CLIPPY: [Step; 2] = [Step::Clippy, Step::ClippyWithoutFeatures];
 /// The tests of crates that run on real time.
 pub(crate) const CRATE_TESTS: [Step; 3] = [Step::WorkspaceTests, Step::DocExamples, Step::Interfaces];
 
 /// All checks that run no test.
 pub(crate) fn lints() -> Vec<Step> {
-    [vec![Step::Clippy], lints_without_clippy()].concat()
+    [CLIPPY.to_vec(), lints_without_clippy()].concat()
 }
 
 fn lints_without_clippy() -> Vec<Step> {
@@ -42,7 +44,12 @@ pub(crate) fn plan() -> Vec<Step> {
 /// Runs the steps of [`plan`], several at a time.
 pub(crate) fn run(steps: &mut Steps) {
     // The build of the binary is mostly a chain, which leaves a processor for the lints.
-    steps.beside(|steps| Step::Clippy.run(steps), build_and_test);
+    let lint = |steps: &mut Steps| {
+        for step in CLIPPY {
+            step.run(steps);
+        }
+    };
+    steps.beside(lint, build_and_test);
 }
 
 fn build_and_test(steps: &mut Steps) {

@@ -17,6 +17,8 @@ pub struct Package {
     pub dependencies: Vec<String>,
     /// The packages that only its tests use.
     pub dev_dependencies: Vec<String>,
+    /// The names of its features.
+    pub features: Vec<String>,
     /// Its integration tests.
     pub tests: Vec<TestTarget>,
 }
@@ -49,11 +51,13 @@ pub fn packages() -> Result<Vec<Package>> {
 fn package(value: &Value, root: &str) -> Result<Package> {
     let manifest = Path::new(text(value, "manifest_path")).strip_prefix(root)?;
     let tests = list(value, "targets").iter().filter(|target| list(target, "kind") == ["test"]);
+    let features = value.get("features").and_then(Value::as_object);
     let mut package = Package {
         name: text(value, "name").to_owned(),
         folder: manifest.parent().context("a manifest has no folder")?.to_owned(),
         dependencies: Vec::new(),
         dev_dependencies: Vec::new(),
+        features: features.into_iter().flat_map(|features| features.keys().cloned()).collect(),
         tests: tests.map(test_target).collect(),
     };
     for dependency in list(value, "dependencies") {

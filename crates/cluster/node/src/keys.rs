@@ -7,7 +7,7 @@ use bytes::Bytes;
 use slipring_accounts::{KeyUse, Right, check, sees};
 use slipring_model::{BucketId, Cursor, Error, ErrorKind, Mutant, record_name};
 use slipring_raft_host::{Watch, Watched};
-use slipring_requests::{Counted, Region, ScanPage, ShardLeaders, resolved_under};
+use slipring_requests::{Counted, Region, ScanPage, resolved_under};
 use slipring_tasks::Boxed;
 use slipring_wire::OwnShard;
 

@@ -74,6 +74,8 @@ pub use crate::channels::{
 };
 #[doc(hidden)]
 pub use crate::channels::{LocalChannels, SubscriberCounter};
+#[doc(hidden)]
+pub use builder::StartingNode;
 pub use builder::{Builder, TransportFactory};
 pub use conflicts::{CONFLICTS_LISTED_MAX, Conflict, ConflictPage};
 #[doc(hidden)]

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use slipring_model::bucket::Durability;
 use slipring_model::{BucketId, Error, Position, record_name};
-use slipring_requests::CallOptions;
+use slipring_requests::{CallOptions, ShardLeaders};
 use slipring_ring::{Amendment, Applied, Proposal};
 use slipring_service::{Access, Footprint, Service};
 use slipring_tasks::Boxed;

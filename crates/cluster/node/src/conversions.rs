@@ -38,7 +38,7 @@ impl<'n> BucketConversions<'n> {
             if has_begun(&layout) {
                 return Ok(());
             }
-            if Internals::of(&node).is_application_bucket(source)
+            if Internals::of(node).is_application_bucket(source)
                 || !is_converted(StateKind::of_service(&policy.service))
             {
                 let message = format!(

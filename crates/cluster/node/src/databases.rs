@@ -51,7 +51,7 @@ impl<'n> BucketLabels<'n> {
                 node.running.requests.check_room_for_bucket()?;
                 node.commit_edit(Edit::Labels(LabelChange::Open(number))).await?;
                 drop(turn);
-                Internals::of(&node).await_members().await;
+                Internals::of(node).await_members().await;
             }
             find().ok_or_else(|| Error::unavailable("the bucket was deleted again"))
         })
@@ -73,11 +73,11 @@ impl<'n> BucketLabels<'n> {
                 .buckets()
                 .get(&bucket)
                 .map(|entry| {
-                    (entry.name.to_string(), Internals::of(&node).own_bucket_name(&entry.policy.service))
+                    (entry.name.to_string(), Internals::of(node).own_bucket_name(&entry.policy.service))
                 })
                 .unwrap_or_default();
             // The service would begin again in a new bucket, and grant a lock twice, for example.
-            if Internals::of(&node).is_application_bucket(bucket) || node.running.services.is_own_bucket(&old)
+            if Internals::of(node).is_application_bucket(bucket) || node.running.services.is_own_bucket(&old)
             {
                 let message = format!(
                     "the bucket \"{old}\" cannot be renamed, because its service finds it by this name"

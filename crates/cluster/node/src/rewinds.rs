@@ -108,7 +108,7 @@ impl<'n> BucketRewinds<'n> {
             let no_leader = || Error::unavailable("the layout group has no leader; see `slipring status`");
             let leader = node.layout_group().leader.ok_or_else(no_leader)?;
             let request = serde_json::to_vec(&request).expect("a request is plain data").into();
-            let answer = Internals::of(&node)
+            let answer = Internals::of(node)
                 .ask_application((leader, REWIND_SERVICE), (Bytes::new(), request), PLAN_TIMEOUT)
                 .await?;
             serde_json::from_slice(&answer)

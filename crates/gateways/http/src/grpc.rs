@@ -142,7 +142,7 @@ async fn call(
 ) -> Response {
     let measured = |request| measure_grpc(&node, request, next);
     filter::pass(request, |request| {
-        body::receive_whole((Internals::of(node).client_memory(), &shapes), request, measured)
+        body::receive_whole((Internals::of(&node).client_memory(), &shapes), request, measured)
     })
     .await
 }

@@ -65,7 +65,7 @@ pub(crate) fn install(
     builder.internal(executor).on_start(move |node| {
         executor
             .node
-            .get_or_init(|| ScriptNode::of(node, catalogue_of(Internals::of(&node).redis_commands())));
+            .get_or_init(|| ScriptNode::of(node, catalogue_of(Internals::of(node).redis_commands())));
     })
 }
 

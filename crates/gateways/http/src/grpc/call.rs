@@ -47,7 +47,7 @@ impl Call {
         Ok(Self { at: (bucket_of(node, bucket)?, key_of(key)?), options, deadline, ttl_start_ms: None })
     }
 
-    /// The same call for a request with a TTL, as in [`Node::call_with_ttl`].
+    /// The same call for a request with a TTL, as in [`Internals::call_with_ttl`].
     #[must_use]
     pub fn with_ttl_start(self, ttl_start_ms: Option<u64>) -> Self {
         Self { ttl_start_ms, ..self }

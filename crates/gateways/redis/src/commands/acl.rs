@@ -129,7 +129,7 @@ async fn set_user(session: &mut Session, name: &str, rules: Vec<String>) {
     let may_be_stored = result.as_ref().err().is_none_or(|error| error.kind == ErrorKind::OutcomeUnknown);
     let (caller, node) = (caller.filter(|caller| may_be_stored && caller.name() == name), &session.node);
     if let Some(caller) =
-        caller.and_then(|caller| Internals::of(&node).accounts().confirm(&caller, node.wall_ms()))
+        caller.and_then(|caller| Internals::of(node).accounts().confirm(&caller, node.wall_ms()))
     {
         login::accept(session, caller);
     }

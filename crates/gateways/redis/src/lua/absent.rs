@@ -10,10 +10,10 @@ use slipring_model::{Error, ErrorKind};
 use super::MISSING;
 use crate::executor::message;
 
-// Code is never compiled or run, so it needs no memory besides its text.
+// Code is never compiled or run, so these limits have no effect.
 pub(crate) const COMPILED_GROWTH: usize = 1;
-pub(crate) const MEMORY_BYTES_MAX: usize = 0;
-pub(crate) const SOURCE_BYTES_MAX: usize = 0;
+pub(crate) const MEMORY_BYTES_MAX: usize = 1;
+pub(crate) const SOURCE_BYTES_MAX: usize = 1;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Flags {

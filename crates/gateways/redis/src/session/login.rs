@@ -84,7 +84,7 @@ fn read_again(session: &mut Session) {
     let login = &mut session.choices.login;
     let is_first = login.revision == 0 && !login.has_logged_in;
     let before = login.caller.clone().filter(|_| client.receives_pushes());
-    login.renew(Internals::of(&node).accounts(), &client.ends.peer, || node.wall_ms());
+    login.renew(Internals::of(node).accounts(), &client.ends.peer, || node.wall_ms());
     if let Some(caller) = login.caller.as_ref().filter(|_| is_first) {
         client.relabel(|label| label.caller = Some(Arc::clone(caller)));
     }

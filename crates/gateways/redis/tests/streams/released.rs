@@ -34,7 +34,7 @@ async fn adapters_return_the_parts_of_the_internal_handle() {
 #[tokio::test(start_paused = true)]
 async fn adapters_create_and_describe_buckets() {
     let node = node_of(ClientLimits::default()).await;
-    let bucket = node.create_application_bucket("mine", BucketPolicy::default()).await.expect("a new bucket");
+    let bucket = node.create_application_bucket("mine", BucketPolicy::durable()).await.expect("a new bucket");
     node.await_members().await;
     assert_eq!(node.bucket_for("kv", "mine").await.expect("it exists"), Some(bucket));
     assert_eq!(node.bucket_for("kv", "other").await.expect("nothing to create"), None);
@@ -62,6 +62,6 @@ async fn adapters_run_a_redis_command_and_observe_writes() {
     let written = Arc::new(Mutex::new(Vec::new()));
     let observed = Arc::clone(&written);
     node.observe_writes(move |bucket, key| observed.lock().push((bucket, key.to_vec())));
-    assert!(node.call_shared(&KV, bucket, "k".into(), Request::Delete, options).await.is_ok());
+    assert!(node.call_shared(&KV, bucket, "k".into(), Request::Take, options).await.is_ok());
     assert_eq!(*written.lock(), [(bucket, b"k".to_vec())]);
 }

@@ -15,6 +15,8 @@ pub(crate) mod late_write;
 #[cfg(test)]
 mod latency;
 #[cfg(test)]
+mod lone_start;
+#[cfg(test)]
 mod lost_volume;
 #[cfg(test)]
 mod one_coordinator;

@@ -46,6 +46,8 @@ pub(crate) struct Host {
     pub(crate) is_spare: bool,
     /// Whether a new node of this host takes the place of the former one by itself.
     pub(crate) replaces_itself: bool,
+    /// Whether its next processes serve before the cluster has agreed to their start.
+    pub(crate) serves_alone: bool,
     /// The zone of its node, unless that is the default one.
     pub(crate) zone: Option<String>,
     /// The time after which its next processes give up an absent node; 0 for never.
@@ -88,6 +90,7 @@ impl Host {
             follows: None,
             is_spare: false,
             replaces_itself: false,
+            serves_alone: false,
             zone: None,
             replace_after_ms: 0,
             token: None,
@@ -162,6 +165,7 @@ impl Host {
         let (sync_delay_ms, guest) = (Arc::clone(&self.sync_delay_ms), self.guest.clone());
         let (token, replaces_itself) = (self.token.clone(), self.replaces_itself);
         let versions = self.versions;
+        let serves_alone = self.serves_alone;
         async move {
             let meta = MetaStore::with_backend(file).map_err(|error| error.to_string())?;
             let port = |port: u16| format!("host-{index}:{port}");
@@ -182,6 +186,7 @@ impl Host {
                 .join(seeds)
                 .expect(expected)
                 .replace_self(replaces_itself)
+                .serve_alone(serves_alone)
                 .clock(clock)
                 .entropy(Entropy::seeded(seed))
                 .disk_waits(DiskWaits::Inline { delay_ms: sync_delay_ms })

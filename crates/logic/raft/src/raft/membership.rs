@@ -71,15 +71,22 @@ impl Raft {
         if !self.has_target() {
             return None;
         }
-        let answers =
-            |member: &Member| *member == self.me || leading.peer(member).is_some_and(|peer| peer.is_useful());
+        let surplus = || others().filter(|member| !target.contains(&member.node));
+        if voters.epoch < self.aim.epoch && (self.aim.is_moving || surplus().next().is_some()) {
+            return Some(voters.members.clone());
+        }
+        // A voter that has just died still looks useful, and the smaller group could never elect a leader without it. Only its
+        // answer to an entry of this move shows that it runs.
+        let answers = |member: &Member| {
+            *member == self.me
+                || leading
+                    .peer(member)
+                    .is_some_and(|peer| peer.is_useful() && peer.synced >= self.log.voters_index())
+        };
         let keeps_quorum = |members: &Vec<Member>| {
             2 * members.iter().filter(|member| answers(member)).count() > members.len()
         };
-        let smaller =
-            others().filter(|member| !target.contains(&member.node)).map(without).find(keeps_quorum);
-        smaller
-            .or_else(|| (self.aim.is_moving && voters.epoch < self.aim.epoch).then(|| voters.members.clone()))
+        surplus().map(without).find(keeps_quorum)
     }
 
     fn successor(&self, leading: &Leading) -> Option<NodeId> {

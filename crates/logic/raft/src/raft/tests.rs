@@ -100,6 +100,22 @@ fn broken_connection_shortens_the_election() {
 }
 
 #[test]
+fn voter_is_not_removed_in_favour_of_one_that_has_just_died() {
+    let mut group = Group::found(1, &[0, 1, 2]);
+    group.run(5);
+    group.cut.insert(2);
+    let (target, epoch) = ([node(0), node(2)].into(), group.aim.epoch + 1);
+    group.aim_at(Aim { target, epoch, is_moving: true, ..group.aim.clone() });
+    group.run(50);
+    let id = group.propose(0).expect("the leader accepts changes");
+    group.run(3);
+    assert_eq!(group.committed.get(&id.index), Some(&id));
+    group.cut.clear();
+    group.run(20);
+    assert!(!group.raft(0).log().voters().has_node(node(1)), "the move ends once the voter is back");
+}
+
+#[test]
 fn large_entry_delays_an_election_by_its_ticks() {
     let mut group = Group::found(3, &[0, 1, 2]);
     group.run(5);

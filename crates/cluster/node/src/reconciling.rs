@@ -162,7 +162,12 @@ impl Running {
         }
         health.taken_over = self.taken_over_by(node).await;
         health.may_stand_in = self.may_stand_in(&view.layout, node).await;
-        if has_overdue && let Some(report) = self.status_of(node).await {
+        let is_leaving =
+            view.layout.nodes().get(&node).is_some_and(|entry| entry.role.state == NodeState::Leaving);
+        if (has_overdue || is_leaving)
+            && let Some(report) = self.status_of(node).await
+        {
+            health.has_clients = report.has_clients;
             let led = report.own.shards.iter().filter(|shard| shard.leader == Some(node) && shard.is_whole);
             health.leads = led.map(|shard| (BucketId(shard.bucket), shard.shard)).collect();
         }

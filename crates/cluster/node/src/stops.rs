@@ -1,5 +1,6 @@
 //! Planned stops: the reservation of the next one, and a node that leaves its cluster before it stops.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -65,58 +66,91 @@ impl<'n> StopReservation<'n> {
 }
 
 impl Node {
-    /// Hands this node's data and its vote over, and leaves the cluster for good. The node serves its clients meanwhile. Call
-    /// [`Node::shutdown`] afterwards, also after an error.
+    /// Hands this node's data and its vote over, and leaves the cluster for good. The node serves its clients until its data has
+    /// moved, and then closes its client ports. Call [`Node::shutdown`] afterwards, also after an error.
     ///
     /// Unlike `slipring remove`, it also leaves a cluster that then has fewer nodes than a bucket has copies.
     ///
     /// # Errors
     /// - `Conflict`: all other nodes leave too, or hold no data. This node has taken over their data, and stays a member.
-    /// - `Unavailable`: an obstacle has lasted for 30 seconds. The node stays a member, and keeps the data that has not moved.
+    /// - `Unavailable`: an obstacle has lasted for 30 seconds. The node stays a member, and keeps the data that has not moved. If its
+    ///   moves have begun, the cluster removes it when they end.
     pub fn leave(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             check(Right::Manage, None, &[], &[])?;
-            let mut moves_before = 0;
-            let mut progressed_at = Instant::now();
-            while !self.has_left() {
-                if let Some(reason) =
-                    self.running.local.peering.tasks.end_reason().filter(|_| !self.has_left())
-                {
-                    return Err(Error::unavailable(reason));
-                }
-                let layout = self.layout();
-                let obstacle = match self.begin_leaving(&layout).await {
-                    Ok(()) => self.obstacle_to_moves().await,
-                    Err(_)
-                        if layout.nodes().values().all(|entry| entry.role.state != NodeState::Leaving)
-                            && self.is_last(&layout) =>
-                    {
-                        let message = "no other node could take the data, so this node stays a member, and keeps the data in its directory";
-                        return Err(Error::new(ErrorKind::Conflict, message));
-                    }
-                    // The nodes that leave need this one until their moves have ended.
-                    Err(_) if self.is_last(&layout) => self.obstacle_to_moves().await,
-                    Err(error) => Some(error.message.into_owned()),
-                };
-                let moves = layout.moves().count();
-                let has_moved = std::mem::replace(&mut moves_before, moves) != moves;
-                match obstacle.filter(|_| !has_moved) {
-                    None => progressed_at = Instant::now(),
-                    Some(obstacle) if progressed_at.elapsed() >= BLOCKED_MAX => {
-                        return Err(Error::unavailable(format!(
-                            "this node cannot leave, and stays a member with the data in its directory: {obstacle}"
-                        )));
-                    }
-                    Some(_) => {}
-                }
-                sleep(LEAVING_INTERVAL).await;
-            }
-            Ok(())
+            self.running.lingers.store(true, Ordering::Relaxed);
+            let left = self.hand_over().await;
+            self.running.lingers.store(false, Ordering::Relaxed);
+            left
         })
     }
 
+    async fn hand_over(&self) -> Result<(), Error> {
+        let mut moves_before = 0;
+        let mut progressed_at = Instant::now();
+        while !self.has_left() {
+            if let Some(reason) = self.running.local.peering.tasks.end_reason().filter(|_| !self.has_left()) {
+                return Err(Error::unavailable(reason));
+            }
+            let layout = self.layout();
+            let obstacle = match self.begin_leaving(&layout).await {
+                Ok(()) => self.obstacle_to_moves().await,
+                Err(_)
+                    if layout.nodes().values().all(|entry| entry.role.state != NodeState::Leaving)
+                        && self.is_last(&layout) =>
+                {
+                    let message = "no other node could take the data, so this node stays a member, and keeps the data in its directory";
+                    return Err(Error::new(ErrorKind::Conflict, message));
+                }
+                // The nodes that leave need this one until their moves have ended.
+                Err(_) if self.is_last(&layout) => self.obstacle_to_moves().await,
+                Err(error) => Some(error.message.into_owned()),
+            };
+            let moves = layout.moves().count();
+            let has_moved = std::mem::replace(&mut moves_before, moves) != moves;
+            match obstacle.filter(|_| !has_moved) {
+                None => progressed_at = Instant::now(),
+                Some(obstacle) if progressed_at.elapsed() >= BLOCKED_MAX => {
+                    return Err(self.blocked(&layout, &obstacle));
+                }
+                Some(_) => {}
+            }
+            sleep(LEAVING_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    fn is_leaving(&self, layout: &Layout) -> bool {
+        layout.nodes().get(&self.id()).is_none_or(|entry| entry.role.state == NodeState::Leaving)
+    }
+
+    fn blocked(&self, layout: &Layout, obstacle: &str) -> Error {
+        let mut message =
+            format!("this node cannot leave, and stays a member with the data in its directory: {obstacle}");
+        if self.is_leaving(layout) {
+            let me = self.id().short();
+            message += &format!(
+                ". The cluster removes this node when its moves have ended; to keep it, run `slipring restore {me}`"
+            );
+        }
+        Error::unavailable(message)
+    }
+
+    /// Closes the client ports, and waits for their requests while the other members still answer this node.
+    async fn finish_clients(&self) {
+        self.running.stopping.send_replace(true);
+        let deadline = Instant::now() + self.running.local.timeouts.request;
+        loop {
+            // A port may still start the commands that it has read.
+            sleep(LEAVING_INTERVAL).await;
+            if self.running.in_flight() == 0 || Instant::now() >= deadline {
+                return self.running.lingers.store(false, Ordering::Relaxed);
+            }
+        }
+    }
+
     async fn begin_leaving(&self, layout: &Layout) -> Result<(), Error> {
-        if layout.nodes().get(&self.id()).is_none_or(|entry| entry.role.state == NodeState::Leaving) {
+        if self.is_leaving(layout) {
             return Ok(());
         }
         if !self.heirs(layout).any(|node| self.is_connected(node)) {
@@ -126,6 +160,10 @@ impl Node {
             Changes::from(vec![Change { node: self.id(), change: NodeChange::State(NodeState::Leaving) }]);
         if !self.running.keeps_majority(layout, &changes) {
             return Err(Error::unavailable("the layout group needs the vote of this node"));
+        }
+        // Without copies it has no moves, so the change removes it at once.
+        if !layout.holds_any(self.id()) {
+            self.finish_clients().await;
         }
         self.commit(changes.command(Some(layout.epoch()))).await.map(drop)
     }
@@ -146,7 +184,14 @@ impl Node {
     async fn obstacle_to_moves(&self) -> Option<String> {
         let view = self.running.local.view();
         let waits = self.running.decide(&view).await.waits;
-        let blocks = |wait: &&Wait| !matches!(wait, Wait::Return { .. }) || !view.layout.is_moving();
+        if waits.contains(&Wait::Clients(self.id())) {
+            self.finish_clients().await;
+        }
+        let blocks = |wait: &&Wait| match wait {
+            Wait::Clients(_) => false,
+            Wait::Return { .. } => !view.layout.is_moving(),
+            _ => true,
+        };
         waits.iter().find(blocks).map(Wait::to_string)
     }
 }

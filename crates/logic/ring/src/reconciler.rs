@@ -60,6 +60,8 @@ pub struct Health {
     pub taken_over: BTreeSet<MoveId>,
     /// Whether it may hold writes as a stand-in. This matters only while it is drained or leaves.
     pub may_stand_in: bool,
+    /// Whether it wants to finish the requests of its clients before it is removed. This matters only while it leaves.
+    pub has_clients: bool,
     /// The shards that it leads. This matters only while a member is overdue.
     pub leads: BTreeSet<(BucketId, u8)>,
 }

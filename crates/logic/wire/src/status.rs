@@ -16,6 +16,9 @@ pub struct StatusReport {
     /// The matters that need an operator and do not forbid a stop, as sentences for people.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub alerts: Vec<String>,
+    /// Whether the node is about to leave its cluster, and still serves clients.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_clients: bool,
 }
 
 /// The part of the status that only the node itself knows.

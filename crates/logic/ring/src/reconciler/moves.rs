@@ -80,6 +80,19 @@ pub(super) fn arrived(layout: &Layout, observed: &Observed, waits: &mut Vec<Wait
         waits.push(Wait::Votes);
         arrived.clear();
     }
+    // Nobody answers a node that is no member, so the outcome of its requests would be unknown. Its last move stays open for them.
+    let complete = arrived.clone();
+    for node in layout.nodes().keys().copied() {
+        let own = || layout.moves().filter(move |(_, holders)| holders.of(node).is_some()).map(|(id, _)| id);
+        if is_leaving(node)
+            && observed.has(node, |health| health.has_clients)
+            && own().all(|id| complete.contains(&id))
+            && let Some(last) = own().next()
+        {
+            arrived.remove(&last);
+            waits.push(Wait::Clients(node));
+        }
+    }
     arrived.into_iter().collect()
 }
 

@@ -67,6 +67,8 @@ pub enum Wait {
     },
     /// A member that gives its copies away may still hold writes as a stand-in.
     StandIn(NodeId),
+    /// A leaving member has handed all its data over, and finishes the requests of its clients.
+    Clients(NodeId),
 }
 
 impl Wait {
@@ -75,7 +77,7 @@ impl Wait {
     pub fn remedy(&self) -> Option<String> {
         Some(match self {
             Self::Leader { silent, voters } if (voters - silent.len()) * 2 > *voters => return None,
-            Self::Votes | Self::StandIn(_) => return None,
+            Self::Votes | Self::StandIn(_) | Self::Clients(_) => return None,
             Self::Leader { .. } => "slipring recover --data DIR".to_owned(),
             Self::Return { node, .. } | Self::MovesNeed { node, .. } => {
                 format!("slipring remove --lost {}", node.short())
@@ -137,6 +139,7 @@ impl fmt::Display for Wait {
                 moves_wait(*partitions),
                 node.short()
             ),
+            Self::Clients(node) => format!("node {} finishes the requests of its clients", node.short()),
             Self::StandIn(node) => {
                 format!("node {} has not handed off the keys that it holds as a stand-in", node.short())
             }

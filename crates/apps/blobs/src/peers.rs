@@ -101,7 +101,10 @@ impl Peers {
     /// The members that should hold shards. Only an offer can show that one does not accept them.
     pub(crate) fn members(&self) -> Vec<Member> {
         let (layout, distrusted) = (self.node.layout(), self.distrusted.lock());
-        let active = layout.nodes().iter().filter(|(_, entry)| entry.role.share() > 0);
+        let active = layout
+            .nodes()
+            .iter()
+            .filter(|(node, entry)| entry.role.share() > 0 && layout.runs(**node, "blobs"));
         let members = active.map(|(node, entry)| Member {
             node: *node,
             zone: entry.role.zone.clone(),

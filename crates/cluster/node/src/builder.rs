@@ -56,6 +56,7 @@ pub struct Builder {
     pub(crate) versions: Versions,
     pub(crate) holds_upgrade: bool,
     pub(crate) leaves_on_stop: bool,
+    pub(crate) lists_services: bool,
     pub(crate) serves_alone: bool,
     pub(crate) default_policy: Option<BucketPolicy>,
     pub(crate) cache_replicas: Option<u8>,
@@ -150,6 +151,7 @@ impl Node {
             versions: PROTOCOL_VERSIONS,
             holds_upgrade: false,
             leaves_on_stop: false,
+            lists_services: false,
             serves_alone: false,
             default_policy: None,
             cache_replicas: None,
@@ -167,6 +169,15 @@ impl Builder {
     #[must_use]
     pub fn service<S: Service>(mut self, service: &'static S) -> Self {
         self.services.add(service);
+        self
+    }
+
+    /// Tells the layout the services of this node at once, because they are not those of the server. Otherwise the node does so when
+    /// it notices a difference.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn list_services(mut self) -> Self {
+        self.lists_services = true;
         self
     }
 

@@ -9,8 +9,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, ready};
+use serde::de::DeserializeOwned;
 use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind, Position};
 use slipring_requests::{Address, Arrival, CallOptions, Delivery, Requests, Services, Transaction, Turn};
+use slipring_ring::{ServiceList, ServiceVersions};
 use slipring_service::{
     Consistency, Footprint, Lookup, RedisCall, RedisCommand, RedisReply, RedisRequest, Service, redis_flags,
 };
@@ -29,6 +31,7 @@ pub(crate) struct ServiceTable {
     commands: Vec<ServiceCommand>,
     /// The names of the services' own buckets, by service, with the consistency that they need.
     own_buckets: BTreeMap<&'static str, (&'static str, Consistency)>,
+    pub(crate) versions: ServiceList,
     /// A name that two services share.
     duplicate: Option<&'static str>,
 }
@@ -113,6 +116,7 @@ impl ServiceTable {
         if self.json.insert(S::NAME, json).is_some() {
             self.duplicate = Some(S::NAME);
         }
+        self.note_versions::<S>();
         self.own_buckets.extend(S::BUCKET.map(|bucket| (S::NAME, (bucket, S::NEEDS))));
         self.commands.extend(ServiceCommand::all_of(service));
     }
@@ -120,6 +124,12 @@ impl ServiceTable {
     /// Adds a service that only gateways call.
     pub(crate) fn add_internal<S: Service>(&mut self, service: &'static S) {
         self.of_peers.add(service);
+        self.note_versions::<S>();
+    }
+
+    fn note_versions<S: Service>(&mut self) {
+        self.versions
+            .insert(S::NAME.to_owned(), ServiceVersions { version: S::VERSION, min_version: S::MIN_VERSION });
     }
 
     pub(crate) fn add_unless_named<S: Service>(&mut self, service: &'static S) {
@@ -128,8 +138,12 @@ impl ServiceTable {
         }
     }
 
-    /// Fails if two services have the same name.
+    /// Fails if two services have the same name, or if one would refuse its own version.
     pub(crate) fn check(&self) -> Result<(), String> {
+        if let Some((name, _)) = self.versions.iter().find(|(_, stated)| stated.min_version > stated.version)
+        {
+            return Err(format!("the service \"{name}\" has a MIN_VERSION above its VERSION; lower it"));
+        }
         self.duplicate.map_or(Ok(()), |name| Err(format!("two services are called \"{name}\"; rename one")))
     }
 
@@ -311,13 +325,29 @@ fn fail<R: Send + 'static>(kind: ErrorKind, message: String) -> Answer<R> {
     Box::pin(ready(Err(Error::new(kind, message))))
 }
 
+/// Reads JSON that has no field which its type would drop. The client may know a later version of the service.
+fn read_whole<T: DeserializeOwned>(json: &[u8]) -> Result<T, serde_json::Error> {
+    let mut reader = serde_json::Deserializer::from_slice(json);
+    let mut unread = None;
+    let mut note = |path: serde_ignored::Path<'_>| _ = unread.get_or_insert_with(|| path.to_string());
+    let request =
+        serde_ignored::deserialize(&mut reader, &mut note as &mut dyn FnMut(serde_ignored::Path<'_>))?;
+    reader.end()?;
+    match unread {
+        None => Ok(request),
+        Some(path) => {
+            Err(serde::de::Error::custom(format_args!("its version on this node has no field `{path:.100}`")))
+        }
+    }
+}
+
 fn call_json<S: Service>(
     requests: &Arc<Requests>,
     service: &'static S,
     (bucket, key): (BucketId, Bytes),
     (request, options): (&[u8], CallOptions),
 ) -> Answer<Bytes> {
-    let request = match serde_json::from_slice(request) {
+    let request = match read_whole(request) {
         Ok(request) => request,
         Err(error) => {
             let message =

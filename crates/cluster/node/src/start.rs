@@ -177,6 +177,8 @@ pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
     match run((&starting, &receiver), parts, (group.clone(), layout)) {
         Ok(running) => {
             start_workers(&running, seeds, protection, builder.purge_interval);
+            let listing = Arc::clone(&running).run_service_list(builder.lists_services);
+            running.local.peering.tasks.run("list of services", listing);
             gossip(&running, builder.gossip, keys, draws.gossip);
             let node = Node::new(running);
             builder.on_start.into_iter().for_each(|start| start(&node));
@@ -235,6 +237,7 @@ fn run(
     let me = peering.own.id;
     let entry = layout.nodes().get(&me).ok_or(StartError::Removed)?;
     check_own_start(&starting.bootstrap, &peering, entry).map_err(StartError::Group)?;
+    layout.check_services(&requests.0.versions).map_err(StartError::Settings)?;
     let view = prepare(&stores, &held, me, None, &layout).map_err(StartError::Group)?;
     view.raise_fences(peering.own.incarnation);
     let routing = Arc::new(Routing::new(group, Arc::clone(&view)));
@@ -272,6 +275,7 @@ fn run(
         objection: parking_lot::Mutex::default(),
         move_tracker: MoveTracker::default(),
         leaves_on_stop,
+        lingers: false.into(),
         accounts: Accounts::default(),
         added_metrics: AddedMetrics::default(),
         write_observers: WriteObservers::default(),

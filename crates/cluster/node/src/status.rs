@@ -1,6 +1,7 @@
 //! The status of a node and its cluster, for people and for tools.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -164,6 +165,8 @@ pub(crate) struct VersionedStatus {
     alerts: Vec<String>,
     move_progress: Option<MoveProgress>,
     reserved_stop: Option<NodeId>,
+    /// The version of each service, for the members that have listed theirs.
+    services: BTreeMap<NodeId, BTreeMap<String, u32>>,
 }
 
 impl VersionedStatus {
@@ -180,6 +183,9 @@ impl VersionedStatus {
         let members = json.get_mut("nodes").and_then(Value::as_array_mut).expect("a status lists its nodes");
         for (object, member) in members.iter_mut().zip(&self.status.nodes) {
             set_version(object, member.id);
+            if let Some((fields, services)) = object.as_object_mut().zip(self.services.get(&member.id)) {
+                fields.insert("services".to_owned(), json!(services));
+            }
         }
         let buckets =
             json.get_mut("buckets").and_then(Value::as_array_mut).expect("a status lists its buckets");
@@ -274,7 +280,21 @@ impl Running {
             let wanted_copies =
                 status.buckets.iter().map(|bucket| view.layout.wanted_copies(&bucket.policy)).collect();
             let (waits, reserved_stop) = (decision.waits, view.layout.reserved_stop());
-            VersionedStatus { status, versions, wanted_copies, waits, alerts, move_progress, reserved_stop }
+            let services = view.layout.nodes().keys().filter_map(|node| {
+                let listed = view.layout.services_of(*node)?.iter();
+                Some((*node, listed.map(|(name, versions)| (name.clone(), versions.version)).collect()))
+            });
+            let services = services.collect();
+            VersionedStatus {
+                status,
+                versions,
+                wanted_copies,
+                waits,
+                alerts,
+                move_progress,
+                reserved_stop,
+                services,
+            }
         })
     }
 
@@ -323,7 +343,15 @@ impl Running {
         let mut alerts = self.bootstrap.rival_alerts();
         alerts.extend(self.repair.global().alerts());
         alerts.extend(self.objection.lock().clone());
-        StatusReport { own: self.own_status(), version: Some(VERSION.to_owned()), alerts }
+        alerts.extend(self.local.view().layout.unserved_buckets().map(|entry| {
+            format!(
+                "no member with data runs the service \"{}\", so the bucket \"{}\" answers no request; start a program with that \
+                 service as a member, or delete the bucket",
+                entry.policy.service, entry.name
+            )
+        }));
+        let has_clients = self.lingers.load(Ordering::Relaxed);
+        StatusReport { own: self.own_status(), version: Some(VERSION.to_owned()), alerts, has_clients }
     }
 
     fn own_status(&self) -> OwnStatus {

@@ -28,6 +28,8 @@ pub enum Feature {
     Formation,
     /// Reserved stops, dismissed rivals, clones, and votes that prefer members with data.
     Reconciler,
+    /// The layout lists the services of each member, and places buckets by them.
+    Services,
 }
 
 impl Feature {
@@ -45,6 +47,7 @@ impl Feature {
             | Self::MissedWrites
             | Self::ConversionPauses
             | Self::Formation
+            | Self::Services
             | Self::Reconciler => 14,
         }
     }

@@ -25,6 +25,7 @@ mod proposal;
 mod purges;
 mod replacement;
 mod rewinds;
+mod services;
 mod shards;
 mod split;
 mod spread;
@@ -58,6 +59,7 @@ pub use node::{Addresses, NodeEntry, NodeState, Role, is_older, start_statement}
 pub use proposal::{Amendment, INTENTS_LEVEL, NEWEST_LEVEL, Proposal};
 pub use purges::{LEVEL as PURGE_LEVEL, Round};
 pub use rewinds::{Rewind, RewindChange, RewindPlan, RewindStage, Rewinds, RewoundBucket};
+pub use services::{ServiceList, ServiceVersions};
 pub use spread::{Spread, TableId};
 pub use stops::StopChange;
 pub use table::{Holders, Move, MoveId, Replica};
@@ -67,6 +69,7 @@ use global::Globals;
 use kin::Kin;
 use purges::Purges;
 use replacement::StandIns;
+use services::Services;
 use stops::ReservedStop;
 use table::Table;
 
@@ -80,8 +83,8 @@ pub struct BucketEntry {
     pub name: BucketName,
     /// Its policy.
     pub policy: BucketPolicy,
-    /// The number of copies it was created with. Present once that number has changed; the bucket's table is
-    /// then its own.
+    /// The number of copies it was created with. Present once the bucket has a table of its own, because that number has
+    /// changed, or because some members lack its service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub made_with: Option<u8>,
 }
@@ -179,6 +182,8 @@ pub struct Layout {
     reserved_stop: Option<ReservedStop>,
     #[serde(default, skip_serializing_if = "Kin::is_empty")]
     kin: Kin,
+    #[serde(default, skip_serializing_if = "Services::is_empty")]
+    services: Services,
 }
 
 impl Layout {
@@ -225,6 +230,7 @@ impl Layout {
             rewinds: Rewinds::default(),
             reserved_stop: None,
             kin: Kin::default(),
+            services: Services::default(),
         };
         layout.place(1, 1, &StandIns::new()).expect("one node can hold everything");
         layout
@@ -264,6 +270,7 @@ impl Layout {
             rewinds: Rewinds::default(),
             reserved_stop: None,
             kin: Kin::default(),
+            services: Services::default(),
             ..self.clone()
         }
     }

@@ -31,7 +31,7 @@ pub use layout::{DATABASES_MAX, Databases, HIDDEN_DATABASE, LabelChange, Labels}
 #[doc(hidden)]
 pub use layout::{Rewind, RewindChange, RewindPlan, RewindStage, Rewinds, RewoundBucket};
 #[doc(hidden)]
-pub use layout::{StopChange, clone_id};
+pub use layout::{ServiceList, ServiceVersions, StopChange, clone_id};
 pub use objections::{may_cost_writes, objection, objection_to_force};
 pub use placement::{Infeasible, Placement, Request, solve};
 pub use succession::{Succession, giving_up_failed_successors, objection_to_succession, predecessors};

@@ -95,6 +95,14 @@ pub trait Service: Send + Sync + 'static {
     /// The name buckets use in their policy.
     const NAME: &'static str;
 
+    /// Rises whenever the service learns a request. A program sends that request once `Node::service_version` says that all
+    /// members have the version.
+    const VERSION: u32 = 0;
+
+    /// The oldest version that can read what this one stores. Once all members have run this version, an older one than that does
+    /// not start any more.
+    const MIN_VERSION: u32 = 0;
+
     /// The consistency that the service needs. A bucket with less is refused when it is created.
     const NEEDS: Consistency = Consistency::Eventual;
 
@@ -261,15 +269,15 @@ pub trait Service: Send + Sync + 'static {
     /// # Errors
     /// `Invalid` if the request has no binary form.
     fn encode_request(&self, request: &Self::Request, bytes: &mut Vec<u8>) -> Result<(), Error> {
-        codec::encode(Self::NAME, request, bytes)
+        codec::encode_request(Self::NAME, request, bytes)
     }
 
     /// Decodes a request from another node.
     ///
     /// # Errors
-    /// `Invalid` if the bytes are not a request that this version supports.
+    /// `Invalid` if the bytes are not a request that this version reads whole. Another node may then run it.
     fn decode_request(&self, bytes: Bytes) -> Result<Self::Request, Error> {
-        codec::decode(Self::NAME, &bytes)
+        codec::decode_request(Self::NAME, &bytes)
     }
 
     /// Encodes a response for another node, and appends it to `bytes`.

@@ -28,6 +28,8 @@ pub use cell::{
 pub use cell::{LostRenewal, QUEUE_MARK, RenewedMembers, RenewedValue, SavedRecord, SavedWrite, is_queue};
 pub use cells::{Cells, Change, Subcells};
 pub use codec::decode as decode_message;
+#[doc(hidden)]
+pub use codec::encode as encode_message;
 pub use contract::{Access, Consistency, Context, Footprint, Service};
 pub use key_event::KeyEvent;
 pub use order::{Found, Place, Rules, Search, value_of};

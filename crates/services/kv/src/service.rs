@@ -46,6 +46,11 @@ impl Service for Kv {
         }
     }
 
+    /// The protocol version guards these requests, so they need no fingerprint.
+    fn encode_request(&self, request: &Request, bytes: &mut Vec<u8>) -> Result<(), Error> {
+        slipring_service::encode_message(Self::NAME, request, bytes)
+    }
+
     fn decode_request(&self, bytes: Bytes) -> Result<Request, Error> {
         forwarded::decode(Self::NAME, &bytes)
     }

@@ -33,6 +33,11 @@ pub(crate) trait Reader: Send + Sync {
 
 struct Of<S: 'static>(&'static S);
 
+/// A replica with another version of the service may read a request that this one cannot, now or after a deployment.
+fn for_another_node(error: Error) -> Error {
+    if error.kind == ErrorKind::Invalid { Error::unavailable(error.message) } else { error }
+}
+
 impl Services {
     /// Decodes the requests of a transaction. `reader` is that of its bucket.
     pub(crate) fn read_transaction(
@@ -68,14 +73,20 @@ impl<S: Service> Reader for Of<S> {
         request: Bytes,
         client: Forwarder,
     ) -> Result<(), Error> {
-        let request = self.0.decode_request(request)?;
+        let request = self.0.decode_request(request).map_err(for_another_node)?;
         let list = lists.choose(self.0.access(&request), Kind::of::<Typed<S>>());
         list.push(Typed::<S>::new(self.0, key, request, Some(Client::Peer(client)), None));
         Ok(())
     }
 
     fn read_step(&self, key: Bytes, request: Bytes) -> Result<Box<dyn Operation>, Error> {
-        Ok(Box::new(Typed::<S>::new(self.0, key, self.0.decode_request(request)?, None, None)))
+        Ok(Box::new(Typed::<S>::new(
+            self.0,
+            key,
+            self.0.decode_request(request).map_err(for_another_node)?,
+            None,
+            None,
+        )))
     }
 
     fn rules(&self) -> &'static dyn Rules {

@@ -32,7 +32,8 @@ impl Layout {
         self.check_shards(policy)?;
         let id = BucketId(self.next_bucket);
         self.next_bucket += 1;
-        self.buckets.insert(id, BucketEntry::new(name.clone(), policy.clone()));
+        let made_with = self.is_confined(policy).then_some(policy.replicas);
+        self.buckets.insert(id, BucketEntry { name: name.clone(), policy: policy.clone(), made_with });
         self.databases.add(id);
         self.refit(index)?;
         self.note_founders(id);

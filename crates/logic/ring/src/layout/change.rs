@@ -383,6 +383,7 @@ impl Layout {
             entries.filter(|(node, entry)| gone(node, &entry.role)).map(|(node, _)| *node).collect();
         gone.iter().for_each(|node| drop(self.nodes.remove(node)));
         self.keepers.retain(|node| self.nodes.contains_key(node));
+        self.settle_services();
         if !self.is_moving() {
             self.roles_before = None;
             self.copies_before.clear();

@@ -7,11 +7,11 @@ use std::fmt;
 use serde::de::value::{EnumAccessDeserializer, StringDeserializer};
 use serde::de::{DeserializeSeed, EnumAccess, VariantAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
-use slipring_model::{BucketId, ClusterId, Feature};
+use slipring_model::{BucketId, ClusterId, Feature, NodeId};
 
 use super::{
     Applied, Author, Command, ConversionChange, FenceChange, LabelChange, Layout, Refused, RewindChange,
-    StopChange, history,
+    ServiceList, StopChange, history,
 };
 
 /// The first protocol version whose cells merge by intent. Earlier releases cannot read these cells.
@@ -156,6 +156,16 @@ pub enum Amendment {
     /// Makes the copies of a cluster a cluster of its own, with this id.
     #[doc(hidden)]
     BecomeClone(ClusterId),
+    /// Lists the services of a member.
+    #[doc(hidden)]
+    ListServices {
+        /// The member.
+        node: NodeId,
+        /// The start that runs them.
+        incarnation: u64,
+        /// The services.
+        services: ServiceList,
+    },
 }
 
 impl Proposal {
@@ -176,6 +186,7 @@ impl Proposal {
             Self::Amendment(
                 Amendment::Stop { .. } | Amendment::Dismiss { .. } | Amendment::BecomeClone(_),
             ) => Feature::Reconciler.level(),
+            Self::Amendment(Amendment::ListServices { .. }) => Feature::Services.level(),
             Self::Amendment(_) => INTENTS_LEVEL,
             Self::Command(command) => command.level(),
         }
@@ -327,6 +338,9 @@ impl Layout {
                 return self.change_by(author.as_ref(), |layout| Ok(layout.dismiss(*rival)));
             }
             Amendment::BecomeClone(cluster) => return Ok(self.become_clone(*cluster)),
+            Amendment::ListServices { node, incarnation, services } => {
+                return self.list_services(index, *node, *incarnation, services);
+            }
             Amendment::Timed { proposal, .. } => return self.apply_unnoted(index, proposal),
             Amendment::Schedule { schedule, options, author } => {
                 return self

@@ -1,7 +1,7 @@
 //! The number of copies of each bucket, and the table that it uses.
 //!
 //! Buckets that were created with the same number of copies share a table with that number as its id. A
-//! bucket with a changed number gets its own table permanently. At first this is a copy of the shared one,
+//! bucket with a changed number, or with a service that some members lack, gets its own table permanently. At first this is a copy of the shared one,
 //! with the same replicas and assignments. So only added or removed copies move.
 //!
 //! Invariant: a bucket starts to use a shared table only at its creation. So the assignments of a bucket's
@@ -93,18 +93,24 @@ impl Layout {
         if before == replicas {
             return Ok(());
         }
-        let shared = entry.table(bucket);
+        self.leave_shared_table(bucket);
+        let entry = self.buckets.get_mut(&bucket).ok_or_else(gone)?;
         entry.policy.replicas = replicas;
         let why = |error| Refused::Impossible(format!("bucket \"{}\": {error}", entry.name));
         entry.policy.validate().map_err(why)?;
-        if entry.made_with.is_none() {
-            entry.made_with = Some(before);
-            let shared = self.tables.get(&shared).filter(|_| !Mutant::JumpTables.is_planted());
-            let table = shared.cloned().unwrap_or_default();
-            self.tables.insert(TableId::own(bucket), table);
-        }
         self.copies_before.entry(bucket).or_insert(before);
         Ok(())
+    }
+
+    /// Gives a bucket a copy of its shared table, unless it has its own.
+    pub(super) fn leave_shared_table(&mut self, bucket: BucketId) {
+        let Some(entry) = self.buckets.get_mut(&bucket).filter(|entry| entry.made_with.is_none()) else {
+            return;
+        };
+        let shared = self.tables.get(&entry.table(bucket)).filter(|_| !Mutant::JumpTables.is_planted());
+        let table = shared.cloned().unwrap_or_default();
+        entry.made_with = Some(entry.policy.replicas);
+        self.tables.insert(TableId::own(bucket), table);
     }
 
     /// Reverts the calls of [`Layout::respread`] since the current moves began. Buckets keep their own

@@ -122,6 +122,7 @@ impl Layout {
     /// Computes a new placement for every table, as epoch `since`, and redirects current moves where needed.
     /// Copies of a replaced node count as its stand-in's, so that the stand-in gets exactly these.
     pub(super) fn place(&mut self, index: u64, since: u64, stand_ins: &StandIns) -> Result<(), Infeasible> {
+        self.confine_buckets();
         let roles = || self.nodes.iter().map(|(node, entry)| (*node, &entry.role));
         let mut tables = BTreeMap::new();
         for (id, copies) in self.copies_by_table() {
@@ -131,11 +132,15 @@ impl Layout {
                 holders.worth_keeping(copies).into_iter().map(stand_in).collect()
             };
             let before: Placement = table.iter().map(worth_keeping).collect();
+            let owner = self.buckets.iter().find(|(bucket, _)| TableId::own(**bucket) == id);
+            let copies_of = |node| before.iter().filter(|nodes| nodes.contains(&node)).count();
+            let hosts = owner.and_then(|(_, entry)| self.hosts(&entry.policy, copies_of));
+            let roles = roles().filter(|(node, _)| hosts.as_ref().is_none_or(|hosts| hosts.contains(node)));
             let request = Request {
                 partitions: self.partition_count(),
                 replicas: copies,
                 zones: copies,
-                nodes: roles().map(|(node, role)| (node, (role.zone.clone(), role.share()))).collect(),
+                nodes: roles.map(|(node, role)| (node, (role.zone.clone(), role.share()))).collect(),
             };
             let placed = solve(&request, &before)?;
             if table.is_empty() {

@@ -15,7 +15,7 @@ NETWORK = """
 mount -t tmpfs none /run
 ip link add bridge0 type bridge
 ip link set bridge0 up
-for n in 1 2 3 4; do
+for n in $(seq $machines); do
     ip netns add 10.0.0.$n
     ip link add card$n type veth peer name eth0 netns 10.0.0.$n
     ip link set card$n master bridge0 up
@@ -31,16 +31,16 @@ on() { (cd $1; HOME=$PWD ip netns exec $1 bash -e -o pipefail -c "$2"); }
 """
 
 
-def blocks(page):
-    """The commands of a page: its blocks that are marked as `sh`."""
-    return re.findall(r"^```sh\n(.*?)^```", (ROOT / page).read_text(), re.DOTALL | re.MULTILINE)
+def blocks(page, language="sh"):
+    """The blocks of a page that are marked with a language. By default, these are its commands."""
+    return re.findall(rf"^```{language}\n(.*?)^```", (ROOT / page).read_text(), re.DOTALL | re.MULTILINE)
 
 
-def run(folder, *scripts):
+def run(folder, *scripts, count=4, timeout=COMMAND_TIMEOUT):
     """Runs scripts in order, each on the machine that its first line names. Returns their standard output."""
     (folder / "bin").mkdir()
     (folder / "bin" / "slipring").symlink_to(BINARY)
-    lines = [NETWORK]
+    lines = [f"machines={count}", NETWORK]
     for script in scripts:
         named = re.match(r"\s*# on (\S+)", script)
         lines.append(f"on {named[1] if named else '10.0.0.1'} {shlex.quote(script)}")
@@ -48,7 +48,7 @@ def run(folder, *scripts):
     command += ["bash", "-e", "-c", "\n".join(lines)]
     variables = {"PATH": f"{folder / 'bin'}:{os.environ['PATH']}"}
     done = subprocess.run(
-        command, cwd=folder, env=variables, capture_output=True, text=True, timeout=COMMAND_TIMEOUT, check=False
+        command, cwd=folder, env=variables, capture_output=True, text=True, timeout=timeout, check=False
     )
     assert done.returncode == 0, done.stdout + done.stderr[-6000:]
     return done.stdout

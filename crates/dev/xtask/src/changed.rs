@@ -82,6 +82,8 @@ const READERS: &[(&str, &[Reader])] = &[
     ("docs/use/library.md", &[Reader::Step(Step::DocExamples)]),
     ("docs/use/merging.md", &[Reader::Package("slipring-merges")]),
     ("docs/use/transports.md", &[Reader::Step(Step::DocExamples)]),
+    ("docs/use/tutorial.md", &[Reader::Module("test_tutorial"), Reader::Part("library")]),
+    ("examples/tickets/", &[Reader::Module("test_tutorial"), Reader::Part("library")]),
     ("fuzz/", &[Reader::Step(Step::Tidy), Reader::Step(Step::ClippyOtherWorkspaces), Reader::Part("fuzz")]),
     ("packaging/", &[Reader::Module("packagers"), Reader::Module("test_releases"), Reader::Package("xtask")]),
     (
@@ -107,6 +109,7 @@ const READERS: &[(&str, &[Reader])] = &[
     ("tests/e2e/soak", &[Reader::Part("soak")]),
     // These two check that each file has a subject, and that each feature has a test.
     ("tests/e2e/test_", &[Reader::Package("xtask"), Reader::Module("test_features")]),
+    ("tests/e2e/tutorial_drill.py", &[Reader::Part("library")]),
     ("tests/e2e/upgrading.py", &[Reader::Part("upgrade")]),
     ("tests/e2e/upgrading_regions.py", &[Reader::Part("upgrade")]),
     ("tests/formats/", &[Reader::Module("formats"), Reader::Module("test_backup")]),

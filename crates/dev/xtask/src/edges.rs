@@ -261,6 +261,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
     ("slipring-example-scores", &["service"]),
     ("slipring-example-leaderboard", &[]),
+    ("slipring-example-tickets", &[]),
     ("slipring-harness", &["model", "node", "ring", "sim", "storage"]),
     ("slipring-merges", &["formats", "kv", "model", "oracle", "replica", "service", "storage", "types"]),
     ("slipring-features", &["discovery", "sim", "storage"]),

@@ -6,12 +6,16 @@ use anyhow::{Context, Result};
 use tempfile::TempDir;
 use xtask::build::{NO_FLAGS, plain_target};
 use xtask::shell::{cargo, output, root, run_in};
+use xtask::tally::Tally;
 
-use crate::git;
+use crate::{e2e, git};
 
 const PREFIX: &str = "target/installed";
 /// The line of the README that a program needs, with `URL` for the address of the repository.
 const DEPENDENCY: &str = "slipring = { git = \"URL\"";
+const TUTORIAL: &str = "docs/use/tutorial.md";
+/// The sources of the tutorial's program, with one folder for each version.
+const TUTORIAL_SOURCES: &str = "examples/tickets";
 
 /// Installs the binary with Cargo from a git repository that has the current tree, and runs its demonstration.
 /// Does nothing if the installed binary was built from the same files.
@@ -49,10 +53,17 @@ pub(crate) fn from_archive(archive: &Path) -> Result<()> {
     demonstrate(&prefix.path().join("bin/slipring"))
 }
 
-/// Checks a new program that depends on the library by the line in the README, and also with its default features. The program has
-/// no lock file, so it gets the newest versions of all libraries.
-pub(crate) fn as_library() -> Result<()> {
-    let (repository, program) = (repository()?, tempfile::tempdir()?);
+/// Tests new programs that depend on the library through git. They have no lock file, so they get the newest versions of all
+/// libraries. `binary` is the command line that administers them.
+pub(crate) fn as_library(binary: &Path) -> Result<Tally> {
+    let repository = repository()?;
+    check_readme_line(&repository)?;
+    deploy_tutorial(&repository, binary)
+}
+
+/// Checks a program that depends on the library by the line in the README, and also with its default features.
+fn check_readme_line(repository: &TempDir) -> Result<()> {
+    let program = tempfile::tempdir()?;
     let readme = std::fs::read_to_string(root().join("README.md"))?;
     let line =
         readme.lines().find(|line| line.starts_with(DEPENDENCY)).context("the README lacks its line")?;
@@ -61,12 +72,40 @@ pub(crate) fn as_library() -> Result<()> {
     for line in [line, &format!("{DEPENDENCY} }}")] {
         let manifest = format!(
             "[package]\nname = \"program\"\nedition = \"2024\"\n\n[dependencies]\n{}\ntokio = {{ version = \"1\", features = [\"full\"] }}\n",
-            line.replace("URL", &url(&repository))
+            line.replace("URL", &url(repository))
         );
         std::fs::write(program.path().join("Cargo.toml"), manifest)?;
         run_in(program.path(), "cargo", &["check", "--quiet", &plain_target()], &[NO_FLAGS])?;
     }
     Ok(())
+}
+
+/// Builds both versions of the tutorial's program with the manifest on its page, and deploys them.
+fn deploy_tutorial(repository: &TempDir, binary: &Path) -> Result<Tally> {
+    let page = std::fs::read_to_string(root().join(TUTORIAL))?;
+    let block = page.split_once("```toml\n").and_then(|(_, rest)| rest.split_once("```"));
+    let (manifest, _) = block.context("the tutorial lacks its Cargo.toml")?;
+    let program = tempfile::tempdir()?;
+    std::fs::create_dir(program.path().join("src"))?;
+    std::fs::write(program.path().join("Cargo.toml"), manifest.replace("URL", &url(repository)))?;
+    let first = install_tutorial(program.path(), "src")?;
+    let second = install_tutorial(program.path(), "v2")?;
+    let drill = ["tests/e2e/tutorial_drill.py".to_owned()];
+    e2e::run_with(binary, &drill, &[("TICKETS_V1", &first), ("TICKETS_V2", &second)])
+}
+
+/// Copies the sources of one version into `program`, and installs it. Returns the path of the binary.
+fn install_tutorial(program: &Path, folder: &str) -> Result<String> {
+    for entry in std::fs::read_dir(root().join(TUTORIAL_SOURCES).join(folder))? {
+        let entry = entry?;
+        std::fs::copy(entry.path(), program.join("src").join(entry.file_name()))?;
+    }
+    let prefix = program.join("installed").join(folder);
+    let place = format!("--root={}", prefix.display());
+    // This level compiles faster than Cargo's default, and is fast enough for the test.
+    let variables = [NO_FLAGS, ("CARGO_PROFILE_RELEASE_OPT_LEVEL", "s")];
+    run_in(program, "cargo", &["install", "--path=.", &place, &plain_target()], &variables)?;
+    Ok(prefix.join("bin/tickets").display().to_string())
 }
 
 fn demonstrate(binary: &Path) -> Result<()> {

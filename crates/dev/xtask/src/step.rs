@@ -172,6 +172,7 @@ impl Step {
             | Self::Histories
             | Self::TimeBounds
             | Self::Clients
+            | Self::OutsideProgram
             | Self::Applications => &[Self::Tools, Self::BuildRelease],
             Self::Upgrade | Self::Soak => &[Self::Tools, Self::BuildRelease, Self::BuildLastRelease],
             Self::WorkspaceTests => &[Self::Tools, Self::BuildTests],
@@ -269,7 +270,7 @@ impl Step {
             Self::Applications => apps::run(&release_binary, &[]),
             Self::Sources => sources::run(),
             Self::Archive => one_test(install::from_archive(&package::run(Some(test_binary))?)),
-            Self::OutsideProgram => one_test(install::as_library()),
+            Self::OutsideProgram => install::as_library(&release_binary),
             Self::Fuzzing => fuzz::run(fuzz::SECONDS, FUZZ_SEED),
         }
     }

@@ -1,0 +1,28 @@
+"""The tutorial shows the code of `examples/tickets`. tutorial_drill.py runs that code."""
+
+import difflib
+
+from conftest import ROOT
+from machines import blocks
+
+PAGE = "docs/use/tutorial.md"
+EXAMPLE = ROOT / "examples" / "tickets"
+
+
+def patch():
+    """The changes from version 1 to version 2, as a unified diff."""
+    changes = []
+    for new in sorted(EXAMPLE.glob("v2/*.rs")):
+        name = f"src/{new.name}"
+        versions = [path.read_text().splitlines(keepends=True) for path in (EXAMPLE / name, new)]
+        changes += difflib.unified_diff(*versions, name, name, n=1)
+    # Editors remove the space that marks an unchanged empty line.
+    return "".join(line.rstrip() + "\n" for line in changes)
+
+
+def test_page_shows_each_file_of_version_1():
+    assert sorted(blocks(PAGE, "rust")) == sorted(path.read_text() for path in EXAMPLE.glob("src/*.rs"))
+
+
+def test_page_shows_each_change_of_version_2():
+    assert blocks(PAGE, "diff") == [patch()]

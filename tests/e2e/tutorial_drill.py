@@ -211,7 +211,7 @@ def found(copies):
     os.environ["SLIPRING_CA"] = "client-authority.pem"
     os.environ["SLIPRING_PASSWORD_FILE"] = "password"
     copies.wait_until_whole()
-    slipring(*"bucket create tickets --preset strong --set service=tickets --set shards=8".split())
+    slipring("bucket", "create", "tickets", "--preset", "strong", "--set", "service=tickets", "--set", "shards=8")
 
 
 def check_ports(host):

@@ -1,6 +1,7 @@
 //! The library and the binary, through their public interfaces.
 
 mod cells;
+mod cluster_api;
 mod collections;
 #[cfg(feature = "server")]
 mod commands;

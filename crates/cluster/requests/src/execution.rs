@@ -32,6 +32,8 @@ pub(crate) type Applied = Result<Executed<Result<(), Error>>, Refusal>;
 pub(crate) struct Demands {
     /// Whether no other replica needs the change.
     pub(crate) is_alone: bool,
+    /// Whether the request runs as a blind write.
+    pub(crate) is_blind: bool,
     /// The acknowledgements that the request itself asks for.
     pub(crate) write_acks: Option<u8>,
     /// From this moment on, the change gets no timestamp.
@@ -42,7 +44,7 @@ impl Demands {
     /// The demands of a request that this node answers alone.
     #[inline]
     pub(crate) fn alone(deadline: Moment) -> Self {
-        Self { is_alone: true, write_acks: None, deadline }
+        Self { is_alone: true, is_blind: false, write_acks: None, deadline }
     }
 }
 
@@ -149,7 +151,12 @@ impl Requests {
         let Some(transaction) = operation.as_transaction() else {
             let changes = ChangeMemory::new(&self.clients);
             let run = |context: &Context, cells: &mut Cells<'_>| {
-                operation.run(&self.runner(view, bucket.id, Some(&changes)), context, cells)
+                let result = operation.run(&self.runner(view, bucket.id, Some(&changes)), context, cells);
+                // Without a quorum read, this copy may lack acknowledged writes, which the deletion must remove too.
+                if demands.is_blind && operation.is_deletion() {
+                    cells.delete_by_clock();
+                }
+                result
             };
             let keep = |cell: &[u8]| (!pack(&key, cell)).then(|| track(Bytes::copy_from_slice(cell)));
             return writer.execute(&address, (context, view.epoch()), run, keep);

@@ -166,6 +166,11 @@ pub(crate) trait Operation: Send + Sync {
         false
     }
 
+    /// See [`Service::is_deletion`].
+    fn is_deletion(&self) -> bool {
+        false
+    }
+
     /// Whether it works off stored data.
     fn consumes(&self) -> bool {
         false
@@ -397,6 +402,10 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
 
     fn knows_kinds(&self) -> bool {
         S::KNOWS_KINDS
+    }
+
+    fn is_deletion(&self) -> bool {
+        self.service.is_deletion(&self.request)
     }
 
     fn consumes(&self) -> bool {

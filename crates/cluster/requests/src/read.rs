@@ -53,7 +53,7 @@ impl Requests {
         let writes = target.place.write_quorums(batch.params.write_acks);
         let needed: &[_] = if batch.params.is_read { &[&reads] } else { &[&reads, &writes] };
         if let Err(error) = self.check_quorums(needed) {
-            return self.answer(batch, Err(error));
+            return self.reject_unless_deletion(target, batch, error);
         }
         if let Some(batch) = self.compare_first(target, batch) {
             self.read(target, batch);
@@ -309,7 +309,7 @@ impl Requests {
         match outcome {
             ReadOutcome::TooFew { answered } => {
                 let error = if read.is_overloaded { overloaded(answered) } else { too_few(answered) };
-                self.answer(batch, Err(error));
+                self.reject_unless_deletion(target, batch, error);
             }
             ReadOutcome::Answered(_) if is_change => {
                 digests::keep_equal(self, &mut batch, &read.own_digests, theirs.unwrap_or_default());

@@ -1,13 +1,13 @@
 //! Sloppy quorums: the choice of stand-ins, their answers to coordinators, and the question whether any still holds a write.
 //!
-//! Stand-ins take part only in reads and blind writes of one header, and only after too many replicas have failed. They get the same
-//! messages as replicas.
+//! Stand-ins take part only in reads, blind writes and deletions of one header, and only after too many replicas have failed. They get
+//! the same messages as replicas.
 //!
 //! Invariant: once a node has reported its count under a layout, it holds no further write that this layout fences.
 
 use bytes::Bytes;
 use futures::future::join_all;
-use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position, limits};
+use slipring_model::{BucketId, Error, ErrorKind, Feature, NodeId, Position, limits};
 use slipring_replica::{LockedStandIn, Refusal, StandInStore, View, Waiter, damaged};
 use slipring_replication::Quorums;
 use slipring_service::{Access, Cell, digest_of};
@@ -52,6 +52,14 @@ pub(crate) fn may_serve(batch: &mut Batch) -> bool {
     batch.params.access != Access::ReadModifyWrite && !batch.is_shared && !batch.only().service().is_empty()
 }
 
+/// Whether the only request of a batch is a deletion that may become a blind write, if its replicas have no quorum.
+pub(crate) fn may_delete(target: Target<'_>, batch: &mut Batch) -> bool {
+    target.place.is_sloppy
+        && !batch.is_shared
+        && batch.only().is_deletion()
+        && target.view.layout.uses(Feature::SloppyDeletions)
+}
+
 /// The stand-in that coordinates a request for which no replica is left. `refusal` is that of the last node in `tried`.
 pub(crate) fn coordinator(
     local: &LocalNode,
@@ -63,7 +71,7 @@ pub(crate) fn coordinator(
     // Clients of a busy or full replica must back off.
     let is_replica_busy = refusal.is_some_and(|error| error.kind == ErrorKind::Overloaded)
         && tried.last().is_some_and(|node| target.place.is_held_by(*node));
-    if !target.place.is_sloppy || is_replica_busy || !may_serve(batch) {
+    if !target.place.is_sloppy || is_replica_busy || !(may_serve(batch) || may_delete(target, batch)) {
         return None;
     }
     match batch.params.origin {

@@ -205,7 +205,9 @@ impl Requests {
         let mut rows = Vec::with_capacity(room);
         let mut cells = Packer::with_room_for(room);
         let items = positions.iter().enumerate().map(|(index, position)| (*position, index));
-        let demands = Demands { is_alone, write_acks: params.write_acks, deadline: params.deadline };
+        let is_blind = params.access == Access::BlindWrite;
+        let demands =
+            Demands { is_alone, is_blind, write_acks: params.write_acks, deadline: params.deadline };
         let mut has_postponed = false;
         let results = Writer::change_all(bucket, items, |writer, position, index| {
             let Some(operation) = operations.get(index) else { return Ok(None) };

@@ -28,6 +28,8 @@ pub enum Feature {
     Formation,
     /// Reserved stops, dismissed rivals, clones, and votes that prefer members with data.
     Reconciler,
+    /// A sloppy bucket deletes keys without a quorum of their replicas, and such a tombstone removes all earlier writes.
+    SloppyDeletions,
     /// The layout lists the services of each member, and places buckets by them.
     Services,
 }
@@ -48,6 +50,7 @@ impl Feature {
             | Self::ConversionPauses
             | Self::Formation
             | Self::Services
+            | Self::SloppyDeletions
             | Self::Reconciler => 14,
         }
     }

@@ -139,6 +139,14 @@ pub trait Service: Send + Sync + 'static {
         false
     }
 
+    /// Whether a request deletes its key on no condition, so that only its response depends on the old value. A sloppy bucket
+    /// accepts it without a quorum of replicas.
+    #[doc(hidden)]
+    fn is_deletion(&self, request: &Self::Request) -> bool {
+        let _ = request;
+        false
+    }
+
     /// Whether a request runs code of its client, so that its duration says nothing about the health of its coordinator.
     #[doc(hidden)]
     fn is_script(&self, request: &Self::Request) -> bool {

@@ -51,6 +51,14 @@ impl Service for Kv {
         slipring_service::encode_message(Self::NAME, request, bytes)
     }
 
+    fn is_deletion(&self, request: &Request) -> bool {
+        matches!(
+            request,
+            Request::Delete { seen: None }
+                | Request::Remove { only: Precondition { matches: None, matches_none: None } }
+        )
+    }
+
     fn decode_request(&self, bytes: Bytes) -> Result<Request, Error> {
         forwarded::decode(Self::NAME, &bytes)
     }

@@ -189,6 +189,9 @@ impl Partition {
             let changed = changed.with_kind(dot, kind);
             if has_cells { changed.with_cells(dot) } else { changed }
         };
+        if edit.intent.is_some_and(Intent::is_by_clock) {
+            changed = changed.deleted_by_clock(dot);
+        }
         if keeps_cleared_sums && let Ok(stored) = decode(record) {
             changed.keep_cleared_sums(&stored, cell, Dot { counter: self.counter, ..dot });
         }

@@ -147,7 +147,7 @@ impl Requests {
             return Err(Error::unavailable("another write to the key won, and their order is unknown").into());
         }
         let Some(batch) = &mut entry.batch else { return Ok((own, dot)) };
-        let demands = Demands { is_alone: false, write_acks: entry.write_acks, deadline };
+        let demands = Demands { is_alone: false, is_blind: true, write_acks: entry.write_acks, deadline };
         let executed = self.execute_operation(target, demands, batch.only())?;
         executed.response?;
         Ok(match (executed.cell, executed.overwrite) {

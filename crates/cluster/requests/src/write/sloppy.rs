@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use slipring_model::{Actor, Error, ErrorKind, NodeId, Position, Room};
-use slipring_replica::{LockedStandIn, Refusal, too_late};
+use slipring_replica::{LockedStandIn, Refusal, StandInStore, damaged, too_late};
 use slipring_replication::{WriteCoordinator, WriteEffect};
 use slipring_service::keyspace::Intent;
-use slipring_service::{Access, Cell, Cells};
+use slipring_service::{Access, Cell, Cells, Change};
 
 use crate::batch::Batch;
 use crate::in_flight::{WriteEntry, WrittenCell, WrittenCells};
@@ -20,8 +20,26 @@ use crate::stand_ins;
 use crate::target::Target;
 
 impl Requests {
-    /// Coordinates a blind write in place of its replicas.
+    /// Answers a request that has found no quorum of replicas. A deletion goes on as a blind write instead, on this replica's copy.
+    pub(crate) fn reject_unless_deletion(
+        self: &Arc<Self>,
+        target: Target<'_>,
+        mut batch: Batch,
+        error: Error,
+    ) {
+        if error.kind != ErrorKind::Unavailable
+            || !stand_ins::may_delete(target, &mut batch)
+            || self.local.now() >= batch.params.deadline
+        {
+            return self.answer(batch, Err(error));
+        }
+        batch.params.access = Access::BlindWrite;
+        self.write(target, batch);
+    }
+
+    /// Coordinates a blind write or a deletion in place of its replicas.
     pub(crate) fn write_as_stand_in(self: &Arc<Self>, target: Target<'_>, mut batch: Batch) {
+        batch.params.access = Access::BlindWrite;
         match self.hold_write(target, &mut batch) {
             Ok(Some(cell)) => {
                 let written = WrittenCell { key: batch.only().key().clone(), cell, overwrite: None };
@@ -54,8 +72,12 @@ impl Requests {
         let dot = held.next_dot(Actor::of_stand_in(member.raft_id, local.peering.own.incarnation));
 
         let context = local.context(&bucket.spec);
-        let empty = Cell::default();
-        let mut cells = Cells::new(&empty, context.now_ms).before(dot);
+        // The response to a deletion tells whether this node has held a value. Its tombstone builds on nothing, like any write here.
+        let is_deletion = batch.only().is_deletion();
+        let record = if is_deletion { StandInStore::cell(bucket, batch.only().key())? } else { None };
+        let seen = record.as_deref().map(Cell::decode).transpose().map_err(damaged)?;
+        let seen = seen.unwrap_or_default().ordered_by_clock();
+        let mut cells = Cells::new(&seen, context.now_ms).before(dot);
         cells.expect_stand_ins(true);
         let memory = ChangeMemory::new(&self.clients);
         batch.only().run(&self.runner(target.view, bucket.id, Some(&memory)), &context, &mut cells)?;
@@ -65,7 +87,12 @@ impl Requests {
             return Err(too_late().into());
         }
         let stamp = held.next_stamp(local.peering.time.wall_ms(), target.place.floors.sealed.stamp);
-        let write = Cell::default().changed(change, dot, stamp);
+        let removal = Change::Remove { seen: None };
+        let write = if is_deletion {
+            Cell::default().changed(&removal, dot, stamp).deleted_by_clock(dot)
+        } else {
+            Cell::default().changed(change, dot, stamp)
+        };
         if !cells.stated_intent().is_none_or(Intent::is_overwrite)
             || !write.suits_stand_in(self.rules(bucket.spec.service())?)
         {

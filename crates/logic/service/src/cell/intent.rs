@@ -28,6 +28,8 @@ pub struct Intent {
     pub(crate) extreme: Option<Extreme>,
     /// Whether the stored value was hidden from the request, so that its overwrite is concurrent with that value.
     pub(crate) is_blind: bool,
+    /// Whether it is a deletion that also removes the earlier writes that its author has not seen.
+    pub(crate) is_by_clock: bool,
     pub(crate) increment: Option<Increment>,
     pub(crate) sets_ttl: bool,
     pub(crate) presence: Option<Presence>,
@@ -133,6 +135,13 @@ impl Intent {
             return None;
         }
         integer(value)?.checked_sub(before.as_deref().map_or(Some(0), integer)?)
+    }
+
+    /// See [`Cell::deleted_by_clock`].
+    #[must_use]
+    #[doc(hidden)]
+    pub fn is_by_clock(&self) -> bool {
+        self.is_by_clock
     }
 
     /// Whether it clears members that its change does not.

@@ -23,6 +23,8 @@ pub(super) enum Note {
     Dropped = 5,
     /// The [`Extreme`](super::Extreme) of a score.
     Extreme = 6,
+    /// Present in a deletion that ran without a quorum of replicas. It removes every write with an earlier stamp.
+    ByClock = 7,
 }
 
 /// The part that a sibling plays in its cell. The numbers are stored.
@@ -45,8 +47,8 @@ pub(super) enum Role {
 }
 
 impl Note {
-    pub(super) const SHARED: [Self; 6] =
-        [Self::Kind, Self::Origin, Self::Written, Self::Role, Self::Digits, Self::Extreme];
+    pub(super) const SHARED: [Self; 7] =
+        [Self::Kind, Self::Origin, Self::Written, Self::Role, Self::Digits, Self::Extreme, Self::ByClock];
 
     const fn dot(self) -> Dot {
         Dot { actor: Actor { incarnation: self as u64, ..Actor::OF_SHARDS }, counter: 0 }

@@ -94,6 +94,12 @@ impl<'c> Cells<'c> {
         self.has_stand_ins = has_stand_ins && !Bug::DeleteOnlySeen.is_planted();
     }
 
+    /// Lets the deletion that the request has made also remove the earlier writes that this replica has missed.
+    #[doc(hidden)]
+    pub fn delete_by_clock(&mut self) {
+        self.intent = Some(Box::new(Intent { is_by_clock: true, ..Intent::overwrite() }));
+    }
+
     /// Notes whether other replicas write the key concurrently.
     #[inline]
     #[doc(hidden)]

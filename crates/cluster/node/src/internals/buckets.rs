@@ -103,6 +103,11 @@ impl<'n> Internals<'n> {
         };
         let spec = &known.bucket.spec;
         let waits = place.alone().is_none() || spec.durability() == Durability::Fsync;
+        // Stand-ins take single writes, but no transaction.
+        let is_reachable = |node| self.node.running.local.peering.is_reachable(node);
+        if place.is_sloppy && !place.members().all(is_reachable) {
+            return false;
+        }
         (spec.is_strong() || waits && place.quorum.r == place.quorum.w)
             && self.check_collections(bucket).is_ok()
     }

@@ -192,7 +192,8 @@ impl Requests {
             if step.is_too_short() { Err(too_short()) } else { Ok(()) }
         };
         let epoch = view.epoch();
-        let executed = match (steps.first().and_then(|step| step.query()), steps) {
+        let query = steps.first().filter(|step| step.found().is_some()).and_then(|step| step.query());
+        let executed = match (query, steps) {
             (Some((query, rules)), [step]) => {
                 writer.execute_query(address, context, epoch, &query, rules, |queried| {
                     step.set_queried(queried);

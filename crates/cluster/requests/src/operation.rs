@@ -236,16 +236,17 @@ impl<S: Service, C> Typed<S, C> {
         }
     }
 
-    /// Shows the service what the search or the query has found.
+    /// Shows the service what the search or the query has found. In a transaction, they run here on all cells of the key.
     fn show_found(&mut self, cells: &mut Cells<'_>) {
         cells.follow(self.service);
-        if let Some(found) = &self.found
-            && let Footprint::First(search) = self.service.footprint(&self.request)
-        {
-            self.is_too_short = !cells.select(&search, found.until.as_ref());
+        if let Footprint::First(search) = self.service.footprint(&self.request) {
+            let until = self.found.as_ref().and_then(|found| found.until.as_ref());
+            self.is_too_short = !cells.select(&search, until);
         }
         if let Some(queried) = &self.queried {
             cells.show(Queried::clone(queried));
+        } else if let Some(query) = self.service.query(&self.request) {
+            cells.answer(&query);
         }
     }
 }
@@ -283,10 +284,14 @@ fn scope_of(
 ) -> Scope {
     let mut scope = Scope::default();
     let cell = |subkey: &Bytes| Bytes::from(of_cell(header, subkey));
+    // The order of a key lacks the changes of a running transaction, so nobody has looked up the cells of one of its steps.
+    let needs_order = query.is_some() || matches!(footprint, Footprint::First(_));
+    if matches!(footprint, Footprint::All) || needs_order && found.is_none() && queried.is_none() {
+        scope.whole.push(header.clone());
+    }
     match footprint {
-        Footprint::Header => {}
+        Footprint::Header | Footprint::All => {}
         Footprint::Subkeys(subkeys) => scope.names.extend(subkeys.iter().map(cell)),
-        Footprint::All => scope.whole.push(header.clone()),
         Footprint::First(_) => scope.names.extend(found.iter().flat_map(|found| &found.subkeys).map(cell)),
         Footprint::Keys(keys) => scope.names.extend(keys.iter().map(|key| of_key(key).into_owned().into())),
     }
@@ -360,7 +365,7 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
         context: &Context,
         cells: &mut Cells<'_>,
     ) -> Result<(), Error> {
-        if self.found.is_some() || self.queried.is_some() {
+        if cells.has_subcells() {
             contain(S::NAME, || self.show_found(cells))?;
             if self.is_too_short {
                 return Ok(());

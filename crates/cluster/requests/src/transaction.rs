@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use slipring_accounts::{KeyUse, Right, check};
-use slipring_model::{BucketId, Error, ErrorKind, Position};
+use slipring_model::{BucketId, Error, ErrorKind, Feature, Position};
 use slipring_service::Service;
 
 use crate::admission::{Lookup, admit, check_key, name_of};
@@ -98,7 +98,7 @@ impl Transaction {
 
     /// Adds a request. It sees the changes of the requests before it. The answer comes after [`Transaction::run`].
     ///
-    /// Requests with the footprint `Footprint::First` or with a query are refused.
+    /// A request with the footprint `Footprint::First` or with a query reads all cells of its key here, as with `Footprint::All`.
     pub fn add<S: Service>(
         &mut self,
         service: &'static S,
@@ -140,10 +140,11 @@ impl Transaction {
             request,
             &self.options,
         )? {
-            Lookup::Search | Lookup::Query => {
-                Err(Error::new(ErrorKind::Invalid, "a transaction cannot contain a search; nothing was done"))
+            Lookup::Search | Lookup::Query if !view.layout.uses(Feature::SearchesInTransactions) => {
+                let message = "a transaction cannot contain a search until the upgrade of the cluster has finished; nothing was done: send it alone";
+                Err(Error::new(ErrorKind::Invalid, message))
             }
-            Lookup::Header | Lookup::Named | Lookup::OnDemand => Ok(name),
+            _ => Ok(name),
         }
     }
 

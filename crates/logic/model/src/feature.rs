@@ -30,6 +30,8 @@ pub enum Feature {
     Reconciler,
     /// A sloppy bucket deletes keys without a quorum of their replicas, and such a tombstone removes all earlier writes.
     SloppyDeletions,
+    /// A search or a query is a step of a transaction, and sees the changes of the earlier steps.
+    SearchesInTransactions,
     /// The layout lists the services of each member, and places buckets by them.
     Services,
 }
@@ -51,6 +53,7 @@ impl Feature {
             | Self::Formation
             | Self::Services
             | Self::SloppyDeletions
+            | Self::SearchesInTransactions
             | Self::Reconciler => 14,
         }
     }

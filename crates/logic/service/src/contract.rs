@@ -165,8 +165,8 @@ pub trait Service: Send + Sync + 'static {
 
     /// The query of a request that counts, ranks or pages through the cells of its key, besides its footprint.
     ///
-    /// The answers take about the same time for any number of cells, after a node has read them once. A transaction cannot contain such
-    /// a request.
+    /// The answers take about the same time for any number of cells, after a node has read them once. In a transaction, the request
+    /// reads all cells of its key instead, as with [`Footprint::All`].
     fn query(&self, request: &Self::Request) -> Option<Query> {
         let _ = request;
         None

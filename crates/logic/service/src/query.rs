@@ -1,5 +1,7 @@
 //! Queries on the order of a key's cells: their number, the rank of one, and pages in either direction.
 
+use std::cmp::Ordering;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -67,6 +69,28 @@ impl Query {
     pub fn rank_of(self, subkey: impl Into<Bytes>) -> Self {
         Self { ranked: Some(subkey.into()), ..self }
     }
+
+    /// The answers for a key whose cells have these places, in any order.
+    pub(crate) fn answer(&self, mut places: Vec<Place>) -> Queried {
+        places.sort_unstable();
+        if self.is_reversed {
+            places.reverse();
+        }
+        let before = if self.is_reversed { Ordering::Greater } else { Ordering::Less };
+        let is_passed = |place: &Place| {
+            self.from.as_ref().is_some_and(|from| place.0.cmp(from) == before)
+                || self.after.as_ref().is_some_and(|Cursor(last)| place.cmp(last) != before.reverse())
+        };
+        let first = places.partition_point(is_passed).saturating_add(self.skip);
+        let rest = places.get(first..).unwrap_or_default();
+        let (page, later) = rest.split_at(self.limit.min(rest.len()));
+        Queried {
+            subkeys: page.iter().map(|(_, subkey)| subkey.clone()).collect(),
+            cursor: page.last().filter(|_| !later.is_empty()).cloned().map(Cursor),
+            count: places.len(),
+            rank: places.iter().position(|(_, subkey)| Some(subkey) == self.ranked.as_ref()),
+        }
+    }
 }
 
 /// The answers of a replica to a query.
@@ -81,4 +105,29 @@ pub struct Queried {
     pub count: usize,
     /// The number of cells before the ranked one.
     pub rank: Option<usize>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn query_pages_and_ranks_in_both_directions() {
+        let place = |name: &'static str| (Bytes::from(name), Bytes::from(name));
+        let cursor = |name| Some(Cursor(place(name)));
+        let cases = [
+            (Query::first(2).rank_of("c"), "ab", cursor("b"), Some(2)),
+            (Query::last(2).rank_of("c"), "dc", cursor("c"), Some(1)),
+            (Query::first(2).after(cursor("b")), "cd", None, None),
+            (Query::last(9).after(cursor("c")), "ba", None, None),
+            (Query::first(1).from("b").skip(1), "c", cursor("c"), None),
+            (Query::last(9).from("b").rank_of("x"), "ba", None, None),
+            (Query::first(9).skip(usize::MAX), "", None, None),
+        ];
+        for (query, page, cursor, rank) in cases {
+            let subkeys = page.bytes().map(|name| Bytes::from(vec![name])).collect();
+            let queried = query.answer(["c", "a", "d", "b"].map(place).into());
+            assert_eq!(queried, Queried { subkeys, cursor, count: 4, rank }, "{query:?}");
+        }
+    }
 }

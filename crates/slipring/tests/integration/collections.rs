@@ -182,8 +182,13 @@ async fn service_counts_ranks_and_pages_backwards() -> Result<(), Error> {
             scores.extend(&page.scores);
         }
         assert!(scores.into_iter().eq((2..2_000).rev()));
-        let refused = bucket.transaction().add(&BOARD, "game".into(), Request::DropLast).await;
-        assert_eq!(refused.map(drop).map_err(|error| error.kind), Err(ErrorKind::Invalid));
+        let mut transaction = bucket.transaction();
+        let dropped = transaction.add(&BOARD, "game".into(), Request::DropLast);
+        let ranked = transaction.add(&BOARD, "game".into(), Request::Rank(1_990));
+        transaction.run();
+        assert_eq!(dropped.await?.scores, [2]);
+        let ranked = ranked.await?;
+        assert_eq!((ranked.count, ranked.rank), (1_997, Some(9)));
     }
     node.shutdown().await
 }

@@ -52,7 +52,8 @@ pub(crate) struct WholeKeys {
 
 impl WholeKeys {
     pub(crate) fn of(transaction: &mut QuorumTransaction, bucket: &Bucket, now_ms: u64) -> Option<Self> {
-        if let Some((_, rules)) = transaction.steps.first()?.query() {
+        let first = transaction.steps.first()?;
+        if let Some((_, rules)) = first.query().filter(|_| first.found().is_some()) {
             let has_others = transaction.scope().names.iter().any(|name| !record_name::is_cell(name));
             return Some(Self {
                 headers: vec![transaction.key().clone()],

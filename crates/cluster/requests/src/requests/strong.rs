@@ -368,7 +368,8 @@ impl ShardRequest {
                 return Ok(Progress::Done);
             }
         };
-        for step in steps.iter_mut() {
+        // Among several steps, a search or a query runs on all cells instead, so that it sees the changes of the earlier steps.
+        if let [step] = steps {
             if let Some((search, rules)) = step.search() {
                 let Some(found) = proposal.search(step.key(), &search, rules)? else {
                     return Ok(Progress::Later);
@@ -394,7 +395,7 @@ impl ShardRequest {
         {
             steps.get_mut(group).into_iter().flatten().for_each(|step| drop(step.take_events()));
         }
-        // A search is the only step of its request. It finds too few cells if some have just expired.
+        // A search that is the only step of its request finds too few cells if some have just expired.
         match steps.iter().any(|step| step.is_too_short()) {
             false => Ok(Progress::Done),
             true if proposal.revision() > revision || proposal.take_met_expired() => Ok(Progress::Later),

@@ -82,7 +82,7 @@ impl Session {
         self.transaction.collected.take().expect("only commands on keys run while a transaction is collected")
     }
 
-    /// Whether a quorum bucket can run the commands together.
+    /// Whether a quorum bucket can run the commands together. A search runs alone, where the size of its key has no limit.
     fn fits_one_slot(&self, commands: &[Parsed]) -> bool {
         let fits = |command: &Parsed| {
             self.is_in_bucket(command)
@@ -183,9 +183,7 @@ impl Session {
         for (command, is_step) in commands.iter().zip(&mut are_steps).take(end) {
             let spec = command.spec;
             let name = spec.name.as_str();
-            if *is_step && is_search(command) {
-                return abort(&format!("'{name}' searches a key; send it outside of MULTI"));
-            } else if *is_step {
+            if *is_step {
                 all_keys.extend(keys(spec, &command.words));
             } else if ON_ALL_KEYS.contains(&name) && self.executor_sees_all_keys() {
                 *is_step = true;

@@ -10,7 +10,7 @@ use slipring_model::{Bug, Dot, VersionVector};
 use super::{Beside, Cells, Change, Subcells};
 use crate::cell::{Content, Intent, Presence, Value, ValueKind, Write};
 use crate::order::{Place, Rules, Search};
-use crate::query::Queried;
+use crate::query::{Queried, Query};
 
 impl<'c> Cells<'c> {
     /// The same view, with cells that have subkeys.
@@ -70,6 +70,25 @@ impl<'c> Cells<'c> {
         let first = places.into_iter().take(search.limit).map(|(_, subkey)| subkey).collect();
         self.beside.get_or_insert_default().first = first;
         until.is_none() || known >= search.limit
+    }
+
+    /// Whether the request may see cells with subkeys.
+    #[must_use]
+    #[inline]
+    #[doc(hidden)]
+    pub fn has_subcells(&self) -> bool {
+        self.subcells().is_some()
+    }
+
+    /// Answers a query from the cells that the request sees, which must be all cells of its key.
+    #[doc(hidden)]
+    pub fn answer(&mut self, query: &Query) {
+        let Some(rules) = self.rules else { return };
+        let place = |(subkey, value): (&Bytes, Value<'_>)| {
+            Some((rules.sort_key_of(subkey, &value.bytes)?, subkey.clone()))
+        };
+        let places = self.all().filter_map(place).collect();
+        self.show(query.answer(places));
     }
 
     /// Shows the answers to the query of the request.

@@ -109,6 +109,8 @@ pub struct Bucket {
     pub conflicts: Option<Arc<Notes>>,
     /// The keys whose header may disagree with their members.
     pub doubted: Arc<Notes>,
+    /// The keys of a service other than `kv` in which a cell has expired, perhaps the last one.
+    pub expiring: Arc<Notes>,
     /// Its changes and its fence, while it is being converted.
     pub capture: Arc<Capture>,
     /// `engine` with its own type. Absent in a strong bucket, whose collections are pages.
@@ -189,6 +191,7 @@ impl Bucket {
             written,
             conflicts,
             doubted: Arc::default(),
+            expiring: Arc::default(),
             capture: Arc::default(),
             packed,
             bits,

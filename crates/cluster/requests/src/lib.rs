@@ -65,7 +65,7 @@ pub use on_demand::compare::compare_here;
 pub use operation::events::EventSink;
 pub use operation::forwarder::{check_room_for_response, send_past_queue};
 pub use operation::services::Services;
-pub use own_writes::{Replaced, clear_ended, reconcile, restore};
+pub use own_writes::{Replaced, clear_ended, end_if_hollow, reconcile, restore};
 pub use protocol::needs_strong;
 pub use ranges::{Counted, Ranges, Region, ScanPage, ShardLeaders};
 pub use requests::pipeline::{EncodedOutcomes, Encoding, Pipeline, ShardAddress, ShardRouter};

@@ -97,6 +97,49 @@ impl Service for OwnWrites {
     }
 }
 
+/// Removes a key that has only an empty header left. It reads all cells, so a cell that is still on its way keeps the key.
+struct HollowKeys;
+
+impl Service for HollowKeys {
+    type Request = ();
+    type Response = ();
+
+    const NAME: &'static str = "hollow-keys";
+
+    fn access(&self, (): &()) -> Access {
+        Access::ReadModifyWrite
+    }
+
+    fn footprint(&self, (): &()) -> Footprint {
+        Footprint::All
+    }
+
+    fn execute(&self, _: &Context, (): (), cells: &mut Cells<'_>) {
+        if cells.is_hollow() {
+            cells.clear();
+        }
+    }
+}
+
+/// Removes a key if a quorum has only an empty header of it. `name` is that of the header.
+///
+/// # Errors
+/// As any write.
+pub fn end_if_hollow(
+    requests: &Arc<Requests>,
+    bucket: BucketId,
+    name: Bytes,
+) -> Boxed<'_, Result<(), Error>> {
+    Boxed::new(async move {
+        let view = requests.local.view();
+        let target = Target::of(&view, bucket, Position::of(&name))?;
+        let (client, answer) = oneshot::channel();
+        let step = Typed::new(&HollowKeys, name, (), Some(Client::Here(client)), None);
+        run_here(requests, target, QuorumTransaction::new(Steps::from_buf([Box::new(step)]), false, None))?;
+        Call::Pending(Pending::new(answer)).await
+    })
+}
+
 /// The request of a transaction that only makes a header agree with its members. The replica does that work.
 struct Reconciliation;
 

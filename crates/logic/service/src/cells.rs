@@ -287,7 +287,8 @@ impl<'c> Cells<'c> {
             .filter_map(move |(subkey, cell)| Some((subkey, value_of(cell, now_ms, rules)?)))
     }
 
-    /// Writes a value at a subkey. The key exists from then on, with an empty header if it had none.
+    /// Writes a value at a subkey. The key exists from then on, with an empty header if it had none. A key with an empty header
+    /// is removed soon after its last cell has expired.
     ///
     /// The request fails if its footprint does not have the subkey.
     pub fn put_at(&mut self, subkey: impl Into<Bytes>, value: impl Into<Bytes>, expires_at: Option<u64>) {

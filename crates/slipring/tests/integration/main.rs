@@ -8,6 +8,7 @@ mod commands;
 mod compatibility;
 mod discovery;
 mod regions;
+mod seats;
 mod services;
 mod strong;
 mod transport;

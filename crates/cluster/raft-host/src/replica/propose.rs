@@ -12,6 +12,7 @@ use slipring_model::{Error, Moment, Mutant};
 use slipring_raft::{EntryId, Totals};
 use slipring_replica::{Proposal, is_damage, too_late};
 use slipring_requests::{EncodedOutcomes, Pipeline, Progress, ShardRequest};
+use slipring_tasks::warn_limited;
 
 use super::apply::image_bytes_max;
 use super::long_run::{self, run_apart, run_long};
@@ -173,6 +174,12 @@ impl Replica {
             }
         }
         self.long_run = self.long_run.or(batch.long_run);
+        // Further cells of a key may be on their way to the target of a conversion.
+        if ctx.view.layout.conversions().of_target(ctx.bucket.id).is_none()
+            && let Err(error) = proposal.end_hollow_keys()
+        {
+            warn_limited!(bucket = %ctx.bucket.name, %error, "a key whose cells have all expired could not be removed");
+        }
         let mut proposed = proposal.finish();
         self.leading.iter_mut().for_each(|leading| leading.wake_for(ctx, &mut proposed));
         let must_log_lag = !is_of_reads && self.must_log_lag(ctx, context.now_ms);

@@ -2,6 +2,8 @@
 //!
 //! A merge or an expiry can make the two disagree. The replica then notes the key as *doubted*, and a background transaction writes the
 //! header again. That write removes no member, so a mistake loses nothing.
+//!
+//! The key of another service ends in the same way when its last cell expires, if it is *hollow*: only an empty header is left.
 
 use std::sync::atomic::Ordering;
 
@@ -36,6 +38,11 @@ impl Bucket {
     /// Notes that the header of a record's key may disagree with its members.
     pub(super) fn doubt_key(&self, name: &[u8]) {
         self.doubted.add(record_name::split(name).0, &[]);
+    }
+
+    /// Whether its keys end when their last cell expires. In `kv`, an empty header is an empty string.
+    pub(super) fn ends_with_last_cell(&self) -> bool {
+        self.spec.service() != "kv"
     }
 
     /// Notes the work that the merged cell in `partition.scratch` leaves. `header` is the stored header of a member.
@@ -92,29 +99,57 @@ impl Bucket {
         let header = decode(record.as_deref())?;
         let is_emptied = header.is_emptied();
         let kind = header.kind();
-        // The key of another service stays without any cell.
+        // The key of another service stays if a request removes its last cell.
         if !is_emptied && (kind == Kind::String || header.value(expired_ms).is_none()) {
             return Ok(false);
         }
+        let is_member = |_: &[u8], subkey: &[u8], cell: &Cell<'_>| match is_emptied {
+            true => cell.has_value(),
+            false => is_of_kind(Some(subkey), kind) && cell.value(expired_ms).is_some(),
+        };
+        Ok(self
+            .has_member(name, &header, SCAN_PIECE_RECORDS, is_member)?
+            .is_none_or(|has_member| has_member == is_emptied))
+    }
+
+    /// Whether this copy of a key may be hollow.
+    ///
+    /// # Errors
+    /// The header is damaged, or the engine has failed.
+    pub fn may_be_hollow(&self, name: &[u8]) -> Result<bool, Error> {
+        let record = self.cell(Position::of(name), name)?;
+        let header = decode(record.as_deref())?;
+        Ok(header.only_holds_cells()
+            && self.has_member(name, &header, SCAN_PIECE_RECORDS, |_, _, cell| cell.has_value())?
+                != Some(true))
+    }
+
+    /// Whether a stored cell of a key counts. `counts` gets its name and its subkey. `None` if damage or too many other cells leave that open.
+    pub(super) fn has_member(
+        &self,
+        name: &[u8],
+        header: &Cell<'_>,
+        records_max: usize,
+        counts: impl Fn(&[u8], &[u8], &Cell<'_>) -> bool,
+    ) -> Result<Option<bool>, Error> {
         let cleared = header.cleared().unwrap_or_default();
         let mut has_member = false;
+        let mut has_damage = false;
         let mut visited = 0;
         let visit = &mut |_, cell_name: &[u8], record: Option<&[u8]>| {
             visited += 1;
-            if let (key, subkey @ Some(_)) = record_name::split(cell_name)
+            if let (key, Some(subkey)) = record_name::split(cell_name)
                 && key == name
-                && let Ok(cell) = decode(record)
             {
-                let cell = cell.after(&cleared);
-                has_member = match is_emptied {
-                    true => cell.has_value(),
-                    false => is_of_kind(subkey, kind) && cell.value(expired_ms).is_some(),
-                };
+                match record.map(Cell::decode) {
+                    Some(Ok(cell)) => has_member = counts(cell_name, subkey, &cell.after(&cleared)),
+                    _ => has_damage = true,
+                }
             }
-            !has_member && visited < SCAN_PIECE_RECORDS
+            !has_member && visited < records_max
         };
-        self.engine.scan(self.id, position.of_cells(), None, visit).map_err(stored)?;
-        Ok(has_member == is_emptied || !has_member && visited == SCAN_PIECE_RECORDS)
+        self.engine.scan(self.id, Position::of(name).of_cells(), None, visit).map_err(stored)?;
+        Ok((has_member || !has_damage && visited < records_max).then_some(has_member))
     }
 
     /// Whether this copy of a key has more than so many cells.

@@ -131,6 +131,7 @@ impl Bucket {
             engine: self.engine.clone(),
             written: self.written.clone(),
             doubted: self.doubted.clone(),
+            expiring: self.expiring.clone(),
             capture: self.capture.clone(),
             conflicts: self.conflicts.clone(),
             packed: self.packed.clone(),

@@ -61,6 +61,8 @@ pub struct Proposal<'b> {
     image_bytes_max: usize,
     /// The headers that belong or have belonged to strings with pages.
     paged_strings: BTreeSet<Bytes>,
+    /// The headers of the keys in which it has removed an expired cell, if they end with their last cell.
+    expiring: BTreeSet<Bytes>,
     /// The encoded edits of collections, if the entry records them.
     edits: Option<Vec<u8>>,
     /// All results besides the changes, and the growth that the write set does not count.
@@ -144,6 +146,7 @@ impl<'b> Proposal<'b> {
             log_start: None,
             image_bytes_max: 0,
             paged_strings: BTreeSet::new(),
+            expiring: BTreeSet::new(),
             edits: None,
             bytes_read: 0,
             memory: bucket.reservation(),
@@ -455,7 +458,11 @@ impl<'b> Proposal<'b> {
             return Ok(());
         }
         self.remove(position, name)?;
-        self.made.expired.extend((!record_name::is_cell(name)).then(|| name.clone()));
+        if !record_name::is_cell(name) {
+            self.made.expired.push(name.clone());
+        } else if self.bucket.ends_with_last_cell() {
+            self.expiring.insert(Bytes::copy_from_slice(record_name::split(name).0));
+        }
         visit_cell(self.bucket, &self.writes, position, name, visit)
     }
 

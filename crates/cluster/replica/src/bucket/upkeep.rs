@@ -184,6 +184,9 @@ impl Bucket {
                     Some(expired) => {
                         if record_name::is_cell(key) {
                             self.doubt_key(key);
+                            if self.ends_with_last_cell() {
+                                self.expiring.add(record_name::split(key).0, &[]);
+                            }
                         }
                         let has_cells = expired.cleared().is_some();
                         have_cells_died |= has_cells;

@@ -63,6 +63,15 @@ impl Cell<'_> {
 
 #[doc(hidden)]
 impl Cell<'_> {
+    /// Whether this is the empty header that a service's key gets with its first cell.
+    #[must_use]
+    pub fn only_holds_cells(&self) -> bool {
+        self.cleared().is_some()
+            && self.kind() == Kind::String
+            && self.value(0).is_some_and(|value| value.bytes.is_empty())
+            && self.values(0).all(<[u8]>::is_empty)
+    }
+
     /// Whether this header has no value because the members were removed one by one.
     #[must_use]
     pub fn is_emptied(&self) -> bool {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use slipring_model::{Bug, Dot, VersionVector};
 
 use super::{Beside, Cells, Change, Subcells};
-use crate::cell::{Content, Intent, Presence, Value, ValueKind, Write};
+use crate::cell::{Cell, Content, Intent, Presence, Value, ValueKind, Write};
 use crate::order::{Place, Rules, Search};
 use crate::query::{Queried, Query};
 
@@ -46,7 +46,7 @@ impl<'c> Cells<'c> {
         self.rules = Some(rules);
     }
 
-    /// See [`Cell::has_only_losers`](crate::Cell::has_only_losers).
+    /// See [`Cell::has_only_losers`].
     #[must_use]
     #[doc(hidden)]
     pub fn has_only_losers(&self) -> bool {
@@ -190,7 +190,15 @@ impl<'c> Cells<'c> {
         sums.any(|sum| !seen.covers(sum.dot)) && self.value().is_some()
     }
 
-    /// See [`Cell::is_emptied`](crate::Cell::is_emptied).
+    /// Whether the key has only an empty header left. The request must see all its cells.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn is_hollow(&self) -> bool {
+        self.cell.only_holds_cells()
+            && self.subcells().is_some_and(|cells| !cells.values().any(Cell::has_value))
+    }
+
+    /// See [`Cell::is_emptied`].
     #[must_use]
     #[doc(hidden)]
     pub fn is_emptied(&self) -> bool {

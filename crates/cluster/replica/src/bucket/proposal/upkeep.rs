@@ -5,7 +5,9 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use slipring_model::limits::SCAN_PIECE_RECORDS;
 use slipring_model::{Error, Position, record_name};
+use slipring_service::Cell;
 
 use super::super::dead_cells::{self, Found};
 use super::super::decode;
@@ -20,6 +22,33 @@ impl Proposal<'_> {
     /// The record is damaged, or the disk is full.
     pub fn expire(&mut self, name: &Bytes) -> Result<(), Error> {
         self.visit(Position::of(name), name, &mut |_, _| {})
+    }
+
+    /// Removes the keys that the expiry of their last cell has left hollow. Call it after the last request.
+    ///
+    /// # Errors
+    /// A record is damaged, or the disk is full.
+    pub fn end_hollow_keys(&mut self) -> Result<(), Error> {
+        if self.expiring.is_empty() {
+            return Ok(());
+        }
+        // The cells that this proposal removes are still stored.
+        let records_max = self.writes.records().count() + SCAN_PIECE_RECORDS;
+        for name in std::mem::take(&mut self.expiring) {
+            let position = Position::of(&name);
+            let record = self.load(position, &name)?;
+            let header = decode(record.as_deref())?;
+            // A request that writes a cell also changes the header. Otherwise this proposal has only removed cells of the key.
+            if self.has_changed(&name) || !header.only_holds_cells() {
+                continue;
+            }
+            let stays =
+                |cell_name: &[u8], _: &[u8], cell: &Cell<'_>| cell.has_value() && !self.removes(cell_name);
+            if self.bucket.has_member(&name, &header, records_max, stays)? == Some(false) {
+                self.remove(position, &name)?;
+            }
+        }
+        Ok(())
     }
 
     /// Deletes the first keys of a range. Returns their number, and the position of the rest.

@@ -109,9 +109,12 @@ fn is_true(wait: &Wait, layout: &Layout, reachable: &Reachable) -> bool {
                 (0..layout.partition_count()).filter_map(|at| layout.holders(bucket, PartitionId(at)));
             is_down(node) && with.iter().all(is_down) && all.any(is_endangered)
         }
-        Wait::Leader { .. } | Wait::Votes | Wait::StandIn(_) | Wait::HeirsRoom { .. } | Wait::Room { .. } => {
-            false
-        }
+        Wait::Leader { .. }
+        | Wait::Votes
+        | Wait::StandIn(_)
+        | Wait::Clients(_)
+        | Wait::HeirsRoom { .. }
+        | Wait::Room { .. } => false,
     }
 }
 

@@ -36,8 +36,8 @@ impl Peering {
     pub fn report_lone_writes(&self) {
         if self.starts.is_lone() {
             tracing::error!(
-                "the cluster refuses this node, so it lacks any writes that this node has accepted alone. They are only in this \
-                 data directory: keep it if you need them"
+                "the cluster refuses this node, so it never gets the writes that this node has accepted alone, if there are \
+                 any: repeat them on a member"
             );
         }
     }

@@ -20,6 +20,10 @@ use crate::violation::Violation;
 /// The largest difference between two clocks.
 pub(super) const SKEW_MS: u64 = 20;
 const KEYS_PER_PHASE: u8 = 12;
+/// Each phase also has some hashes with one field. Unlike a string, a hash would win over a concurrent deletion.
+const HASHES_PER_PHASE: u8 = 4;
+const HASH_PREFIX: &str = "hash-";
+const FIELD: &str = "field";
 const PURGE_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) struct Clients {
@@ -48,10 +52,12 @@ impl Clients {
         Arc::strong_count(&self.running) == 1
     }
 
-    /// Checks that no `SET` of a period has failed. Returns the number of those that are acknowledged.
+    /// Checks that no `SET` or deletion of a period has failed. Returns the number of those that are acknowledged.
     pub(super) fn check_available(&self, period_ms: Range<u64>) -> Result<u64, Violation> {
         let log = self.log.lock();
-        let writes = || log.iter().filter(|sent| sent.word(0) == "SET" && period_ms.contains(&sent.asked_ms));
+        let needs_no_replica = |sent: &Exchange| sent.word(0) == "SET" || is_deletion(sent);
+        let writes =
+            || log.iter().filter(|sent| needs_no_replica(sent) && period_ms.contains(&sent.asked_ms));
         match writes().find(|write| matches!(write.answer, Some((_, Err(_))))) {
             Some(write) => Err(Violation::new("serving", write.to_string())),
             None => Ok(writes().filter(|write| write.done().is_some()).count() as u64),
@@ -66,10 +72,23 @@ impl Clients {
         let old = &format!("{}-{number}", phase - 1);
         let value = &console.fresh();
         let second = &format!("{value}+");
-        let commands: Vec<Vec<&str>> = match rng.u8(..10) {
+        let third = &format!("{value}++");
+        let hash = &format!("{HASH_PREFIX}{phase}-{}", number % HASHES_PER_PHASE);
+        let old_hash = &format!("{HASH_PREFIX}{}-{}", phase - 1, number % HASHES_PER_PHASE);
+        let commands: Vec<Vec<&str>> = match rng.u8(..14) {
             0..4 => vec![vec!["SET", key, value], vec!["SET", next, second]],
             4 => vec![vec!["DEL", key]],
             5 => vec![vec!["GET", key]],
+            // The port would run so many commands on one key as a transaction, if all replicas were up.
+            6 => vec![
+                vec!["SET", key, value],
+                vec!["SET", key, second],
+                vec!["DEL", key],
+                vec!["SET", key, third],
+            ],
+            7 => vec![vec!["HSET", hash, FIELD, value]],
+            8 if !self.is_deleted(old_hash) => vec![vec!["UNLINK", old_hash]],
+            9 if number < HASHES_PER_PHASE => vec![vec!["HSET", hash, FIELD, value], vec!["DEL", hash]],
             // A second deletion would renew the tombstone, and hide that it was purged too early.
             _ if number.is_multiple_of(2) && !self.is_deleted(old) => vec![vec!["DEL", old]],
             _ if number == 1 => vec![vec!["SET", old, value]],
@@ -82,7 +101,7 @@ impl Clients {
         let log = self.log.lock();
         let last =
             log.iter().rfind(|sent| sent.word(1) == key && sent.word(0) != "GET" && sent.done().is_some());
-        last.is_none_or(|change| change.word(0) == "DEL")
+        last.is_none_or(is_deletion)
     }
 }
 
@@ -116,7 +135,7 @@ impl Guest for Clients {
     fn finish(self: Arc<Self>, guest: GuestClient) -> BoxFuture<'static, bool> {
         Box::pin(async move {
             let keys: BTreeSet<String> = self.log.lock().iter().map(|sent| sent.word(1).to_owned()).collect();
-            let reads: Vec<Vec<&str>> = keys.iter().map(|key| vec!["GET", key]).collect();
+            let reads: Vec<Vec<&str>> = keys.iter().map(|key| read_of(key)).collect();
             let replies = Console::new(&guest, &self.log, true).ask_all(&reads).await;
             replies.iter().flatten().count() == reads.len()
         })
@@ -144,11 +163,20 @@ impl Guest for Clients {
     }
 }
 
+fn is_deletion(sent: &Exchange) -> bool {
+    matches!(sent.word(0), "DEL" | "UNLINK")
+}
+
+fn read_of(key: &str) -> Vec<&str> {
+    if key.starts_with(HASH_PREFIX) { vec!["HGET", key, FIELD] } else { vec!["GET", key] }
+}
+
 fn event_of(sent: &Exchange) -> Event {
     let item = |value: &str| Item { member: String::new(), value: value.to_owned() };
     let intent = match sent.word(0) {
         "SET" => Intent::Overwrite(item(sent.word(2))),
-        "DEL" => Intent::Delete(BTreeSet::new()),
+        "HSET" => Intent::Overwrite(item(sent.word(3))),
+        _ if is_deletion(sent) => Intent::Delete(BTreeSet::new()),
         _ => Intent::Read,
     };
     let read = sent.done().filter(|_| intent == Intent::Read);

@@ -93,7 +93,7 @@ def test_stand_ins_take_every_set_and_hand_it_off():
         assert http(five.stand_ins[0], "PUT", f"/v1/kv/{BUCKET}/%7Ba%7Dhttp", data=b"put")[0] < 300
         values["{a}http"] = b"put"
 
-        for command in ("INCR {a}1", "DEL {a}1", "SET {a}new v NX", "HSET {a}h f v", "GET {a}unchanged", "FLUSHDB"):
+        for command in ("INCR {a}1", "GETDEL {a}1", "SET {a}new v NX", "HSET {a}h f v", "GET {a}unchanged", "FLUSHDB"):
             with pytest.raises(redis.ResponseError, match=r"^NOREPLICAS .*slipring status"):
                 one.execute_command(*command.split())
         with pytest.raises(redis.ResponseError, match=r"^NOREPLICAS"):
@@ -118,6 +118,48 @@ def test_stand_ins_take_every_set_and_hand_it_off():
         assert {key: ours.get(key) for key in values} == values
         assert 0 < ours.ttl("{a}0") <= 500 and ours.incr("{a}1") == 2
         assert ours.get("{a}unchanged") == b"old" and ours.exists("{a}new", "{a}h") == 0
+
+
+@pytest.mark.parametrize("left", [0, 1])
+def test_deletions_and_repeated_keys_need_no_quorum_of_replicas(left):
+    with five_nodes(flags=OFTEN) as five:
+        node = five.stand_ins[0]
+        ours = client(node, BUCKET)
+        old = ["{a}string", "{a}counter", "{a}hash", "{a}hll", "{a}http"]
+        assert ours.mset({"{a}string": "old", "{a}http": "old", "{a}again": "old"})
+        assert ours.incr("{a}counter") and ours.hset("{a}hash", "old", "v") and ours.pfadd("{a}hll", "old")
+        five.wait_until_whole()
+        five.kill(five.replicas[left:])
+
+        # Only a replica knows that these keys had values.
+        assert ours.delete("{a}string", "{a}counter") == 2 * left
+        assert ours.unlink("{a}hash", "{a}hll") == 2 * left
+        assert (http(node, "DELETE", f"/v1/kv/{BUCKET}/%7Ba%7Dhttp")[0] == 404) == (left == 0)
+        pipeline = ours.pipeline(transaction=False)
+        for value in range(5):
+            pipeline.set("{a}again", value)
+        pipeline.delete("{a}again").delete("{a}again").get("{a}again")
+        pipeline.execute_command("MSET", "{a}again", "first", "{a}again", "last")
+        pipeline.hset("{a}new", "f", "v").delete("{a}new")
+        *replies, rejected, deleted = pipeline.execute(raise_on_error=False)
+        assert replies == [True] * 5 + [1, 0, None, True]
+        assert str(rejected).startswith("NOREPLICAS") and deleted == 0
+        assert ours.exists(*old) == 0
+
+        five.kill(five.stand_ins)
+        start(five.replicas[left:] + five.stand_ins)
+        five.wait_until_whole()
+        wait_until_purged(five.nodes, *old, bucket=BUCKET)
+        ours = client(node, BUCKET)
+        assert ours.keys() == [b"{a}again"] and ours.get("{a}again") == b"last"
+        assert ours.incr("{a}counter") == 1
+        assert ours.hset("{a}hash", "new", "v") and ours.hkeys("{a}hash") == [b"new"]
+
+
+def test_setting_founds_a_sloppy_default_bucket():
+    for flags, is_sloppy in (((), False), (("--default-quorum", "sloppy"), True)):
+        with contextlib.closing(Cluster(1, ("--profile", "peer-ring", *flags))) as cluster:
+            assert (described(cluster.nodes[0], "default")["policy"].get("quorum") == "sloppy") == is_sloppy
 
 
 def test_late_stand_ins_revive_no_deleted_key(tmp_path):

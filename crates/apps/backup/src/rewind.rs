@@ -279,13 +279,19 @@ impl Planner<'_> {
             covers.extend(same.filter_map(|saved| self.timeline.cover(&backup, saved)));
         }
         let to_ms = self.request.to_ms;
-        let nearest = merge_covers(covers)
+        let covers = merge_covers(covers);
+        // The operator usually wants the moment before a mistake, although a later one may be nearer.
+        let before = covers.iter().filter(|cover| cover.from_ms <= to_ms).max_by_key(|cover| cover.until_ms);
+        let after = covers.iter().filter(|cover| cover.from_ms > to_ms).min_by_key(|cover| cover.from_ms);
+        let spans = before
             .into_iter()
-            .min_by_key(|cover| to_ms.abs_diff(to_ms.clamp(cover.from_ms, cover.until_ms)));
-        let window = nearest.map_or_else(
-            || "it has no backup yet".to_owned(),
-            |cover| format!("the nearest one covers {} to {}", time(cover.from_ms), time(cover.until_ms)),
-        );
+            .chain(after)
+            .map(|cover| format!("{} to {}", time(cover.from_ms), time(cover.until_ms)));
+        let window = match spans.collect::<Vec<_>>().as_slice() {
+            [] => "it has no backup yet".to_owned(),
+            [only] => format!("the nearest one covers {only}"),
+            both => format!("the nearest ones cover {}", both.join(", and ")),
+        };
         let advice = match self.backups.iter().all(|summary| self.archive.has_key_of(summary)) {
             true => "",
             false => ". Some backups have another key; to use them, set the schedule with that key",

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use slipring_model::{Error, ErrorKind, Position};
+use slipring_model::{Error, ErrorKind, NodeId, Position};
 use slipring_raft::{Body as EntryBody, Entry};
 use slipring_replica::{Bucket, Class, PIECE_RECORDS, changes};
 use slipring_service::keyspace::{KeyCopy, splice};
@@ -79,7 +79,12 @@ impl ShardBackup {
     /// `Conflict`: the log does not have that mark. `Unavailable`: the shard has no leader.
     pub fn log(&self, after: LogMark) -> Boxed<'_, Result<Vec<SavedEntry>, Error>> {
         Boxed::new(async move {
-            let (_, entries) = self.ask_log(Some(after)).await?;
+            let entries = match self.ask_log(Some(after)).await {
+                Err(error) if error.kind == ErrorKind::Conflict => {
+                    self.ask_followers(after).await.ok_or(error)?
+                }
+                asked => asked?.1,
+            };
             let convert = |entry: Entry| {
                 let bytes: &[u8] =
                     if let EntryBody::Changes { changes, .. } = &entry.body { changes } else { &[] };
@@ -153,11 +158,34 @@ impl ShardBackup {
     }
 
     async fn ask_log(&self, after: Option<LogMark>) -> Result<(LogMark, Vec<Entry>), Error> {
-        let (shard, host) = (&self.0, &self.0.host);
-        match shard.leader().ok_or_else(no_leader)?.node {
-            node if node == host.local.me => serve(shard, after),
-            node => host.ask((node, shard.id), &Body::Entries { after }, PATIENCE).await,
+        self.ask_replica(self.0.leader().ok_or_else(no_leader)?.node, after).await
+    }
+
+    /// The log of a leader that has just joined the shard begins late. Applied entries are committed, so any replica may give them.
+    async fn ask_followers(&self, after: LogMark) -> Option<Vec<Entry>> {
+        let (shard, local) = (&self.0, &self.0.host.local);
+        let layout = Arc::clone(&local.view().layout);
+        let holders = layout.shard_holders(shard.id.bucket, shard.id.number)?;
+        let nodes: BTreeSet<_> =
+            holders.replicas.iter().chain(holders.target()).map(|replica| replica.node).collect();
+        for node in nodes.into_iter().filter(|node| local.peering.is_reachable(*node)) {
+            if let Ok((_, entries)) = self.ask_replica(node, Some(after)).await {
+                return Some(entries);
+            }
         }
+        None
+    }
+
+    async fn ask_replica(
+        &self,
+        node: NodeId,
+        after: Option<LogMark>,
+    ) -> Result<(LogMark, Vec<Entry>), Error> {
+        let (shard, host) = (&self.0, &self.0.host);
+        if node == host.local.me {
+            return serve(shard, after);
+        }
+        host.ask((node, shard.id), &Body::Entries { after }, PATIENCE).await
     }
 }
 

@@ -15,7 +15,7 @@ pub(crate) struct Options {
     /// A name for the clone, such as staging. Copies that get the same name form one cluster.
     #[arg(id = "clone", value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     name: String,
-    /// Do not ask for confirmation on a terminal.
+    /// Do not ask for confirmation. Required without a terminal.
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -33,8 +33,8 @@ impl Options {
             settings.data.display(),
             node.short()
         );
-        if !self.yes && confirm(&question)? == Some(false) {
-            bail!("the clone was not confirmed; nothing was changed");
+        if !self.yes && confirm(&question)? != Some(true) {
+            bail!("the clone was not confirmed; nothing was changed: answer on a terminal, or add --yes");
         }
         let cluster = slipring_node::make_clone(&meta, &self.name)?;
         let members = remains.layout.nodes().len();

@@ -168,6 +168,12 @@ fn tell(status: &Status) -> anyhow::Result<()> {
         status.level,
         status.layout_group.layout_voters.len()
     );
+    for node in status.nodes.iter().filter(|node| node.state == NodeState::Leaving) {
+        let node = node.id.short();
+        explain!(
+            "node {node} is leaving, and is removed when its data has moved; to keep it: slipring restore {node}"
+        );
+    }
     let is_held = status.nodes.iter().any(|node| node.versions.is_held());
     if is_held {
         explain!(

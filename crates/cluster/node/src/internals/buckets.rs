@@ -103,13 +103,18 @@ impl<'n> Internals<'n> {
         };
         let spec = &known.bucket.spec;
         let waits = place.alone().is_none() || spec.durability() == Durability::Fsync;
-        // Stand-ins take single writes, but no transaction.
-        let is_reachable = |node| self.node.running.local.peering.is_reachable(node);
-        if place.is_sloppy && !place.members().all(is_reachable) {
-            return false;
-        }
         (spec.is_strong() || waits && place.quorum.r == place.quorum.w)
             && self.check_collections(bucket).is_ok()
+    }
+
+    /// Whether a key is in a sloppy bucket, and one of its replicas is away. Stand-ins take single writes, but no transaction.
+    #[must_use]
+    pub fn may_need_stand_ins(self, bucket: BucketId, key: &[u8]) -> bool {
+        let local = &self.node.running.local;
+        let view = local.routing.load();
+        view.place(bucket, Position::of(&record_name::of_key(key))).is_some_and(|(_, place)| {
+            place.is_sloppy && !place.members().all(|node| local.peering.is_reachable(node))
+        })
     }
 
     /// Counts a command for the hot keys, if it shares the request of another one.

@@ -8,6 +8,7 @@
 use std::collections::HashMap;
 use std::hash::BuildHasher;
 
+use bytes::Bytes;
 use foldhash::fast::RandomState;
 use slipring_model::BucketId;
 use slipring_node::{CallOptions, Internals};
@@ -251,7 +252,10 @@ impl Session {
             && spec.is_of_strings()
             && command.is_small
             && keys(spec, &command.words).count() == 1;
-        (is_hot_string || spec.is_of_any_kind()).then_some(Handler::Executor)
+        // Stand-ins would accept a deletion alone, but not the batch.
+        let may_join = |key: &Bytes| !Internals::of(&self.node).may_need_stand_ins(self.bucket, key);
+        (is_hot_string || spec.is_of_any_kind() && command.words.get(1).is_none_or(may_join))
+            .then_some(Handler::Executor)
     }
 
     /// On a busy node, each connection has one request at a time.
@@ -269,5 +273,6 @@ impl Session {
             && later.iter().filter(|other| other.position == command.position).count() >= HOT_COMMANDS_MIN
             && self.choices.options == CallOptions::default()
             && Internals::of(&self.node).gains_from_batch(self.bucket, key)
+            && !Internals::of(&self.node).may_need_stand_ins(self.bucket, key)
     }
 }

@@ -80,8 +80,7 @@ async fn repair(
         let expired_ms = local.peering.time.agreed_ms().saturating_sub(lead_ms);
         let is_suspect = match key.doubt {
             Doubt::Disagrees => bucket.may_disagree(&key.name, expired_ms),
-            // Further cells of a key may be on their way to the target of a conversion.
-            Doubt::Hollow if view.layout.conversions().of_target(key.bucket).is_some() => Ok(false),
+            Doubt::Hollow if view.layout.is_being_filled(key.bucket) => Ok(false),
             Doubt::Hollow => bucket.may_be_hollow(&key.name),
         };
         // An unreadable key stays in doubt, because its repair fails too.

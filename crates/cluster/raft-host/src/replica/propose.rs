@@ -174,8 +174,7 @@ impl Replica {
             }
         }
         self.long_run = self.long_run.or(batch.long_run);
-        // Further cells of a key may be on their way to the target of a conversion.
-        if ctx.view.layout.conversions().of_target(ctx.bucket.id).is_none()
+        if !ctx.view.layout.is_being_filled(ctx.bucket.id)
             && let Err(error) = proposal.end_hollow_keys()
         {
             warn_limited!(bucket = %ctx.bucket.name, %error, "a key whose cells have all expired could not be removed");

@@ -62,8 +62,13 @@ pub fn fast_simulator() -> Result<PathBuf> {
 
 /// Builds the binary that users build. Returns its path.
 pub fn release() -> Result<PathBuf> {
-    run_with("cargo", &["build", "--release", "--package", "slipring", &plain_target()], &[NO_FLAGS])?;
-    Ok(target().join("plain/release/slipring"))
+    release_of("slipring")
+}
+
+/// As [`release`], for any program whose package has the same name.
+pub fn release_of(program: &str) -> Result<PathBuf> {
+    run_with("cargo", &["build", "--release", "--package", program, &plain_target()], &[NO_FLAGS])?;
+    Ok(target().join("plain/release").join(program))
 }
 
 /// The option that names the folder of builds without flags.

@@ -5,12 +5,14 @@
 //!
 //! Invariant: a page ends between two cells, so all keys of one cell are on the same page.
 
+mod quorum;
+
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use slipring_model::{BucketId, Cursor, Error, ErrorKind, Position, limits, record_name};
+use slipring_model::{BucketId, Cursor, Error, ErrorKind, NodeId, Position, limits, record_name};
 use slipring_replica::{BucketView, View};
 use slipring_tasks::Boxed;
 use slipring_wire::{Keys, Scan};
@@ -35,6 +37,15 @@ pub struct ScanPage {
     pub cursor: Cursor,
 }
 
+/// The replicas of a quorum bucket that a scan reads. In a strong bucket, it reads the leaders.
+#[derive(Clone, Copy)]
+enum Sources {
+    /// The first healthy replica, which may lack the latest writes.
+    One,
+    /// As many as a read of one key.
+    Quorum { read_acks: Option<u8> },
+}
+
 /// The result of one read of a partition.
 struct Piece {
     keys: Vec<Bytes>,
@@ -49,6 +60,7 @@ struct Walk<'a> {
     view: &'a View,
     bucket: &'a BucketView,
     region: &'a Region,
+    sources: Sources,
     /// The position to continue at. `None` when everything was read.
     at: Option<Position>,
     keys: Vec<Bytes>,
@@ -68,10 +80,36 @@ impl Ranges {
         cursor: Cursor,
         count: usize,
     ) -> Boxed<'a, Result<ScanPage, Error>> {
+        self.scan_from(Sources::One, bucket, region, cursor, count)
+    }
+
+    /// As [`Ranges::scan`], with the consistency of a read: the page shows each write and deletion that a read would see.
+    ///
+    /// # Errors
+    /// `Unavailable`: too few replicas of a partition answer. `Invalid`: the bucket has fewer copies than `read_acks`.
+    pub fn scan_as_read<'a>(
+        &'a self,
+        bucket: BucketId,
+        region: &'a Region,
+        cursor: Cursor,
+        count: usize,
+        read_acks: Option<u8>,
+    ) -> Boxed<'a, Result<ScanPage, Error>> {
+        self.scan_from(Sources::Quorum { read_acks }, bucket, region, cursor, count)
+    }
+
+    fn scan_from<'a>(
+        &'a self,
+        sources: Sources,
+        bucket: BucketId,
+        region: &'a Region,
+        cursor: Cursor,
+        count: usize,
+    ) -> Boxed<'a, Result<ScanPage, Error>> {
         Boxed::new(async move {
             let deadline = self.local.now().after(self.local.timeouts.request);
             for _ in 1..ATTEMPTS {
-                match self.page(bucket, region, cursor, count).await {
+                match self.page(sources, bucket, region, cursor, count).await {
                     // Since the view was taken, a partition may have moved or been split.
                     Err(error) if error.kind == ErrorKind::Unavailable && self.local.now() < deadline => {
                         tokio::time::sleep(AGAIN_AFTER).await;
@@ -79,12 +117,13 @@ impl Ranges {
                     page => return page,
                 }
             }
-            self.page(bucket, region, cursor, count).await
+            self.page(sources, bucket, region, cursor, count).await
         })
     }
 
     async fn page(
         &self,
+        sources: Sources,
         bucket: BucketId,
         region: &Region,
         cursor: Cursor,
@@ -93,7 +132,8 @@ impl Ranges {
         let view = self.local.view();
         let bucket = view.bucket(bucket).ok_or_else(unknown_bucket)?;
         let at = region.from(cursor.position()).map(|rest| *rest.start());
-        let mut walk = Walk { ranges: self, view: &view, bucket, region, at, keys: Vec::new(), bytes: 0 };
+        let mut walk =
+            Walk { ranges: self, view: &view, bucket, region, sources, at, keys: Vec::new(), bytes: 0 };
         let filled = walk.fill(count.clamp(1, limits::SCAN_KEYS_MAX)).await;
         // Keys that were read before a failure are a page, too.
         if walk.at == at {
@@ -103,9 +143,28 @@ impl Ranges {
         Ok(ScanPage { keys: walk.keys, cursor: walk.at.map_or(Cursor::START, Cursor::of) })
     }
 
-    /// Reads a range of one partition from its first healthy replica.
+    /// Reads a range of one partition.
     async fn read_range(
         &self,
+        sources: Sources,
+        view: &View,
+        bucket: &BucketView,
+        range: RangeInclusive<Position>,
+        limit: usize,
+    ) -> Result<Piece, Error> {
+        if let Sources::Quorum { read_acks } = sources
+            && !bucket.bucket.spec.is_strong()
+        {
+            return self.read_quorum(read_acks, view, bucket, range, limit).await;
+        }
+        let node = self.source(view, bucket.bucket.id, *range.start())?;
+        self.read_replica(node, view, bucket, range, limit).await
+    }
+
+    /// Reads a range of one partition from one replica.
+    async fn read_replica(
+        &self,
+        node: NodeId,
         view: &View,
         bucket: &BucketView,
         range: RangeInclusive<Position>,
@@ -113,21 +172,15 @@ impl Ranges {
     ) -> Result<Piece, Error> {
         let (from, end) = range.into_inner();
         let (id, local) = (bucket.bucket.id, &self.local);
-        let node = self.source(view, id, from)?;
         if node == local.me {
             let now_ms = self.shards.time_ms(id, from);
             let (keys, next) = bucket.bucket.keys(from..=end, limit, now_ms)?;
-            let now = local.view();
-            if now.bits != view.bits {
+            if local.view().bits != view.bits {
                 return Err(Error::unavailable(
                     "the partition was just split; continue with the same cursor",
                 ));
             }
-            if !self.is_whole(&now, id, from) {
-                return Err(Error::unavailable(
-                    "a partition has just moved away; continue with the same cursor",
-                ));
-            }
+            self.check_still_whole(id, from)?;
             return Ok(Piece { keys, next, end });
         }
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
@@ -150,7 +203,16 @@ impl Ranges {
         let (end, behind) = within_partition(scan.from, scan.to, view.bits);
         let now_ms = self.shards.time_ms(scan.bucket, scan.from);
         let (keys, next) = bucket.bucket.keys(scan.from..=end, limit, now_ms)?;
+        self.check_still_whole(scan.bucket, scan.from)?;
         Ok(Keys { keys, next: next.or(behind) })
+    }
+
+    /// Checks a read of this node's copy afterwards, because a copy that has moved away loses its keys.
+    fn check_still_whole(&self, bucket: BucketId, at: Position) -> Result<(), Error> {
+        if self.is_whole(&self.local.view(), bucket, at) {
+            return Ok(());
+        }
+        Err(Error::unavailable("a partition has just moved away; continue with the same cursor"))
     }
 }
 
@@ -158,13 +220,16 @@ impl Walk<'_> {
     /// Reads until there are `count` keys or enough bytes.
     async fn fill(&mut self, count: usize) -> Result<(), Error> {
         let (ranges, view, bucket) = (self.ranges, self.view, self.bucket);
+        let sources = self.sources;
         let (mut looks, mut at_once) = (0, 1);
         while let Some(from) = self.at.filter(|_| looks < LOOKS_PER_PAGE && !self.is_full(count)) {
             let left = count - self.keys.len();
             let parts = self.region.pieces(view.bits, from, at_once);
             looks += parts.len();
-            let pieces: Vec<_> =
-                parts.into_iter().map(|range| ranges.read_range(view, bucket, range, left)).collect();
+            let pieces: Vec<_> = parts
+                .into_iter()
+                .map(|range| ranges.read_range(sources, view, bucket, range, left))
+                .collect();
             let mut pieces = futures::stream::iter(pieces).buffered(at_once);
             at_once = (at_once * 2).min(LOOKS_AT_ONCE);
             while let Some(piece) = pieces.next().await {
@@ -186,8 +251,10 @@ impl Walk<'_> {
         let last = self.keys.last().map_or(begun, |key| Cursor::of(Position::of(&record_name::of_key(key))));
         while let Some(at) = self.at.filter(|at| is_within(*at, begun) || is_within(*at, last)) {
             let rest = at..=Cursor::of(at).last_position();
-            let piece =
-                self.ranges.read_range(self.view, self.bucket, rest, limits::PAGE_RECORDS_MAX).await?;
+            let piece = self
+                .ranges
+                .read_range(self.sources, self.view, self.bucket, rest, limits::PAGE_RECORDS_MAX)
+                .await?;
             self.take(piece);
             tokio::task::yield_now().await;
         }

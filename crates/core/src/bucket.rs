@@ -9,7 +9,7 @@ use slipring_apps::KV;
 use slipring_apps::kv::{Condition, Expiry, Request, Response};
 use slipring_apps::txn::{self, Outcome, TXN, Txn};
 use slipring_model::{BucketId, Error, ErrorKind, limits};
-use slipring_node::{CallOptions, Transaction, Watch, Watched};
+use slipring_node::{CallOptions, Internals, Transaction, Watch, Watched};
 use slipring_service::Service;
 
 /// A handle for one bucket. Clones refer to the same bucket.
@@ -49,7 +49,8 @@ impl Bucket {
         Self { options, ..self.clone() }
     }
 
-    /// Runs one request of a service on a key.
+    /// Runs one request of a service on a key. Requests of tasks that are ready at the same time share their messages and their
+    /// writes to the disk.
     ///
     /// # Errors
     /// `Invalid` if the bucket belongs to another service, and those of every method.
@@ -59,7 +60,9 @@ impl Bucket {
         key: impl Into<Bytes>,
         request: S::Request,
     ) -> Result<S::Response, Error> {
-        self.node.call(service, self.id, key.into(), request, self.options).await
+        Internals::of(&self.node)
+            .call_with_ttl(service, self.id, key.into(), request, self.options, None)
+            .await
     }
 
     /// Begins a transaction on keys with one hash tag, such as `{user:1}name` and `{user:1}mail`. In a strong bucket,
@@ -170,8 +173,8 @@ impl Bucket {
             returns_previous: false,
             seen: None,
         };
-        match self.node.call_with_ttl(&KV, self.id, key.into(), request, self.options, Some(start_ms)).await?
-        {
+        let node = Internals::of(&self.node);
+        match node.call_with_ttl(&KV, self.id, key.into(), request, self.options, Some(start_ms)).await? {
             Response::Written { .. } => Ok(()),
             other => Err(refusal(&other)),
         }

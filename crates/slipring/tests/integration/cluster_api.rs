@@ -44,11 +44,19 @@ async fn join(folder: &Path, number: usize, first: &Node) -> Node {
 
 /// Waits until these nodes are all members, know each other, and have their shares.
 async fn settle(nodes: &[&Node]) {
+    let is_spread = |node: &Node, name: &str| {
+        let Some(id) = node.bucket_named(name) else { return true };
+        let lists: Vec<_> = (0..100).map(|number| node.preference_list(id, &player(number))).collect();
+        lists.iter().all(|replicas| replicas.len() == 3)
+            && BTreeSet::from_iter(lists.concat()).len() == nodes.len()
+    };
     let is_settled = |node: &&Node| {
         let layout = node.layout();
         layout.nodes().len() == nodes.len()
             && !layout.is_moving()
-            && node.layout_group().voters.len() >= nodes.len().min(3)
+            && node.layout_group().voters.len() >= 3
+            && is_spread(node, "default")
+            && is_spread(node, "quorum")
             && node.serves()
             && nodes.iter().all(|other| node.is_connected(other.id()))
             && nodes.iter().all(|other| other.layout().epoch() == layout.epoch())
@@ -260,7 +268,7 @@ async fn scan_needs_a_quorum_and_hides_what_one_replica_has_missed() {
     stop([first]).await;
 }
 
-/// Sends an inline command, unless it is empty, and checks the next bytes from the server.
+/// Sends an inline command, which may be empty, and checks the next bytes from the server.
 async fn exchange(client: &mut TcpStream, command: &str, expected: &str) {
     client.write_all(command.as_bytes()).await.expect("it reads");
     let mut reply = vec![0; expected.len()];
@@ -274,7 +282,9 @@ async fn programs_and_redis_clients_share_channels() {
     let first = builder(folder.path(), 0).redis(([127, 0, 0, 1], 0).into()).start().await.expect("it starts");
     let second = join(folder.path(), 1, &first).await;
     let are_connected = || {
-        first.layout().nodes().len() == 2 && first.is_connected(second.id()) && second.is_connected(first.id())
+        first.layout().nodes().len() == 2
+            && first.is_connected(second.id())
+            && second.is_connected(first.id())
     };
     wait_until("the nodes are connected", are_connected).await;
     let mut client = TcpStream::connect(first.redis_address().expect("a port")).await.expect("it serves");
@@ -392,12 +402,15 @@ async fn share(workers: &mut [Worker], count: usize, copies: usize) {
     let sharing = async {
         loop {
             for worker in workers.iter_mut() {
-                if let Ok(events) = tokio::time::timeout(Duration::from_millis(10), worker.events.next()).await {
+                if let Ok(events) =
+                    tokio::time::timeout(Duration::from_millis(10), worker.events.next()).await
+                {
                     worker.apply(events.expect("the node runs"));
                 }
             }
             let held: Vec<_> = workers.iter().flat_map(|worker| &worker.own).collect();
-            let led: Vec<_> = held.iter().filter(|(_, leads)| **leads).map(|(partition, _)| *partition).collect();
+            let led: Vec<_> =
+                held.iter().filter(|(_, leads)| **leads).map(|(partition, _)| *partition).collect();
             if held.len() == copies && led.len() == count && BTreeSet::from_iter(led).len() == count {
                 return;
             }

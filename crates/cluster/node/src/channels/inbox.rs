@@ -34,7 +34,7 @@ pub struct Received {
 /// The messages for one subscriber. Dropping it ends its subscriptions.
 pub struct Inbox {
     queue: Arc<Queue>,
-    _subscriptions: Subscriptions,
+    subscriptions: Subscriptions,
     _held: Held,
 }
 
@@ -93,6 +93,13 @@ impl Subscriber for Queue {
 }
 
 impl Inbox {
+    /// Waits until the other nodes send the messages of all topics.
+    pub(crate) async fn settled(&self) {
+        for topic in self.subscriptions.topics() {
+            self.subscriptions.settled(topic).await;
+        }
+    }
+
     /// Waits for the next message. Returns `None` once the subscriber has missed messages, because it was too slow.
     pub async fn next(&mut self) -> Option<Received> {
         loop {
@@ -125,7 +132,7 @@ impl Channels {
             subscriptions.add(topic)?;
         }
         let held = memory.hold(subscriptions.bytes()).inspect_err(|error| queue.counts.refuse(error))?;
-        Ok(Inbox { queue, _subscriptions: subscriptions, _held: held })
+        Ok(Inbox { queue, subscriptions, _held: held })
     }
 }
 

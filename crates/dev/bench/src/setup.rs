@@ -68,6 +68,8 @@ pub(crate) enum Variant {
     DistantTarget,
     /// Three linked clusters, with a delay between them.
     Federation,
+    /// The nodes are inside programs, which the scenario starts.
+    Embedded,
 }
 
 #[derive(Clone, Copy)]

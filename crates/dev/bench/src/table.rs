@@ -13,8 +13,8 @@ use crate::protocol::KEY_BYTES;
 use crate::protocol::Operation::{self, Get, Read, Set, Write};
 use crate::scenarios::hit_rates::Pattern;
 use crate::scenarios::{
-    applications, archive, blobs, bounds, footprint, growth, hit_rates, idle, instructions, lag, large_keys,
-    moving, purge, queues, repair, rewind, transfer,
+    applications, archive, blobs, bounds, embedded, footprint, growth, hit_rates, idle, instructions, lag,
+    large_keys, moving, purge, queues, repair, rewind, transfer,
 };
 use crate::setup::{Access, Setup, Size, Storage, Variant};
 use crate::system::{Peer, Server};
@@ -186,6 +186,24 @@ fn collections(table: &mut Table) {
         "another client's waits during the eviction of a large key",
         large_keys::evict,
     );
+}
+
+/// A program with an embedded node, beside the same program with a Redis client.
+fn programs(table: &mut Table) {
+    let group = Group::new("embedded", QUORUM_3.with(Variant::Embedded)).peers(VALKEY_OR_REDIS);
+    for (load, about) in [
+        ("get", "a program reads its local copy, or sends GET; the CPU time includes the program"),
+        (
+            "set",
+            "a program waits for two of three copies, or sends SET and WAIT 1; the CPU time includes the program",
+        ),
+        ("set-async", "as embedded/set, but a peer does not wait for its replicas"),
+    ] {
+        for tasks in [1, CONNECTIONS] {
+            let work = move |server: &mut Server, size| embedded::measure(server, load, tasks, size);
+            table.add(group, &format!("{load}/tasks-{tasks}"), about, work);
+        }
+    }
 }
 
 /// Loads with clients of their own.
@@ -415,6 +433,7 @@ pub(crate) fn rows(parameters: &Parameters) -> Vec<Row> {
     let mut table = Table(Vec::new());
     loads(&mut table);
     collections(&mut table);
+    programs(&mut table);
     services(&mut table, parameters);
     resources(&mut table, parameters);
     maintenance(&mut table, parameters);

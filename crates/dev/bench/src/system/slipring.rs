@@ -47,6 +47,9 @@ const CALLGRIND: [&str; 17] = [
 ];
 
 pub(super) fn start(server: &mut Server) -> Result<()> {
+    if server.setup.variant == Variant::Embedded {
+        return Ok(());
+    }
     let count = server.setup.nodes;
     if matches!(server.setup.variant, Variant::Federation | Variant::Proxied) {
         let program = command_line(server)?;
@@ -127,7 +130,7 @@ fn command_line(server: &mut Server) -> Result<Vec<String>> {
     let mut words = vec!["env".to_owned()];
     words.extend_from_slice(&server.system.variables);
     match server.setup.variant {
-        Variant::Plain | Variant::Proxied | Variant::Federation => {}
+        Variant::Plain | Variant::Proxied | Variant::Federation | Variant::Embedded => {}
         Variant::DistantTarget => words.extend(crate::distant_target::start()?),
         Variant::Tls => {
             let [certificate, key] = server.certify()?;

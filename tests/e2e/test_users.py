@@ -236,7 +236,7 @@ def grpc_answers(node, user, skipped=()):
         "Transactions": {"then": [{"key": b"k", "delete": {}}]}, "Watches": {"key": b"k"}, "Names": {"name": b"k"},
         "Logs": {"log": "l"}, "Buckets/Delete": {"name": "cache"}, "Buckets/Change": {"name": "cache", "replicas": 1},
         "Locks": {"name": b"k", "token": 1}, "Queues": {"queue": "k", "messages": [{"body": b"x"}], "receipts": ["1-a"]},
-        "Limits": {"key": b"k", "count": 1, "period_ms": 1000},
+        "Limits": {"key": b"k", "count": 1, "period_ms": 1000}, "DhtNode/QueryDht": {"ty": "Set", "key": b"k", "value": b"x"},
         "RateLimitService": {"domain": "d", "descriptors": [{"entries": [{"key": "k"}], "limit": {"requests_per_unit": 1, "unit": 1}}]},
     }
     for service in base.get_services():

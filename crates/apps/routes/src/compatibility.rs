@@ -1,8 +1,9 @@
-//! HTTP routes that clients of older systems use, over the buckets `default` and `cache`.
+//! HTTP routes and a gRPC service that clients of older systems use, over the buckets `default` and `cache`.
 //!
 //! `docs/use/other-systems.md` compares them with the originals.
 
 mod cache;
+mod dht;
 mod kv;
 mod local_entries;
 mod members;
@@ -16,8 +17,9 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
 use serde_json::value::RawValue;
-use slipring_http::{Failure, Routes, bucket_of, erased, grpc, parse_json};
+use slipring_http::{Failure, Routes, bucket_of, erased, parse_json};
 use slipring_kv::Found;
+use slipring_model::Error;
 use slipring_node::{CallOptions, Node};
 use slipring_service::is_queue;
 
@@ -79,7 +81,7 @@ pub(crate) fn routes(node: &Node, dialect: Dialect) -> Routes {
         )
         .route("/peers", get(erased(members::peers)))
         .route_layer(Extension(Shared { dialect, local }));
-    Routes { http, openapi: OPENAPI, grpc: grpc::Services::default() }
+    Routes { http, openapi: OPENAPI, grpc: dht::services(node) }
 }
 
 /// A key of a bucket, and the options of its request.
@@ -107,11 +109,7 @@ impl Target<'_> {
         let Outcome::Value(found) = self.call(Request::Get).await? else {
             return Err(Failure::wrong_response());
         };
-        if found.as_ref().is_some_and(|found| is_queue(&found.value))
-            && node.layout().bucket_named(bucket).is_some_and(|(_, entry)| entry.policy.is_strong())
-        {
-            return Err(crate::kv::strings::no_string().into());
-        }
+        check_no_queue(node, bucket, found.as_ref())?;
         Ok(found)
     }
 
@@ -152,6 +150,16 @@ impl Acks {
     fn report(self, response: impl IntoResponse) -> Response {
         ([(ACKS, self.0.to_string())], response).into_response()
     }
+}
+
+/// Checks that a read has not found the internal value of a queue.
+fn check_no_queue(node: &Node, bucket: &str, found: Option<&Found>) -> Result<(), Error> {
+    if found.is_some_and(|found| is_queue(&found.value))
+        && node.layout().bucket_named(bucket).is_some_and(|(_, entry)| entry.policy.is_strong())
+    {
+        return Err(crate::kv::strings::no_string());
+    }
+    Ok(())
 }
 
 fn no_such_key() -> Failure {

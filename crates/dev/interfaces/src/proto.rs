@@ -27,7 +27,7 @@ const HEADER: &str = "#![allow(missing_docs, unreachable_pub, reason = \"the gen
 const PACKAGE: &str = "slipring.v1";
 const PROTOS: &str = "proto/slipring/v1";
 /// The folders with generated code, with the package and the protos of each.
-const PARTS: [(&str, &str, &[&str]); 9] = [
+const PARTS: [(&str, &str, &[&str]); 10] = [
     (
         "crates/gateways/http/src/grpc/generated",
         PACKAGE,
@@ -41,6 +41,7 @@ const PARTS: [(&str, &str, &[&str]); 9] = [
     ("crates/apps/routes/src/names/grpc/generated", PACKAGE, &["names"]),
     ("crates/apps/routes/src/logs/grpc/generated", PACKAGE, &["logs"]),
     ("crates/apps/routes/src/envoy/generated", "envoy.service.ratelimit.v3", &["rls"]),
+    ("crates/apps/routes/src/compatibility/dht/generated", "dht", &["dht"]),
 ];
 /// The message that all parts share, and its Rust type outside of the first part.
 const SHARED: (&str, &str) = (".slipring.v1.Options", "::slipring_http::grpc::Options");

@@ -7,6 +7,7 @@ use futures::future::{BoxFuture, ready};
 use slipring_discovery::Discovery;
 use slipring_model::{ClusterId, Error, ErrorKind};
 use slipring_node::Node;
+use slipring_node::security::Secret;
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::limits::REQUESTS_MAX;
@@ -22,6 +23,8 @@ pub struct Federation {
     pub(crate) store: Arc<Store>,
     pub(crate) proposals: Proposals,
     pub(crate) witness: OnceLock<Weak<dyn Witness>>,
+    /// The secret of nodes whose clusters form by themselves. Set once this node can place them.
+    pub(crate) shared_secret: OnceLock<Secret>,
     places: Arc<Semaphore>,
 }
 
@@ -42,6 +45,7 @@ impl Federation {
             store,
             proposals,
             witness: OnceLock::new(),
+            shared_secret: OnceLock::new(),
             places: Arc::new(Semaphore::new(REQUESTS_MAX)),
         })
     }

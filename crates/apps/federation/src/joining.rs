@@ -42,10 +42,14 @@ impl Federation {
     /// # Errors
     /// `Invalid`: `life` is not 1 second to 30 days. `Conflict`: this cluster is joining another federation.
     pub async fn invite(self: &Arc<Self>, life: Duration) -> Result<String, Error> {
-        self.create_invitation(life).await
+        self.create_invitation(life, false).await
     }
 
-    fn create_invitation(self: &Arc<Self>, life: Duration) -> Boxed<'_, Result<String, Error>> {
+    pub(crate) fn create_invitation(
+        self: &Arc<Self>,
+        life: Duration,
+        needs_new_region: bool,
+    ) -> Boxed<'_, Result<String, Error>> {
         Boxed::new(async move {
             check_operator("invite a cluster to the federation")?;
             if !(Duration::from_secs(1)..=LIFE_MAX).contains(&life) {
@@ -62,6 +66,7 @@ impl Federation {
                     used_by: None,
                     ended_ms: None,
                     refused: Vec::new(),
+                    needs_new_region,
                 };
                 let mut nodes = own_nodes(node);
                 nodes.sort_by_key(|one| (one.id != node.id(), !node.is_connected(one.id)));
@@ -205,10 +210,18 @@ impl Federation {
             None => redeem(state, hash, profile.join, now_ms),
         };
         self.store.update(redeemed).await?;
+        let needs_new_region =
+            state.place.invitations.iter().any(|issued| issued.hash == hash && issued.needs_new_region);
         // A cluster that joins again has lost its votes, so its old number goes.
         let former = |roster: &Roster| {
             let is_former = |known: &Profile| known.cluster == profile.cluster && known.join != profile.join;
             check_room(roster, profile)?;
+            // Each roster follows from the one before, so two founders of one region cannot both pass.
+            if needs_new_region
+                && roster.of_region(&profile.region).any(|known| known.cluster != profile.cluster)
+            {
+                return Err(conflict("another cluster of the federation has this region"));
+            }
             Ok(roster
                 .profiles
                 .iter()

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use slipring_model::Error;
+use slipring_model::{ClusterId, Error};
 use slipring_names::acceptor::{Ask, Claim, Seat};
 use slipring_names::{Member, Response};
 
@@ -15,7 +15,7 @@ use crate::roster::{Profile, Roster};
 const JSON: u8 = 1;
 const POSTCARD: u8 = 2;
 
-/// Only `Greet`, `Show` and `Join` are allowed before a greeting is accepted.
+/// Only `Greet`, `Show`, `Join` and `Place` are allowed before a greeting is accepted.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Question {
     /// Sent first, and then regularly.
@@ -47,6 +47,13 @@ pub(crate) enum Question {
     Global(Bytes),
     /// A checkpoint of an audit log, opaque here.
     Witness(String),
+    /// Asks for the cluster of a region, with a proof of the shared secret.
+    Place {
+        proof: [u8; 32],
+        region: String,
+        /// The cluster that the asker has founded for the region, if it has.
+        founded: Option<ClusterId>,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -73,6 +80,21 @@ pub(crate) enum Answer {
     Failed(Error),
     Global(Bytes),
     Witness(String),
+    Placed {
+        proof: [u8; 32],
+        placement: Placement,
+    },
+}
+
+/// The next step of a node that has asked for the cluster of its region.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Placement {
+    /// The region has a cluster, with these peer addresses.
+    Members(Vec<String>),
+    /// The asker may found the cluster.
+    Found,
+    /// The invitation for the cluster that the asker has founded.
+    Invited(String),
 }
 
 /// The description that each end of a link gives of its cluster.

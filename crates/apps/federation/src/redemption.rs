@@ -91,8 +91,14 @@ mod tests {
 
     fn inviter() -> State {
         let mut state = State::new(1);
-        let issued =
-            Issued { hash: HASH, expires_ms: EXPIRES_MS, used_by: None, ended_ms: None, refused: Vec::new() };
+        let issued = Issued {
+            hash: HASH,
+            expires_ms: EXPIRES_MS,
+            used_by: None,
+            ended_ms: None,
+            refused: Vec::new(),
+            needs_new_region: false,
+        };
         state.place.invitations.push(issued);
         state
     }

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use slipring_model::{AuthorityId, ClusterId, Error, ErrorKind, NodeId};
@@ -329,8 +330,21 @@ pub(crate) async fn first_link<T, F: Future<Output = Result<T, Error>>>(
     addresses: Vec<String>,
     check: impl Fn(Arc<dyn ClusterLink>) -> F,
 ) -> Result<T, Error> {
+    first_link_by(&|address| node.open_link(address), addresses, check).await
+}
+
+/// Opens a link to a peer address.
+pub(crate) type OpenLink<'a> =
+    dyn Fn(String) -> BoxFuture<'static, Result<Arc<dyn ClusterLink>, String>> + Sync + 'a;
+
+/// As [`first_link`], also for a node that does not run yet.
+pub(crate) async fn first_link_by<T, F: Future<Output = Result<T, Error>>>(
+    open: &OpenLink<'_>,
+    addresses: Vec<String>,
+    check: impl Fn(Arc<dyn ClusterLink>) -> F,
+) -> Result<T, Error> {
     let attempt = |address: String| {
-        let (opening, check) = (timeout(CONNECT_TIME, node.open_link(address.clone())), &check);
+        let (opening, check) = (timeout(CONNECT_TIME, open(address.clone())), &check);
         async move {
             let opened = opening.await.unwrap_or_else(|_| Err("no connection in time".to_owned()));
             let link =

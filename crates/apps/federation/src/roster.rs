@@ -66,8 +66,19 @@ impl Roster {
 
     /// The name under which the members decide the next roster.
     pub(crate) fn next_name(&self) -> Bytes {
-        let name = format!("roster/{:016x}/{}", self.federation, self.members.epoch() + 1);
+        self.reserved_name(&(self.members.epoch() + 1).to_string())
+    }
+
+    /// A name that the members decide among themselves. Clients can neither take nor list it.
+    pub(crate) fn reserved_name(&self, subject: &str) -> Bytes {
+        let name = format!("roster/{:016x}/{subject}", self.federation);
         [RESERVED, name.as_bytes()].concat().into()
+    }
+
+    /// The clusters of a region, without those that are leaving.
+    pub(crate) fn of_region(&self, region: &str) -> impl Iterator<Item = &Profile> {
+        let staying = self.members.next().iter().filter_map(|member| self.profiles.get(member));
+        staying.filter(move |profile| profile.region == region)
     }
 
     pub(crate) fn has(&self, member: Member) -> bool {

@@ -65,6 +65,12 @@ impl Session {
                 let admitted = federation.admit((self.node, &passport), secret, &profile).await;
                 admitted.inspect_err(|error| self.note(Incident::Invitation, error))
             }
+            Question::Place { proof, region, founded } => {
+                let proof = federation
+                    .exchange_proofs(self.node, proof)
+                    .inspect_err(|error| self.note(Incident::Refused, error))?;
+                Ok(Answer::Placed { proof, placement: federation.place(self.node, region, founded).await? })
+            }
             Question::Ping => self.check(0).await.map(|_| Answer::Pong),
             Question::Ask { logged, asks } => self.vote(logged, asks).await,
             Question::Global(question) => {

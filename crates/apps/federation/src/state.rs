@@ -71,6 +71,9 @@ pub(crate) struct Issued {
     /// The latest attempts that were refused before its use.
     #[serde(default)]
     pub(crate) refused: Vec<u64>,
+    /// Whether it admits only a cluster whose region has no other member.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) needs_new_region: bool,
 }
 
 impl State {

@@ -43,6 +43,9 @@ impl Ranges {
         let needed = usize::from(read_acks.unwrap_or(place.quorum.r));
 
         let mut untried = self.candidates(place);
+        if untried.is_empty() && self.local.may_serve_alone(view, id, place) {
+            untried.push(self.local.me);
+        }
         let mut pieces = Vec::new();
         let mut failure = None;
         while pieces.len() < needed {

@@ -21,7 +21,7 @@ impl WeakNode {
     /// `None` once the node is gone.
     #[must_use]
     pub fn upgrade(&self) -> Option<Node> {
-        Some(Node { running: self.0.upgrade()? })
+        Some(Node { running: self.0.upgrade()?, _owner: None })
     }
 }
 

@@ -7,6 +7,9 @@ mod buckets;
 mod clients;
 mod redis;
 
+use std::any::Any;
+use std::sync::Arc;
+
 use futures::future::BoxFuture;
 use slipring_ring::reconciler::Wait;
 use slipring_wire::OwnLoad;
@@ -25,6 +28,12 @@ impl<'n> Internals<'n> {
     #[inline(always)]
     pub fn of(node: &'n Node) -> Self {
         Self { node }
+    }
+
+    /// A handle that keeps `owner` alive, as all its clones do.
+    #[must_use]
+    pub fn owned_by(self, owner: Arc<dyn Any + Send + Sync>) -> Node {
+        Node { running: self.node.running.clone(), _owner: Some(owner) }
     }
 
     /// The requests of the node's clients since its start.

@@ -64,11 +64,13 @@ pub enum Force {
 #[derive(Clone)]
 pub struct Node {
     pub(crate) running: Opaque<Running>,
+    /// Set only in the handles of a program, whose node runs until the last of them is dropped.
+    pub(crate) _owner: Option<Arc<dyn std::any::Any + Send + Sync>>,
 }
 
 impl Node {
     pub(crate) fn new(running: Arc<Running>) -> Self {
-        Self { running: running.into() }
+        Self { running: running.into(), _owner: None }
     }
 
     /// This node's id.

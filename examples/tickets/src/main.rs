@@ -14,17 +14,20 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let listener = TcpListener::bind(address).await?;
     let node = Node::builder("data").service(&service::TICKETS).server_ports().environment().start().await?;
 
-    let routes = web::routes(node.clone());
     let mut terminate = signal(SignalKind::terminate())?;
-    let watched = node.clone();
     let stop = async move {
         tokio::select! {
             _ = terminate.recv() => {}
             _ = tokio::signal::ctrl_c() => {}
-            _ = watched.ended() => {}
         }
     };
-    // Open requests still need the node, so the web server stops first.
-    axum::serve(listener, routes).with_graceful_shutdown(stop).await?;
-    Ok(node.shutdown().await?)
+    let server = axum::serve(listener, web::routes(node.clone())).with_graceful_shutdown(stop);
+    let outcome = tokio::select! {
+        served = server => served.map_err(Into::into),
+        // For instance, the disk has failed.
+        reason = node.ended() => Err(reason.into()),
+    };
+    // Open requests need the node, so it stops after the web server.
+    node.shutdown().await?;
+    outcome
 }

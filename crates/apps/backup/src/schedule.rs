@@ -15,7 +15,7 @@ use aws_lc_rs::digest;
 use bytes::Bytes;
 use prometheus_client::metrics::gauge::Gauge;
 use slipring_model::{Backoff, ErrorKind};
-use slipring_node::Node;
+use slipring_node::{Internals, Node};
 use slipring_ring::{BackupChange, BackupSchedule, Backups, FailedBackup};
 use slipring_tasks::coarse_sleep;
 use tokio::runtime::Handle;
@@ -143,7 +143,7 @@ async fn take_backups(node: &Node, read_key: ReadKey, mut archived: watch::Recei
         // The failure of a former schedule must not delay the next one.
         if leads(node)
             && node.layout().backups().schedule.as_ref() == Some(&schedule)
-            && node
+            && Internals::of(node)
                 .change_backups(BackupChange::Failed(FailedBackup { at_ms: node.wall_ms(), message }))
                 .await
                 .is_err()
@@ -258,7 +258,7 @@ impl Cluster for Own {
     fn step(&mut self, question: &[u8]) -> Result<Bytes, slipring_model::Error> {
         let node = self.node.clone();
         let question = question.to_vec();
-        self.run(async move { node.backup_step(&question).await })?
+        self.run(async move { Internals::of(&node).backup_step(&question).await })?
     }
 
     fn patience(&self) -> Duration {

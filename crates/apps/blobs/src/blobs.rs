@@ -9,7 +9,7 @@ use slipring_catalog::{CATALOG, Catalog, Request};
 use slipring_logs::{Journals, Logs};
 use slipring_model::{BucketId, BucketName, BucketPolicy, Error, ErrorKind};
 use slipring_node::accounts::{Right, check, check_add};
-use slipring_node::{Application, Builder, Node};
+use slipring_node::{Application, Builder, Internals, Node};
 use slipring_ring::{Changes, Command, NodeChange, NodeState};
 use slipring_service::{RedisReply, Service};
 use slipring_tasks::coarse_sleep;
@@ -85,7 +85,7 @@ pub fn install(builder: Builder, files: Arc<dyn ShardFiles>, settings: Settings)
             backups: Backups::default(),
             accounts: Accounts::new(Arc::clone(&host)),
         });
-        node.add_application(&blobs);
+        Internals::of(&node).add_application(&blobs);
         if let Ok(logs) = Logs::of(node) {
             logs.add_journals(Arc::downgrade(&host) as Weak<dyn Journals>);
         }
@@ -109,7 +109,8 @@ impl Blobs {
     /// # Errors
     /// `Unavailable`: the node has stopped, or was built without [`install`].
     pub fn of(node: &Node) -> Result<Arc<Self>, Error> {
-        node.application()
+        Internals::of(node)
+            .application()
             .ok_or_else(|| Error::unavailable("this node has stopped, or keeps no blobs; nothing was done"))
     }
 
@@ -144,12 +145,12 @@ impl Blobs {
         if name == DEFAULT_BUCKET {
             // No rule for buckets contains one that does not exist yet.
             check_add(Some(BucketId(u32::MAX)), &[])?;
-            node.create_application_bucket(name, policy).await?;
+            Internals::of(node).create_application_bucket(name, policy).await?;
         } else {
             node.propose(Command::CreateBucket { name: parsed, policy }).await?;
         }
         // A member that does not know the bucket yet would tell the next request that it is missing.
-        node.await_members().await;
+        Internals::of(node).await_members().await;
         let taken = || {
             Error::new(
                 ErrorKind::Conflict,
@@ -169,7 +170,7 @@ impl Blobs {
         bucket.0.call(Request::Close { for_ms: CLOSED_MS }).await?;
         journal::drain(&bucket.0).await?;
         self.host.node.propose(Command::DeleteBucket { name: parse(name)? }).await?;
-        self.host.node.await_members().await;
+        Internals::of(&self.host.node).await_members().await;
         Ok(true)
     }
 

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use slipring_catalog::{Actor, Id, Lifecycle, Request};
 use slipring_model::BucketId;
+use slipring_node::Internals;
 
 use crate::bucket::BlobBucket;
 use crate::catalog::Records;
@@ -47,7 +48,7 @@ pub(crate) async fn run(host: Arc<BlobHost>) {
         let next_look = tokio::time::Instant::now() + RULES_PAUSE;
         let led = host.led();
         scans.retain(|bucket, _| led.iter().any(|(id, _)| id == bucket));
-        if let Some(now_ms) = host.node.confirmed_ms() {
+        if let Some(now_ms) = Internals::of(&host.node).confirmed_ms() {
             for (bucket, _) in led {
                 match open(bucket).lifecycle().await {
                     Ok(rules) => {

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use slipring_catalog::erasure::PIECE_BYTES;
 use slipring_model::{Error, ErrorKind, Mutant};
-use slipring_node::Node;
+use slipring_node::{Internals, Node};
 use slipring_ring::NodeState;
 use tokio::sync::{RwLock, Semaphore};
 
@@ -168,7 +168,7 @@ impl Holder {
         }
         match self.usage().files > 0 {
             keeps if keeps == is_known => Ok(()),
-            keeps => self.node.keep_files(keeps).await,
+            keeps => Internals::of(&self.node).keep_files(keeps).await,
         }
     }
 
@@ -192,7 +192,7 @@ impl Holder {
         drop(shared);
         let alone = self.gate.write().await;
         if !is_known() {
-            self.node.keep_files(true).await?;
+            Internals::of(&self.node).keep_files(true).await?;
         }
         Ok(alone.downgrade())
     }

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use slipring_catalog::erasure::Member;
 use slipring_catalog::{Catalog, ExtentId, ShardId};
 use slipring_model::{BucketId, Error, ErrorKind, NodeId};
-use slipring_node::Node;
+use slipring_node::{Internals, Node};
 use slipring_service::Service;
 use slipring_tasks::Boxed;
 use tokio::time::Instant;
@@ -44,8 +44,9 @@ impl Peers {
     ) -> Boxed<'a, Result<Bytes, Error>> {
         Boxed::new(async move {
             let began = Instant::now();
-            let answer =
-                self.node.ask_application((to, Catalog::NAME), (encode(question), data), patience).await;
+            let answer = Internals::of(&self.node)
+                .ask_application((to, Catalog::NAME), (encode(question), data), patience)
+                .await;
             match &answer {
                 Err(error) if error.kind == ErrorKind::Unavailable && began.elapsed() >= patience => {
                     self.silent_until.lock().insert(to, Instant::now() + SUSPICION);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use slipring_catalog::erasure::{Content, Hash, PIECE_BYTES};
 use slipring_catalog::{Body, ExtentId, Info};
 use slipring_model::{Error, ErrorKind};
-use slipring_node::Held;
+use slipring_node::{Held, Internals};
 use slipring_tasks::Boxed;
 
 use crate::catalog::Records;
@@ -74,7 +74,7 @@ impl Blob {
         }
         let extents =
             self.stored().filter_map(|(id, content)| Some((id, content, within(content.bytes)?))).collect();
-        let memory = self.records.host.node.client_memory().held();
+        let memory = Internals::of(&self.records.host.node).client_memory().held();
         Reader {
             records: self.records.clone(),
             extents,
@@ -136,12 +136,12 @@ impl Reader {
         Boxed::new(async move {
             let Some((id, content, range)) = self.extents.front_mut() else { return Ok(()) };
             let node = &self.records.host.node;
-            node.note_serving();
+            Internals::of(node).note_serving();
             // A read that has begun keeps its memory, so that it does not fail halfway.
             if self.fetcher.is_none()
                 && !self.memory.try_set(MEMORY_BYTES.min(range.end - range.start) as usize)
             {
-                return Err(node.client_memory().refusal());
+                return Err(Internals::of(node).client_memory().refusal());
             }
             let fetcher = match &mut self.fetcher {
                 Some(fetcher) if fetcher.id == *id => fetcher,

@@ -11,8 +11,8 @@ use slipring_catalog::{
     Actor, Answer, Attributes, Body, Coding, Condition, ExtentId, Id, Info, Refusal, Request, Shard, Written,
 };
 use slipring_model::{Error, ErrorKind, NodeId};
-use slipring_node::Held;
 use slipring_node::accounts::WriteScope;
+use slipring_node::{Held, Internals};
 use slipring_tasks::Boxed;
 use tokio::time::Instant;
 
@@ -63,7 +63,8 @@ pub struct Writer {
 
 impl Writer {
     pub(crate) fn new(records: Records, name: Bytes, part: Option<(Id, u32)>, scope: WriteScope) -> Self {
-        let (stream, memory) = (Id(records.host.node.random()), records.host.node.client_memory().held());
+        let (stream, memory) =
+            (Id(records.host.node.random()), Internals::of(&records.host.node).client_memory().held());
         let (inline, open, extents, bytes, touched, refusals, is_broken) = Default::default();
         Self {
             records,
@@ -92,12 +93,12 @@ impl Writer {
         self.is_broken = true;
         self.bytes += bytes.len() as u64;
         let node = &self.records.host.node;
-        node.note_serving();
+        Internals::of(node).note_serving();
         if self.bytes > BLOB_BYTES_MAX {
             return Err(BlobError::TooLarge);
         }
         if !self.memory.try_set(MEMORY_BYTES.min(3 * self.bytes.min(EXTENT_BYTES) as usize)) {
-            return Err(node.client_memory().refusal().into());
+            return Err(Internals::of(node).client_memory().refusal().into());
         }
         self.records.host.metrics.written_bytes.inc_by(bytes.len() as u64);
         if self.part.is_none() && self.extents.is_empty() && self.bytes <= INLINE_BYTES_MAX as u64 {

@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 
 use slipring_model::Error;
 use slipring_names::acceptor::ACCEPTOR;
-use slipring_node::{Builder, LinkListener, Node, OtherClusters};
+use slipring_node::{Builder, Internals, LinkListener, Node, OtherClusters};
 
 use crate::federation::Federation;
 
@@ -13,9 +13,9 @@ use crate::federation::Federation;
 pub fn install(builder: Builder) -> Builder {
     builder.built_in(&ACCEPTOR).on_start(|node| {
         let federation = Federation::new(node);
-        node.add_application(&federation);
-        node.accept_links(Arc::downgrade(&federation) as Weak<dyn LinkListener>);
-        node.connect_clusters(Arc::downgrade(&federation) as Weak<dyn OtherClusters>);
+        Internals::of(&node).add_application(&federation);
+        Internals::of(&node).accept_links(Arc::downgrade(&federation) as Weak<dyn LinkListener>);
+        Internals::of(&node).connect_clusters(Arc::downgrade(&federation) as Weak<dyn OtherClusters>);
         node.run_worker("federation", federation.keep_up());
     })
 }
@@ -26,7 +26,7 @@ impl Federation {
     /// # Errors
     /// `Unavailable`: the node has stopped, or was built without [`install`].
     pub fn of(node: &Node) -> Result<Arc<Self>, Error> {
-        node.application().ok_or_else(|| {
+        Internals::of(node).application().ok_or_else(|| {
             Error::unavailable("this node has stopped, or has no federation; nothing was done")
         })
     }

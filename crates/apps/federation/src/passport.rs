@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 use slipring_model::{AuthorityId, ClusterId, NodeId};
-use slipring_node::{AuthoritySignature, Node};
+use slipring_node::{AuthoritySignature, Internals, Node};
 use slipring_ring::SealedAuthority;
 
 /// The most rotations that another cluster may miss.
@@ -41,7 +41,8 @@ impl Issuer {
         if known.id() == authority.id || known.epoch >= epoch {
             return None;
         }
-        let signature = node.sign_as(&known.authority, &succession(layout.cluster(), authority.id))?;
+        let signature =
+            Internals::of(node).sign_as(&known.authority, &succession(layout.cluster(), authority.id))?;
         let kept =
             known.successions.iter().skip((known.successions.len() + 1).saturating_sub(SUCCESSIONS_MAX));
         let successions = kept.cloned().chain([Succession { next: authority.id, signature }]).collect();
@@ -53,7 +54,8 @@ impl Issuer {
     }
 
     pub(crate) fn passport(&self, node: &Node) -> Option<Passport> {
-        let signature = node.sign_as(&self.authority, &membership(node.cluster(), node.id()))?;
+        let signature =
+            Internals::of(node).sign_as(&self.authority, &membership(node.cluster(), node.id()))?;
         Some(Passport { signature, successions: self.successions.clone() })
     }
 }

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use slipring_model::{AuthorityId, ClusterId, Error, ErrorKind, NodeId};
 use slipring_names::Member;
 use slipring_names::acceptor::Seat;
-use slipring_node::{ClusterLink, Node};
+use slipring_node::{ClusterLink, Internals, Node};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -330,7 +330,7 @@ pub(crate) async fn first_link<T, F: Future<Output = Result<T, Error>>>(
     addresses: Vec<String>,
     check: impl Fn(Arc<dyn ClusterLink>) -> F,
 ) -> Result<T, Error> {
-    first_link_by(&|address| node.open_link(address), addresses, check).await
+    first_link_by(&|address| Internals::of(node).open_link(address), addresses, check).await
 }
 
 /// Opens a link to a peer address.

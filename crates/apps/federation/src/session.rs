@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use slipring_model::{AuthorityId, Error, ErrorKind, NodeId};
 use slipring_names::Member;
 use slipring_names::acceptor::{Ask, RESERVED, Seat};
-use slipring_node::{LinkListener, LinkSession};
+use slipring_node::{Internals, LinkListener, LinkSession};
 
 use crate::federation::Federation;
 use crate::greeting;
@@ -75,7 +75,7 @@ impl Session {
             Question::Ask { logged, asks } => self.vote(logged, asks).await,
             Question::Global(question) => {
                 self.check(0).await?;
-                Ok(Answer::Global(store.node.answer_cluster(&question).await?))
+                Ok(Answer::Global(Internals::of(&store.node).answer_cluster(&question).await?))
             }
             Question::Witness(question) => {
                 let (state, Greeted { member, .. }) = self.check(0).await?;

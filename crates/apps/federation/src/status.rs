@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use slipring_model::{ClusterId, Error, ErrorKind};
 use slipring_names::Member;
+use slipring_node::Internals;
 use slipring_node::accounts::{Right, check};
 use slipring_tasks::Boxed;
 
@@ -150,7 +151,11 @@ impl Federation {
     fn expiry_waits(&self) -> BTreeMap<String, u64> {
         let layout = self.node().layout();
         let global = layout.buckets().iter().filter(|(_, entry)| entry.policy.is_global());
-        global.map(|(id, entry)| (entry.name.to_string(), self.node().expiry_wait(*id).as_secs())).collect()
+        global
+            .map(|(id, entry)| {
+                (entry.name.to_string(), Internals::of(self.node()).expiry_wait(*id).as_secs())
+            })
+            .collect()
     }
 
     async fn lags(&self) -> Vec<Lag> {
@@ -183,7 +188,9 @@ impl Federation {
             .map(|(member, profile)| self.describe_cluster(&state, member, profile))
             .collect();
         let is_new = |other: &ClusterStatus| {
-            !other.is_own && other.problem.is_none() && !self.node().has_heard_cluster(other.member)
+            !other.is_own
+                && other.problem.is_none()
+                && !Internals::of(self.node()).has_heard_cluster(other.member)
         };
         FederationStatus {
             is_learning: state.place.standing == Standing::Voting && clusters.iter().any(is_new),

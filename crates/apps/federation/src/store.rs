@@ -13,7 +13,7 @@ use slipring_names::Response;
 use slipring_names::acceptor::{
     ACCEPTOR, Acceptor, Answer, Ask, Call, Claim, GATE, Progress, Record, Request, Seat,
 };
-use slipring_node::{CallOptions, Node};
+use slipring_node::{CallOptions, Internals, Node};
 use slipring_service::Service;
 use slipring_tasks::Boxed;
 use tokio::sync::{Notify, watch};
@@ -117,7 +117,10 @@ impl Store {
         }
         let policy = BucketPolicy { service: Acceptor::NAME.to_owned(), ..BucketPolicy::strong() };
         if self.bucket().is_none() {
-            self.node.create_application_bucket(BUCKET, policy).await.map_err(without_effect)?;
+            Internals::of(&self.node)
+                .create_application_bucket(BUCKET, policy)
+                .await
+                .map_err(without_effect)?;
         }
         let mut state = State::new(u64::from_le_bytes(self.node.random()));
         state.region.clone_from(&self.region.lock());
@@ -149,7 +152,7 @@ impl Store {
     /// Lets the global buckets reject writes exactly while this cluster is excluded. The upkeep repeats a failed attempt.
     pub(crate) async fn publish_exclusion(&self) {
         let is_excluded = self.copy().is_some_and(|state| state.is_excluded());
-        if let Err(error) = self.node.set_excluded(is_excluded).await {
+        if let Err(error) = Internals::of(&self.node).set_excluded(is_excluded).await {
             tracing::debug!(%error, is_excluded, "the layout does not record the standing of this cluster yet");
         }
     }

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use slipring_logstore::tlog::sha256;
 use slipring_model::{BucketId, ClusterId, Error, ErrorKind};
 use slipring_node::accounts::{Right, check};
-use slipring_node::{Changed, Node, Watch, Watched};
+use slipring_node::{Changed, Internals, Node, Watch, Watched};
 use slipring_tasks::{Boxed, run_for};
 use tokio::time::sleep;
 
@@ -118,7 +118,7 @@ pub(crate) fn enable<'a>(store: &'a Store, name: &'a str, has_values: bool) -> B
         }
         if has_values {
             check_values(bucket, None)?;
-            store.node.record_edits(bucket, true).await?;
+            Internals::of(&store.node).record_edits(bucket, true).await?;
             // Earlier changes lack their edits. These watches also make the shards keep the later ones.
             from = revisions(&store.node, bucket, |shard| whole(shard).with_details()).await?;
         }
@@ -316,7 +316,8 @@ impl Follower<'_> {
         for change in changes {
             let mut entry = entry(shard, change, at_ms);
             if self.order.has_values {
-                let is_key_value = self.store.node.is_strong_bucket_of(self.order.bucket, "kv");
+                let is_key_value =
+                    Internals::of(&self.store.node).is_strong_bucket_of(self.order.bucket, "kv");
                 let size = change.detail.as_ref().map_or(0, |detail| detail.bytes());
                 let content = run_for(size, || Content::of(change, is_key_value));
                 if !content.parts.is_empty() && !entries.is_empty() {
@@ -497,7 +498,7 @@ async fn record_edits(node: &Node, bucket: BucketId, is_wanted: bool) -> Result<
     if node.layout().records_edits(bucket) == is_wanted {
         return Ok(());
     }
-    node.record_edits(bucket, is_wanted).await
+    Internals::of(node).record_edits(bucket, is_wanted).await
 }
 
 async fn read_progress(store: &Store, name: &str) -> Result<Note<Progress>, Error> {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use futures::future::join3;
 use slipring_federation::{Witness, Witnesses};
 use slipring_logstore::LOG_STORE;
-use slipring_node::Builder;
+use slipring_node::{Builder, Internals};
 use slipring_tasks::coarse_sleep;
 
 use crate::limits::INTERVAL;
@@ -19,7 +19,7 @@ use crate::{bucket_log, cluster_log, cosigning};
 pub fn install(builder: Builder) -> Builder {
     builder.internal(&LOG_STORE).on_start(|node| {
         let logs = Logs::new(node);
-        node.add_application(&logs);
+        Internals::of(&node).add_application(&logs);
         if let Some(witnesses) = Witnesses::of(node) {
             witnesses.answer_with(Arc::downgrade(&logs) as Weak<dyn Witness>);
         }

@@ -10,7 +10,7 @@ use slipring_logstore::tlog::{Tile, VerifierKey};
 use slipring_logstore::{Answer, LogStore, Query, Request, SYSTEM_PREFIX};
 use slipring_model::{BucketId, ClusterId, Error};
 use slipring_node::accounts::{Right, check, sees};
-use slipring_node::{Application, Node};
+use slipring_node::{Application, Internals, Node};
 use slipring_service::{RedisReply, Service};
 
 use crate::appender::Appender;
@@ -38,7 +38,7 @@ impl Logs {
     /// # Errors
     /// `Unavailable`: the node has stopped, or was built without [`install`](crate::install).
     pub fn of(node: &Node) -> Result<Arc<Self>, Error> {
-        node.application().ok_or_else(|| {
+        Internals::of(node).application().ok_or_else(|| {
             Error::unavailable("this node has stopped, or has no audit logs; nothing was done")
         })
     }

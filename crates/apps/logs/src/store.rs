@@ -14,7 +14,7 @@ use slipring_logstore::{Answer, Call, Era, LOG_STORE, LogStore, Query, Reply, Re
 use slipring_model::{BucketId, BucketPolicy, ClusterId, Error, ErrorKind};
 use slipring_node::accounts::with_all_rights;
 use slipring_node::security::Secret;
-use slipring_node::{CallOptions, Node};
+use slipring_node::{CallOptions, Internals, Node};
 use slipring_service::Service;
 use slipring_tasks::Boxed;
 
@@ -149,11 +149,13 @@ impl Store {
     fn create(&self) -> Boxed<'_, Result<BucketId, Error>> {
         Boxed::new(async move {
             let policy = BucketPolicy { service: LogStore::NAME.to_owned(), ..BucketPolicy::strong() };
-            self.node.create_application_bucket(BUCKET, policy).await.map_err(|error| match error.kind {
-                ErrorKind::OutcomeUnknown => {
-                    Error::unavailable("the bucket of the logs is not ready; nothing was done: try again")
+            Internals::of(&self.node).create_application_bucket(BUCKET, policy).await.map_err(|error| {
+                match error.kind {
+                    ErrorKind::OutcomeUnknown => {
+                        Error::unavailable("the bucket of the logs is not ready; nothing was done: try again")
+                    }
+                    _ => error,
                 }
-                _ => error,
             })?;
             self.bucket().ok_or_else(|| {
             let message = format!(

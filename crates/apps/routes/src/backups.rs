@@ -8,9 +8,9 @@ use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 use slipring_http::{Failure, JsonBody, Routes, erased, grpc, parse_json};
 use slipring_model::{BucketName, limits};
-use slipring_node::Node;
 use slipring_node::accounts::{Right, check};
 use slipring_node::backup_schedule::{self, ArchiveState, Problem, Window};
+use slipring_node::{Internals, Node};
 use slipring_ring::{BackupChange, BackupSchedule, FailedBackup, ScheduleOptions, TakenBackup};
 
 /// The routes in OpenAPI 3.1. `cargo xtask fix` derives the file from the handlers.
@@ -177,11 +177,11 @@ async fn step(State(node): State<Node>, headers: HeaderMap, question: Bytes) -> 
         let message = "a web page may send only application/json, and a step is none; use `slipring backup`";
         return Err(Failure::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "invalid", message));
     }
-    Ok(node.backup_step(&question).await?)
+    Ok(Internals::of(&node).backup_step(&question).await?)
 }
 
 async fn change(node: &Node, change: BackupChange) -> Result<Json<BackupState>, Failure> {
-    node.change_backups(change).await?;
+    Internals::of(node).change_backups(change).await?;
     Ok(described(node, None))
 }
 

@@ -20,7 +20,7 @@ use serde_json::value::RawValue;
 use slipring_http::{Failure, Routes, bucket_of, erased, parse_json};
 use slipring_kv::Found;
 use slipring_model::Error;
-use slipring_node::{CallOptions, Node};
+use slipring_node::{CallOptions, Internals, Node};
 use slipring_service::is_queue;
 
 use crate::kv::ttl::Ttl;
@@ -65,7 +65,7 @@ struct Shared {
 pub(crate) fn routes(node: &Node, dialect: Dialect) -> Routes {
     let local = Arc::new(LocalEntries::default());
     if dialect == Dialect::Disperse {
-        node.add_application(&local);
+        Internals::of(node).add_application(&local);
     }
     let http = Router::new()
         .route("/cache/members", get(erased(members::of_cache)))
@@ -119,7 +119,9 @@ impl Target<'_> {
         let condition = Condition::Always;
         let request = Request::Set { value, expiry, condition, returns_previous: false, seen: None };
         let bucket = bucket_of(self.node, self.bucket)?;
-        let outcome = self.node.call_with_ttl(&KV, bucket, self.key, request, self.options, start_ms).await?;
+        let outcome = Internals::of(&self.node)
+            .call_with_ttl(&KV, bucket, self.key, request, self.options, start_ms)
+            .await?;
         match crate::kv::strings::of_string(outcome)? {
             Outcome::Written { .. } => Ok(acks),
             _ => Err(Failure::wrong_response()),

@@ -11,7 +11,7 @@ use slipring_http::{Failure, Routes, bucket_of, erased, grpc};
 use slipring_interchange::native::{Content, Native, NodeRequest, Page, SavedQueue, Sibling};
 use slipring_kv::{self as kv, Condition, Expiry, KV};
 use slipring_model::{Error, ErrorKind, limits};
-use slipring_node::Node;
+use slipring_node::{Internals, Node};
 use slipring_queue::{self as queue, QUEUES};
 use slipring_tasks::run_for;
 
@@ -42,7 +42,7 @@ async fn step(State(node): State<Node>, headers: HeaderMap, body: Bytes) -> Resu
     match request {
         NodeRequest::Read(from) => {
             let now_ms = node.wall_ms();
-            let (page, forbidden_keys) = node.export_page(bucket, from).await?;
+            let (page, forbidden_keys) = Internals::of(&node).export_page(bucket, from).await?;
             let page = Page { records: page.records, next: page.next, forbidden_keys, now_ms };
             Ok(postcard::to_stdvec(&page).expect("a page is plain data").into())
         }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use slipring_model::{Error, ErrorKind};
 use slipring_node::accounts::{KeyUse, Right, check, current_caller};
-use slipring_node::{Watch, Watched};
+use slipring_node::{Internals, Watch, Watched};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::target::Target;
@@ -124,7 +124,7 @@ async fn changed(watch: &mut Option<Watch>) {
 /// Checks that the caller still has the permissions with which its request has arrived.
 fn check_login(target: &Target) -> Result<(), Error> {
     let Some(caller) = current_caller() else { return Ok(()) };
-    match target.node.accounts().renew(&caller, target.node.wall_ms()) {
+    match Internals::of(&target.node).accounts().renew(&caller, target.node.wall_ms()) {
         Some(renewed) if renewed.may_as(&caller) => Ok(()),
         _ => Err(Error::new(
             ErrorKind::Forbidden,

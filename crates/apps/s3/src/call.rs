@@ -6,7 +6,7 @@ use http::HeaderMap;
 use slipring_blobs::{BlobBucket, BlobError, Blobs, Condition};
 use slipring_model::BucketId;
 use slipring_node::accounts::{Caller, Right, check, check_add};
-use slipring_node::{Node, Seat};
+use slipring_node::{Internals, Node, Seat};
 
 use crate::conditions::{self, unquoted};
 use crate::error::{Code, Error, Result};
@@ -47,7 +47,7 @@ pub(crate) struct Access {
 impl Access {
     /// Fails if the key or the user has ended since the login, or has other permissions.
     pub(crate) fn check(&mut self) -> Result<()> {
-        let accounts = self.node.accounts();
+        let accounts = Internals::of(&self.node).accounts();
         if std::mem::replace(&mut self.revision, accounts.revision()) == self.revision {
             return Ok(());
         }
@@ -122,7 +122,8 @@ impl Call<'_> {
         if claims.size.is_some_and(|size| size > bytes_max as u64) {
             return Err(too_large());
         }
-        let memory = self.access.seat.as_ref().map_or(self.access.node.client_memory(), Seat::memory);
+        let memory =
+            self.access.seat.as_ref().map_or(Internals::of(&self.access.node).client_memory(), Seat::memory);
         let (mut payload, mut bytes, mut held) =
             (Payload::new(self.body, claims, self.signer.take())?, Vec::new(), memory.held());
         while let Some(data) = payload.next().await? {

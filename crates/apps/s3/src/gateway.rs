@@ -8,8 +8,8 @@ use http::request::Parts;
 use http::{HeaderMap, Method, Request};
 use slipring_blobs::{BlobBucket, Blobs};
 use slipring_http::{Client, Protocol};
-use slipring_node::Node;
 use slipring_node::accounts::with_caller;
+use slipring_node::{Internals, Node};
 
 use crate::addressing::Addressing;
 use crate::call::{Access, Call};
@@ -81,7 +81,8 @@ impl Gateway {
         let node = &self.node;
         client.overload.take().map_or(Ok(()), Err)?;
         if !matches!(head.method, Method::GET | Method::HEAD) {
-            node.check_not_stalled(node.stalls())?;
+            let internals = Internals::of(node);
+            internals.check_not_stalled(internals.stalls().count())?;
         }
         let blobs = Blobs::of(node)?;
         let target = self.addressing.target(&head, &|name| blobs.bucket(name).is_some())?;
@@ -94,7 +95,7 @@ impl Gateway {
             *admission = settings::cors(bucket).await?.admit(origin, head.method.as_str(), "");
         }
         // The revision is read first, so that a change during the login leads to another check.
-        let revision = node.accounts().revision();
+        let revision = internals.accounts().revision();
         let login = Login {
             node,
             client: &client,
@@ -115,7 +116,7 @@ impl Gateway {
             form = Some(begun);
         }
         let caller = login.caller(signed, operation).await?;
-        let seat = node.quotas().map(|quotas| quotas.seat(caller.name())).transpose()?;
+        let seat = internals.quotas().map(|quotas| quotas.seat(caller.name())).transpose()?;
         seat.as_ref().map_or(Ok(()), |seat| seat.count_request())?;
         self.metrics.count(operation);
         let access = Access { node: node.clone(), caller: caller.clone(), revision, seat };

@@ -7,8 +7,8 @@
 use http::request::Parts;
 use slipring_blobs::BlobBucket;
 use slipring_http::{Client, Foreign};
-use slipring_node::Node;
 use slipring_node::accounts::{Caller, KeyError, KeyUse, Right, check, with_caller_now};
+use slipring_node::{Internals, Node};
 
 use crate::error::{Code, Result};
 use crate::form_data::Fields;
@@ -74,7 +74,8 @@ impl Login<'_> {
     }
 
     fn anonymous(&self, operation: Operation) -> Result<Caller> {
-        let Some(caller) = self.node.accounts().anonymous(&self.client.address.to_string()) else {
+        let Some(caller) = Internals::of(&self.node).accounts().anonymous(&self.client.address.to_string())
+        else {
             return Err(Code::AccessDenied
                 .because("this node needs a signed request; `slipring user key` creates a key"));
         };
@@ -94,9 +95,10 @@ impl Login<'_> {
 
     fn by_key(&self, key_id: &str, is_signed_with: impl FnOnce(&str) -> bool) -> Result<Caller> {
         let node = self.node;
-        let has_secret =
-            |seed: &str| node.access_key_secret(seed).is_some_and(|secret| is_signed_with(&secret));
-        match node.accounts().accept_access_key(key_id, node.wall_ms(), &self.client.address.to_string(), has_secret) {
+        let has_secret = |seed: &str| {
+            Internals::of(&node).access_key_secret(seed).is_some_and(|secret| is_signed_with(&secret))
+        };
+        match Internals::of(&node).accounts().accept_access_key(key_id, node.wall_ms(), &self.client.address.to_string(), has_secret) {
             Ok(caller) => Ok(caller),
             Err(KeyError::Unknown) => Err(Code::InvalidAccessKeyId
                 .because("the access key is unknown or has ended, or its user is disabled; `slipring user key` creates one")),

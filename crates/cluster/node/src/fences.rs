@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::application::Application;
 use crate::conversions::commit_patiently;
 use crate::history::Edit;
+use crate::internals::Internals;
 use crate::node::Node;
 
 /// The application under whose name the questions travel. It has no buckets.
@@ -69,12 +70,14 @@ pub(crate) struct Clearing(Arc<Fencer>, BucketId);
 impl Fencer {
     pub(crate) fn start(node: Node) {
         let fencer = Arc::new(Self { node: node.clone(), clearings: Mutex::default(), turn: <_>::default() });
-        node.add_application(&fencer);
+        Internals::of(&node).add_application(&fencer);
         node.run_worker("abandoned fences", Boxed::new(fencer.lift_abandoned()));
     }
 
     pub(crate) fn of(node: &Node) -> Result<Arc<Self>, Error> {
-        node.application().ok_or_else(|| Error::unavailable("the node starts or stops; use another one"))
+        Internals::of(node)
+            .application()
+            .ok_or_else(|| Error::unavailable("the node starts or stops; use another one"))
     }
 
     /// Makes a change, and returns when the members that answer use it.
@@ -248,7 +251,9 @@ impl Fencer {
         }
         // It outlasts the wait of the member for its requests.
         let patience = self.request_timeout() * 5 / 4;
-        let answer = self.node.ask_application((member, SERVICE), (Bytes::new(), data), patience).await;
+        let answer = Internals::of(&self.node)
+            .ask_application((member, SERVICE), (Bytes::new(), data), patience)
+            .await;
         let failed = |error| Error::unavailable(format!("node {}: {error}", member.short()));
         postcard::from_bytes(&answer.map_err(failed)?).map_err(|_| unreadable())
     }

@@ -46,13 +46,3 @@ impl Node {
         self.running.local.peering.gossip.replace_keys(secret.keyring(self.cluster()))
     }
 }
-
-/// As [`Internals::load`](crate::Internals::load).
-pub fn load_of(node: &Node) -> slipring_wire::OwnLoad {
-    crate::Internals::of(node).load()
-}
-
-/// As [`Internals::tombstones`](crate::Internals::tombstones).
-pub fn tombstones_of(node: &Node) -> u64 {
-    crate::Internals::of(node).tombstones()
-}

@@ -83,7 +83,7 @@ pub use conversions::BucketConversions;
 #[doc(hidden)]
 pub use databases::BucketLabels;
 pub use explain::{CopyReport, Explanation, Version};
-pub use host::{WeakNode, load_of, tombstones_of};
+pub use host::WeakNode;
 pub use internals::Internals;
 pub use key_usage::{HotKeyReport, LargeKeyPage};
 pub use node::{Force, Node};

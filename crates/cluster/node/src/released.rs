@@ -16,14 +16,6 @@ use slipring_repair::OtherClusters;
 use slipring_requests::{Durations, Turn};
 use slipring_ring::{BackupChange, SealedAuthority};
 use slipring_transport::{ClusterLink, LinkListener};
-use {
-    slipring_model::{Cursor, Position},
-    slipring_repair::UnsentKeys,
-    slipring_requests::{CallOptions, Region, ScanPage},
-    slipring_service::Service,
-    slipring_tasks::Boxed,
-    slipring_wire::SavedPage,
-};
 
 use crate::application::Application;
 use crate::applications::AuthoritySignature;
@@ -32,6 +24,9 @@ use crate::node::Node;
 use crate::service_table::{RedisAnswer, RedisOutcome, RedisTarget, ServiceCommand};
 
 #[doc(hidden)]
+#[deprecated(
+    note = "this exposes the insides of a node; use the methods of `Bucket` and the documented ones of `Node`"
+)]
 impl Node {
     pub fn accounts(&self) -> &Accounts {
         Internals::of(self).accounts()
@@ -81,19 +76,6 @@ impl Node {
         Internals::of(self).stalls().count()
     }
 
-    // UNRELEASED
-    pub async fn call_with_ttl<S: Service>(
-        &self,
-        service: &'static S,
-        bucket: BucketId,
-        key: Bytes,
-        request: S::Request,
-        options: CallOptions,
-        ttl_start_ms: Option<u64>,
-    ) -> Result<S::Response, Error> {
-        Internals::of(self).call_with_ttl(service, bucket, key, request, options, ttl_start_ms).await
-    }
-
     pub fn observe_writes(&self, observer: impl Fn(BucketId, &[u8]) + Send + Sync + 'static) {
         Internals::of(self).observe_writes(observer);
     }
@@ -128,16 +110,6 @@ impl Node {
 
     pub fn waiter(&self) -> slipring_raft_host::WakeUp {
         Internals::of(self).waiter()
-    }
-
-    // UNRELEASED
-    pub fn has_shard_leader(&self, bucket: BucketId, key: &[u8]) -> bool {
-        Internals::of(self).has_shard_leader(bucket, key)
-    }
-
-    // UNRELEASED
-    pub fn record_edits(&self, bucket: BucketId, is_wanted: bool) -> Boxed<'_, Result<(), Error>> {
-        Internals::of(self).record_edits(bucket, is_wanted)
     }
 
     pub fn tree_of(&self, bucket: BucketId, partition: slipring_model::PartitionId) -> Option<(u64, u64)> {
@@ -202,11 +174,6 @@ impl Node {
         Internals::of(self).keep_files(keeps).await
     }
 
-    // UNRELEASED
-    pub fn confirmed_ms(&self) -> Option<u64> {
-        Internals::of(self).confirmed_ms()
-    }
-
     pub fn note_serving(&self) {
         Internals::of(self).note_serving();
     }
@@ -233,41 +200,6 @@ impl Node {
 
     pub fn has_heard_cluster(&self, member: u32) -> bool {
         Internals::of(self).has_heard_cluster(member)
-    }
-
-    // UNRELEASED
-    pub async fn set_excluded(&self, is_excluded: bool) -> Result<(), Error> {
-        Internals::of(self).set_excluded(is_excluded).await
-    }
-
-    // UNRELEASED
-    pub fn expiry_wait(&self, bucket: BucketId) -> Duration {
-        Internals::of(self).expiry_wait(bucket)
-    }
-
-    // UNRELEASED
-    pub async fn unsent_keys(&self, bucket: BucketId, from: Position) -> Result<UnsentKeys, Error> {
-        Internals::of(self).unsent_keys(bucket, from).await
-    }
-
-    // UNRELEASED
-    pub fn export_page(
-        &self,
-        bucket: BucketId,
-        from: Position,
-    ) -> Boxed<'_, Result<(SavedPage, u64), Error>> {
-        Internals::of(self).export_page(bucket, from)
-    }
-
-    // UNRELEASED
-    pub fn scan_quorum<'a>(
-        &'a self,
-        bucket: BucketId,
-        region: &'a Region,
-        cursor: Cursor,
-        count: usize,
-    ) -> Boxed<'a, Result<ScanPage, Error>> {
-        Internals::of(self).scan_quorum(bucket, region, cursor, count)
     }
 
     pub async fn backup_step(&self, question: &[u8]) -> Result<Bytes, Error> {

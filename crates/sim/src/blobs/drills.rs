@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use slipring_blobs::steps::{self, Step};
 use slipring_blobs::{BlobBucket, Census, Condition, DEFAULT_BUCKET, UploadId};
 use slipring_model::Error;
-use slipring_node::Node;
+use slipring_node::{Internals, Node};
 
 use super::Cluster;
 use super::clients::content;
@@ -100,6 +100,8 @@ fn bucket(cluster: &Cluster<'_>) -> Result<BlobBucket, Violation> {
 
 async fn step<A: DeserializeOwned>(node: &Node, step: Step) -> Result<A, Error> {
     let question = (steps::question(step), Bytes::new());
-    let answer = node.ask_application((node.id(), steps::SERVICE), question, Duration::from_secs(30)).await?;
+    let answer = Internals::of(node)
+        .ask_application((node.id(), steps::SERVICE), question, Duration::from_secs(30))
+        .await?;
     Ok(postcard::from_bytes(&answer).expect("the answer to this step"))
 }

@@ -1,6 +1,7 @@
 //! A backup has an acknowledged write, also if the first replica of its key lacks that write.
 
 use slipring_model::{Position, Room};
+use slipring_node::Internals;
 use slipring_node::backup::{SavedPage, Step};
 
 use super::{PATIENCE_MS, has_value, key_of, node, require, set, write};
@@ -26,7 +27,8 @@ pub(crate) fn run(world: &mut World) -> Result<(), Violation> {
     }
     let step = Step::Page(BUCKET.id(), Position::of(key.as_bytes()));
     let (asked, question) = (node(world, STALE)?, postcard::to_stdvec(&(0_u64, step)).expect("plain data"));
-    let answer = world.run_task(STALE, PATIENCE_MS, async move { asked.backup_step(&question).await })?;
+    let answer = world
+        .run_task(STALE, PATIENCE_MS, async move { Internals::of(&asked).backup_step(&question).await })?;
     let page = answer.and_then(Result::ok).and_then(|answer| postcard::from_bytes::<SavedPage>(&answer).ok());
     let saved = page.iter().flat_map(|page| &page.records).find(|record| record.name == key);
     let value = saved.and_then(|record| record.writes.last()?.value.clone());

@@ -3,6 +3,7 @@
 use fastrand::Rng;
 use serde_json::json;
 use slipring_federation::Reading;
+use slipring_node::Internals;
 
 use super::clusters::Clusters;
 use crate::violation::Violation;
@@ -17,7 +18,9 @@ pub(super) fn intrude(clusters: &mut Clusters<'_>) -> Result<(), Violation> {
     let failed = |story: String| Violation::new("members_only", story);
     let (host, mut rng) = (clusters.host_of(3), Rng::with_seed(clusters.world.seed));
     let node = clusters.world.node(host).ok_or_else(|| failed("the stranger is not up".to_owned()))?;
-    let link = clusters.run_task(host, node.open_link(clusters.world.network.address(0)))?.map_err(failed)?;
+    let link = clusters
+        .run_task(host, Internals::of(&node).open_link(clusters.world.network.address(0)))?
+        .map_err(failed)?;
     let claim = json!({"request": vec![0; 16], "cluster": node.cluster().0, "node": node.id().0, "at_ms": 0, "value": [1]});
     let learn = json!([NAME.as_bytes(), {"epoch": 0, "step": {"Learn": claim}}]);
     let questions = [

@@ -82,7 +82,7 @@ pub(super) fn check_trees(world: &World, copies: &[Copy]) -> Result<(), Violatio
     let buckets = buckets(world);
     let tree = |copy: &Copy| {
         let bucket = buckets.iter().find(|bucket| bucket.name == copy.bucket)?;
-        world.node(copy.host)?.tree_of(bucket.id, copy.partition)
+        slipring_node::Internals::of(&world.node(copy.host)?).tree_of(bucket.id, copy.partition)
     };
     // A tree learns of damage only with its repair.
     for copy in copies.iter().filter(|copy| !world.ledger.is_disk_damaged(copy.host)) {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use slipring_model::{BucketId, Error, ErrorKind};
-use slipring_node::{Application, Node};
+use slipring_node::{Application, Internals, Node};
 use slipring_service::RedisReply;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -39,7 +39,7 @@ struct PendingDeletion {
 impl Deletions {
     pub(super) fn register(node: &Node) -> Arc<Self> {
         let deletions = Arc::new(Self { node: node.clone(), pending: Mutex::default() });
-        node.add_application(&deletions);
+        Internals::of(node).add_application(&deletions);
         deletions
     }
 
@@ -78,8 +78,11 @@ impl Deletions {
         while self.is_archived(bucket) {
             if let Some(leader) = self.node.layout_group().leader {
                 let question = Bytes::copy_from_slice(&bucket.0.to_be_bytes());
-                let asked =
-                    self.node.ask_application((leader, SERVICE), (question, Bytes::new()), FLUSH_TIMEOUT);
+                let asked = Internals::of(&self.node).ask_application(
+                    (leader, SERVICE),
+                    (question, Bytes::new()),
+                    FLUSH_TIMEOUT,
+                );
                 if asked.await.is_ok() {
                     return;
                 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use slipring_model::{Error, ErrorKind};
 use slipring_node::backup_schedule::{ArchiveState, Question, SERVICE, Window};
-use slipring_node::{Application, Node};
+use slipring_node::{Application, Internals, Node};
 use slipring_service::RedisReply;
 use tokio::sync::{Mutex, oneshot, watch};
 
@@ -33,7 +33,7 @@ impl Reports {
         let probes = Mutex::new(Watchdog::of("probe"));
         let reports =
             Arc::new(Self { node: node.clone(), read_key, archived, survey: Survey::new(), probes });
-        node.add_application(&reports);
+        Internals::of(node).add_application(&reports);
         reports
     }
 

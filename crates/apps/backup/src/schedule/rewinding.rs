@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use slipring_model::{Backoff, BucketId, ErrorKind};
 use slipring_node::backup::{REWIND_SERVICE, RewindPreview, RewindRequest};
-use slipring_node::{Application, BucketRewinds, Node};
+use slipring_node::{Application, BucketRewinds, Internals, Node};
 use slipring_ring::{BackupSchedule, BucketEntry, Rewind, RewindChange, RewindStage};
 use slipring_service::RedisReply;
 use slipring_tasks::coarse_sleep;
@@ -41,7 +41,7 @@ struct Filler {
 
 pub(super) async fn run(node: &Node, read_key: ReadKey) {
     let planner = Arc::new(Planner { node: node.clone(), read_key, watchdog: Watchdog::of("plan").into() });
-    node.add_application(&planner);
+    Internals::of(node).add_application(&planner);
     let mut watchdog = Watchdog::of("rewind");
     let mut backoff = Backoff::new(INTERVAL, BACKOFF_MAX);
     loop {

@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use serde::Deserialize;
 use slipring_http::{Failure, JsonBody, KeyPath, Routes, base64, bucket_of, erased, grpc};
-use slipring_node::{CallOptions, ClientMemory, Node};
+use slipring_node::{CallOptions, ClientMemory, Internals, Node};
 use slipring_tasks::run_for;
 
 use super::remote::effect;
@@ -58,7 +58,7 @@ async fn run(
     user_memory: Option<Extension<ClientMemory>>,
     body: JsonBody,
 ) -> Result<Response, Failure> {
-    let memory = user_memory.as_deref().unwrap_or(node.client_memory());
+    let memory = user_memory.as_deref().unwrap_or(Internals::of(&node).client_memory());
     // An argument exists as text and as bytes while it is decoded.
     let _copies = memory.hold(2 * body.0.len())?;
     let CollectionCommand { command, arguments_base64: Bounded(arguments) } =

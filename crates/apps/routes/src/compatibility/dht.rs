@@ -11,8 +11,8 @@ use slipring_http::grpc::{
     wrong_response,
 };
 use slipring_model::limits::VALUE_BYTES_MAX;
-use slipring_node::Node;
 use slipring_node::accounts::{Right, check};
+use slipring_node::{Internals, Node};
 use tonic::{Code, Request, Response, Status};
 
 use super::check_no_queue;
@@ -84,7 +84,7 @@ impl DhtNodeService for Dht {
             return Ok(Response::new(result));
         }
         let bytes = result.value.as_ref().map_or(0, Bytes::len);
-        grpc::response(result, bytes, self.0.client_memory())
+        grpc::response(result, bytes, Internals::of(&self.0).client_memory())
     }
 
     async fn forward_query(&self, _: Request<EncodedQuery>) -> Result<Response<QueryResult>, Status> {

@@ -12,7 +12,7 @@ use futures::future::{BoxFuture, join_all, ready};
 use parking_lot::Mutex;
 use slipring_kv::Found;
 use slipring_model::{Error, ErrorKind};
-use slipring_node::{Application, Node};
+use slipring_node::{Application, Internals, Node};
 use slipring_service::RedisReply;
 
 const SERVICE: &str = "local-cache-entries";
@@ -94,7 +94,7 @@ impl LocalEntries {
         let layout = node.layout();
         let mut questions = Vec::new();
         for member in layout.nodes().keys().filter(|member| node.is_connected(**member)) {
-            questions.push(node.ask_application(
+            questions.push(Internals::of(node).ask_application(
                 (*member, SERVICE),
                 (key.clone(), Bytes::new()),
                 FORGET_TIMEOUT,

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use slipring_formats::resp::{Element, Elements};
 use slipring_http::{Failure, JsonBody, base64, bucket_of};
 use slipring_model::Error;
-use slipring_node::{ClientMemory, Node};
+use slipring_node::{ClientMemory, Internals, Node};
 
 use crate::body::{self, Bounded};
 
@@ -64,7 +64,7 @@ pub(super) async fn run(
 ) -> Result<Json<Replies>, Failure> {
     let commands = parse(&body)?;
     let bucket = bucket_of(&node, &bucket)?;
-    let mut held = user_memory.as_deref().unwrap_or(node.client_memory()).held();
+    let mut held = user_memory.as_deref().unwrap_or(Internals::of(&node).client_memory()).held();
     let output = slipring_redis::inspect::read(&node, bucket, &commands, &mut held).await?;
     let mut converter = Converter { elements: Elements::of(&output), shown_bytes: 0, last_error: b"" };
     let replies = commands.iter().map(|_| converter.next_reply()).collect::<Result<_, _>>()?;

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use slipring_http::{Failure, Parameters};
 use slipring_model::{Error, ErrorKind, NodeId};
 use slipring_node::accounts::{Right, check};
-use slipring_node::{Application, Node, OwnLoad, load_of, process, tombstones_of};
+use slipring_node::{Application, Internals, Node, OwnLoad, process};
 use slipring_service::RedisReply;
 use slipring_tasks::coarse_sleep;
 
@@ -95,7 +95,7 @@ struct Recorder {
 
 /// Records until the node stops. Only the first call has an effect.
 pub(super) fn start(node: &Node) {
-    if node.application::<Recorder>().is_some() {
+    if Internals::of(node).application::<Recorder>().is_some() {
         return;
     }
     let first = Observation::of(node);
@@ -104,7 +104,7 @@ pub(super) fn start(node: &Node) {
         samples: Mutex::new(Latest(VecDeque::new())),
         events: Mutex::new(Latest([first.start_of(node.id())].into())),
     });
-    node.add_application(&recorder);
+    Internals::of(node).add_application(&recorder);
     node.run_worker(APPLICATION, recorder.run(first));
 }
 
@@ -112,7 +112,9 @@ impl Recorder {
     /// The recorder, for a caller that may see the state of the cluster.
     fn for_caller(node: &Node) -> Result<Arc<Self>, Error> {
         check(Right::Observe, None, &[], &[])?;
-        node.application().ok_or_else(|| Error::unavailable("the node is stopping; ask another node"))
+        Internals::of(node)
+            .application()
+            .ok_or_else(|| Error::unavailable("the node is stopping; ask another node"))
     }
 
     async fn run(self: Arc<Self>, mut before: Observation) {
@@ -132,10 +134,10 @@ impl Recorder {
 
     fn sample(&self) -> Sample {
         Sample {
-            load: load_of(&self.node),
+            load: Internals::of(&self.node).load(),
             cpu_ms: process::cpu_time().map(|time| (time.user + time.system).as_millis() as u64),
             resident_bytes: process::resident_bytes(),
-            tombstones: tombstones_of(&self.node),
+            tombstones: Internals::of(&self.node).tombstones(),
         }
     }
 
@@ -153,7 +155,10 @@ impl Recorder {
             return None;
         }
         let question = (span_ms.to_string().into(), Bytes::new());
-        let answer = self.node.ask_application((member, APPLICATION), question, PEER_TIMEOUT).await.ok()?;
+        let answer = Internals::of(&self.node)
+            .ask_application((member, APPLICATION), question, PEER_TIMEOUT)
+            .await
+            .ok()?;
         serde_json::from_slice(&answer).ok()
     }
 }

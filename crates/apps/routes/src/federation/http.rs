@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use slipring_federation::{CLUSTERS_MAX, Federation, FederationStatus};
 use slipring_http::{Failure, JsonBody, Parameters, Routes, base64, erased, grpc};
 use slipring_model::Position;
-use slipring_node::Node;
+use slipring_node::{Internals, Node};
 
 use crate::body::{self, Bounded};
 use crate::replies::Done;
@@ -169,7 +169,7 @@ async fn unsent(
     Parameters(query): Parameters<UnsentQuery>,
 ) -> Result<Json<UnsentPage>, Failure> {
     let bucket = node.bucket_named(&name).ok_or_else(|| Failure::invalid("there is no such bucket"))?;
-    let page = node.unsent_keys(bucket, Position(query.cursor)).await?;
+    let page = Internals::of(&node).unsent_keys(bucket, Position(query.cursor)).await?;
     let keys: Vec<String> = page.keys.iter().map(|key| base64::encode(key)).collect();
     // Many readers of JSON would round a number of 64 bits.
     let cursor = page.next.map(|next| next.0.to_string());

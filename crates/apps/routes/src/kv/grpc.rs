@@ -9,7 +9,7 @@ use slipring_http::grpc::{
     wrong_response,
 };
 use slipring_model::limits;
-use slipring_node::Node;
+use slipring_node::{Internals, Node};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
 
@@ -38,7 +38,7 @@ impl v1::KvService for Kv {
             KvResponse::All { values, context, expires_at } => {
                 let bytes = values.iter().map(Bytes::len).sum();
                 let message = v1::GetResponse { values, context, expires_at_ms: expires_at };
-                grpc::response(message, bytes, self.0.client_memory())
+                grpc::response(message, bytes, Internals::of(&self.0).client_memory())
             }
             _ => Err(wrong_response()),
         }

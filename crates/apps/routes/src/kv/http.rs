@@ -15,7 +15,7 @@ use slipring_http::{
     Failure, KeyEncoding, KeyPath, Options, Parameters, base64, bucket_of, erased, milliseconds,
 };
 use slipring_model::{Cursor, limits};
-use slipring_node::Node;
+use slipring_node::{Internals, Node};
 
 use super::KV;
 use super::ttl::Ttl;
@@ -203,7 +203,8 @@ async fn write(
         Request::Put { value, expiry, only }
     };
     let bucket = bucket_of(&node, &path.bucket)?;
-    let outcome = node.call_with_ttl(&KV, bucket, path.key, request, options.0, start_ms).await?;
+    let outcome =
+        Internals::of(&node).call_with_ttl(&KV, bucket, path.key, request, options.0, start_ms).await?;
     match super::strings::of_string(outcome)? {
         Outcome::Stored { context } => Ok(written(None, context)),
         Outcome::Replaced { previous, context } => Ok(written(previous, context)),

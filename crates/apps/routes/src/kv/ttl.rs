@@ -5,7 +5,7 @@ use slipring_node::Node;
 
 pub(crate) struct Ttl {
     pub(crate) expiry: Expiry,
-    /// For [`Node::call_with_ttl`].
+    /// For [`Internals::call_with_ttl`](slipring_node::Internals::call_with_ttl).
     pub(crate) start_ms: Option<u64>,
 }
 

@@ -4,7 +4,7 @@ mod generated;
 
 use slipring_http::grpc::{Call, Deadline, Services, bucket_of, failed, invalid, services_of};
 use slipring_model::BucketId;
-use slipring_node::Node;
+use slipring_node::{Internals, Node};
 use slipring_service::Service;
 use tonic::{Request, Response, Status};
 
@@ -68,7 +68,7 @@ impl v1::LimitsService for Limits {
 impl Limits {
     async fn bucket(&self, name: &str) -> Result<BucketId, Status> {
         let name = if name.is_empty() { Limiter::OWN_BUCKET } else { name };
-        self.0.bucket_for(Limiter::NAME, name).await.map_err(failed)?;
+        Internals::of(&self.0).bucket_for(Limiter::NAME, name).await.map_err(failed)?;
         bucket_of(&self.0, name)
     }
 }

@@ -10,7 +10,7 @@ use axum::routing::post;
 use serde::{Deserialize, Serialize};
 use slipring_http::{Failure, JsonBody, KeyPath, Parameters, bucket_of, erased};
 use slipring_model::BucketId;
-use slipring_node::{CallOptions, Node};
+use slipring_node::{CallOptions, Internals, Node};
 use slipring_service::Service;
 
 use super::{DecidedBy, Decision, LIMITER, Limiter, Question, Rate, Request, Rule, decide};
@@ -140,7 +140,7 @@ async fn reset(
 
 async fn bucket(node: &Node, Place { bucket }: Place) -> Result<BucketId, Failure> {
     let name = bucket.as_deref().unwrap_or(Limiter::OWN_BUCKET);
-    node.bucket_for(Limiter::NAME, name).await?;
+    Internals::of(node).bucket_for(Limiter::NAME, name).await?;
     bucket_of(node, name)
 }
 

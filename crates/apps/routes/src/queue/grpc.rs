@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use slipring_http::MayWait;
 use slipring_http::grpc::{self, Deadline, REQUEST_BYTES_MAX, Services, failed, services_of};
-use slipring_node::Node;
+use slipring_node::{Internals, Node};
 use slipring_queue::limits::{BATCH_MAX, LEASE_MS_DEFAULT};
 use slipring_queue::{Message, Queues, Receipt, Stats};
 use tonic::{Request, Response, Status};
@@ -53,8 +53,8 @@ impl v1::QueuesService for Methods {
         let bytes = messages.iter().map(|message| message.body.len()).sum();
         let answer = v1::ReceiveResponse { messages };
         // The messages are leased, so the client gets them even if its memory is full.
-        let mut response =
-            grpc::response((), bytes, self.0.client_memory()).unwrap_or_else(|_| Response::new(()));
+        let mut response = grpc::response((), bytes, Internals::of(&self.0).client_memory())
+            .unwrap_or_else(|_| Response::new(()));
         response.extensions_mut().insert(MayWait(asked.wait_ms > 0));
         Ok(response.map(|()| answer))
     }

@@ -2,7 +2,7 @@
 
 use futures::future::try_join_all;
 use slipring_model::{BucketId, Cursor, Error, ErrorKind};
-use slipring_node::Node;
+use slipring_node::{Internals, Node};
 use slipring_queue::{QUEUES, Request, Response, Stats};
 
 use crate::target::Target;
@@ -19,7 +19,7 @@ pub(super) async fn page(
     let invalid = || Error::new(ErrorKind::Invalid, "cursor must be 0 or the cursor of an earlier response");
     let page = node.scan(bucket, Cursor::new(cursor).ok_or_else(invalid)?, PAGE_KEYS).await?;
     // A Redis client can write the empty key, which names no queue.
-    let may_have_collections = node.is_strong_bucket_of(bucket, "kv");
+    let may_have_collections = Internals::of(node).is_strong_bucket_of(bucket, "kv");
     let described = page.keys.into_iter().filter(|key| !key.is_empty()).map(|key| async move {
         let name = String::from_utf8_lossy(&key).into_owned();
         match Target::new(node, bucket, key).call(&QUEUES, Request::Stats).await {

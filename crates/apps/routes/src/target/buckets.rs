@@ -2,20 +2,24 @@
 
 use slipring_http::{Failure, grpc};
 use slipring_model::BucketId;
-use slipring_node::Node;
+use slipring_node::{Internals, Node};
 use slipring_service::Service;
 use tonic::Status;
 
 /// The bucket that an HTTP request names, or else the service's own.
 pub(crate) async fn http_bucket<S: Service>(node: &Node, name: Option<&str>) -> Result<BucketId, Failure> {
     let name = name.or(S::BUCKET).unwrap_or_default();
-    node.bucket_for(S::NAME, name).await?.map_or_else(|| slipring_http::bucket_of(node, name), Ok)
+    Internals::of(node)
+        .bucket_for(S::NAME, name)
+        .await?
+        .map_or_else(|| slipring_http::bucket_of(node, name), Ok)
 }
 
 /// The bucket that a gRPC call names. An empty name means the service's own.
 pub(crate) async fn grpc_bucket<S: Service>(node: &Node, name: &str) -> Result<BucketId, Status> {
     let name = if name.is_empty() { S::BUCKET.unwrap_or_default() } else { name };
-    node.bucket_for(S::NAME, name)
+    Internals::of(node)
+        .bucket_for(S::NAME, name)
         .await
         .map_err(grpc::failed)?
         .map_or_else(|| grpc::bucket_of(node, name), Ok)

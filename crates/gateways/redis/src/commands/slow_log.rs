@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use slipring_formats::resp::decimal;
+use slipring_node::Internals;
 
 use super::responder::Responder;
 use super::row::{Row, family, row};
@@ -72,7 +73,7 @@ fn with_log<R>(context: &mut dyn Context, visit: impl FnOnce(&SlowLog) -> R) -> 
     if let Some(server) = context.server() {
         return Some(visit(&server.slow_log));
     }
-    Some(match context.node()?.application::<Responder>() {
+    Some(match Internals::of(&context.node()?).application::<Responder>() {
         Some(responder) => visit(&responder.server.slow_log),
         None => visit(&SlowLog::default()),
     })

@@ -174,10 +174,7 @@ impl Bucket {
             seen: None,
         };
         let node = Internals::of(&self.node);
-        match Internals::of(&node)
-            .call_with_ttl(&KV, self.id, key.into(), request, self.options, Some(start_ms))
-            .await?
-        {
+        match node.call_with_ttl(&KV, self.id, key.into(), request, self.options, Some(start_ms)).await? {
             Response::Written { .. } => Ok(()),
             other => Err(refusal(&other)),
         }

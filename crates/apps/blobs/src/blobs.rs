@@ -85,7 +85,7 @@ pub fn install(builder: Builder, files: Arc<dyn ShardFiles>, settings: Settings)
             backups: Backups::default(),
             accounts: Accounts::new(Arc::clone(&host)),
         });
-        Internals::of(&node).add_application(&blobs);
+        Internals::of(node).add_application(&blobs);
         if let Ok(logs) = Logs::of(node) {
             logs.add_journals(Arc::downgrade(&host) as Weak<dyn Journals>);
         }

@@ -13,9 +13,9 @@ use crate::federation::Federation;
 pub fn install(builder: Builder) -> Builder {
     builder.built_in(&ACCEPTOR).on_start(|node| {
         let federation = Federation::new(node);
-        Internals::of(&node).add_application(&federation);
-        Internals::of(&node).accept_links(Arc::downgrade(&federation) as Weak<dyn LinkListener>);
-        Internals::of(&node).connect_clusters(Arc::downgrade(&federation) as Weak<dyn OtherClusters>);
+        Internals::of(node).add_application(&federation);
+        Internals::of(node).accept_links(Arc::downgrade(&federation) as Weak<dyn LinkListener>);
+        Internals::of(node).connect_clusters(Arc::downgrade(&federation) as Weak<dyn OtherClusters>);
         node.run_worker("federation", federation.keep_up());
     })
 }

@@ -19,7 +19,7 @@ use crate::{bucket_log, cluster_log, cosigning};
 pub fn install(builder: Builder) -> Builder {
     builder.internal(&LOG_STORE).on_start(|node| {
         let logs = Logs::new(node);
-        Internals::of(&node).add_application(&logs);
+        Internals::of(node).add_application(&logs);
         if let Some(witnesses) = Witnesses::of(node) {
             witnesses.answer_with(Arc::downgrade(&logs) as Weak<dyn Witness>);
         }

@@ -119,7 +119,7 @@ impl Target<'_> {
         let condition = Condition::Always;
         let request = Request::Set { value, expiry, condition, returns_previous: false, seen: None };
         let bucket = bucket_of(self.node, self.bucket)?;
-        let outcome = Internals::of(&self.node)
+        let outcome = Internals::of(self.node)
             .call_with_ttl(&KV, bucket, self.key, request, self.options, start_ms)
             .await?;
         match crate::kv::strings::of_string(outcome)? {

@@ -79,9 +79,9 @@ impl Gateway {
         admission: &mut Option<Admission>,
     ) -> Result<Response> {
         let node = &self.node;
+        let internals = Internals::of(node);
         client.overload.take().map_or(Ok(()), Err)?;
         if !matches!(head.method, Method::GET | Method::HEAD) {
-            let internals = Internals::of(node);
             internals.check_not_stalled(internals.stalls().count())?;
         }
         let blobs = Blobs::of(node)?;

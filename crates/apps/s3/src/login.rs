@@ -74,7 +74,7 @@ impl Login<'_> {
     }
 
     fn anonymous(&self, operation: Operation) -> Result<Caller> {
-        let Some(caller) = Internals::of(&self.node).accounts().anonymous(&self.client.address.to_string())
+        let Some(caller) = Internals::of(self.node).accounts().anonymous(&self.client.address.to_string())
         else {
             return Err(Code::AccessDenied
                 .because("this node needs a signed request; `slipring user key` creates a key"));
@@ -96,9 +96,9 @@ impl Login<'_> {
     fn by_key(&self, key_id: &str, is_signed_with: impl FnOnce(&str) -> bool) -> Result<Caller> {
         let node = self.node;
         let has_secret = |seed: &str| {
-            Internals::of(&node).access_key_secret(seed).is_some_and(|secret| is_signed_with(&secret))
+            Internals::of(node).access_key_secret(seed).is_some_and(|secret| is_signed_with(&secret))
         };
-        match Internals::of(&node).accounts().accept_access_key(key_id, node.wall_ms(), &self.client.address.to_string(), has_secret) {
+        match Internals::of(node).accounts().accept_access_key(key_id, node.wall_ms(), &self.client.address.to_string(), has_secret) {
             Ok(caller) => Ok(caller),
             Err(KeyError::Unknown) => Err(Code::InvalidAccessKeyId
                 .because("the access key is unknown or has ended, or its user is disabled; `slipring user key` creates one")),

@@ -40,7 +40,6 @@ use slipring_node::{Builder, ServiceCommand};
 
 use super::executor;
 use super::executor::keyless::{Context, Keyless};
-use super::lua;
 use super::session::{Handler, Session};
 use super::spec::catalogue::Catalogue;
 use super::spec::flags::ANY_TIME;
@@ -146,9 +145,6 @@ pub fn install(builder: Builder) -> Builder {
 /// The handler of a row that belongs to no service.
 pub(crate) fn handler(session: &Session, spec: &Spec, words: &[Bytes]) -> Handler {
     match *HANDLERS.get(spec.id).expect("each row has a handler") {
-        handler if !lua::IS_PRESENT && matches!(spec.group, CommandGroup::Scripting) => {
-            scripts::without_lua(handler)
-        }
         Handler::Script(_) if scripts::must_fetch(session, spec, words) => scripts::FETCH_AND_EVAL,
         handler => handler,
     }

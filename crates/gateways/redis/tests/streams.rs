@@ -286,4 +286,7 @@ async fn scripting_commands_name_the_missing_feature() {
     ] {
         exchange(&mut stream, &format!("{command}\r\nSET k v\r\n"), &format!("{MISSING}+OK\r\n")).await;
     }
+    let aborted = "-EXECABORT Transaction discarded because of previous errors.\r\n";
+    let replies = format!("+OK\r\n+QUEUED\r\n{MISSING}{aborted}$1\r\nv\r\n");
+    exchange(&mut stream, "MULTI\r\nSET k other\r\nEVAL return 0\r\nEXEC\r\nGET k\r\n", &replies).await;
 }

@@ -13,7 +13,7 @@ use super::{NOT_INTEGER, argument, help_row, word};
 use crate::executor::keyless::Context;
 use crate::executor::message::{Request, Script, ScriptNode, Task};
 use crate::executor::words::Words;
-use crate::lua::{self, Flags as ScriptFlags};
+use crate::lua::Flags as ScriptFlags;
 use crate::server::peers::{self, Question};
 use crate::server::running::Kill;
 use crate::server::scripts::is_valid_flush;
@@ -109,16 +109,6 @@ pub(super) const RUNS: Flags = NOSCRIPT | STALE | SKIP_MONITOR | NO_MANDATORY_KE
 pub(super) const KILLS: Flags = DIFFERS | NOSCRIPT | ALLOW_BUSY | ALL_SHARDS | ONE_SUCCEEDED;
 pub(super) const WRITTEN: &[KeySpec] = &[(Find::Counted(2), RW | ACCESS | UPDATE)];
 pub(super) const READ: &[KeySpec] = &[(Find::Counted(2), RO | ACCESS)];
-
-/// Replaces a handler on a node without Lua. The kind stays, because it decides the command's place in a pipeline or a transaction.
-pub(super) fn without_lua(handler: Handler) -> Handler {
-    match handler {
-        Handler::Script(_) => Handler::Script(|session, _, _| session.writer.error(lua::MISSING)),
-        Wait(_) => Wait(|session, _| Box::pin(async move { session.writer.error(lua::MISSING) })),
-        Now(_) => Now(|session, _| session.writer.error(lua::MISSING)),
-        help => help,
-    }
-}
 
 /// The number of keys of a script or a function.
 pub(super) fn count_keys(command: &[Bytes], not_integer: &'static str) -> Result<usize, &'static str> {

@@ -12,6 +12,7 @@ use super::pipeline::{Fate, Source};
 use super::route::Obstacle;
 use super::{Handler, Mark, SMALL_BYTES, Session, login, quota};
 use crate::admit::{Origin, admit};
+use crate::lua;
 use crate::reader::{Parsed, WINDOW_COMMANDS_MAX};
 use crate::reply::error_text;
 use crate::spec::flags::{MAY_WRITE, WRITE};
@@ -126,6 +127,9 @@ impl Session {
             self.note_rejected_select(spec, words);
             let error = login::report(self, spec, rejection);
             return self.reject(spec, &error);
+        }
+        if !lua::IS_PRESENT && spec.group == CommandGroup::Scripting {
+            return self.reject(spec, lua::MISSING);
         }
         if spec.needs_executor()
             && let Err(error) = self.check_bucket(spec)

@@ -1,114 +1,90 @@
-//! Starts a node: opens its folder, binds its ports, and joins its cluster.
+//! The choices of a program for its node. `start` carries them out.
 
-use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use slipring_apps::blobs;
-use slipring_apps::federation::{Federation, check_region};
 use slipring_discovery::{Discovery, InvalidAddress, StaticSeeds};
-use slipring_http::Hosts;
 use slipring_model::BucketPolicy;
-use slipring_node::{Settings, UdpDatagrams};
-use slipring_redis::{InvalidCommand, Port};
-use slipring_ring::Addresses;
-use slipring_security::{InvalidToken, Token, local_folder, local_token};
+use slipring_node::Settings;
 use slipring_service::Service;
-use slipring_storage::DataDir;
-use slipring_transport::{StreamTransport, TlsTransport, tcp};
-use thiserror::Error;
-use tokio::net::{TcpListener, UdpSocket};
-use tokio::sync::watch;
+use slipring_transport::StreamTransport;
 
-use crate::Node;
-use crate::node::Process;
+use crate::node::Node;
+use crate::settings::{ClientHost, Environment, Sources};
 
-/// The number of attempts to find a port that is free for both TCP and UDP.
-const FREE_PORT_TRIES: u32 = 16;
-
-type Step = Box<dyn FnOnce(slipring_node::Builder) -> slipring_node::Builder + Send>;
+type AddService = Box<dyn FnOnce(slipring_node::Builder) -> slipring_node::Builder + Send>;
 
 /// The configuration of a node before its start.
+///
+/// A node without further calls listens only on a free port of loopback, and founds a cluster of its own.
+///
+/// | to | call |
+/// |---|---|
+/// | form a cluster | [`listen`](Self::listen), [`advertise`](Self::advertise), [`join`](Self::join), [`token`](Self::token), [`expect`](Self::expect) |
+/// | run your own service | [`service`](Self::service) |
+/// | serve clients | [`serve_redis`](Self::serve_redis), [`serve_http`](Self::serve_http), [`tls_auto`](Self::tls_auto), [`password`](Self::password) |
+/// | let the operator decide | [`environment`](Self::environment), [`config_file`](Self::config_file) |
+/// | use any other setting of `slipring start` | [`set`](Self::set) |
+///
+/// No method fails: [`start`](Self::start) reports the first invalid value.
 pub struct Builder {
-    folder: PathBuf,
-    settings: Settings,
-    peers: Peers,
-    redis: Option<SocketAddr>,
-    http: Option<SocketAddr>,
-    seeds: Vec<String>,
-    token: Option<String>,
-    region: Option<String>,
-    blobs: blobs::Settings,
-    steps: Vec<Step>,
+    pub(crate) sources: Sources,
+    pub(crate) parts: Parts,
 }
 
-/// The way between this node and the others.
-enum Peers {
-    /// TCP and UDP on one port.
-    Port(SocketAddr),
-    Custom {
-        address: String,
-        streams: Arc<dyn StreamTransport>,
-    },
+/// What a program supplies that no text can express.
+#[derive(Default)]
+pub(crate) struct Parts {
+    /// The address of this node, and its transport in place of TCP.
+    pub(crate) transport: Option<(String, Arc<dyn StreamTransport>)>,
+    pub(crate) discovery: Option<Arc<dyn Discovery>>,
+    pub(crate) password: Option<String>,
+    pub(crate) default_policy: Option<BucketPolicy>,
+    pub(crate) services: Vec<AddService>,
+    #[cfg(feature = "blobs")]
+    pub(crate) blobs: slipring_apps::blobs::Settings,
+    /// The first invalid address of `join`.
+    pub(crate) invalid_address: Option<InvalidAddress>,
 }
 
-/// The reason why a node did not start. Nothing of it is left running.
-#[derive(Debug, Error)]
-pub enum StartError {
-    /// The folder cannot be used.
-    #[error(transparent)]
-    Folder(#[from] slipring_storage::Error),
-    /// A port cannot be bound.
-    #[error("cannot listen on {address}: {error}")]
-    Port {
-        /// The address.
-        address: SocketAddr,
-        /// The error of the system.
-        error: io::Error,
-    },
-    /// An address of a node is invalid.
-    #[error(transparent)]
-    Join(#[from] InvalidAddress),
-    /// The token is invalid.
-    #[error(transparent)]
-    Token(#[from] InvalidToken),
-    /// The token for nodes on loopback cannot be used.
-    #[error("the token in {} cannot be used: {error}", folder.display())]
-    LocalToken {
-        /// The folder of the token.
-        folder: PathBuf,
-        /// The reason.
-        error: io::Error,
-    },
-    /// A Redis command of a service cannot be offered.
-    #[error(transparent)]
-    Command(#[from] InvalidCommand),
-    /// The node could not found or join a cluster.
-    #[error(transparent)]
-    Node(#[from] slipring_node::StartError),
+impl Node {
+    /// Creates a builder for a node that keeps its data in `folder`. A new folder is created.
+    #[must_use]
+    pub fn builder(folder: impl Into<PathBuf>) -> Builder {
+        let mut sources = Sources::default();
+        sources.set_folder(folder.into());
+        Builder::new(sources)
+    }
 }
 
+/// The cluster.
 impl Builder {
-    pub(crate) fn new(folder: PathBuf) -> Self {
-        Self {
-            folder,
-            settings: Settings::default(),
-            peers: Peers::Port(SocketAddr::from(([127, 0, 0, 1], 0))),
-            redis: None,
-            http: None,
-            seeds: Vec::new(),
-            token: None,
-            region: None,
-            blobs: blobs::Settings::default(),
-            steps: Vec::new(),
-        }
+    pub(crate) fn new(sources: Sources) -> Self {
+        Self { sources, parts: Parts::default() }
+    }
+
+    fn with(mut self, method: &'static str, name: &str, text: &str) -> Self {
+        self.sources.set(method, name, text);
+        self
     }
 
     /// Listens for other nodes on this address. By default, it is a free port of the loopback interface.
+    ///
+    /// With an unspecified address, such as `0.0.0.0`, the node needs [`advertise`](Self::advertise) to enter a cluster.
     #[must_use]
-    pub fn listen(self, address: SocketAddr) -> Self {
-        Self { peers: Peers::Port(address), ..self }
+    pub fn listen(mut self, address: SocketAddr) -> Self {
+        self.parts.transport = None;
+        self.sources.embedding.has_own_transport = false;
+        self.sources.typed("listen", "bind").bind = Some(address.ip());
+        self.sources.typed("listen", "peer_port").peer_port = Some(address.port());
+        self
+    }
+
+    /// Tells other nodes and clients to reach this node at `host` or `host:port`, in place of the address that it listens on.
+    #[must_use]
+    pub fn advertise(self, address: impl Into<String>) -> Self {
+        self.with("advertise", "advertise", &address.into())
     }
 
     /// Sends all traffic between nodes through `transport`, in place of the port of [`Self::listen`].
@@ -116,61 +92,86 @@ impl Builder {
     /// Other nodes pass `address` to their transports to reach this node. It has the form `host:port`, and only the transport
     /// interprets it. Nodes authenticate each other as on TCP, so a node needs a [token](Self::token) to join.
     #[must_use]
-    pub fn transport(self, address: impl Into<String>, transport: impl StreamTransport) -> Self {
-        Self { peers: Peers::Custom { address: address.into(), streams: Arc::new(transport) }, ..self }
-    }
-
-    /// Serves Redis clients on this address. Port 0 means any free port.
-    #[must_use]
-    pub fn redis(self, address: SocketAddr) -> Self {
-        Self { redis: Some(address), ..self }
-    }
-
-    /// Serves HTTP and gRPC clients on this address. Port 0 means any free port.
-    #[must_use]
-    pub fn http(self, address: SocketAddr) -> Self {
-        Self { http: Some(address), ..self }
-    }
-
-    /// Joins the cluster of the node with this peer address (`host:port`). Several calls name several nodes.
-    #[must_use]
-    pub fn join(mut self, address: impl Into<String>) -> Self {
-        self.seeds.push(address.into());
+    pub fn transport(mut self, address: impl Into<String>, transport: impl StreamTransport) -> Self {
+        self.parts.transport = Some((address.into(), Arc::new(transport)));
+        self.sources.embedding.has_own_transport = true;
         self
     }
 
-    /// Joins with a token that a member has made, or founds a cluster together with nodes that have the same founding token.
+    /// Joins the cluster of the node with this peer address (`host:port`), or of the nodes that a source such as
+    /// `dns://name:port` lists. Several calls name several nodes.
     ///
-    /// Nodes that listen on loopback need none: they share a token that only this user can read.
+    /// The node waits until one of them is a member. Nodes that all start without a cluster also need [`expect`](Self::expect).
     #[must_use]
-    pub fn token(self, token: impl Into<String>) -> Self {
-        Self { token: Some(token.into()), ..self }
-    }
-
-    /// Names the region of the cluster, which the other clusters of a federation see. All its nodes should have the same.
-    #[must_use]
-    pub fn region(self, region: impl Into<String>) -> Self {
-        Self { region: Some(region.into()), ..self }
-    }
-
-    fn read_token(&self) -> Result<Option<Token>, StartError> {
-        match &self.token {
-            Some(text) => Ok(Some(text.parse()?)),
-            None if matches!(self.peers, Peers::Port(address) if address.ip().is_loopback()) => {
-                local_folder()
-                    .map(|folder| {
-                        local_token(&folder).map_err(|error| StartError::LocalToken { folder, error })
-                    })
-                    .transpose()
-            }
-            None => Ok(None),
+    pub fn join(mut self, address: impl Into<String>) -> Self {
+        let address = address.into();
+        if !address.contains("://")
+            && let Err(error) = StaticSeeds::new([address.clone()])
+        {
+            self.parts.invalid_address.get_or_insert(error);
         }
+        self.with("join", "join", &address)
     }
 
     /// Finds the nodes of the cluster through `discovery`, in place of the addresses of [`Self::join`].
     #[must_use]
-    pub fn discover(self, discovery: impl Discovery) -> Self {
-        self.step(|builder| builder.join(discovery))
+    pub fn discover(mut self, discovery: impl Discovery) -> Self {
+        self.sources.embedding.has_own_discovery = !discovery.is_empty();
+        self.parts.discovery = Some(Arc::new(discovery));
+        self
+    }
+
+    /// Joins with a token that a member has made, or with the founding token of nodes that [start together](Self::expect).
+    ///
+    /// Nodes that listen on loopback need none: they share a token that only this user can read.
+    #[must_use]
+    pub fn token(self, token: impl Into<String>) -> Self {
+        self.with("token", "token", &token.into())
+    }
+
+    /// Expects so many nodes to start together, including this one. When they have found each other through
+    /// [`join`](Self::join), one founds the cluster and the others join it. So all of them can run the same program.
+    ///
+    /// They need the same number and the same founding [`token`](Self::token). Later nodes may keep this call: they join the
+    /// cluster that exists. It has no effect on a member.
+    #[must_use]
+    pub fn expect(self, nodes: u32) -> Self {
+        self.with("expect", "expect", &nodes.to_string())
+    }
+
+    /// Founds a cluster although there are addresses to join, unless a node there is a member of one. It has no effect on a member.
+    #[must_use]
+    pub fn found(self, is_founder: bool) -> Self {
+        self.with("found", "found", &is_founder.to_string())
+    }
+
+    /// Names the node. Commands accept the name in place of its id.
+    #[must_use]
+    pub fn name(self, name: impl Into<String>) -> Self {
+        self.with("name", "name", &name.into())
+    }
+
+    /// Sets the zone in which the node first joins. The copies of a key are placed in different zones.
+    #[must_use]
+    pub fn zone(self, zone: impl Into<String>) -> Self {
+        self.with("zone", "zone", &zone.into())
+    }
+
+    /// Names the region of the cluster, which the other clusters of a federation see. All its nodes should have the same.
+    ///
+    /// Needs the feature `federation`.
+    #[must_use]
+    pub fn region(self, region: impl Into<String>) -> Self {
+        self.with("region", "region", &region.into())
+    }
+
+    /// Forms the cluster of this region, in the federation of the node at [`join`](Self::join). All nodes of the federation share
+    /// one founding [`token`](Self::token).
+    ///
+    /// Needs the feature `federation`.
+    #[must_use]
+    pub fn federate(self, region: impl Into<String>) -> Self {
+        self.with("federate", "region", &region.into()).with("federate", "federate", "true")
     }
 
     /// Takes the place of the member with the address of [`Self::listen`], if the folder is empty because its data was lost.
@@ -179,7 +180,7 @@ impl Builder {
     /// partitions.
     #[must_use]
     pub fn replace_self(self, replace_self: bool) -> Self {
-        self.step(move |builder| builder.replace_self(replace_self))
+        self.with("replace_self", "replace_self", &replace_self.to_string())
     }
 
     /// Keeps the cluster from writing anything that the previous release cannot read, so that its nodes can return to it.
@@ -187,149 +188,171 @@ impl Builder {
     /// The layout stores the hold, so it outlasts restarts. Only `slipring upgrade finish` ends it.
     #[must_use]
     pub fn hold_upgrade(self, holds: bool) -> Self {
-        self.step(move |builder| builder.hold_upgrade(holds))
+        self.with("hold_upgrade", "hold_upgrade", &holds.to_string())
     }
 
+    /// Makes [`Node::shutdown`] hand over the data and the vote of the node, and leave the cluster for good. That suits a
+    /// program whose instances come and go. The folder cannot be started again.
+    #[must_use]
+    pub fn leave_on_stop(self, leaves: bool) -> Self {
+        self.with("leave_on_stop", "leave_on_stop", &leaves.to_string())
+    }
+}
+
+/// Services and buckets.
+impl Builder {
     /// Runs `service` on the buckets that name it in their policy.
     #[must_use]
-    pub fn service<S: Service>(self, service: &'static S) -> Self {
-        self.step(|builder| builder.service(service))
+    pub fn service<S: Service>(mut self, service: &'static S) -> Self {
+        self.parts.services.push(Box::new(|builder| builder.service(service)));
+        self
     }
 
     /// Sets the policy of the bucket `default`, such as [`BucketPolicy::strong`], if this node founds the cluster.
     ///
     /// It has no effect on a node that joins a cluster or returns to one.
     #[must_use]
-    pub fn default_policy(self, policy: BucketPolicy) -> Self {
-        self.step(|builder| builder.default_policy(policy))
-    }
-
-    /// Replaces the settings of the node.
-    #[must_use]
-    pub fn settings(self, settings: Settings) -> Self {
-        Self { settings, ..self }
-    }
-
-    /// Replaces the settings of its blobs.
-    #[must_use]
-    pub fn blobs(self, blobs: blobs::Settings) -> Self {
-        Self { blobs, ..self }
-    }
-
-    fn step(
-        mut self,
-        step: impl FnOnce(slipring_node::Builder) -> slipring_node::Builder + Send + 'static,
-    ) -> Self {
-        self.steps.push(Box::new(step));
+    pub fn default_policy(mut self, policy: BucketPolicy) -> Self {
+        self.parts.default_policy = Some(policy);
         self
     }
 
-    /// Starts the node. It serves when this returns. Needs a runtime of tokio with several threads.
-    ///
-    /// # Errors
-    /// [`StartError`].
-    pub async fn start(self) -> Result<Node, StartError> {
-        let token = self.read_token()?;
-        self.region.as_deref().map(check_region).transpose().map_err(slipring_node::StartError::Settings)?;
-        if let Peers::Custom { address, .. } = &self.peers {
-            // Other nodes must be able to join through this address.
-            StaticSeeds::new([address.clone()])?;
-        }
-        let folder = DataDir::claim(&self.folder)?;
-        // The order matters: a folder with a meta store but without records has lost its records.
-        let (disk, meta) = (Arc::new(folder.disk()?), folder.meta()?);
-        folder.settle(&slipring_node::Node::storage_in(&meta)?.0)?;
-        let (peer, streams, datagrams) = match self.peers {
-            Peers::Port(address) => {
-                let (listener, datagrams) = bind_peers(address).await?;
-                let bound = listener.local_addr().map_err(|error| StartError::Port { address, error })?;
-                (bound.to_string(), tcp(listener), Some(datagrams))
-            }
-            Peers::Custom { address, streams } => (address, streams, None),
-        };
-        let (redis, http) = (bind(self.redis).await?, bind(self.http).await?);
-        let text = |port: &Option<(TcpListener, SocketAddr)>| {
-            port.as_ref().map_or_else(String::new, |(_, address)| address.to_string())
-        };
-        let addresses = Addresses {
-            peer,
-            redis: text(&redis),
-            http: text(&http),
-            redis_cluster: String::new(),
-            name: String::new(),
-        };
-        let transport = move |identity, inbox| -> Result<Arc<dyn slipring_transport::Transport>, _> {
-            Ok(Arc::new(TlsTransport::start(
-                slipring_transport::Settings::default(),
-                streams,
-                identity,
-                inbox,
-            )))
-        };
-        let builder = slipring_node::Node::builder(self.settings, meta, disk, addresses, Box::new(transport))
-            .protect(token)
-            .join(StaticSeeds::new(self.seeds)?);
-        let builder = match datagrams {
-            Some(datagrams) => builder.datagrams(Arc::new(datagrams)),
-            None => builder.gossip_over_connections(),
-        };
-        let builder = slipring_redis::install(slipring_apps::install(builder));
-        let builder =
-            blobs::install(builder, Arc::new(blobs::Folder::within(folder.path(), None)), self.blobs);
-        let node = self.steps.into_iter().fold(builder, |builder, step| step(builder)).start().await?;
-        if let Some((region, federation)) = self.region.zip(Federation::of(&node).ok()) {
-            federation.set_region(&region).expect("the region was checked");
-        }
-        let (stopping, is_stopping) = watch::channel(false);
-        let process = Process {
-            stopping,
-            redis: redis.as_ref().map(|(_, address)| *address),
-            http: http.as_ref().map(|(_, address)| *address),
-            _folder: folder,
-            node: node.clone(),
-        };
-        if let Some((listener, _)) = redis {
-            match Port::new(node.clone(), is_stopping.clone()) {
-                Ok(port) => drop(tokio::spawn(slipring_redis::serve(listener, port))),
-                Err(error) => {
-                    // The reason for the shutdown tells more than an error of it.
-                    let _ = node.shutdown().await;
-                    return Err(error.into());
-                }
-            }
-        }
-        if let Some((listener, address)) = http {
-            let routes = slipring_apps::routes(&node, Vec::new());
-            let hosts = Hosts::new(address.ip(), &[&address.to_string()], Vec::new());
-            tokio::spawn(slipring_http::serve(listener, node, routes, hosts, is_stopping));
-        }
-        Ok(Node(Arc::new(process)))
+    /// Replaces the settings of its blobs.
+    #[cfg(feature = "blobs")]
+    #[must_use]
+    pub fn blobs(mut self, blobs: slipring_apps::blobs::Settings) -> Self {
+        self.parts.blobs = blobs;
+        self
     }
 }
 
-async fn bind(address: Option<SocketAddr>) -> Result<Option<(TcpListener, SocketAddr)>, StartError> {
-    let Some(address) = address else { return Ok(None) };
-    let bound = async {
-        let listener = TcpListener::bind(address).await?;
-        let bound = listener.local_addr()?;
-        Ok((listener, bound))
-    };
-    bound.await.map(Some).map_err(|error| StartError::Port { address, error })
+/// Ports for clients.
+impl Builder {
+    /// Serves Redis clients on this address. Port 0 means any free port. Needs the feature `redis`.
+    ///
+    /// Any address but loopback needs TLS and a login ([`tls_auto`](Self::tls_auto) and [`password`](Self::password)), or
+    /// [`insecure`](Self::insecure).
+    #[must_use]
+    pub fn serve_redis(mut self, address: SocketAddr) -> Self {
+        self.sources.embedding.redis_host = Some(ClientHost { ip: address.ip(), is_guarded: true });
+        self.with("serve_redis", "redis_port", &address.port().to_string())
+    }
+
+    /// Serves HTTP and gRPC clients on this address, with the rules of [`serve_redis`](Self::serve_redis). Needs the feature `http`.
+    ///
+    /// The port also has `/metrics`, and answers the commands of `slipring`. Those need no login if they can read the folder.
+    #[must_use]
+    pub fn serve_http(mut self, address: SocketAddr) -> Self {
+        self.sources.embedding.http_host = Some(ClientHost { ip: address.ip(), is_guarded: true });
+        self.with("serve_http", "http_port", &address.port().to_string())
+    }
+
+    /// Opens the ports of `slipring start`, with its default numbers, on the host of [`listen`](Self::listen).
+    ///
+    /// The rules of [`serve_redis`](Self::serve_redis) apply. Needs the feature `http`.
+    #[must_use]
+    pub fn server_ports(mut self) -> Self {
+        self.sources.embedding.has_server_ports = true;
+        self
+    }
+
+    /// As [`serve_redis`](Self::serve_redis), but only logs a warning if other machines need no TLS or no login.
+    #[must_use]
+    pub fn redis(mut self, address: SocketAddr) -> Self {
+        self.sources.embedding.redis_host = Some(ClientHost { ip: address.ip(), is_guarded: false });
+        self.with("redis", "redis_port", &address.port().to_string())
+    }
+
+    /// As [`serve_http`](Self::serve_http), but only logs a warning if other machines need no TLS or no login.
+    ///
+    /// Commands on this machine log in as any other client does.
+    #[must_use]
+    pub fn http(mut self, address: SocketAddr) -> Self {
+        self.sources.embedding.http_host = Some(ClientHost { ip: address.ip(), is_guarded: false });
+        self.with("http", "http_port", &address.port().to_string())
+    }
+
+    /// Requires TLS on the client ports, with a certificate that the cluster issues. Clients check it with the file
+    /// `client-authority.pem` in the folder. Nodes always use TLS among each other.
+    #[must_use]
+    pub fn tls_auto(self) -> Self {
+        self.with("tls_auto", "tls", "auto")
+    }
+
+    /// Requires TLS on the client ports, with the certificate and the key in these PEM files. The node follows their changes.
+    #[must_use]
+    pub fn tls(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
+        self.sources.typed("tls", "tls_cert").tls_cert = Some(certificate.into());
+        self.sources.typed("tls", "tls_key").tls_key = Some(key.into());
+        self
+    }
+
+    /// Gives the user `default` this password before any client is served. It has no effect once the cluster requires a login.
+    ///
+    /// The calls of your program need no login.
+    #[must_use]
+    pub fn password(mut self, password: impl Into<String>) -> Self {
+        let password = password.into();
+        if password.is_empty() {
+            self.sources.refuse("`Builder::password`: the password is empty".to_owned());
+        }
+        self.parts.password = Some(password);
+        self
+    }
+
+    /// Serves clients of other machines even without TLS or a login. Use it only if you trust the whole network.
+    #[must_use]
+    pub fn insecure(self, is_insecure: bool) -> Self {
+        self.with("insecure", "insecure", &is_insecure.to_string())
+    }
 }
 
-/// Binds the same port for TCP and UDP.
-async fn bind_peers(address: SocketAddr) -> Result<(TcpListener, UdpDatagrams), StartError> {
-    let bound = async {
-        let mut tries = 0;
-        loop {
-            tries += 1;
-            let listener = TcpListener::bind(address).await?;
-            match UdpSocket::bind(listener.local_addr()?).await {
-                Ok(socket) => return Ok((listener, UdpDatagrams::new(socket)?)),
-                Err(error) if address.port() != 0 || tries == FREE_PORT_TRIES => return Err(error),
-                Err(_) => {}
-            }
-        }
-    };
-    bound.await.map_err(|error| StartError::Port { address, error })
+/// All other settings. A variable overrides the configuration file, and both override the calls of the program.
+impl Builder {
+    /// Sets any setting of `slipring start`, by its name and in its grammar. For a list, each call adds an element.
+    ///
+    /// ```
+    /// # use slipring_core::prelude::*;
+    /// let builder = Node::builder("data").set("memory_limit", "512MiB").set("request_timeout_ms", 500);
+    /// ```
+    ///
+    /// `workers`, `log` and `log_format` have no effect, because the runtime and the log belong to your program.
+    #[must_use]
+    pub fn set(self, name: &str, value: impl ToString) -> Self {
+        self.with("set", name, &value.to_string())
+    }
+
+    /// Reads the variables of `slipring start`, such as `SLIPRING_JOIN`, and those of OpenTelemetry.
+    ///
+    /// It ignores `PORT` and the other variables that may be meant for your program.
+    #[must_use]
+    pub fn environment(mut self) -> Self {
+        self.sources.read_variables(Environment::of_process());
+        self
+    }
+
+    /// As [`environment`](Self::environment), with these names and values in place of those of the process.
+    #[must_use]
+    pub fn variables<N: Into<String>, V: Into<String>>(
+        mut self,
+        variables: impl IntoIterator<Item = (N, V)>,
+    ) -> Self {
+        let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into()));
+        self.sources.read_variables(Environment(variables.collect()));
+        self
+    }
+
+    /// Reads a configuration file of `slipring start`, at the start and at each [`Node::reload`]. TOML needs the feature `toml`.
+    #[must_use]
+    pub fn config_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.sources.set_program_file(path.into());
+        self
+    }
+
+    /// Replaces the defaults of these settings. Any other method for one of them has priority.
+    #[must_use]
+    pub fn settings(mut self, settings: Settings) -> Self {
+        self.sources.embedding.base = settings;
+        self
+    }
 }

@@ -1,12 +1,14 @@
 //! The handles for locks and queues, in their own buckets or in a strong bucket of the program, and for unique names, audit logs and blobs.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
+#[cfg(feature = "blobs")]
 use slipring_apps::blobs::{BlobBucket, Blobs};
+#[cfg(feature = "federation")]
 use slipring_apps::federation::Federation;
 use slipring_apps::lock::{Lock, Locks};
+#[cfg(feature = "logs")]
 use slipring_apps::logs::{Log, Logs};
+#[cfg(feature = "federation")]
 use slipring_apps::names::Names;
 use slipring_apps::queue::{Queue, Queues};
 use slipring_model::Error;
@@ -107,6 +109,7 @@ impl Node {
     ///
     /// # Errors
     /// `Unavailable`: the node has stopped.
+    #[cfg(feature = "federation")]
     pub fn names(&self) -> Result<Names, Error> {
         Ok(self.federation()?.names())
     }
@@ -141,6 +144,7 @@ impl Node {
     ///
     /// # Errors
     /// `Unavailable`: the node has stopped.
+    #[cfg(feature = "logs")]
     pub fn log(&self, name: &str) -> Result<Log, Error> {
         Ok(Logs::of(self)?.log(name))
     }
@@ -175,6 +179,7 @@ impl Node {
     ///
     /// # Errors
     /// `Conflict`: a bucket with other data has the name. `Unavailable`: the bucket is missing, and the layout group has no majority.
+    #[cfg(feature = "blobs")]
     pub async fn blobs(&self, bucket: &str) -> Result<BlobBucket, Error> {
         Ok(Blobs::of(self)?.create_bucket(bucket).await?)
     }
@@ -183,7 +188,8 @@ impl Node {
     ///
     /// # Errors
     /// `Unavailable`: the node has stopped.
-    pub fn federation(&self) -> Result<Arc<Federation>, Error> {
+    #[cfg(feature = "federation")]
+    pub fn federation(&self) -> Result<std::sync::Arc<Federation>, Error> {
         Federation::of(self)
     }
 }

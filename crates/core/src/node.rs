@@ -2,18 +2,20 @@
 
 use std::net::SocketAddr;
 use std::ops::Deref;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use slipring_model::{BucketName, BucketPolicy, Error, ErrorKind};
+use slipring_node::Internals;
 use slipring_ring::Command;
 use slipring_service::Service;
-use slipring_storage::DataDir;
-use tokio::sync::watch;
 
-use crate::{Bucket, Builder};
+use crate::bucket::Bucket;
+use crate::lifecycle::Lifecycle;
 
 /// A running node. Clones refer to the same node.
+///
+/// Get a [`bucket`](Self::bucket) from it, and end it with [`shutdown`](Self::shutdown). If the program drops the node and all its
+/// buckets without that call, the node logs a warning and stops in the background. It loses no acknowledged write.
 ///
 /// It dereferences to the node of `slipring-node`, which has methods for operators, such as `status` and `change`.
 #[derive(Clone)]
@@ -21,12 +23,11 @@ pub struct Node(pub(crate) Arc<Process>);
 
 /// The node with the ports and the folder that belong to it.
 pub(crate) struct Process {
+    /// Its clones keep `lifecycle` alive.
     pub(crate) node: slipring_node::Node,
-    pub(crate) stopping: watch::Sender<bool>,
-    pub(crate) redis: Option<SocketAddr>,
-    pub(crate) http: Option<SocketAddr>,
-    /// Locked until the node ends.
-    pub(crate) _folder: DataDir,
+    lifecycle: Arc<Lifecycle>,
+    redis: Option<SocketAddr>,
+    http: Option<SocketAddr>,
 }
 
 impl Deref for Node {
@@ -38,10 +39,10 @@ impl Deref for Node {
 }
 
 impl Node {
-    /// Creates a builder for a node that keeps its data in `folder`. A new folder is created.
-    #[must_use]
-    pub fn builder(folder: impl Into<PathBuf>) -> Builder {
-        Builder::new(folder.into())
+    pub(crate) fn new(lifecycle: Lifecycle, redis: Option<SocketAddr>, http: Option<SocketAddr>) -> Self {
+        let lifecycle = Arc::new(lifecycle);
+        let node = Internals::of(&lifecycle.node).owned_by(Arc::clone(&lifecycle) as _);
+        Self(Arc::new(Process { node, lifecycle, redis, http }))
     }
 
     /// The bucket with this name. A new cluster has `default`, on disk, and `cache`, in memory.
@@ -90,12 +91,40 @@ impl Node {
         self.0.http
     }
 
-    /// Finishes the requests of clients, and stops the node. It stays a member of its cluster.
+    /// The metrics of the node in Prometheus' text format, for the route `/metrics` of your own server.
+    #[must_use]
+    pub fn metrics(&self) -> String {
+        self.0.node.metrics()
+    }
+
+    /// Reads the configuration file, the cluster key and the certificate again, as the server does at SIGHUP.
+    ///
+    /// The log names the changed settings that need a restart.
+    ///
+    /// # Errors
+    /// `Invalid`: a file cannot be used. The node keeps its last good content.
+    pub fn reload(&self) -> Result<(), Error> {
+        self.0.lifecycle.reload()
+    }
+
+    /// Waits until the node ends by itself, and returns the reason: for instance, its disk has failed, or an operator has removed
+    /// it. Call [`shutdown`](Self::shutdown) then.
+    pub fn ended(&self) -> impl Future<Output = String> + Send + use<> {
+        let mut stopped = self.0.node.stopped();
+        async move {
+            let reason = stopped.wait_for(Option::is_some).await;
+            reason.ok().and_then(|reason| reason.clone()).unwrap_or_default()
+        }
+    }
+
+    /// Withdraws the node from its sources of addresses, finishes the requests of clients, closes its ports, and stops.
+    ///
+    /// It stays a member of its cluster, unless it was built with [`leave_on_stop`](crate::Builder::leave_on_stop). The folder is
+    /// free once all clones and buckets are dropped.
     ///
     /// # Errors
     /// Writes that could not reach the disk.
     pub async fn shutdown(self) -> Result<(), Error> {
-        self.0.stopping.send_replace(true);
-        self.0.node.shutdown().await
+        self.0.lifecycle.stop().await
     }
 }

@@ -9,13 +9,10 @@ use base64::Engine;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use slipring_accounts::DEFAULT_USER;
 use slipring_input::text;
-use slipring_security::read_small_text;
+use slipring_local::secrets::SECRET_BYTES_MAX;
 
 use crate::grammar::FILE;
 use crate::output::note;
-
-/// The largest file with a password or a token.
-const SECRET_BYTES_MAX: usize = 4 * 1024;
 
 /// Options for the login of all client commands.
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -96,14 +93,7 @@ pub fn auth_command() -> Option<[String; 3]> {
 
 /// Reads the first line of a file that is not blank.
 pub fn read_secret(path: &Path) -> anyhow::Result<String> {
-    let place = path.display();
-    let text = read_small_text(path, SECRET_BYTES_MAX).with_context(|| format!("cannot read {place}"))?;
-    let secret = first_line(&text).with_context(|| format!("{place} is empty"))?;
-    // On Windows, `echo secret > FILE` writes such a space.
-    if secret.trim() != secret {
-        note!("slipring: the line in {place} begins or ends with a space; in a password, that space counts");
-    }
-    Ok(secret)
+    slipring_local::secrets::read_secret(path, &|text| note!("slipring: {text}"))
 }
 
 fn first_line(text: &str) -> Option<String> {

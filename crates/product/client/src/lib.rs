@@ -6,11 +6,11 @@
     reason = "they panic if the output is closed; `output` does not"
 )]
 
-pub mod byte_size;
 pub mod connection;
 pub mod credentials;
-pub mod grammar;
 pub mod local;
 pub mod output;
 pub mod tls;
 pub mod transfer;
+
+pub use slipring_local::grammar;

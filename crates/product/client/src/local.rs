@@ -1,77 +1,92 @@
-//! The way to a node for its own user on its own machine, with any ports, TLS and users.
-//!
-//! The node listens on abstract Unix sockets, which leave no file behind. Its data directory gives one name, and its HTTP
-//! port another. The first byte of a connection is a [`Question`].
-//!
-//! Invariant: the socket gives no permission. These come from the token in the data directory, because a process in another
-//! container may have the same user and the same network.
+//! A command's end of the local sockets.
 
-mod client;
-
-use std::io;
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::net::{Ipv4Addr, TcpStream};
 use std::os::unix::fs::MetadataExt;
-use std::os::unix::net::SocketAddr;
+use std::os::unix::net::{SocketAddr, UnixStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use anyhow::Context;
+use slipring_input::address::HTTP_PORT;
+pub use slipring_local::sockets::Question;
+use slipring_local::sockets::{Description, PATIENCE, TOKEN_FILE, name_by_data, name_by_port};
 
-pub use client::{LocalNode, ask_health};
+use crate::grammar::FOLDER;
 
-/// The time limit for a question and its answer.
-pub const PATIENCE: Duration = Duration::from_secs(30);
-/// The file in the data directory with the token of its owner.
-pub const TOKEN_FILE: &str = "owner-token";
+const ANSWER_BYTES_MAX: u64 = 64 * 1024;
+/// A node that describes itself later is treated as absent.
+const DESCRIPTION_TIME: Duration = Duration::from_secs(5);
 
-/// The purpose of a connection. A health check is answered with a byte that tells whether it has passed, and a sentence.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Question {
-    /// Checks that the node runs.
-    Live,
-    /// Checks that the node is ready for clients.
-    Ready,
-    /// The check of `slipring health --whole`.
-    Whole,
-    /// The answer is a [`Description`] in JSON.
-    Describe,
-    /// The rest of the connection is HTTP.
-    Http,
-    /// The rest of the connection uses the Redis protocol.
-    Redis,
+/// A node on this machine, which belongs to this user.
+pub struct LocalNode {
+    name: SocketAddr,
+    data: PathBuf,
 }
 
-/// The facts with which a command chooses between the socket and the HTTP port.
-#[derive(Clone, Serialize, Deserialize)]
-pub struct Description {
-    /// The data directory.
-    pub data: PathBuf,
-    /// The address of the HTTP port.
-    pub http: std::net::SocketAddr,
-    /// Whether the HTTP port requires TLS.
-    pub needs_tls: bool,
-    /// Whether clients must log in.
-    pub needs_login: bool,
+/// Whether the node of a data directory is healthy, and its sentence.
+pub fn ask_health(data: &Path, question: Question) -> anyhow::Result<(bool, String)> {
+    let exchange = || {
+        let answer = ask(&name_by_data(data)?, question, PATIENCE)?;
+        let (verdict, text) = answer.split_first().ok_or(io::ErrorKind::UnexpectedEof)?;
+        io::Result::Ok((*verdict == 1, String::from_utf8_lossy(text).into_owned()))
+    };
+    exchange().with_context(|| {
+        format!("no node answers this user for {}; start it, or ask as its user", data.display())
+    })
 }
 
-/// The socket of the node with this data directory.
-pub fn name_by_data(data: &Path) -> io::Result<SocketAddr> {
-    let folder = data.metadata()?;
-    name(&format!("{}-{}", folder.dev(), folder.ino()))
+impl LocalNode {
+    /// The node for a command without `--node`, if the default address does not lead to it, or asks for more than the
+    /// command has.
+    pub fn find(has_login: bool) -> Option<Self> {
+        let data = std::env::var("SLIPRING_DATA").ok().and_then(|text| (FOLDER.read)(&text).ok());
+        let names = [name_by_port(HTTP_PORT), name_by_data(&data.unwrap_or_else(|| "slipring-data".into()))];
+        let (name, about) = names.into_iter().flatten().find_map(|name| {
+            let answer = ask(&name, Question::Describe, DESCRIPTION_TIME).ok()?;
+            Some((name, serde_json::from_slice::<Description>(&answer).ok()?))
+        })?;
+        let (ip, default) = (about.http.ip(), (Ipv4Addr::LOCALHOST, HTTP_PORT));
+        let is_needed = match about.http.port() == HTTP_PORT && (ip.is_unspecified() || ip == default.0) {
+            true => about.needs_tls || about.needs_login && !has_login,
+            // A tunnel or another node at the default address keeps its priority.
+            false => TcpStream::connect_timeout(&default.into(), DESCRIPTION_TIME).is_err(),
+        };
+        is_needed.then_some(Self { name, data: about.data })
+    }
+
+    /// Opens a connection for a protocol. Also returns the owner's token, if this process can read it.
+    pub fn connect(&self, protocol: Question) -> io::Result<(UnixStream, Option<String>)> {
+        let mut stream = UnixStream::connect_addr(&self.name)?;
+        stream.write_all(&[protocol as u8])?;
+        let token = self.token(user_of(&stream)?);
+        Ok((stream, token))
+    }
+
+    fn token(&self, listener: u32) -> Option<String> {
+        let (file, mut token) = (File::open(self.data.join(TOKEN_FILE)).ok()?, String::new());
+        // Any user can take the name of the socket, and name any folder. That user gets only its own files.
+        file.metadata().ok().filter(|file| file.uid() == listener)?;
+        file.take(ANSWER_BYTES_MAX).read_to_string(&mut token).ok()?;
+        Some(token)
+    }
 }
 
-/// The socket of the node with this HTTP port.
-pub fn name_by_port(port: u16) -> io::Result<SocketAddr> {
-    name(&format!("http-{port}"))
+fn ask(name: &SocketAddr, question: Question, limit: Duration) -> io::Result<Vec<u8>> {
+    let (mut stream, mut answer) = (UnixStream::connect_addr(name)?, Vec::new());
+    stream.set_read_timeout(Some(limit))?;
+    stream.write_all(&[question as u8])?;
+    stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer)?;
+    Ok(answer)
 }
 
-#[cfg(target_os = "linux")]
-fn name(end: &str) -> io::Result<SocketAddr> {
-    use std::os::linux::net::SocketAddrExt;
-
-    SocketAddr::from_abstract_name(format!("slipring-{end}"))
-}
-
-#[cfg(not(target_os = "linux"))]
-fn name(_: &str) -> io::Result<SocketAddr> {
-    Err(io::Error::new(io::ErrorKind::Unsupported, "this needs Linux"))
+/// The user at the other end. The standard library cannot tell it.
+fn user_of(stream: &UnixStream) -> io::Result<u32> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    let _context = runtime.enter();
+    stream.set_nonblocking(true)?;
+    let user = tokio::net::UnixStream::from_std(stream.try_clone()?)?.peer_cred()?.uid();
+    stream.set_nonblocking(false)?;
+    Ok(user)
 }

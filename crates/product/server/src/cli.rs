@@ -16,6 +16,7 @@ use slipring_client::grammar::{MILLISECONDS, seconds_in};
 use slipring_client::output::{self, note, say};
 use slipring_client::tls;
 
+use slipring_core::host::Launch;
 use slipring_model::copies;
 use slipring_ring::NodeState;
 
@@ -26,9 +27,8 @@ use crate::client::{
 use crate::demo;
 use crate::disk_key::KeyCommand;
 use crate::recover;
-use crate::reload::Configuration;
-use crate::settings::{Origin, Sources};
-use crate::{clone, http, inputs, shell, sidecar, start, top, transfer};
+use crate::settings::{Program, Sources};
+use crate::{clone, http, shell, sidecar, start, top, transfer};
 
 /// A peer-to-peer data store: replicated keys without a master, for Redis, HTTP and gRPC clients.
 #[derive(Parser)]
@@ -308,7 +308,7 @@ enum BucketCommand {
         preset: String,
         /// A field of the policy that differs from the preset, as FIELD=VALUE. May be repeated. Fields: replicas,
         /// read_acks, write_acks, on_conflict (latest, siblings or merge), engine, durability, ttl_ms, on_full (refuse or evict),
-        /// max_bytes, consistency (quorum or strong), shards, scope (local, or global for all clusters of a federation),
+        /// max_bytes, consistency (quorum or strong), shards, service, scope (local, or global for all clusters of a federation),
         /// quorum (strict, or sloppy to accept writes while their replicas are away).
         #[arg(long = "set", value_name = "FIELD=VALUE")]
         policy: Vec<String>,
@@ -398,10 +398,10 @@ enum LayoutCommand {
 }
 
 /// Runs the command. Exit codes: 0 for success, 1 for a failure or if nothing was found, 2 for invalid arguments.
-pub(crate) fn main() -> ExitCode {
+pub(crate) fn main(program: Program) -> ExitCode {
     let matches = arguments::parse(&command());
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    match run(cli, &matches) {
+    match run(cli, &matches, program) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -412,7 +412,7 @@ pub(crate) fn main() -> ExitCode {
     }
 }
 
-fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<bool> {
+fn run(cli: Cli, matches: &ArgMatches, program: Program) -> anyhow::Result<bool> {
     let limit = Duration::from_secs(cli.answer_within);
     let own = matches.subcommand().map_or(matches, |(_, own)| own);
     cli.prepare(own)?;
@@ -421,9 +421,9 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<bool> {
     let node = names_node.then_some(cli.node.as_str());
     let client = Client::new(node, cli.json, limit).reaching(cli.command.reach())?;
     match cli.command {
-        Command::Start { sources, supervision } => start_node(sources, &supervision, own)?,
+        Command::Start { sources, supervision } => start::run(sources.launch(program)?, &supervision)?,
         Command::Join { address, sources, supervision } => {
-            start_node(sources.joining(address, own), &supervision, own)?;
+            start::run(sources.joining(address).launch(program)?, &supervision)?;
         }
         Command::Sidecar(options) => sidecar::run(&options, node)?,
         Command::Demo(options) => return demo::run(&options),
@@ -486,10 +486,10 @@ fn run(cli: Cli, matches: &ArgMatches) -> anyhow::Result<bool> {
         Command::Dismiss { cluster } => client.dismiss(&cluster)?,
         Command::Upgrade(command) => command.run(&client)?,
         Command::Health(health) => return health.check(&client),
-        Command::Recover(options) => options.run(own, cli.json)?,
-        Command::Clone(options) => options.run(own, cli.json)?,
-        Command::Key(command) => command.run(own)?,
-        Command::Config { sources } => show_config(sources, own, cli.json)?,
+        Command::Recover(options) => options.run(program, cli.json)?,
+        Command::Clone(options) => options.run(program, cli.json)?,
+        Command::Key(command) => command.run(program)?,
+        Command::Config { sources } => show_config(&sources.launch(program)?, cli.json)?,
         Command::Completions { shell } => write_completions(shell)?,
         Command::Man { folder } => write_manual(&folder)?,
     }
@@ -573,31 +573,23 @@ fn write_completions(shell: Shell) -> anyhow::Result<()> {
     output::bytes(&script)
 }
 
-fn start_node(
-    sources: Sources,
-    supervision: &start::Supervision,
-    matches: &ArgMatches,
-) -> anyhow::Result<()> {
-    start::run(Configuration::read(sources, matches)?, supervision)
-}
-
 fn write_manual(folder: &Path) -> anyhow::Result<()> {
     let place = || format!("cannot write manual pages to {}", folder.display());
     std::fs::create_dir_all(folder).with_context(place)?;
     clap_mangen::generate_to(command(), folder).with_context(place)
 }
 
-fn show_config(sources: Sources, matches: &ArgMatches, is_json: bool) -> anyhow::Result<()> {
-    let (settings, origins) = sources.settings(matches)?;
+fn show_config(launch: &Launch, is_json: bool) -> anyhow::Result<()> {
+    let origins = launch.settings().origins();
     let mut table = client::table(&["setting", "value", "from", "meaning"]).optional(&["meaning"]);
-    for origin in &origins {
+    for origin in origins {
         table.add_row([origin.name, &origin.value.to_string(), origin.source, origin.help]);
     }
     match is_json {
-        true => say!("{}", serde_json::to_string(&origins)?),
+        true => say!("{}", serde_json::to_string(origins)?),
         false => say!("{table}"),
     }
-    inputs::check(&settings).map_err(|error| Origin::blame(&origins, error))
+    start::check(launch).map_err(|error| launch.settings().blame(error))
 }
 
 #[cfg(test)]

@@ -1,14 +1,13 @@
 //! `slipring clone`: moves a copied data directory into a cluster of its own.
 
 use anyhow::bail;
-use clap::ArgMatches;
 use clap::builder::NonEmptyStringValueParser;
 use serde_json::json;
 use slipring_client::output::say;
 
 use crate::client::confirm;
 use crate::owner::Owner;
-use crate::settings::Place;
+use crate::settings::{Place, Program};
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
@@ -23,8 +22,8 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    pub(crate) fn run(self, matches: &ArgMatches, is_json: bool) -> anyhow::Result<()> {
-        let settings = self.place.settings(matches)?;
+    pub(crate) fn run(self, program: Program, is_json: bool) -> anyhow::Result<()> {
+        let settings = self.place.settings(program)?;
         let _owner = Owner::of(&settings.data);
         let (_directory, meta, remains) = crate::recover::open(&settings)?;
         let node = remains.node;

@@ -4,10 +4,8 @@ use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use slipring_client::output::note;
+use slipring_core::host::Settings;
 use slipring_storage::{DataDir, FORMAT, Migrated};
-
-use crate::disk_key;
-use crate::settings::Settings;
 
 /// Without a terminal, the time between two lines about the progress.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
@@ -39,7 +37,7 @@ pub(crate) fn claim(settings: &Settings) -> anyhow::Result<DataDir> {
             *last_line = Instant::now();
         }
     };
-    let claimed = DataDir::claim_reporting(path, disk_key::of(settings)?.as_ref(), report);
+    let claimed = DataDir::claim_reporting(path, settings.disk_key()?.as_ref(), report);
     if let Some((bar, _)) = shown {
         let records = bar.position();
         bar.finish_and_clear();

@@ -3,6 +3,7 @@
 use std::io::IsTerminal;
 
 use slipring_client::output::{note, visible};
+use slipring_core::host::Settings;
 use slipring_node::SettingError;
 use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::filter::{LevelFilter, Targets};
@@ -10,7 +11,6 @@ use tracing_subscriber::prelude::*;
 use tracing_subscriber::{Registry, fmt, reload};
 
 use crate::audit_log::AuditLog;
-use crate::settings::Settings;
 
 /// The beginnings of the names of all modules that log.
 const MODULES: [&str; 10] =
@@ -76,10 +76,17 @@ pub(crate) fn filter(settings: &Settings) -> anyhow::Result<Targets> {
     parts
         .into_iter()
         .map(with_current_module)
+        .flat_map(|part| [for_core(&part), Some(part)])
+        .flatten()
         .collect::<Vec<_>>()
         .join(",")
         .parse()
         .map_err(|error| SettingError::of_value("log", log, format!("is not a valid filter: {error}")).into())
+}
+
+/// The same part for the library, if it selects the server. Earlier releases logged the start and the reload there.
+fn for_core(part: &str) -> Option<String> {
+    part.strip_prefix("slipring_server").map(|rest| format!("slipring_core{rest}"))
 }
 
 /// One part of a filter, in which a former name of a module is replaced.

@@ -1,26 +1,20 @@
-//! The parts of the memory that this process may use. The disk engine takes its own part in the same way.
+//! Fits the allocator and the threads to the memory that this process may use.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::bail;
-use slipring_model::limits;
+use slipring_core::host::{LOADED_BYTES, MEMORY_BYTES_MIN};
 pub(crate) use slipring_storage::memory_of_process as bytes;
 use slipring_tasks::BLOCKED_MAX;
 
-/// With less memory, a node is killed under a heavy load. A limit of 256 MB is just above it.
-const BYTES_MIN: u64 = 240 << 20;
 /// With less memory, the allocator uses no huge pages and returns freed memory at once. That is slower, and saves 60 MiB or more.
 const BYTES_TO_SPARE: u64 = 1 << 30;
 const SPARING: [(&str, &str); 3] =
     [("MIMALLOC_PAGE_FULL_RETAIN", "0"), ("MIMALLOC_ALLOW_THP", "0"), ("MIMALLOC_PURGE_DELAY", "0")];
-/// A node in little memory takes so much under load, besides its clients and its waiting threads.
-const LOADED_BYTES: u64 = 192 << 20;
 /// One thread may wait for the disk for so many further bytes. The allocator keeps pages for each thread.
 const THREAD_BYTES: u64 = 3 << 20;
-/// The memory for the process itself and for the buffers of the disk engine, before buckets in memory get their part.
-const BUFFERS_BYTES: u64 = 256 << 20;
 
 /// With little memory, makes the allocator spare it. Call this before anything is read.
 ///
@@ -39,25 +33,21 @@ pub(crate) fn spare_memory() {
 
 /// Refuses a start with too little memory. Otherwise the system would kill the node under load, and again after each start.
 pub(crate) fn check(memory: Option<u64>) -> anyhow::Result<()> {
-    if let Some(memory) = memory.filter(|memory| *memory < BYTES_MIN) {
+    if let Some(memory) = memory.filter(|memory| *memory < MEMORY_BYTES_MIN) {
         bail!(
             "this process may use {} MiB of memory, and a node needs at least {} MiB; raise the memory limit of its \
              container or service",
             memory >> 20,
-            BYTES_MIN >> 20
+            MEMORY_BYTES_MIN >> 20
         );
     }
     Ok(())
 }
 
-/// The default limit of buckets in memory.
-pub(crate) fn bucket_share(memory: u64) -> u64 {
-    (memory.saturating_sub(BUFFERS_BYTES) / 5 * 2).max(memory / 8)
-}
-
 /// The number of threads that may wait for the disk before the node refuses writes.
 pub(crate) fn blocked_threads() -> usize {
-    let share = |memory: u64| usize::try_from((memory.max(BYTES_MIN) - LOADED_BYTES) / THREAD_BYTES).ok();
+    let share =
+        |memory: u64| usize::try_from((memory.max(MEMORY_BYTES_MIN) - LOADED_BYTES) / THREAD_BYTES).ok();
     bytes().and_then(share).unwrap_or(BLOCKED_MAX).min(BLOCKED_MAX)
 }
 
@@ -69,31 +59,13 @@ pub(crate) fn idle_thread_time() -> Duration {
     if is_small { Duration::from_millis(20) } else { Duration::from_secs(10) }
 }
 
-/// The default limit of clients. A write is copied on its way, so it takes about three times the memory that counts.
-pub(crate) fn clients_share(memory: u64) -> u64 {
-    let memory = memory.max(BYTES_MIN);
-    (memory / 4).min((memory - LOADED_BYTES) / 3)
-}
-
-/// The bytes that may wait for one peer.
-pub(crate) fn peer_queue_bytes() -> usize {
-    let share = bytes().and_then(|memory| usize::try_from(memory / 16).ok());
-    share.unwrap_or(usize::MAX).min(limits::PEER_QUEUE_BYTES_MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn clients_get_a_quarter_unless_memory_is_small() {
-        let shares = [0, 240, 384, 768, 4096].map(|mib| clients_share(mib << 20) >> 20);
-        assert_eq!(shares, [16, 16, 64, 192, 1024]);
-    }
-
-    #[test]
     fn start_needs_the_least_memory_if_that_is_known() {
-        assert!(check(None).is_ok() && check(Some(BYTES_MIN)).is_ok());
+        assert!(check(None).is_ok() && check(Some(MEMORY_BYTES_MIN)).is_ok());
         let refusal = check(Some(100 << 20)).expect_err("too little").to_string();
         assert!(refusal.contains("100 MiB") && refusal.contains("at least 240 MiB"), "{refusal}");
     }

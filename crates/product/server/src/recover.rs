@@ -4,12 +4,12 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use clap::ArgMatches;
 use serde::Serialize;
 use serde_json::json;
 use slipring_client::credentials::new_password;
 use slipring_client::grammar::FILE;
 use slipring_client::output::say;
+use slipring_core::host::Settings;
 use slipring_model::NodeId;
 use slipring_model::bucket::EngineKind;
 use slipring_node::{Losses, Node, Remains};
@@ -17,7 +17,7 @@ use slipring_storage::{DataDir, MetaStore};
 
 use crate::client::table;
 use crate::owner::Owner;
-use crate::settings::{Place, Settings};
+use crate::settings::{Place, Program};
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
@@ -40,8 +40,8 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    pub(crate) fn run(self, matches: &ArgMatches, is_json: bool) -> anyhow::Result<()> {
-        let settings = self.place.settings(matches)?;
+    pub(crate) fn run(self, program: Program, is_json: bool) -> anyhow::Result<()> {
+        let settings = self.place.settings(program)?;
         match &self.admin {
             Some(name) => set_administrator(&settings, name, self.new_password_file.as_deref()),
             None if self.reclaim => reclaim(&settings, is_json),

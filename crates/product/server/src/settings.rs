@@ -1,485 +1,247 @@
-//! Settings, and their sources in order of priority: flags, environment variables, a file, defaults.
+//! The flags of the settings. The library has their list, and merges them with the other sources.
 
-mod file;
-mod list;
-mod profiles;
-mod redis_conf;
-mod sources;
-mod telemetry;
-mod values;
-mod variables;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 
-use std::path::Path;
-use std::time::Duration;
+use clap::parser::ValueSource;
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
+use slipring_client::grammar::{FILE, FOLDER};
+use slipring_core::Builder;
+use slipring_core::host::{self, Arguments, Launch, SETTINGS, Setting, Settings};
 
-use anyhow::{Context, bail};
-use slipring_apps::Dialect;
-use slipring_apps::federation::check_region;
-use slipring_http::HostName;
-use slipring_model::{BucketPolicy, NodeId, copies, limits};
-use slipring_node::security::{TlsFiles, read_small_text};
-use slipring_node::{
-    ClientLimits, ClusterSecret, MembershipSettings, SettingError, UserLimits, check_settings,
-};
-use slipring_ring::DATABASES_MAX;
-use slipring_storage::DataDir;
-use slipring_telemetry::{Collector, INTERVALS_MS, SHARES};
+/// Adds the services and the settings of a program that runs this command line.
+pub type Program = Box<dyn FnOnce(Builder) -> Builder>;
 
-use crate::announced;
-use crate::machine_memory;
-use crate::open_files::{self, Connections};
-
-pub(crate) use list::Settings;
-pub(crate) use redis_conf::RedisConf;
-pub(crate) use sources::{Place, Sources};
-pub(crate) use values::Origin;
-pub(crate) use variables::{counts_if_empty, suggestion};
-
-/// The name of the data directory, unless it is set.
-const DATA_FOLDER: &str = "slipring-data";
-/// The environment variable for the cluster key itself.
-const KEY_VARIABLE: &str = "SLIPRING_CLUSTER_KEY";
-/// The largest file with cluster keys.
-const KEY_FILE_BYTES_MAX: usize = 16 * 1024;
-
-/// The lowest memory limit and disk reserve.
-const ROOM_BYTES_MIN: u64 = 1 << 20;
-/// The longest name of a node. A whole id is longer.
-const NAME_BYTES_MAX: usize = 63;
-/// The default distance of the port for Redis Cluster clients from the port for Redis clients.
-const CLUSTER_PORT_OFFSET: u16 = 100;
-/// The longest TCP keepalive time of the system, and the longest idle timeout (one year).
-const KEEPALIVE_SECONDS_MAX: u64 = 32_767;
-const TIMEOUT_SECONDS_MAX: u64 = 365 * 24 * 3_600;
-const SCRIPT_TIMEOUTS_MS: std::ops::RangeInclusive<u64> = 25..=limits::SCRIPT_TIMEOUT_MS_MAX;
-
-fn bytes_of(bytes: u64) -> usize {
-    usize::try_from(bytes).unwrap_or(usize::MAX)
+/// The flags of a command that needs all settings.
+#[derive(Args, Clone, Debug, Default)]
+pub(crate) struct Sources {
+    /// A TOML file with settings, whose names are those of the flags. Or a redis.conf.
+    #[arg(long, env = "SLIPRING_CONFIG", value_name = "FILE", value_parser = FILE, hide_short_help = true)]
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    flags: Flags,
+    #[command(flatten)]
+    verbosity: Verbosity,
 }
 
-impl Settings {
-    /// The settings of the node itself.
-    pub(crate) fn node(&self) -> anyhow::Result<slipring_node::Settings> {
-        Ok(slipring_node::Settings {
-            request_timeout_ms: self.request_timeout_ms,
-            hedge_ms: self.hedge_ms,
-            exchange_interval_ms: self.exchange_interval_ms,
-            sync_interval_ms: self.sync_interval_ms,
-            expiry_interval_ms: self.expiry_interval_ms,
-            scrub_interval_ms: self.scrub_interval_ms,
-            background_share: self.background_share,
-            replace_after_ms: self.replace_after_ms,
-            partition_bits: self.partition_bits,
-            zone: self.zone.clone(),
-            weight: self.weight,
-            spare: self.spare,
-            as_new: self.as_new,
-            follow: self.follow()?,
-            membership: self.membership()?,
-        })
-    }
+/// Short flags for the log filter.
+#[derive(Args, Clone, Copy, Debug, Default)]
+struct Verbosity {
+    /// Log more: -v for details, -vv for each step. Replaces --log.
+    #[arg(short, action = ArgAction::Count, hide_short_help = true)]
+    verbose: u8,
+    /// Log only warnings and errors. Replaces --log.
+    #[arg(short, conflicts_with = "verbose", hide_short_help = true)]
+    quiet: bool,
+}
 
-    /// The policy of the bucket `default`, if this node founds the cluster.
-    pub(crate) fn default_policy(&self) -> anyhow::Result<BucketPolicy> {
-        let preset = &self.default_preset;
-        BucketPolicy::preset(preset).with_context(|| {
-            SettingError::of_value(
-                "default_preset",
-                preset,
-                "must be durable or strong, or else cache or everywhere",
-            )
-        })
-    }
-
-    /// The copies of the bucket `cache`, if they are set and this node founds the cluster.
-    pub(crate) fn cache_replicas(&self) -> anyhow::Result<Option<u8>> {
-        match copies::parse(&self.cache_replicas) {
-            Ok(replicas @ (1..=limits::REPLICAS_MAX | copies::ON_ALL_NODES)) => Ok(Some(replicas)),
-            _ if self.cache_replicas.is_empty() => Ok(None),
-            _ => bail!(SettingError::of_value(
-                "cache_replicas",
-                format_args!("{}", self.cache_replicas),
-                format!("must be 1 to {}, or all", limits::REPLICAS_MAX)
-            )),
+impl Verbosity {
+    fn filter(self) -> Option<&'static str> {
+        match self.verbose {
+            0 => self.quiet.then_some("warn,openraft=error"),
+            1 => Some("info,slipring=debug,openraft=error"),
+            _ => Some("debug,slipring=trace,openraft=info"),
         }
     }
+}
 
-    /// The dialect of the older HTTP routes.
-    pub(crate) fn dialect(&self) -> anyhow::Result<Dialect> {
-        match self.dialect.as_str() {
-            "slipring" => Ok(Dialect::Slipring),
-            "peer-ring" => Ok(Dialect::PeerRing),
-            "dnd" => Ok(Dialect::Dnd),
-            "disperse" => Ok(Dialect::Disperse),
-            other => bail!(SettingError::of_value(
-                "dialect",
-                other,
-                "must be slipring, peer-ring, dnd or disperse"
-            )),
-        }
+/// The settings that flags and their variables contain, by name.
+#[derive(Clone, Debug, Default)]
+struct Flags(BTreeMap<&'static str, Given>);
+
+#[derive(Clone, Default)]
+struct Given {
+    texts: Vec<String>,
+    is_variable: bool,
+}
+
+impl std::fmt::Debug for Given {
+    /// A value may be a token.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Given").finish_non_exhaustive()
+    }
+}
+
+fn flag(setting: &Setting) -> Arg {
+    let flag = Arg::new(setting.name)
+        .long(&*setting.name.replace('_', "-").leak())
+        .env(setting.variable)
+        .value_parser(setting.grammar.clone())
+        .value_name(setting.grammar.placeholder)
+        .value_delimiter(setting.delimiter())
+        .action(if setting.is_list() { ArgAction::Append } else { ArgAction::Set })
+        .help_heading(setting.group)
+        .help(setting.help())
+        .hide_short_help(true);
+    if setting.is_switch() { flag.num_args(0..=1).default_missing_value("true") } else { flag }
+}
+
+impl Args for Flags {
+    fn augment_args(command: Command) -> Command {
+        command.args(SETTINGS.iter().map(flag))
     }
 
-    fn follow(&self) -> anyhow::Result<Option<NodeId>> {
-        if self.follow.is_empty() {
-            return Ok(None);
-        }
-        let id = self.follow.parse().map_err(|error| {
-            SettingError::of_value(
-                "follow",
-                &self.follow,
-                format!("must be the full id of a node, as slipring status gives it: {error}"),
-            )
-        })?;
-        Ok(Some(id))
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for Flags {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let mut flags = Self::default();
+        flags.update_from_arg_matches(matches)?;
+        Ok(flags)
     }
 
-    /// The limits for clients, with `connections` on the ports.
-    pub(crate) fn clients(&self, connections: Connections) -> ClientLimits {
-        let share = || machine_memory::bytes().map(machine_memory::clients_share);
-        let memory_bytes = match self.clients_memory.0 {
-            0 => share().map_or(limits::CLIENT_MEMORY_BYTES_DEFAULT, bytes_of),
-            bytes => bytes_of(bytes),
-        };
-        ClientLimits {
-            memory_bytes,
-            redis_connections: connections.redis,
-            http_connections: connections.http,
-            keepalive: seconds(self.tcp_keepalive_s),
-            redis_silence: seconds(self.redis_timeout_s),
-            connection_rate: Some(self.connection_rate).filter(|max| *max > 0),
-            user: UserLimits {
-                connections: Some(self.user_connections).filter(|max| *max > 0),
-                per_second: Some(self.user_rate).filter(|max| *max > 0),
-                memory_bytes: Some(bytes_of(self.user_memory.0)).filter(|max| *max > 0),
-            },
-        }
-    }
-
-    /// The memory limit of buckets in memory. 0 means no limit, if the memory of the machine is unknown.
-    pub(crate) fn bucket_memory_bytes(&self) -> u64 {
-        match self.memory_limit.0 {
-            0 => machine_memory::bytes().map_or(0, machine_memory::bucket_share),
-            set => set,
-        }
-    }
-
-    /// Checks that a node has used the data directory. Changes nothing there.
-    pub(crate) fn check_used(&self) -> anyhow::Result<()> {
-        let place = self.data.display();
-        if !self.data.is_dir() {
-            bail!("there is no data directory at {place}; set the right one with --data");
-        }
-        if !DataDir::is_used(&self.data) {
-            bail!("{place} is not the data directory of a node; set the right one with --data");
-        }
-        Ok(())
-    }
-
-    /// The memory for copies of hot records on disk.
-    pub(crate) fn disk_cache_bytes(&self) -> u64 {
-        match self.disk_cache.0 {
-            0 => machine_memory::bytes().map_or(64 << 20, slipring_storage::record_cache_share),
-            set => set,
-        }
-    }
-
-    fn membership(&self) -> anyhow::Result<MembershipSettings> {
-        let preset = match self.membership.as_str() {
-            "lan" => MembershipSettings::lan(),
-            "wan" => MembershipSettings::wan(),
-            "local" => MembershipSettings::local(),
-            other => bail!(SettingError::of_value("membership", other, "must be lan, wan or local")),
-        };
-        let or_preset = |own: u64, preset: u64| if own == 0 { preset } else { own };
-        Ok(MembershipSettings {
-            probe_interval_ms: or_preset(self.probe_interval_ms, preset.probe_interval_ms),
-            probe_timeout_ms: or_preset(self.probe_timeout_ms, preset.probe_timeout_ms),
-            gossip_interval_ms: or_preset(self.gossip_interval_ms, preset.gossip_interval_ms),
-            gossip_fanout: or_preset(self.gossip_fanout, preset.gossip_fanout),
-            ..preset
-        })
-    }
-
-    /// The collector for traces and metrics, if one is set.
-    pub(crate) fn collector(&self) -> anyhow::Result<Option<Collector>> {
-        if !SHARES.contains(&self.trace_share) {
-            bail!(SettingError::of_value(
-                "trace_share",
-                format_args!("{}", self.trace_share),
-                "must be 0 to 1"
-            ));
-        }
-        if !INTERVALS_MS.contains(&self.otlp_interval_ms) {
-            bail!(SettingError::of_value(
-                "otlp_interval_ms",
-                self.otlp_interval_ms,
-                "must be 100 to 3,600,000"
-            ));
-        }
-        let url = Some(&self.otlp).filter(|url| !url.is_empty());
-        url.map(|url| url.parse().context(SettingError::naming("otlp"))).transpose()
-    }
-
-    /// The additional host names for HTTP clients.
-    pub(crate) fn http_hosts(&self) -> anyhow::Result<Vec<HostName>> {
-        let hosts = self.http_host.iter().map(|host| host.trim().parse());
-        hosts
-            .collect::<Result<_, _>>()
-            .map_err(|error| anyhow::anyhow!("{error}"))
-            .context(SettingError::naming("http_host"))
-    }
-
-    /// The domains of the S3 port, in lower case.
-    pub(crate) fn s3_domains(&self) -> anyhow::Result<Vec<String>> {
-        let read = |text: &String| {
-            let name = text.trim().parse::<HostName>().ok().and_then(|host| host.name());
-            name.filter(|name| !name.split('.').any(str::is_empty)).with_context(|| {
-                format!("\"{text}\" must be a host name without a port or a wildcard, such as s3.example.com")
-            })
-        };
-        self.s3_domain
-            .iter()
-            .map(read)
-            .collect::<anyhow::Result<_>>()
-            .context(SettingError::naming("s3_domain"))
-    }
-
-    /// The origins of web pages that may send requests.
-    pub(crate) fn http_origins(&self) -> anyhow::Result<Vec<slipring_http::Origin>> {
-        let origins = self.http_origin.iter().map(|origin| origin.trim().parse());
-        origins
-            .collect::<Result<_, _>>()
-            .map_err(|error| anyhow::anyhow!("{error}"))
-            .context(SettingError::naming("http_origin"))
-    }
-
-    /// Whether other machines can reach the client ports.
-    pub(crate) fn is_reachable(&self) -> bool {
-        !self.bind.is_loopback()
-    }
-
-    /// The files for TLS on the client ports, if it is on.
-    pub(crate) fn tls_files(&self) -> anyhow::Result<Option<TlsFiles>> {
-        let set = |path: &Path| Some(path.to_owned()).filter(|path| !path.as_os_str().is_empty());
-        let client_authorities = set(&self.tls_client_ca);
-        match (set(&self.tls_cert), set(&self.tls_key)) {
-            _ if !["required", "optional", "auto"].contains(&self.tls.as_str()) => {
-                bail!(SettingError::of_value("tls", &self.tls, "must be required, optional or auto"))
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        for Setting { name, .. } in SETTINGS {
+            if let Some(texts) = matches.get_many::<String>(name) {
+                let is_variable = matches.value_source(name) == Some(ValueSource::EnvVariable);
+                self.0.insert(name, Given { texts: texts.cloned().collect(), is_variable });
             }
-            (None, None) if client_authorities.is_none() && self.is_tls_automatic() => Ok(None),
-            _ if self.is_tls_automatic() => {
-                bail!(
-                    "with tls = \"auto\", the cluster issues the certificate: remove tls_cert, tls_key and tls_client_ca"
-                )
-            }
-            (Some(certificate), Some(key)) => Ok(Some(TlsFiles { certificate, key, client_authorities })),
-            (None, None) if client_authorities.is_none() && self.tls == "required" => Ok(None),
-            _ => bail!("TLS needs both tls_cert and tls_key"),
-        }
-    }
-
-    /// Whether the cluster issues the certificate for the client ports.
-    pub(crate) fn is_tls_automatic(&self) -> bool {
-        self.tls == "auto"
-    }
-
-    /// Whether the client ports serve only clients with TLS.
-    pub(crate) fn requires_tls(&self) -> anyhow::Result<bool> {
-        Ok(self.tls_files()?.is_some() && self.tls == "required" || self.is_tls_automatic())
-    }
-
-    /// The cluster key, if one is set. The setting itself contains only the path of its file, so no command prints the
-    /// key.
-    pub(crate) fn cluster_secret(&self) -> anyhow::Result<Option<ClusterSecret>> {
-        let variable = std::env::var(KEY_VARIABLE).ok().filter(|text| !text.is_empty());
-        let is_in_file = !self.cluster_key_file.as_os_str().is_empty();
-        let (text, place) = match variable {
-            Some(_) if is_in_file => bail!(
-                "the cluster key is set twice: in {KEY_VARIABLE} and in cluster_key_file; remove one of them"
-            ),
-            Some(text) => (text, KEY_VARIABLE.to_owned()),
-            None if is_in_file => {
-                let place = self.cluster_key_file.display().to_string();
-                let text = read_small_text(&self.cluster_key_file, KEY_FILE_BYTES_MAX);
-                (text.with_context(|| format!("cannot read the cluster key file {place}"))?, place)
-            }
-            None => return Ok(None),
-        };
-        ClusterSecret::new(&text).map(Some).with_context(|| place)
-    }
-
-    /// The port for Redis Cluster clients. 0 means any free port.
-    pub(crate) fn redis_cluster_port(&self) -> anyhow::Result<u16> {
-        match (self.redis_cluster_port.0, self.redis_port) {
-            (Some(port), _) => Ok(port),
-            (None, 0) => Ok(0),
-            (None, port) => port.checked_add(CLUSTER_PORT_OFFSET).with_context(|| {
-                SettingError::of_value(
-                    "redis_port",
-                    port,
-                    format!("plus {CLUSTER_PORT_OFFSET} is not a valid port; set redis_cluster_port"),
-                )
-            }),
-        }
-    }
-
-    /// How the node answers Sentinel clients. `port` is the bound Sentinel port.
-    pub(crate) fn sentinel(&self, port: Option<u16>) -> anyhow::Result<slipring_redis::SentinelSettings> {
-        let name = &self.sentinel_master;
-        // Spaces and commas separate the name from other fields, in events and in INFO.
-        if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',') {
-            bail!(SettingError::of_value(
-                "sentinel_master",
-                name,
-                "must be one word of ASCII without commas, such as mymaster"
-            ));
-        }
-        if self.sentinel_anonymous && port.is_none() {
-            bail!(SettingError::new(
-                "sentinel_anonymous",
-                "applies only to the Sentinel port; set sentinel_port too"
-            ));
-        }
-        let mut sentinel = slipring_redis::SentinelSettings::default();
-        sentinel.master_name.clone_from(name);
-        sentinel.port = port;
-        sentinel.is_anonymous = self.sentinel_anonymous;
-        sentinel.redelivers_pops = self.redeliver_pops;
-        Ok(sentinel)
-    }
-
-    fn validate(&self) -> anyhow::Result<()> {
-        let cluster_port = self.redis_cluster_port()?;
-        if cluster_port == self.redis_port && cluster_port != 0 {
-            bail!(SettingError::new(
-                "redis_cluster_port",
-                format!("and redis_port are both {cluster_port}; set different ports")
-            ));
-        }
-        check_settings(&self.node()?)?;
-        if !(open_files::CLIENTS_MIN..=limits::CONNECTIONS_MAX).contains(&self.connections) {
-            let (least, most) = (open_files::CLIENTS_MIN, limits::CONNECTIONS_MAX);
-            bail!(SettingError::of_value(
-                "connections",
-                self.connections,
-                format!("must be {least} to {most}")
-            ));
-        }
-        for (name, seconds, most) in [
-            ("tcp_keepalive_s", self.tcp_keepalive_s, KEEPALIVE_SECONDS_MAX),
-            ("redis_timeout_s", self.redis_timeout_s, TIMEOUT_SECONDS_MAX),
-        ] {
-            if seconds > most {
-                bail!(SettingError::of_value(name, seconds, format!("must be 0 to {most}")));
-            }
-        }
-        if !SCRIPT_TIMEOUTS_MS.contains(&self.script_timeout_ms) {
-            bail!(SettingError::of_value(
-                "script_timeout_ms",
-                self.script_timeout_ms,
-                format!("must lie in {SCRIPT_TIMEOUTS_MS:?}")
-            ));
-        }
-        let least = limits::CLIENT_MEMORY_BYTES_MIN;
-        if self.clients_memory.0 != 0 && bytes_of(self.clients_memory.0) < least {
-            bail!(SettingError::of_value(
-                "clients_memory",
-                format_args!("{}", self.clients_memory),
-                format!("must be at least {least} (64MiB), or 0")
-            ));
-        }
-        let sizes = [
-            ("memory_limit", self.memory_limit),
-            ("disk_cache", self.disk_cache),
-            ("disk_reserve", self.disk_reserve),
-        ];
-        for (name, size) in sizes {
-            if (1..ROOM_BYTES_MIN).contains(&size.0) {
-                bail!(SettingError::of_value(
-                    name,
-                    format_args!("{size}"),
-                    format!("must be at least {ROOM_BYTES_MIN} (1MiB), or 0")
-                ));
-            }
-        }
-        if !self.region.is_empty() {
-            check_region(&self.region).map_err(|rule| {
-                SettingError::of_value("region", &self.region, format!("is invalid: {rule}"))
-            })?;
-        }
-        if !is_name(&self.name) {
-            bail!(SettingError::of_value(
-                "name",
-                &self.name,
-                format!("must have at most {NAME_BYTES_MAX} letters, digits, dots, hyphens and underscores")
-            ));
-        }
-        let address = self.bind;
-        if !address.is_loopback() && !self.insecure && !self.requires_tls()? {
-            bail!(SettingError::of_value(
-                "bind",
-                address,
-                "would accept clients from other machines without encryption; add --tls auto, or --tls-cert \
-                 and --tls-key without --tls optional, use 127.0.0.1, or add --insecure if you trust the whole network"
-            ));
-        }
-        if let Some(expected) = self.expect.0.filter(|expected| expected.get() > 1)
-            && self.join.iter().all(|source| source.trim().is_empty())
-        {
-            bail!(SettingError::of_value(
-                "expect",
-                expected,
-                "needs the addresses of the other nodes; add --join with the same addresses on all \
-                 nodes"
-            ));
-        }
-        announced::check(self, address)?;
-        self.default_policy()?;
-        self.cache_replicas()?;
-        self.dialect()?;
-        profiles::check(&self.profile)?;
-        if self.databases > DATABASES_MAX {
-            bail!(SettingError::of_value(
-                "databases",
-                self.databases,
-                format!("must be at most {DATABASES_MAX}")
-            ));
-        }
-        self.tls_files()?;
-        self.http_hosts()?;
-        self.s3_domains()?;
-        self.sentinel(self.sentinel_port.0)?;
-        self.http_origins()?;
-        self.collector()?;
-        self.redis_conf.check(self)?;
-        match self.transport.as_str() {
-            "libp2p" if !cfg!(feature = "libp2p") => {
-                bail!(SettingError::of_value(
-                    "transport",
-                    "libp2p",
-                    "is not in this build: use a package, or build with --features libp2p"
-                ))
-            }
-            "tcp" | "libp2p" => {}
-            other => bail!(SettingError::of_value("transport", other, "must be tcp or libp2p")),
-        }
-        if !["text", "json"].contains(&self.log_format.as_str()) {
-            bail!(SettingError::of_value("log_format", &self.log_format, "must be text or json"));
         }
         Ok(())
     }
 }
 
-/// A duration setting, or `None` if it is 0.
-fn seconds(set: u64) -> Option<Duration> {
-    (set > 0).then(|| Duration::from_secs(set))
+impl Sources {
+    /// Adds an address to those of --join. As --join itself, it replaces those of the environment.
+    pub(crate) fn joining(mut self, address: String) -> Self {
+        let join = self.flags.0.entry("join").or_default();
+        if join.is_variable {
+            *join = Given::default();
+        }
+        join.texts.insert(0, address);
+        self
+    }
+
+    /// The node of these settings, after validation.
+    pub(crate) fn launch(self, program: Program) -> anyhow::Result<Launch> {
+        let mut arguments = Arguments::default();
+        if let Some(path) = self.config {
+            arguments.file(path);
+        }
+        for (name, given) in &self.flags.0 {
+            match given.is_variable {
+                true => arguments.variable(name, &given.texts),
+                false => arguments.flag(name, &given.texts),
+            }
+        }
+        if let Some(filter) = self.verbosity.filter() {
+            arguments.flag("log", &[filter.to_owned()]);
+        }
+        Launch::read(program(arguments.builder()))
+    }
 }
 
-/// Whether a node may have this name.
-fn is_name(name: &str) -> bool {
-    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
-    name.len() <= NAME_BYTES_MAX && name.chars().all(is_allowed)
+/// The flags of a command that needs only the data directory.
+#[derive(Args, Clone, Debug, Default)]
+pub(crate) struct Place {
+    /// The node's data directory.
+    #[arg(long, env = "SLIPRING_DATA", value_parser = FOLDER)]
+    data: Option<PathBuf>,
+    /// The file with the key of an encrypted data directory.
+    #[arg(long, env = "SLIPRING_DISK_KEY_FILE", value_name = "FILE", value_parser = FILE)]
+    disk_key_file: Option<PathBuf>,
+    /// The file with the node's settings, which may contain the data directory.
+    #[arg(long, env = "SLIPRING_CONFIG", value_name = "FILE", value_parser = FILE)]
+    config: Option<PathBuf>,
+}
+
+impl Place {
+    /// The settings from the file and these flags. They are not validated, because flags that the node starts with may
+    /// be missing.
+    pub(crate) fn settings(self, program: Program) -> anyhow::Result<Settings> {
+        let mut arguments = Arguments::default();
+        if let Some(path) = self.config {
+            arguments.file(path);
+        }
+        for (name, path) in [("data", self.data), ("disk_key_file", self.disk_key_file)] {
+            if let Some(path) = path {
+                arguments.flag(name, &[path.display().to_string()]);
+            }
+        }
+        host::unchecked_settings(&program(arguments.builder()))
+    }
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Probe {
+        #[command(flatten)]
+        sources: Sources,
+    }
+
+    fn settings_of(sources: Sources, program: Program) -> Settings {
+        sources.launch(program).expect("settings").settings().clone()
+    }
+
+    fn resolve(arguments: &[&str]) -> Settings {
+        settings_of(Probe::parse_from(arguments).sources, Box::new(|builder| builder))
+    }
+
+    fn origin(settings: &Settings, name: &str) -> &'static str {
+        settings.origins().iter().find(|origin| origin.name == name).expect("a setting").source
+    }
+
+    #[test]
+    fn flag_without_a_value_is_on() {
+        let spare = |arguments: &[&str]| resolve(arguments).spare;
+        assert!(spare(&["x", "--spare"]) && spare(&["x", "--spare", "true", "--zone", "a"]));
+        assert!(spare(&["x", "--spare", "--zone", "a"]) && !spare(&["x", "--spare", "false"]));
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        std::fs::write(file.path(), "spare = true\n").expect("written");
+        let path = file.path().display().to_string();
+        assert!(spare(&["x", "--config", &path]) && !spare(&["x", "--config", &path, "--spare", "false"]));
+        let settings = resolve(&["x", "--spare", "--insecure"]);
+        assert!(settings.insecure && settings.spare);
+        assert_eq!(["spare", "insecure"].map(|name| origin(&settings, name)), ["flag", "flag"]);
+    }
+
+    #[test]
+    fn lists_are_repeated_and_only_some_have_commas() {
+        let settings =
+            resolve(&["x", "--join", "a:1,b:2", "--join", "c:3", "--http-host", "d,e", "--http-host", "f"]);
+        assert_eq!(settings.join, ["a:1,b:2", "c:3"]);
+        assert_eq!(settings.http_host, ["d", "e", "f"]);
+    }
+
+    #[test]
+    fn wrong_value_is_an_error_of_the_arguments() {
+        let error = Probe::try_parse_from(["x", "--expect", "0"]).err().expect("refused");
+        assert!(error.to_string().contains("1 to 1000"), "{error}");
+    }
+
+    #[test]
+    fn log_has_three_more_levels() {
+        let settings = resolve(&["x"]);
+        assert_eq!((settings.log.as_str(), origin(&settings, "log")), ("info,openraft=error", "default"));
+        for (flag, part) in [("-q", "warn"), ("-v", "slipring=debug"), ("-vv", "slipring=trace")] {
+            let settings = resolve(&["x", "--log", "error", flag]);
+            assert!(
+                settings.log.contains(part) && origin(&settings, "log") == "flag",
+                "{flag}: {}",
+                settings.log
+            );
+        }
+    }
+
+    #[test]
+    fn address_to_join_comes_before_others() {
+        let sources = Probe::parse_from(["x", "--join", "b:2"]).sources.joining("a:1".to_owned());
+        assert_eq!(settings_of(sources, Box::new(|builder| builder)).join, ["a:1", "b:2"]);
+    }
+
+    #[test]
+    fn flag_overrides_the_program() {
+        let sources = Probe::parse_from(["x", "--zone", "b"]).sources;
+        let settings = settings_of(sources, Box::new(|builder| builder.zone("a").name("one")));
+        assert_eq!([&settings.zone, &settings.name], ["b", "one"]);
+        assert_eq!(["zone", "name"].map(|name| origin(&settings, name)), ["flag", "program"]);
+    }
+}

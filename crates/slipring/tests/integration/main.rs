@@ -1,5 +1,6 @@
 //! The library and the binary, through their public interfaces.
 
+mod builder;
 mod cells;
 mod cluster_api;
 mod collections;

@@ -20,13 +20,13 @@ type Stated = (&'static str, &'static str, &'static str);
 
 #[rustfmt::skip]
 const FILES: &[Stated] = &[
-    ("product/server/src/settings/file.rs", "BYTES_MAX", "`--config`"),
-    ("product/server/src/limit_files.rs", "FILE_BYTES_MAX", "each file of `--limits`"),
+    ("core/src/settings/file.rs", "BYTES_MAX", "`--config`"),
+    ("core/src/start/gateways/http/limit_files.rs", "FILE_BYTES_MAX", "each file of `--limits`"),
     ("system/security/src/pem_files.rs", "BYTES_MAX", "each file with certificates or a key for TLS"),
-    ("product/server/src/settings.rs", "KEY_FILE_BYTES_MAX", "`--cluster-key-file`"),
-    ("product/server/src/join_token.rs", "FILE_BYTES_MAX", "`--token-file`"),
-    ("product/client/src/credentials.rs", "SECRET_BYTES_MAX", "each file with a password or the token of a user"),
-    ("product/server/src/disk_key.rs", "FILE_BYTES_MAX", "`--disk-key-file`"),
+    ("core/src/settings.rs", "KEY_FILE_BYTES_MAX", "`--cluster-key-file`"),
+    ("core/src/start/join_token.rs", "FILE_BYTES_MAX", "`--token-file`"),
+    ("system/local/src/secrets.rs", "SECRET_BYTES_MAX", "each file with a password or the token of a user"),
+    ("core/src/settings/keys.rs", "FILE_BYTES_MAX", "`--disk-key-file`"),
     ("system/discovery/src/resolv_conf.rs", "BYTES_MAX", "`/etc/resolv.conf`; later bytes are ignored"),
 ];
 

@@ -8,9 +8,8 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
 use slipring_client::output::note;
+use slipring_core::host::{counts_if_empty, suggestion};
 use slipring_model::limits::VALUE_BYTES_MAX;
-
-use crate::settings::{counts_if_empty, suggestion};
 
 const PREFIX: &str = "SLIPRING_";
 /// The variables without a flag. They contain secrets.

@@ -104,7 +104,7 @@ async fn deselected(endpoint: &Endpoint, probes: &Probes) {
 async fn reject(mut client: TcpStream, protocol: Protocol) -> std::io::Result<()> {
     let rejection = match protocol {
         Protocol::Redis => format!("-NOREPLICAS {NO_NODE}\r\n"),
-        Protocol::Http => crate::loading::unavailable(NO_NODE),
+        Protocol::Http => slipring_core::host::unavailable(NO_NODE),
     };
     client.write_all(rejection.as_bytes()).await?;
     client.shutdown().await?;

@@ -1,0 +1,115 @@
+//! All that runs beside a node, and its end: by `shutdown`, or because the program has dropped its last handle.
+//!
+//! Invariant: the folder stays locked until the node has stopped.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
+use slipring_discovery::Discovery;
+use slipring_model::Error;
+use slipring_node::Node;
+use slipring_storage::{DataDir, DiskEngine, Engine};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use crate::hooks::Hooks;
+use crate::reload::Reload;
+
+/// A node that stops waits so long for the HTTP requests that have begun.
+const BODY_PATIENCE: Duration = Duration::from_secs(2);
+
+/// The owner of a running node. The handles of the program share it.
+pub(crate) struct Lifecycle {
+    pub(crate) node: Node,
+    /// Absent once the stop has begun.
+    pub(crate) companions: Mutex<Option<Companions>>,
+    pub(crate) reload: Arc<Mutex<Reload>>,
+    pub(crate) hooks: Arc<dyn Hooks>,
+    pub(crate) leaves_on_stop: bool,
+    /// Whether the process ends with its node, so that nothing needs to be cleaned up.
+    pub(crate) ends_process: bool,
+    pub(crate) runtime: Handle,
+    pub(crate) disk: Weak<DiskEngine>,
+    pub(crate) folder: Arc<DataDir>,
+}
+
+/// The ports, tasks and announcements of a node.
+#[derive(Default)]
+pub(crate) struct Companions {
+    /// The ports close when this holds `true`.
+    pub(crate) stopping: watch::Sender<bool>,
+    /// The task of the ports for HTTP and S3, which ends when their requests are answered.
+    pub(crate) http: JoinSet<()>,
+    pub(crate) tasks: JoinSet<()>,
+    pub(crate) announcements: Vec<Arc<dyn Discovery>>,
+    #[cfg(feature = "telemetry")]
+    pub(crate) exporter: Option<slipring_telemetry::Exporter>,
+}
+
+impl Lifecycle {
+    pub(crate) fn reload(&self) -> Result<(), Error> {
+        slipring_tasks::block_in_place(|| self.reload.lock().read_all(&self.node))
+    }
+
+    pub(crate) fn stop(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let has_ended = self.node.stopped().borrow().is_some();
+            if self.leaves_on_stop && !has_ended && self.companions.lock().is_some() {
+                self.hooks.leaving();
+                let left = self.node.leave().await;
+                self.hooks.left(&left);
+            }
+            self.hooks.stopping();
+            let companions = self.companions.lock().take();
+            companions.unwrap_or_default().stop(&self.node).await
+        })
+    }
+}
+
+impl Drop for Lifecycle {
+    fn drop(&mut self) {
+        let Some(companions) = self.companions.get_mut().take().filter(|_| !self.ends_process) else {
+            return;
+        };
+        tracing::warn!(
+            folder = %self.folder.path().display(),
+            "the node was dropped without `Node::shutdown`, so it stops in the background and stays a member; call that method, \
+             or the other nodes may count the end of the program as a failure"
+        );
+        // The runtime may end before the task below runs.
+        if let Some(Err(error)) = self.disk.upgrade().map(|disk| disk.checkpoint()) {
+            tracing::error!(%error, "the last writes of the dropped node are not forced to disk");
+        }
+        let (node, folder) = (self.node.clone(), Arc::clone(&self.folder));
+        self.runtime.spawn(async move {
+            if let Err(error) = companions.stop(&node).await {
+                tracing::error!(%error, "the dropped node has not stopped cleanly");
+            }
+            drop(node);
+            drop(folder);
+        });
+    }
+}
+
+impl Companions {
+    /// Stops these and the node.
+    pub(crate) async fn stop(mut self, node: &Node) -> Result<(), Error> {
+        self.stopping.send_replace(true);
+        // The node knows nothing of a request until its body has arrived.
+        let answered = tokio::time::timeout(BODY_PATIENCE, self.http.join_next());
+        let withdrawn = join_all(self.announcements.iter().map(|sources| sources.withdraw()));
+        _ = tokio::join!(withdrawn, answered);
+        node.shutdown().await?;
+        #[cfg(feature = "telemetry")]
+        if let Some(exporter) = self.exporter.take() {
+            exporter.finish().await;
+        }
+        // The ports are free only once their tasks are gone.
+        self.http.shutdown().await;
+        self.tasks.shutdown().await;
+        Ok(())
+    }
+}

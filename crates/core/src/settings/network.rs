@@ -1,0 +1,149 @@
+//! The ports that a node opens, and who can reach them.
+//!
+//! Invariant: other machines reach a guarded client port only with TLS and a login, or with `insecure`.
+
+use std::net::{IpAddr, SocketAddr};
+
+use anyhow::{Context, bail};
+use slipring_node::SettingError;
+
+use super::{CLUSTER_PORT_OFFSET, ClientHost, Settings};
+
+/// The addresses of the client ports that are open.
+pub(crate) struct ClientAddresses {
+    pub(crate) redis: Option<SocketAddr>,
+    pub(crate) redis_cluster: Option<SocketAddr>,
+    pub(crate) sentinel: Option<SocketAddr>,
+    pub(crate) http: Option<SocketAddr>,
+    pub(crate) s3: Option<SocketAddr>,
+}
+
+impl Settings {
+    /// Whether the node opens this one of the server's usual ports.
+    pub(crate) fn opens(&self, port: &str) -> bool {
+        self.embedding.has_server_ports || self.is_set(port)
+    }
+
+    /// The address for other nodes. An embedded node that was given no address takes any free port.
+    pub(crate) fn peer_address(&self) -> SocketAddr {
+        let has_port = self.opens("peer_port") || self.is_set("bind");
+        SocketAddr::new(self.bind, if has_port { self.peer_port } else { 0 })
+    }
+
+    fn host(&self, own: Option<ClientHost>) -> ClientHost {
+        own.unwrap_or(ClientHost { ip: self.bind, is_guarded: true })
+    }
+
+    pub(crate) fn client_addresses(&self) -> anyhow::Result<ClientAddresses> {
+        let of_redis = |port| SocketAddr::new(self.host(self.embedding.redis_host).ip, port);
+        let of_http = |port| SocketAddr::new(self.host(self.embedding.http_host).ip, port);
+        let cluster_port = self.opens("redis_cluster_port").then(|| self.redis_cluster_port()).transpose()?;
+        Ok(ClientAddresses {
+            redis: self.opens("redis_port").then_some(self.redis_port).map(of_redis),
+            redis_cluster: cluster_port.map(of_redis),
+            sentinel: self.sentinel_port.0.map(of_redis),
+            http: self.opens("http_port").then_some(self.http_port).map(of_http),
+            s3: self.s3_port.0.map(of_http),
+        })
+    }
+
+    /// The hosts of the open client ports that other machines can reach.
+    fn public_hosts(&self) -> impl Iterator<Item = ClientHost> {
+        let redis = self.host(self.embedding.redis_host);
+        let http = self.host(self.embedding.http_host);
+        let guarded = |host| ClientHost { is_guarded: true, ..host };
+        let ports = [
+            (self.opens("redis_port"), redis),
+            (self.opens("http_port"), http),
+            (self.is_set("redis_cluster_port") || self.sentinel_port.0.is_some(), guarded(redis)),
+            (self.s3_port.0.is_some(), guarded(http)),
+        ];
+        ports.into_iter().filter(|(is_open, host)| *is_open && !host.ip.is_loopback()).map(|(_, host)| host)
+    }
+
+    /// Whether other machines can reach any client port.
+    pub(crate) fn is_reachable(&self) -> bool {
+        self.public_hosts().next().is_some()
+    }
+
+    /// The address of a client port that needs TLS and a login, if there is one.
+    pub(crate) fn guarded_address(&self) -> Option<IpAddr> {
+        self.public_hosts().find(|host| host.is_guarded && !self.insecure).map(|host| host.ip)
+    }
+
+    /// Whether the owner of the data directory reaches the HTTP port without a login, through the local sockets.
+    pub(crate) fn has_local_sockets(&self) -> bool {
+        self.host(self.embedding.http_host).is_guarded
+    }
+
+    /// The port for Redis Cluster clients. 0 means any free port.
+    pub(crate) fn redis_cluster_port(&self) -> anyhow::Result<u16> {
+        match (self.redis_cluster_port.0, self.redis_port) {
+            (Some(port), _) => Ok(port),
+            (None, 0) => Ok(0),
+            (None, port) => port.checked_add(CLUSTER_PORT_OFFSET).with_context(|| {
+                SettingError::of_value(
+                    "redis_port",
+                    port,
+                    format!("plus {CLUSTER_PORT_OFFSET} is not a valid port; set redis_cluster_port"),
+                )
+            }),
+        }
+    }
+
+    pub(super) fn check_ports(&self) -> anyhow::Result<()> {
+        let ClientAddresses { redis, redis_cluster, sentinel, http, s3 } = self.client_addresses()?;
+        if let Some(address) = redis_cluster.filter(|address| Some(*address) == redis && address.port() != 0)
+        {
+            bail!(SettingError::new(
+                "redis_cluster_port",
+                format!("and redis_port are both {}; set different ports", address.port())
+            ));
+        }
+        for (name, is_alone, method) in [
+            ("redis_cluster_port", redis_cluster.is_some() && redis.is_none(), "serve_redis"),
+            ("sentinel_port", sentinel.is_some() && redis.is_none(), "serve_redis"),
+            ("s3_port", s3.is_some() && http.is_none(), "serve_http"),
+            ("limits", !self.limits.is_empty() && http.is_none(), "serve_http"),
+        ] {
+            if is_alone {
+                bail!(SettingError::new(name, format!("needs the port that `Builder::{method}` opens")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses to serve clients of other machines without encryption.
+    pub(super) fn check_exposure(&self) -> anyhow::Result<()> {
+        let Some(address) = self.guarded_address() else { return Ok(()) };
+        if self.requires_tls()? {
+            return Ok(());
+        }
+        if !self.embedding.is_command_line {
+            bail!(
+                "a client port on {address} would accept clients from other machines without encryption; call \
+                 `Builder::tls_auto` or `Builder::tls`, use 127.0.0.1, or call `Builder::insecure` if you trust the whole network"
+            );
+        }
+        bail!(SettingError::of_value(
+            "bind",
+            address,
+            "would accept clients from other machines without encryption; add --tls auto, or --tls-cert \
+             and --tls-key without --tls optional, use 127.0.0.1, or add --insecure if you trust the whole network"
+        ))
+    }
+
+    pub(super) fn check_expected(&self) -> anyhow::Result<()> {
+        if let Some(expected) = self.expect.0.filter(|expected| expected.get() > 1 && !self.has_seeds()) {
+            let step = self.advice("add --join", "call `Builder::join`");
+            bail!(SettingError::of_value(
+                "expect",
+                expected,
+                format!(
+                    "needs the addresses of the other nodes; {step} with the same addresses on all nodes"
+                )
+            ));
+        }
+        Ok(())
+    }
+}

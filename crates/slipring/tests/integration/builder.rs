@@ -1,0 +1,249 @@
+//! A program has all that the server has: founding, protected ports, schedules, settings and a clean end.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use slipring::StartError;
+use slipring::discovery::Discovery;
+use slipring::prelude::*;
+use slipring_example_scores::{CARELESS, SCORES};
+use slipring_node::backup_schedule;
+use slipring_ring::{BackupSchedule, ScheduleOptions};
+use slipring_security::{Secret, Token};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+
+/// Only a failing test waits so long.
+const PATIENCE: Duration = Duration::from_secs(60);
+const PAUSE: Duration = Duration::from_millis(20);
+
+fn small(folder: &Path) -> Builder {
+    Node::builder(folder).set("partition_bits", 3)
+}
+
+fn loopback() -> SocketAddr {
+    ([127, 0, 0, 1], 0).into()
+}
+
+fn everywhere() -> SocketAddr {
+    ([0, 0, 0, 0], 0).into()
+}
+
+fn founding_token() -> String {
+    Token { secret: Secret([7; 32]), cluster: None }.to_string()
+}
+
+async fn refusal(builder: Builder) -> String {
+    builder.start().await.err().expect("refused").to_string()
+}
+
+async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Option<T>) -> T {
+    let waiting = async {
+        loop {
+            match attempt().await {
+                Some(result) => return result,
+                None => tokio::time::sleep(PAUSE).await,
+            }
+        }
+    };
+    tokio::time::timeout(PATIENCE, waiting).await.expect("in time")
+}
+
+async fn connect(node: &Node) -> TcpStream {
+    let port = node.redis_address().expect("a Redis port").port();
+    TcpStream::connect(("127.0.0.1", port)).await.expect("connected")
+}
+
+/// Sends commands, and reads until `awaited` has arrived.
+async fn exchange(stream: &mut TcpStream, commands: &str, awaited: &str) {
+    stream.write_all(commands.as_bytes()).await.expect("sent");
+    let mut replies = Vec::new();
+    while !String::from_utf8_lossy(&replies).contains(awaited) {
+        let read = tokio::time::timeout(PATIENCE, stream.read_buf(&mut replies)).await;
+        assert!(matches!(read, Ok(Ok(1..))), "no {awaited} in {}", String::from_utf8_lossy(&replies));
+    }
+}
+
+/// A source at which nodes register, so that they need no fixed ports.
+#[derive(Default)]
+struct Board(Mutex<Vec<String>>);
+
+impl Discovery for Board {
+    fn is_empty(&self) -> bool {
+        false
+    }
+
+    fn candidates(&self) -> Pin<Box<dyn Future<Output = Vec<String>> + Send + '_>> {
+        Box::pin(std::future::ready(self.0.lock().clone()))
+    }
+
+    fn announce(&self, address: &str) {
+        let mut addresses = self.0.lock();
+        if !addresses.iter().any(|known| known == address) {
+            addresses.push(address.to_owned());
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn equal_programs_found_one_cluster() {
+    let folder = tempfile::tempdir().unwrap();
+    let board = Arc::new(Board::default());
+    let start = |name| {
+        let builder = small(&folder.path().join(name)).listen(everywhere()).advertise("127.0.0.1");
+        tokio::spawn(builder.token(founding_token()).discover(Arc::clone(&board)).expect(3).start())
+    };
+    let mut nodes = Vec::new();
+    for starting in ["a", "b", "c"].map(start) {
+        nodes.push(tokio::time::timeout(PATIENCE, starting).await.unwrap().unwrap().unwrap());
+    }
+    let [first, _, last] = &nodes[..] else { unreachable!() };
+    assert!(nodes.iter().all(|node| node.cluster() == first.cluster()));
+    assert!(nodes.iter().all(|node| node.addresses().peer.starts_with("127.0.0.1:")));
+    eventually(async || first.bucket("default").unwrap().set("key", "value").await.ok()).await;
+    let value = eventually(async || last.bucket("default").unwrap().get("key").await.ok()).await;
+    assert_eq!(value.as_deref(), Some(&b"value"[..]));
+    for node in nodes {
+        node.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn errors_name_the_method_to_call() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = |name: &str| small(&folder.path().join(name));
+    for (builder, expected) in [
+        (node("a").expect(3), "Builder::join"),
+        (node("b").expect(0), "Builder::expect"),
+        (node("c").listen(everywhere()).token(founding_token()), "Builder::advertise"),
+        (node("d").serve_redis(everywhere()), "Builder::tls_auto"),
+        (node("e").serve_http(everywhere()).password("a secret"), "Builder::tls_auto"),
+        (node("f").serve_redis(everywhere()).tls_auto(), "Builder::password"),
+        (node("g").set("memory_limt", "1GiB"), "did you mean memory_limit?"),
+        (node("h").set("weight", 0), "set by `Builder::set`"),
+        (node("i").set("s3_port", 0), "Builder::serve_http"),
+        (node("j").variables([("SLIPRING_WEIGHT", "heavy")]), "SLIPRING_WEIGHT"),
+        (node("k").service(&SCORES).service(&CARELESS), "scores"),
+    ] {
+        let error = refusal(builder).await;
+        assert!(error.contains(expected) && !error.contains(" --"), "{expected}: {error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn released_errors_keep_their_variants() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = || small(folder.path());
+    assert!(matches!(node().join("portless").start().await, Err(StartError::Join(_))));
+    assert!(matches!(node().token("no token").start().await, Err(StartError::Token(_))));
+    let taken = TcpListener::bind(loopback()).await.unwrap();
+    assert!(matches!(node().redis(taken.local_addr().unwrap()).start().await, Err(StartError::Port { .. })));
+    let running = node().start().await.unwrap();
+    assert!(matches!(node().start().await, Err(StartError::Folder(_))));
+    assert_eq!((running.redis_address(), running.http_address()), (None, None));
+    running.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn public_port_has_tls_and_the_program_needs_no_login() {
+    let folder = tempfile::tempdir().unwrap();
+    let node =
+        small(folder.path()).serve_redis(everywhere()).tls_auto().password("a secret").start().await.unwrap();
+    exchange(&mut connect(&node).await, "FLUSHALL\r\n", "TLS").await;
+    eventually(async || folder.path().join("client-authority.pem").exists().then_some(())).await;
+    node.bucket("default").unwrap().set("key", "value").await.unwrap();
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn password_protects_the_first_request() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = small(folder.path()).serve_redis(loopback()).password("secret").start().await.unwrap();
+    let mut client = connect(&node).await;
+    exchange(&mut client, "FLUSHALL\r\n", "NOAUTH").await;
+    exchange(&mut client, "AUTH secret\r\nPING\r\n", "+PONG").await;
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn released_port_stays_open_and_tracks_keys() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = small(folder.path()).redis(everywhere()).start().await.unwrap();
+    let metrics = node.metrics();
+    assert!(
+        metrics.lines().any(|line| line.contains("clients_lack_tls") && line.ends_with(" 1")),
+        "{metrics}"
+    );
+    let mut client = connect(&node).await;
+    exchange(&mut client, "HELLO 3\r\nCLIENT TRACKING on\r\nGET key\r\nPING\r\n", "+PONG").await;
+    node.bucket("default").unwrap().set("key", "value").await.unwrap();
+    exchange(&mut client, "", "invalidate").await;
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn embedded_node_takes_scheduled_backups() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = small(&folder.path().join("data")).start().await.unwrap();
+    node.bucket("default").unwrap().set("key", "value").await.unwrap();
+    let target = folder.path().join("backups").display().to_string();
+    let schedule =
+        BackupSchedule { target, every_ms: 60_000, keep: 1, key_file: None, since_ms: node.wall_ms() };
+    backup_schedule::set(&node, schedule, ScheduleOptions::default()).await.unwrap();
+    eventually(async || node.layout().backups().scheduled_ms).await;
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn variables_override_the_file_and_the_file_the_program() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("slipring.toml");
+    std::fs::write(&file, "name = \"of-file\"\nzone = \"of-file\"\n").unwrap();
+    let variables = [("SLIPRING_NAME", "of-variable"), ("SLIPRING_REDIS_PORT", "0"), ("HTTP_PORT", "0")];
+    let builder = small(&folder.path().join("data")).variables(variables).config_file(&file);
+    let node = builder.name("of-program").zone("of-program").start().await.unwrap();
+    assert_eq!(node.addresses().name, "of-variable");
+    assert_eq!(node.layout().nodes().get(&node.id()).unwrap().role.zone, "of-file");
+    assert!(node.redis_address().is_some() && node.http_address().is_none());
+
+    node.reload().unwrap();
+    std::fs::write(&file, "zone = [").unwrap();
+    assert_eq!(node.reload().unwrap_err().kind, ErrorKind::Invalid);
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_leaves_its_cluster_at_the_stop() {
+    let folder = tempfile::tempdir().unwrap();
+    let first = small(&folder.path().join("first")).start().await.unwrap();
+    let second = small(&folder.path().join("second")).join(&first.addresses().peer).leave_on_stop(true);
+    let second = second.start().await.unwrap();
+    let ended = second.ended();
+    second.clone().shutdown().await.unwrap();
+    assert!(second.has_left() && !ended.await.is_empty());
+    first.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dropped_node_runs_until_its_last_handle_and_loses_nothing() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = small(folder.path()).redis(loopback()).http(loopback()).start().await.unwrap();
+    let peer = node.addresses().peer.parse().unwrap();
+    let [redis, http] = [node.redis_address(), node.http_address()].map(Option::unwrap);
+    let bucket = node.bucket("default").unwrap();
+    drop(node);
+    bucket.set("key", "value").await.unwrap();
+    assert!(matches!(small(folder.path()).start().await, Err(StartError::Folder(_))));
+    drop(bucket);
+
+    let again =
+        eventually(async || small(folder.path()).listen(peer).redis(redis).http(http).start().await.ok())
+            .await;
+    let value = eventually(async || again.bucket("default").unwrap().get("key").await.ok()).await;
+    assert_eq!(value.as_deref(), Some(&b"value"[..]));
+    again.shutdown().await.unwrap();
+}

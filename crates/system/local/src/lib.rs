@@ -1,0 +1,6 @@
+//! What a node shares with the commands on its machine: the grammars of values, files with secrets, and the local sockets.
+
+pub mod byte_size;
+pub mod grammar;
+pub mod secrets;
+pub mod sockets;

@@ -9,6 +9,8 @@ import redis
 from conftest import PATIENCE
 from test_grpc import Client, is_unchanged, refused
 
+pytestmark = pytest.mark.feature_77
+
 GET, DELETE, SET = 0, 1, 2
 QUERY = "dht.DhtNode/QueryDht"
 

@@ -8,6 +8,8 @@ import pytest
 from conftest import PATIENCE, Node, free_port, keep_logs, slipring, wait_until
 from regions import ask, read, sockets, take
 
+pytestmark = pytest.mark.feature_76
+
 WAITING = "waiting for a place in the federation"
 
 

@@ -24,7 +24,7 @@ const SUBJECTS: &[(&str, &str)] = &[
     ),
     (
         "http",
-        "acks compatibility_routes envoy features grpc http input limiter locks logs partial_writes profiles queues releases",
+        "acks compatibility_routes crustyring envoy features grpc http input limiter locks logs partial_writes profiles queues releases",
     ),
     ("forming", "addresses discovery forming founding membership recover"),
     (
@@ -33,13 +33,13 @@ const SUBJECTS: &[(&str, &str)] = &[
     ),
     (
         "replication",
-        "clocks conflicts exchanges expiry faults flushing half_alive history order pauses purge sloppy soak_checkers",
+        "clocks conflicts exchanges expiry faults flushing half_alive history order pauses purge serving_alone sloppy soak_checkers",
     ),
     (
         "strong",
         "conditional_transactions failover leases splices strong strong_degraded strong_disks strong_operation strong_replay watch watched_keys",
     ),
-    ("federation", "federation global regional_apps names rendezvous"),
+    ("federation", "federate federation global regional_apps names rendezvous"),
     ("storage", "bounds churn draining formats memory_budget room sealed storage"),
     ("overload", "connection_rate connections extremes hangs hostile limits overload pipelines quotas"),
     ("security", "browsers forged_gossip join_tokens logins origins reloading tls users"),

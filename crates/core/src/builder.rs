@@ -71,7 +71,7 @@ impl Builder {
 
     /// Listens for other nodes on this address. By default, it is a free port of the loopback interface.
     ///
-    /// With an unspecified address, such as `0.0.0.0`, the node needs [`advertise`](Self::advertise) to enter a cluster.
+    /// With an unspecified address, such as `0.0.0.0`, other machines reach the node only with [`advertise`](Self::advertise).
     #[must_use]
     pub fn listen(mut self, address: SocketAddr) -> Self {
         self.parts.transport = None;

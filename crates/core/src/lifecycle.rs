@@ -1,4 +1,4 @@
-//! All that runs beside a node, and its end: by `shutdown`, or because the program has dropped its last handle.
+//! All that runs beside a node, and its end.
 //!
 //! Invariant: the folder stays locked until the node has stopped.
 
@@ -76,15 +76,17 @@ impl Drop for Lifecycle {
         };
         tracing::warn!(
             folder = %self.folder.path().display(),
-            "the node was dropped without `Node::shutdown`, so it stops in the background and stays a member; call that method, \
-             or the other nodes may count the end of the program as a failure"
+            "the node was dropped without `Node::shutdown`, so it runs and locks its folder until the program ends, which the other \
+             nodes then count as a failure; keep the node, and call that method"
         );
-        // The runtime may end before the task below runs.
+        // The program may be ending now.
         if let Some(Err(error)) = self.disk.upgrade().map(|disk| disk.checkpoint()) {
             tracing::error!(%error, "the last writes of the dropped node are not forced to disk");
         }
         let (node, folder) = (self.node.clone(), Arc::clone(&self.folder));
+        // A program may start a node only as a member that stores data, or keep only the handle of a log or of blobs.
         self.runtime.spawn(async move {
+            let _has_ended = node.stopped().wait_for(Option::is_some).await.is_ok();
             if let Err(error) = companions.stop(&node).await {
                 tracing::error!(%error, "the dropped node has not stopped cleanly");
             }

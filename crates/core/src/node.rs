@@ -15,7 +15,7 @@ use crate::lifecycle::Lifecycle;
 /// A running node. Clones refer to the same node.
 ///
 /// Get a [`bucket`](Self::bucket) from it, and end it with [`shutdown`](Self::shutdown). If the program drops the node and all its
-/// buckets without that call, the node logs a warning and stops in the background. It loses no acknowledged write.
+/// buckets without that call, the node logs a warning, and runs until the program ends. It loses no acknowledged write.
 ///
 /// It dereferences to the node of `slipring-node`, which has methods for operators, such as `status` and `change`.
 #[derive(Clone)]

@@ -64,7 +64,7 @@ pub enum Force {
 #[derive(Clone)]
 pub struct Node {
     pub(crate) running: Opaque<Running>,
-    /// Set only in the handles of a program, whose node runs until the last of them is dropped.
+    /// Set only in the handles of a program, which is warned if it drops the last of them without a shutdown.
     pub(crate) _owner: Option<Arc<dyn std::any::Any + Send + Sync>>,
 }
 

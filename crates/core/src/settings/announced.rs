@@ -3,7 +3,7 @@
 //! The port's own setting has priority over the host in `--advertise`, and that over the address that the port listens
 //! on. For Redis Cluster clients, `--advertise-redis` has priority over `--advertise`.
 //!
-//! Invariant: a node does not enter a cluster with an unspecified address, such as 0.0.0.0.
+//! Invariant: the server never advertises an unspecified address, such as 0.0.0.0. A program may, with a warning.
 
 use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU16;
@@ -88,9 +88,8 @@ pub(crate) fn check(settings: &Settings) -> anyhow::Result<()> {
         settings.advice(&flag, "`Builder::advertise`")
     );
     // Programs of earlier releases run so, alone or as members on one machine.
-    let has_token = !settings.token.0.is_empty() || settings.is_set("token_file");
-    let enters_cluster = (has_token || settings.has_seeds()) && !DataDir::is_used(&settings.data);
-    if settings.embedding.is_command_line || enters_cluster {
+    let founds_together = settings.expect.0.is_some() && !DataDir::is_used(&settings.data);
+    if settings.embedding.is_command_line || founds_together {
         bail!(SettingError::of_value("bind", settings.bind, problem));
     }
     tracing::warn!("no node of another machine can join this one, which {problem}");

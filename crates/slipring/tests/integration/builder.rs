@@ -119,7 +119,7 @@ async fn errors_name_the_method_to_call() {
     for (builder, expected) in [
         (node("a").expect(3), "Builder::join"),
         (node("b").expect(0), "Builder::expect"),
-        (node("c").listen(everywhere()).token(founding_token()), "Builder::advertise"),
+        (node("c").listen(everywhere()).token(founding_token()).expect(1), "Builder::advertise"),
         (node("d").serve_redis(everywhere()), "Builder::tls_auto"),
         (node("e").serve_http(everywhere()).password("a secret"), "Builder::tls_auto"),
         (node("f").serve_redis(everywhere()).tls_auto(), "Builder::password"),
@@ -228,22 +228,23 @@ async fn node_leaves_its_cluster_at_the_stop() {
     first.shutdown().await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn dropped_node_runs_until_its_last_handle_and_loses_nothing() {
+#[test]
+fn dropped_node_runs_until_its_program_ends_and_loses_nothing() {
     let folder = tempfile::tempdir().unwrap();
-    let node = small(folder.path()).redis(loopback()).http(loopback()).start().await.unwrap();
-    let peer = node.addresses().peer.parse().unwrap();
-    let [redis, http] = [node.redis_address(), node.http_address()].map(Option::unwrap);
-    let bucket = node.bucket("default").unwrap();
-    drop(node);
-    bucket.set("key", "value").await.unwrap();
-    assert!(matches!(small(folder.path()).start().await, Err(StartError::Folder(_))));
-    drop(bucket);
+    let program = tokio::runtime::Runtime::new().unwrap();
+    program.block_on(async {
+        let node = small(folder.path()).redis(loopback()).start().await.unwrap();
+        let mut client = connect(&node).await;
+        drop(node);
+        assert!(matches!(small(folder.path()).start().await, Err(StartError::Folder(_))));
+        exchange(&mut client, "SET key value\r\n", "+OK").await;
+    });
+    drop(program);
 
-    let again =
-        eventually(async || small(folder.path()).listen(peer).redis(redis).http(http).start().await.ok())
-            .await;
-    let value = eventually(async || again.bucket("default").unwrap().get("key").await.ok()).await;
-    assert_eq!(value.as_deref(), Some(&b"value"[..]));
-    again.shutdown().await.unwrap();
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let again = eventually(async || small(folder.path()).start().await.ok()).await;
+        let value = eventually(async || again.bucket("default").unwrap().get("key").await.ok()).await;
+        assert_eq!(value.as_deref(), Some(&b"value"[..]));
+        again.shutdown().await.unwrap();
+    });
 }

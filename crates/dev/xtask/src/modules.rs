@@ -14,7 +14,7 @@ use crate::crates::{self, Crate};
 const MODULES: &[(&str, &str)] = &[
     (
         "routes",
-        "replies kv txn limiter body target waiting lock queue regions collections names logs federation diagnosis transfers backups rewinds blobs envoy compatibility",
+        "replies kv txn limiter body target waiting lock queue regions collections names logs federation diagnosis transfers backups rewinds blobs envoy compatibility routes",
     ),
     (
         "backup",
@@ -30,7 +30,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "federation",
-        "limits metrics roster passport invitation state store log message greeting remote vote_queues proposals federation names listing redis membership redemption joining catch_up sweep data_links witness session upkeep status install",
+        "limits metrics roster passport invitation state store log message greeting remote vote_queues proposals federation names listing redis membership redemption joining catch_up sweep data_links witness session upkeep status install placement formation",
     ),
     (
         "bootstrap",
@@ -42,7 +42,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "client",
-        "byte_size grammar output local credentials tls connection transfer/progress transfer/cluster transfer/report transfer/server transfer/buckets transfer/fetch transfer/pipeline transfer/file transfer/loader transfer/patch transfer/sink transfer/records transfer/compare transfer/loss transfer/standing transfer/primary transfer/feed transfer/interrupts transfer/follow transfer/export transfer/import transfer",
+        "output local credentials tls connection transfer/progress transfer/cluster transfer/report transfer/server transfer/buckets transfer/fetch transfer/pipeline transfer/file transfer/loader transfer/patch transfer/sink transfer/records transfer/compare transfer/loss transfer/standing transfer/primary transfer/feed transfer/interrupts transfer/follow transfer/export transfer/import transfer",
     ),
     ("clients", "pool budget clients load quotas"),
     ("code-speed", ""),
@@ -51,6 +51,12 @@ const MODULES: &[(&str, &str)] = &[
         "lock/request lock/value lock/service lock limiter/rule limiter/ledger limiter/judge limiter/redis+limiter/service limiter txn/program txn/outcome txn/request txn/write_set txn/events txn/service txn",
     ),
     ("features", ""),
+    ("local", "byte_size grammar secrets sockets"),
+    ("bench-program", "store"),
+    (
+        "core",
+        "bucket machine_memory open_files settings hooks port_tls certificate reload lifecycle node builder collections error events handles start host logs scans",
+    ),
     ("formats", "double geo hyperloglog rdb resp/parse resp/sink resp/reply resp"),
     (
         "scripts",
@@ -64,7 +70,7 @@ const MODULES: &[(&str, &str)] = &[
         "s3",
         "error text xml checksum target addressing form_data form_policy signature chunks request_body payload range conditions cors policy tags lifecycle parts operation metrics metadata response call settings buckets download attributes upload form deletion listing multipart login gateway",
     ),
-    ("interchange", "text command writes native aof json manifest fit steps replay changes digest state"),
+    ("interchange", "text command writes native aof json manifest fit steps replay changes digest"),
     ("input", "address boolean number duration rate size text field"),
     ("interfaces", "tree openapi proto generated library commands node record markdown pages"),
     (
@@ -86,7 +92,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "discovery",
-        "incident resolv_conf address backoff discovery location seeds source announcement dns etcd follower http kubernetes zookeeper registry dht sources",
+        "incident resolv_conf address backoff discovery location seeds source announcement dns etcd follower http kubernetes zookeeper book registry dht sources",
     ),
     (
         "http",
@@ -102,7 +108,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "model",
-        "backoff bug causality cursor feature identity key_events limits copies mutant outcome parts pattern record_name position quorum room time floor trace versions bucket size_limits",
+        "backoff bug causality cursor feature identity key_events limits copies mutant outcome parts pattern record_name position quorum room time floor trace versions bucket size_limits saved_queue state_kind",
     ),
     ("http-client", "error response_first body connection request tests"),
     (
@@ -113,7 +119,7 @@ const MODULES: &[(&str, &str)] = &[
     ("merges", "case replica custom redis run search"),
     (
         "node",
-        "channels/counts channels/peers channels/census channels/demand channels/hub channels/publisher channels/inbox channels/key_events channels process skipped_release added_metrics write_observers history plan move_progress liveness settings service_table application running adopt shard_status status reconciling readiness inbox node stops rivals applications conversions fences keys key_usage export explain conflicts gateways host tokens own_bucket databases users backups backup_schedule rewinds upgrades administrator builder+start",
+        "channels/counts channels/peers channels/census channels/demand channels/hub channels/publisher channels/inbox channels/key_events channels process skipped_release added_metrics write_observers history plan move_progress liveness settings service_table application running adopt shard_status status reconciling readiness inbox internals node stops rivals applications conversions fences keys key_usage export explain conflicts host tokens own_bucket databases users backups backup_schedule rewinds upgrades administrator builder+start capabilities events released scans",
     ),
     (
         "peering",
@@ -125,26 +131,26 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "redis",
-        "slots spec admit reader time_slice write reply server executor commands+session reference input blocking connection inspect port",
+        "slots spec admit reader time_slice write reply digest executor lua server commands+session reference input blocking connection inspect port",
     ),
     ("replica", "pressure budget failure syncer bucket stand_in stores view"),
     ("replication", "exchange hint quorums read tree unsent write"),
     (
         "requests",
-        "labels time_slice absences tenures failure target hot_keys metrics operation+batching/list local_node protocol call batching/mailbox params batch stand_ins in_flight batching/forming batching/prefetch batching/shared acks copies execution+requests+strong+on_demand+memory claims batching/read_set batching/replica read write forward batching/start durability ranges replies permission admission search commit fence entrance transaction turn batching own_writes",
+        "labels time_slice absences tenures failure target hot_keys metrics operation+batching/list local_node protocol call batching/mailbox params batch stand_ins in_flight batching/forming batching/prefetch batching/shared acks copies execution+requests+on_demand+memory claims batching/read_set batching/replica read write forward batching/start durability ranges replies permission admission search commit fence entrance transaction turn batching own_writes",
     ),
     ("ring", "placement layout objections succession reconciler"),
     ("samples", "layouts"),
     (
         "server",
-        "huge_pages warm_up give_back limit_files machine_memory open_files audit_log table owner panics local_socket threads initial_password port_tls certificate http announced+settings log reload join_token disk_key data_dir declared inputs ports s3_port loading reachable client demo shell sidecar top transfer recover clone start cli",
+        "huge_pages warm_up give_back machine_memory open_files audit_log table owner panics threads http settings log disk_key data_dir client demo shell sidecar top transfer recover clone start cli",
     ),
     ("raft", "voters log message raft"),
     (
         "raft-host",
         "clock holds message watch_index metrics generations waiters wake_ups host store job queues replica+shard admin forward fill poll backup watch unsafe_recovery reachability node_heartbeats receive supervise shards",
     ),
-    ("slipring", "bucket node+builder handles collections logs"),
+    ("slipring", ""),
     ("accounts", "vocabulary glob rights passwords selector tokens users gates logins caller accounts"),
     (
         "security",
@@ -157,7 +163,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "storage",
-        "files ballast disk_space engine faults journal lock machine_memory fields lsm_files memory open_files private seal sealed_file format_numbers error format meta_check meta_file mark meta packed watched disk migration data_dir",
+        "files ballast disk_space engine faults journal lock machine_memory fields lsm_files memory open_files private seal sealed_file format_numbers error format meta_check meta_file mark meta packed watched old_formats disk migration data_dir",
     ),
     (
         "tasks",
@@ -171,7 +177,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "xtask",
-        "tally steps shell tools workspace build git patches crates edges flaky fuzz processes tidy circles web clients+e2e histories kube sources mutants sbom package book modules lint apps install subjects release soak simulation step suite parts full changed runs",
+        "tally steps shell tools workspace build git patches crates edges flaky fuzz processes tidy circles web clients+e2e histories kube sources mutants sbom package book modules subjects release small_program lint apps install soak simulation step suite parts full changed runs",
     ),
 ];
 

@@ -119,7 +119,7 @@ const MODULES: &[(&str, &str)] = &[
     ("merges", "case replica custom redis run search"),
     (
         "node",
-        "channels/counts channels/peers channels/census channels/demand channels/hub channels/publisher channels/inbox channels/key_events channels process skipped_release added_metrics write_observers history plan move_progress liveness settings service_table application running adopt shard_status status reconciling readiness inbox internals node stops rivals applications conversions fences keys key_usage export explain conflicts host tokens own_bucket databases users backups backup_schedule rewinds upgrades administrator builder+start capabilities events released scans",
+        "channels/counts channels/peers channels/census channels/demand channels/hub channels/publisher channels/inbox channels/key_events channels process skipped_release added_metrics write_observers history plan move_progress liveness settings service_table application running adopt shard_status status reconciling readiness inbox node+internals stops rivals applications conversions fences keys key_usage export explain conflicts host tokens own_bucket databases users backups backup_schedule rewinds upgrades administrator builder+start capabilities events released scans",
     ),
     (
         "peering",
@@ -131,7 +131,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "redis",
-        "slots spec admit reader time_slice write reply digest executor lua server commands+session reference input blocking connection inspect port",
+        "slots spec admit reader time_slice write reply digest executor/words executor/message lua server executor commands+session reference input blocking connection inspect port",
     ),
     ("replica", "pressure budget failure syncer bucket stand_in stores view"),
     ("replication", "exchange hint quorums read tree unsent write"),
@@ -163,7 +163,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "storage",
-        "files ballast disk_space engine faults journal lock machine_memory fields lsm_files memory open_files private seal sealed_file format_numbers error format meta_check meta_file mark meta packed watched old_formats disk migration data_dir",
+        "files ballast disk_space engine faults journal lock machine_memory fields lsm_files memory open_files private seal sealed_file format_numbers error format meta_check meta_file mark meta packed watched disk+old_formats migration data_dir",
     ),
     (
         "tasks",

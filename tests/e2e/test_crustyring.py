@@ -62,8 +62,8 @@ def test_values_are_those_of_the_other_ports(cluster, clients):
         clients[0](QUERY, ty="Set", key=b"shared", value=b"1")
         assert other.incr("shared") == 2
         assert clients[2](QUERY, key=b"shared").value == b"2"
-        other.rpush("list", "a")
-        assert is_unchanged(refused(clients[0], QUERY, key=b"list"), grpc.StatusCode.INVALID_ARGUMENT)
+        other.hset("hash", "field", "a")
+        assert is_unchanged(refused(clients[0], QUERY, key=b"hash"), grpc.StatusCode.INVALID_ARGUMENT)
 
 
 @pytest.mark.parametrize("fields", [{"key": b""}, {"key": b"k" * 100_000}, {"ty": 3, "key": b"k"}], ids=["empty", "long", "operation"])

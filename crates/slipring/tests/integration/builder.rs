@@ -21,7 +21,7 @@ use tokio::net::{TcpListener, TcpStream};
 const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(20);
 
-fn small(folder: &Path) -> Builder {
+pub(crate) fn small(folder: &Path) -> Builder {
     Node::builder(folder).set("partition_bits", 3)
 }
 
@@ -41,7 +41,7 @@ async fn refusal(builder: Builder) -> String {
     builder.start().await.err().expect("refused").to_string()
 }
 
-async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Option<T>) -> T {
+pub(crate) async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Option<T>) -> T {
     let waiting = async {
         loop {
             match attempt().await {

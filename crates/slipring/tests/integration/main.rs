@@ -13,3 +13,4 @@ mod seats;
 mod services;
 mod strong;
 mod transport;
+mod versions;

@@ -316,7 +316,7 @@ def test_one_copy_runs_as_the_page_says(tmp_path):
 
 
 def test_copies_roll_grow_and_shrink_without_losing_a_ticket(tmp_path, record_property):
-    script = f"# on 10.0.0.6\n{sys.executable} {__file__} {PROGRAMS[0]} {PROGRAMS[1]}"
+    script = f"# on 10.0.0.6\nSLIPRING_BINARY={BINARY} {sys.executable} {__file__} {PROGRAMS[0]} {PROGRAMS[1]}"
     try:
         output = machines.run(tmp_path, script, count=6, timeout=DRILL_SECONDS)
     finally:

@@ -13,7 +13,7 @@ use slipring_replica::{Bucket, Stores, View};
 use slipring_ring::{Layout, NEWEST_LEVEL, NodeEntry, NodeState};
 use slipring_tasks::{block_in_place, coarse_sleep, warn_limited};
 
-use crate::running::Running;
+use crate::running::{Departure, Running};
 
 /// The interval at which a node checks that its member of the layout group is alive.
 const GROUP_WATCH_INTERVAL: Duration = Duration::from_millis(500);
@@ -151,7 +151,9 @@ impl Running {
     fn was_removed(&self, before: &View) {
         let own = before.layout.nodes().get(&self.local.me);
         let tasks = &self.local.peering.tasks;
-        match own.is_some_and(|entry| entry.role.state == NodeState::Leaving) {
+        // A node without copies is removed by the same change with which it asks to leave.
+        let has_asked = *self.departure.lock() == Departure::Ready;
+        match has_asked || own.is_some_and(|entry| entry.role.state == NodeState::Leaving) {
             true => tasks.finish(NO_MEMBER.to_owned()),
             false => {
                 self.local.peering.report_lone_writes();

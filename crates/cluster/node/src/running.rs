@@ -1,6 +1,5 @@
 //! The parts of a running node, and its own metrics.
 
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
@@ -50,8 +49,7 @@ pub(crate) struct Running {
     pub(crate) move_tracker: MoveTracker,
     /// Whether the node leaves its cluster at its shutdown.
     pub(crate) leaves_on_stop: bool,
-    /// Whether it is leaving now, and must stay a member for its clients.
-    pub(crate) lingers: AtomicBool,
+    pub(crate) departure: Mutex<Departure>,
     pub(crate) accounts: Accounts,
     pub(crate) added_metrics: AddedMetrics,
     pub(crate) write_observers: WriteObservers,
@@ -61,6 +59,17 @@ pub(crate) struct Running {
     pub(crate) creating: tokio::sync::Mutex<()>,
     /// Whether the shutdown has begun.
     pub(crate) stopping: tokio::sync::watch::Sender<bool>,
+}
+
+/// How far a node has come that leaves its cluster by its own wish.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Departure {
+    #[default]
+    Unplanned,
+    /// It must stay a member for its clients.
+    Serving,
+    /// It may be removed.
+    Ready,
 }
 
 /// The registry of all metrics, and the gauges of the node itself.

@@ -275,7 +275,7 @@ fn run(
         objection: parking_lot::Mutex::default(),
         move_tracker: MoveTracker::default(),
         leaves_on_stop,
-        lingers: false.into(),
+        departure: parking_lot::Mutex::default(),
         accounts: Accounts::default(),
         added_metrics: AddedMetrics::default(),
         write_observers: WriteObservers::default(),

@@ -1,7 +1,6 @@
 //! The status of a node and its cluster, for people and for tools.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,7 +16,7 @@ use slipring_tasks::Boxed;
 use slipring_wire::{GroupPlace, OwnLoad, OwnShard, OwnStatus, StatusReport};
 
 use crate::move_progress::MoveProgress;
-use crate::running::{Running, VERSION};
+use crate::running::{Departure, Running, VERSION};
 use crate::shard_status::{self, ShardStatus};
 
 /// The time that a peer has to report its status.
@@ -350,7 +349,7 @@ impl Running {
                 entry.policy.service, entry.name
             )
         }));
-        let has_clients = self.lingers.load(Ordering::Relaxed);
+        let has_clients = *self.departure.lock() == Departure::Serving;
         StatusReport { own: self.own_status(), version: Some(VERSION.to_owned()), alerts, has_clients }
     }
 

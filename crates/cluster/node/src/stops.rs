@@ -1,6 +1,5 @@
 //! Planned stops: the reservation of the next one, and a node that leaves its cluster before it stops.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -8,11 +7,12 @@ use slipring_accounts::{Right, check};
 use slipring_model::{Error, ErrorKind, Feature, NodeId};
 use slipring_ring::reconciler::Wait;
 use slipring_ring::{Change, Changes, Layout, NodeChange, NodeState, StopChange};
-use slipring_tasks::Boxed;
+use slipring_tasks::{Boxed, block_in_place};
 use tokio::time::{Instant, sleep};
 
 use crate::history::Edit;
 use crate::node::Node;
+use crate::running::Departure;
 use crate::status::StopAdvice;
 
 /// The interval between two looks at the layout while a node leaves.
@@ -78,9 +78,9 @@ impl Node {
     pub fn leave(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             check(Right::Manage, None, &[], &[])?;
-            self.running.lingers.store(true, Ordering::Relaxed);
+            *self.running.departure.lock() = Departure::Serving;
             let left = self.hand_over().await;
-            self.running.lingers.store(false, Ordering::Relaxed);
+            *self.running.departure.lock() = Departure::Unplanned;
             left
         })
     }
@@ -144,7 +144,8 @@ impl Node {
             // A port may still start the commands that it has read.
             sleep(LEAVING_INTERVAL).await;
             if self.running.in_flight() == 0 || Instant::now() >= deadline {
-                return self.running.lingers.store(false, Ordering::Relaxed);
+                *self.running.departure.lock() = Departure::Ready;
+                return;
             }
         }
     }
@@ -161,8 +162,8 @@ impl Node {
         if !self.running.keeps_majority(layout, &changes) {
             return Err(Error::unavailable("the layout group needs the vote of this node"));
         }
-        // Without copies it has no moves, so the change removes it at once.
-        if !layout.holds_any(self.id()) {
+        // A node without copies of its own has no moves, so the change removes it at once.
+        if block_in_place(|| layout.with(&changes)).is_ok_and(|next| !next.nodes().contains_key(&self.id())) {
             self.finish_clients().await;
         }
         self.commit(changes.command(Some(layout.epoch()))).await.map(drop)

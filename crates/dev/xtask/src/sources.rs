@@ -100,8 +100,11 @@ mod tests {
 
     #[test]
     fn packages_have_every_source() {
-        assert_eq!(features("crates/system/discovery/Cargo.toml", "dep:"), SOURCES);
-        assert_eq!(features("crates/slipring/Cargo.toml", "slipring-discovery/"), SOURCES);
+        let mut optional = features("crates/system/discovery/Cargo.toml", "dep:");
+        // Only `slipring-core` can do without these two.
+        optional.retain(|name| name != "dns" && name != "registries");
+        assert_eq!(optional, SOURCES);
+        assert_eq!(features("crates/slipring/Cargo.toml", "slipring-core/"), SOURCES);
         let container = read("packaging/container/Dockerfile");
         assert!(container.contains(&format!("\nARG FEATURES={}\n", SOURCES.join(","))));
         assert!(container.contains("--features \"$FEATURES\""));

@@ -190,6 +190,7 @@ async fn embedded_node_takes_scheduled_backups() {
     let folder = tempfile::tempdir().unwrap();
     let node = small(&folder.path().join("data")).start().await.unwrap();
     node.bucket("default").unwrap().set("key", "value").await.unwrap();
+    std::fs::create_dir(folder.path().join("backups")).unwrap();
     let target = folder.path().join("backups").display().to_string();
     let schedule =
         BackupSchedule { target, every_ms: 60_000, keep: 1, key_file: None, since_ms: node.wall_ms() };

@@ -52,7 +52,8 @@ fn outcomes(pipeline: &Pipeline, count: usize) -> Vec<Result<Vec<u8>, Error>> {
 #[test]
 fn single_request_travels_without_a_list() {
     let mut pipeline = pipeline(&[1]);
-    let expected = Bytes::from_static(b"\0\0\0\0\x01\0\0\0e\x01\0\0\0k\x03\0\0\0\x01\x01x");
+    // The last four bytes are the fingerprint of the request, which must stay the same in all releases.
+    let expected = Bytes::from_static(b"\0\0\0\0\x01\0\0\0e\x01\0\0\0k\x07\0\0\0\x01\x01x\x11\xa6\xe8`");
     assert_eq!(pipeline.encode(), Ok((Encoding::Single, expected)));
     assert_eq!(pipeline.attempted(), 1);
 }

@@ -184,6 +184,8 @@ impl Holder {
 
     async fn enter(&self) -> Result<tokio::sync::RwLockReadGuard<'_, ()>, Error> {
         let is_known = || self.node.layout().keeps_files(self.node.id());
+        // A leaving node holds the gate while it reports its files. A client must not wait for that only to be refused.
+        self.check_active()?;
         let shared = self.gate.read().await;
         self.check_active()?;
         if is_known() {

@@ -20,6 +20,8 @@ use crate::metrics::Incident;
 /// A read that has begun gets so long to end or to pin its blob.
 const GRACE_MS: u64 = 10_000;
 const STREAM_IDLE_MS_MAX: u64 = 600_000;
+/// The same limit if the node of the upload is no member. It may have joined so recently that this node does not know it yet.
+const STRANGER_IDLE_MS_MAX: u64 = 5_000;
 const UPLOAD_IDLE_MS_MAX: u64 = 7 * 24 * 3_600_000;
 /// The ticks between two searches for old uploads in parts.
 const UPLOAD_TICKS: u64 = 3600;
@@ -77,13 +79,16 @@ async fn tidy(records: &Records, collect_from: Instant) -> Result<(), Error> {
         };
         let (layout, now_ms) = (node.layout(), node.wall_ms());
         let has_stopped = |open: &Stream| {
-            let has_restarted =
-                layout.nodes().get(&open.node).is_some_and(|entry| entry.incarnation > open.incarnation);
-            has_restarted || now_ms.saturating_sub(open.touched_ms) > STREAM_IDLE_MS_MAX
+            let idle_ms = now_ms.saturating_sub(open.touched_ms);
+            match layout.nodes().get(&open.node) {
+                Some(entry) => entry.incarnation > open.incarnation || idle_ms > STREAM_IDLE_MS_MAX,
+                // Its files would keep other nodes from leaving.
+                None => idle_ms > STRANGER_IDLE_MS_MAX,
+            }
         };
         for (stream, _) in streams.into_iter().filter(|(_, open)| has_stopped(open)) {
             if records.ask(Request::Abandon { stream }).await? == Answer::Done {
-                Incident::Abandoned.note("it makes no progress, or its node has restarted");
+                Incident::Abandoned.note("it makes no progress, or its node has restarted or left");
             }
         }
         let before_ms = now_ms.saturating_sub(GRACE_MS);

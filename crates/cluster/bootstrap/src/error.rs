@@ -24,9 +24,9 @@ pub enum StartError {
     Group(String),
     /// The cluster refused the data directory at an earlier start.
     #[error(
-        "the cluster has agreed to a start of this node from another directory, so one of the two is an older copy. If it is this \
-         one, start the node with another, empty directory, and let it replace its former self. If this one has the newer data, stop \
-         the other one, and run `slipring recover --data DIR --reclaim`"
+        "the cluster has found this data directory to be an older copy, because it has agreed to a later start from another one. If \
+         that is right, start the node with another, empty directory, and let it replace its former self. If this one has the newer \
+         data, stop the other one, and run `slipring recover --data DIR --reclaim`"
     )]
     RolledBack,
     /// The layout no longer contains this node.

@@ -68,6 +68,11 @@ impl Running {
                 warn_limited!("the cluster waits: {obstacle}");
             }
             logged = obstacles;
+            for wait in &decision.waits {
+                if let Wait::StandIn(node) = wait {
+                    warn_limited!(peer = %node.short(), "a move waits until this stand-in has handed off its keys, or is given up");
+                }
+            }
 
             if let Some(node) =
                 decision.give_up.filter(|_| Instant::now() >= loss_due && self.local.peering.may_serve())

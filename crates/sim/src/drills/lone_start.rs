@@ -166,8 +166,9 @@ fn with_restarts(cluster: &mut Cluster<'_>) -> Result<(), Violation> {
 fn check_lone_node(cluster: &mut Cluster<'_>, host: usize) -> Result<(), Violation> {
     let lone = node(cluster.world, host)?;
     require(!lone.is_agreed(), "drill", || format!("a majority has agreed to the start of host {host}"))?;
-    let readiness = lone.is_ready();
-    require(readiness.is_ok(), "serving", || format!("host {host} is not ready: {readiness:?}"))?;
+    // Only a task of the host reads its clock.
+    let readiness = cluster.world.run_task(host, PATIENCE_MS, async move { lone.is_ready() })?;
+    require(readiness == Some(Ok(())), "serving", || format!("host {host} is not ready: {readiness:?}"))?;
 
     let two_copies = CallOptions { read_acks: Some(2), ..CallOptions::default() };
     let read = cluster.call(host, "counter", Request::Get, two_copies)?;

@@ -5,8 +5,9 @@ use std::borrow::Cow;
 use slipring_service::redis_flags::{DENYOOM, FAST, READS_AND_UPDATES};
 use slipring_service::{RedisCall, RedisCommand, RedisReply, RedisRequest};
 
+use crate::limiter::judge::Verdict;
 use crate::limiter::rule::{Algorithm, Rule};
-use crate::limiter::{Limiter, Request, Response, Verdict};
+use crate::limiter::service::{Limiter, Request, Response};
 
 pub(crate) const COMMANDS: &[RedisCommand<Limiter>] = &[RedisCommand {
     name: "cl.throttle",

@@ -56,6 +56,32 @@ impl Running {
         }
     }
 
+    /// The buckets that lack members with their service, as sentences for people.
+    pub(crate) fn service_alerts(&self) -> Vec<String> {
+        let layout = Arc::clone(&self.local.view().layout);
+        let unserved: Vec<_> = layout.unserved_buckets().collect();
+        let mut alerts = Vec::new();
+        for (entry, serving) in layout.partly_served_buckets(|node| self.local.peering.is_reachable(node)) {
+            let (name, service) = (&entry.name, &entry.policy.service);
+            match serving {
+                0 if unserved.contains(&entry) => alerts.push(format!(
+                    "no member with data runs the service \"{service}\", so the bucket \"{name}\" answers no request; start a program \
+                     with that service as a member, or delete the bucket"
+                )),
+                0 => alerts.push(format!(
+                    "keys of the bucket \"{name}\" are not served, because none of their replicas with the service \"{service}\" answers; \
+                     start those nodes"
+                )),
+                1 => alerts.push(format!(
+                    "keys of the bucket \"{name}\" have only one running replica with the service \"{service}\", so its stop is an \
+                     outage; run the service on more members, and in every zone"
+                )),
+                _ => {}
+            }
+        }
+        alerts
+    }
+
     /// Whether this node may differ from other members in its services.
     fn differs(&self, layout: &Layout) -> bool {
         let services = &self.services.versions;

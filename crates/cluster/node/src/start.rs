@@ -162,7 +162,12 @@ pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
     if builder.serves_alone && skipped_release::outdated_behind_relay(builder.versions, &layout).is_none() {
         starting.peering.starts.allow_alone();
     }
-    let (requests, log_entries) = ((builder.services, builder.clients), builder.shard_log_entries);
+    // The cluster has admitted a new node before it can know its versions. As a dead member it would block the moves, so it runs
+    // without services until it has left.
+    let refusal =
+        layout.check_services(&builder.services.versions).err().filter(|_| identity.membership.is_none());
+    let services = if refusal.is_some() { ServiceTable::default() } else { builder.services };
+    let (requests, log_entries) = ((services, builder.clients), builder.shard_log_entries);
     let timeouts = settings.timeouts(builder.script_timeout);
     let parts = Parts {
         settings,
@@ -177,6 +182,9 @@ pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
     match run((&starting, &receiver), parts, (group.clone(), layout)) {
         Ok(running) => {
             start_workers(&running, seeds, protection, builder.purge_interval);
+            if let Some(reason) = refusal {
+                return Err(withdraw(Node::new(running), reason).await);
+            }
             let listing = Arc::clone(&running).run_service_list(builder.lists_services);
             running.local.peering.tasks.run("list of services", listing);
             gossip(&running, builder.gossip, keys, draws.gossip);
@@ -190,6 +198,17 @@ pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
             Err(error)
         }
     }
+}
+
+/// Takes a new node out of its cluster again, and stops it.
+async fn withdraw(node: Node, reason: String) -> StartError {
+    let outcome = match node.leave().await {
+        Ok(()) => "This node has left the cluster again, so that program needs an empty directory".to_owned(),
+        Err(error) => error.message.into_owned(),
+    };
+    // The reason for the stop tells more than an error of it.
+    let _ = node.shutdown().await;
+    StartError::Settings(format!("{reason}. {outcome}"))
 }
 
 /// Starts gossip, if the node has a carrier and the cluster's key.

@@ -11,7 +11,7 @@ use slipring_model::{ClusterId, Moment, NodeId, PartitionId, Versions};
 use slipring_peering::{GossipStatus, MemberStatus};
 use slipring_repair::Wholeness;
 use slipring_ring::reconciler::Wait;
-use slipring_ring::{Addresses, NodeState};
+use slipring_ring::{Addresses, Layout, NodeState};
 use slipring_tasks::Boxed;
 use slipring_wire::{GroupPlace, OwnLoad, OwnShard, OwnStatus, StatusReport};
 
@@ -145,6 +145,18 @@ impl StopAdvice {
         Self { wholeness: status.wholeness.clone(), outage: outage.collect() }
     }
 
+    /// As [`StopAdvice::of`], with the buckets that depend on one member for their service.
+    pub(crate) fn with_services(status: &Status, layout: &Layout) -> Self {
+        let mut advice = Self::of(status);
+        for (entry, _) in layout.partly_served_buckets(|_| true).filter(|(_, serving)| *serving == 1) {
+            let name = entry.name.to_string();
+            if !advice.outage.contains(&name) {
+                advice.outage.push(name);
+            }
+        }
+        advice
+    }
+
     /// Whether a node may be stopped. With `is_strict`, every bucket must also stay available.
     #[must_use]
     pub fn allows_stop(&self, is_strict: bool) -> bool {
@@ -159,6 +171,7 @@ pub(crate) struct VersionedStatus {
     versions: BTreeMap<NodeId, String>,
     /// The copies that each bucket asks for in a cluster of this size.
     wanted_copies: Vec<usize>,
+    advice: StopAdvice,
     waits: Vec<Wait>,
     /// The alerts of all members, each once.
     alerts: Vec<String>,
@@ -173,7 +186,7 @@ impl VersionedStatus {
     pub(crate) fn to_json(&self) -> Value {
         let mut json = serde_json::to_value(&self.status).expect("a status is plain data");
         let wholeness = json.get_mut("wholeness").expect("a status has its wholeness");
-        *wholeness = serde_json::to_value(StopAdvice::of(&self.status)).expect("advice is plain data");
+        *wholeness = serde_json::to_value(&self.advice).expect("advice is plain data");
         let set_version = |object: &mut Value, node: NodeId| {
             let fields = object.as_object_mut().expect("a struct becomes an object");
             fields.insert("version".to_owned(), self.versions.get(&node).cloned().into());
@@ -285,6 +298,7 @@ impl Running {
             });
             let services = services.collect();
             VersionedStatus {
+                advice: StopAdvice::with_services(&status, &view.layout),
                 status,
                 versions,
                 wanted_copies,
@@ -342,13 +356,7 @@ impl Running {
         let mut alerts = self.bootstrap.rival_alerts();
         alerts.extend(self.repair.global().alerts());
         alerts.extend(self.objection.lock().clone());
-        alerts.extend(self.local.view().layout.unserved_buckets().map(|entry| {
-            format!(
-                "no member with data runs the service \"{}\", so the bucket \"{}\" answers no request; start a program with that \
-                 service as a member, or delete the bucket",
-                entry.policy.service, entry.name
-            )
-        }));
+        alerts.extend(self.service_alerts());
         let has_clients = *self.departure.lock() == Departure::Serving;
         StatusReport { own: self.own_status(), version: Some(VERSION.to_owned()), alerts, has_clients }
     }

@@ -30,7 +30,7 @@ pub(super) async fn advise(
     State(node): State<Node>,
     Parameters(stop): Parameters<Stop>,
 ) -> (StatusCode, Json<StopAdvice>) {
-    stop.answer(StopAdvice::of(&node.status().await))
+    stop.answer(StopReservation(&node).advice().await)
 }
 
 /// Reserves the next stop for this node, if it may be stopped now. No other node is granted a stop until this one has started again,

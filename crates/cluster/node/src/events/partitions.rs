@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use slipring_model::{BucketId, Error, ErrorKind, Position, SLOT_COUNT, Slot};
+use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position, SLOT_COUNT, Slot};
 use slipring_replica::{BucketView, View};
 use slipring_requests::ShardLeaders;
 
@@ -27,7 +27,7 @@ pub struct Partition {
 pub enum PartitionEvent {
     /// This node is a replica of the partition.
     Gained(Partition),
-    /// This node is the partition's primary: the first replica that is up, or the leader of the shard.
+    /// This node is the partition's primary: the first replica that is up and runs the service, or the leader of the shard.
     ///
     /// Each node judges this by itself. During a change or a network partition, there may be no primary, or several.
     Promoted(Partition),
@@ -142,7 +142,10 @@ fn observe(node: &Node, bucket: BucketId) -> Option<State<Partition>> {
     let count = view.layout.partition_count();
     for (index, place) in (0..count).zip(&known.places) {
         if place.is_held_by(me) {
-            let primary = place.replicas.iter().find(|replica| members.get(*replica) == Some(&true));
+            let serves = |replica: NodeId| {
+                members.get(&replica) == Some(&true) && view.layout.runs(replica, known.bucket.spec.service())
+            };
+            let primary = place.replicas.iter().find(|replica| serves(**replica));
             own.insert(Partition { index, count }, primary == Some(&me));
         }
     }

@@ -1,4 +1,4 @@
-//! The driver of a conversion, on the leader of the layout group: copy, catch up, fence, switch.
+//! The driver of a conversion, usually on the leader of the layout group: copy, catch up, fence, switch.
 //!
 //! Invariant: the last collection of dirty records begins after every member has sealed the source, and every shard has applied
 //! the writes from before its seal.
@@ -48,7 +48,7 @@ const FENCE_DELAYS: (Duration, Duration) = (Duration::from_secs(2), Duration::fr
 /// Checks that the applications of the node let a bucket get another id.
 pub type SwitchCheck = Box<dyn Fn(BucketId) -> BoxFuture<'static, Result<(), Error>> + Send + Sync>;
 
-/// Drives each conversion while this node leads the layout group, until the node stops.
+/// Drives each conversion while this node is its driver, until the node stops.
 pub fn drive_conversions(converter: Arc<Converter>, check: SwitchCheck) -> Boxed<'static, ()> {
     Boxed::new(async move {
         let routing = &converter.local.routing;
@@ -56,9 +56,7 @@ pub fn drive_conversions(converter: Arc<Converter>, check: SwitchCheck) -> Boxed
         loop {
             let target = routing.load().layout.conversions().running().map(|running| running.target);
             match target {
-                Some(target) if routing.group().is_leader() => {
-                    Driver::new(&converter, &check, target).run().await
-                }
+                Some(target) if converter.drives() => Driver::new(&converter, &check, target).run().await,
                 Some(_) => sleep(REST).await,
                 None if epochs.changed().await.is_err() => return,
                 None => {}
@@ -111,7 +109,7 @@ impl<'c> Driver<'c> {
             .conversions()
             .of_target(self.target)
             .copied()
-            .filter(|_| routing.group().is_leader())
+            .filter(|_| self.converter.drives())
     }
 
     async fn run(mut self) {

@@ -91,10 +91,29 @@ impl Converter {
         Boxed::new(async move { self.ask_all::<()>(&Question::Probe).await.map(drop) })
     }
 
+    /// The node that drives the running conversion: the leader of the layout group, or another member if the leader lacks the service.
+    ///
+    /// Nodes may disagree, as they may on the leader. Each run has a number, so only the latest driver takes effect.
+    fn driver(&self, leader: Option<NodeId>) -> Option<NodeId> {
+        let (leader, view) = (leader?, self.local.routing.load());
+        let layout = &view.layout;
+        let source = layout.conversions().running().and_then(|running| layout.buckets().get(&running.source));
+        let can_drive = |node: &NodeId| source.is_none_or(|entry| layout.runs(*node, &entry.policy.service));
+        let others = layout.nodes().keys().copied().filter(|node| self.local.peering.is_reachable(*node));
+        std::iter::once(leader).chain(others).find(can_drive).or(Some(leader))
+    }
+
+    pub(super) fn drives(&self) -> bool {
+        let (group, me) = (self.local.routing.group(), self.local.me);
+        let leader =
+            if group.is_leader() { Some(me) } else { group.status().deciding().filter(|node| *node != me) };
+        self.driver(leader) == Some(me)
+    }
+
     /// The progress of the conversion with this target, as its driver reports it.
-    pub fn progress(&self, target: BucketId, driver: Option<NodeId>) -> Boxed<'_, ConversionProgress> {
+    pub fn progress(&self, target: BucketId, leader: Option<NodeId>) -> Boxed<'_, ConversionProgress> {
         Boxed::new(async move {
-            let answer = match driver {
+            let answer = match self.driver(leader) {
                 Some(driver) => self.ask(driver, &Question::Progress(target)).await,
                 None => Err(Error::unavailable("the layout group has no leader; see `slipring status`")),
             };

@@ -113,7 +113,7 @@ impl Services {
         // Another replica may run it.
         self.0.get(service).map(AsRef::as_ref).ok_or_else(|| {
             Error::unavailable(format!(
-                "a replica does not run the service \"{service}\"; nothing was done: start a program with it on every node"
+                "a replica does not run the service \"{service}\"; nothing was done: try again, and see `slipring status`"
             ))
         })
     }
@@ -132,7 +132,7 @@ impl Services {
         let Some(reader) = self.0.get(policy.service.as_str()) else {
             let services: Vec<_> = self.0.keys().copied().collect();
             let message = format!(
-                "this node does not run the service \"{service}\"; nothing was done: choose one of {}",
+                "this node does not run the service \"{service}\"; nothing was done: ask a node that runs it, or choose one of {}",
                 services.join(", ")
             );
             return Err(Error::new(ErrorKind::Invalid, message));

@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use slipring_model::copies::ON_ALL_NODES;
-use slipring_model::{BucketId, BucketPolicy, NodeId};
+use slipring_model::{BucketId, BucketPolicy, NodeId, PartitionId};
 
-use super::{Applied, BucketEntry, Layout, NodeState, Refused};
+use super::{Applied, BucketEntry, Layout, NodeState, Refused, Replica};
 
 /// The service by which a member shows that it takes part in a federation.
 const FEDERATION: &str = "unique-names";
@@ -94,7 +94,7 @@ impl Layout {
             if let Some(floor) = self.services.floors.get(name).filter(|floor| version < *floor) {
                 return Err(format!(
                     "this program has version {version} of the service \"{name}\", but the cluster may store data that needs version \
-                     {floor} (`Service::MIN_VERSION`); nothing was changed: start a program with version {floor} or later"
+                     {floor} (`Service::MIN_VERSION`), and this node has changed none of it: start a program with version {floor} or later"
                 ));
             }
         }
@@ -106,6 +106,25 @@ impl Layout {
     pub fn unserved_buckets(&self) -> impl Iterator<Item = &BucketEntry> {
         let buckets = self.visible_buckets().map(|(_, entry)| entry);
         buckets.filter(|entry| !self.holding().any(|(node, _)| self.runs(node, &entry.policy.service)))
+    }
+
+    /// The buckets in which members without the service hold copies, each with the least number of replicas that can serve a key.
+    /// Only nodes for which `is_up` is true count.
+    #[doc(hidden)]
+    pub fn partly_served_buckets(
+        &self,
+        is_up: impl Fn(NodeId) -> bool,
+    ) -> impl Iterator<Item = (&BucketEntry, usize)> {
+        let buckets = self.visible_buckets().filter(|_| self.lists_services());
+        buckets.filter_map(move |(id, entry)| {
+            let runs = |replica: &Replica| self.runs(replica.node, &entry.policy.service);
+            let all = (0..self.partition_count()).map(|partition| self.replicas(*id, PartitionId(partition)));
+            let mixed = all.filter(|replicas| !replicas.iter().all(runs));
+            let serving = mixed.map(|replicas| {
+                replicas.iter().filter(|replica| runs(replica) && is_up(replica.node)).count()
+            });
+            Some((entry, serving.min()?))
+        })
     }
 
     pub(super) fn list_services(

@@ -77,7 +77,7 @@ impl Client {
             Ok(())
         } else {
             explain!("this node runs slipring {}", at(&answer, "/version").as_str().unwrap_or(UNNUMBERED));
-            tell(&status)
+            tell(&status, &answer)
                 .and_then(|()| tell_obstacles(&answer))
                 .and_then(|()| backups::tell_troubles(self))
                 .and_then(|()| blobs::tell(self, &status))
@@ -155,7 +155,7 @@ fn tell_full_memory(status: &Status) -> anyhow::Result<()> {
 }
 
 /// Prints the state of the cluster below the table of nodes.
-fn tell(status: &Status) -> anyhow::Result<()> {
+fn tell(status: &Status, answer: &Value) -> anyhow::Result<()> {
     let leader = status
         .layout_group
         .layout_leader
@@ -200,7 +200,9 @@ fn tell(status: &Status) -> anyhow::Result<()> {
         explain!("node {} serves other machines without TLS; start it with `--tls auto`", node.id.short());
     }
     clocks::tell(status)?;
-    safety::tell(&slipring_node::StopAdvice::of(status))?;
+    // Releases before 0.1.3 report no outage.
+    let advice = serde_json::from_value(at(answer, "/wholeness").clone());
+    safety::tell(&advice.unwrap_or_else(|_| slipring_node::StopAdvice::of(status)))?;
     tell_full_memory(status)?;
     tell_purge(status)?;
     let holding = status.nodes.iter().filter(|node| node.state == NodeState::Active).count();

@@ -1,6 +1,6 @@
 //! Placement by services, and their versions.
 
-use slipring_model::{BucketName, PartitionId};
+use slipring_model::BucketName;
 
 use super::super::tests::{arrive, change, entry, founded, node, of_four};
 use super::super::{Command, NodeChange};
@@ -88,6 +88,21 @@ fn new_bucket_begins_on_the_members_with_its_service() {
             .flat_map(|partition| layout.replicas(hall, PartitionId(partition)))
             .all(|replica| replica.node == node(2))
     );
+}
+
+#[test]
+fn bucket_with_one_serving_replica_is_named() {
+    let mut layout = of_four();
+    for (number, list) in [(1, plain()), (2, seats(0, 0)), (3, plain()), (4, plain())] {
+        layout.list_services(50 + u64::from(number), node(number), 1, &list).expect("it is a member");
+    }
+    create_hall(&mut layout, 60, 3);
+    let serving = |down: u8| -> Vec<(String, usize)> {
+        let buckets = layout.partly_served_buckets(|member| member != node(down));
+        buckets.map(|(entry, serving)| (entry.name.to_string(), serving)).collect()
+    };
+    assert_eq!(serving(1), [("hall".to_owned(), 1)]);
+    assert_eq!(serving(2), [("hall".to_owned(), 0)]);
 }
 
 #[test]

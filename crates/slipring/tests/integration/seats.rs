@@ -106,9 +106,9 @@ fn number(count: usize) -> RedisReply {
 }
 
 /// The lines of the replies to some commands, joined by spaces.
-async fn ask(port: SocketAddr, bucket: &str, commands: &[&str]) -> String {
+async fn ask(port: SocketAddr, database: u32, commands: &[&str]) -> String {
     let mut stream = TcpStream::connect(port).await.expect("it serves");
-    let request = format!("SELECT {bucket}\r\n{}\r\nQUIT\r\n", commands.join("\r\n"));
+    let request = format!("SELECT {database}\r\n{}\r\nQUIT\r\n", commands.join("\r\n"));
     stream.write_all(request.as_bytes()).await.expect("it reads");
     let mut replies = String::new();
     stream.read_to_string(&mut replies).await.expect("it answers");
@@ -119,6 +119,7 @@ async fn ask(port: SocketAddr, bucket: &str, commands: &[&str]) -> String {
 async fn check_bucket(node: &Node, name: &str, policy: BucketPolicy) -> Result<(), Error> {
     let bucket = node.create_bucket(name, BucketPolicy { service: "seats".to_owned(), ..policy }).await?;
     let port = node.redis_address().expect("the port is open");
+    let database = node.layout().databases().number_of(node.bucket_named(name).expect("it was created"));
     let hold = |show: &'static str, seat: &str, for_ms| {
         bucket.call(&SEATS, show, Request::Hold { seat: seat.to_owned(), for_ms })
     };
@@ -126,7 +127,7 @@ async fn check_bucket(node: &Node, name: &str, policy: BucketPolicy) -> Result<(
     hold("open", "a", HOUR_MS).await?;
     let queue =
         ["MULTI", "SEAT.COUNT open", "SEAT.HOLD open b", "SEAT.COUNT open", "SEAT.FIRST open", "EXEC"];
-    let replies = ask(port, name, &queue).await;
+    let replies = ask(port, database, &queue).await;
     assert_eq!(replies, "+OK +QUEUED +QUEUED +QUEUED +QUEUED *4 :1 :0 :2 :2", "{name}");
 
     let mut transaction = bucket.transaction();
@@ -146,14 +147,14 @@ async fn check_bucket(node: &Node, name: &str, policy: BucketPolicy) -> Result<(
         hold(show, seat, 1).await?;
     }
     let ended = async {
-        while ask(port, name, &["DBSIZE", "KEYS over"]).await != ":3 *0" {
+        while ask(port, database, &["DBSIZE", "KEYS over"]).await != ":3 *0" {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
     tokio::time::timeout(PATIENCE, ended).await.unwrap_or_else(|_| panic!("the key stays in {name}"));
 
     hold("over", "c", HOUR_MS).await?;
-    assert_eq!(ask(port, name, &["DBSIZE", "SEAT.COUNT over"]).await, ":4 :1", "{name}");
+    assert_eq!(ask(port, database, &["DBSIZE", "SEAT.COUNT over"]).await, ":4 :1", "{name}");
     Ok(())
 }
 

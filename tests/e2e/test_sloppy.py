@@ -224,7 +224,9 @@ def test_stand_ins_return_after_a_month():
             cluster.set(node, "+31d")
         start(five.stand_ins)
         five.wait_until_whole()
-        assert ours.mget("{a}kept", "{a}deleted", "{a}expired") == [b"held", None, None]
+        assert ours.mget("{a}kept", "{a}deleted") == [b"held", None]
+        # A running node believes the step of its clock only after it has compared the clocks again.
+        wait_until("the key has expired", lambda: ours.get("{a}expired") is None)
 
 
 def test_full_stand_in_rejects_writes_and_keeps_the_earlier_ones():

@@ -34,6 +34,9 @@ pub struct History {
     next_id: WriteId,
     /// Member writes that the deletion of their key may have removed. Any record of the key can carry that news.
     doubtful: Seen,
+    /// Member writes that a deletion of their key has not covered, because their header had not arrived. They are concurrent with it,
+    /// and so may outlive it, even if a write that the deletion has cleared had replaced them.
+    uncovered: Seen,
     /// All replicas have converged on the writes before this one.
     settled: WriteId,
 }

@@ -261,6 +261,8 @@ impl Request<'_> {
             let is_known = |write: &&Write| is_read || write.header.is_some_and(|id| self.seen.contains(&id));
             let known: Seen =
                 self.history.held(self.seen, &record).filter(is_known).map(|write| write.id).collect();
+            let uncovered = &self.held(&record, |effect| matches!(effect, Effect::Overwrite(_))) - &known;
+            self.history.uncovered.extend(uncovered);
             self.history.doubtful.extend(&known);
             self.write(&record, Effect::Cleared { receipt }, |_| false).replaces = known;
             self.keep_rank(&record);

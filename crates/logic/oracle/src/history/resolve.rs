@@ -182,10 +182,13 @@ impl History {
         for write in
             held.iter().filter(|write| !matches!(write.effect, Effect::Nothing | Effect::Cleared { .. }))
         {
-            if held.iter().any(|other| other.replaces.contains(&write.id) && is_in_force(other, write)) {
+            let is_replaced =
+                held.iter().any(|other| other.replaces.contains(&write.id) && is_in_force(other, write));
+            if is_replaced && !self.uncovered.contains(&write.id) {
                 continue;
             }
-            let is_doubtful = self.doubtful.contains(&write.id)
+            let is_doubtful = is_replaced
+                || self.doubtful.contains(&write.id)
                 || held.iter().any(|other| other.may_replace.contains(&write.id));
             let without = if is_doubtful { choices.clone() } else { Vec::new() };
             for choice in &mut choices {

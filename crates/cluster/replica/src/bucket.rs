@@ -357,7 +357,11 @@ impl Bucket {
         cell: &[u8],
     ) -> Result<Option<Bytes>, Refusal> {
         let mut headers = Headers::default();
-        if partition.floors.epoch > 0 && headers.is_dead(self, key, cell)? {
+        // A dead cell may still replace a stored value that the clearing has not covered.
+        if partition.floors.epoch > 0
+            && headers.is_dead(self, key, cell)?
+            && self.cell(position, key)?.is_none()
+        {
             return Ok(None);
         }
         let header = headers.of_member(self, key)?;

@@ -54,7 +54,10 @@ fn write_is_concurrent_with_a_member_that_has_arrived_before_its_key() {
 fn member_that_has_arrived_before_its_header_may_outlive_a_deletion() {
     let early = Step::Send { from: 0, to: 1, part: Part::Members };
     let start = [Run(0, "HSET k a 5"), Step::Purge, Run(0, "HSET k b 30"), early];
-    check([Case::new([&start[..], &[Run(1, "HSET k b 31"), Run(1, "DEL k"), Exchange]].concat())]);
+    let deletion = [Run(1, "HSET k b 31"), Run(1, "DEL k")];
+    for end in [&[Exchange][..], &[Sweep(1), Exchange]] {
+        check([Case::new([&start[..], &deletion, end].concat())]);
+    }
 }
 
 #[test]

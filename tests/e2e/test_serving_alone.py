@@ -65,7 +65,7 @@ def test_last_node_serves_after_each_restart(three):
     three.wait_until_whole()
     expected = {"key1": b"2", "key2": b"2", "counter": b"2", "doomed": 404}
     for node in three.nodes:
-        wait_until("the writes arrive", lambda: {key: value(node, key) for key in expected} == expected)
+        wait_until("the writes arrive", lambda node=node: {key: value(node, key) for key in expected} == expected)
 
 
 def test_node_waits_without_the_setting(three):

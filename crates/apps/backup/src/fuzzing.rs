@@ -48,7 +48,11 @@ pub fn read(bytes: &[u8]) -> [bool; 3] {
     }
     let records = drain(files, &[layer(&packed), layer(&packed)]);
     let replayed = layers_of(&[(files, &log(&packed))], None, files, SORTED_BYTES);
-    let is_log = replayed.map(|layers| drain(files, &layers).expect("a sorted log is valid")).is_ok();
+    let is_log = replayed.is_ok_and(|layers| match drain(files, &layers) {
+        // Only the merge can notice that a splice has no record.
+        Err(Error::Damaged { place, .. }) if place == "the saved log" => false,
+        drained => drained.map(|_| true).expect("a sorted log is valid"),
+    });
     [read_manifest(&archive, bytes), records.is_ok(), is_log]
 }
 

@@ -147,7 +147,8 @@ fn store_of_format_1_reads_while_full_and_continues_in_a_segment_once_there_is_r
     disk.empty();
     until_writes_go_on(&engine);
     put(&engine, end, 10_000).and_then(|()| engine.sync()).expect("there is room");
-    assert_eq!(log.metadata().expect("a file").len(), length);
+    // A flush may have removed the old log by now. Nothing may append to it.
+    assert!(log.metadata().ok().is_none_or(|file| file.len() == length));
     drop(engine);
     let engine = disk.open();
     assert!((0..=end).all(|number| has(&engine, number, 10_000)));

@@ -1,6 +1,7 @@
 //! The flags of the settings. The library has their list, and merges them with the other sources.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::parser::ValueSource;
@@ -8,6 +9,9 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use slipring_client::grammar::{FILE, FOLDER};
 use slipring_core::Builder;
 use slipring_core::host::{self, Arguments, Launch, SETTINGS, Setting, Settings};
+
+/// The first password of the user `default`, for a container without files. It has no flag, because others can read arguments.
+const INITIAL_PASSWORD: &str = "SLIPRING_INITIAL_PASSWORD";
 
 /// Adds the services and the settings of a program that runs this command line.
 pub type Program = Box<dyn FnOnce(Builder) -> Builder>;
@@ -18,6 +22,9 @@ pub(crate) struct Sources {
     /// A TOML file with settings, whose names are those of the flags. Or a redis.conf.
     #[arg(long, env = "SLIPRING_CONFIG", value_name = "FILE", value_parser = FILE, hide_short_help = true)]
     config: Option<PathBuf>,
+    /// The address of the node's pod. If it is an IPv6 address, `--bind 0.0.0.0` means `--bind ::`.
+    #[arg(long, env = "SLIPRING_POD_IP", value_name = "IP", hide_short_help = true)]
+    pod_ip: Option<IpAddr>,
     #[command(flatten)]
     flags: Flags,
     #[command(flatten)]
@@ -116,7 +123,14 @@ impl Sources {
     }
 
     /// The node of these settings, after validation.
-    pub(crate) fn launch(self, program: Program) -> anyhow::Result<Launch> {
+    pub(crate) fn launch(mut self, program: Program) -> anyhow::Result<Launch> {
+        // A manifest cannot know the family of its cluster, and `::` fails on a kernel without IPv6.
+        if self.pod_ip.is_some_and(|ip| ip.is_ipv6())
+            && let Some(bind) = self.flags.0.get_mut("bind")
+            && bind.texts == ["0.0.0.0"]
+        {
+            bind.texts = vec!["::".to_owned()];
+        }
         let mut arguments = Arguments::default();
         if let Some(path) = self.config {
             arguments.file(path);
@@ -130,7 +144,15 @@ impl Sources {
         if let Some(filter) = self.verbosity.filter() {
             arguments.flag("log", &[filter.to_owned()]);
         }
-        Launch::read(program(arguments.builder()))
+        let mut builder = arguments.builder();
+        // Unlike other variables, an empty one is an error: the node would be open, although it seems protected.
+        if let Some(password) = std::env::var_os(INITIAL_PASSWORD) {
+            let Some(password) = password.to_str().filter(|password| !password.is_empty()) else {
+                anyhow::bail!("{INITIAL_PASSWORD} is empty or no text; set it to a password, or unset it");
+            };
+            builder = builder.password(password);
+        }
+        Launch::read(program(builder))
     }
 }
 

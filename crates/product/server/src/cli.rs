@@ -238,6 +238,10 @@ enum Command {
         #[command(flatten)]
         waiting: Waiting,
     },
+    /// Remove the last of the numbered nodes, such as pods, and wait until they have left.
+    ///
+    /// The command changes nothing if too few nodes would stay for the copies of a bucket. It is safe to repeat.
+    Shrink(client::Shrink),
     /// Replace a dead node by another one.
     ///
     /// The new node gets its zone, its weight and its partitions, and rebuilds the copies from other replicas. If it was started with --spare, no other data moves. The
@@ -481,6 +485,7 @@ fn run(cli: Cli, matches: &ArgMatches, program: Program) -> anyhow::Result<bool>
             let state = if lost { NodeState::Lost } else { NodeState::Leaving };
             client.set_state(&name, state, &force, &waiting)?;
         }
+        Command::Shrink(shrink) => shrink.run(&client)?,
         Command::Replace { dead, by, force, waiting } => client.replace(&dead, &by, &force, &waiting)?,
         Command::OkToStop(stop) => return stop.run(&client),
         Command::Dismiss { cluster } => client.dismiss(&cluster)?,

@@ -19,6 +19,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
             "drain",
             "restore",
             "remove",
+            "shrink",
             "replace",
             "recover",
             "clone",

@@ -381,7 +381,7 @@ impl Client {
         )
     }
 
-    fn change(
+    pub(super) fn change(
         &self,
         (method, path): (&str, &str),
         mut body: Value,

@@ -7,7 +7,7 @@ use slipring_client::grammar::SECONDS;
 use slipring_client::output::{explain, note, say};
 use slipring_node::{StopAdvice, Wholeness};
 
-use super::{Answer, Client, at, cluster, few, status};
+use super::{Answer, Client, at, cluster, few, pod_names, status};
 
 const RESERVATION: &str = "/v1/cluster/ok-to-stop/reservation";
 /// The interval between two requests.
@@ -67,6 +67,9 @@ pub(crate) struct Stop {
     /// Ask the node on this machine, as its owner. --node and any login are ignored, also in variables.
     #[arg(long)]
     pub(crate) local: bool,
+    /// In a pod of Kubernetes: allow the stop once its namespace no longer has this service, because all pods are being deleted.
+    #[arg(long, value_name = "SERVICE", conflicts_with = "release")]
+    unless_gone: Option<String>,
     #[command(flatten)]
     waiting: Waiting,
 }
@@ -78,7 +81,15 @@ impl Stop {
             return client.done(&client.ask("DELETE", RESERVATION, None)?).map(|()| true);
         }
         let ask = || if self.reserve { client.reserve_stop(self.strict) } else { client.stop_advice() };
-        let is_allowed = client.wait_for_advice(self.waiting.deadline(), &ask)?.allows_stop(self.strict);
+        let is_needless = || self.unless_gone.as_deref().is_some_and(pod_names::is_gone);
+        let Some(advice) = client.wait_for_advice(self.waiting.deadline(), &ask, &is_needless)? else {
+            match client.is_json {
+                true => say!("{}", serde_json::json!({ "is_gone": true })),
+                false => say!("the service of the nodes is gone, so all of them may be stopped"),
+            }
+            return Ok(true);
+        };
+        let is_allowed = advice.allows_stop(self.strict);
         // The exit code must not depend on these details.
         if !client.is_json
             && (self.reserve || !is_allowed)
@@ -101,16 +112,23 @@ impl Stop {
 impl Client {
     /// Waits until the cluster is whole, or until the deadline. Prints the state, and returns it.
     pub(super) fn wait_until_whole(&self, deadline: Option<Instant>) -> anyhow::Result<StopAdvice> {
-        self.wait_for_advice(deadline, &|| self.stop_advice())
+        let advice = self.wait_for_advice(deadline, &|| self.stop_advice(), &|| false)?;
+        Ok(advice.expect("nothing makes this wait needless"))
     }
 
+    /// Returns `None` once the wait is needless.
     fn wait_for_advice(
         &self,
         deadline: Option<Instant>,
         ask: &dyn Fn() -> anyhow::Result<StopAdvice>,
-    ) -> anyhow::Result<StopAdvice> {
+        is_needless: &dyn Fn() -> bool,
+    ) -> anyhow::Result<Option<StopAdvice>> {
         let mut told = Instant::now();
         loop {
+            // This comes first: a reservation would outlast the pods, and a node without a majority answers slowly.
+            if is_needless() {
+                return Ok(None);
+            }
             let is_over = deadline.is_none_or(|deadline| Instant::now() >= deadline);
             match ask() {
                 Ok(advice) if advice.wholeness.is_whole || is_over => {
@@ -118,7 +136,7 @@ impl Client {
                         true => say!("{}", serde_json::to_string(&advice)?),
                         false => tell(&advice)?,
                     }
-                    return Ok(advice);
+                    return Ok(Some(advice));
                 }
                 // A node that has just started may not respond yet.
                 Err(error) if is_over => return Err(error),

@@ -68,6 +68,10 @@ pub enum Bug {
     CatchUpByEntries,
     /// A node that serves alone writes under its usual actor, which a copy of its directory may have used.
     LoneStartRepeatsDots,
+    /// A leader keeps its lease after it has ordered a follower to take over.
+    LeaseSurvivesTransfer,
+    /// A replica forgets its promise to a leader when it restarts.
+    VoteRightAfterRestart,
 }
 
 #[cfg(feature = "mutants")]

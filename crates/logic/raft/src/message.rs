@@ -72,13 +72,32 @@ pub enum Message {
     },
     /// The answer to an `Append` that contradicts a committed entry of the follower. The follower needs a `Restart`.
     Diverged(Health),
+    /// The leader asks the follower to cast no vote for a while. Only groups with leases send this and the next two messages.
+    AskPromise {
+        /// The leader's uptime before it sent this, in microseconds.
+        asked_at: u64,
+    },
+    /// The answer to `AskPromise`.
+    Promised {
+        /// As in the question.
+        asked_at: u64,
+    },
+    /// The leader has given up its lease for the rest of its term.
+    ReleasePromise,
 }
 
 impl Message {
     /// Whether it answers a leader or a candidate.
     #[must_use]
     pub fn is_answer(&self) -> bool {
-        matches!(self, Self::Voted { .. } | Self::Appended { .. } | Self::Alive { .. } | Self::Diverged(_))
+        matches!(
+            self,
+            Self::Voted { .. }
+                | Self::Appended { .. }
+                | Self::Alive { .. }
+                | Self::Diverged(_)
+                | Self::Promised { .. }
+        )
     }
 
     /// Whether it should overtake data on its connection. The other messages would be rejected if they came before earlier entries.

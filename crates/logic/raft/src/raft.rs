@@ -4,11 +4,13 @@
 //! syncs when [`Raft::begin_sync`] says so, and applies committed entries.
 //!
 //! Invariant: a vote or an entry counts only once it is on disk. Safety depends on no clock while disks keep what they have synced.
+//! Only reads under a `lease` do.
 
 mod doubt;
 mod election;
 mod follower;
 mod leader;
+mod lease;
 mod membership;
 mod resync;
 mod sleep;
@@ -19,7 +21,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use slipring_model::{Mutant, NodeId};
+use slipring_model::{Moment, Mutant, NodeId};
 
 use crate::log::{Base, Body, Entry, EntryId, Log, Totals};
 use crate::message::{Envelope, Health, Message};
@@ -155,6 +157,9 @@ pub struct Raft {
     absent: Absent,
     health: Health,
     time_ms: u64,
+    uptime: Moment,
+    /// The uptime before which it casts no vote.
+    promised_until: Moment,
     random: u64,
 }
 
@@ -181,6 +186,8 @@ impl Raft {
             absent: Absent::default(),
             health: Health::default(),
             time_ms: 0,
+            uptime: Moment::default(),
+            promised_until: Moment::default(),
             random: seed,
         };
         raft.absent.generations.insert(me.node, me.generation);
@@ -419,13 +426,19 @@ impl Raft {
                 self.answered(sender, (is_accepted, index), (synced, round), health, effects);
             }
             Message::Restart(base) => self.told_to_restart(from, base, effects),
-            Message::TakeOver if self.may_campaign() && self.leader() == Some(from) => {
-                self.campaign(effects);
+            Message::TakeOver if self.leader() == Some(from) => {
+                self.release_promise();
+                if self.may_campaign() {
+                    self.campaign(effects);
+                }
             }
             Message::TakeOver => {}
             Message::Heartbeat { round } => self.heard_heartbeat(from, round, effects),
             Message::Alive { round } => self.heard_alive(sender, round),
             Message::Diverged(health) => self.heard_diverged(sender, health, effects),
+            Message::AskPromise { asked_at } => self.asked_for_promise(from, asked_at, effects),
+            Message::Promised { asked_at } => self.heard_promise(sender, Moment(asked_at)),
+            Message::ReleasePromise => self.release_promise(),
         }
     }
 
@@ -441,6 +454,7 @@ impl Raft {
             "a replica votes once in a term"
         );
         if vote.candidate.is_some() {
+            assert!(!self.is_bound_by_promise(), "a replica keeps its promise");
             self.timing.note_election();
         }
         self.vote = vote;

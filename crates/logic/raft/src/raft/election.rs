@@ -74,7 +74,7 @@ impl Raft {
 
     /// A candidate needs its own vote.
     pub(super) fn may_campaign(&self) -> bool {
-        self.is_voter() && !self.is_in_doubt()
+        self.is_voter() && !self.is_in_doubt() && !self.is_bound_by_promise()
     }
 
     fn begin_trial(&mut self, effects: &mut Vec<Effect>) {
@@ -120,7 +120,7 @@ impl Raft {
             true => self.leader().is_none_or(|leader| leader == candidate.node) && !self.is_storing_vote(),
             false => self.vote.candidate.is_none_or(|chosen| chosen == candidate) && self.leader().is_none(),
         };
-        let is_granted = is_free && last >= self.vote_floor();
+        let is_granted = is_free && last >= self.vote_floor() && !self.is_bound_by_promise();
         if is_granted && !is_trial {
             if self.vote.candidate.is_none() {
                 self.set_vote(Vote { candidate: Some(candidate), ..self.vote }, effects);

@@ -7,8 +7,9 @@
 
 use std::collections::BTreeMap;
 
-use slipring_model::{Mutant, NodeId};
+use slipring_model::{Moment, Mutant, NodeId};
 
+use super::lease::Lease;
 use super::{Effect, Raft, Role, SILENT_TICKS};
 use crate::log::Body;
 use crate::message::{Health, Message};
@@ -41,6 +42,7 @@ pub(super) struct Leading {
     /// Whether the successor was asked since the last tick.
     pub(super) has_asked_successor: bool,
     are_commit_notices_paused: bool,
+    pub(super) lease: Lease,
 }
 
 struct TimedRound {
@@ -73,6 +75,8 @@ pub(super) struct Progress {
     pub(super) silent_ticks: u32,
     /// The ticks for which it has answered in good health.
     pub(super) fit_ticks: u32,
+    /// The leader's uptime at which it asked for the follower's latest promise.
+    pub(super) promise_asked_at: Option<Moment>,
 }
 
 impl Raft {
@@ -157,6 +161,7 @@ impl Raft {
             successor: None,
             has_asked_successor: false,
             are_commit_notices_paused: false,
+            lease: Lease::default(),
         });
         self.track_peers();
         self.append_own(self.log.totals(), Body::Empty, effects);

@@ -137,6 +137,7 @@ impl Raft {
             && !leading.has_asked_successor
         {
             leading.has_asked_successor = true;
+            self.give_up_lease(effects);
             self.send(node, Message::TakeOver, effects);
         }
     }

@@ -2,6 +2,7 @@
 
 mod degraded;
 mod group;
+mod leases;
 mod sleeping;
 mod torn;
 

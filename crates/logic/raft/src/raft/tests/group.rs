@@ -48,6 +48,10 @@ pub(super) struct Group {
     founders: Voters,
     network: Vec<Packet>,
     pub(super) cut: BTreeSet<usize>,
+    /// The nodes that receive no messages, but still send.
+    pub(super) deaf: BTreeSet<usize>,
+    /// Whether a replica assumes a promise at its start.
+    pub(super) has_leases: bool,
     pub(super) aim: Aim,
     pub(super) committed: BTreeMap<u64, EntryId>,
     leaders: BTreeMap<u64, Member>,
@@ -75,6 +79,8 @@ impl Group {
             founders: Voters::founding(&target),
             network: Vec::new(),
             cut: BTreeSet::new(),
+            deaf: BTreeSet::new(),
+            has_leases: false,
             aim: Aim { target, epoch: 1, ..Aim::default() },
             committed: BTreeMap::new(),
             leaders: BTreeMap::new(),
@@ -100,11 +106,46 @@ impl Group {
     }
 
     pub(super) fn raft(&mut self, at: usize) -> &mut Raft {
+        let uptime = self.uptime(at);
         let host = &mut self.hosts[at];
+        host.raft.set_uptime(uptime);
         if let Some(sleep) = host.sleep.take() {
             host.raft.wake(&sleep, self.now_ms);
         }
         &mut host.raft
+    }
+
+    /// Each clock has its own start, and its rate is 5 % too low or too high.
+    fn uptime(&self, at: usize) -> Moment {
+        let us_per_ms = if at.is_multiple_of(2) { 950 } else { 1050 };
+        Moment((self.now_ms - TIME_MS) * us_per_ms + at as u64 * 7_000_000)
+    }
+
+    /// Lets time pass without any tick.
+    pub(super) fn pass_ms(&mut self, ms: u64) {
+        self.now_ms += ms;
+    }
+
+    pub(super) fn renew_lease(&mut self, at: usize) {
+        let mut effects = Vec::new();
+        self.raft(at).renew_lease(&mut effects);
+        self.finish(at, effects);
+    }
+
+    /// Lets a little time pass, or a leader renew its lease.
+    pub(super) fn disturb_leases(&mut self) {
+        let at = self.draw(NODES);
+        match self.draw(1000) {
+            ..300 => self.renew_lease(at),
+            300..900 => self.pass_ms(3),
+            900..903 => self.pass_ms(200),
+            _ => {}
+        }
+    }
+
+    /// Cuts the power of a node.
+    pub(super) fn restart(&mut self, at: usize) {
+        self.hosts[at] = self.open(self.hosts[at].raft.me(), self.disk(at));
     }
 
     pub(super) fn sleepers(&self) -> usize {
@@ -311,7 +352,7 @@ impl Group {
             }
             980..984 => _ = self.cut.insert(at),
             984..992 => _ = self.cut.pop_first(),
-            992..996 => self.hosts[at] = self.open(self.hosts[at].raft.me(), self.hosts[at].synced.clone()),
+            992..996 => self.restart(at),
             // More lost logs could stop the group for good.
             996 if at == 2 && self.hosts.iter().all(|host| host.raft.log().voters().members.len() > 2) => {
                 self.lose_log(at);
@@ -335,6 +376,10 @@ impl Group {
         let mut raft = Raft::new(me, (disk.vote, log, disk.base.id.index), self.draw(1 << 30) as u64);
         if disk.is_in_doubt {
             raft.doubt_tail();
+        }
+        raft.set_uptime(self.uptime(usize::from(me.node.0[0])));
+        if self.has_leases {
+            raft.assume_promise();
         }
         raft.handle(Input::Aimed(self.aim.clone()), &mut Vec::new());
         raft.handle(Input::Examined(Health::GOOD), &mut Vec::new());
@@ -361,7 +406,7 @@ impl Group {
 
     fn deliver(&mut self, nth: usize) {
         let Packet { from, to, envelope, .. } = self.network.remove(nth);
-        if !self.cut.contains(&from) && !self.cut.contains(&to) {
+        if !self.cut.contains(&from) && !self.cut.contains(&to) && !self.deaf.contains(&to) {
             self.delivered += 1;
             self.input(to, Input::Received(node(from), envelope));
         }
@@ -439,6 +484,20 @@ impl Group {
         }
         self.hosts[at].sleep = self.hosts[at].raft.sleep().filter(|_| self.may_sleep);
         self.check(at);
+        self.check_leases();
+    }
+
+    fn check_leases(&mut self) {
+        let latest_term = self.leaders.last_key_value().map_or(0, |(term, _)| *term);
+        for at in (0..NODES).filter(|_| self.has_leases) {
+            let uptime = self.uptime(at);
+            let raft = &mut self.hosts[at].raft;
+            raft.set_uptime(uptime);
+            assert!(
+                !raft.holds_lease() || raft.vote().term == latest_term,
+                "the holder of a lease has a successor"
+            );
+        }
     }
 
     fn check(&mut self, at: usize) {

@@ -24,7 +24,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use slipring_model::bucket::QuorumMode;
+use slipring_model::bucket::{QuorumMode, ReadMode};
 use slipring_model::{BucketPolicy, BucketSpec, NodeId, copies, limits};
 use slipring_node::security::{TlsFiles, read_small_text};
 use slipring_node::{
@@ -188,6 +188,18 @@ impl Settings {
             }
             other => bail!(SettingError::of_value("default_quorum", other, "must be strict or sloppy")),
         }
+    }
+
+    /// Gives the policy of the bucket `default` leases, if they are set.
+    pub(crate) fn with_reads(&self, policy: BucketPolicy) -> anyhow::Result<BucketPolicy> {
+        if !self.lease_reads {
+            return Ok(policy);
+        }
+        if !policy.is_strong() {
+            let problem = "needs strong databases: add profile = redis, or default_preset = strong";
+            bail!(SettingError::of_value("lease_reads", "true", problem));
+        }
+        Ok(policy.spec().with_reads(ReadMode::Lease).try_into()?)
     }
 
     /// The copies of the bucket `cache`, if they are set and this node founds the cluster.

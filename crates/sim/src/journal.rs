@@ -82,11 +82,19 @@ pub(crate) struct HostClock {
     jump_ms: AtomicI64,
     /// Milliseconds gained in a second, and since when.
     drift: Mutex<(i64, u64)>,
+    /// The microseconds that earlier drifts have added to the uptime.
+    gained_us: AtomicI64,
 }
 
 impl HostClock {
     pub(crate) fn new(journal: Arc<Journal>) -> Self {
-        Self { journal, skew_ms: AtomicI64::new(0), jump_ms: AtomicI64::new(0), drift: Mutex::default() }
+        Self {
+            journal,
+            skew_ms: AtomicI64::new(0),
+            jump_ms: AtomicI64::new(0),
+            drift: Mutex::default(),
+            gained_us: AtomicI64::new(0),
+        }
     }
 
     /// Sets the clock this far ahead of true time, or behind it when negative.
@@ -106,16 +114,26 @@ impl HostClock {
 
     /// Lets the clock gain this many milliseconds in a second from now on, or lose them when negative.
     pub(crate) fn set_drift(&self, ms_per_s: i64) {
+        self.gained_us.fetch_add(self.drifted_us(), Ordering::Relaxed);
         *self.drift.lock() = (ms_per_s, self.journal.now_ms());
+    }
+
+    fn drifted_us(&self) -> i64 {
+        let (ms_per_s, since) = *self.drift.lock();
+        ms_per_s * (self.journal.now_ms().saturating_sub(since) as i64)
     }
 }
 
 impl Clock for HostClock {
     fn wall_ms(&self) -> u64 {
         let now = self.journal.now_ms();
-        let (ms_per_s, since) = *self.drift.lock();
-        let drifted = ms_per_s * (now.saturating_sub(since) as i64) / 1_000;
+        let drifted = self.drifted_us() / 1_000;
         let off_ms = self.skew_ms.load(Ordering::Relaxed) + self.jump_ms.load(Ordering::Relaxed);
         (EPOCH_MS + now).saturating_add_signed(off_ms + drifted)
+    }
+
+    fn uptime_us(&self) -> u64 {
+        let gained_us = self.gained_us.load(Ordering::Relaxed) + self.drifted_us();
+        (self.journal.now_ms() * 1_000).saturating_add_signed(gained_us)
     }
 }

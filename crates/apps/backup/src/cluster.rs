@@ -117,8 +117,7 @@ impl<'s> Session<'s> {
     }
 
     pub(crate) fn catalogue(&mut self) -> Result<Catalogue, Error> {
-        let catalogue: Catalogue =
-            serde_json::from_str(&self.ask::<String>(&Step::Catalogue)?).map_err(|_| foreign())?;
+        let catalogue = Catalogue::from_json(&self.ask::<String>(&Step::Catalogue)?).ok_or_else(foreign)?;
         self.epoch = self.epoch.max(catalogue.epoch);
         Ok(catalogue)
     }

@@ -8,6 +8,7 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_accounts::{Right, check, current_caller};
+use slipring_model::bucket::ReadMode;
 use slipring_model::{BucketId, Error, ErrorKind, KeyEvents, Position};
 use slipring_raft_host::{LogHold, LogMark};
 use slipring_requests::Region;
@@ -137,6 +138,45 @@ pub struct Catalogue {
     pub history: BucketHistory,
 }
 
+/// A catalogue as it travels. Release 0.1.3 refuses a policy with leases, but ignores a further field.
+#[derive(Serialize)]
+struct Sent {
+    #[serde(flatten)]
+    catalogue: Catalogue,
+    with_leases: Vec<BucketId>,
+}
+
+/// The further field of [`Sent`]. It is read apart, because a flattened struct cannot read numbers as the keys of maps.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Leases {
+    with_leases: Vec<BucketId>,
+}
+
+impl Catalogue {
+    /// Reads the answer to [`Step::Catalogue`].
+    #[must_use]
+    pub fn from_json(json: &str) -> Option<Self> {
+        let mut catalogue: Self = serde_json::from_str(json).ok()?;
+        for bucket in serde_json::from_str::<Leases>(json).ok()?.with_leases {
+            let policy = &mut catalogue.buckets.get_mut(&bucket)?.policy;
+            *policy = policy.spec().with_reads(ReadMode::Lease).try_into().ok()?;
+        }
+        Some(catalogue)
+    }
+
+    fn into_json(mut self) -> Result<String, Error> {
+        let mut with_leases = Vec::new();
+        for (bucket, BucketEntry { policy, .. }) in &mut self.buckets {
+            if policy.reads() == ReadMode::Lease {
+                *policy = policy.spec().with_reads(ReadMode::Quorum).try_into()?;
+                with_leases.push(*bucket);
+            }
+        }
+        Ok(serde_json::to_string(&Sent { catalogue: self, with_leases }).expect("plain data"))
+    }
+}
+
 impl Internals<'_> {
     /// Takes one step. The question is an epoch that this node must have, and a [`Step`].
     ///
@@ -181,9 +221,7 @@ impl Node {
             self.reach(epoch).await?;
             let (quorum, shards) = (self.running.repair.backup(), &self.running.shards);
             Ok(match step {
-                Step::Catalogue => {
-                    encode(&serde_json::to_string(&self.catalogue().await?).expect("plain data"))
-                }
+                Step::Catalogue => encode(&self.catalogue().await?.into_json()?),
                 Step::Page(bucket, from) => encode(&quorum.page(self.existing(bucket)?, from).await?),
                 Step::Mark(bucket, shard) => {
                     let now_ms = self.wall_ms();

@@ -1,7 +1,8 @@
 //! Changes of the layout that clients ask for: each goes to the audit log, and with its author to the history.
 
 use slipring_accounts::{AUDIT, DEFAULT_USER, current_caller};
-use slipring_model::{ClusterId, Error, Feature};
+use slipring_model::bucket::ReadMode;
+use slipring_model::{BucketId, ClusterId, Error, Feature};
 use slipring_repair::Global;
 use slipring_requests::Routing;
 use slipring_ring::{
@@ -27,6 +28,11 @@ pub(crate) enum Edit {
     FinishUpgrade,
     Stop(StopChange),
     Dismiss(ClusterId),
+    Reads {
+        bucket: BucketId,
+        reads: ReadMode,
+        expected_epoch: Option<u64>,
+    },
 }
 
 impl Edit {
@@ -50,6 +56,7 @@ impl Edit {
             | Self::Rewind(_)
             | Self::FinishUpgrade
             | Self::Stop(_)
+            | Self::Reads { .. }
             | Self::Dismiss(_) => false,
         }
     }
@@ -84,6 +91,9 @@ impl Edit {
             }
             Self::Stop(change) => return Proposal::Amendment(Amendment::Stop { change, author }),
             Self::Dismiss(rival) => return Proposal::Amendment(Amendment::Dismiss { rival, author }),
+            Self::Reads { bucket, reads, expected_epoch } => {
+                return Proposal::Amendment(Amendment::SetReads { bucket, reads, expected_epoch, author });
+            }
             Self::Command { command, number } => (command, number),
         };
         if let Some(author) = author {
@@ -145,6 +155,10 @@ impl Edit {
             }
             Self::Stop(StopChange::Release(node)) => format!("release the stop of node {}", node.short()),
             Self::Dismiss(rival) => format!("dismiss the cluster {}", rival.short()),
+            Self::Reads { bucket, reads, .. } => {
+                let mode = if *reads == ReadMode::Lease { "lease" } else { "quorum" };
+                format!("reads of bucket {}: {mode}", layout.databases().number_of(*bucket))
+            }
             Self::Conversion(_) => "cancel the conversion of a bucket".to_owned(),
             Self::Labels(LabelChange::Open(number)) => format!("create the bucket of database {number}"),
             Self::Labels(LabelChange::Reserve(count)) => format!("reserve {count} databases"),

@@ -3,6 +3,13 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
+use rustix::time::{ClockId, clock_gettime};
+
+/// The monotonic clock of Linux stands still during a suspend.
+#[cfg(target_os = "linux")]
+const UPTIME: ClockId = ClockId::Boottime;
+#[cfg(not(target_os = "linux"))]
+const UPTIME: ClockId = ClockId::Monotonic;
 
 /// This node's wall clock. Only the comparison of clocks reads it. Requests use the agreed time.
 pub trait Clock: Send + Sync + 'static {
@@ -12,6 +19,12 @@ pub trait Clock: Send + Sync + 'static {
     /// Microseconds since the Unix epoch, as precise as the clock allows.
     fn wall_us(&self) -> u64 {
         self.wall_ms().saturating_mul(1_000)
+    }
+
+    /// Microseconds on a clock that never steps, and that runs while the machine is suspended. Leader leases use it.
+    fn uptime_us(&self) -> u64 {
+        let time = clock_gettime(UPTIME);
+        time.tv_sec.unsigned_abs() * 1_000_000 + time.tv_nsec.unsigned_abs() / 1_000
     }
 }
 

@@ -64,6 +64,12 @@ impl AgreedTime {
         Moment::default().after(self.began.elapsed())
     }
 
+    /// As [`Self::now`], but it begins with the machine, and runs during a suspend.
+    #[must_use]
+    pub fn uptime(&self) -> Moment {
+        Moment(self.clock.uptime_us())
+    }
+
     /// Whether [`Self::now`] is before a deadline. This takes half as many instructions as that comparison.
     #[must_use]
     #[inline]

@@ -9,6 +9,8 @@ pub(crate) struct Metrics {
     pub(crate) elections: Counter,
     pub(crate) entries: Counter,
     pub(crate) entry_bytes: Counter,
+    pub(crate) read_rounds: Counter,
+    pub(crate) lease_reads: Counter,
     pub(crate) write_stalls: Counter,
     pub(crate) repeats: Counter,
     pub(crate) repeats_found: Counter,
@@ -35,6 +37,12 @@ impl Metrics {
             ("shard_elections", "Times that this node began to lead a shard", &all.elections),
             ("shard_entries", "Entries with changes that this node made as a leader", &all.entries),
             ("shard_entry_bytes", "Bytes of the changes and receipts in these entries", &all.entry_bytes),
+            ("shard_read_rounds", "Times that this node asked a majority to confirm reads", &all.read_rounds),
+            (
+                "shard_lease_reads",
+                "Requests that this node confirmed under a lease instead",
+                &all.lease_reads,
+            ),
             (
                 "shard_write_stalls",
                 "Turns in which writes waited for the removal of deleted or expired data",

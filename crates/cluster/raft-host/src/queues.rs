@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
+use std::time::Duration;
 
 use bytes::Bytes;
 use slipring_model::{Error, Moment, NodeId};
@@ -14,6 +15,11 @@ use slipring_raft::{EntryId, Envelope, Sleep};
 
 use crate::job::{Answers, Job, PeerJob};
 use crate::message::{Body, Doubt, Sum};
+
+/// A round may begin so long after one that is still under way. Where a round trip is shorter, more reads share each round.
+pub(crate) const ROUND_SPACING: Duration = Duration::from_millis(1);
+/// The most rounds that are under way for reads, and for writes that have changed nothing.
+const ROUNDS_MAX: usize = 32;
 
 /// A leader that has applied all earlier terms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,8 +54,8 @@ pub(crate) struct Sent {
 pub(crate) enum Proof {
     /// This entry is applied.
     Entry(EntryId),
-    /// They have changed nothing, and this round of the current term is confirmed.
-    ReadIndex { round: u64, is_of_reads: bool },
+    /// They have changed nothing, and this round of the current term is confirmed. Under a lease, it is already.
+    ReadIndex { round: u64, is_of_reads: bool, began: Moment },
 }
 
 /// The message that the timer sends for a replica during a long step.
@@ -198,6 +204,22 @@ impl Queues {
                 .collect();
             self.put_back(reads.into_iter());
         }
+    }
+
+    /// The moment from which the waiting reads, or else the writes, may run. `None` if they must wait for the end of a round.
+    pub(crate) fn next_round(&self, of_reads: bool) -> Option<Moment> {
+        let under_way = self.ran.iter().filter_map(|(proof, _)| match proof {
+            Proof::ReadIndex { is_of_reads, began, .. } if *is_of_reads == of_reads => Some(*began),
+            _ => None,
+        });
+        let next = under_way.clone().max().map_or(Moment(0), |began| began.after(ROUND_SPACING));
+        (under_way.count() < ROUNDS_MAX).then_some(next)
+    }
+
+    /// Whether jobs wait only for [`ROUND_SPACING`] at this moment.
+    pub(crate) fn awaits_spacing(&self, now: Moment) -> bool {
+        let is_early = |of_reads| self.next_round(of_reads).is_some_and(|next| now < next);
+        !self.reads.is_empty() && is_early(true) || !self.writes.is_empty() && is_early(false)
     }
 
     /// Removes the jobs with a proof.

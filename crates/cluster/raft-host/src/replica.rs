@@ -27,6 +27,7 @@ use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
 
+use slipring_model::bucket::ReadMode;
 use slipring_model::{Error, NodeId, PartitionId, Position, Room};
 use slipring_raft::{Aim, Effect, Entry, Envelope, Health, Input, Message, Raft};
 use slipring_replica::{Bucket, BucketView, View};
@@ -91,6 +92,7 @@ pub(crate) struct Replica {
     /// The epoch of the layout that the machine aims at.
     epoch: u64,
     target: Vec<NodeId>,
+    uses_leases: bool,
     leading: Option<Leading>,
     /// The first long request of the current step.
     long_run: Option<long_run::Start>,
@@ -105,6 +107,8 @@ pub(crate) struct Stepped {
     pub(crate) sync: Option<SyncKind>,
     pub(crate) has_more: bool,
     pub(crate) are_notices_paused: bool,
+    /// Whether jobs wait for the spacing between two rounds.
+    pub(crate) awaits_spacing: bool,
 }
 
 /// Whether a sync also waits for the mark of the WAL.
@@ -155,6 +159,8 @@ impl Replica {
             self.aim(ctx);
         }
         let events = ctx.shard.queues.lock().events.replace(Vec::new()).unwrap_or_default();
+        // A promise must count from after the arrival of its request.
+        self.raft.set_uptime(ctx.local.peering.time.uptime());
         let has_ticked = events.iter().any(|event| matches!(event, Event::Tick));
         match ctx.local.peering.may_serve() {
             true => events.into_iter().for_each(|event| self.handle(ctx, event)),
@@ -171,7 +177,8 @@ impl Replica {
         self.answer_confirmed(ctx, &mut answers);
         answers.send();
         let pauses = self.raft.applied().0 != applied_before && self.gains_from_pause(ctx);
-        has_more |= pauses || self.run_jobs(ctx, &mut answers);
+        let now = ctx.local.now();
+        has_more |= pauses || self.run_jobs(ctx, now, &mut answers);
         self.raft.flush(&mut self.effects);
         // The store may block this thread while other shards run their requests.
         self.count_memory();
@@ -186,6 +193,7 @@ impl Replica {
             sync: self.raft.begin_sync().then_some(kind),
             has_more,
             are_notices_paused: self.raft.are_commit_notices_paused(),
+            awaits_spacing: self.leading.is_some() && ctx.shard.queues.lock().awaits_spacing(now),
         })
     }
 
@@ -274,6 +282,8 @@ impl Replica {
         let (layout, id) = (&ctx.view.layout, ctx.shard.id);
         let Some(holders) = layout.shard_holders(id.bucket, id.number) else { return };
         self.epoch = layout.epoch();
+        self.uses_leases =
+            layout.buckets().get(&id.bucket).is_some_and(|entry| entry.policy.reads() == ReadMode::Lease);
         self.target = holders.target().iter().map(|replica| replica.node).collect();
         let voters = self.raft.log().voters();
         // A voter that the layout does not know was removed, unless the voters are newer than the layout.

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use crate::generations::{Note, Stage};
 use crate::poll;
-use crate::queues::Event;
+use crate::queues::{Event, ROUND_SPACING};
 use crate::replica::{Replica, ReplicaContext, Stepped, SyncKind, salvage_entries};
 use crate::shard::{Report, Shard, Slot};
 use crate::store::{Applied, State, Store};
@@ -160,7 +160,13 @@ fn open(shard: &Shard, generation: u64) -> Result<(), Error> {
 async fn serve(shard: &Shard) -> Result<(), Error> {
     let (mut syncing, mut is_synced) = (None, false);
     let mut notice_pause = None;
-    while let Some(Stepped { sync: kind, has_more, are_notices_paused }) = step(shard, is_synced)? {
+    let mut spacing = None;
+    while let Some(Stepped { sync: kind, has_more, are_notices_paused, awaits_spacing }) =
+        step(shard, is_synced)?
+    {
+        if awaits_spacing && spacing.is_none() {
+            spacing = Some(Box::pin(tokio::time::sleep(ROUND_SPACING)));
+        }
         if are_notices_paused && notice_pause.is_none() {
             notice_pause = Some(Box::pin(tokio::time::sleep(NOTICE_PAUSE)));
         }
@@ -177,6 +183,10 @@ async fn serve(shard: &Shard) -> Result<(), Error> {
             Some(()) = OptionFuture::from(notice_pause.as_mut()) => {
                 notice_pause = None;
                 shard.post(Event::NoticePauseEnded);
+                false
+            }
+            Some(()) = OptionFuture::from(spacing.as_mut()) => {
+                spacing = None;
                 false
             }
             () = shard.wake_replica.notified() => false,

@@ -171,6 +171,9 @@ settings! {
         /// The quorum of the bucket default in a new cluster: strict, or sloppy, so that other nodes accept writes for absent
         /// replicas. sloppy needs default_preset = durable. Counts only on the node that founds the cluster.
         default_quorum: String = "strict".to_owned(), WORD, "SLIPRING_DEFAULT_QUORUM";
+        /// Give the strong databases of a new cluster leader leases, so that reads need no round trip. The rates of the nodes'
+        /// clocks must differ by less than a tenth. Counts only on the node that founds the cluster.
+        lease_reads: bool = false, SWITCH, "SLIPRING_LEASE_READS";
         /// The copies of each key in the bucket cache of a new cluster: 1 to 7, or all. By default 2. Counts only on the node that
         /// founds the cluster.
         cache_replicas: String = String::new(), WORD, "SLIPRING_CACHE_REPLICAS";

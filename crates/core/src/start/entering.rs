@@ -38,12 +38,11 @@ pub(super) fn configured(
         .background_cap(settings.background_cap())
         .expect(settings.expect.0)
         .found(settings.found);
-    builder = match parts.default_policy {
-        Some(policy) if !settings.is_set("default_preset") && !settings.is_set("default_quorum") => {
-            builder.default_policy(policy)
-        }
-        _ => builder.default_policy(settings.default_policy()?),
+    let policy = match parts.default_policy {
+        Some(policy) if !settings.is_set("default_preset") && !settings.is_set("default_quorum") => policy,
+        _ => settings.default_policy()?,
     };
+    builder = builder.default_policy(settings.with_reads(policy)?);
     builder = slipring_apps::install(builder);
     #[cfg(feature = "blobs")]
     {

@@ -6,7 +6,7 @@ use axum::response::{IntoResponse, Json};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use slipring_model::{BucketId, BucketName, BucketPolicy};
-use slipring_node::{BucketLabels, Force, Node};
+use slipring_node::{BucketLabels, Force, Internals, Node};
 use slipring_ring::{BucketEntry, Changes, Command, Layout, Spread};
 
 use super::failure::Failure;
@@ -28,12 +28,14 @@ struct Creation {
     number: Option<u32>,
     /// Fields that differ from the preset: service (an application that the node runs), replicas, read_acks,
     /// write_acks, on_conflict, engine, durability, ttl_ms, on_full (refuse or evict), max_bytes, consistency, shards,
-    /// scope, quorum. With quorum = sloppy, other nodes stand in for absent replicas.
+    /// scope, quorum, reads. With quorum = sloppy, other nodes stand in for absent replicas. With reads = lease, the leaders of a
+    /// strong bucket answer reads without a round trip.
     /// With on_conflict = merge, the service resolves concurrent writes. All clusters of a federation have a
     /// global bucket. A strong bucket is linearizable; it has one shard by default, and a transaction stays in one
     /// shard. Responses have consistency, shards and scope only for strong or global buckets.
     /// `{ properties = { on_conflict.enum = ["latest", "siblings", "merge"], scope.enum = ["local", "global"],
-    /// quorum.enum = ["strict", "sloppy"], consistency.enum = ["quorum", "strong"], shards.enum = [1, 2, 4, 8, 16, 32, 64] } }`
+    /// quorum.enum = ["strict", "sloppy"], reads.enum = ["quorum", "lease"],
+    /// consistency.enum = ["quorum", "strong"], shards.enum = [1, 2, 4, 8, 16, 32, 64] } }`
     #[serde(default)]
     policy: serde_json::Map<String, Value>,
 }
@@ -41,7 +43,7 @@ struct Creation {
 /// The request for a change of a bucket. `{ properties = { max_bytes = { type = ["integer", "string", "null"],
 /// description = "The memory of a cache on each node, such as \"1GB\". Null lifts the limit" }, replicas = {
 /// type = ["integer", "string"], minimum = 1, maximum = 7, description = "A number, or \"all\" for a copy on each node"
-/// } } }`
+/// }, reads = { enum = ["quorum", "lease"], description = "How a strong bucket confirms its reads" } } }`
 #[derive(Deserialize)]
 struct Modification {
     /// Reject the change if the layout has another epoch.
@@ -163,7 +165,7 @@ pub(super) async fn create(
     Ok((StatusCode::CREATED, Json(CreatedBucket { name, number, policy })))
 }
 
-/// Changes the number of copies of a bucket, so that data begins to move, or the memory of a cache.
+/// Changes the number of copies of a bucket, so that data begins to move, the memory of a cache, or the reads of a strong bucket.
 ///
 /// # Operation
 /// - Tag: Buckets
@@ -191,12 +193,22 @@ pub(super) async fn change(
     let after = policy.spec();
     let replicas = policy.replicas;
     let max_bytes = after.max_bytes();
-    if is_empty || after != before.clone().with_replicas(after.replicas()).with_max_bytes(max_bytes) {
+    let reads = after.reads();
+    if is_empty
+        || after != before.clone().with_replicas(after.replicas()).with_max_bytes(max_bytes).with_reads(reads)
+    {
         return Err(Failure::invalid(
-            "only replicas and max_bytes can change; for another policy, run `slipring bucket convert` or create another bucket; nothing was changed",
+            "only replicas and max_bytes can change, and the reads of a strong bucket; for another policy, run `slipring bucket convert` or create another bucket; nothing was changed",
         ));
     }
-    if max_bytes == before.max_bytes() {
+    if reads != before.reads() {
+        if replicas != entry.policy.replicas {
+            return Err(Failure::invalid(
+                "change replicas and reads one after the other; nothing was changed",
+            ));
+        }
+        Internals::of(&node).set_reads(bucket, reads, epoch).await?;
+    } else if max_bytes == before.max_bytes() {
         if has_copies {
             let spreads = vec![Spread { bucket, replicas }];
             node.change(Changes { nodes: Vec::new(), spreads }, epoch, force(is_forced)).await?;

@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits;
 pub use policy::BucketPolicy;
-pub use spec::{BucketScope, BucketSpec, ConflictResolution, QuorumMode, ReplicaCount, Replication};
+pub use spec::{
+    BucketScope, BucketSpec, ConflictResolution, QuorumMode, ReadMode, ReplicaCount, Replication,
+};
 
 /// A bucket's id, given once and never used again. It is also its number for `SELECT`, unless the cluster has reserved, chosen or
 /// swapped database numbers.
@@ -124,8 +126,8 @@ mod tests {
 
     /// A preset with some changed settings. Their numbers include the marks of a policy.
     fn specs() -> impl Strategy<Value = BucketSpec> {
-        let number = || select(vec![0, 1, 2, 3, 64, 129, ON_ALL_NODES]);
-        let changes = prop::collection::vec((0..8, number(), number()), 0..4);
+        let number = || select(vec![0, 1, 2, 3, 8, 64, 129, ON_ALL_NODES]);
+        let changes = prop::collection::vec((0..9, number(), number()), 0..4);
         (select(vec!["durable", "cache", "everywhere", "strong"]), changes).prop_map(|(name, changes)| {
             let mut spec = BucketSpec::preset(name).expect("a preset");
             for (setting, first, second) in changes {
@@ -140,6 +142,7 @@ mod tests {
                     4 => spec.with_scope(BucketScope::Global),
                     5 => spec.with_resolution(ConflictResolution::Merge),
                     6 => spec.with_quorum_mode(QuorumMode::Sloppy),
+                    7 => spec.with_reads(ReadMode::Lease),
                     _ => spec.with_resolution(ConflictResolution::Siblings),
                 };
             }

@@ -34,6 +34,8 @@ pub enum Feature {
     SearchesInTransactions,
     /// The layout lists the services of each member, and places buckets by them.
     Services,
+    /// The leaders of a strong bucket answer reads under a lease.
+    Leases,
 }
 
 impl Feature {
@@ -52,6 +54,7 @@ impl Feature {
             | Self::ConversionPauses
             | Self::Formation
             | Self::Services
+            | Self::Leases
             | Self::SloppyDeletions
             | Self::SearchesInTransactions
             | Self::Reconciler => 14,

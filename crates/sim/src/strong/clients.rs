@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use slipring_model::BucketPolicy;
+use slipring_model::bucket::ReadMode;
 use slipring_node::Builder;
 
 use super::aborts::Aborts;
@@ -30,6 +31,7 @@ const LEASE_MS: u64 = 2_000;
 pub(super) struct Clients {
     shards: u8,
     has_short_log: bool,
+    pub(super) reads: ReadMode,
     pub(super) accounts: Accounts,
     pub(super) aborts: Aborts,
     pub(super) leases: Leases,
@@ -43,6 +45,7 @@ impl Clients {
         Self {
             shards,
             has_short_log: seed % 2 == 1,
+            reads: if seed % 4 >= 2 { ReadMode::Lease } else { ReadMode::Quorum },
             accounts,
             aborts: Aborts::new(true),
             leases: Leases::new(LEASE_MS),
@@ -77,7 +80,8 @@ impl Guest for Clients {
     }
 
     fn policy(&self) -> BucketPolicy {
-        BucketPolicy::strong().with_shards(self.shards)
+        let spec = BucketPolicy::strong().with_shards(self.shards).spec().with_reads(self.reads);
+        spec.try_into().expect("the settings are valid")
     }
 
     fn work(self: Arc<Self>, mut client: GuestClient) -> BoxFuture<'static, ()> {

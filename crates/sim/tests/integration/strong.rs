@@ -44,6 +44,16 @@ fn faults_reach_leaders_logs_and_watchers() {
 }
 
 #[test]
+fn leaders_with_leases_serve_no_stale_read_once_they_are_cut_off_or_frozen() {
+    for plan in [include_str!("../../plans/isolations.json"), include_str!("../../plans/frozen_leaders.json")]
+    {
+        // The bucket of this seed has leases.
+        let report = kept(2, &with_plan(plan, 3));
+        assert!(report.counts.get("leaders elected").is_some_and(|count| *count > 4), "{report}");
+    }
+}
+
+#[test]
 fn survivor_with_an_old_term_is_followed() {
     let report = kept(11, &with_plan(include_str!("../../plans/stale_replica_is_left.json"), 5));
     assert_eq!(report.counts.get("directories lost"), Some(&2));

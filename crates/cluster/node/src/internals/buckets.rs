@@ -1,7 +1,8 @@
 //! Requests of gateways on buckets, and the facts about a bucket by which a gateway chooses their path.
 
 use bytes::Bytes;
-use slipring_model::bucket::Durability;
+use slipring_accounts::{Right, check};
+use slipring_model::bucket::{Durability, ReadMode};
 use slipring_model::{BucketId, Error, Position, record_name};
 use slipring_requests::{CallOptions, ShardLeaders};
 use slipring_ring::{Amendment, Applied, Proposal};
@@ -9,6 +10,7 @@ use slipring_service::{Access, Footprint, Service};
 use slipring_tasks::Boxed;
 
 use super::Internals;
+use crate::history::Edit;
 
 impl<'n> Internals<'n> {
     /// As [`Node::call_shared`](crate::Node::call_shared). `ttl_start_ms` is the time to which a TTL was added for the deadline in the request. A strong
@@ -146,6 +148,19 @@ impl<'n> Internals<'n> {
                 return Ok(());
             }
             Err(Error::unavailable("some nodes have an old layout; try again, and see `slipring status`"))
+        })
+    }
+
+    /// Sets how a strong bucket confirms its reads. It has the errors of [`Node::propose`](crate::Node::propose).
+    pub fn set_reads(
+        self,
+        bucket: BucketId,
+        reads: ReadMode,
+        expected_epoch: Option<u64>,
+    ) -> Boxed<'n, Result<(), Error>> {
+        Boxed::new(async move {
+            check(Right::Manage, None, &[], &[])?;
+            self.node.commit_edit(Edit::Reads { bucket, reads, expected_epoch }).await.map(drop)
         })
     }
 

@@ -46,6 +46,9 @@ impl Replica {
         if is_damaged {
             raft.skip_damage(0);
         }
+        // The layout does not tell whether the bucket had leases a moment ago.
+        raft.set_uptime(ctx.local.peering.time.uptime());
+        raft.assume_promise();
         let recovery = store.recovery(disk)?;
         // The engine knows the buckets of its last torn tail only. A doubt from an earlier one remains.
         let is_spared = disk.torn_tails().checked_sub(1) == Some(recovery.settled_tails)
@@ -78,6 +81,7 @@ impl Replica {
             long_run: None,
             epoch: 0,
             target: Vec::new(),
+            uses_leases: false,
             leading: None,
             own_splices: None,
             heard_time: None,

@@ -3,7 +3,8 @@
 //! A proposal begins only when the last entry is applied. So each entry is computed on the state after its predecessor, and the jobs
 //! that arrive during one sync share the next one.
 //!
-//! Invariant: a job is answered after its entry is applied. If it has none, it is answered after a round that began after its run.
+//! Invariant: a job is answered after its entry is applied. If it has none, it is answered after a round that began after its run,
+//! or under a lease that was still valid after its run.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -80,7 +81,12 @@ impl Replica {
     }
 
     /// Returns whether more jobs can run at once.
-    pub(super) fn run_jobs(&mut self, ctx: &ReplicaContext<'_>, answers: &mut Answers<'_>) -> bool {
+    pub(super) fn run_jobs(
+        &mut self,
+        ctx: &ReplicaContext<'_>,
+        now: Moment,
+        answers: &mut Answers<'_>,
+    ) -> bool {
         if !self.steer_clock(ctx) {
             return false;
         }
@@ -89,11 +95,7 @@ impl Replica {
         if queues.leader != Some(Leader { node: ctx.local.me, term: leading.term }) {
             return false;
         }
-        let is_free = |wanted| {
-            !queues.ran.iter().any(
-                |(proof, _)| matches!(proof, Proof::ReadIndex { is_of_reads, .. } if *is_of_reads == wanted),
-            )
-        };
+        let is_free = |of_reads| queues.next_round(of_reads).is_some_and(|next| next <= now);
         let (may_read, may_write) = (is_free(true), is_free(false) && self.raft.accepts_changes());
         let may_write = may_write && self.readers_admit(ctx, &queues.writes);
         // A step can take long. A job that has arrived meanwhile may rely on a later layout, such as the end of a restore.
@@ -183,7 +185,11 @@ impl Replica {
         self.leading.iter_mut().for_each(|leading| leading.wake_for(ctx, &mut proposed));
         let must_log_lag = !is_of_reads && self.must_log_lag(ctx, context.now_ms);
         let proof = if proposed.changes.is_empty() && !must_log_lag {
-            (!batch.done.is_empty()).then(|| Proof::ReadIndex { round: self.raft.begin_round(), is_of_reads })
+            (!batch.done.is_empty()).then(|| Proof::ReadIndex {
+                round: self.round_for(ctx, &batch.done),
+                is_of_reads,
+                began: batch.began,
+            })
         } else {
             let mut lag = Vec::new();
             if let Some(leading) = &mut self.leading {
@@ -207,6 +213,27 @@ impl Replica {
         queues.parked.extend(batch.parked);
         queues.put_back(batch.waiting.into_iter());
         batch.later.into_iter().rev().for_each(|job| queues.writes.push_front(job));
+    }
+
+    /// The round that confirms jobs that have just run, and have changed nothing.
+    fn round_for(&mut self, ctx: &ReplicaContext<'_>, jobs: &[Job]) -> u64 {
+        // A fence relies on its barrier to show that a majority accepts this leader's layout. A lease may be older than the fence.
+        let is_barrier = |job: &Job| matches!(job.task, Task::Admin { task: AdminTask::Barrier, .. });
+        if self.uses_leases && !jobs.iter().any(is_barrier) {
+            // The process may have been paused during the run, so only a later reading counts.
+            self.raft.set_uptime(ctx.local.peering.time.uptime());
+            self.raft.renew_lease(&mut self.effects);
+            if self.raft.holds_lease() {
+                ctx.shard
+                    .host
+                    .metrics
+                    .lease_reads
+                    .inc_by(jobs.iter().map(|job| job.task.attempted() as u64).sum());
+                return self.raft.confirmed();
+            }
+        }
+        ctx.shard.host.metrics.read_rounds.inc();
+        self.raft.begin_round()
     }
 
     fn append(

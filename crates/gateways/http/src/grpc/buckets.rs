@@ -3,8 +3,8 @@
 use std::num::NonZeroU64;
 
 use slipring_model::bucket::{
-    BucketScope, ConflictResolution, Durability, EngineKind, OnConflict, OnFull, QuorumMode, ReplicaCount,
-    Replication,
+    BucketScope, ConflictResolution, Durability, EngineKind, OnConflict, OnFull, QuorumMode, ReadMode,
+    ReplicaCount, Replication,
 };
 use slipring_model::{BucketName, BucketPolicy, limits};
 use slipring_node::{Force, Node};
@@ -133,6 +133,7 @@ pub(super) fn described(number: u32, name: String, policy: &BucketPolicy) -> v1:
         shards: policy.shards().map(u32::from),
         scope: if policy.is_global() { v1::Scope::Global } else { v1::Scope::Local }.into(),
         sloppy_quorum: policy.is_sloppy().then_some(true),
+        lease_reads: (policy.reads() == ReadMode::Lease).then_some(true),
     };
     v1::Bucket { number, name, policy: Some(policy) }
 }
@@ -203,6 +204,7 @@ fn policy_of(preset: BucketPolicy, request: v1::BucketPolicy) -> Result<BucketPo
         .with_resolution(resolution)
         .with_scope(scope)
         .with_quorum_mode(if is_sloppy { QuorumMode::Sloppy } else { QuorumMode::Strict })
+        .with_reads(if request.lease_reads == Some(true) { ReadMode::Lease } else { ReadMode::Quorum })
         .with_engine(engine)
         .with_durability(durability)
         .with_ttl_ms(ttl_ms)

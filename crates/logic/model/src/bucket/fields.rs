@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     BucketPolicy, BucketScope, ConflictResolution, Durability, EngineKind, OnConflict, OnFull, QuorumMode,
+    ReadMode,
 };
 use crate::copies;
 
@@ -43,6 +44,8 @@ pub(super) struct Fields {
     scope: BucketScope,
     #[serde(default, skip_serializing_if = "is_default")]
     quorum: QuorumMode,
+    #[serde(default, skip_serializing_if = "is_default")]
+    reads: ReadMode,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -55,6 +58,7 @@ impl From<BucketPolicy> for Fields {
         Self {
             scope: if policy.is_global() { BucketScope::Global } else { BucketScope::Local },
             quorum: policy.quorum_mode(),
+            reads: policy.reads(),
             on_conflict: policy.resolution(),
             max_bytes: policy.cache_bytes(),
             service: policy.service,
@@ -101,6 +105,6 @@ impl TryFrom<Fields> for BucketPolicy {
             fields.scope == BucketScope::Global,
             fields.on_conflict == ConflictResolution::Merge,
         )?;
-        policy.with_quorum_mode(fields.quorum)?.with_consistency(shards)
+        policy.with_quorum_mode(fields.quorum)?.with_consistency(shards)?.with_reads(fields.reads)
     }
 }

@@ -9,25 +9,26 @@ use std::num::NonZeroU64;
 use serde::{Deserialize, Serialize};
 
 use super::fields::Fields;
-use super::spec::{ACKS_RANGE, NEEDS_EVICTION};
+use super::spec::{ACKS_RANGE, NEEDS_EVICTION, NEEDS_LEADER};
 use super::{
     BucketScope, BucketSpec, ConflictResolution, Durability, EngineKind, OnConflict, OnFull, QuorumMode,
-    ReplicaCount, Replication,
+    ReadMode, ReplicaCount, Replication,
 };
 use crate::{Error, ErrorKind, Quorum};
 
 /// A strong policy has `read_acks` of zero, and its shards with this bit as `write_acks`.
 const SHARDS_MARK: u8 = 0x80;
-/// A global, merging or sloppy policy has these bits in `max_bytes`, and one bit for each choice.
+/// A policy that is global, merges, is sloppy or has leases has these bits in `max_bytes`, and one bit for each choice.
 const MARKS: u64 = !0xff;
 const GLOBAL: u64 = 1;
 const MERGES: u64 = 2;
 const SLOPPY: u64 = 4;
+const LEASE: u64 = 8;
 
-/// The promises of a bucket. Only the number of copies and `max_bytes` change during the life of a bucket.
+/// The promises of a bucket. Only the number of copies, `max_bytes` and the [`ReadMode`] change during the life of a bucket.
 ///
 /// Prefer to build a [`BucketSpec`] and convert it. If you overwrite both acknowledgements of a strong policy, it becomes a
-/// quorum policy. If you overwrite `max_bytes`, a policy is no longer global, merging or sloppy.
+/// quorum policy. If you overwrite `max_bytes`, a policy is no longer global, merging or sloppy, and has no leases.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Fields", into = "Fields")]
 pub struct BucketPolicy {
@@ -194,6 +195,22 @@ impl BucketPolicy {
         }
     }
 
+    /// How a strong bucket confirms its reads.
+    #[must_use]
+    pub fn reads(&self) -> ReadMode {
+        if self.marks() & LEASE == 0 { ReadMode::Quorum } else { ReadMode::Lease }
+    }
+
+    /// Completes a policy with the reads that a user has written.
+    pub(super) fn with_reads(self, reads: ReadMode) -> Result<Self, &'static str> {
+        match reads {
+            ReadMode::Quorum => Ok(self),
+            ReadMode::Lease if !self.is_strong() => Err(NEEDS_LEADER),
+            ReadMode::Lease if self.cache_bytes().is_some() => Err(NEEDS_EVICTION),
+            ReadMode::Lease => Ok(self.marked(LEASE)),
+        }
+    }
+
     /// `max_bytes` as a user would write it.
     #[must_use]
     pub fn cache_bytes(&self) -> Option<NonZeroU64> {
@@ -203,7 +220,7 @@ impl BucketPolicy {
     #[inline]
     fn marks(&self) -> u64 {
         let marks = self.max_bytes.and_then(|bytes| bytes.get().checked_sub(MARKS));
-        marks.filter(|marks| *marks <= GLOBAL | MERGES | SLOPPY).unwrap_or(0)
+        marks.filter(|marks| *marks <= GLOBAL | MERGES | SLOPPY | LEASE).unwrap_or(0)
     }
 
     fn marked(self, mark: u64) -> Self {
@@ -246,6 +263,7 @@ impl BucketPolicy {
             resolution: self.resolution(),
             scope: if self.is_global() { BucketScope::Global } else { BucketScope::Local },
             quorum_mode: self.quorum_mode(),
+            reads: self.reads(),
             engine: self.engine,
             durability: self.durability,
             ttl_ms: self.ttl_ms,
@@ -293,6 +311,7 @@ impl BucketPolicy {
             ConflictResolution::Merge => policy.merging(),
         };
         let policy = if spec.is_sloppy() { policy.marked(SLOPPY) } else { policy };
+        let policy = if spec.reads == ReadMode::Lease { policy.marked(LEASE) } else { policy };
         if spec.is_global() { policy.global() } else { policy }
     }
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Durability, EngineKind, OnFull};
 use crate::copies::{self, ON_ALL_NODES};
-use crate::{Quorum, Versions, limits};
+use crate::{Feature, Quorum, Versions, limits};
 
 /// The first protocol version with strong buckets, global buckets and `on_conflict = merge`.
 const KINDS_LEVEL: u8 = 12;
@@ -16,6 +16,8 @@ const KINDS_LEVEL: u8 = 12;
 const SLOPPY_LEVEL: u8 = 13;
 pub(super) const ACKS_RANGE: &str = "read_acks and write_acks must lie in 1..=replicas";
 pub(super) const NEEDS_EVICTION: &str = "max_bytes needs on_full = evict";
+pub(super) const NEEDS_LEADER: &str =
+    "only a strong bucket has a leader that can hold a lease: use reads = quorum, or the preset strong";
 
 /// The kind of a bucket: how its replicas commit a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,6 +118,18 @@ pub enum QuorumMode {
     Sloppy,
 }
 
+/// How the leader of a shard confirms that a read is current.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum ReadMode {
+    /// It asks a majority, which takes a round trip and depends on no clock.
+    #[default]
+    Quorum,
+    /// It answers at once while it holds a lease. The rates of the nodes' clocks must differ by less than a tenth.
+    Lease,
+}
+
 /// The settings of a bucket. Begin with a preset, and change it with the `with_` methods.
 ///
 /// `try_into` validates the settings, and converts them for a function that takes a [`BucketPolicy`](super::BucketPolicy).
@@ -136,6 +150,7 @@ pub struct BucketSpec {
     pub(super) resolution: ConflictResolution,
     pub(super) scope: BucketScope,
     pub(super) quorum_mode: QuorumMode,
+    pub(super) reads: ReadMode,
     pub(super) engine: EngineKind,
     pub(super) durability: Durability,
     pub(super) ttl_ms: Option<NonZeroU64>,
@@ -154,6 +169,7 @@ impl BucketSpec {
             resolution: ConflictResolution::Latest,
             scope: BucketScope::Local,
             quorum_mode: QuorumMode::Strict,
+            reads: ReadMode::Quorum,
             engine: EngineKind::Disk,
             durability: Durability::Buffered,
             ttl_ms: None,
@@ -239,6 +255,12 @@ impl BucketSpec {
         Self { quorum_mode, ..self }
     }
 
+    /// Sets how a strong bucket confirms its reads.
+    #[must_use]
+    pub fn with_reads(self, reads: ReadMode) -> Self {
+        Self { reads, ..self }
+    }
+
     /// Sets the engine that stores the records.
     #[must_use]
     pub fn with_engine(self, engine: EngineKind) -> Self {
@@ -302,6 +324,12 @@ impl BucketSpec {
     #[inline]
     pub fn scope(&self) -> BucketScope {
         self.scope
+    }
+
+    /// How a strong bucket confirms its reads.
+    #[must_use]
+    pub fn reads(&self) -> ReadMode {
+        self.reads
     }
 
     /// The engine that stores the records.
@@ -392,7 +420,9 @@ impl BucketSpec {
 
     /// The first protocol version with these settings.
     pub(super) fn level(&self) -> u8 {
-        if self.is_sloppy() {
+        if self.reads == ReadMode::Lease {
+            Feature::Leases.level()
+        } else if self.is_sloppy() {
             SLOPPY_LEVEL
         } else if self.is_strong() || self.is_global() || self.resolution == ConflictResolution::Merge {
             KINDS_LEVEL
@@ -419,6 +449,9 @@ impl BucketSpec {
         }
         if self.is_sloppy() {
             self.validate_sloppy()?;
+        }
+        if self.reads == ReadMode::Lease && !self.is_strong() {
+            return Err(NEEDS_LEADER.to_owned());
         }
         match self.on_full {
             OnFull::Evict => self.validate_cache()?,

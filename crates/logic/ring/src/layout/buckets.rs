@@ -1,9 +1,9 @@
-//! The commands that create, resize and delete buckets.
+//! The commands that create, change and delete buckets.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 
-use slipring_model::bucket::OnFull;
+use slipring_model::bucket::{OnFull, ReadMode};
 use slipring_model::{BucketId, BucketName, BucketPolicy, limits};
 
 use super::{Applied, BucketEntry, HIDDEN_DATABASE, Layout, Refused, StandIns, TableId};
@@ -115,6 +115,27 @@ impl Layout {
             }
             let resized = BucketPolicy::try_from(policy.spec().with_max_bytes(max_bytes));
             *policy = resized.map_err(|error| Refused::Impossible(error.message.to_string()))?;
+            self.epoch += 1;
+        }
+        Ok(Applied::Changed { epoch: self.epoch })
+    }
+
+    pub(super) fn set_reads(
+        &mut self,
+        bucket: BucketId,
+        reads: ReadMode,
+        expected_epoch: Option<u64>,
+    ) -> Result<Applied, Refused> {
+        // Their switch would replace the bucket by one with the former setting.
+        self.check_not_converting(bucket)?;
+        self.check_not_rewinding(bucket)?;
+        let is_expected = self.check_epoch(expected_epoch);
+        let deleted = || Refused::Impossible("the bucket was deleted".to_owned());
+        let policy = &mut self.buckets.get_mut(&bucket).ok_or_else(deleted)?.policy;
+        if policy.reads() != reads {
+            is_expected?;
+            let changed = BucketPolicy::try_from(policy.spec().with_reads(reads));
+            *policy = changed.map_err(|error| Refused::Impossible(error.message.to_string()))?;
             self.epoch += 1;
         }
         Ok(Applied::Changed { epoch: self.epoch })

@@ -7,6 +7,7 @@ use std::fmt;
 use serde::de::value::{EnumAccessDeserializer, StringDeserializer};
 use serde::de::{DeserializeSeed, EnumAccess, VariantAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
+use slipring_model::bucket::ReadMode;
 use slipring_model::{BucketId, ClusterId, Feature, NodeId};
 
 use super::{
@@ -166,6 +167,18 @@ pub enum Amendment {
         /// The services.
         services: ServiceList,
     },
+    /// Sets how a strong bucket confirms its reads.
+    #[doc(hidden)]
+    SetReads {
+        /// The bucket.
+        bucket: BucketId,
+        /// The new mode.
+        reads: ReadMode,
+        /// The change is refused if the layout has another epoch.
+        expected_epoch: Option<u64>,
+        /// The client that has asked for it.
+        author: Option<Author>,
+    },
 }
 
 impl Proposal {
@@ -187,6 +200,13 @@ impl Proposal {
                 Amendment::Stop { .. } | Amendment::Dismiss { .. } | Amendment::BecomeClone(_),
             ) => Feature::Reconciler.level(),
             Self::Amendment(Amendment::ListServices { .. }) => Feature::Services.level(),
+            Self::Amendment(Amendment::SetReads { .. }) => Feature::Leases.level(),
+            Self::Amendment(
+                Amendment::CreateWithIntents(command) | Amendment::CreateNumbered { command, .. },
+            ) => command.level().max(INTENTS_LEVEL),
+            Self::Amendment(Amendment::Convert {
+                change: ConversionChange::Begin { policy, .. }, ..
+            }) => policy.level().max(INTENTS_LEVEL),
             Self::Amendment(_) => INTENTS_LEVEL,
             Self::Command(command) => command.level(),
         }
@@ -336,6 +356,10 @@ impl Layout {
             }
             Amendment::Dismiss { rival, author } => {
                 return self.change_by(author.as_ref(), |layout| Ok(layout.dismiss(*rival)));
+            }
+            Amendment::SetReads { bucket, reads, expected_epoch, author } => {
+                return self
+                    .change_by(author.as_ref(), |layout| layout.set_reads(*bucket, *reads, *expected_epoch));
             }
             Amendment::BecomeClone(cluster) => return Ok(self.become_clone(*cluster)),
             Amendment::ListServices { node, incarnation, services } => {

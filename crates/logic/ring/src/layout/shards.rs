@@ -33,6 +33,10 @@ impl Layout {
     fn with_first_policy(mut self, bucket: BucketId, policy: &BucketPolicy) -> Result<Self, Refused> {
         policy.validate().map_err(Refused::Impossible)?;
         self.check_shards(policy)?;
+        // A founder that holds the upgrade must store nothing that the previous release cannot read.
+        if policy.level() > super::INTENTS_LEVEL {
+            self.check_level(policy.level())?;
+        }
         self.floor = self.floor.max(policy.level());
         self.buckets.entry(bucket).and_modify(|entry| entry.policy = policy.clone());
         self.place(1, 1, &StandIns::new()).map_err(|error| Refused::Impossible(error.to_string()))?;

@@ -43,6 +43,9 @@ pub struct BucketPolicy {
     /// Whether other nodes stand in for absent replicas.
     #[prost(bool, optional, tag = "14")]
     pub sloppy_quorum: ::core::option::Option<bool>,
+    /// Whether the leaders of a strong bucket answer reads under a lease.
+    #[prost(bool, optional, tag = "15")]
+    pub lease_reads: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Bucket {

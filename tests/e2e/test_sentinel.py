@@ -47,6 +47,22 @@ def cluster():
 
 @pytest.fixture
 def nodes(cluster):
+    return settled(cluster)
+
+
+@pytest.fixture(scope="module")
+def cluster_with_roles():
+    flags = ("--profile", "redis", "--sentinel-port", "0", "--sentinel-roles", "--sentinel-master", "mymaster,jobs")
+    with closing(Cluster(3, flags)) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def nodes_with_roles(cluster_with_roles):
+    return settled(cluster_with_roles)
+
+
+def settled(cluster):
     """The nodes, the master first. Starts those that an earlier test has stopped."""
     for node in [node.launch() for node in cluster.nodes if node.process.poll() is not None]:
         node.wait()
@@ -110,7 +126,7 @@ def test_replies_are_those_of_a_real_sentinel(nodes, real_redis, real_sentinel):
             assert found == expected, line
     for word in ("master", "replicas", "sentinels", "ckquorum"):
         found, expected = (error_of(ask(port, "SENTINEL", word, "other")) for port in (ours, real_sentinel))
-        assert found == f"{expected}; use 'mymaster', or start the nodes with --sentinel-master NAME"
+        assert found == f"{expected}; use 'mymaster', or start the nodes with --sentinel-master mymaster,NAME"
     expected = ask(real_sentinel, "INFO", "sentinel").replace(b":%d," % real_redis, b":%d," % nodes[0].redis_port)
     assert ask(ours, "INFO", "sentinel") == expected
 
@@ -179,16 +195,32 @@ def test_sentinel_port_needs_a_login_unless_it_is_anonymous(is_anonymous):
         assert ask(node.redis_port, "CONFIG", "SET", "requirepass", "secret") == OK
         needs_login = lambda port, line: error_of(ask(port, *line.split())).startswith("NOAUTH")
         wait_until("the password counts", lambda: needs_login(node.redis_port, "SENTINEL MASTERS"))
-        assert all(needs_login(port, line) for line in ("INFO", "CLIENT LIST", "CLIENT KILL ID 1"))
-        for line in ("SENTINEL MASTERS", "HELLO 3", "PSUBSCRIBE *"):
+        assert all(needs_login(port, line) for line in ("CLIENT LIST", "CLIENT KILL ID 1"))
+        handshakes = ("HELLO 3", "INFO", "CLIENT TRACKING ON OPTIN", "CLIENT CAPA redirect", "CLIENT NO-TOUCH ON")
+        for line in ("SENTINEL MASTERS", "PSUBSCRIBE *", *handshakes):
             assert needs_login(port, line) != is_anonymous
+        with closing(Wire(port, None)) as admin:
+            assert admin.ask("AUTH", "secret") == OK
+            assert b"process_id" in admin.ask("INFO")
+            if is_anonymous:
+                info = ask(port, "INFO")
+                assert b"redis_mode:sentinel" in info and b"name=shop" in info and b"process_id" not in info
+                with closing(Wire(port, None, 3)) as stranger:
+                    assert stranger.ask("CLIENT", "TRACKING", "ON", "BCAST") == OK
+                    assert b"tracking_clients:0" in admin.ask("INFO"), "a stranger must not learn the names of keys"
         login = {} if is_anonymous else {"password": "secret"}
         sentinel = redis.Sentinel([("127.0.0.1", port)], sentinel_kwargs=login, password="secret")
         assert sentinel.master_for("shop").set("a", 1)
 
 
 @pytest.mark.parametrize(
-    "flag, advice", [("--sentinel-master=my master", "one word"), ("--sentinel-anonymous", "set sentinel_port")]
+    "flag, advice",
+    [
+        ("--sentinel-master=my master", "one word"),
+        ("--sentinel-master=jobs,", "cache,jobs"),
+        ("--sentinel-master=jobs,jobs", "different words"),
+        ("--sentinel-anonymous", "set sentinel_port"),
+    ],
 )
 def test_invalid_setting_names_the_next_step(flag, advice):
     done = slipring("config", flag, check=False)
@@ -211,10 +243,11 @@ def test_subscribers_hear_only_the_true_switch(nodes):
     assert message in [b"mymaster 127.0.0.1 %d 127.0.0.1 %d" % (master.redis_port, n.redis_port) for n in nodes[1:]]
     dead = fields(ask(other.redis_port, "SENTINEL", "REPLICAS", "mymaster")[-1])
     assert (int(dead["port"]), dead["flags"]) == (master.redis_port, "s_down,slave,disconnected")
+    assert "s-down-time" in dead
     assert ask(other.redis_port, "SCRIPT", "EXISTS", digest) == [1], "a loaded script outlives its node"
 
 
-def test_node_without_a_majority_names_no_master(nodes):
+def test_node_that_is_cut_off_from_two_others_names_one_of_them(nodes):
     with closing(Wire(nodes[0].redis_port)) as idle:
         for node in nodes[1:]:
             node.kill()
@@ -223,12 +256,118 @@ def test_node_without_a_majority_names_no_master(nodes):
     # A client that another Sentinel sends back must leave again.
     with closing(Wire(nodes[0].redis_port)) as returned, pytest.raises(ConnectionError):
         returned.read()
-    assert master_port(nodes[0]) is None
-    assert (
-        redis.Redis(port=nodes[0].redis_port).execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster") is None
-    )
-    assert "s_down" in fields(ask(nodes[0].redis_port, "SENTINEL", "MASTER", "mymaster"))["flags"]
+    named = master_port(nodes[0])
+    assert named in [node.redis_port for node in nodes[1:]]
+    assert fields(ask(sentinel_port(nodes[0]), "SENTINEL", "MASTER", "mymaster"))["flags"] == "master"
     assert error_of(ask(nodes[0].redis_port, "SENTINEL", "CKQUORUM", "mymaster")).startswith("NOQUORUM")
+    nodes[0].kill()
+    for node in [node.launch() for node in nodes[1:]]:
+        node.wait()
+    wait_until("the majority names the same master", lambda: {master_port(node) for node in nodes[1:]} == {named})
+
+
+def is_closed_at_once(port):
+    try:
+        ask(port, "PING")
+    except ConnectionError as error:
+        return not isinstance(error, ConnectionRefusedError)
+    return False
+
+
+def test_sentinel_that_cannot_know_the_master_closes_new_connections():
+    with closing(Cluster(5, ("--sentinel-port", "0"))) as cluster:
+        alone, *others = cluster.nodes
+        for node in others:
+            node.kill()
+        wait_until("the node names no master", lambda: master_port(alone) is None)
+        assert is_closed_at_once(sentinel_port(alone))
+        for node in [node.launch() for node in others]:
+            node.wait()
+        wait_until("the Sentinel answers again", lambda: ask(sentinel_port(alone), "SENTINEL", "MASTERS"))
+
+
+def test_sentinel_of_a_starting_node_closes_new_connections(tmp_path):
+    port = free_port()
+    token = slipring("token", "create", "--founding").stdout.strip()
+    flags = ("--sentinel-port", str(port), "--expect=3", "--token", token, f"--join=127.0.0.1:{free_port()}")
+    node = Node(tmp_path, 0, extra=flags).launch()
+    try:
+        wait_until("the port closes connections in place of LOADING", lambda: is_closed_at_once(port), SOON)
+    finally:
+        node.kill()
+
+
+def roles(node):
+    """The role in ROLE, INFO and HELLO."""
+    info = redis.Redis(port=node.redis_port).info("replication")
+    return ask(node.redis_port, "ROLE")[0].decode(), info["role"], fields(ask(node.redis_port, "HELLO"))["role"]
+
+
+def test_each_node_is_a_master_by_default(nodes):
+    assert [roles(node) for node in nodes] == [("master",) * 3] * 3
+
+
+def test_roles_agree_with_sentinel(nodes_with_roles):
+    master, *replicas = nodes_with_roles
+    is_replica = ("slave", "slave", "replica")
+    assert [roles(node) for node in nodes_with_roles] == [("master",) * 3, is_replica, is_replica]
+    ports = {node.redis_port for node in replicas}
+    assert {int(port) for _, port, _ in ask(master.redis_port, "ROLE")[2]} == ports
+    info = redis.Redis(port=master.redis_port).info("replication")
+    assert {info[f"slave{index}"]["port"] for index in range(info["connected_slaves"])} == ports
+    for node in replicas:
+        assert ask(node.redis_port, "ROLE") == [b"slave", b"127.0.0.1", master.redis_port, b"connected", 0]
+        client = redis.Redis(port=node.redis_port)
+        assert (client.info()["master_port"], client.info()["master_link_status"]) == (master.redis_port, "up")
+        assert ask(node.redis_port, "INFO").count(b"role:") == 1
+        written, role = client.pipeline().set("on a replica", 1).execute_command("ROLE").execute()
+        assert written and role[0] == b"slave"
+        assert ask(node.cluster_port, "ROLE")[0] == b"master"
+    master.kill()
+    wait_until("a replica is the master", lambda: {roles(node) for node in replicas} == {("master",) * 3, is_replica})
+
+
+def test_master_has_several_names(nodes_with_roles):
+    port = sentinel_port(nodes_with_roles[1])
+    assert [fields(one)["name"] for one in ask(port, "SENTINEL", "MASTERS")] == ["mymaster", "jobs"]
+    assert ask(port, "ROLE") == [b"sentinel", [b"mymaster", b"jobs"]]
+    assert fields(ask(port, "SENTINEL", "MASTER", "jobs"))["name"] == "jobs"
+    assert redis.Redis(port=port).info("sentinel")["master1"]["name"] == "jobs"
+    sentinel = redis.Sentinel([("127.0.0.1", port)])
+    assert sentinel.master_for("jobs").set("shared", 1)
+    assert sentinel.slave_for("mymaster").get("shared") == b"1"
+    assert error_of(ask(port, "SENTINEL", "MASTER", "job")).endswith(
+        "use 'mymaster' or 'jobs', or start the nodes with --sentinel-master mymaster,jobs,NAME"
+    )
+    with closing(Wire(nodes_with_roles[1].redis_port)) as plain:
+        plain.ask("SUBSCRIBE", "+switch-master")
+        assert ask(nodes_with_roles[1].redis_port, "PUBLISH", "+switch-master", "jobs 127.0.0.1 1 127.0.0.1 2") == 0
+
+
+def test_each_name_gets_the_events_of_a_failover(nodes_with_roles):
+    master, other, _ = nodes_with_roles
+    failed = f"slave 127.0.0.1:{master.redis_port} 127.0.0.1 {master.redis_port} @ "
+    with closing(Wire(sentinel_port(other), None)) as subscriber:
+
+        def expect(channel, beginning):
+            while (event := subscriber.read())[2].decode() != channel or not event[3].decode().startswith(beginning):
+                pass
+
+        subscriber.ask("PSUBSCRIBE", "*")
+        master.kill()
+        expect("+switch-master", f"mymaster 127.0.0.1 {master.redis_port} ")
+        expect("+switch-master", f"jobs 127.0.0.1 {master.redis_port} ")
+        expect("+sdown", f"{failed}mymaster 127.0.0.1 ")
+        expect("+sdown", f"{failed}jobs 127.0.0.1 ")
+        master.start()
+        expect(
+            "+slave",
+            f"slave 127.0.0.1:{other.redis_port} 127.0.0.1 {other.redis_port} @ jobs 127.0.0.1 {master.redis_port}",
+        )
+        nodes_with_roles[2].kill()
+        expect("+sdown", f"slave 127.0.0.1:{nodes_with_roles[2].redis_port} ")
+        nodes_with_roles[2].start()
+        expect("-sdown", f"slave 127.0.0.1:{nodes_with_roles[2].redis_port} ")
 
 
 def test_demoted_master_closes_the_connection_in_place_of_an_error(nodes):
@@ -275,7 +414,9 @@ def test_client_outlives_its_master(nodes, name, mode, record_property):
 
 @NEEDS_REDISSON
 @pytest.mark.parametrize("mode", ["plain", "sentinel", "cluster"])
-def test_objects_of_redisson_work(nodes, mode):
+def test_objects_of_redisson_work(nodes_with_roles, mode):
+    # Redisson waits for the replicas that INFO counts.
+    nodes = nodes_with_roles
     with Program("redisson-4", mode, addresses(nodes, mode)) as program:
         assert program.step("lock", f"lock:{mode}") == [False, True]
         assert program.step("semaphore", f"semaphore:{mode}") == [False, True]

@@ -196,10 +196,14 @@ settings! {
         /// A port that acts as a Redis Sentinel, usually 26379. 0 selects a free port. Without it, Sentinel clients can use the
         /// port for Redis clients.
         sentinel_port: OptionalPort = OptionalPort::default(), OPTIONAL_PORT, "SLIPRING_SENTINEL_PORT";
-        /// The name under which Sentinel clients ask for their master. Set the same on all nodes.
+        /// The name under which Sentinel clients ask for their master, or several names with commas between. Set the same on all
+        /// nodes.
         sentinel_master: String = "mymaster".to_owned(), TEXT, "SLIPRING_SENTINEL_MASTER";
         /// Let clients of the Sentinel port read the addresses of the nodes without a login.
         sentinel_anonymous: bool = false, SWITCH, "SLIPRING_SENTINEL_ANONYMOUS";
+        /// Report the role that Sentinel names for this node in ROLE, INFO and HELLO, because some clients check it. Every node
+        /// still accepts writes. Set the same on all nodes.
+        sentinel_roles: bool = false, SWITCH, "SLIPRING_SENTINEL_ROLES";
         /// Return an element of BLPOP or BRPOP to its list if a failure may have swallowed the reply. A job can then run twice.
         /// Set the same on all nodes.
         redeliver_pops: bool = false, SWITCH, "SLIPRING_REDELIVER_POPS";

@@ -8,14 +8,18 @@ use super::Settings;
 impl Settings {
     /// How the node answers Sentinel clients. `port` is the bound Sentinel port.
     pub(crate) fn sentinel(&self, port: Option<u16>) -> anyhow::Result<slipring_redis::SentinelSettings> {
-        let name = &self.sentinel_master;
-        // Spaces and commas separate the name from other fields, in events and in INFO.
-        if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',') {
-            bail!(SettingError::of_value(
-                "sentinel_master",
-                name,
-                "must be one word of ASCII without commas, such as mymaster"
-            ));
+        let mut names: Vec<String> = Vec::new();
+        for name in self.sentinel_master.split(',') {
+            // Spaces separate the name from other fields in events.
+            let is_word = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic());
+            if !is_word || names.iter().any(|earlier| earlier == name) {
+                bail!(SettingError::of_value(
+                    "sentinel_master",
+                    &self.sentinel_master,
+                    "must be one word of ASCII, or different words with commas between, such as mymaster or cache,jobs"
+                ));
+            }
+            names.push(name.to_owned());
         }
         if self.sentinel_anonymous && port.is_none() {
             bail!(SettingError::new(
@@ -24,7 +28,10 @@ impl Settings {
             ));
         }
         let mut sentinel = slipring_redis::SentinelSettings::default();
-        sentinel.master_name.clone_from(name);
+        // `split` returns at least one part.
+        sentinel.master_name = names.remove(0);
+        sentinel.other_master_names = names;
+        sentinel.reports_roles = self.sentinel_roles;
         sentinel.port = port;
         sentinel.is_anonymous = self.sentinel_anonymous;
         sentinel.redelivers_pops = self.redeliver_pops;

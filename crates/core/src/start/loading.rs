@@ -1,6 +1,6 @@
 //! Answers clients while the node starts, so that they do not wait for a node that may wait for others.
 //!
-//! Each connection gets one refusal in its protocol, and is closed. No request has an effect.
+//! Each connection gets one refusal in its protocol, and is closed. The Sentinel port only closes it. No request has an effect.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -40,6 +40,7 @@ impl Loading {
             tokio::select! {
                 _ = ended => {}
                 () = refuse_all(&ports, &tls) => {}
+                () = close_all(&ports.sentinel) => {}
             }
             ports
         });
@@ -64,7 +65,16 @@ pub fn unavailable(reason: &str) -> String {
     )
 }
 
-async fn refuse_all(ClientPorts { redis, redis_cluster, http, sentinel }: &ClientPorts, tls: &PortTls) {
+/// Closes each connection to the Sentinel port. After an error reply, Predis and redis-rb would ask no other Sentinel.
+async fn close_all(sentinel: &Option<TcpListener>) {
+    loop {
+        if accept(sentinel).await.is_err() {
+            sleep(SILENCE).await;
+        }
+    }
+}
+
+async fn refuse_all(ClientPorts { redis, redis_cluster, http, .. }: &ClientPorts, tls: &PortTls) {
     let began = Instant::now();
     sleep(SILENCE).await;
     let for_http = unavailable(REASON);
@@ -75,7 +85,6 @@ async fn refuse_all(ClientPorts { redis, redis_cluster, http, sentinel }: &Clien
             Some(_) = connections.join_next() => continue,
             accepted = accept(redis), if has_room => (accepted, &tls.redis, &for_redis),
             accepted = accept(redis_cluster), if has_room => (accepted, &tls.redis, &for_redis),
-            accepted = accept(sentinel), if has_room => (accepted, &tls.redis, &for_redis),
             accepted = accept(http), if has_room => (accepted, &tls.http, &for_http),
         };
         match accepted {

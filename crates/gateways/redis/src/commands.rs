@@ -19,6 +19,7 @@ mod latency;
 mod memory;
 pub(crate) mod missing;
 pub(crate) mod responder;
+mod role;
 mod row;
 mod scripts;
 mod sentinel;

@@ -20,7 +20,7 @@ use super::commands::{self, InvalidCommand};
 use super::connection;
 use super::server::clients::Ends;
 use super::server::reports::{Closing, Reports};
-use super::server::sentinel::SentinelSettings;
+use super::server::sentinel::{Knowledge, SentinelSettings};
 use super::server::{Changes, Server, shares_clients};
 use super::session::login::end_revoked;
 use super::session::{Session, View};
@@ -166,6 +166,14 @@ async fn accept(listener: ClientListener, mut port: Port) {
             }
             accepted = listener.tcp.accept() => accepted,
         };
+        // Some clients ask the next Sentinel only if they cannot connect to this one.
+        if accepted.is_ok() && port.view == View::Sentinel && Knowledge::of(&port.node) == Knowledge::Unknown
+        {
+            slipring_tasks::warn_limited!(
+                "this node is cut off and cannot name the master, so its Sentinel port closes new connections"
+            );
+            continue;
+        }
         let entered = accepted.and_then(|(stream, address)| {
             stream.set_nodelay(true)?;
             keep_alive(&stream, port.server.settings.keepalive());

@@ -6,6 +6,7 @@ use slipring_formats::resp::{Command, decimal};
 use slipring_node::Internals;
 use slipring_node::accounts::DEFAULT_USER;
 
+use super::role::Role;
 use super::row::{Row, row};
 use super::{SYNTAX, argument, client, databases, shown, word};
 use crate::REDIS_VERSION;
@@ -201,14 +202,15 @@ fn hello<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()
             // The reply has the id, so another client may send its messages about changed keys to this connection.
             session.listener();
         }
-        greet(session);
+        let role = Role::of(session).await;
+        greet(session, &role);
     })
 }
 
-fn greet(session: &mut Session) {
+fn greet(session: &mut Session, role: &Role) {
     let protocol = if session.writer.is_resp3 { 3 } else { 2 };
     let (id, mode) = (session.registration.client.id as i64, session.view.mode());
-    let role = (!session.is_sentinel()).then_some(("role", "master"));
+    let role = (!session.is_sentinel()).then_some(("role", role.greeting()));
     let writer = &mut session.writer;
     writer.map(6 + usize::from(role.is_some()));
     for (name, value) in [("server", "redis"), ("version", REDIS_VERSION)] {

@@ -14,7 +14,7 @@ use super::{channels, cluster, info};
 use crate::executor::keyless::{Context, Fields};
 use crate::executor::message::WriteAcks;
 use crate::server::Server;
-use crate::session::{Session, View};
+use crate::session::{Session, View, login};
 use crate::spec::catalogue::Catalogue;
 use crate::write::Writer;
 
@@ -88,6 +88,14 @@ impl Context for Session {
     }
 
     fn node_info(&mut self, section: &'static str) -> BoxFuture<'_, Option<Fields>> {
+        // The Sentinel port may accept INFO from anyone, to find the master. The other sections still need the permission.
+        if self.is_login_optional() && section != "sentinel" {
+            let command = [Bytes::from_static(b"info")];
+            let spec = self.server.catalogue.find(&command);
+            if !login::may_run(self, spec, &command) {
+                return Box::pin(std::future::ready(Some(Fields::new())));
+            }
+        }
         Box::pin(info::section(self, section).map(Some))
     }
 }

@@ -43,8 +43,10 @@ pub(super) async fn text(context: &mut dyn Context, asked: &[String]) -> Result<
         if !is_included {
             continue;
         }
-        let common = on_every_node(context, name);
+        let mut common = on_every_node(context, name);
         let own = context.node_info(name).await;
+        // A script sees a master, because it may write. A client may see another role.
+        common.retain(|(key, _)| own.iter().flatten().all(|(own_key, _)| own_key != key));
         if common.is_empty() && own.is_none() {
             if has(name) {
                 return Err(format!(
@@ -95,12 +97,9 @@ pub(super) async fn section(session: &Session, name: &str) -> Fields {
         "memory" => memory(session),
         "persistence" => persistence(session),
         "stats" => stats(session),
-        "replication" => vec![
-            ("master_replid", session.node.cluster().to_string()),
-            ("master_repl_offset", "0".to_owned()),
-        ],
+        "replication" => return super::role::info(session).await,
         "cpu" => cpu(),
-        "sentinel" => super::sentinel::info(session).await,
+        "sentinel" => return super::sentinel::info(session).await,
         "commandstats" => return command_stats(session),
         "latencystats" => return latency_stats(session),
         "errorstats" => return error_stats(session),

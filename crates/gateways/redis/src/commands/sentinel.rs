@@ -2,6 +2,8 @@
 //!
 //! The replies have all fields of a real Sentinel, because some clients require them. Timers and offsets without a meaning here are 0.
 
+use std::sync::Arc;
+
 use futures::future::BoxFuture;
 use slipring_formats::resp::Command;
 
@@ -49,7 +51,7 @@ const SENTINEL: &[Row] = &[
         "",
         TELLS,
         Wait(|session, command| with_topology(session, command, masters)),
-        ("2.8.4", "Lists the only master."),
+        ("2.8.4", "Lists the master under each of its names."),
     ),
     row("monitor", "name ip port quorum", MANAGES, Now(refuse), ("2.8.4", IS_REFUSED)),
     row("myid", "", TELLS, Now(own_id), ("6.2.0", "Returns the id of this node.")),
@@ -89,9 +91,9 @@ const NO_MASTER: &str =
 /// The commands of the Sentinel port.
 const ON_PORT: &str =
     "auth client command hello info ping psubscribe punsubscribe quit role sentinel subscribe unsubscribe";
-/// Those that a client needs to find the master, besides the subcommands of `SENTINEL`.
-const FOR_DISCOVERY: &str =
-    "client|id client|setinfo client|setname ping psubscribe punsubscribe role subscribe unsubscribe";
+/// Those that clients send when they connect or look for the master, besides the subcommands of `SENTINEL`.
+const FOR_DISCOVERY: &str = "client|capa client|getname client|id client|no-evict client|no-touch client|setinfo client|setname \
+                             client|tracking info ping psubscribe punsubscribe role subscribe unsubscribe";
 
 type Fields = Vec<(&'static str, String)>;
 
@@ -113,9 +115,21 @@ fn waive_login(specs: &mut [Spec]) {
 }
 
 /// The section `sentinel` of INFO.
-pub(super) async fn info(session: &Session) -> Fields {
-    let topology = session.server.sentinel.topology(&session.node).await;
-    let mut fields = vec![("sentinel_masters", u8::from(topology.is_some()).to_string())];
+pub(super) async fn info(session: &Session) -> Vec<(String, String)> {
+    let mut masters = Vec::new();
+    if let Some(topology) = session.server.sentinel.topology(&session.node).await {
+        let Member { host, port, .. } = &topology.master;
+        let status = if topology.master.is_down() { "sdown" } else { "ok" };
+        let slaves = topology.replicas.len();
+        let sentinels = other_sentinels(session, &topology).len() + 1;
+        for (index, name) in session.server.sentinel.settings().master_names().enumerate() {
+            let line = format!(
+                "name={name},status={status},address={host}:{port},slaves={slaves},sentinels={sentinels}"
+            );
+            masters.push((format!("master{index}"), line));
+        }
+    }
+    let mut fields = vec![("sentinel_masters", masters.len().to_string())];
     fields.extend(zeros(&["sentinel_tilt"]));
     fields.push(("sentinel_tilt_since_seconds", "-1".to_owned()));
     fields.extend(zeros(&[
@@ -123,29 +137,14 @@ pub(super) async fn info(session: &Session) -> Fields {
         "sentinel_scripts_queue_length",
         "sentinel_simulate_failure_flags",
     ]));
-    if let Some(topology) = topology {
-        let Member { host, port, .. } = &topology.master;
-        let status = if topology.master.is_down() { "sdown" } else { "ok" };
-        let line = format!(
-            "name={},status={status},address={host}:{port},slaves={},sentinels={}",
-            master_name(session),
-            topology.replicas.len(),
-            other_sentinels(session, &topology).len() + 1
-        );
-        fields.push(("master0", line));
-    }
-    fields
+    fields.into_iter().map(|(name, value)| (name.to_owned(), value)).chain(masters).collect()
 }
 
-fn master_name(session: &Session) -> &str {
-    &session.server.sentinel.settings().master_name
-}
-
-/// Checks the master's name, if the command has one, and then replies.
+/// Checks the master's name, if the command has one, and then replies. `reply` gets that name, or all names.
 fn with_topology<'s>(
     session: &'s mut Session,
     command: &'s Command,
-    reply: fn(&mut Session, &Topology),
+    reply: fn(&mut Session, &Topology, &[&str]),
 ) -> BoxFuture<'s, ()> {
     Box::pin(async move {
         // This library asks every server, and takes one that answers for a Sentinel without data.
@@ -156,18 +155,28 @@ fn with_topology<'s>(
                 "ERR this client library needs the Sentinel port; start the node with --sentinel-port",
             );
         }
-        if command.get(2).is_some_and(|name| name != master_name(session)) {
+        let sentinel = Arc::clone(&session.server.sentinel);
+        let mut names: Vec<&str> = sentinel.settings().master_names().collect();
+        if let Some(asked) = command.get(2) {
+            names.retain(|name| asked == *name);
+        }
+        if names.is_empty() {
             return reject_name(session, command);
         }
-        match session.server.sentinel.topology(&session.node).await {
-            Some(topology) => reply(session, &topology),
+        match sentinel.topology(&session.node).await {
+            Some(topology) => reply(session, &topology, &names),
             None => session.writer.error(NO_MASTER),
         }
     })
 }
 
 fn reject_name(session: &mut Session, command: &Command) {
-    let advice = format!("use '{}', or start the nodes with --sentinel-master NAME", master_name(session));
+    let known: Vec<&str> = session.server.sentinel.settings().master_names().collect();
+    let advice = format!(
+        "use '{}', or start the nodes with --sentinel-master {},NAME",
+        known.join("' or '"),
+        known.join(",")
+    );
     let name = String::from_utf8_lossy(super::shown(&argument(command, 2))).into_owned();
     slipring_tasks::warn_limited!(name, "a Sentinel client asks for an unknown master; {advice}");
     if word(command, 1) == "get-master-addr-by-name" {
@@ -187,7 +196,7 @@ fn own_id(session: &mut Session, _command: &Command) {
     session.writer.bulk(id(session.node.id()).as_bytes());
 }
 
-fn master_address(session: &mut Session, Topology { master, .. }: &Topology) {
+fn master_address(session: &mut Session, Topology { master, .. }: &Topology, _names: &[&str]) {
     if master.is_down() {
         // After an error, redis-rb would ask no other Sentinel.
         return session.writer.null_array();
@@ -199,8 +208,10 @@ fn quorum(topology: &Topology) -> usize {
     topology.members().count() / 2 + 1
 }
 
-fn check_quorum(session: &mut Session, topology: &Topology) {
-    let usable = topology.members().filter(|member| !member.is_down()).count();
+fn check_quorum(session: &mut Session, topology: &Topology, _names: &[&str]) {
+    // A node that is cut off lists the others as ready, but cannot vouch for them.
+    let is_usable = |member: &&Member| !member.is_down() && session.node.is_connected(member.id);
+    let usable = topology.members().filter(is_usable).count();
     if usable < quorum(topology) {
         return session.writer.error(format!(
             "NOQUORUM {usable} usable Sentinels. Most nodes do not serve; see `slipring status`"
@@ -211,27 +222,29 @@ fn check_quorum(session: &mut Session, topology: &Topology) {
         .simple(&format!("OK {usable} usable Sentinels. Quorum and failover authorization can be reached"));
 }
 
-fn masters(session: &mut Session, topology: &Topology) {
-    session.writer.array(1);
-    master(session, topology);
+fn masters(session: &mut Session, topology: &Topology, names: &[&str]) {
+    session.writer.array(names.len());
+    master(session, topology, names);
 }
 
-fn master(session: &mut Session, topology: &Topology) {
-    let mut fields = server_fields(master_name(session).to_owned(), &topology.master, "master");
-    fields.extend([
-        ("config-epoch", session.node.layout().changed_at().to_string()),
-        ("num-slaves", topology.replicas.len().to_string()),
-        ("num-other-sentinels", other_sentinels(session, topology).len().to_string()),
-        ("quorum", quorum(topology).to_string()),
-    ]);
-    fields.extend(zeros(&["failover-timeout", "parallel-syncs"]));
-    write(&mut session.writer, &fields);
+fn master(session: &mut Session, topology: &Topology, names: &[&str]) {
+    for name in names {
+        let mut fields = server_fields((*name).to_owned(), &topology.master, "master");
+        fields.extend([
+            ("config-epoch", session.node.layout().changed_at().to_string()),
+            ("num-slaves", topology.replicas.len().to_string()),
+            ("num-other-sentinels", other_sentinels(session, topology).len().to_string()),
+            ("quorum", quorum(topology).to_string()),
+        ]);
+        fields.extend(zeros(&["failover-timeout", "parallel-syncs"]));
+        write(&mut session.writer, &fields);
+    }
 }
 
-fn replicas(session: &mut Session, Topology { master, replicas }: &Topology) {
+fn replicas(session: &mut Session, Topology { master, replicas }: &Topology, _names: &[&str]) {
     session.writer.array(replicas.len());
     for replica in replicas {
-        let mut fields = server_fields(format!("{}:{}", replica.host, replica.port), replica, "slave");
+        let mut fields = server_fields(replica.replica_name(), replica, "slave");
         fields.extend([
             ("master-link-down-time", "0".to_owned()),
             ("master-link-status", if replica.health == Health::Ready { "ok" } else { "err" }.to_owned()),
@@ -254,7 +267,7 @@ fn other_sentinels<'t>(session: &Session, topology: &'t Topology) -> Vec<(&'t Me
     topology.members().filter(|member| member.id != session.node.id()).filter_map(with_port).collect()
 }
 
-fn sentinels(session: &mut Session, topology: &Topology) {
+fn sentinels(session: &mut Session, topology: &Topology, _names: &[&str]) {
     let others = other_sentinels(session, topology);
     session.writer.array(others.len());
     for (member, port) in others {
@@ -277,12 +290,12 @@ fn instance_fields(name: String, member: &Member, port: i64, role: &str) -> Fiel
         ("link-pending-commands", "0".to_owned()),
         ("link-refcount", "1".to_owned()),
     ];
-    fields.extend(zeros(&[
-        "last-ping-sent",
-        "last-ok-ping-reply",
-        "last-ping-reply",
-        "down-after-milliseconds",
-    ]));
+    fields.extend(zeros(&["last-ping-sent", "last-ok-ping-reply", "last-ping-reply"]));
+    if member.is_down() {
+        // rueidis looks for this field, and ignores the flags.
+        fields.extend(zeros(&["s-down-time"]));
+    }
+    fields.extend(zeros(&["down-after-milliseconds"]));
     fields
 }
 

@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use slipring_formats::resp::{Command, Digits, decimal};
 
 use super::row::{Row, family, row};
-use super::{NOT_INTEGER, SYNTAX, argument, help_row, info, word};
+use super::{NOT_INTEGER, SYNTAX, argument, help_row, info, role, word};
 use crate::REDIS_VERSION;
 use crate::executor::keyless::Context;
 use crate::session::Handler::{Anywhere, Now, Wait, WaitAnywhere};
@@ -52,8 +52,11 @@ pub(super) const ROWS: &[Row] = &[
         "role",
         "",
         DIFFERS | PLAIN | FAST | ADMINISTRATION,
-        Now(role),
-        ("2.8.12", "Returns `master`: every node accepts writes."),
+        Wait(role::role),
+        (
+            "2.8.12",
+            "Returns `master`, or with `--sentinel-roles` the role that Sentinel names. Every node accepts writes.",
+        ),
     ),
     row(
         "shutdown",
@@ -117,18 +120,6 @@ fn time(context: &mut dyn Context, _command: &[Bytes]) {
 fn time_in_seconds(context: &mut dyn Context, _command: &[Bytes]) {
     let now = context.now_ms() / 1000;
     context.writer().integer(now as i64);
-}
-
-fn role(session: &mut Session, _command: &Command) {
-    if session.is_sentinel() {
-        session.writer.array(2);
-        session.writer.bulk(b"sentinel");
-        return session.writer.bulks(&[&session.server.sentinel.settings().master_name]);
-    }
-    session.writer.array(3);
-    session.writer.bulk(b"master");
-    session.writer.integer(0);
-    session.writer.array(0);
 }
 
 fn monitor(session: &mut Session, _command: &Command) {

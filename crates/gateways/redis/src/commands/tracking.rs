@@ -12,9 +12,16 @@ use slipring_node::accounts::Caller;
 use super::{NOT_INTEGER, SYNTAX, shown, word};
 use crate::server::clients::Client;
 use crate::server::{holds_every_key, watch_changes};
-use crate::session::{Session, TrackingMode};
+use crate::session::{Session, TrackingMode, View};
 
 pub(super) fn tracking(session: &mut Session, command: &Command) {
+    // rueidis enables tracking on each connection. The Sentinel port has no keys, and its clients may have no login.
+    if session.view == View::Sentinel {
+        return match word(command, 2).as_str() {
+            "on" | "off" => session.writer.ok(),
+            _ => session.writer.error(SYNTAX),
+        };
+    }
     let changed = Options::read(session, command).and_then(|options| match word(command, 2).as_str() {
         "on" => options.check(session).map(|()| begin(session, options)),
         "off" => {

@@ -1,8 +1,11 @@
 //! The cluster as Sentinel clients see it: one master, and the other nodes as its replicas.
 //!
 //! The master is the first ready node in the preference list of database 0, where the leadership of its shard also settles. No
-//! election is needed: every node accepts writes, so two nodes that name different masters do no harm.
+//! election is needed: every node accepts writes, so two nodes that name different masters lose no write.
 
+mod events;
+
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, OnceLock, Weak};
 use std::time::Duration;
@@ -18,6 +21,7 @@ use tokio::sync::OnceCell;
 
 use super::peers::{self, NoAnswer, Question};
 use crate::slots::split_address;
+use events::Announced;
 
 /// The channel on which clients learn of a new master.
 pub(crate) const SWITCH_CHANNEL: &[u8] = b"+switch-master";
@@ -31,17 +35,61 @@ const MEMBERS_MAX: usize = 7;
 pub struct SentinelSettings {
     /// The name of the master.
     pub master_name: String,
+    /// Further names of the same master.
+    pub other_master_names: Vec<String>,
     /// The port with [`View::Sentinel`](crate::View::Sentinel), if the node has one.
     pub port: Option<u16>,
     /// Whether that port names the nodes to clients without a login.
     pub is_anonymous: bool,
+    /// Whether the plain port reports the role of a replica if the node is not the master. It accepts writes even so.
+    pub reports_roles: bool,
     /// Whether an element of `BLPOP` or `BRPOP` returns to its list if the reply may not have left the node.
     pub redelivers_pops: bool,
 }
 
 impl Default for SentinelSettings {
     fn default() -> Self {
-        Self { master_name: "mymaster".to_owned(), port: None, is_anonymous: false, redelivers_pops: false }
+        Self {
+            master_name: "mymaster".to_owned(),
+            other_master_names: Vec::new(),
+            port: None,
+            is_anonymous: false,
+            reports_roles: false,
+            redelivers_pops: false,
+        }
+    }
+}
+
+impl SentinelSettings {
+    pub(crate) fn master_names(&self) -> impl Iterator<Item = &str> {
+        std::iter::once(&self.master_name).chain(&self.other_master_names).map(String::as_str)
+    }
+}
+
+/// What a node can know about the master.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Knowledge {
+    /// The node serves, or no majority exists without the members that it reaches. So it can ask for their health.
+    Observed,
+    /// The node is cut off from a bare majority. If the cluster serves at all, each of those members serves.
+    Inferred,
+    /// The node is cut off from more members than a majority needs, so any of them may be down.
+    Unknown,
+}
+
+impl Knowledge {
+    pub(crate) fn of(node: &Node) -> Self {
+        if node.serves() {
+            return Self::Observed;
+        }
+        let layout = node.layout();
+        let majority = layout.nodes().len() / 2 + 1;
+        let unreachable = layout.nodes().keys().filter(|member| !node.is_connected(**member)).count();
+        match unreachable.cmp(&majority) {
+            Ordering::Less => Self::Observed,
+            Ordering::Equal => Self::Inferred,
+            Ordering::Greater => Self::Unknown,
+        }
     }
 }
 
@@ -58,7 +106,7 @@ pub(crate) enum Health {
 /// What a node says of itself.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct Report {
-    health: Health,
+    pub(crate) health: Health,
     sentinel_port: Option<u16>,
 }
 
@@ -90,13 +138,17 @@ pub(crate) struct Sentinel {
 #[derive(Default)]
 struct State {
     reports: BTreeMap<NodeId, Report>,
-    /// The host and the port of the last master.
-    master: Option<String>,
+    announced: Announced,
 }
 
 impl Member {
     pub(crate) fn is_down(&self) -> bool {
         self.health == Health::Down
+    }
+
+    /// The name by which Sentinel knows a replica.
+    pub(crate) fn replica_name(&self) -> String {
+        format!("{}:{}", self.host, self.port)
     }
 }
 
@@ -126,7 +178,7 @@ impl Sentinel {
     /// Whether a message names the master, but is no announcement of this node. Clients would send their password to its address.
     pub(crate) fn is_forged(&self, message: &Bytes) -> bool {
         let first_word = message.trim_ascii_start().split(u8::is_ascii_whitespace).next().unwrap_or_default();
-        first_word.eq_ignore_ascii_case(self.settings().master_name.as_bytes())
+        self.settings().master_names().any(|name| first_word.eq_ignore_ascii_case(name.as_bytes()))
             && self.announcement.lock().as_ref() != Some(message)
     }
 
@@ -143,7 +195,7 @@ impl Sentinel {
     }
 
     async fn probe(&self, node: &Node) {
-        let listed = candidates(node, &node.layout());
+        let listed = candidates(node, &node.layout(), Knowledge::of(node));
         self.state.lock().reports.retain(|member, _| listed.contains(member));
         let mut asked = peers::reachable(node);
         asked.retain(|peer| listed.contains(peer));
@@ -160,49 +212,57 @@ impl Sentinel {
         }
     }
 
-    /// Selects the master, and announces a change.
+    /// Selects the master, and announces changes.
     fn review(&self, node: &Node) -> Option<Topology> {
         let mut state = self.state.lock();
         let layout = node.layout();
+        let knowledge = Knowledge::of(node);
         let mut members = Vec::new();
-        for id in candidates(node, &layout) {
+        for id in candidates(node, &layout, knowledge) {
             let report = state.reports.entry(id).or_default();
             if id == node.id() {
                 *report = self.own_report(node);
             } else if !node.is_connected(id) {
                 report.health = Health::Down;
             }
+            // Lettuce, Redisson and Predis ask no other Sentinel after one that names no master.
+            let Report { health, sentinel_port } = if knowledge == Knowledge::Inferred
+                && !node.is_connected(id)
+            {
+                // Redisson needs a second Sentinel, even if this node has never asked for its port.
+                Report { health: Health::Ready, sentinel_port: report.sentinel_port.or(self.settings().port) }
+            } else {
+                *report
+            };
             let (host, port) = split_address(&layout.nodes().get(&id)?.addresses.redis);
-            members.push(Member {
-                id,
-                host,
-                port,
-                sentinel_port: report.sentinel_port,
-                health: report.health,
-            });
+            members.push(Member { id, host, port, sentinel_port, health });
         }
         members.sort_by_key(|member| member.health);
         let mut members = members.into_iter();
         let master = members.next()?;
-        let address = format!("{} {}", master.host, master.port);
-        if !master.is_down()
-            && let Some(before) = state.master.replace(address.clone()).filter(|before| *before != address)
-        {
-            tracing::info!(master = %master.id.short(), "Sentinel clients get another master");
-            self.announce(node, format!("{} {before} {address}", self.settings().master_name).into());
+        let topology = Topology { master, replicas: members.collect() };
+        for event in state.announced.advance(&topology) {
+            if event.channel() == SWITCH_CHANNEL {
+                tracing::info!(master = %topology.master.id.short(), "Sentinel clients get another master");
+            }
+            for name in self.settings().master_names() {
+                self.announce(node, event.channel(), event.message(name, &topology.master).into());
+            }
         }
-        Some(Topology { master, replicas: members.collect() })
+        Some(topology)
     }
 
-    fn announce(&self, node: &Node, message: Bytes) {
-        *self.announcement.lock() = Some(message.clone());
-        self.channels.publish(SWITCH_CHANNEL.into(), message.clone());
-        LocalChannels::of(node.channels()).publish(SWITCH_CHANNEL.into(), message);
+    fn announce(&self, node: &Node, channel: &'static [u8], message: Bytes) {
+        if channel == SWITCH_CHANNEL {
+            *self.announcement.lock() = Some(message.clone());
+        }
+        self.channels.publish(channel.into(), message.clone());
+        LocalChannels::of(node.channels()).publish(channel.into(), message);
     }
 }
 
 /// The nodes to list, in the order of preference.
-fn candidates(node: &Node, layout: &Layout) -> Vec<NodeId> {
+fn candidates(node: &Node, layout: &Layout, knowledge: Knowledge) -> Vec<NodeId> {
     let replicas = layout
         .bucket_of_database(0)
         .map(|bucket| layout.replicas(bucket, PartitionId(0)))
@@ -210,7 +270,11 @@ fn candidates(node: &Node, layout: &Layout) -> Vec<NodeId> {
     let mut members: Vec<NodeId> = peers::members(layout).collect();
     members.sort_by_cached_key(|member| {
         let place = replicas.iter().position(|replica| replica.node == *member);
-        (!node.is_connected(*member), place.unwrap_or(usize::MAX))
+        let may_serve = match knowledge {
+            Knowledge::Observed | Knowledge::Unknown => node.is_connected(*member),
+            Knowledge::Inferred => !node.is_connected(*member),
+        };
+        (!may_serve, place.unwrap_or(usize::MAX))
     });
     members.truncate(MEMBERS_MAX);
     members

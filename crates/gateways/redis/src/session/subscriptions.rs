@@ -104,7 +104,7 @@ pub(crate) async fn subscribe(session: &mut Session, word: &[u8], topic: &Topic)
     if is_sentinel && session.pushes.subscribed.bytes() > SENTINEL_BYTES_MAX {
         return session
             .writer
-            .error("ERR too many subscriptions; the Sentinel port publishes only +switch-master");
+            .error("ERR too many subscriptions; the Sentinel port publishes only +switch-master, +slave, +sdown and -sdown");
     }
     if is_sentinel || topic.name == SWITCH_CHANNEL {
         // The node announces changes from the first look at the topology on.

@@ -63,7 +63,8 @@ impl Info {
     }
 
     fn is_replica(&self) -> bool {
-        self.get("role") == Some("slave")
+        // A node of Slipring reports this role only for Sentinel clients. It accepts writes, and is never stale.
+        self.get("role") == Some("slave") && self.get("slipring_version").is_none()
     }
 
     fn is_primary(&self) -> bool {

@@ -11,6 +11,7 @@ mod connection;
 mod context;
 pub(crate) mod databases;
 mod describe;
+mod function_sharing;
 mod functions;
 mod info;
 mod keys;

@@ -23,6 +23,7 @@ mod session;
 mod slots;
 mod spec;
 mod time_slice;
+mod upgrade;
 mod write;
 
 pub use commands::{InvalidCommand, install};

@@ -7,12 +7,13 @@ pub(crate) mod grammar;
 use std::slice::ChunksExact;
 
 use bytes::Bytes;
+use slipring_kv::{Condition, MultiSet};
 use slipring_node::{RequestGroup, ServiceCommand};
 use slipring_types::{Find, Group, KeySpec};
 
 use flags::{
-    BLOCKING, FAST, Flags, INSERTS_OTHER, MULTI_SHARD, PUBSUB, READONLY, READS_OTHERS, REPLACES_OTHER,
-    WHILE_SUBSCRIBED, WRITE,
+    ALL_OR_NONE, BLOCKING, FAST, Flags, INSERTS_OTHER, MULTI_SHARD, PUBSUB, READONLY, READS_OTHERS,
+    REPLACES_OTHER, WHILE_SUBSCRIBED, WRITE,
 };
 use grammar::{Argument, Keys};
 
@@ -99,6 +100,10 @@ pub(crate) struct Facts {
     pub(crate) is_exec: bool,
     /// Whether it is `COPY`, which may name another database.
     pub(crate) is_copy: bool,
+    /// Whether it is `XADD`, which may name a producer.
+    pub(crate) is_xadd: bool,
+    /// Whether it is `MSETEX`: a count comes before its pairs, and options for all of them follow.
+    pub(crate) is_msetex: bool,
     /// The name in upper case. Absent if a second word belongs to the name.
     upper_name: Option<String>,
     is_of_strings: bool,
@@ -130,6 +135,8 @@ impl Spec {
             is_brief: has_one_key && (self.has(FAST) || self.has(WRITE) && !needs_executor),
             is_exec: self.name == "exec",
             is_copy: self.name == "copy",
+            is_xadd: self.name == "xadd" && self.service.is_none(),
+            is_msetex: self.name == "msetex" && is_of_strings,
             upper_name: has_one_word.then(|| self.name.to_ascii_uppercase()),
             is_of_strings,
             counts_keys: is_of_strings && matches!(self.name.as_str(), "exists" | "touch"),
@@ -207,6 +214,27 @@ impl Spec {
     #[inline]
     pub(crate) fn is_one_request(&self) -> bool {
         self.has(READS_OTHERS | REPLACES_OTHER | INSERTS_OTHER)
+    }
+
+    /// Whether a command of a service makes one request for each of its keys.
+    #[inline]
+    pub(crate) fn has_request_per_key(&self) -> bool {
+        self.keys.are_many() && !self.is_one_request() || self.facts.is_msetex
+    }
+
+    /// Whether a command of a service changes all of its keys or none, in every kind of bucket.
+    pub(crate) fn is_all_or_none(&self, command: &[Bytes]) -> bool {
+        let has_condition = || {
+            MultiSet::read(command.get(1..).unwrap_or_default(), 0)
+                .is_ok_and(|set| set.condition != Condition::Always)
+        };
+        self.has(ALL_OR_NONE) || self.facts.is_msetex && has_condition()
+    }
+
+    /// Whether only the executor can run this form of a command of the key-value service.
+    #[inline]
+    pub(crate) fn has_executor_form(&self, command: &[Bytes]) -> bool {
+        command.len() > 3 && self.is_of_strings() && slipring_types::needs_keyspace(&self.name, command)
     }
 
     /// Whether the key-value service has the command for strings, and the executor for keys of any kind.
@@ -318,8 +346,11 @@ pub(crate) fn keys_at(at: Keys, command: &[Bytes]) -> impl Iterator<Item = &Byte
     })
 }
 
-/// The requests of a command of a service: the key of each, and its arguments.
+/// The requests of a command of a service: the key of each, and its arguments. The options of `MSETEX` are left out.
 pub(crate) fn requests<'c>(spec: &Spec, command: &'c [Bytes]) -> ChunksExact<'c, Bytes> {
+    if spec.facts.is_msetex {
+        return command.get(2..2 + 2 * keys(spec, command).count()).unwrap_or_default().chunks_exact(2);
+    }
     let arguments = command.get(spec.keys.first as usize..).unwrap_or_default();
     let step = if spec.keys.are_many() { spec.keys.step as usize } else { arguments.len() };
     arguments.chunks_exact(step.max(1))

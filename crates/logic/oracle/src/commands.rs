@@ -82,7 +82,9 @@ impl<'k> Interpreter<'k> {
     fn on_strings(&mut self, words: &[&str]) -> Done {
         match *words {
             ["SET" | "MSET", key, text] => self.set(key, text, self.default),
-            ["SET", key, text, "EX", time] | ["SETEX", key, time, text] => {
+            ["SET", key, text, "EX", time]
+            | ["SETEX", key, time, text]
+            | ["MSETEX", "1", key, text, "EX", time] => {
                 self.set(key, text, self.deadline("EXPIRE", time)?);
             }
             ["PSETEX", key, time, text] => self.set(key, text, self.deadline("PEXPIRE", time)?),
@@ -136,7 +138,7 @@ impl<'k> Interpreter<'k> {
 
     fn on_keys(&mut self, words: &[&str]) -> Done {
         match *words {
-            ["DEL" | "UNLINK", key] => self.push(Record::header(key), Action::Remove),
+            ["DEL" | "DELEX" | "UNLINK", key] => self.push(Record::header(key), Action::Remove),
             ["FLUSHDB" | "FLUSHALL"] => {
                 for key in self.all_keys {
                     self.push(Record::header(key), Action::Remove);

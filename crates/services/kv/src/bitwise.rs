@@ -44,6 +44,59 @@ impl Bitwise {
     }
 }
 
+/// An operation that depends on how many of the values have a bit. No request has these, so only a keyspace runs them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tally {
+    /// `DIFF`: the first value has the bit, and no other has it.
+    OnlyFirst,
+    /// `DIFF1`: another value has the bit, and the first lacks it.
+    OnlyOthers,
+    /// `ANDOR`: the first value has the bit, and so has another.
+    FirstAndOthers,
+    /// `ONE`: exactly one value has the bit.
+    ExactlyOne,
+}
+
+impl Tally {
+    /// The operation with this name in `BITOP`, in any case.
+    #[must_use]
+    pub fn named(name: &[u8]) -> Option<Self> {
+        const NAMES: [(&str, Tally); 4] = [
+            ("diff", Tally::OnlyFirst),
+            ("diff1", Tally::OnlyOthers),
+            ("andor", Tally::FirstAndOthers),
+            ("one", Tally::ExactlyOne),
+        ];
+        NAMES.iter().find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes())).map(|(_, tally)| *tally)
+    }
+
+    /// The result for some values. Zeros follow the shorter ones. It needs twice the memory of the longest value.
+    #[must_use]
+    pub fn combine(self, values: &[Bytes]) -> Vec<u8> {
+        let Some((first, others)) = values.split_first() else { return Vec::new() };
+        let length = values.iter().map(Bytes::len).max().unwrap_or_default();
+        // The bits that at least one of the other values has, and those that at least two have.
+        let mut once = vec![0_u8; length];
+        let mut twice = vec![0_u8; length];
+        for other in others {
+            for ((once, twice), byte) in once.iter_mut().zip(&mut twice).zip(other.iter()) {
+                *twice |= *once & byte;
+                *once |= byte;
+            }
+        }
+        let first = first.iter().copied().chain(std::iter::repeat(0));
+        for ((once, twice), first) in once.iter_mut().zip(twice).zip(first) {
+            *once = match self {
+                Self::OnlyFirst => first & !*once,
+                Self::OnlyOthers => !first & *once,
+                Self::FirstAndOthers => first & *once,
+                Self::ExactlyOne => (first ^ *once) & !twice,
+            };
+        }
+        once
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

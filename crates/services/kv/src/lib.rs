@@ -6,6 +6,7 @@
 mod bits;
 mod bitwise;
 mod common_runs;
+mod comparison;
 mod decimal;
 mod events;
 mod execute;
@@ -22,6 +23,10 @@ mod tests;
 pub use bits::{BitField, BitOperation, Overflow};
 pub use bitwise::Bitwise;
 #[doc(hidden)]
+pub use bitwise::Tally;
+#[doc(hidden)]
+pub use comparison::Comparison;
+#[doc(hidden)]
 pub use decimal::{NoSum, sum as decimal_sum};
 #[doc(hidden)]
 pub use events::events;
@@ -30,8 +35,8 @@ pub use execute::execute;
 #[doc(hidden)]
 pub use key::{Key, Stored, Written};
 pub use payload::InvalidPayload;
-#[doc(hidden)]
-pub use redis::RECORD_BYTES;
 pub use redis::WRONG_TYPE;
+#[doc(hidden)]
+pub use redis::{ComparingSet, MultiSet, RECORD_BYTES};
 pub use request::{Condition, ExpireIf, Expiry, Found, Precondition, Request, Response, Tags};
 pub use service::{KV, Kv};

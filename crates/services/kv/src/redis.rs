@@ -6,6 +6,7 @@ mod dump;
 mod expiry;
 mod keys;
 mod lcs;
+mod multi_set;
 mod rename;
 mod set;
 mod strings;
@@ -16,6 +17,8 @@ use slipring_service::redis_flags::Flags;
 use slipring_service::{RedisCall, RedisCommand, RedisReply, RedisRequest, is_queue};
 
 pub use keys::RECORD_BYTES;
+pub use multi_set::MultiSet;
+pub use set::ComparingSet;
 
 use crate::Kv;
 use crate::request::{Found, Request, Response};
@@ -28,17 +31,23 @@ type Made = Result<RedisRequest<Kv>, RedisReply>;
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 const QUEUE: RedisReply =
     error("WRONGTYPE the key is a queue; read it with `slipring queue`, or copy it with `slipring export`");
+/// The reply to an option that no request can express. In all other buckets, a keyspace runs such a command.
+const NEEDS_KEYSPACE: RedisReply = error(
+    "ERR this option needs a bucket of the service kv that keeps no siblings; nothing was done: SELECT a bucket with \
+     on_conflict=latest",
+);
 const SYNTAX: RedisReply = error("ERR syntax error");
 
 /// All commands.
 pub(crate) static COMMANDS: LazyLock<Vec<RedisCommand<Kv>>> = LazyLock::new(|| GROUPS.concat());
-const GROUPS: [&[RedisCommand<Kv>]; 9] = [
+const GROUPS: [&[RedisCommand<Kv>]; 10] = [
     bitmaps::COMMANDS,
     bitop::COMMANDS,
     dump::COMMANDS,
     expiry::COMMANDS,
     keys::COMMANDS,
     lcs::COMMANDS,
+    multi_set::COMMANDS,
     rename::COMMANDS,
     set::COMMANDS,
     strings::COMMANDS,

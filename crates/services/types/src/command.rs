@@ -50,6 +50,8 @@ pub enum Find {
     Range(usize, i64),
     /// The word at this index is the number of keys after it.
     Counted(usize),
+    /// The word at this index is the number of pairs after it, each of a key and a value.
+    CountedPairs(usize),
     /// The first half of the words after `STREAMS`, which is at this index or later.
     Streams(usize),
     /// The word after each such option, from an index on.
@@ -72,6 +74,11 @@ impl Find {
             Self::Counted(at) => {
                 let count = words.get(at).and_then(|count| usize::try_from(integer(count)?).ok());
                 at + 1..count.unwrap_or(0).saturating_add(at + 1)
+            }
+            Self::CountedPairs(at) => {
+                let count = words.get(at).and_then(|count| usize::try_from(integer(count)?).ok());
+                let count = count.filter(|count| *count <= words.len().saturating_sub(at + 1) / 2);
+                return (at + 1..).step_by(2).take(count.unwrap_or(0)).collect();
             }
             Self::Streams(_) => {
                 // A group or a consumer may be called `STREAMS`, so the options are read as the command reads them.

@@ -1,5 +1,7 @@
 //! All commands. The file of a command has its description and its function.
 
+mod bit_tally;
+mod comparing;
 mod dump;
 mod field_expiry;
 mod field_updates;
@@ -21,11 +23,13 @@ mod sorted_algebra;
 mod sorted_pops;
 mod sorted_ranges;
 mod sorted_sets;
+mod stream_claims;
 mod stream_deletion;
 mod stream_groups;
 mod stream_info;
 mod stream_pending;
 mod stream_reads;
+mod stream_trimming;
 mod streams;
 mod strings;
 
@@ -38,12 +42,14 @@ use crate::call::{Call, Client, Effects};
 use crate::command::{Command, Group};
 use crate::fault::{Done, Fault};
 use crate::indexing;
+pub use streams::names_producer;
 use strings::KvCommand;
+pub use strings::needs_keyspace;
 
 /// The commands for collections, with their groups.
 pub static COMMANDS: &[(Group, &[Command])] = &[
     (Group::Generic, sort::COMMANDS),
-    (Group::String, strings::COMMANDS),
+    (Group::String, comparing::COMMANDS),
     (Group::Hash, hashes::COMMANDS),
     (Group::Hash, field_expiry::COMMANDS),
     (Group::Hash, field_updates::COMMANDS),

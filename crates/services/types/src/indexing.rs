@@ -116,7 +116,8 @@ pub(crate) fn add_key_uses(command: &Command, words: &[Bytes], uses: &mut Vec<Ke
         ("zadd" | "zincrby", _) => Members::Named(each_last(Kind::SortedSet, 2)),
         ("geoadd", _) => Members::Named(each_last(Kind::SortedSet, 3)),
         ("zrem", _) => Members::Removed(each(Kind::SortedSet, 1)),
-        ("delifeq" | "pfadd" | "pfcount" | "pfmerge", _) => Members::Named(Vec::new()),
+        ("delex", _) if rest.is_empty() => Members::Replaced,
+        ("delex" | "delifeq" | "pfadd" | "pfcount" | "pfmerge", _) => Members::Named(Vec::new()),
         _ if flags & OW != 0 => Members::Replaced,
         _ => Members::All,
     };

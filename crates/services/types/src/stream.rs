@@ -1,7 +1,8 @@
-//! A stream: a tree of entries by their ids, and a tree with all state of its consumer groups.
+//! A stream: a tree of entries by their ids, and a tree with all state of its consumer groups and producers.
 
 pub(crate) mod groups;
 mod id;
+pub(crate) mod producers;
 
 use std::ops::Range;
 
@@ -94,10 +95,18 @@ impl<'k> Stream<'k> {
 
     /// Deletes an entry. Returns whether it existed.
     pub(crate) fn remove(&mut self, id: Id) -> Result<bool, Error> {
+        let has_existed = self.trim_entry(id)?;
+        if has_existed {
+            self.max_deleted_id = self.max_deleted_id.max(id);
+        }
+        Ok(has_existed)
+    }
+
+    /// As [`Self::remove`], but as a part of a trim, which Redis does not note in `max_deleted_id`.
+    pub(crate) fn trim_entry(&mut self, id: Id) -> Result<bool, Error> {
         let has_existed = self.entries.remove(&mut self.pages, &id.key())?.is_some();
         if has_existed {
             self.pages.note_edit("remove", &[("id", StreamId(id.0, id.1))]);
-            self.max_deleted_id = self.max_deleted_id.max(id);
         }
         Ok(has_existed)
     }

@@ -141,6 +141,7 @@ fn key_spec((find, step): (Find, i64), flags: &[&str], writer: &mut Writer) {
             (None, first, range(if last < 0 { last } else { last - first as i64 }, 0))
         }
         Find::Counted(at) => (None, at, ("keynum", [("keynumidx", 0), ("firstkey", 1), ("keystep", step)])),
+        Find::CountedPairs(at) => (None, at, ("keynum", [("keynumidx", 0), ("firstkey", 1), ("keystep", 2)])),
         Find::Streams(from) => (Some("STREAMS"), from, range(-1, 2)),
         Find::After(keyword, from) => (Some(keyword), from, range(0, 0)),
     };

@@ -8,21 +8,23 @@ use std::sync::Arc;
 use bytes::Bytes;
 use slipring_formats::rdb::{self, Invalid};
 use slipring_formats::resp::Command;
-use slipring_model::Pattern;
+use slipring_model::{BucketId, Pattern};
 use slipring_node::{Held, Internals};
 use slipring_service::keyspace::OWN_RECORD_KEY;
 use slipring_tasks::block_in_place;
 
 use super::row::{Row, family, row};
 use super::scripts::{self, KILLS, READ, RUNS, WRITTEN};
-use super::{argument, help_row, shown, too_many, word};
+use super::{argument, function_sharing, help_row, shown, too_many, word};
+use crate::executor::EXECUTOR;
 use crate::executor::message::{Request, Response, Script, Task};
-use crate::lua::{COMPILED_GROWTH, Function, Library, MEMORY_BYTES_MAX};
+use crate::lua::{COMPILED_GROWTH, Flags as ScriptFlags, Function, Library, MEMORY_BYTES_MAX};
 use crate::reply::error_text;
 use crate::server::scripts::Functions;
 use crate::session::Handler::{self, Wait};
 use crate::session::Session;
 use crate::spec::flags::*;
+use crate::upgrade;
 use crate::write::Writer;
 
 pub(super) const ROWS: &[Row] = &[
@@ -69,7 +71,10 @@ const FUNCTION: &[Row] = &[
         "[REPLACE] function-code",
         CHANGES | DENYOOM | DIFFERS,
         MANAGE,
-        ("7.0.0", "Stores a library in the selected bucket. Other buckets do not have it."),
+        (
+            "7.0.0",
+            "Stores a library in the selected bucket. Only reserved databases call each other's functions.",
+        ),
     ),
     row(
         "restore",
@@ -104,26 +109,39 @@ const MANAGE: Handler = Wait(|session, command| {
 const ATTEMPTS_MAX: usize = 8;
 
 async fn call(session: &mut Session, command: &Command) {
-    let name = argument(command, 1);
-    let found = current(session).await.and_then(|all| {
-        let mut functions = all
-            .libraries
-            .iter()
-            .flat_map(|library| library.functions.iter().map(move |function| (library, function)));
-        let (library, function) = functions
-            .find(|(_, function)| function.name.as_bytes().eq_ignore_ascii_case(&name))
-            .ok_or("ERR Function not found")?;
+    let found = find(session, command).await.and_then(|(script, flags)| {
         let keys = scripts::count_keys(command, "ERR Bad number of keys provided")?;
+        Ok((Script { keys, ..script }, Some(flags)))
+    });
+    scripts::run(session, session.server.catalogue.find(command), &command.iter().cloned().collect(), found);
+}
+
+/// The function that a command calls: that of the selected bucket, or else that of the first database that shares one.
+async fn find(session: &mut Session, command: &Command) -> Result<(Script, ScriptFlags), String> {
+    let name = argument(command, 1);
+    if let Some(own) = named(&current(session).await?.libraries, &name) {
+        return Ok(own);
+    }
+    for bucket in function_sharing::sources(session, &argument(command, 0)) {
+        if let Some(shared) = named(&of_bucket(session, bucket).await?.libraries, &name) {
+            return Ok(shared);
+        }
+    }
+    Err("ERR Function not found".to_owned())
+}
+
+fn named(libraries: &[Library], name: &[u8]) -> Option<(Script, ScriptFlags)> {
+    libraries.iter().find_map(|library| {
+        let function =
+            library.functions.iter().find(|function| function.name.as_bytes().eq_ignore_ascii_case(name))?;
         let script = Script {
             code: library.code.clone(),
             name: function.name.clone().into(),
             is_function: true,
-            keys,
             ..Script::default()
         };
-        Ok((script, Some(function.flags)))
-    });
-    scripts::run(session, session.server.catalogue.find(command), &command.iter().cloned().collect(), found);
+        Some((script, function.flags))
+    })
 }
 
 async fn manage(session: &mut Session, command: &Command) -> Result<(), String> {
@@ -180,6 +198,7 @@ async fn load(session: &mut Session, command: &Command, length: usize) -> Result
         ));
     }
     let library = load_library(session, Bytes::copy_from_slice(&argument(command, length - 1)))?;
+    upgrade::check_library(&session.node, &library)?;
     change(session, |all| with(all, &library, length > 3)).await?;
     session.writer.bulk(library.name.as_bytes());
     Ok(())
@@ -193,6 +212,9 @@ async fn restore(session: &mut Session, command: &Command) -> Result<(), String>
         );
     }
     let libraries = libraries_in(session, &argument(command, 2))?;
+    for library in &libraries {
+        upgrade::check_library(&session.node, library)?;
+    }
     let _held = hold(session, code_bytes(&libraries))?;
     let add = |mut all: Vec<Library>| {
         all.retain(|_| policy != "flush");
@@ -257,21 +279,27 @@ fn libraries_in(session: &Session, payload: &[u8]) -> Result<Vec<Library>, Strin
     codes.into_iter().map(|code| load_library(session, code)).collect()
 }
 
-async fn ask(session: &mut Session, task: Task) -> Result<Response, String> {
+async fn ask(session: &mut Session, bucket: BucketId, task: Task) -> Result<Response, String> {
     let request = Request {
         is_read: matches!(task, Task::ReadFunctions { .. }),
         task,
         words: [].into(),
         is_resp3: false,
     };
-    Response::only(session.send(Bytes::from_static(OWN_RECORD_KEY), vec![request]).await)
-        .map_err(|error| error_text(&error))
+    let key = Bytes::from_static(OWN_RECORD_KEY);
+    let call = session.node.call(&EXECUTOR, bucket, key, vec![request], session.choices.options);
+    Response::only(call.await).map_err(|error| error_text(&error))
 }
 
 /// The libraries of the selected bucket.
 pub(super) async fn current(session: &mut Session) -> Result<Arc<Functions>, String> {
-    let known = session.server.scripts.functions.lock().get(&session.bucket).cloned().unwrap_or_default();
-    let Response { version, reply, .. } = ask(session, Task::ReadFunctions { unless: known.version }).await?;
+    of_bucket(session, session.bucket).await
+}
+
+async fn of_bucket(session: &mut Session, bucket: BucketId) -> Result<Arc<Functions>, String> {
+    let known = session.server.scripts.functions.lock().get(&bucket).cloned().unwrap_or_default();
+    let Response { version, reply, .. } =
+        ask(session, bucket, Task::ReadFunctions { unless: known.version }).await?;
     if version == known.version {
         return Ok(known);
     }
@@ -281,7 +309,7 @@ pub(super) async fn current(session: &mut Session) -> Result<Arc<Functions>, Str
     });
     let mut copies = session.server.scripts.functions.lock();
     copies.retain(|bucket, _| session.node.has_bucket(*bucket));
-    copies.insert(session.bucket, Arc::clone(&functions));
+    copies.insert(bucket, Arc::clone(&functions));
     Ok(functions)
 }
 
@@ -300,9 +328,13 @@ async fn change(
                     .to_owned(),
             );
         }
-        if ask(session, Task::WriteFunctions { instead_of: before.version, payload: payload.into() })
-            .await?
-            .version
+        if ask(
+            session,
+            session.bucket,
+            Task::WriteFunctions { instead_of: before.version, payload: payload.into() },
+        )
+        .await?
+        .version
             == before.version
         {
             return Ok(());

@@ -95,6 +95,13 @@ const SCRIPT: &[Row] = &[
         Wait(|session, command| Box::pin(load(session, command))),
         ("2.6.0", "Gives a script to all nodes. Returns its digest."),
     ),
+    row(
+        "show",
+        "sha1",
+        NOSCRIPT | STALE,
+        Wait(|session, command| Box::pin(show(session, command))),
+        ("8.0.0", "Returns the source of a script."),
+    ),
 ];
 
 const EVAL: Handler = Handler::Script(eval);
@@ -223,7 +230,26 @@ pub(super) fn must_fetch(session: &Session, spec: &Spec, words: &[Bytes]) -> boo
 }
 
 async fn fetch_and_eval(session: &mut Session, command: &Command) {
-    let sha = argument(command, 1);
+    fetch(session, argument(command, 1)).await;
+    eval(session, session.server.catalogue.find(command), &command.iter().cloned().collect());
+}
+
+async fn show(session: &mut Session, command: &Command) {
+    let sha = argument(command, 2);
+    if sha.len() == DIGEST_BYTES && session.server.scripts.get(&sha).is_none() {
+        fetch(session, sha.clone()).await;
+    }
+    match session.server.scripts.get(&sha) {
+        None => session.writer.error("NOSCRIPT No matching script."),
+        Some(script) if session.has_room_to_copy(script.body.len(), false) => {
+            session.writer.bulk(&script.body)
+        }
+        Some(_) => session.write_no_room(false),
+    }
+}
+
+/// Adds a script to the cache, if a reachable peer has it.
+async fn fetch(session: &mut Session, sha: Bytes) {
     // Only one peer sends the body, which may be large.
     let question = Question::HasScripts(vec![sha.clone()]);
     let mut answers = peers::ask::<Vec<bool>>(&session.node, peers::reachable(&session.node), &question);
@@ -239,7 +265,6 @@ async fn fetch_and_eval(session: &mut Session, command: &Command) {
             break;
         }
     }
-    eval(session, session.server.catalogue.find(command), &command.iter().cloned().collect());
 }
 
 /// Waits for the reachable peers. One that misses the message does no harm, because a digest always names the same script.

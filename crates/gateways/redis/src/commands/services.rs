@@ -3,12 +3,15 @@
 use std::panic::catch_unwind;
 
 use slipring_node::ServiceCommand;
+use slipring_types::{Find, KeySpec};
 
-use crate::spec::flags::{BITMAPS, GENERIC, READONLY, STRINGS, WRITE};
+use crate::spec::flags::{BITMAPS, GENERIC, OW, READONLY, STRINGS, UPDATE, WRITE};
 use crate::spec::{CommandGroup, Facts, Spec, grammar};
 
 /// The most letters in the name of a command or subcommand.
 const NAME_LETTERS_MAX: usize = 16;
+/// The keys of `MSETEX`, which do not follow from its grammar.
+const COUNTED_PAIRS: &[KeySpec] = &[(Find::CountedPairs(1), OW | UPDATE)];
 
 /// The error for a command that a server cannot offer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -64,17 +67,18 @@ pub(super) fn add(
         facts: Facts::default(),
     };
     let keys_begin = if spec.is_one_request() { words..words + 2 } else { words..words + 1 };
-    if !keys_begin.contains(&spec.keys.first) || spec.arguments.first().is_some_and(|first| first.is_optional)
+    if command.service == "kv" && command.name == "msetex" {
+        spec = spec.with_keys(COUNTED_PAIRS);
+    } else if !keys_begin.contains(&spec.keys.first)
+        || spec.arguments.first().is_some_and(|first| first.is_optional)
     {
         return Err(wrong("its first argument must be `key`"));
     }
     let Some((family, _)) = family else {
-        // Programs had commands such as `zadd` before the server had them, and they keep their meaning.
-        specs.retain(|known| {
-            known.name != spec.name
-                || !matches!(known.group, CommandGroup::Typed(_) | CommandGroup::Scripting)
-        });
-        specs.push(spec);
+        specs.retain(|known| known.name != spec.name || !gives_way(known));
+        if !(gives_way(&spec) && specs.iter().any(|known| known.name == spec.name)) {
+            specs.push(spec);
+        }
         return Ok(());
     };
     let family = specs.iter_mut().find(|spec| spec.name == family && !spec.subcommands.is_empty());
@@ -83,6 +87,14 @@ pub(super) fn add(
     family.subcommands.push(spec);
     family.subcommands.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(())
+}
+
+/// Programs had commands such as `zadd` or `digest` before the server had them, and they keep their meaning.
+fn gives_way(spec: &Spec) -> bool {
+    let is_later =
+        |command: &ServiceCommand| command.service == "kv" && matches!(command.name, "digest" | "msetex");
+    matches!(spec.group, CommandGroup::Typed(_) | CommandGroup::Scripting)
+        || spec.service.is_some_and(is_later)
 }
 
 /// Fails if two commands have the same name.

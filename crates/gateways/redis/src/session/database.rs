@@ -101,6 +101,11 @@ impl Session {
     pub(crate) fn select_database(&mut self, number: Result<u32, &'static str>) -> Result<(), String> {
         self.database.is_unintended = true;
         let number = number?;
+        if self.transaction.is_running() && number == self.database.number {
+            // The rest of the transaction must stay in its bucket, even if a swap has given this number to another.
+            self.database.is_unintended = false;
+            return Ok(());
+        }
         let layout = self.node.layout();
         if let Err(error) = check(&layout, number) {
             warn_limited!(

@@ -8,7 +8,7 @@
 use std::mem::take;
 
 use bytes::Bytes;
-use slipring_formats::resp::Command;
+use slipring_formats::resp::{Command, decimal};
 use slipring_model::{Error, ErrorKind, limits};
 use slipring_node::{Internals, Transaction};
 
@@ -18,8 +18,8 @@ use super::{Session, View};
 use crate::executor::transfer::CopyOptions;
 use crate::reader::Parsed;
 use crate::reply::error_text;
-use crate::spec::flags::{ALL_OR_NONE, MULTI_SHARD, READONLY, WRITE};
-use crate::spec::{Spec, keys, requests};
+use crate::spec::flags::{MULTI_SHARD, READONLY, WRITE};
+use crate::spec::{keys, requests};
 
 /// The commands on all keys that the executor can run within a transaction.
 const ON_ALL_KEYS: [&str; 5] = ["dbsize", "flushdb", "keys", "randomkey", "scan"];
@@ -54,7 +54,7 @@ impl Session {
         if !self.fits_one_slot(&commands) {
             return Box::new(commands.into_iter().map(Part::Command));
         }
-        self.begin_collecting(commands.iter().any(|command| uses_executor(command.spec)));
+        self.begin_collecting(commands.iter().any(uses_executor));
         let mut done = 0;
         while done < commands.len() {
             done += self.run(commands.split_at_mut(done).1).await.commands;
@@ -86,13 +86,13 @@ impl Session {
     fn fits_one_slot(&self, commands: &[Parsed]) -> bool {
         let fits = |command: &Parsed| {
             self.is_in_bucket(command)
-                && !command.spec.has(ALL_OR_NONE)
+                && !command.spec.is_all_or_none(&command.words)
                 && keys(command.spec, &command.words).next().is_some()
                 && !is_search(command)
         };
         let count =
             |Parsed { spec, words, .. }: &Parsed| spec.service.map_or(1, |_| requests(spec, words).len());
-        commands.iter().all(fits)
+        commands.iter().all(|command| fits(command) || self.selects_same_database(command))
             && commands.iter().map(count).sum::<usize>() <= limits::TRANSACTION_REQUESTS_MAX
             && self.transaction.bytes() <= limits::TRANSACTION_BYTES_MAX
             && self
@@ -140,7 +140,7 @@ impl Session {
         parts: &mut Vec<Part>,
     ) -> Result<(), Error> {
         let steps = commands.iter().zip(&are_steps).filter(|(_, is_step)| **is_step).map(|(step, _)| step);
-        let needs_executor = steps.clone().any(|step| uses_executor(step.spec));
+        let needs_executor = steps.clone().any(uses_executor);
         let flushes = steps.clone().any(|step| step.spec.name == "flushdb");
         let prefers_executor = !needs_executor
             && steps.clone().any(|step| step.spec.facts.uses_string_part)
@@ -188,7 +188,8 @@ impl Session {
             } else if ON_ALL_KEYS.contains(&name) && self.executor_sees_all_keys() {
                 *is_step = true;
             } else if spec.facts.is_copy
-                || spec.service.is_none() && (spec.has(READONLY | WRITE) || name == "select")
+                || spec.service.is_none() && spec.has(READONLY | WRITE)
+                || name == "select" && !self.selects_same_database(command)
             {
                 return abort(&format!(
                     "'{name}' runs after the transaction; send it after all commands with keys"
@@ -206,6 +207,12 @@ impl Session {
             && self.choices.login.limited().is_none_or(|caller| caller.sees_all(self.bucket, b""))
     }
 
+    /// Whether a command is a `SELECT` that changes nothing. StackExchange.Redis sends one after each command that it does not know.
+    fn selects_same_database(&self, Parsed { spec, words, .. }: &Parsed) -> bool {
+        spec.name == "select"
+            && words.get(1).and_then(|word| decimal(word)) == Some(self.database.number().into())
+    }
+
     fn is_in_bucket(&self, Parsed { spec, words, .. }: &Parsed) -> bool {
         if spec.facts.is_copy
             && let Some(options) = CopyOptions::with_database(words)
@@ -220,8 +227,8 @@ impl Session {
 }
 
 /// Whether a step needs the executor. Then the string commands of its transaction go there too.
-fn uses_executor(spec: &Spec) -> bool {
-    spec.service.is_none() || spec.is_of_any_kind()
+fn uses_executor(Parsed { spec, words, .. }: &Parsed) -> bool {
+    spec.service.is_none() && spec.name != "select" || spec.is_of_any_kind() || spec.has_executor_form(words)
 }
 
 /// Whether the executor can run a step, and a watch sees no difference. It would sort the keys of an `MSET`.

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::slice::ChunksExact;
 
 use bytes::Bytes;
+use slipring_kv::MultiSet;
 use slipring_model::{BucketId, Error, ErrorKind, Parts, limits};
 use slipring_node::{Internals, RedisAnswer, RedisOutcome, RedisTarget, ServiceCommand, add_transaction};
 use slipring_service::RedisReply;
@@ -15,7 +16,7 @@ use super::request_memory::REQUESTS_AT_ONCE;
 use super::rules::Grouping;
 use super::{SMALL_BYTES, Session, wrong_arity};
 use crate::reply::{self, error_text};
-use crate::spec::flags::{ALL_OR_NONE, Combination, WRITE};
+use crate::spec::flags::{Combination, WRITE};
 use crate::spec::{Spec, keys, requests};
 
 /// The same limit on a busy node.
@@ -33,11 +34,13 @@ pub(super) struct FanOut {
     ready: usize,
     /// The index of each answer for a repeated key, with the index of the answer that it copies.
     repeats: Vec<(usize, usize)>,
+    /// Whether the requests change all their keys or none.
+    is_all_or_none: bool,
 }
 
 impl FanOut {
     fn of(answers: Vec<RedisAnswer>) -> Self {
-        Self { answers, ready: 0, repeats: Vec::new() }
+        Self { answers, ready: 0, repeats: Vec::new(), is_all_or_none: false }
     }
 
     /// Gives repeated keys their answers, once all others are ready.
@@ -68,7 +71,18 @@ impl FanOut {
 impl Session {
     /// Starts a command with one request for each key.
     pub(super) async fn fan_out(&mut self, spec: &Spec, service: &ServiceCommand, words: &[Bytes]) {
-        let requests = requests(spec, words);
+        let mut requests = requests(spec, words);
+        let with_options: Vec<Bytes>;
+        if spec.facts.is_msetex {
+            let options = match MultiSet::read(words.get(1..).unwrap_or_default(), self.node.wall_ms()) {
+                Ok(set) => set.options(),
+                Err(reply) => {
+                    return reply::write(Ok(RedisOutcome { reply, lookup: None }), &mut self.writer);
+                }
+            };
+            with_options = requests.flat_map(|pair| pair.iter().chain(&options)).cloned().collect();
+            requests = with_options.chunks_exact(2 + options.len());
+        }
         if !requests.remainder().is_empty() {
             return self.writer.error(wrong_arity(&spec.name));
         }
@@ -78,7 +92,7 @@ impl Session {
         }
         self.submit_earlier_batches();
         let own_bucket = Internals::of(&self.node).bucket_instead(service, self.bucket);
-        if spec.has(ALL_OR_NONE) {
+        if spec.is_all_or_none(words) {
             return match self.find_bucket(service, own_bucket).await {
                 Ok(bucket) => self.request_all_or_none(bucket, spec, service, requests),
                 Err(error) => self.writer.error(error_text(&error)),
@@ -223,7 +237,7 @@ impl Session {
         for arguments in in_order.values() {
             self.note_request(spec, arguments);
         }
-        self.pipeline.defer(Source::FanOut(FanOut::of(answers)));
+        self.pipeline.defer(Source::FanOut(FanOut { is_all_or_none: true, ..FanOut::of(answers) }));
     }
 
     /// Counts the memory of an answer, if there is enough for it.
@@ -258,7 +272,7 @@ impl Session {
         let results: Vec<_> = fan_out.answers.into_iter().filter_map(ready).collect();
         let bytes: usize = results.iter().flatten().map(|outcome| outcome.reply.held_bytes()).sum();
         let combination = spec.combination();
-        let may_fail_in_part = spec.has(WRITE) && !spec.has(ALL_OR_NONE);
+        let may_fail_in_part = spec.has(WRITE) && !fan_out.is_all_or_none;
         let checked = if may_fail_in_part { check_parts(&results, combination) } else { Ok(()) };
         match checked.and_then(|()| results.into_iter().collect::<Result<Vec<_>, _>>()) {
             Err(error) => self.writer.error(error_text(&error)),

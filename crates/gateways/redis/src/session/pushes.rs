@@ -35,7 +35,7 @@ const SURE_WRITES: [&str; 14] = [
     "unlink",
 ];
 /// The options with which SET may change nothing.
-const CONDITIONS: [&[u8]; 3] = [b"nx", b"xx", b"ifeq"];
+const CONDITIONS: [&[u8]; 6] = [b"nx", b"xx", b"ifeq", b"ifne", b"ifdeq", b"ifdne"];
 
 #[derive(Default)]
 pub(crate) struct Pushes {

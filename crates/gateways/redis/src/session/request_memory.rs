@@ -10,7 +10,7 @@ use slipring_node::{Held, Internals, REQUEST_BYTES};
 
 use super::Session;
 use crate::reply::error_text;
-use crate::spec::flags::{ALL_OR_NONE, Combination};
+use crate::spec::flags::Combination;
 use crate::spec::{Spec, requests};
 
 /// The most requests of one command that run at the same time, outside of a transaction.
@@ -81,15 +81,17 @@ impl Session {
     }
 
     fn cost(&self, spec: &Spec, words: &[Bytes]) -> usize {
-        let has_many = spec.service.is_some() && spec.keys.are_many() && !spec.is_one_request();
+        let has_many = spec.service.is_some() && spec.has_request_per_key();
         let mut running = if has_many { requests(spec, words).len() } else { 1 };
         // Only a transaction has all its requests at once.
-        if running > REQUESTS_AT_ONCE && !self.rules.is_atomic && !spec.has(ALL_OR_NONE) {
+        if running > REQUESTS_AT_ONCE && !self.rules.is_atomic && !spec.is_all_or_none(words) {
             running = REQUESTS_AT_ONCE;
         }
         // The further responses of a transaction count with their true size, as they arise.
         let responses =
             if spec.combination() == Combination::Array { running.min(REQUESTS_AT_ONCE) } else { 0 };
-        words.len() * ARGUMENT_BYTES + running * REQUEST_BYTES + responses * SMALL_RESPONSE_BYTES
+        // Each request of `MSETEX` has a copy of the options.
+        let arguments = if spec.facts.is_msetex { 2 * words.len() } else { words.len() };
+        arguments * ARGUMENT_BYTES + running * REQUEST_BYTES + responses * SMALL_RESPONSE_BYTES
     }
 }

@@ -152,7 +152,8 @@ impl Session {
     fn usual_handler(&self, command: &Parsed) -> Handler {
         let spec = command.spec;
         let Some(service) = spec.service else {
-            let is_collected = self.transaction.uses_executor && !spec.needs_executor();
+            let is_collected =
+                self.transaction.uses_executor && !spec.needs_executor() && spec.name != "select";
             return if is_collected {
                 Handler::Executor
             } else {
@@ -162,6 +163,7 @@ impl Session {
         let prefers_executor = command.is_hot
             || self.transaction.uses_executor && spec.is_of_strings()
             || spec.is_of_any_kind() && self.expects_collection(spec)
+            || spec.has_executor_form(&command.words) && self.rules.has_executor()
             || self.rules.spares_values(spec, &command.words) && self.transaction.collected.is_none();
         if prefers_executor { Handler::Executor } else { Handler::Service(service) }
     }

@@ -12,11 +12,11 @@ use super::pipeline::{Fate, Source};
 use super::route::Obstacle;
 use super::{Handler, Mark, SMALL_BYTES, Session, login, quota};
 use crate::admit::{Origin, admit};
-use crate::lua;
 use crate::reader::{Parsed, WINDOW_COMMANDS_MAX};
 use crate::reply::error_text;
 use crate::spec::flags::{MAY_WRITE, WRITE};
 use crate::spec::{CommandGroup, Spec};
+use crate::{lua, upgrade};
 
 /// The result of [`Session::run`].
 pub(crate) struct Progress {
@@ -136,6 +136,11 @@ impl Session {
         {
             return self.reject(spec, &error);
         }
+        if spec.facts.is_xadd
+            && let Err(error) = upgrade::check_xadd(&self.node, words)
+        {
+            return self.reject(spec, &error);
+        }
         if let Some(error) = quota::refusal(self, spec) {
             return self.reject(spec, &error);
         }
@@ -172,7 +177,7 @@ impl Session {
     fn try_start(&mut self, handler: Handler, command: &mut Parsed, arrival: &mut Option<Arrival>) -> bool {
         let spec = command.spec;
         match handler {
-            Handler::Service(service) if spec.is_one_request() || !spec.keys.are_many() => {
+            Handler::Service(service) if !spec.has_request_per_key() => {
                 self.call_service(service, command, arrival);
             }
             Handler::Executor if !self.may_block(command) => self.share_words(command, Self::execute),

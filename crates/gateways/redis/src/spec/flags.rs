@@ -159,6 +159,8 @@ pub(crate) enum Combination {
 impl Spec {
     pub(crate) fn combination(&self) -> Combination {
         match self.flags {
+            // Its tip for cluster clients says otherwise, but it replies with 1 or 0.
+            _ if self.facts.is_msetex => Combination::Minimum,
             flags if flags & ALL_SUCCEEDED != 0 => Combination::AllSucceeded,
             flags if flags & SUM != 0 => Combination::Sum,
             flags if flags & MINIMUM != 0 => Combination::Minimum,
@@ -230,7 +232,10 @@ impl Spec {
             |from, word: &[u8]| command.iter().skip(from).any(|option| option.eq_ignore_ascii_case(word));
         match self.name.as_str() {
             "set" if has(3, b"get") => Some(RW | ACCESS | UPDATE),
+            "set" if self.has_executor_form(command) => Some(RW | UPDATE),
             "set" => Some(OW | UPDATE),
+            "delex" if self.typed.is_some() && command.len() == 2 => Some(RM | DELETE),
+            "delex" if self.typed.is_some() => Some(RW | DELETE),
             "bitfield" if has(2, b"set") || has(2, b"incrby") => Some(RW | ACCESS | UPDATE),
             "bitfield" => Some(RO | ACCESS),
             _ => None,

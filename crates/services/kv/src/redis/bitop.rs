@@ -4,14 +4,14 @@ use bytes::Bytes;
 use slipring_service::redis_flags::{BITMAPS, DENYOOM, DIFFERS, OVERWRITES, READS_OTHERS};
 use slipring_service::{RedisCall, RedisCommand};
 
-use super::{Made, SYNTAX, ask, command, error, integer};
+use super::{Made, NEEDS_KEYSPACE, SYNTAX, ask, command, error, integer};
 use crate::Kv;
-use crate::bitwise::Bitwise;
+use crate::bitwise::{Bitwise, Tally};
 use crate::request::Request;
 
 pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[command(
     "bitop",
-    "operation destkey key...",
+    "(AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE) destkey key...",
     DIFFERS | BITMAPS | OVERWRITES | DENYOOM | READS_OTHERS,
     combine,
     (
@@ -26,6 +26,7 @@ fn combine(call: &RedisCall<'_>) -> Made {
         b"or" => Bitwise::Or,
         b"xor" => Bitwise::Xor,
         b"not" => Bitwise::Not,
+        other if Tally::named(other).is_some() => return Err(NEEDS_KEYSPACE),
         _ => return Err(SYNTAX),
     };
     let keys: Vec<Bytes> = call.arguments.iter().skip(1).cloned().collect();

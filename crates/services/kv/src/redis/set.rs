@@ -5,8 +5,9 @@ use slipring_service::redis_flags::{DENYOOM, DIFFERS, FAST, READS_AND_UPDATES, S
 use slipring_service::{RedisCall, RedisCommand, RedisReply};
 
 use super::strings::set;
-use super::{Made, SYNTAX, ask, command, error, ok, previous, read_string, value};
+use super::{Made, NEEDS_KEYSPACE, SYNTAX, ask, command, error, ok, previous, read_string, value};
 use crate::Kv;
+use crate::comparison::Comparison;
 use crate::request::{Condition, Expiry, PAST, Request};
 
 pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
@@ -19,8 +20,8 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
     ),
     command(
         "set",
-        "key value [NX | XX | IFEQ comparison] [GET] [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
-         PXAT unix-time-milliseconds | KEEPTTL]",
+        "key value [NX | XX | IFEQ comparison | IFNE comparison | IFDEQ digest | IFDNE digest] [GET] [EX seconds | \
+         PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
         DIFFERS | STRINGS | READS_AND_UPDATES | DENYOOM | VARIABLE,
         set_with_options,
         ("1.0.0", "Writes a value. NX is a lock only in a strong bucket."),
@@ -35,19 +36,47 @@ enum Lifetime {
     Until { unit_ms: i64, is_relative: bool },
 }
 
-/// The options of SET and GETEX. A repeated option is no error: the last one counts.
+/// The options of SET, MSETEX and GETEX. A repeated option is no error: the last one counts.
 #[derive(Default)]
-struct Options {
+pub(super) struct Options {
     lifetime: Option<Lifetime>,
     /// The index of the argument with the time.
     time_at: usize,
-    condition: Option<Condition>,
+    pub(super) condition: Option<Condition>,
+    /// A condition that no request can express.
+    comparison: Option<Comparison>,
     returns_previous: bool,
+}
+
+/// A `SET` with `IFNE`, `IFDEQ` or `IFDNE`. The set of requests is fixed, so a keyspace decides the comparison, and then runs a
+/// `SET` without it.
+pub struct ComparingSet {
+    /// The condition.
+    pub comparison: Comparison,
+    /// The key, the value, and the other options.
+    pub arguments: Vec<Bytes>,
+}
+
+impl ComparingSet {
+    /// Reads the words after the name. Returns `None` if they have no such condition, or are malformed.
+    #[must_use]
+    pub fn read(arguments: &[Bytes]) -> Option<Self> {
+        let (pair, words) = arguments.split_at_checked(2)?;
+        // This spares the usual `SET` a second reading of its options.
+        words.iter().find(|word| matches!(word.first(), Some(b'i' | b'I')))?;
+        let mut options = Options::read(words, 0)?;
+        let comparison = options.comparison.take()?;
+        let mut arguments = [pair, &options.lifetime_words(words)].concat();
+        if options.returns_previous {
+            arguments.push(Bytes::from_static(b"get"));
+        }
+        Some(Self { comparison, arguments })
+    }
 }
 
 impl Options {
     /// Parses the options from index `at` on. Returns `None` if they are malformed.
-    fn read(arguments: &[Bytes], mut at: usize) -> Option<Self> {
+    pub(super) fn read(arguments: &[Bytes], mut at: usize) -> Option<Self> {
         let mut options = Self::default();
         while let Some(option) = arguments.get(at) {
             let is = |word: &str| option.eq_ignore_ascii_case(word.as_bytes());
@@ -70,11 +99,33 @@ impl Options {
             } else if is("get") {
                 options.returns_previous = true;
             } else {
-                return None;
+                at += 1;
+                let comparison = Comparison::read(option, arguments.get(at)?)?;
+                if options.comparison.as_ref().is_some_and(|before| !before.is_like(&comparison)) {
+                    return None;
+                }
+                options.comparison = Some(comparison);
             }
             at += 1;
         }
-        Some(options)
+        (options.condition.is_none() || options.comparison.is_none()).then_some(options)
+    }
+
+    /// Whether `MSETEX` has all these options.
+    pub(super) fn suit_several_keys(&self) -> bool {
+        !self.returns_previous
+            && self.comparison.is_none()
+            && !matches!(self.condition, Some(Condition::IfEquals(_)))
+            && self.lifetime != Some(Lifetime::Forever)
+    }
+
+    /// The words of the time to live, without repetitions. `arguments` are those that the options were read from.
+    pub(super) fn lifetime_words(&self, arguments: &[Bytes]) -> Vec<Bytes> {
+        let Some((name, lifetime)) = LIFETIMES.iter().find(|(_, known)| Some(*known) == self.lifetime) else {
+            return Vec::new();
+        };
+        let time = arguments.get(self.time_at).filter(|_| matches!(lifetime, Lifetime::Until { .. }));
+        [Bytes::from_static(name.as_bytes())].into_iter().chain(time.cloned()).collect()
     }
 
     fn require(&mut self, condition: Condition) -> Option<()> {
@@ -83,7 +134,11 @@ impl Options {
     }
 
     /// The expiry in the options, or the error for an invalid time.
-    fn expiry(&self, call: &RedisCall<'_>, invalid: &'static str) -> Result<Option<Expiry>, RedisReply> {
+    pub(super) fn expiry(
+        &self,
+        call: &RedisCall<'_>,
+        invalid: &'static str,
+    ) -> Result<Option<Expiry>, RedisReply> {
         match self.lifetime {
             None => Ok(None),
             Some(Lifetime::Keep) => Ok(Some(Expiry::Keep)),
@@ -113,6 +168,9 @@ fn set_with_options(call: &RedisCall<'_>) -> Made {
     let options = Options::read(call.arguments, 1);
     let options = options.filter(|options| options.lifetime != Some(Lifetime::Forever)).ok_or(SYNTAX)?;
     let expiry = options.expiry(call, "ERR invalid expire time in 'set' command")?.unwrap_or(Expiry::Default);
+    if options.comparison.is_some() {
+        return Err(NEEDS_KEYSPACE);
+    }
     let condition = options.condition.unwrap_or(Condition::Always);
     let request = set(call.bytes(0), expiry, condition, options.returns_previous);
     if options.returns_previous { ask(request, previous) } else { ask(request, ok) }
@@ -120,7 +178,10 @@ fn set_with_options(call: &RedisCall<'_>) -> Made {
 
 fn get_and_expire(call: &RedisCall<'_>) -> Made {
     let is_possible = |options: &Options| {
-        !options.returns_previous && options.condition.is_none() && options.lifetime != Some(Lifetime::Keep)
+        !options.returns_previous
+            && options.condition.is_none()
+            && options.comparison.is_none()
+            && options.lifetime != Some(Lifetime::Keep)
     };
     let options = Options::read(call.arguments, 0).filter(is_possible).ok_or(SYNTAX)?;
     // A relative time counts from a later reading of the clock, so it has never passed.

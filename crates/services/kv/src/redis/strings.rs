@@ -14,6 +14,7 @@ use super::{
     Made, QUEUE, ask, changed, command, error, get_or, integer, ok, previous, read_string, refusal, value,
 };
 use crate::Kv;
+use crate::comparison::digest;
 use crate::request::{Condition, Expiry, Found, Request, Response};
 
 pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
@@ -40,6 +41,17 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
             Some(delta) => ask(Request::Add { delta }, integer),
         },
         ("1.0.0", "Subtracts from a whole number."),
+    ),
+    command(
+        "digest",
+        "key",
+        GETS | FAST,
+        |call| {
+            read_string(call, |found| {
+                found.map_or(RedisReply::Null, |found| RedisReply::Text(digest(&found.value).into()))
+            })
+        },
+        ("8.4.0", "Returns the XXH3 hash of a value, for IFDEQ and IFDNE."),
     ),
     command("get", "key", GETS | FAST, |call| get_or(call, || QUEUE, value), ("1.0.0", "Returns a value.")),
     command(

@@ -34,9 +34,10 @@ const DELETED: i64 = 1;
 const NEEDED: i64 = 2;
 
 /// What happens to an entry that a group has not acknowledged.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Strategy {
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Strategy {
     /// It is deleted, and its id stays pending.
+    #[default]
     KeepPending,
     /// It is deleted, and so is its pending id.
     DropPending,
@@ -44,26 +45,36 @@ enum Strategy {
     OnlyAcknowledged,
 }
 
+impl Strategy {
+    /// The strategy that an option in lower case selects.
+    pub(super) fn named(option: &str) -> Option<Self> {
+        match option {
+            "keepref" => Some(Self::KeepPending),
+            "delref" => Some(Self::DropPending),
+            "acked" => Some(Self::OnlyAcknowledged),
+            _ => None,
+        }
+    }
+}
+
 /// The options from an index on, and the ids.
 fn read_options<'c>(call: &Call<'c>, mut at: usize) -> Done<(Strategy, &'c [Bytes])> {
     let mut strategy = None;
     let mut ids = None;
     while at < call.len() {
-        match (call.option(at).as_str(), strategy) {
-            ("keepref", None) => strategy = Some(Strategy::KeepPending),
-            ("delref", None) => strategy = Some(Strategy::DropPending),
-            ("acked", None) => strategy = Some(Strategy::OnlyAcknowledged),
-            ("ids", _) if at + 1 < call.len() => {
+        match call.option(at).as_str() {
+            "ids" if at + 1 < call.len() => {
                 let count = call.count(at + 1, 1, "ERR Number of IDs must be a positive integer")?;
                 ids = call.rest(at + 2).get(..count);
                 ensure(ids.is_some(), "ERR The `numids` parameter must match the number of arguments")?;
                 at += 1 + count;
             }
+            option if strategy.is_none() => strategy = Some(Strategy::named(option).ok_or(SYNTAX)?),
             _ => return Err(SYNTAX.into()),
         }
         at += 1;
     }
-    Ok((strategy.unwrap_or(Strategy::KeepPending), ids.ok_or(SYNTAX)?))
+    Ok((strategy.unwrap_or_default(), ids.ok_or(SYNTAX)?))
 }
 
 /// With the name of a group, it deletes only the entries that it acknowledges for that group.
@@ -111,7 +122,7 @@ fn delete(call: &mut Call<'_>, group_name: Option<&Bytes>) -> Done {
 }
 
 /// Whether some group has not read an entry yet, or has not acknowledged it.
-fn is_needed(stream: &Stream<'_>, groups: &[Group], id: Id) -> Result<bool, Error> {
+pub(super) fn is_needed(stream: &Stream<'_>, groups: &[Group], id: Id) -> Result<bool, Error> {
     for group in groups {
         if group.last_id < id || stream.pending(group, id)?.is_some() {
             return Ok(true);

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use slipring_model::Error;
 use slipring_service::redis_flags::*;
 
+use super::stream_claims::{self, Idle, write_with_history};
 use super::stream_groups::consumer_for;
 use super::streams::{write_entries, write_entry};
 use crate::call::Call;
@@ -24,7 +25,7 @@ pub(super) const COMMANDS: &[Command] = &[
     .with(&[(Find::Streams(1), READS)]),
     command(
         "xreadgroup",
-        "GROUP (group consumer) [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS (key... id...)",
+        "GROUP (group consumer) [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] STREAMS (key... id...)",
         WRITE | RO | ACCESS | BLOCKING,
         |call| read(call, true),
         ("5.0.0", "Delivers entries to a consumer of a group, or waits for them."),
@@ -39,6 +40,8 @@ struct Options<'c> {
     /// The names of the group and of the consumer.
     group: Option<(&'c Bytes, &'c Bytes)>,
     skips_pending: bool,
+    /// Pending entries that have been idle for so long are delivered again.
+    claims_after_ms: Option<u64>,
     keys: &'c [Bytes],
     ids: &'c [Bytes],
 }
@@ -74,6 +77,16 @@ impl<'c> Options<'c> {
                     )?;
                     options.group = Some((group, consumer));
                     at += 1;
+                }
+                ("claim", [_, ..]) => {
+                    ensure(
+                        is_of_group,
+                        "ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead.",
+                    )?;
+                    let ms =
+                        call.integer_or(at + 1, "ERR min-idle-time is not an integer or out of range")?;
+                    ensure(ms >= 0, "ERR min-idle-time must be a positive integer")?;
+                    options.claims_after_ms = Some(ms as u64);
                 }
                 ("noack", _) => {
                     ensure(
@@ -182,7 +195,11 @@ fn read_for_group(
 ) -> Done<bool> {
     let Some((group, consumer)) = options.group else { return Ok(false) };
     let group = stream.group(group)?.ok_or_else(|| no_group(&stream.pages.key, group))?;
-    let is_served = start.is_some() || !stream.after(group.last_id)?.is_empty();
+    let idle = match options.claims_after_ms.filter(|_| start.is_none()) {
+        Some(ms) => stream_claims::find_idle(call, stream, &group, ms, options.count)?,
+        None => Vec::new(),
+    };
+    let is_served = start.is_some() || !idle.is_empty() || !stream.after(group.last_id)?.is_empty();
     // A change would wake all consumers that wait, and each of them would change the key again.
     if !is_served && call.client.is_retry {
         return Ok(false);
@@ -194,10 +211,11 @@ fn read_for_group(
             Some(start) => repeat(call, stream, (&group, &consumer), start, options.count)?,
             None => {
                 // In Redis, only a pending entry makes a consumer active.
-                consumer.active_ms =
-                    if options.skips_pending { consumer.active_ms } else { Some(call.now_ms()) };
+                if !options.skips_pending || !idle.is_empty() {
+                    consumer.active_ms = Some(call.now_ms());
+                }
                 stream.put_consumer(&group, &consumer)?;
-                deliver(call, options, stream, group, &consumer)?;
+                deliver(call, options, stream, group, &consumer, &idle)?;
             }
         }
     }
@@ -205,16 +223,27 @@ fn read_for_group(
     Ok(is_served)
 }
 
+/// Delivers some idle entries, and then new ones.
 fn deliver(
     call: &mut Call<'_>,
     options: &Options<'_>,
     stream: &mut Stream<'_>,
     mut group: Group,
     consumer: &Consumer,
+    idle: &[Idle],
 ) -> Done {
     let (ranks, first) = (stream.after(group.last_id)?, stream.id_at(0)?);
-    write_entries(&mut call.out, stream, ranks.clone(), options.count, false)?;
-    for rank in ranks.take(options.count) {
+    let ranks = ranks.start..ranks.start + ranks.len().min(options.count - idle.len());
+    if options.claims_after_ms.is_some() {
+        call.out.array(idle.len() + ranks.len());
+        stream_claims::claim(call, stream, &group, consumer, idle)?;
+        stream.entries.each(&stream.pages, ranks.clone(), false, &mut |key, stored| {
+            write_with_history(&mut call.out, Id::of_key(key), stored, 0, 0).map(|()| true)
+        })?;
+    } else {
+        write_entries(&mut call.out, stream, ranks.clone(), options.count, false)?;
+    }
+    for rank in ranks {
         call.keys.step()?;
         let id = stream.id_at(rank)?;
         group.entries_read = match group.entries_read {

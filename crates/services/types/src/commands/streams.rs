@@ -2,19 +2,24 @@
 
 use std::ops::Range;
 
+use bytes::Bytes;
 use slipring_model::Error;
 use slipring_service::redis_flags::*;
 
+use super::stream_deletion::Strategy;
+use super::stream_trimming::{Threshold, Trim};
 use crate::call::Call;
 use crate::command::{Command, command};
 use crate::fault::{Done, NO_KEY, SYNTAX, ensure};
 use crate::reply::Reply;
+use crate::stream::producers::Origin;
 use crate::stream::{Id, Stream, words_of};
 
 pub(super) const COMMANDS: &[Command] = &[
     command(
         "xadd",
-        "key [NOMKSTREAM] [(MAXLEN | MINID) [= | ~] threshold [LIMIT count]] (* | id) (field value)...",
+        "key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO pid | IDMP (pid iid)] \
+         [(MAXLEN | MINID) [= | ~] threshold [LIMIT count]] (* | id) (field value)...",
         UPDATES | DENYOOM | FAST | VARYING,
         add,
         ("5.0.0", "Adds an entry. Returns its id."),
@@ -50,47 +55,37 @@ pub(super) const COMMANDS: &[Command] = &[
     ),
     command(
         "xtrim",
-        "key (MAXLEN | MINID) [= | ~] threshold [LIMIT count]",
+        "key (MAXLEN | MINID) [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]",
         WRITE | RW | DELETE | VARYING | DIFFERS,
         trim_command,
-        ("5.0.0", "Removes the oldest entries. With ~, always a multiple of 100, or all."),
+        ("5.0.0", "Removes the oldest entries. With ~ and KEEPREF, always a multiple of 100, or all."),
     ),
 ];
 
-/// An approximate trim removes a multiple of so many entries, as Redis does with short entries.
-const TRIM_STEP: usize = 100;
-const TRIM_LIMIT: usize = 100 * TRIM_STEP;
-
-enum Threshold {
-    Length(usize),
-    Id(Id),
-}
-
 /// The options of XADD and XTRIM.
 #[derive(Default)]
-struct Options {
-    threshold: Option<Threshold>,
-    is_approximate: bool,
-    limit: Option<usize>,
+struct Options<'c> {
+    trim: Trim,
+    origin: Option<Origin<'c>>,
     needs_stream: bool,
     /// The index of the first word after them.
     end: usize,
 }
 
-impl Options {
-    fn read(call: &Call<'_>, is_add: bool) -> Done<Self> {
+impl<'c> Options<'c> {
+    fn read(call: &Call<'c>, is_add: bool) -> Done<Self> {
         let (mut options, mut at) = (Self::default(), 2);
         while at < call.len() {
             match (call.option(at).as_str(), at + 1 < call.len()) {
                 (strategy @ ("maxlen" | "minid"), true) => {
                     ensure(
-                        options.threshold.is_none(),
+                        options.trim.threshold.is_none(),
                         "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
                     )?;
                     let has_operator = at + 2 < call.len() && (call.is(at + 1, "~") || call.is(at + 1, "="));
-                    options.is_approximate = has_operator && call.is(at + 1, "~");
+                    options.trim.is_approximate = has_operator && call.is(at + 1, "~");
                     at += 1 + usize::from(has_operator);
-                    options.threshold = Some(match strategy {
+                    options.trim.threshold = Some(match strategy {
                         "minid" => Threshold::Id(Id::parse(call.word(at))?),
                         _ => Threshold::Length(
                             usize::try_from(call.integer(at)?)
@@ -100,47 +95,80 @@ impl Options {
                 }
                 ("limit", true) => {
                     at += 1;
-                    options.limit = Some(
+                    options.trim.limit = Some(
                         usize::try_from(call.integer(at)?)
                             .map_err(|_| "ERR The LIMIT argument must be >= 0.")?,
                     );
                 }
+                (option @ ("keepref" | "delref" | "acked"), _) if options.trim.strategy.is_none() => {
+                    options.trim.strategy = Strategy::named(option);
+                }
+                (option @ ("idmp" | "idmpauto"), true)
+                    if is_add && (option != "idmp" || at + 2 < call.len()) =>
+                {
+                    ensure(
+                        options.origin.is_none(),
+                        "ERR syntax error, IDMP/IDMPAUTO specified multiple times",
+                    )?;
+                    let origin = read_origin(call, at)?;
+                    at += 1 + usize::from(origin.message_id.is_some());
+                    options.origin = Some(origin);
+                }
                 ("nomkstream", _) if is_add => options.needs_stream = true,
                 _ if is_add => {
-                    read_new_id(call.word(at))?;
+                    let (ms, _) = read_new_id(call.word(at))?;
+                    ensure(
+                        ms.is_none() || options.origin.is_none(),
+                        "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
+                    )?;
                     break;
                 }
                 _ => return Err(SYNTAX.into()),
             }
             at += 1;
         }
-        let has_strategy = options.threshold.is_some();
+        let has_strategy = options.trim.threshold.is_some();
         ensure(
-            has_strategy || options.limit.unwrap_or(0) == 0,
+            has_strategy || options.trim.limit.unwrap_or(0) == 0,
             "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy",
         )?;
         ensure(has_strategy || is_add, "ERR syntax error, XTRIM must be called with a trimming strategy")?;
         ensure(
-            options.is_approximate || options.limit.is_none(),
+            options.trim.is_approximate || options.trim.limit.is_none(),
             "ERR syntax error, LIMIT cannot be used without the special ~ option",
         )?;
         Ok(Self { end: at, ..options })
     }
+}
 
-    /// Returns the number of removed entries.
-    fn trim(&self, stream: &mut Stream<'_>) -> Result<usize, Error> {
-        let mut count = match self.threshold {
-            None => 0,
-            Some(Threshold::Length(length)) => stream.len().saturating_sub(length),
-            Some(Threshold::Id(id)) => stream.between(id, Id::MAX)?.start,
-        };
-        if self.is_approximate {
-            count =
-                count.min(self.limit.map_or(TRIM_LIMIT, |limit| if limit == 0 { usize::MAX } else { limit }));
-            count -= if count < stream.len() { count % TRIM_STEP } else { 0 };
-        }
-        stream.trim(count).map(|()| count)
+/// Reads `IDMP` or `IDMPAUTO` at an index.
+fn read_origin<'c>(call: &Call<'c>, at: usize) -> Done<Origin<'c>> {
+    let producer = call.word(at + 1);
+    if call.is(at, "idmpauto") {
+        ensure(!producer.is_empty(), "ERR syntax error, IDMPAUTO requires a non-empty producer ID")?;
+        return Ok(Origin { producer, message_id: None });
     }
+    let message_id = call.word(at + 2);
+    ensure(!producer.is_empty(), "ERR syntax error, IDMP requires a non-empty producer ID")?;
+    ensure(!message_id.is_empty(), "ERR syntax error, IDMP requires a non-empty idempotent ID")?;
+    Ok(Origin { producer, message_id: Some(message_id) })
+}
+
+/// Whether an `XADD` has `IDMP` or `IDMPAUTO`, and so stores records that release 0.1.3 does not know.
+#[must_use]
+pub fn names_producer(words: &[Bytes]) -> bool {
+    let mut options = words.iter().skip(2);
+    while let Some(option) = options.next() {
+        let is_among = |names: &[&str]| names.iter().any(|name| option.eq_ignore_ascii_case(name.as_bytes()));
+        if is_among(&["maxlen", "minid", "limit"]) {
+            if options.next().is_some_and(|word| word == "=" || word == "~") {
+                options.next();
+            }
+        } else if !is_among(&["nomkstream", "keepref", "delref", "acked"]) {
+            return is_among(&["idmp", "idmpauto"]);
+        }
+    }
+    false
 }
 
 pub(super) fn open<'c>(call: &Call<'c>) -> Done<Stream<'c>> {
@@ -159,6 +187,11 @@ pub(super) fn write_entry(out: &mut Reply<'_>, id: Id, stored: Option<&[u8]>) ->
         out.null_array();
         return Ok(());
     };
+    write_fields(out, stored)
+}
+
+/// Writes the fields and values of an entry, as one array.
+pub(super) fn write_fields(out: &mut Reply<'_>, stored: &[u8]) -> Result<(), Error> {
     out.array(words_of(stored).count());
     words_of(stored).try_for_each(|word| out.bulk(word))
 }
@@ -201,6 +234,12 @@ fn add(call: &mut Call<'_>) -> Done {
         call.out.null();
         return Ok(());
     }
+    let message = options.origin.map(|origin| origin.message(words));
+    if let Some(message) = &message
+        && let Some(earlier) = stream.entry_of(message)?
+    {
+        return Ok(write_id(&mut call.out, earlier)?);
+    }
     let next = stream
         .last_id
         .next()
@@ -212,7 +251,10 @@ fn add(call: &mut Call<'_>) -> Done {
     };
     ensure(id >= next, "ERR The ID specified in XADD is equal or smaller than the target stream top item")?;
     stream.add(id, words)?;
-    let trimmed = options.trim(&mut stream)?;
+    if let Some(message) = &message {
+        stream.remember(message, id)?;
+    }
+    let trimmed = options.trim.run(&mut stream)?;
     stream.save("xadd")?;
     stream.pages.note(if trimmed > 0 { "xtrim" } else { "" });
     Ok(write_id(&mut call.out, id)?)
@@ -220,7 +262,7 @@ fn add(call: &mut Call<'_>) -> Done {
 
 fn trim_command(call: &mut Call<'_>) -> Done {
     let (options, mut stream) = (Options::read(call, false)?, open(call)?);
-    let count = options.trim(&mut stream)?;
+    let count = options.trim.run(&mut stream)?;
     call.out.count(count);
     if count > 0 { Ok(stream.save("xtrim")?) } else { Ok(()) }
 }

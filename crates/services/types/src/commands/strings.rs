@@ -3,28 +3,30 @@
 //! That service parses them, executes them, and words their replies and events.
 
 use bytes::Bytes;
-use slipring_kv::{KV, Kv, Request, WRONG_TYPE};
-use slipring_model::EventClass;
+use slipring_kv::{ComparingSet, Condition, KV, Kv, MultiSet, Request, Tally};
 use slipring_service::keyspace::{KeyUse, Members};
 use slipring_service::redis_flags::*;
-use slipring_service::{Footprint, Kind, Lookup, RedisCall, RedisCommand, RedisReply, RedisRequest, Service};
+use slipring_service::{Footprint, Lookup, RedisCall, RedisCommand, RedisReply, RedisRequest, Service};
 
 use super::keys::{self, Describe};
 use super::open_key::OpenKey;
+use super::{bit_tally, comparing};
 use crate::call::{Call, Effects};
-use crate::command::{Command, command};
-use crate::fault::{Done, SYNTAX, ensure};
-
-/// The key-value service has no request for these, and programs match on its list of requests.
-pub(super) const COMMANDS: &[Command] = &[command(
-    "delifeq",
-    "key value",
-    WRITE | RM | DELETE | FAST,
-    delete_if_equal,
-    ("9.0.0", "Deletes a string if it has this value. Returns 1 if it had."),
-)];
+use crate::command::Find;
+use crate::fault::{Done, SYNTAX};
 
 const COPIES: Flags = REPLACES_OTHER | INSERTS_OTHER;
+
+/// Whether no request of the key-value service can express this form of its command, so that only a keyspace can run it.
+#[must_use]
+pub fn needs_keyspace(name: &str, words: &[Bytes]) -> bool {
+    let arguments = words.get(1..).unwrap_or_default();
+    match name {
+        "set" => ComparingSet::read(arguments).is_some(),
+        "bitop" => arguments.first().and_then(|operation| Tally::named(operation)).is_some(),
+        _ => false,
+    }
+}
 
 /// A command of the key-value service.
 #[derive(Clone, Copy)]
@@ -47,8 +49,18 @@ impl KvCommand {
 
     pub(super) fn run(&self, call: &mut Call<'_>, effects: &mut Effects) -> Done {
         let arguments = call.rest(self.name_words);
-        let reply = if self.has(MULTI_SHARD) {
+        let reply = if self.row.name == "msetex" {
+            self.set_all(call, effects)?
+        } else if self.has(MULTI_SHARD) {
             return self.run_for_each_key(call, effects);
+        } else if self.row.name == "set"
+            && let Some(set) = ComparingSet::read(arguments)
+        {
+            comparing::set(self, call, set, effects)?
+        } else if self.row.name == "bitop"
+            && let Some(tally) = Tally::named(call.word(1))
+        {
+            return bit_tally::combine(call, tally, effects);
         } else if self.first_key == self.name_words {
             self.run_request(call, arguments, effects)?
         } else {
@@ -62,6 +74,12 @@ impl KvCommand {
 
     /// Appends the keys of a command, and the members that it needs of each.
     pub(super) fn add_key_uses(&self, words: &[Bytes], uses: &mut Vec<KeyUse>) {
+        if self.row.name == "msetex" {
+            for key in Find::CountedPairs(1).indices(words).into_iter().filter_map(|at| words.get(at)) {
+                uses.push(KeyUse { key: key.clone(), members: Members::Named(Vec::new()) });
+            }
+            return;
+        }
         let count = match self.row.name {
             "bitop" => usize::MAX,
             _ if self.has(MULTI_SHARD) => usize::MAX,
@@ -123,8 +141,39 @@ impl KvCommand {
         Ok(())
     }
 
+    /// Runs `MSETEX`.
+    fn set_all(&self, call: &Call<'_>, effects: &mut Effects) -> Done<RedisReply> {
+        let set = match MultiSet::read(call.rest(1), call.now_ms()) {
+            Ok(set) => set,
+            Err(reply) => return Ok(reply),
+        };
+        if set.condition != Condition::Always {
+            for key in set.pairs.iter().step_by(2) {
+                if call.keys.get(key)?.is_some() != (set.condition == Condition::IfPresent) {
+                    return Ok(RedisReply::Integer(0));
+                }
+            }
+        }
+        // Of two values for one key the last one stays, so these writes have no condition.
+        for pair in set.pairs.chunks_exact(2) {
+            self.run_request(call, &[pair, &set.lifetime].concat(), effects)?;
+        }
+        Ok(RedisReply::Integer(1))
+    }
+
+    /// The error reply for wrong arguments of a request. The arguments begin with its key.
+    pub(super) fn rejection(&self, call: &Call<'_>, arguments: &[Bytes]) -> Option<RedisReply> {
+        let (key, rest) = arguments.split_first()?;
+        (self.row.run)(&RedisCall::new(key, rest, &|| call.now_ms())).err()
+    }
+
     /// Runs one request. The arguments begin with its key.
-    fn run_request(&self, call: &Call<'_>, arguments: &[Bytes], effects: &mut Effects) -> Done<RedisReply> {
+    pub(super) fn run_request(
+        &self,
+        call: &Call<'_>,
+        arguments: &[Bytes],
+        effects: &mut Effects,
+    ) -> Done<RedisReply> {
         let keys = call.keys;
         let (key, rest) = arguments.split_first().ok_or(SYNTAX)?;
         let RedisRequest { request, reply } =
@@ -180,19 +229,6 @@ impl KvCommand {
         }
         Ok(reply)
     }
-}
-
-fn delete_if_equal(call: &mut Call<'_>) -> Done {
-    let key = call.word(1);
-    let header = call.keys.get_whole(key)?;
-    ensure(header.as_ref().is_none_or(|header| header.kind == Kind::String), WRONG_TYPE)?;
-    let is_equal = header.is_some_and(|header| header.value == call.word(2));
-    if is_equal {
-        call.keys.remove(key)?;
-        call.keys.note(key, EventClass::Generic, "del");
-    }
-    call.out.count(is_equal.into());
-    Ok(())
 }
 
 /// Writes pairs of keys and values if none of the keys exists.

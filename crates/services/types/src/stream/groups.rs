@@ -7,7 +7,7 @@
 //! | pending | group number, id | time, deliveries, name of the consumer |
 //! | owned | group number, consumer number, id | none |
 //!
-//! So every count is a difference of two ranks.
+//! So every count is a difference of two ranks. The sections of `producers` follow these.
 
 use std::ops::Range;
 
@@ -242,7 +242,7 @@ impl Stream<'_> {
     }
 
     /// The ranks of the keys that begin with some numbers.
-    fn section(&self, numbers: &[u64]) -> Result<Range<usize>, Error> {
+    pub(super) fn section(&self, numbers: &[u64]) -> Result<Range<usize>, Error> {
         let first = record(numbers, &[]);
         let mut end = first.clone();
         // The last byte of a number is below 128.

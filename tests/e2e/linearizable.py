@@ -18,7 +18,7 @@ import time
 import pytest
 
 import strong
-from conftest import COMMAND_TIMEOUT, ROOT, wait_until
+from conftest import COMMAND_TIMEOUT, ROOT, slipring, wait_until
 from cutting import CuttableCluster
 from recording import FREE, LATE_US, LEASE_MS, PROTOCOLS, History, Key, clock_operations, kind_of, now
 
@@ -26,7 +26,7 @@ CHECKERS = {"simulator": os.environ["SLIPRING_CHECKER"], "porcupine": os.environ
 BUCKET = "strong"
 SHARDS = 4
 KEPT = ROOT / "target" / "histories" / "history.jsonl"
-# Each round has every fault once.
+# Each round has every fault once. In every second one, the leaders have leases.
 ROUNDS = int(os.environ.get("SLIPRING_ROUNDS", "2"))
 # A fault lasts long enough for an election, and for writes under the next leader.
 FAULT_SECONDS = 4
@@ -91,7 +91,9 @@ def inject_faults(cluster, history, workers):
         wait_until("writes succeed", are_enough)
 
     wait_for_writes()
-    for _ in range(ROUNDS):
+    for number in range(ROUNDS):
+        strong.wait_until_whole(cluster)
+        slipring("bucket", "set", BUCKET, "--set", f"reads={'lease' if number % 2 else 'quorum'}", node=cluster.nodes[0])
         for name in random.sample(list(FAULTS), len(FAULTS)):
             strong.wait_until_whole(cluster)
             leader = strong.leader(cluster, BUCKET, random.randrange(SHARDS))

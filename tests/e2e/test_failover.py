@@ -9,6 +9,7 @@ import itertools
 import threading
 import time
 
+import pytest
 import redis
 
 from conftest import is_passing, wait_until
@@ -22,6 +23,8 @@ def longest_pause(db, key, stop_leader):
     def write():
         while not is_over.is_set():
             try:
+                # With leases, this binds the followers to their leader.
+                db.get(key)
                 db.incr(key)
                 times.append(time.monotonic())
             except redis.ResponseError as error:
@@ -48,8 +51,9 @@ def longest_pause(db, key, stop_leader):
     return max(later - earlier for earlier, later in itertools.pairwise(times))
 
 
-def test_writes_resume_after_the_leader_stops(fresh, record_property):
-    number = create(fresh, "strong")
+@pytest.mark.parametrize("reads", ["quorum", "lease"])
+def test_writes_resume_after_the_leader_stops(fresh, record_property, reads):
+    number = create(fresh, "strong", f"reads={reads}")
     for name, stop, goal_ms in (("SIGTERM", "terminate", 200), ("kill -9", "kill", 2000)):
         for node in fresh.nodes:
             if node.process.poll() is not None:
@@ -59,5 +63,5 @@ def test_writes_resume_after_the_leader_stops(fresh, record_property):
         with client(next(node for node in fresh.nodes if node is not leading), number) as db:
             pause = longest_pause(db, name, getattr(leading, stop))
         record_property(
-            "figure", f"writes pause for {pause * 1000:.0f} ms after {name} of the leader (goal: {goal_ms})"
+            "figure", f"writes pause for {pause * 1000:.0f} ms after {name} of the leader, reads={reads} (goal: {goal_ms})"
         )

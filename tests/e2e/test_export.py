@@ -12,7 +12,7 @@ import redis
 
 from backups import running, write
 from conftest import http, slipring
-from sources import LATER, LIBRARY, Bucket, contents
+from sources import LATER, LIBRARY, Bucket, contents, fill, servers
 from states import Queue, fill_siblings, siblings
 
 KEEPS_SIBLINGS = ("durable", "--set", "on_conflict=siblings")
@@ -22,6 +22,11 @@ KEEPS_SIBLINGS = ("durable", "--set", "on_conflict=siblings")
 def node():
     with running(1) as cluster:
         yield cluster.nodes[0]
+
+
+@pytest.fixture
+def source(tmp_path):
+    yield from servers(tmp_path)
 
 
 def failure(bucket, *arguments):
@@ -244,3 +249,15 @@ def test_quorum_scan_returns_each_key_once(node):
         cursors.append(int(cursor))
         keys += [key.decode() for key in page]
     assert sorted(keys) == sorted([*values, "hash"]) and len(cursors) > 3
+
+
+@pytest.mark.parametrize("size", [3, 2500])
+def test_valkey_loads_fields_that_expire(node, source, tmp_path, size):
+    original, old, new = source("valkey-9.1"), Bucket(node), Bucket(node)
+    fill(original, size)
+    old.run("import", original.saved())
+    assert "--format valkey" in old.run("export", tmp_path / "redis.rdb").stderr
+    assert old.run("export", tmp_path / "valkey.rdb", "--format", "valkey").stderr == ""
+    loaded = source("valkey-9.1", snapshot=tmp_path / "valkey.rdb")
+    new.run("import", tmp_path / "valkey.rdb")
+    assert contents(loaded.client) == contents(new.client) == contents(original.client)

@@ -1,4 +1,5 @@
-//! Writes a file in the version of Redis 7.0. Only Redis 7.4 and later know the type of a hash with fields that expire.
+//! Writes a file in the version of Redis 7.0. Only Redis 7.4 and later know the type of a hash with fields that expire. Valkey
+//! has another type for that, which needs a file in its own version.
 //!
 //! A collection has its count before its elements. So the pieces of a large key wait in a spool until the last one has come.
 
@@ -33,6 +34,12 @@ impl<W: Write, S: Read + Write + Seek> FileWriter<W, S> {
         Self { output, checksum, writer, database: None, spool, spooled: Vec::new(), outline }
     }
 
+    /// As [`Self::new`], for a file that only Valkey 9 and later load. It takes no [`Self::dumped`] keys.
+    pub fn for_valkey(output: W, spool: S) -> Self {
+        let writer = Writer(format!("VALKEY{:03}", code::VALKEY_9).into_bytes());
+        Self { writer, outline: Outline::for_valkey(), ..Self::new(output, spool) }
+    }
+
     /// Adds the code of a library of functions.
     pub fn library(&mut self, library: &[u8]) -> io::Result<()> {
         self.writer.raw(&[code::LIBRARY]);
@@ -45,7 +52,7 @@ impl<W: Write, S: Read + Write + Seek> FileWriter<W, S> {
     /// A first piece discards the pieces of a key that has not ended.
     pub fn piece(&mut self, piece: &Piece) -> io::Result<()> {
         if piece.is_first {
-            self.outline = Outline::default();
+            self.outline.clear();
             if !std::mem::take(&mut self.spooled).is_empty() {
                 self.spool.rewind()?;
             }

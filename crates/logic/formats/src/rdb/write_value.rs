@@ -15,9 +15,20 @@ pub(super) struct Outline {
     earliest: Option<u64>,
     entries: u64,
     first_id: Option<StreamId>,
+    /// Whether a hash with fields that expire gets the encoding of Valkey.
+    is_for_valkey: bool,
 }
 
 impl Outline {
+    pub(super) fn for_valkey() -> Self {
+        Self { is_for_valkey: true, ..Self::default() }
+    }
+
+    /// Begins the next value.
+    pub(super) fn clear(&mut self) {
+        *self = Self { is_for_valkey: self.is_for_valkey, ..Self::default() };
+    }
+
     pub(super) fn add(&mut self, value: &Value) {
         self.count += match value {
             Value::Hash(fields) => {
@@ -40,6 +51,7 @@ impl Outline {
             Value::List(_) => code::LIST,
             Value::Set(_) => code::SET,
             Value::SortedSet(_) => code::SORTED_SET,
+            Value::Hash(_) if self.earliest.is_some() && self.is_for_valkey => code::VALKEY_EXPIRING_HASH,
             Value::Hash(_) if self.earliest.is_some() => code::EXPIRING_HASH,
             Value::Hash(_) => code::HASH,
             Value::Stream(_) => code::STREAM_2,
@@ -48,7 +60,7 @@ impl Outline {
 }
 
 pub(super) fn head(writer: &mut Writer, outline: &Outline, value: &Value) {
-    if let Some(earliest) = outline.earliest {
+    if let Some(earliest) = outline.earliest.filter(|_| !outline.is_for_valkey) {
         writer.time(earliest);
     }
     if !matches!(value, Value::String(_)) {
@@ -64,6 +76,14 @@ pub(super) fn body(writer: &mut Writer, outline: &Outline, value: &Value) {
             writer.string(member);
             writer.raw(&score.to_le_bytes());
         }),
+        Value::Hash(fields) if outline.earliest.is_some() && outline.is_for_valkey => {
+            for field in fields {
+                writer.string(&field.name);
+                writer.string(&field.value);
+                // Valkey reads a signed time, and -1 for a field that stays.
+                writer.time(expiry(field).unwrap_or(u64::MAX));
+            }
+        }
         Value::Hash(fields) => fields.iter().for_each(|field| {
             if let Some(earliest) = outline.earliest {
                 writer.number(expiry(field).map_or(0, |ms| ms - earliest + 1));

@@ -149,9 +149,9 @@ impl Export {
                 None => export.scanned(Scan::new())?,
             }
         }
-        if sink.needs_redis_7_4 {
+        if sink.has_expiring_fields && self.format() == Format::Rdb {
             progress.0.suspend(|| {
-                note!("slipring: some fields of hashes expire, so only Redis 7.4 and later load this file")
+                note!("slipring: some fields of hashes expire, so only Redis 7.4 and later load this file; for Valkey, export with --format valkey")
             });
         }
         Ok(())

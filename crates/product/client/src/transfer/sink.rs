@@ -21,13 +21,15 @@ pub(crate) enum Format {
     Json,
     /// A snapshot that Redis loads.
     Rdb,
+    /// A snapshot that only Valkey 9 and later load, with the expiry of fields.
+    Valkey,
 }
 
 pub(crate) struct Sink<'f> {
     writer: Writer<'f>,
     pub(crate) report: Report,
-    /// Whether an RDB file contains fields that expire.
-    pub(crate) needs_redis_7_4: bool,
+    /// Whether a snapshot contains fields that expire.
+    pub(crate) has_expiring_fields: bool,
 }
 
 enum Writer<'f> {
@@ -47,9 +49,10 @@ impl<'f> Sink<'f> {
         let writer = match (format, file.is_terminal()) {
             (Format::Json, is_terminal) => Writer::Json(Lines { output, is_terminal, line: Vec::new() }),
             (Format::Rdb, false) => Writer::Rdb(Box::new(FileWriter::new(output, temporary()?))),
-            (Format::Rdb, true) => bail!("an RDB file is not for a terminal; name a file"),
+            (Format::Valkey, false) => Writer::Rdb(Box::new(FileWriter::for_valkey(output, temporary()?))),
+            (Format::Rdb | Format::Valkey, true) => bail!("an RDB file is not for a terminal; name a file"),
         };
-        Ok(Self { writer, report: Report::default(), needs_redis_7_4: false })
+        Ok(Self { writer, report: Report::default(), has_expiring_fields: false })
     }
 
     pub(crate) fn record(&mut self, record: Record) -> anyhow::Result<()> {
@@ -69,7 +72,7 @@ impl<'f> Sink<'f> {
                 lines.emit()?;
             }
             (Writer::Rdb(writer), Record::Piece(piece)) => {
-                self.needs_redis_7_4 |= matches!(&piece.value, Value::Hash(fields) if fields.iter().any(|field| field.expires_at.is_some()));
+                self.has_expiring_fields |= matches!(&piece.value, Value::Hash(fields) if fields.iter().any(|field| field.expires_at.is_some()));
                 writer.piece(&piece)?;
             }
             (Writer::Rdb(writer), Record::Library(code)) => writer.library(&code)?,

@@ -24,6 +24,7 @@ mod compare;
 mod feed;
 mod follow;
 mod interrupts;
+mod left_behind;
 mod loss;
 mod primary;
 mod standing;

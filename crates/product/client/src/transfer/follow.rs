@@ -33,7 +33,7 @@ use crate::transfer::standing::Standing;
 /// The pause while nothing has changed, and that after a failure or a comparison of all keys.
 const IDLE_PAUSE: Duration = Duration::from_millis(20);
 const LONG_PAUSE: Duration = Duration::from_secs(1);
-/// The interval of the checks whether the source has failed over or is stale, and whether a Redis Cluster has other masters.
+/// The interval of the checks whether the source has failed over or is stale, and whether it has other masters.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 /// The indexes of large keys may take so many times as long as the first copy, up to a limit.
 const INDEX_COPY_TIMES: u32 = 4;
@@ -141,6 +141,9 @@ impl<'f> Follower<'f> {
         let mut found = self.persist(|follower| {
             let found = follower.mirror.compare(Remedy::Report)?;
             // A former primary learns late of its successor, which may have had writes before the last copy.
+            if follower.mirror.source.server.follows_sentinel() {
+                follower.mirror.source.server.refresh_masters()?;
+            }
             follower.review_standing()?;
             Ok(found)
         })?;
@@ -368,6 +371,10 @@ impl<'f> Follower<'f> {
     /// Copies each write that the source has acknowledged before this call.
     fn catch_up(&mut self) -> anyhow::Result<()> {
         self.review()?;
+        if self.mirror.source.server.follows_sentinel() {
+            // The writes that a failover has lost are lost for the clients of the source too, and no later import finds them.
+            self.standing.accept_failovers();
+        }
         self.final_lag = self.await_primary()?;
         self.mirror.progress.waiting("copying the last changes");
         for shard in self.mirror.source.server.shards() {

@@ -21,14 +21,16 @@ use crate::transfer::fetch::Fetcher;
 use crate::transfer::file::Files;
 use crate::transfer::follow::{Choices, Follower};
 use crate::transfer::interrupts::{Interrupts, Phase};
+use crate::transfer::left_behind;
 use crate::transfer::loader::{Loader, end_postponement};
 use crate::transfer::pipeline::Pipeline;
 use crate::transfer::progress::Progress;
 use crate::transfer::report::{Report, Sample, counted};
-use crate::transfer::server::Server;
+use crate::transfer::server::{Lost, Server};
 
 /// Fewer keys would not repay the logins of further connections.
 const PARALLEL_KEYS_MIN: u64 = 5000;
+const SENTINEL_PORT: u16 = 26379;
 
 /// The options of an import.
 #[derive(clap::Args)]
@@ -71,6 +73,16 @@ pub struct Import {
     /// A file with the authorities for rediss:// (PEM). By default, those that the system trusts.
     #[arg(long, value_name = "FILE", value_parser = FILE)]
     source_ca: Option<PathBuf>,
+    /// Take the source for a Sentinel, and follow the master with this name through failovers. The login in the URL is that of
+    /// the master.
+    #[arg(long, value_name = "NAME")]
+    sentinel_master: Option<String>,
+    /// A file with the password of the Sentinels, if it differs from that of the master.
+    #[arg(long, value_name = "FILE", value_parser = FILE, requires = "sentinel_master")]
+    sentinel_password_file: Option<PathBuf>,
+    /// The user for that password.
+    #[arg(long, value_name = "NAME", requires = "sentinel_password_file")]
+    sentinel_user: Option<String>,
     /// The Redis address of a node. May be repeated. By default, the node at --node tells the addresses of all nodes.
     #[arg(long, value_name = "ADDR")]
     redis: Vec<String>,
@@ -94,11 +106,13 @@ struct Outcome {
     differences: Option<Sample>,
     /// The reasons why that source may lack acknowledged writes.
     doubts: Vec<String>,
+    /// The state of that source which is not copied.
+    left_behind: Option<Vec<String>>,
 }
 
 impl From<Report> for Outcome {
     fn from(report: Report) -> Self {
-        Self { report, differences: None, doubts: Vec::new() }
+        Self { report, differences: None, doubts: Vec::new(), left_behind: None }
     }
 }
 
@@ -160,6 +174,10 @@ impl Import {
                 !is_for_server,
                 "--accept-stale, --once, --scan and --source-* need a source that begins with redis:// or rediss://"
             );
+            ensure!(
+                self.sentinel_master.is_none(),
+                "--sentinel-master needs the address of a Sentinel as the source, such as redis://HOST:26379"
+            );
             return Ok(None);
         };
         ensure!(
@@ -191,7 +209,20 @@ impl Import {
             "" => (!password.is_empty()).then(|| command([&"AUTH", &password])),
             _ => Some(command([&"AUTH", &decoded(user), &password])),
         };
-        Ok(Server::source(url.address.with_port(REDIS_PORT), tls, login, limit))
+        let Some(master_name) = &self.sentinel_master else {
+            return Ok(Server::source(url.address.with_port(REDIS_PORT), tls, login, limit));
+        };
+        let password = self.sentinel_password_file.as_deref().map(read_secret).transpose()?;
+        let own_login = password.map(|password| match &self.sentinel_user {
+            Some(user) => command([&"AUTH", user, &password]),
+            None => command([&"AUTH", &password]),
+        });
+        let address = url.address.with_port(SENTINEL_PORT);
+        let mut source = Server::source(address.clone(), tls, login, limit);
+        source
+            .follow_sentinel(master_name, own_login)
+            .with_context(|| format!("cannot use the Sentinel {address}"))?;
+        Ok(source)
     }
 
     fn accepts(&self, report: &Report) -> bool {
@@ -205,7 +236,7 @@ impl Import {
         time: Duration,
         is_json: bool,
     ) -> anyhow::Result<bool> {
-        let Outcome { report, differences, doubts } = outcome;
+        let Outcome { report, differences, doubts, left_behind } = outcome;
         let is_equal = differences.as_ref().is_none_or(|sample| sample.count == 0);
         let is_ok = self.accepts(report) && is_equal && (self.accept_stale || doubts.is_empty());
         if is_json {
@@ -219,6 +250,9 @@ impl Import {
             fields.extend(more.into_iter().chain(compared).map(|(name, value)| (name.to_owned(), value)));
             if differences.is_some() {
                 fields.insert("stale".to_owned(), json!(doubts));
+            }
+            if let Some(left_behind) = left_behind {
+                fields.insert("left_behind".to_owned(), json!(left_behind));
             }
             say!("{}", json!(fields));
             return Ok(is_ok);
@@ -292,6 +326,12 @@ impl Run<'_> {
             // The snapshot is work for the source.
             self.check_buckets()?;
         }
+        let left_behind = left_behind::find(&mut source, &mut self.cluster)?;
+        // The operator must hear of it before the clients switch over.
+        for text in left_behind.iter().filter(|_| !is_json) {
+            self.progress.0.suspend(|| note!("slipring: the import leaves behind {text}"));
+        }
+        let left_behind = Some(left_behind);
         let mut source = Fetcher::new(source)?;
         // A missing permission would otherwise show only at the switch.
         source.libraries(self.buckets.all().map(|(database, _)| database))?;
@@ -307,15 +347,27 @@ impl Run<'_> {
         let mut follower = Follower::connect(mirror, self.interrupts, choices)?;
         let report = follower.check()?;
         if !self.begin(&report)? {
-            return Ok(report.into());
+            return Ok(Outcome { left_behind, ..report.into() });
         }
         let found = follower.run(self.options.once)?;
-        Ok(Outcome { report: found.report, differences: Some(found.differences), doubts: follower.doubts() })
+        Ok(Outcome {
+            report: found.report,
+            differences: Some(found.differences),
+            doubts: follower.doubts(),
+            left_behind,
+        })
     }
 
     /// Finds the masters of a Redis Cluster. Refuses a source that is the bucket itself.
     fn examine(&mut self, source: &mut Server) -> anyhow::Result<()> {
-        source.key_count(0)?;
+        if let Err(error) = source.key_count(0) {
+            let is_sentinel = !error.is::<Lost>()
+                && source
+                    .info("sentinel")
+                    .is_ok_and(|info| info.iter().any(|(name, _)| name == "sentinel_masters"));
+            ensure!(!is_sentinel, "it is a Sentinel; name its master with --sentinel-master");
+            return Err(error);
+        }
         let run_id = |info: Vec<(String, String)>| info.into_iter().find(|(name, _)| name == "run_id");
         let is_cluster =
             source.info("cluster")?.iter().any(|(name, value)| name == "cluster_enabled" && value == "1");
@@ -354,18 +406,38 @@ impl Run<'_> {
         self.interrupts.enter(Phase::Writing);
         for (_, bucket) in self.buckets.all().filter(|_| self.options.replace) {
             self.progress.waiting("deleting the old keys");
-            self.cluster.ask(bucket.number, command([&"FLUSHDB"]))?;
+            if self.flush_refusal(bucket.number)?.is_none() {
+                self.cluster.ask(bucket.number, command([&"FLUSHDB"]))?;
+            }
         }
         Ok(true)
     }
 
+    /// The error if the user may not clear a bucket.
+    fn flush_refusal(&mut self, bucket: u32) -> anyhow::Result<Option<String>> {
+        // A node checks the permission first, and then rejects the unknown option without any effect.
+        let reply = self.cluster.try_ask(bucket, command([&"FLUSHDB", &"DRYRUN"]))?;
+        Ok(reply.is_error("NOPERM").then(|| reply.text()))
+    }
+
+    /// Fails if a bucket has keys that the import may neither keep nor delete.
     fn check_buckets(&mut self) -> anyhow::Result<()> {
-        for (_, bucket) in self.buckets.all().filter(|_| !self.options.replace && !self.options.merge) {
+        for (_, bucket) in self.buckets.all().filter(|_| !self.options.merge) {
             if self.buckets.planned.contains(&bucket.number) {
+                continue;
+            }
+            let refusal = if self.options.replace { self.flush_refusal(bucket.number)? } else { None };
+            if self.options.replace && refusal.is_none() {
                 continue;
             }
             let (name, count) = (&bucket.name, self.cluster.key_count(bucket.number)?);
             let keys = counted(count, "key", "keys");
+            if let Some(refusal) = refusal.filter(|_| count > 0) {
+                bail!(
+                    "bucket \"{name}\" has {keys}, and this user may not delete them with FLUSHDB ({refusal}); import as a user with \
+                     +flushdb, or into an empty bucket. A line rename-command in a redis.conf also disables the command"
+                );
+            }
             ensure!(
                 count == 0,
                 "bucket \"{name}\" has {keys}; --replace deletes them, and --merge adds a file to them"

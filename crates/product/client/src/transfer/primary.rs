@@ -3,12 +3,11 @@
 //! A link counts as up for a minute after it has fallen silent, so only the primary's offset is proof. All servers of a chain share
 //! the history and the offsets of the first one.
 
-use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 
-use crate::transfer::server::Server;
+use crate::transfer::server::{Server, address_as_seen_from};
 use crate::transfer::standing::Info;
 
 /// The most replicas between the source and the server that takes the writes.
@@ -55,7 +54,7 @@ impl Goal {
             let Some((host, port)) = info.primary() else {
                 return info.offset().map(Self::Offset).with_context(|| format!("{address} shows no offset"));
             };
-            address = address_of_primary(&address, host, port);
+            address = address_as_seen_from(&address, host, port);
             let mut primary = source.at(&address);
             primary.limit = primary.limit.min(ASK_TIME_MAX);
             info = Info::of(&mut primary).with_context(|| format!("cannot ask the primary {address}"))?;
@@ -101,36 +100,5 @@ impl Goal {
             Self::Offset(goal) => format!("{silence}, and is {} bytes behind its primary", goal - offset),
             _ => format!("{silence}, and its primary cannot be asked"),
         }))
-    }
-}
-
-/// A replica names its primary as seen from its own machine, so a loopback address means the replica's host.
-fn address_of_primary(replica: &str, host: &str, port: &str) -> String {
-    let is_loopback =
-        |host: &str| host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-    match replica.rsplit_once(':') {
-        Some((own, _)) if is_loopback(host) && !is_loopback(own.trim_matches(['[', ']'])) => {
-            format!("{own}:{port}")
-        }
-        _ if host.contains(':') => format!("[{host}]:{port}"),
-        _ => format!("{host}:{port}"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn primary_has_an_address_that_the_import_can_use() {
-        for (replica, host, address) in [
-            ("replica:1", "primary", "primary:2"),
-            ("replica:1", "fd00::7", "[fd00::7]:2"),
-            ("replica:1", "127.0.0.1", "replica:2"),
-            ("[fd00::8]:1", "localhost", "[fd00::8]:2"),
-            ("127.0.0.1:1", "127.0.0.2", "127.0.0.2:2"),
-        ] {
-            assert_eq!(address_of_primary(replica, host, "2"), address);
-        }
     }
 }

@@ -4,8 +4,10 @@
 //! with other data.
 
 mod masters;
+mod sentinels;
 
 use std::collections::VecDeque;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
@@ -19,6 +21,7 @@ use slipring_interchange::{Command, command};
 
 use crate::transfer::cluster::Cluster;
 use masters::Masters;
+use sentinels::Sentinels;
 
 /// The pause before another attempt.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -45,6 +48,8 @@ pub(crate) struct Server {
     failing_since: Option<Instant>,
     /// Present if the source is a Redis Cluster.
     masters: Option<Masters>,
+    /// Present if Sentinels name the source.
+    sentinels: Option<Sentinels>,
 }
 
 impl Server {
@@ -67,6 +72,7 @@ impl Server {
             open: None,
             failing_since: None,
             masters: None,
+            sentinels: None,
         })
     }
 
@@ -85,6 +91,7 @@ impl Server {
             open: None,
             failing_since: None,
             masters: None,
+            sentinels: None,
         }
     }
 
@@ -92,7 +99,16 @@ impl Server {
     pub(crate) fn another(&self) -> Self {
         assert!(self.masters.is_none(), "the copy would reach only one node");
         let (addresses, tls, login) = (self.addresses.clone(), self.tls.clone(), self.login.clone());
-        Self { addresses, tls, login, open: None, failing_since: None, masters: None, ..*self }
+        Self {
+            addresses,
+            tls,
+            login,
+            open: None,
+            failing_since: None,
+            masters: None,
+            sentinels: None,
+            ..*self
+        }
     }
 
     /// As [`Self::another`], unless the node is down, or has reached a limit of connections.
@@ -120,8 +136,31 @@ impl Server {
         Ok(())
     }
 
-    /// Returns whether the source is a Redis Cluster whose masters have changed.
+    /// Turns this Sentinel into the master that it names. `own_login` is that of the Sentinels, if it differs.
+    pub(crate) fn follow_sentinel(
+        &mut self,
+        master_name: &str,
+        own_login: Option<Command>,
+    ) -> anyhow::Result<()> {
+        let sentinel = Self { login: own_login, ..self.another() };
+        let (sentinels, master) = Sentinels::find(sentinel, master_name, self.login.as_ref())?;
+        *self = Self { sentinels: Some(sentinels), ..self.at(&master) };
+        Ok(())
+    }
+
+    pub(crate) fn follows_sentinel(&self) -> bool {
+        self.sentinels.is_some()
+    }
+
+    /// Returns whether the Sentinels name another master, or the masters of a Redis Cluster have changed.
     pub(crate) fn refresh_masters(&mut self) -> anyhow::Result<bool> {
+        let current = self.address().to_owned();
+        let named = self.sentinels.as_mut().and_then(|sentinels| sentinels.master(&current));
+        if let Some(master) = named.filter(|master| *master != current) {
+            self.addresses = [master].into();
+            self.open = None;
+            return Ok(true);
+        }
         let seed = self.at(self.address());
         self.masters.as_mut().map_or(Ok(false), |masters| masters.refresh(&seed))
     }
@@ -330,3 +369,34 @@ impl fmt::Display for Lost {
 }
 
 impl std::error::Error for Lost {}
+
+/// The address of a server that a replica or a Sentinel names. A loopback address means the host of that `witness`.
+pub(crate) fn address_as_seen_from(witness: &str, host: &str, port: &str) -> String {
+    let is_loopback =
+        |host: &str| host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    match witness.rsplit_once(':') {
+        Some((own, _)) if is_loopback(host) && !is_loopback(own.trim_matches(['[', ']'])) => {
+            format!("{own}:{port}")
+        }
+        _ if host.contains(':') => format!("[{host}]:{port}"),
+        _ => format!("{host}:{port}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn primary_has_an_address_that_the_import_can_use() {
+        for (replica, host, address) in [
+            ("replica:1", "primary", "primary:2"),
+            ("replica:1", "fd00::7", "[fd00::7]:2"),
+            ("replica:1", "127.0.0.1", "replica:2"),
+            ("[fd00::8]:1", "localhost", "[fd00::8]:2"),
+            ("127.0.0.1:1", "127.0.0.2", "127.0.0.2:2"),
+        ] {
+            assert_eq!(address_as_seen_from(replica, host, "2"), address);
+        }
+    }
+}

@@ -119,12 +119,12 @@ impl Info {
 impl Standing {
     /// Asks each shard, and returns the changes since the last review.
     pub(crate) fn review(&mut self, source: &mut Server) -> anyhow::Result<Vec<News>> {
-        let is_cluster = source.is_redis_cluster();
+        let finds_masters = source.is_redis_cluster() || source.follows_sentinel();
         let mut shards = BTreeMap::new();
         for shard in source.shards() {
             let info = Info::of(shard)?;
             // The next list of masters shows whether it was replaced, or has only given away its last slot.
-            if is_cluster && info.is_replica() {
+            if finds_masters && info.is_replica() {
                 return Err(Lost(format!("the master {} has become a replica", shard.address())).into());
             }
             shards.insert(shard.address().to_owned(), info);
@@ -143,6 +143,11 @@ impl Standing {
 
     pub(crate) fn failovers(&self) -> &[String] {
         &self.failovers
+    }
+
+    /// Accepts the failovers so far, because the source is the server that has won them.
+    pub(crate) fn accept_failovers(&mut self) {
+        self.failovers.clear();
     }
 
     fn note(&mut self, shards: BTreeMap<String, Info>) -> Vec<News> {

@@ -7,7 +7,7 @@ import socket
 import pytest
 import redis
 
-from conftest import PATIENCE, Node, http, slipring
+from conftest import PATIENCE, Node, http, slipring, wait_until
 
 
 @pytest.fixture(scope="module")
@@ -128,3 +128,17 @@ def test_damage_is_named_and_never_served(tmp_path):
         node.kill()
     wrong = [index for index, value in enumerate(found) if value != str(index).encode()]
     assert wrong == [], f"{len(wrong)} values are missing or wrong, and the node said nothing"
+
+
+def test_client_that_goes_on_after_a_protocol_error_is_disconnected(node):
+    with socket.create_connection(("127.0.0.1", node.redis_port)) as client:
+        client.sendall(b"*2\r\n$4\r\nECHO\r\nx\r\n")
+        assert b"Protocol error" in client.recv(200)
+
+        def is_closed():
+            try:
+                client.sendall(b"PING\r\n")
+            except ConnectionError:
+                return True
+
+        wait_until("the node closes the connection", is_closed, timeout=20)

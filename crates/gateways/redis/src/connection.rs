@@ -42,6 +42,8 @@ const LINGER_READS: usize = 64;
 const LINGER_TIME: Duration = Duration::from_millis(100);
 /// The time limit of each such read if the client is still sending a rejected command.
 const DISCARD_TIME: Duration = Duration::from_secs(2);
+/// The time limit of all these reads after a protocol error, behind which the input may never end.
+const GARBAGE_TIME: Duration = Duration::from_secs(5);
 
 /// Runs commands until the client disconnects, a command closes the connection, or `stopping` holds `true`. Finishes
 /// the commands that were read.
@@ -130,9 +132,11 @@ async fn exchange(
     drop(reader);
     input.end();
     session.count_input(0);
+    // A command that was only rejected for its size is valid so far, and has an end.
+    let time_limit = if session.is_closing { GARBAGE_TIME } else { STALL_TIME };
     tokio::select! {
         ended = linger(&mut stream, usize::MAX, DISCARD_TIME) => ended,
-        () = stalled(Some(STALL_TIME)) => Ok(()),
+        () = stalled(Some(time_limit)) => Ok(()),
         _ = &mut stopped => Ok(()),
     }
 }

@@ -19,7 +19,7 @@ LARGE = b"x" * 6_000_000
 
 @pytest.fixture(scope="module")
 def cluster():
-    with strong_cluster(3, "--redeliver-pops", "--request-timeout-ms", "30000") as cluster:
+    with strong_cluster(3, "--redeliver-pops", "--redeliver-keys=*jobs", "--redeliver-keys=}?", "--request-timeout-ms", "30000") as cluster:
         yield cluster
 
 
@@ -48,6 +48,19 @@ def test_overdue_element_returns_to_its_end(cluster, push, pop):
         wire.ask("HDEL", unsent, field)
         assert [len(wire.ask(pop, "jobs", 0)[1]) for _ in range(2)] == [len(LARGE), len("third")]
         assert wire.ask("KEYS", "*") == []
+
+
+def test_only_lists_with_a_pattern_keep_their_elements(cluster):
+    number = strong.create(cluster, "patterns", "shards=1")
+    for node in cluster.nodes:
+        for lists, kept in [(["semaphore"], 0), (["jobs", "semaphore"], 0), (["semaphore", "jobs"], 1)]:
+            with closing(Wire(node.redis_port, number)) as wire, closing(Wire(node.redis_port, number)) as worker:
+                wire.ask("FLUSHDB")
+                wire.ask("RPUSH", lists[-1], LARGE)
+                # The worker does not read the reply, so nothing confirms the element.
+                worker.send("BLPOP", *lists, 0)
+                assert worker.socket.recv(2) == b"*2"
+                assert len(wire.ask("KEYS", "slipring:unsent:*")) == kept, lists
 
 
 def test_silent_worker_is_confirmed(cluster):

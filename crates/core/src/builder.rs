@@ -238,6 +238,15 @@ impl Builder {
         self.with("serve_redis", "redis_port", &address.port().to_string())
     }
 
+    /// Serves Redis clients on a Unix socket, with or without a port. Needs the feature `redis`.
+    ///
+    /// Only the user of the process may connect, unless you [`set`](Self::set) `unix_socket_mode`. Clients need no TLS there.
+    #[must_use]
+    pub fn serve_redis_socket(mut self, path: impl Into<PathBuf>) -> Self {
+        self.sources.typed("serve_redis_socket", "unix_socket").unix_socket = Some(path.into());
+        self
+    }
+
     /// Serves HTTP and gRPC clients on this address, with the rules of [`serve_redis`](Self::serve_redis). Needs the feature `http`.
     ///
     /// The port also has `/metrics`, and answers the commands of `slipring`. Those need no login if they can read the folder.

@@ -11,6 +11,8 @@ mod keys;
 mod list;
 mod network;
 mod profiles;
+#[cfg(feature = "redis")]
+mod redelivery;
 mod redis_conf;
 #[cfg(feature = "redis")]
 mod sentinel;
@@ -420,6 +422,8 @@ impl Settings {
         self.check_http()?;
         #[cfg(feature = "redis")]
         self.sentinel(self.sentinel_port.0)?;
+        #[cfg(feature = "redis")]
+        self.redelivered_keys()?;
         #[cfg(feature = "telemetry")]
         self.collector()?;
         self.redis_conf.check(self)?;

@@ -74,6 +74,8 @@ pub struct Started {
     pub s3: Option<String>,
     /// The advertised address of the Sentinel port.
     pub sentinel: Option<String>,
+    /// The path of the Unix socket.
+    pub socket: Option<std::path::PathBuf>,
 }
 
 impl Launch {
@@ -150,6 +152,7 @@ async fn start(
     let (redis_host, _) = addresses.redis.rsplit_once(':').unwrap_or_default();
     let sentinel =
         ports::address_of(&ports.clients.sentinel)?.map(|port| format!("{redis_host}:{}", port.port()));
+    let socket = ports.clients.socket.as_ref().map(|(file, _)| file.path().to_owned());
     let loading = Loading::begin(ports.clients, reload.tls());
 
     let (seeds, boards) = inputs::sources(settings, Some(directory.path()))?;
@@ -245,7 +248,7 @@ async fn start(
         folder: Arc::new(directory),
     };
     let node = Node::new(lifecycle, listens.redis, listens.http);
-    Ok(Some(Started { node, peer_listens: listens.peer, s3: s3_address, sentinel }))
+    Ok(Some(Started { node, peer_listens: listens.peer, s3: s3_address, sentinel, socket }))
 }
 
 /// Starts the tasks beside the ports, and announces the node.

@@ -37,6 +37,7 @@ impl Settings {
     pub(super) fn check_features(&self) -> anyhow::Result<()> {
         let needs = [
             ("redis_port", self.opens("redis_port"), "redis", cfg!(feature = "redis")),
+            ("unix_socket", self.has_unix_socket(), "redis", cfg!(feature = "redis")),
             ("http_port", self.opens("http_port"), "http", cfg!(feature = "http")),
             ("limits", !self.limits.is_empty(), "http", cfg!(feature = "http")),
             ("s3_port", self.s3_port.0.is_some(), "s3", cfg!(feature = "s3")),

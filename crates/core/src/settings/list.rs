@@ -9,6 +9,7 @@ use slipring_local::grammar::{
     ADDRESS, FILE, FOLDER, Grammar, HOST, MILLISECONDS, PORT, RATE, SECONDS, SHARE, SIZE, SWITCH, TEXT, WORD,
     number,
 };
+use slipring_local::socket_file::{MODE, Mode};
 use slipring_model::limits;
 
 use super::values::{
@@ -193,6 +194,12 @@ settings! {
         /// The port for Redis Cluster clients, which see the node as part of a Redis Cluster. 0 selects a free port. By
         /// default the port for Redis clients plus 100.
         redis_cluster_port: OptionalPort = OptionalPort::default(), OPTIONAL_PORT, "SLIPRING_REDIS_CLUSTER_PORT";
+        /// The path of a Unix socket for Redis clients. They need a login as on the port, but no TLS.
+        unix_socket: PathBuf = PathBuf::new(), FILE, "SLIPRING_UNIX_SOCKET";
+        /// The permissions of the Unix socket, in octal. 770 admits its group.
+        unix_socket_mode: Mode = Mode::default(), MODE, "SLIPRING_UNIX_SOCKET_MODE";
+        /// The group of the Unix socket, as a name or a number. By default that of a new file in its folder.
+        unix_socket_group: String = String::new(), TEXT, "SLIPRING_UNIX_SOCKET_GROUP";
         /// A port that acts as a Redis Sentinel, usually 26379. 0 selects a free port. Without it, Sentinel clients can use the
         /// port for Redis clients.
         sentinel_port: OptionalPort = OptionalPort::default(), OPTIONAL_PORT, "SLIPRING_SENTINEL_PORT";
@@ -207,6 +214,9 @@ settings! {
         /// Return an element of BLPOP or BRPOP to its list if a failure may have swallowed the reply. A job can then run twice.
         /// Set the same on all nodes.
         redeliver_pops: bool = false, SWITCH, "SLIPRING_REDELIVER_POPS";
+        /// Limit --redeliver-pops to the lists whose keys match this pattern, such as queue:*. May be repeated. Set the same on all
+        /// nodes.
+        redeliver_keys: Vec<String> = Vec::new(), TEXT, "SLIPRING_REDELIVER_KEYS";
         /// The port for HTTP and gRPC clients. 0 selects a free port. Also read from HTTP_PORT.
         http_port: u16 = 7379, PORT, "SLIPRING_HTTP_PORT";
         /// The port for S3 clients. 0 selects a free port. Without it, the node serves no S3.

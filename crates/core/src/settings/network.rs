@@ -21,7 +21,12 @@ pub(crate) struct ClientAddresses {
 impl Settings {
     /// Whether the node opens this one of the server's usual ports.
     pub(crate) fn opens(&self, port: &str) -> bool {
-        self.embedding.has_server_ports || self.is_set(port)
+        let is_closed = self.redis_conf.closes_tcp() && ["redis_port", "redis_cluster_port"].contains(&port);
+        self.embedding.has_server_ports && !is_closed || self.is_set(port)
+    }
+
+    pub(crate) fn has_unix_socket(&self) -> bool {
+        !self.unix_socket.as_os_str().is_empty()
     }
 
     /// The address for other nodes. An embedded node that was given no address takes any free port.
@@ -99,6 +104,11 @@ impl Settings {
                 "redis_cluster_port",
                 format!("and redis_port are both {}; set different ports", address.port())
             ));
+        }
+        for name in ["unix_socket_mode", "unix_socket_group"] {
+            if self.is_set(name) && !self.has_unix_socket() {
+                bail!(SettingError::new(name, "applies only to a Unix socket; set unix_socket too"));
+            }
         }
         for (name, is_alone, method) in [
             ("redis_cluster_port", redis_cluster.is_some() && redis.is_none(), "serve_redis"),

@@ -54,6 +54,8 @@ pub(crate) struct RedisConf {
     replica_at: Option<String>,
     protected_at: Option<String>,
     closed_at: Option<String>,
+    /// The path in the line `unixsocket`.
+    socket: Option<PathBuf>,
 }
 
 struct Reader {
@@ -87,6 +89,7 @@ pub(super) fn read(path: &Path, text: &str) -> anyhow::Result<Content> {
     reader.reject(&REJECTED)?;
     reader.address(path)?;
     reader.ports()?;
+    reader.socket()?;
     reader.access()?;
     let has_log = reader.take_if_on("appendonly")?.is_some();
     reader.files(has_log)?;
@@ -112,8 +115,14 @@ impl RedisConf {
             )
         );
         if let Some(place) = &self.closed_at {
-            bail!(
-                "{place}: port 0 turns TCP off, but a node has no unix socket; set a port there, or with --redis-port"
+            let has_other_port = settings.is_set("redis_cluster_port") || settings.sentinel_port.0.is_some();
+            ensure!(
+                !has_other_port,
+                "{place}: port 0 turns TCP off, which Sentinel and cluster clients need; set a port there, or with --redis-port"
+            );
+            ensure!(
+                settings.has_unix_socket(),
+                "{place}: port 0 turns TCP off, and there is no line unixsocket; add one, or set a port there or with --redis-port"
             );
         }
         if let Some(place) = &self.protected_at {
@@ -137,13 +146,27 @@ impl RedisConf {
         self.closed_at = None;
     }
 
+    /// Whether the file has `port 0`.
+    pub(super) fn closes_tcp(&self) -> bool {
+        self.closed_at.is_some()
+    }
+
+    /// Whether only the file asks for this socket, and its clients also have a port.
+    pub(crate) fn may_lack_socket(&self, path: &Path) -> bool {
+        self.socket.as_deref() == Some(path) && !self.closes_tcp()
+    }
+
     /// What the operator should know before clients use the node.
     pub(crate) fn notes(&self) -> impl Iterator<Item = String> {
         let waiting = self.saved.iter().find(|path| path.exists()).map(|path| {
             let path = path.display();
             format!("{path} contains data of Redis, which a node does not load; run `slipring import {path} --databases all` once, then move it away")
         });
-        self.notes.iter().cloned().chain(waiting)
+        let still_open = self.closed_at.as_ref().map(|place| {
+            format!("{place}: port 0 closes only the Redis ports; the HTTP port admits clients of this machine unless they need a password")
+        });
+        let still_open = still_open.filter(|_| !self.users.need_login);
+        self.notes.iter().cloned().chain(waiting).chain(still_open)
     }
 }
 
@@ -259,6 +282,22 @@ impl Reader {
             self.set("redis_port", plain, &line)?;
         } else if let Some(line) = source {
             self.set("redis_port", port, &line)?;
+        }
+        Ok(())
+    }
+
+    fn socket(&mut self) -> anyhow::Result<()> {
+        let Some(line) = self.directives.take_unless_empty("unixsocket") else { return Ok(()) };
+        self.set_path("unix_socket", &line)?;
+        self.content.redis_conf.socket = self.content.layer.unix_socket.clone();
+        // With 0, Redis leaves the permissions to the umask, which usually admits only the owner.
+        if let Some(line) = self.directives.take("unixsocketperm")
+            && line.number()? != 0
+        {
+            self.set("unix_socket_mode", line.text()?, &line)?;
+        }
+        if let Some(line) = self.directives.take_unless_empty("unixsocketgroup") {
+            self.set("unix_socket_group", line.text()?, &line)?;
         }
         Ok(())
     }
@@ -382,9 +421,6 @@ impl Reader {
     }
 
     fn note_ignored(&mut self, path: &Path) {
-        if let Some(line) = self.directives.take_unless_empty("unixsocket") {
-            self.note(&line, "is ignored; point its clients to the TCP port");
-        }
         let names: BTreeSet<&str> = self.directives.unused.iter().map(|line| line.name.as_str()).collect();
         if !names.is_empty() {
             let text = format!("ignored: {}", Vec::from_iter(names).join(" "));

@@ -34,7 +34,7 @@ pub(crate) struct Listeners {
 impl Gateways {
     pub(crate) fn read(settings: &Settings) -> anyhow::Result<Self> {
         Ok(Self {
-            changes: settings.opens("redis_port").then(Changes::default),
+            changes: (settings.opens("redis_port") || settings.has_unix_socket()).then(Changes::default),
             #[cfg(feature = "http")]
             limits: http::read_limits(&settings.limits)?,
         })
@@ -61,13 +61,24 @@ impl Gateways {
         if let Some(changes) = self.changes {
             let sentinel = settings.sentinel(address_of(&ports.sentinel)?.map(|address| address.port()))?;
             let port = Port::new(node.clone(), companions.stopping.subscribe())?;
-            plain = Some(port.with_changes(changes).with_sentinel(sentinel));
+            plain = Some(
+                port.with_changes(changes)
+                    .with_sentinel(sentinel)
+                    .with_redelivered_keys(settings.redelivered_keys()?),
+            );
         }
         #[cfg(feature = "http")]
         if let Some(tcp) = ports.http {
             let port =
                 http::HttpPort { tcp, s3, tls: tls.clone(), limits: self.limits, redis: plain.clone() };
             port.serve(node, settings, companions)?;
+        }
+        if let Some(((file, listener), plain)) = ports.socket.zip(plain.clone()) {
+            let serving = slipring_redis::serve_socket(listener, file.path(), plain);
+            companions.tasks.spawn(async move {
+                serving.await;
+                drop(file);
+            });
         }
         let views = [
             (ports.redis, View::Plain),
@@ -90,6 +101,14 @@ struct ChangeReporter(Changes);
 impl Observer for ChangeReporter {
     fn changed(&self, at: RecordKey<'_>) {
         self.0.report(at.bucket, at.key);
+    }
+
+    fn needs_header(&self, at: RecordKey<'_>) -> bool {
+        self.0.needs_header(at.bucket, at.key)
+    }
+
+    fn header_changed(&self, at: RecordKey<'_>, header: Option<&[u8]>) {
+        self.0.report_header(at.bucket, at.key, header);
     }
 
     fn is_listening(&self) -> bool {

@@ -2,13 +2,12 @@
 //!
 //! Each connection gets one refusal in its protocol, and is closed. The Sentinel port only closes it. No request has an effect.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use slipring_security::{ClientStream, ClientTls};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
@@ -74,7 +73,9 @@ async fn close_all(sentinel: &Option<TcpListener>) {
     }
 }
 
-async fn refuse_all(ClientPorts { redis, redis_cluster, http, .. }: &ClientPorts, tls: &PortTls) {
+async fn refuse_all(ports: &ClientPorts, tls: &PortTls) {
+    let ClientPorts { redis, redis_cluster, http, socket, .. } = ports;
+    let socket = socket.as_ref().map(|(_, listener)| listener);
     let began = Instant::now();
     sleep(SILENCE).await;
     let for_http = unavailable(REASON);
@@ -85,6 +86,7 @@ async fn refuse_all(ClientPorts { redis, redis_cluster, http, .. }: &ClientPorts
             Some(_) = connections.join_next() => continue,
             accepted = accept(redis), if has_room => (accepted, &tls.redis, &for_redis),
             accepted = accept(redis_cluster), if has_room => (accepted, &tls.redis, &for_redis),
+            accepted = accept_local(socket), if has_room => (accepted, &tls.redis, &for_redis),
             accepted = accept(http), if has_room => (accepted, &tls.http, &for_http),
         };
         match accepted {
@@ -100,17 +102,23 @@ async fn refuse_all(ClientPorts { redis, redis_cluster, http, .. }: &ClientPorts
 }
 
 /// Waits for ever if the port is not open.
-async fn accept(port: &Option<TcpListener>) -> std::io::Result<(TcpStream, SocketAddr)> {
-    match port {
-        Some(port) => port.accept().await,
-        None => std::future::pending().await,
-    }
+async fn accept(port: &Option<TcpListener>) -> std::io::Result<(ClientStream, String)> {
+    let Some(port) = port else { return std::future::pending().await };
+    let (stream, client) = port.accept().await?;
+    Ok((ClientStream::Plain(stream), client.to_string()))
 }
 
-async fn refuse(stream: TcpStream, tls: Option<Arc<ClientTls>>, refusal: String) -> std::io::Result<()> {
-    let mut stream = match tls {
-        Some(tls) => tls.accept(stream, &refusal).await?,
-        None => ClientStream::Plain(stream),
+/// As [`accept`], for the Unix socket.
+async fn accept_local(socket: Option<&UnixListener>) -> std::io::Result<(ClientStream, String)> {
+    let Some(socket) = socket else { return std::future::pending().await };
+    let (stream, _) = socket.accept().await?;
+    Ok((ClientStream::Local(stream), "the Unix socket".to_owned()))
+}
+
+async fn refuse(stream: ClientStream, tls: Option<Arc<ClientTls>>, refusal: String) -> std::io::Result<()> {
+    let mut stream = match (stream, tls) {
+        (ClientStream::Plain(stream), Some(tls)) => tls.accept(stream, &refusal).await?,
+        (stream, _) => stream,
     };
     // With `--tls auto`, the node has no certificate before it is a member.
     if stream.read_u8().await? != HANDSHAKE {

@@ -4,9 +4,10 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use slipring_local::socket_file::{SocketFile, is_folder_unusable};
 use slipring_node::{SettingError, TransportFactory};
 use slipring_transport::{StreamTransport, TlsTransport, tcp};
-use tokio::net::{TcpListener, UdpSocket};
+use tokio::net::{TcpListener, UdpSocket, UnixListener};
 
 use crate::error::StartError;
 use crate::machine_memory;
@@ -22,6 +23,7 @@ pub(crate) struct ClientPorts {
     pub(crate) redis_cluster: Option<TcpListener>,
     pub(crate) http: Option<TcpListener>,
     pub(crate) sentinel: Option<TcpListener>,
+    pub(crate) socket: Option<(SocketFile, UnixListener)>,
 }
 
 /// The ports, which are bound first.
@@ -65,6 +67,7 @@ pub(crate) async fn bind(settings: &Settings) -> anyhow::Result<Ports> {
             .await?,
         http: listen(settings, wanted.http, "HTTP clients", "http-port").await?,
         sentinel: listen(settings, wanted.sentinel, "Sentinel clients", "sentinel-port").await?,
+        socket: listen_on_socket(settings)?,
     };
     let s3 = listen(settings, wanted.s3, "S3 clients", "s3-port").await?;
     Ok(Ports { clients, s3, peer, gossip })
@@ -85,6 +88,22 @@ async fn listen(
         let advice = format!("for {users}; if this node or another process uses the port, set another one with --{flag}, or 0 for any free port");
         not_bound(settings, address, error, &advice)
     })
+}
+
+fn listen_on_socket(settings: &Settings) -> anyhow::Result<Option<(SocketFile, UnixListener)>> {
+    if !settings.has_unix_socket() {
+        return Ok(None);
+    }
+    let path = &settings.unix_socket;
+    match SocketFile::listen(path, settings.unix_socket_mode, &settings.unix_socket_group) {
+        Ok((file, listener)) => Ok(Some((file, UnixListener::from_std(listener)?))),
+        // Release 0.1.3 started with such a file, whose folder often exists only while the service of Redis runs.
+        Err(error) if is_folder_unusable(&error) && settings.redis_conf.may_lack_socket(path) => {
+            tracing::warn!("{error:#}; Redis clients must use the port");
+            Ok(None)
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// The error for a port. `advice` is for a command line.

@@ -229,6 +229,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "discovery",
             "http",
             "formats",
+            "local",
             "model",
             "node",
             "ring",

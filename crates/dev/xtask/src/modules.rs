@@ -42,7 +42,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "client",
-        "output local credentials tls connection transfer/progress transfer/cluster transfer/report transfer/server transfer/buckets transfer/fetch transfer/pipeline transfer/file transfer/loader transfer/patch transfer/sink transfer/records transfer/compare transfer/loss transfer/standing transfer/primary transfer/feed transfer/interrupts transfer/follow transfer/export transfer/import transfer",
+        "output local credentials tls connection transfer/progress transfer/cluster transfer/report transfer/server transfer/buckets transfer/fetch transfer/pipeline transfer/file transfer/loader transfer/patch transfer/sink transfer/records transfer/compare transfer/left_behind transfer/loss transfer/standing transfer/primary transfer/feed transfer/interrupts transfer/follow transfer/export transfer/import transfer",
     ),
     ("clients", "pool budget clients load quotas"),
     ("code-speed", ""),
@@ -51,7 +51,7 @@ const MODULES: &[(&str, &str)] = &[
         "lock/request lock/value lock/service lock limiter/rule limiter/ledger limiter/judge limiter/redis+limiter/service limiter txn/program txn/outcome txn/request txn/write_set txn/events txn/service txn",
     ),
     ("features", ""),
-    ("local", "byte_size grammar secrets sockets"),
+    ("local", "byte_size grammar secrets socket_file sockets"),
     ("bench-program", "store"),
     (
         "core",
@@ -131,7 +131,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "redis",
-        "slots spec admit reader time_slice write reply digest executor/words executor/message lua server executor commands+session reference input blocking connection inspect port",
+        "slots spec admit reader time_slice write reply digest executor/effects executor/words executor/message lua server executor commands+session reference input blocking connection inspect port",
     ),
     ("replica", "pressure budget failure syncer bucket stand_in stores view"),
     ("replication", "exchange hint quorums read tree unsent write"),

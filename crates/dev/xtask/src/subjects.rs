@@ -16,7 +16,7 @@ const SUBJECTS: &[(&str, &str)] = &[
         "redis",
         "batches blocking redelivery channels collection_events command_table later_commands redis_conf redis_tools commands differential entrances event_delivery \
          key_events large_requests long_scripts many_keys merging random_scripts redis_reports scan scripts server_state tracking \
-         conversion databases transactions turns types",
+         conversion databases noloop transactions turns types unix_socket",
     ),
     (
         "clients",
@@ -45,7 +45,7 @@ const SUBJECTS: &[(&str, &str)] = &[
     ("security", "browsers forged_gossip join_tokens logins origins reloading tls users"),
     (
         "backups",
-        "backup backup_changes backup_gaps backup_moments backup_s3 backup_schedule backup_credentials drill export import live_import cluster_import",
+        "backup backup_changes backup_gaps backup_moments backup_s3 backup_schedule backup_credentials drill export import live_import sentinel_import cluster_import",
     ),
     ("operator", "operator rewind"),
     (

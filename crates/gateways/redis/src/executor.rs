@@ -4,6 +4,7 @@
 //! A request says the permissions of its client for all other keys, so no other gateway may reach this service.
 
 mod codec;
+pub(crate) mod effects;
 mod host;
 pub(crate) mod keyless;
 pub(crate) mod local;
@@ -24,8 +25,9 @@ use slipring_service::{Access, Cells, Consistency, Context, Service};
 use slipring_types::{Client, Effects};
 use smallvec::SmallVec;
 
-use crate::spec::Spec;
 use crate::spec::catalogue::Catalogue;
+use crate::spec::{self, Spec};
+use effects::Before;
 use message::{Request, Response, ScriptNode, Task};
 use table::Table;
 
@@ -185,8 +187,19 @@ fn run(
     reply: &mut Vec<u8>,
 ) -> Result<(), Error> {
     let mut effects = Effects::default();
+    let before = match &request.task {
+        Task::Command { reports_effects: true, .. } => {
+            Some(Before::read(keys, spec::keys(table().catalogue.find(&request.words), &request.words)))
+        }
+        Task::Script(script) if script.reports_effects => {
+            Some(Before::read(keys, request.words.iter().take(script.keys)))
+        }
+        _ => None,
+    };
     match &request.task {
-        &Task::Command { waiter, is_retry, is_limited, is_reported, redelivers } => {
+        &Task::Command {
+            waiter, is_retry, is_limited, is_reported, redelivers, ref exempt_lists, ..
+        } => {
             let command = table().on_keys(&request.words).ok_or_else(|| {
                 Error::new(
                     ErrorKind::Invalid,
@@ -197,7 +210,7 @@ fn run(
                 Client { is_resp3: request.is_resp3, waiter, is_retry, is_limited, is_visible: None };
             let words = &request.words;
             if let Some(waiter) = waiter.filter(|_| redelivers) {
-                let pop = redelivery::Pop { table: table(), keys, words, waiter };
+                let pop = redelivery::Pop { table: table(), keys, words, waiter, exempt_lists };
                 pop.requeue_overdue()?;
                 let start = reply.len();
                 command.run(keys, words, &client, &mut effects, reply)?;
@@ -227,6 +240,7 @@ fn run(
             }
         }
     }
+    response.effects = before.map(|before| before.effects(keys)).unwrap_or_default();
     response.hits = effects.hits;
     response.misses = effects.misses;
     response.expires_at = effects.expires_at;

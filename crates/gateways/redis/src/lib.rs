@@ -28,7 +28,7 @@ mod write;
 
 pub use commands::{InvalidCommand, install};
 pub use executor::local::{run_command, values as reply_values};
-pub use port::{Port, serve};
+pub use port::{Port, serve, serve_socket};
 pub use reference::command_reference;
 pub use server::Changes;
 pub use server::clients::Ends;

@@ -3,14 +3,17 @@
 mod demotion;
 
 use std::io::Write;
+use std::os::fd::AsRawFd;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use slipring_model::Pattern;
 use slipring_node::security::{ClientListener, ClientStream, ClientTls};
 use slipring_node::{Internals, Node};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::{TcpStream, UnixListener, UnixStream};
 use tokio::sync::watch;
 
 use slipring_transport::keep_alive;
@@ -77,6 +80,13 @@ impl Port {
         self
     }
 
+    /// Limits the redelivery of pops to the lists whose keys match one of these patterns, unless there is none.
+    #[must_use]
+    pub fn with_redelivered_keys(self, patterns: Vec<Pattern>) -> Self {
+        *self.server.redelivered_keys.lock() = patterns;
+        self
+    }
+
     /// Allows client-side caching on this port. `changes` must report every change of the node's records.
     #[must_use]
     pub fn with_changes(self, changes: Changes) -> Self {
@@ -89,6 +99,7 @@ impl Port {
         );
         let mut server = Server::new(of, self.server.catalogue, Some(changes));
         server.sentinel = Arc::clone(&self.server.sentinel);
+        server.redelivered_keys = Arc::clone(&self.server.redelivered_keys);
         Self::of_server(self.node, Arc::new(server), self.view, self.stopping)
     }
 
@@ -115,9 +126,13 @@ impl Port {
 
     /// Serves a process of the same machine, without TLS. It needs a login as any client does.
     pub fn open_local(&self, stream: UnixStream) {
-        if let Err(ClientStream::Local(stream)) =
-            self.open(ClientStream::Local(stream), "127.0.0.1:0".to_owned())
-            && let Err(error) = stream.try_write(FULL.as_bytes())
+        self.open_unix(stream, "127.0.0.1:0".to_owned().into());
+    }
+
+    fn open_unix(&self, stream: UnixStream, ends: Ends) {
+        // Tokio does not write to a new stream before it has polled it.
+        if let Err(ClientStream::Local(stream)) = self.open(ClientStream::Local(stream), ends)
+            && let Err(error) = stream.into_std().and_then(|mut stream| stream.write_all(FULL.as_bytes()))
         {
             tracing::debug!(%error, "a rejected client did not receive the reason");
         }
@@ -129,12 +144,61 @@ pub fn serve(listener: impl Into<ClientListener>, port: Port) -> BoxFuture<'stat
     // Not generic and not inlined, so the code of connections is compiled once, with the settings of this crate.
     #[inline(never)]
     fn boxed(listener: ClientListener, port: Port) -> BoxFuture<'static, ()> {
-        Box::pin(accept(listener, port))
+        Box::pin(accept(Listener::Tcp(listener), port))
     }
     boxed(listener.into(), port)
 }
 
-async fn accept(listener: ClientListener, mut port: Port) {
+/// As [`serve`], for the Unix socket at the absolute `path`. It has no TLS.
+pub fn serve_socket(listener: UnixListener, path: &Path, port: Port) -> BoxFuture<'static, ()> {
+    let address = format!("{}:0", path.display());
+    Box::pin(accept(Listener::Unix { listener, address }, port))
+}
+
+enum Listener {
+    Tcp(ClientListener),
+    /// As in Redis, `address` stands for both ends of each connection.
+    Unix {
+        listener: UnixListener,
+        address: String,
+    },
+}
+
+impl Listener {
+    /// Waits for a connection, and starts its task. A cancellation loses no connection.
+    async fn open_next(&self, port: &Port) -> std::io::Result<()> {
+        match self {
+            Self::Tcp(listener) => {
+                let (stream, address) = listener.tcp.accept().await?;
+                // Some clients ask the next Sentinel only if they cannot connect to this one.
+                if port.view == View::Sentinel && Knowledge::of(&port.node) == Knowledge::Unknown {
+                    slipring_tasks::warn_limited!(
+                        "this node is cut off and cannot name the master, so its Sentinel port closes new connections"
+                    );
+                    return Ok(());
+                }
+                stream.set_nodelay(true)?;
+                keep_alive(&stream, port.server.settings.keepalive());
+                let (peer, local) = (address.to_string(), stream.local_addr()?.to_string());
+                let ends = Ends { peer, local, file: stream.as_raw_fd().into() };
+                if let Some(tls) = &listener.tls {
+                    slipring_tasks::spawn(open_with_tls((Arc::clone(tls), stream), ends, port.clone()));
+                } else if let Err(stream) = port.open(stream, ends) {
+                    reject(stream);
+                }
+            }
+            Self::Unix { listener, address } => {
+                let (stream, _) = listener.accept().await?;
+                let ends =
+                    Ends { peer: address.clone(), local: address.clone(), file: stream.as_raw_fd().into() };
+                port.open_unix(stream, ends);
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn accept(listener: Listener, mut port: Port) {
     let mut stopping = port.stopping.clone();
     let mut demotion = Demotion::new();
     let replaces_sentinels = port.server.sentinel.settings().port.is_some() || shares_clients(&port.node);
@@ -164,34 +228,12 @@ async fn accept(listener: ClientListener, mut port: Port) {
                 checked_ms = now_ms;
                 continue;
             }
-            accepted = listener.tcp.accept() => accepted,
+            accepted = listener.open_next(&port) => accepted,
         };
-        // Some clients ask the next Sentinel only if they cannot connect to this one.
-        if accepted.is_ok() && port.view == View::Sentinel && Knowledge::of(&port.node) == Knowledge::Unknown
-        {
-            slipring_tasks::warn_limited!(
-                "this node is cut off and cannot name the master, so its Sentinel port closes new connections"
-            );
-            continue;
-        }
-        let entered = accepted.and_then(|(stream, address)| {
-            stream.set_nodelay(true)?;
-            keep_alive(&stream, port.server.settings.keepalive());
-            let (peer, local) = (address.to_string(), stream.local_addr()?.to_string());
-            let ends = Ends { peer, local, file: file_number(&stream) };
-            let Some(tls) = &listener.tls else { return Ok(port.open(stream, ends)) };
-            slipring_tasks::spawn(open_with_tls((Arc::clone(tls), stream), ends, port.clone()));
-            Ok(Ok(()))
-        });
-        match entered {
-            Ok(Ok(())) => {}
-            Ok(Err(stream)) => reject(stream),
-            Err(error) => {
-                // For instance, the process has no free file descriptor. The connection waits in the queue of the
-                // system.
-                port.server.clients.reports().close(Closing::NotAccepted, "", &error.to_string());
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-            }
+        if let Err(error) = accepted {
+            // For instance, the process has no free file descriptor. The connection waits in the queue of the system.
+            port.server.clients.reports().close(Closing::NotAccepted, "", &error.to_string());
+            tokio::time::sleep(ACCEPT_PAUSE).await;
         }
     }
 }
@@ -208,16 +250,6 @@ async fn open_with_tls((tls, stream): (Arc<ClientTls>, TcpStream), ends: Ends, p
         }
         Err(error) => port.server.clients.reports().close(Closing::Tls, &client, &error.to_string()),
     }
-}
-
-#[cfg(unix)]
-fn file_number(stream: &TcpStream) -> i64 {
-    std::os::fd::AsRawFd::as_raw_fd(stream).into()
-}
-
-#[cfg(not(unix))]
-fn file_number(_stream: &TcpStream) -> i64 {
-    -1
 }
 
 fn reject(stream: TcpStream) {

@@ -23,11 +23,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use slipring_model::{BucketId, record_name};
+use parking_lot::Mutex;
+use slipring_model::{BucketId, Pattern, record_name};
 use slipring_node::{ClientLimits, Durations, Node};
 use slipring_ring::NodeState;
 use tokio::time::Instant;
 
+use super::executor::effects::Stored;
 use super::spec::Spec;
 use super::spec::catalogue::Catalogue;
 use super::spec::flags::{FAST, SKIP_SLOWLOG};
@@ -57,6 +59,8 @@ pub(crate) struct Server {
     pub(crate) denials: Denials,
     pub(crate) scripts: Scripts,
     pub(crate) sentinel: Arc<Sentinel>,
+    /// The patterns of the lists whose pops are redelivered. Empty for all lists.
+    pub(crate) redelivered_keys: Arc<Mutex<Vec<Pattern>>>,
     pub(crate) tracking: Arc<Tracking>,
     /// Whether `tracking` receives changes of records.
     pub(crate) has_changes: bool,
@@ -76,6 +80,20 @@ impl Changes {
         }
     }
 
+    /// Whether the key of this record needs [`Self::report_header`], to tell a client's own change from those of others.
+    #[must_use]
+    pub fn needs_header(&self, bucket: BucketId, name: &[u8]) -> bool {
+        self.0.has_own_writes() && self.0.awaits_own_change(bucket, &record_name::key_of(name))
+    }
+
+    /// As [`Self::report`], once for all records of a key that change together with its header.
+    pub fn report_header(&self, bucket: BucketId, name: &[u8], header: Option<&[u8]>) {
+        match Stored::of(header) {
+            Some(stored) => self.0.stored(bucket, &record_name::key_of(name), stored),
+            None => self.report(bucket, name),
+        }
+    }
+
     /// Whether any client tracks keys.
     #[must_use]
     // Each write asks, through a crate that is built without optimization.
@@ -87,7 +105,10 @@ impl Changes {
     /// Whether a client tracks the key that gets this header, and [`Self::is_unmodified`] may spare it a message.
     #[must_use]
     pub fn may_be_unmodified(&self, bucket: BucketId, name: &[u8], header: &[u8]) -> bool {
-        slipring_types::may_be_unmodified(header) && self.0.is_tracked(bucket, &record_name::key_of(name))
+        // An own write that goes unreported would excuse the next change of another client.
+        slipring_types::may_be_unmodified(header)
+            && self.0.is_tracked(bucket, &record_name::key_of(name))
+            && !self.needs_header(bucket, name)
     }
 
     /// Whether a key needs no report after a change of these records, which are listed by their subkeys.
@@ -101,7 +122,7 @@ impl Changes {
 
     /// Reports that another port of this node has written a key.
     pub(crate) fn report_write(&self, bucket: BucketId, key: &[u8]) {
-        self.0.written(bucket, key);
+        self.0.written(bucket, key, None);
     }
 }
 
@@ -129,6 +150,7 @@ impl Server {
             denials: Denials::default(),
             scripts: Scripts::new(limits.memory_bytes),
             sentinel: Arc::default(),
+            redelivered_keys: Arc::default(),
             finished_batches: AtomicU64::new(0),
             has_changes: changes.is_some(),
             tracking: changes.unwrap_or_default().0,

@@ -13,6 +13,7 @@ mod handler;
 pub(crate) mod login;
 mod long_reply;
 mod meter;
+mod own_writes;
 mod pipeline;
 mod pushes;
 pub(crate) mod quota;

@@ -9,18 +9,20 @@ mod probes;
 mod relay;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, anyhow, ensure};
-use slipring_client::grammar::{HOST, PORT};
+use slipring_client::grammar::{FILE, HOST, PORT};
 use slipring_client::output::say;
 use slipring_input::address::{self, HTTP_PORT, REDIS_PORT};
-use tokio::net::TcpListener;
+use slipring_local::socket_file::{MODE, Mode, SocketFile};
+use tokio::net::{TcpListener, UnixListener};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::http::is_secure;
 use probes::Probes;
-use relay::Protocol;
+use relay::{Listener, Protocol};
 
 #[derive(clap::Args)]
 #[group(id = "sidecar")]
@@ -34,6 +36,15 @@ pub(crate) struct Options {
     /// The local port for HTTP and gRPC clients. 0 selects a free port.
     #[arg(long, value_name = "PORT", value_parser = PORT, default_value_t = HTTP_PORT)]
     http_port: u16,
+    /// The path of a Unix socket for Redis clients, beside their port.
+    #[arg(long, value_name = "FILE", value_parser = FILE)]
+    unix_socket: Option<PathBuf>,
+    /// The permissions of the Unix socket, in octal. 770 admits its group.
+    #[arg(long, value_name = "MODE", value_parser = MODE, default_value_t, requires = "unix_socket")]
+    unix_socket_mode: Mode,
+    /// The group of the Unix socket, as a name or a number. By default that of a new file in its folder.
+    #[arg(long, value_name = "GROUP", requires = "unix_socket")]
+    unix_socket_group: Option<String>,
     /// Accept connections from other machines, although the local ports have no TLS.
     #[arg(long)]
     insecure: bool,
@@ -83,13 +94,22 @@ async fn serve(options: &Options, seeds: Vec<String>) -> anyhow::Result<()> {
     let http = listen(options.bind, options.http_port, "--http-port").await?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
+    let group = options.unix_socket_group.as_deref().unwrap_or_default();
+    let socket =
+        options.unix_socket.as_ref().map(|path| SocketFile::listen(path, options.unix_socket_mode, group));
+    let (file, socket) = socket.transpose()?.unzip();
+    let socket = socket.map(UnixListener::from_std).transpose()?;
     let probes = Probes::start(seeds, [redis.local_addr()?, http.local_addr()?])?;
     say!("slipring {} serves as a sidecar", env!("CARGO_PKG_VERSION"));
     say!("  redis    {}", redis.local_addr()?);
     say!("  http     http://{}", http.local_addr()?);
+    if let Some((file, socket)) = file.as_ref().zip(socket) {
+        say!("  socket   {}", file.path().display());
+        slipring_tasks::spawn(relay::serve(Listener::Unix(socket), Protocol::Redis, Arc::clone(&probes)));
+    }
     tokio::select! {
-        () = relay::serve(redis, Protocol::Redis, Arc::clone(&probes)) => {}
-        () = relay::serve(http, Protocol::Http, probes) => {}
+        () = relay::serve(Listener::Tcp(redis), Protocol::Redis, Arc::clone(&probes)) => {}
+        () = relay::serve(Listener::Tcp(http), Protocol::Http, probes) => {}
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
     }

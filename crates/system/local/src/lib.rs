@@ -3,4 +3,5 @@
 pub mod byte_size;
 pub mod grammar;
 pub mod secrets;
+pub mod socket_file;
 pub mod sockets;

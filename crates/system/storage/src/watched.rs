@@ -24,6 +24,16 @@ pub trait Observer: Send + Sync + 'static {
     /// the engine.
     fn changed(&self, at: RecordKey<'_>);
 
+    /// Whether the key of a record needs [`Self::header_changed`].
+    fn needs_header(&self, _at: RecordKey<'_>) -> bool {
+        false
+    }
+
+    /// Replaces [`Self::changed`] for a header, and for the other records of its key in the same batch.
+    fn header_changed(&self, at: RecordKey<'_>, _header: Option<&[u8]>) {
+        self.changed(at);
+    }
+
     /// Whether it needs notifications now.
     fn is_listening(&self) -> bool {
         true
@@ -62,11 +72,47 @@ impl WatchedEngine {
         if self.observer.is_listening() {
             // Failed writes may be present nevertheless.
             let same = same.filter(|_| applied.is_ok()).unwrap_or_default();
+            let mut with_headers = BTreeSet::new();
             for write in writes.iter().filter(|write| !same.contains(&key_of(write.at))) {
-                self.observer.changed(write.at);
+                if applied.is_ok() && self.observer.needs_header(write.at) {
+                    with_headers.insert(key_of(write.at));
+                } else {
+                    self.observer.changed(write.at);
+                }
+            }
+            if !with_headers.is_empty() {
+                self.report_headers(writes, &with_headers);
             }
         }
         applied
+    }
+
+    /// Reports the changes of some keys through their headers, as far as the batch has those.
+    #[cold]
+    fn report_headers<'w>(&self, writes: &[Write<'w>], keys: &BTreeSet<Key<'w>>) {
+        let of_keys = || writes.iter().filter(|write| keys.contains(&key_of(write.at)));
+        let mut reported = BTreeSet::new();
+        for write in of_keys() {
+            let Some(record) = write.record else { continue };
+            let unpacked = unpack(write.at, record, |subkey, cell| {
+                if subkey.is_none() {
+                    reported.insert(key_of(write.at));
+                    self.observer.header_changed(write.at, Some(cell));
+                }
+            });
+            if unpacked.is_err() {
+                self.observer.changed(write.at);
+            }
+        }
+        // A header that moves into a pack or out of it is removed at its old place, so a removal counts only without a new header.
+        for write in of_keys().filter(|write| write.record.is_none()) {
+            if record_name::split(write.at.key).1.is_none() && reported.insert(key_of(write.at)) {
+                self.observer.header_changed(write.at, None);
+            }
+        }
+        for write in of_keys().filter(|write| !reported.contains(&key_of(write.at))) {
+            self.observer.changed(write.at);
+        }
     }
 
     /// The keys that will look the same to the observer after a batch.

@@ -100,10 +100,7 @@ const CLIENT: &[Row] = &[
         "(ON | OFF) [REDIRECT client-id] [PREFIX prefix...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
         DIFFERS | PLAIN,
         Now(tracking::tracking),
-        (
-            "6.0.0",
-            "Notifies the client when keys change that it has read. NOLOOP covers only writes without a condition.",
-        ),
+        ("6.0.0", "Notifies the client when keys change that it has read. NOLOOP has a few exceptions."),
     ),
     row(
         "trackinginfo",

@@ -260,7 +260,7 @@ async fn run(
         session.node.call(&EXECUTOR, bucket, key.clone(), vec![request], session.choices.options).await;
     // The session reports only the keys of the selected bucket.
     if bucket != session.bucket {
-        session.server.tracking.written(bucket, &key);
+        session.server.tracking.written(bucket, &key, None);
     }
     Response::only(responses)
 }

@@ -147,6 +147,7 @@ pub(super) fn run(
     let permissions = session.choices.login.limited().map(|caller| caller.permissions(session.bucket));
     let script = Script {
         is_observed: session.observes_scripts(),
+        reports_effects: session.has_noloop() && !is_read,
         may_flush: session.database.may_flush() && permissions.is_none() && session.rules.reaches_all_keys,
         write_acks: session.write_acks(),
         database: Some(session.database.number()),

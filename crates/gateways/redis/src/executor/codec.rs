@@ -1,7 +1,7 @@
 //! The encoding of batches between nodes.
 //!
 //! A batch has the default encoding of services, and then a trailer with the fields that release 0.1.2 lacks. That release reads no
-//! further than its last field, and sends no trailer.
+//! further than its last field, and sends no trailer. A second trailer has the fields that release 0.1.3 lacks, in the same way.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -27,6 +27,25 @@ pub(super) fn encode_requests(requests: &[Request], out: &mut Vec<u8>) {
             put(is_reported, out);
             put(redelivers, out);
         }
+    }
+    if !requests.iter().any(needs_second_trailer) {
+        return;
+    }
+    for request in requests {
+        if let Task::Script(script) = &request.task {
+            put(&script.reports_effects, out);
+        } else if let Task::Command { reports_effects, exempt_lists, .. } = &request.task {
+            put(reports_effects, out);
+            put(exempt_lists, out);
+        }
+    }
+}
+
+fn needs_second_trailer(request: &Request) -> bool {
+    match &request.task {
+        Task::Script(script) => script.reports_effects,
+        Task::Command { reports_effects, exempt_lists, .. } => *reports_effects || !exempt_lists.is_empty(),
+        _ => false,
     }
 }
 
@@ -56,17 +75,35 @@ pub(super) fn decode_requests(bytes: &Bytes, node: Option<&ScriptNode>) -> Resul
             *redelivers = !rest.is_empty() && take(&mut rest)?;
         }
     }
+    for request in &mut requests {
+        if rest.is_empty() {
+            break;
+        }
+        if let Task::Script(script) = &mut request.task {
+            script.reports_effects = take(&mut rest)?;
+        } else if let Task::Command { reports_effects, exempt_lists, .. } = &mut request.task {
+            *reports_effects = take(&mut rest)?;
+            *exempt_lists = take(&mut rest)?;
+        }
+    }
     Ok(requests)
 }
 
 pub(super) fn encode_responses(responses: &[Response], out: &mut Vec<u8>) {
     out.push(VERSION);
     put(&responses, out);
-    if responses.iter().any(|response| !response.calls.is_empty() || response.unsent.is_some()) {
+    let has_effects = responses.iter().any(|response| !response.effects.is_empty());
+    if has_effects || responses.iter().any(|response| !response.calls.is_empty() || response.unsent.is_some())
+    {
         for response in responses {
             put(&response.calls, out);
             put(&response.trace, out);
             put(&response.unsent, out);
+        }
+    }
+    if has_effects {
+        for response in responses {
+            put(&response.effects, out);
         }
     }
 }
@@ -79,6 +116,11 @@ pub(super) fn decode_responses(bytes: &Bytes) -> Result<Vec<Response>, Error> {
             response.calls = take(&mut rest)?;
             response.trace = take(&mut rest)?;
             response.unsent = take(&mut rest)?;
+        }
+    }
+    if !rest.is_empty() {
+        for response in &mut responses {
+            response.effects = take(&mut rest)?;
         }
     }
     Ok(responses)

@@ -63,6 +63,8 @@ pub async fn run_command(
     loop {
         let task = Task::Command {
             redelivers: false,
+            exempt_lists: Vec::new(),
+            reports_effects: false,
             waiter: wake_up.as_ref().map(|wake_up| wake_up.waiter),
             is_retry,
             is_limited: false,

@@ -7,6 +7,7 @@ use slipring_model::{Error, ErrorKind, NodeId};
 use slipring_node::{Node, SubscriberCounter, Topic, WeakNode};
 use slipring_service::keyspace::Waiter;
 
+use super::effects::Effect;
 use super::words::Words;
 use crate::spec::catalogue::Catalogue;
 
@@ -45,6 +46,12 @@ pub(crate) enum Task {
         /// Whether it is a pop with at-least-once delivery.
         #[serde(skip)]
         redelivers: bool,
+        /// The lists of such a pop that have no redelivery.
+        #[serde(skip)]
+        exempt_lists: Vec<Bytes>,
+        /// Whether the response needs the effects on its keys.
+        #[serde(skip)]
+        reports_effects: bool,
     },
     Script(Script),
     /// The reply is the payload with all libraries of the bucket, unless they have this version.
@@ -73,6 +80,9 @@ pub(crate) struct Script {
     /// Whether the response needs a trace.
     #[serde(skip)]
     pub(crate) is_observed: bool,
+    /// Whether the response needs the effects on its declared keys.
+    #[serde(skip)]
+    pub(crate) reports_effects: bool,
     /// Whether it may call `FLUSHDB` and `FLUSHALL`: its shard has all keys of the bucket, and its user may delete them.
     #[serde(skip)]
     pub(crate) may_flush: bool,
@@ -131,6 +141,9 @@ pub(crate) struct Response {
     pub(crate) trace: Vec<Vec<Bytes>>,
     #[serde(skip)]
     pub(crate) unsent: Option<Box<Unsent>>,
+    /// The effects on the named keys, as far as they were wanted and are known.
+    #[serde(skip)]
+    pub(crate) effects: Vec<(Bytes, Effect)>,
 }
 
 /// The place where a popped element waits until its reply has left.
@@ -169,6 +182,8 @@ impl Task {
         is_limited: false,
         is_reported: false,
         redelivers: false,
+        exempt_lists: Vec::new(),
+        reports_effects: false,
     };
 }
 
@@ -199,6 +214,7 @@ impl Response {
     /// The bytes of its reply, its messages and its trace.
     pub(crate) fn bytes(&self) -> usize {
         self.reply.len()
+            + self.effects.iter().map(|(key, _)| key.len() + size_of::<Effect>()).sum::<usize>()
             + self.trace.iter().map(|words| traced_bytes(words)).sum::<usize>()
             + self.messages.iter().map(|(topic, message)| topic.name.len() + message.len()).sum::<usize>()
     }

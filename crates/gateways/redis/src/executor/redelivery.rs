@@ -25,6 +25,8 @@ pub(super) struct Pop<'a, 'k> {
     pub(super) keys: &'a Keyspace<'k>,
     pub(super) words: &'a [Bytes],
     pub(super) waiter: Waiter,
+    /// The lists whose elements are not kept.
+    pub(super) exempt_lists: &'a [Bytes],
 }
 
 impl Pop<'_, '_> {
@@ -53,6 +55,9 @@ impl Pop<'_, '_> {
     pub(super) fn keep(&self, reply: &[u8]) -> Result<Option<Unsent>, Error> {
         let mut parts = strings(reply);
         let (Some(list), Some(element)) = (parts.next(), parts.next()) else { return Ok(None) };
+        if self.exempt_lists.contains(&list) {
+            return Ok(None);
+        }
         let is_left = self.words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"blpop"));
         let command = if is_left { "blpop" } else { "brpop" };
         let Waiter { node, number, .. } = self.waiter;

@@ -357,6 +357,7 @@ impl Client {
             (activity.tracking.is_on.load(Relaxed), "t"),
             (activity.tracking.is_broken.load(Relaxed), "R"),
             (activity.tracking.is_broadcast.load(Relaxed), "B"),
+            (self.ends.local.starts_with('/'), "U"),
         ];
         let flags: String = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
         let flags = if flags.is_empty() { "N" } else { &flags };

@@ -8,20 +8,24 @@
 //! Invariant: a client that misses an invalidation message is disconnected. If another client receives its messages, it
 //! learns instead that the redirection is broken.
 
+mod own_writes;
+
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use slipring_model::{BucketId, Position};
+use slipring_model::{BucketId, Position, limits};
 use slipring_node::{ClientMemory, Held};
 
 use super::clients::Client;
 use super::listeners::Listener;
 use super::reports::Closing;
+use crate::executor::effects::{Effect, Stored};
 use crate::write::Writer;
+use own_writes::{OwnWrites, Stamps};
 
 /// The most tracked keys.
 const KEYS_MAX: usize = 1_000_000;
@@ -40,6 +44,8 @@ type Key = (BucketId, Bytes);
 pub(crate) struct Tracking {
     /// The number of clients. While it is 0, changes need no lock.
     count: AtomicUsize,
+    /// Whether the table may have own writes. It changes under the lock.
+    has_own_writes: AtomicBool,
     table: Mutex<Table>,
 }
 
@@ -61,6 +67,7 @@ struct Table {
     held_back_bytes: usize,
     /// The keys among them that are sure to change, by writer. The copy on this node may change only after the writer's reply.
     expected: BTreeMap<u64, Expected>,
+    own_writes: OwnWrites,
     change_count: u64,
     /// The count at the last change of each class of keys, and at the last invalidation of all keys.
     stamps: BTreeMap<(u64, Evidence), u64>,
@@ -118,8 +125,6 @@ struct Tracker {
     memory: ClientMemory,
     /// A client with prefixes gets a message for every matching key in the same bucket, read or not.
     prefixes: Vec<Key>,
-    /// The keys that a client with NOLOOP writes now, and whether a message was withheld. The first change counts as its own.
-    own_writes: BTreeMap<Key, bool>,
     /// The changed keys whose broadcast is held back.
     unsent: BTreeSet<Key>,
 }
@@ -148,14 +153,8 @@ impl Tracking {
         let mut table = self.table.lock();
         // The client's former tracker may have unsent keys.
         table.release_broadcasts(|_| true);
-        let tracker = Tracker {
-            memory: memory.clone(),
-            prefixes,
-            redirect,
-            listener,
-            own_writes: BTreeMap::new(),
-            unsent: BTreeSet::new(),
-        };
+        let tracker =
+            Tracker { memory: memory.clone(), prefixes, redirect, listener, unsent: BTreeSet::new() };
         table.held.get_or_insert_with(|| memory.held());
         table.clients.insert(tracker.listener.client.id, tracker);
         self.count.store(table.clients.len(), Relaxed);
@@ -168,6 +167,7 @@ impl Tracking {
         }
         let mut table = self.table.lock();
         if table.clients.remove(&client).is_some() {
+            table.own_writes.end(client);
             table.keys.values_mut().for_each(|readers| {
                 readers.clients.remove(&client);
             });
@@ -197,9 +197,9 @@ impl Tracking {
     /// Notes that a script of a client has read a key, at some time after `since` changes.
     pub(crate) fn has_read(&self, client: u64, key: Key, copies: Copies, since: u64) {
         let mut table = self.table.lock();
-        let stamp = |evidence| table.stamps.get(&(class_of(&key), evidence)).copied().unwrap_or(0);
-        let written_at = if copies == Copies::OnlyHere { 0 } else { stamp(Evidence::Write) };
-        let changed_at = stamp(Evidence::Change).max(written_at).max(table.stamp_of_all);
+        let stamps = table.own_writes.foreign_stamps(client, &key).unwrap_or_else(|| table.stamps_of(&key));
+        let written_at = if copies == Copies::OnlyHere { 0 } else { stamps.written_at };
+        let changed_at = stamps.changed_at.max(written_at).max(table.stamp_of_all);
         if changed_at <= since {
             table.read(client, key, copies);
         } else if let Some(tracker) = table.clients.get(&client) {
@@ -253,33 +253,58 @@ impl Tracking {
         self.table.lock().expected.remove(&writer);
     }
 
-    /// Withholds the next message about a key from a client that is about to change it.
-    pub(crate) fn begin_own_write(&self, client: u64, key: Key) {
-        if let Some(tracker) = self.table.lock().clients.get_mut(&client) {
-            tracker.own_writes.insert(key, false);
+    /// Delays the messages about a key for a client that is about to write it, until [`Self::end_own_writes`].
+    pub(crate) fn begin_own_write(&self, client: u64, bucket: BucketId, key: &[u8]) {
+        if key.len() > limits::KEY_BYTES_MAX {
+            return;
+        }
+        let key = (bucket, Bytes::copy_from_slice(key));
+        let mut table = self.table.lock();
+        let stamps = table.stamps_of(&key);
+        table.own_writes.begin(client, key, stamps);
+        self.has_own_writes.store(true, Relaxed);
+    }
+
+    /// Spares a client the message about the change that its write has made.
+    pub(crate) fn expect_own_change(&self, client: u64, key: Key, effect: Effect) {
+        self.table.lock().own_writes.claim(client, key, effect);
+    }
+
+    /// As [`Self::expect_own_change`], for a write that has surely left no earlier value, but whose effect is unknown.
+    pub(crate) fn excuse_change(&self, client: u64, key: Key) {
+        self.table.lock().own_writes.note_sure_write(client, key);
+    }
+
+    /// Sends the delayed messages that concern changes of other clients.
+    pub(crate) fn end_own_writes(&self, client: u64) {
+        let mut table = self.table.lock();
+        for key in table.own_writes.end(client) {
+            table.invalidate_for(client, &key);
         }
     }
 
-    /// Ends a write of [`Self::begin_own_write`]. If it has failed, a withheld message was about another change.
-    pub(crate) fn end_own_write(&self, client: u64, key: &Key, has_failed: bool) {
-        if let Some(tracker) = self.table.lock().clients.get_mut(&client)
-            && tracker.own_writes.remove(key) == Some(true)
-            && has_failed
-        {
-            tracker.invalidate(&Lines::of_key(key));
-        }
+    /// Whether [`Self::awaits_own_change`] can be true of any key. Needs no lock.
+    pub(crate) fn has_own_writes(&self) -> bool {
+        self.has_own_writes.load(Relaxed)
     }
 
-    /// Sends messages for a key after a write through this node, whichever nodes have stored it.
-    pub(crate) fn written(&self, bucket: BucketId, key: &[u8]) {
+    /// Whether a change of a key should come through [`Self::stored`].
+    pub(crate) fn awaits_own_change(&self, bucket: BucketId, key: &[u8]) -> bool {
+        self.table.lock().own_writes.contains(&(bucket, Bytes::copy_from_slice(key)))
+    }
+
+    /// Sends messages for a key after a write through this node, whichever nodes have stored it. `writer` gets none.
+    pub(crate) fn written(&self, bucket: BucketId, key: &[u8], writer: Option<u64>) {
         if self.is_empty() {
             return;
         }
         let (mut table, key) = (self.table.lock(), (bucket, Bytes::copy_from_slice(key)));
         table.stamp(&key, Evidence::Write);
+        let change_count = table.change_count;
+        table.own_writes.note_written(&key, writer, change_count);
         if table.keys.get(&key).is_some_and(|readers| readers.has_other_copies) {
             // A client with prefixes gets its message when the copy on this node changes.
-            table.invalidate(&key, false);
+            table.invalidate(&key, Evidence::Write, writer.as_slice());
         }
     }
 
@@ -306,20 +331,19 @@ impl Tracking {
 
     /// Notes the expiry of a value that a client has read.
     pub(crate) fn expires(&self, key: Key, at_ms: u64) {
-        let mut table = self.table.lock();
-        let Table { keys, ends, .. } = &mut *table;
-        let Some(readers) = keys.get_mut(&key) else { return };
-        if let Some(before) = readers.expires_at.replace(at_ms) {
-            ends.remove(&(before, key.clone()));
-        }
-        ends.insert((at_ms, key));
+        self.table.lock().set_expiry(&key, Some(at_ms));
     }
 
     /// Sends messages for a changed key.
     pub(crate) fn changed(&self, bucket: BucketId, key: &[u8]) {
         if !self.is_empty() {
-            self.table.lock().changed(&(bucket, Bytes::copy_from_slice(key)));
+            self.table.lock().changed(&(bucket, Bytes::copy_from_slice(key)), None);
         }
+    }
+
+    /// As [`Self::changed`], with the new header of the key.
+    pub(crate) fn stored(&self, bucket: BucketId, key: &[u8], header: Stored) {
+        self.table.lock().changed(&(bucket, Bytes::copy_from_slice(key)), Some(header));
     }
 
     /// Invalidates keys that have expired, or with changes that the node may have missed. Must run once a second until
@@ -328,16 +352,21 @@ impl Tracking {
         let mut table = self.table.lock();
         table.is_watched = !table.clients.is_empty();
         table.release_broadcasts(|_| true);
+        let change_count = table.change_count;
+        for (key, client) in table.own_writes.sweep(change_count) {
+            table.invalidate_for(client, &key);
+        }
+        self.has_own_writes.store(!table.own_writes.is_empty(), Relaxed);
         if !saw_all {
             table.invalidate_all(Audience::ReadersAndPrefixes);
             return table.is_watched;
         }
         let [recent, old] = std::mem::take(&mut table.remote);
         table.remote = [BTreeSet::new(), recent];
-        old.iter().for_each(|key| table.changed(key));
+        old.iter().for_each(|key| table.changed(key, None));
         let later = table.ends.split_off(&(now_ms + 1, (BucketId(0), Bytes::new())));
         let ended = std::mem::replace(&mut table.ends, later);
-        ended.iter().for_each(|(_, key)| table.changed(key));
+        ended.iter().for_each(|(_, key)| table.changed(key, None));
         table.is_watched
     }
 
@@ -356,10 +385,7 @@ impl Tracking {
 
 impl Table {
     fn read(&mut self, client: u64, key: Key, copies: Copies) {
-        // In a transaction, the client reads after its write, and still before the change.
-        if let Some(tracker) = self.clients.get_mut(&client) {
-            tracker.own_writes.remove(&key);
-        }
+        self.own_writes.note_read(client, &key);
         if !self.keys.contains_key(&key) {
             let bytes = self.bytes + KEY_BYTES + key.1.len();
             let has_room = self.held.as_mut().is_some_and(|held| held.try_set(bytes));
@@ -377,9 +403,14 @@ impl Table {
         readers.has_other_copies = copies != Copies::OnlyHere;
     }
 
-    fn changed(&mut self, key: &Key) {
+    fn changed(&mut self, key: &Key, header: Option<Stored>) {
         self.stamp(key, Evidence::Change);
-        self.invalidate(key, true);
+        let spared = self.own_writes.note_change(key, header, self.change_count);
+        self.invalidate(key, Evidence::Change, &spared);
+        if let Some(header) = header {
+            // The remaining readers have made this change, which may have moved the expiry.
+            self.set_expiry(key, header.expires_at);
+        }
         if let Some(&writer) = self.held_back.get(key)
             && let Some(expected) = self.expected.get_mut(&writer)
         {
@@ -388,6 +419,11 @@ impl Table {
                 self.release_broadcasts(|holder| holder == writer);
             }
         }
+    }
+
+    fn stamps_of(&self, key: &Key) -> Stamps {
+        let stamp = |evidence| self.stamps.get(&(class_of(key), evidence)).copied().unwrap_or(0);
+        Stamps { changed_at: stamp(Evidence::Change), written_at: stamp(Evidence::Write) }
     }
 
     fn stamp(&mut self, key: &Key, evidence: Evidence) {
@@ -419,36 +455,59 @@ impl Table {
         }
     }
 
-    /// Sends a message to the readers of a key. `with_prefixes` adds the clients with a matching prefix.
-    fn invalidate(&mut self, key: &Key, with_prefixes: bool) {
-        let readers = self.keys.remove(key);
-        if let Some(readers) = &readers {
-            if let Some(at) = readers.expires_at {
-                self.ends.remove(&(at, key.clone()));
-            }
-            self.bytes = self.bytes.saturating_sub(KEY_BYTES + key.1.len());
-            if let Some(held) = &mut self.held {
-                held.set(self.bytes);
-            }
-        }
-        let readers = readers.unwrap_or_default().clients;
-        let wants =
-            |id: &u64, tracker: &Tracker| readers.contains(id) || with_prefixes && tracker.has_prefix_of(key);
+    /// Sends a message to the readers of a key, and after a change to the clients with a matching prefix. Those in `spared` get
+    /// none, and stay readers.
+    fn invalidate(&mut self, key: &Key, evidence: Evidence, spared: &[u64]) {
+        let readers = self.take_readers(key, |client| !spared.contains(&client));
         if readers.is_empty() && self.clients.values().all(|tracker| tracker.prefixes.is_empty()) {
             return;
         }
         let lines = Lines::of_key(key);
-        for (id, tracker) in self.clients.iter_mut().filter(|(id, tracker)| wants(id, tracker)) {
-            if let Some(is_withheld @ false) = tracker.own_writes.get_mut(key) {
-                *is_withheld = true;
-            } else {
-                tracker.own_writes.remove(key);
-                if self.held_back.contains_key(key) && !readers.contains(id) {
+        for (id, tracker) in self.clients.iter_mut().filter(|(id, _)| !spared.contains(id)) {
+            if readers.contains(id) {
+                tracker.invalidate(&lines);
+            } else if evidence == Evidence::Change && tracker.has_prefix_of(key) {
+                if self.held_back.contains_key(key) {
                     tracker.unsent.insert(key.clone());
                 } else {
                     tracker.invalidate(&lines);
                 }
             }
+        }
+    }
+
+    /// Sends one client the message that it was spared at first.
+    fn invalidate_for(&mut self, client: u64, key: &Key) {
+        let is_reader = !self.take_readers(key, |reader| reader == client).is_empty();
+        if let Some(tracker) = self.clients.get(&client)
+            && (is_reader || tracker.has_prefix_of(key))
+        {
+            tracker.invalidate(&Lines::of_key(key));
+        }
+    }
+
+    /// Removes some readers of a key, and the key with its last reader.
+    fn take_readers(&mut self, key: &Key, is_taken: impl Fn(u64) -> bool) -> BTreeSet<u64> {
+        let Some(readers) = self.keys.get_mut(key) else { return BTreeSet::new() };
+        let taken = readers.clients.extract_if(.., |client| is_taken(*client)).collect();
+        if readers.clients.is_empty() {
+            self.set_expiry(key, None);
+            self.keys.remove(key);
+            self.bytes = self.bytes.saturating_sub(KEY_BYTES + key.1.len());
+            if let Some(held) = &mut self.held {
+                held.set(self.bytes);
+            }
+        }
+        taken
+    }
+
+    fn set_expiry(&mut self, key: &Key, at_ms: Option<u64>) {
+        let Some(readers) = self.keys.get_mut(key) else { return };
+        if let Some(before) = std::mem::replace(&mut readers.expires_at, at_ms) {
+            self.ends.remove(&(before, key.clone()));
+        }
+        if let Some(at_ms) = at_ms {
+            self.ends.insert((at_ms, key.clone()));
         }
     }
 

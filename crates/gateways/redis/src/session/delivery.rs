@@ -1,10 +1,32 @@
-//! Confirms the elements that blocking pops have delivered, so that no later pop repeats them.
+//! Selects the blocking pops with redelivery, and confirms their delivered elements, so that no later pop repeats them.
+
+use bytes::Bytes;
 
 use super::Session;
 use crate::executor::EXECUTOR;
 use crate::executor::message::{Request, Task, Unsent};
+use crate::spec::{Spec, keys};
 
 impl Session {
+    /// If a blocking command is a pop with redelivery, returns those of its lists that have none.
+    pub(super) fn exempt_lists(&self, spec: &Spec, words: &[Bytes]) -> Option<Vec<Bytes>> {
+        if !self.server.sentinel.settings().redelivers_pops
+            || !matches!(spec.name.as_str(), "blpop" | "brpop")
+        {
+            return None;
+        }
+        let mut patterns = self.server.redelivered_keys.lock();
+        let mut exempt = Vec::new();
+        for list in keys(spec, words) {
+            // A longer key fails anyway, and its match would hold the lock for long.
+            let is_valid = list.len() <= slipring_model::limits::KEY_BYTES_MAX;
+            if is_valid && !patterns.is_empty() && !patterns.iter_mut().any(|pattern| pattern.matches(list)) {
+                exempt.push(list.clone());
+            }
+        }
+        (exempt.len() < keys(spec, words).count()).then_some(exempt)
+    }
+
     /// Call it once the socket has taken all replies.
     ///
     /// The connection waits for it. So a node that stops in the usual way causes no second delivery.

@@ -142,9 +142,11 @@ impl Session {
         let steps = commands.iter().zip(&are_steps).filter(|(_, is_step)| **is_step).map(|(step, _)| step);
         let needs_executor = steps.clone().any(uses_executor);
         let flushes = steps.clone().any(|step| step.spec.name == "flushdb");
-        let prefers_executor = !needs_executor
-            && steps.clone().any(|step| step.spec.facts.uses_string_part)
+        let spares_values = steps.clone().any(|step| step.spec.facts.uses_string_part)
             && steps.clone().all(is_same_in_executor);
+        let needs_effects = steps.clone().any(|step| self.is_own_write(step.spec, &step.words))
+            && steps.clone().all(|step| step.spec.is_of_strings());
+        let prefers_executor = !needs_executor && (spares_values || needs_effects);
         self.begin_collecting(needs_executor || prefers_executor);
         self.transaction.reports_each_value = prefers_executor;
         for (mut command, is_step) in commands.into_iter().zip(are_steps) {

@@ -145,7 +145,12 @@ impl Session {
     /// Runs a command that has blocked once more.
     pub(crate) async fn try_again(&mut self, blocked: &Blocked) -> Result<Response, Error> {
         let waiting = Waiting { wake_up: &blocked.wake_up, is_retry: true };
-        Response::only(self.attempt(blocked.spec, &blocked.command, Some(waiting)).await)
+        self.begin_own_write(blocked.spec, &blocked.command);
+        let result = Response::only(self.attempt(blocked.spec, &blocked.command, Some(waiting)).await);
+        if !result.as_ref().is_ok_and(|response| response.blocked.is_none()) {
+            self.end_own_writes();
+        }
+        result
     }
 
     /// Keeps only the keys of one kind.
@@ -196,6 +201,9 @@ impl Session {
             Ok(response) => response,
             Err(error) => return self.writer.error(error_text(&error)),
         };
+        if !response.effects.is_empty() {
+            self.note_effects(response.effects);
+        }
         for (topic, message) in response.messages {
             // The channels count and log a refusal, and the script has its reply already.
             drop(self.node.channels().publish(topic, message));
@@ -239,6 +247,7 @@ impl Session {
         let before = self.mark();
         self.write_response(result, true);
         self.track_write(blocked.spec, &blocked.command, false);
+        self.forget_effects();
         if self.choices.reply_mode.is_silent() {
             self.drop_reply(before);
         }
@@ -255,6 +264,8 @@ impl Session {
         match Response::only(self.attempt(spec, command, Some(waiting)).await) {
             Ok(mut nothing @ Response { blocked: Some(_), .. }) => {
                 let (timeout_ms, again) = nothing.blocked.take().unwrap_or_default();
+                // The changes during the wait are those of other clients.
+                self.end_own_writes();
                 // A copy, because the arguments would keep the whole input buffer in memory.
                 let command = copy(&again.map_or_else(|| command.clone(), Command::from_vec));
                 self.blocked = Some(Box::new(Blocked { spec, command, wake_up, timeout_ms, nothing }));
@@ -273,15 +284,16 @@ impl Session {
             && self.choices.login.limited().is_some_and(|caller| !caller.reads_all(self.bucket));
         let waiter = waiting.map(|waiting| waiting.wake_up.waiter);
         let is_retry = waiting.is_some_and(|waiting| waiting.is_retry);
+        let exempt_lists = waiter.and_then(|_| self.exempt_lists(spec, &words));
         Request {
             task: Task::Command {
                 waiter,
                 is_retry,
                 is_limited,
                 is_reported: self.transaction.reports_each_value,
-                redelivers: waiter.is_some()
-                    && self.server.sentinel.settings().redelivers_pops
-                    && matches!(spec.name.as_str(), "blpop" | "brpop"),
+                redelivers: exempt_lists.is_some(),
+                exempt_lists: exempt_lists.unwrap_or_default(),
+                reports_effects: self.is_own_write(spec, &words),
             },
             words,
             is_resp3: self.writer.is_resp3,

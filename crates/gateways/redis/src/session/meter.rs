@@ -69,6 +69,9 @@ impl Session {
             if !self.pushes.script_trace.as_ref().is_some_and(|trace| trace.is_whole) {
                 self.track_write(spec, words, has_failed);
             }
+            if self.pushes.script_trace.is_none() {
+                self.forget_effects();
+            }
             if self.pipeline.is_empty() && !self.transaction.is_running() {
                 self.release_broadcasts();
             }

@@ -9,6 +9,7 @@ use slipring_formats::resp::Command;
 use slipring_model::limits;
 use slipring_node::Internals;
 
+use super::own_writes::OwnWrites;
 use super::subscriptions::Subscribed;
 use super::{Session, login};
 use crate::server::listeners::{Listener, Listening};
@@ -16,26 +17,6 @@ use crate::server::monitors;
 use crate::server::tracking::Copies;
 use crate::spec::flags::{ADMIN, BLOCKING, MAY_WRITE, READONLY, SECRET, WRITE};
 use crate::spec::{CommandGroup, Spec, keys};
-
-/// The commands that change their keys whenever they succeed, or leave them absent.
-const SURE_WRITES: [&str; 14] = [
-    "append",
-    "decr",
-    "decrby",
-    "del",
-    "getdel",
-    "getset",
-    "incr",
-    "incrby",
-    "incrbyfloat",
-    "mset",
-    "psetex",
-    "set",
-    "setex",
-    "unlink",
-];
-/// The options with which SET may change nothing.
-const CONDITIONS: [&[u8]; 6] = [b"nx", b"xx", b"ifeq", b"ifne", b"ifdeq", b"ifdne"];
 
 #[derive(Default)]
 pub(crate) struct Pushes {
@@ -52,6 +33,7 @@ pub(crate) struct Pushes {
     changes_before_scripts: Option<u64>,
     /// Whether tracking holds back the broadcasts for keys of the pending commands.
     holds_broadcasts: bool,
+    pub(super) own_writes: OwnWrites,
 }
 
 /// The commands that a script has called.
@@ -158,6 +140,7 @@ impl Session {
                 read.extend(keys(spec, call));
             }
         }
+        self.forget_effects();
         let expires_at = self.writer.counts.expires_at.take();
         let Some(since) = self.pushes.changes_before_scripts.filter(|_| is_tracked) else { return };
         for key in read {
@@ -223,11 +206,7 @@ impl Session {
 
     /// Prepares client-side caching for a command that is about to run.
     pub(super) fn track(&mut self, spec: &Spec, command: &[Bytes]) {
-        // The node does not know the author of a change. If the command may change nothing, the next change may be foreign.
-        if self.pushes.tracking.is_some_and(|mode| mode.has_noloop) && is_sure_write(spec, command) {
-            let written = keys(spec, command).map(|key| (self.bucket, Bytes::copy_from_slice(key)));
-            written.for_each(|key| self.server.tracking.begin_own_write(self.registration.client.id, key));
-        }
+        self.begin_own_write(spec, command);
         let client = self.registration.client.id;
         let tracking = &self.server.tracking;
         let named = || keys(spec, command).map(|key| (self.bucket, Bytes::copy_from_slice(key)));
@@ -272,6 +251,7 @@ impl Session {
     #[inline]
     pub(super) fn end_tracked_commands(&mut self) {
         self.pushes.changes_before_scripts = None;
+        self.end_own_writes();
         self.release_broadcasts();
     }
 
@@ -308,9 +288,10 @@ impl Session {
             tracking.cleared();
         }
         for key in keys(spec, command) {
-            tracking.written(self.bucket, key);
-            if self.pushes.tracking.is_some_and(|mode| mode.has_noloop) {
-                tracking.end_own_write(self.registration.client.id, &(self.bucket, key.clone()), has_failed);
+            if self.has_noloop() {
+                self.track_own_write(spec, command, key, has_failed);
+            } else {
+                tracking.written(self.bucket, key, None);
             }
         }
     }
@@ -325,14 +306,8 @@ impl Session {
     }
 }
 
-fn is_sure_write(spec: &Spec, command: &[Bytes]) -> bool {
-    let is_condition = |word: &Bytes| CONDITIONS.iter().any(|condition| word.eq_ignore_ascii_case(condition));
-    SURE_WRITES.contains(&spec.name.as_str())
-        && !(spec.name == "set" && command.iter().skip(3).any(is_condition))
-}
-
 /// Whether a command changes only the consumer groups or the last id of a stream. Redis invalidates nothing for that.
-fn keeps_entries(spec: &Spec, command: &[Bytes]) -> bool {
+pub(super) fn keeps_entries(spec: &Spec, command: &[Bytes]) -> bool {
     match spec.name.as_str() {
         "xack" | "xautoclaim" | "xclaim" | "xreadgroup" | "xsetid" => true,
         "xgroup|create" => !command.iter().skip(5).any(|word| word.eq_ignore_ascii_case(b"mkstream")),

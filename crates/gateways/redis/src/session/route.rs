@@ -164,7 +164,8 @@ impl Session {
             || self.transaction.uses_executor && spec.is_of_strings()
             || spec.is_of_any_kind() && self.expects_collection(spec)
             || spec.has_executor_form(&command.words) && self.rules.has_executor()
-            || self.rules.spares_values(spec, &command.words) && self.transaction.collected.is_none();
+            || self.rules.spares_values(spec, &command.words) && self.transaction.collected.is_none()
+            || self.has_noloop() && self.needs_effects(command);
         if prefers_executor { Handler::Executor } else { Handler::Service(service) }
     }
 

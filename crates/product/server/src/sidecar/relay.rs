@@ -8,7 +8,7 @@ use std::time::Duration;
 use slipring_client::output::note;
 use slipring_http_client::Duplex;
 use tokio::io::{AsyncWriteExt, copy_bidirectional};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -31,12 +31,31 @@ pub(super) enum Protocol {
     Http,
 }
 
+pub(super) enum Listener {
+    Tcp(TcpListener),
+    Unix(UnixListener),
+}
+
+impl Listener {
+    async fn accept(&self) -> std::io::Result<Box<dyn Duplex>> {
+        match self {
+            Self::Tcp(listener) => {
+                let (client, _) = listener.accept().await?;
+                // This fails only if the client has gone, which its first read shows too.
+                let _ = client.set_nodelay(true);
+                Ok(Box::new(client))
+            }
+            Self::Unix(listener) => Ok(Box::new(listener.accept().await?.0)),
+        }
+    }
+}
+
 /// Relays connections, as many as the limit for open files allows.
-pub(super) async fn serve(listener: TcpListener, protocol: Protocol, probes: Arc<Probes>) {
+pub(super) async fn serve(listener: Listener, protocol: Protocol, probes: Arc<Probes>) {
     let mut last_error = LastError::default();
     loop {
         match listener.accept().await {
-            Ok((client, _)) => {
+            Ok(client) => {
                 let probes = Arc::clone(&probes);
                 // The client learns of an error when its connection closes.
                 slipring_tasks::spawn(async move { _ = relay(client, protocol, &probes).await });
@@ -49,8 +68,7 @@ pub(super) async fn serve(listener: TcpListener, protocol: Protocol, probes: Arc
     }
 }
 
-async fn relay(mut client: TcpStream, protocol: Protocol, probes: &Probes) -> std::io::Result<()> {
-    client.set_nodelay(true)?;
+async fn relay(mut client: Box<dyn Duplex>, protocol: Protocol, probes: &Probes) -> std::io::Result<()> {
     // The box frees the state of the TLS handshake for the rest of the connection.
     let Ok((mut node, mut closed)) = timeout(NODE_TIMEOUT, Box::pin(connect(protocol, probes))).await else {
         return timeout(REJECT_TIMEOUT, reject(client, protocol)).await?;
@@ -101,7 +119,7 @@ async fn deselected(endpoint: &Endpoint, probes: &Probes) {
     }
 }
 
-async fn reject(mut client: TcpStream, protocol: Protocol) -> std::io::Result<()> {
+async fn reject(mut client: Box<dyn Duplex>, protocol: Protocol) -> std::io::Result<()> {
     let rejection = match protocol {
         Protocol::Redis => format!("-NOREPLICAS {NO_NODE}\r\n"),
         Protocol::Http => slipring_core::host::unavailable(NO_NODE),

@@ -123,7 +123,12 @@ fn print_started(started: &Started, settings: &Settings) -> anyhow::Result<()> {
     let nodes = node.layout().nodes().len();
     say!("  cluster  {} of {nodes} {}", node.cluster().short(), if nodes == 1 { "node" } else { "nodes" });
     say!("  data     {}", settings.data.display());
-    say!("  redis    {}; cluster clients: {}", addresses.redis, addresses.redis_cluster);
+    if node.redis_address().is_some() {
+        say!("  redis    {}; cluster clients: {}", addresses.redis, addresses.redis_cluster);
+    }
+    if let Some(path) = &started.socket {
+        say!("  socket   {}", path.display());
+    }
     if let Some(address) = &started.sentinel {
         say!("  sentinel {address}; master name: {}", settings.sentinel_master);
     }

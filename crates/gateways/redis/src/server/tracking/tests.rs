@@ -6,6 +6,7 @@ use super::super::Server;
 use super::super::clients::Ends;
 use super::super::listeners::Listening;
 use super::*;
+use crate::executor::effects::Digest;
 
 const BUCKET: BucketId = BucketId(0);
 
@@ -128,23 +129,50 @@ fn sweep_sends_the_broadcasts_of_a_writer_that_has_gone() {
 
 #[test]
 fn noloop_withholds_only_the_own_change() {
-    // `w` is the client's write, `c` a change, `r` a read, and `.` and `!` are the success and the failure of the write.
+    // `w` begins the client's write, and `.` ends it. `r` is a read, `s` a script's read, and `t` a sweep.
+    // The reply says that the write has left `X` or `Y`, has changed the key in another way (`C`), or surely has (`S`).
+    // The copy stores `x`, `y`, or `p`, which has the digest of `x` and pages. `c` is a change without a header.
     for (steps, prefixes, messages) in [
-        ("rwc.", &[][..], 0),
-        ("rwc!", &[], 1),
-        ("rw!c", &[], 1),
-        ("wrc.", &[], 1),
-        ("wc.", &["a"], 0),
-        ("wcc.", &["a"], 1),
+        ("rwxS.", &[][..], 0),
+        ("rwx.", &[], 1),
+        ("rwS.x", &[], 1),
+        ("wrxS.", &[], 1),
+        ("wxS.", &["a"], 0),
+        ("wxxS.", &["a"], 1),
+        ("rwxXs.", &[], 0),
+        ("wXs.x", &[], 0),
+        ("wXs.xy", &[], 1),
+        ("wXs.y", &[], 1),
+        ("wxyXs.", &[], 1),
+        ("wcXs.", &[], 1),
+        ("rwX.p", &[], 0),
+        ("wX.rp", &[], 1),
+        ("wC.y", &["a"], 0),
+        ("wCC.yy", &["a"], 1),
+        ("wXY.xytt", &["a"], 0),
+        ("wXY.ytt", &["a"], 0),
+        ("wXY.xtt", &["a"], 1),
+        ("wX.ttx", &["a"], 1),
+        ("rwytt", &[], 1),
     ] {
         let fixture = Fixture::new();
         let (tracking, (id, mut client)) = (&fixture.server.tracking, fixture.client(prefixes));
+        let digest = |step: char| Digest::of(&[u8::from(step.eq_ignore_ascii_case(&'y'))], None);
         for step in steps.chars() {
             match step {
+                'w' => tracking.begin_own_write(id, BUCKET, b"a"),
+                '.' => tracking.end_own_writes(id),
                 'r' => tracking.read(id, key("a"), Copies::OnlyHere),
-                'w' => tracking.begin_own_write(id, key("a")),
+                's' => tracking.has_read(id, key("a"), Copies::OnlyHere, 0),
+                't' => assert!(tracking.sweep(0, true)),
+                'X' | 'Y' => tracking.expect_own_change(id, key("a"), Effect::Left(digest(step))),
+                'C' => tracking.expect_own_change(id, key("a"), Effect::Changed),
+                'S' => tracking.excuse_change(id, key("a")),
                 'c' => tracking.changed(BUCKET, b"a"),
-                end => tracking.end_own_write(id, &key("a"), end == '!'),
+                _ => {
+                    let header = Stored { digest: digest(step), is_whole: step != 'p', expires_at: None };
+                    tracking.stored(BUCKET, b"a", header);
+                }
             }
         }
         assert_eq!(received(&mut client).len(), messages, "{steps}");

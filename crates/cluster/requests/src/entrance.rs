@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use slipring_model::{BucketId, Error, Position};
-use slipring_replica::Refusal;
+use slipring_replica::{Refusal, is_damage};
 use slipring_service::{Access, Service};
 use tokio::sync::oneshot;
 
@@ -45,6 +45,8 @@ pub struct Address<'a> {
 pub(crate) trait ReplyTo<R> {
     type Answer;
     type Recipient: Recipient<R>;
+    /// Whether the caller usually has many requests, so that even its local reads gain from a batch.
+    const IS_PIPELINED: bool;
 
     fn now(self, result: Result<R, Error>) -> Self::Answer;
     fn later(self) -> (Self::Recipient, Self::Answer);
@@ -62,6 +64,7 @@ pub(crate) struct ToMailbox<'m, T, F> {
 impl<R: Send + 'static> ReplyTo<R> for ToFuture {
     type Answer = Call<R>;
     type Recipient = Channel<R>;
+    const IS_PIPELINED: bool = false;
 
     fn now(self, result: Result<R, Error>) -> Call<R> {
         Call::Ready(result)
@@ -80,6 +83,7 @@ where
 {
     type Answer = Delivery<T>;
     type Recipient = Letter<T, F>;
+    const IS_PIPELINED: bool = true;
 
     #[inline(always)]
     fn now(self, result: Result<R, Error>) -> Delivery<T> {
@@ -201,7 +205,9 @@ pub(crate) fn enter<S: Service, C: ReplyTo<S::Response>>(
         && let Route::Quorum(quorum) = &mut route
     {
         let access = service.access(borrowed);
-        if quorum.gains_from_batch(target, access == Access::BlindWrite) {
+        let is_local_read =
+            !C::IS_PIPELINED && access == Access::Read && requests.is_own_copy_enough(target, options);
+        if !is_local_read && quorum.gains_from_batch(target, access == Access::BlindWrite) {
             let params = requests.params(target, access, options, arrival.now);
             if let Some(list) = quorum.join(admitted(), params, Kind::of::<Typed<S, C::Recipient>>()) {
                 let waiting = requests.accept(requests.can_answer_now(target, access));
@@ -215,7 +221,7 @@ pub(crate) fn enter<S: Service, C: ReplyTo<S::Response>>(
             quorum.start(requests);
         }
         let is_alone = requests.can_answer_now(target, access);
-        if is_alone {
+        if is_alone || is_local_read {
             let mut output = Output::new(Counting::IfLarge);
             match requests.execute_at_once(target, arrival, service, name, borrowed, &mut output) {
                 Ok(()) => {
@@ -223,6 +229,8 @@ pub(crate) fn enter<S: Service, C: ReplyTo<S::Response>>(
                     requests.metrics.answered_alone.inc();
                     return reply.now(Ok(output.response.expect("a request that succeeds has a response")));
                 }
+                // Another replica may have the record.
+                Err(Refusal::Failed(error)) if !is_alone && is_damage(&error) => {}
                 Err(Refusal::Failed(error)) => {
                     requests.metrics.count_error(&error);
                     return reply.now(Err(error));

@@ -91,7 +91,7 @@ impl Requests {
         executed
     }
 
-    /// Runs a request on the only copy of a header. Nothing waits, so the request can stay with its caller.
+    /// Runs a request on the only copy of a header, or a read that needs no other copy. Nothing waits, so the request can stay with its caller.
     #[inline(always)]
     pub(crate) fn execute_at_once<S: Service>(
         &self,

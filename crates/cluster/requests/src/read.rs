@@ -16,6 +16,7 @@ use slipring_transport::SendError;
 use slipring_wire::{Digest, Fetch, Message, Reply, Request, Store};
 
 use crate::batch::Batch;
+use crate::call::CallOptions;
 use crate::failure::{overloaded, too_few, unreachable};
 use crate::in_flight::{CellDigest, Entry, Nodes, ReadEntry, add_missing};
 use crate::operation::hold;
@@ -58,6 +59,16 @@ impl Requests {
         if let Some(batch) = self.compare_first(target, batch) {
             self.read(target, batch);
         }
+    }
+
+    /// Whether a read asks for one answer, and this node may give it.
+    #[inline]
+    pub(crate) fn is_own_copy_enough(&self, Target { place, .. }: Target<'_>, options: &CallOptions) -> bool {
+        options.read_acks.unwrap_or(place.quorum.r) == 1
+            && place.next.is_none()
+            && !place.is_sloppy
+            && place.is_held_by(self.local.me)
+            && self.local.peering.may_serve()
     }
 
     /// Checks that enough replicas take messages. This comes before any change here. If a replica is overloaded later, the

@@ -12,7 +12,7 @@ use slipring_service::Service;
 use slipring_tasks::let_others_run;
 
 use crate::batching::mailbox::{Delivery, Mailbox};
-use crate::call::CallOptions;
+use crate::call::{Call, CallOptions};
 use crate::commit::Committers;
 use crate::entrance::{Address, ToMailbox, call_after_fence, enter, enter_with_future};
 use crate::local_node::arrival::Arrival;
@@ -233,5 +233,9 @@ pub async fn call_shared<S: Service>(
     };
     // The batch is empty before the first wait, so a cancelled caller drops no request.
     batch.start_shared().await;
+    // A program's loop of such calls would otherwise keep the tasks of the node from its thread.
+    if matches!(call, Call::Ready(_)) {
+        tokio::task::coop::consume_budget().await;
+    }
     call.await
 }

@@ -249,3 +249,22 @@ fn dropped_node_runs_until_its_program_ends_and_loses_nothing() {
         again.shutdown().await.unwrap();
     });
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn loop_of_local_reads_lets_other_work_run() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let node = Node::builder(folder.path()).start().await.expect("it starts");
+    let bucket = node.bucket("default").expect("every cluster has it");
+    bucket.set("key", "value").await.expect("it is written");
+    let reading = async {
+        for _ in 0..10_000 {
+            assert!(bucket.get("key").await.expect("it is read").is_some());
+        }
+    };
+    tokio::select! {
+        biased;
+        () = reading => panic!("the reads have never given way"),
+        () = std::future::ready(()) => {}
+    }
+    node.shutdown().await.expect("it stops");
+}

@@ -32,7 +32,7 @@ def test_rules_are_checked_stored_and_announced(tmp_path):
             ("only text", f"<Prefix><Value>a</Value></Prefix>{day}"),
             ("Filter is repeated", f"<Filter/><Filter><Prefix>a</Prefix></Filter>{day}"),
             ("either a Filter or a Prefix", f"<Filter/><Prefix>a</Prefix>{day}"),
-            ("either a Filter or a Prefix", day),
+            ("not filter", f"<filter><Prefix>a</Prefix></filter>{day}"),
             ("at least 1", "<Filter/>" + day.replace("1", "0")),
             ("whole number", "<Filter/>" + day.replace("1", "-1")),
             ("midnight", "<Filter/><Expiration><Date>2020-01-01T01:00:00Z</Date></Expiration>"),

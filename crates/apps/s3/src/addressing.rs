@@ -1,13 +1,14 @@
 //! Whether the host name or the path of a request contains its bucket.
 //!
 //! A request does not say which style it uses, and the wrong guess reaches another bucket. So only a configured domain selects
-//! the virtual-hosted style, and a host name that looks like that style without such a domain is rejected.
+//! the virtual-hosted style, and a host name that looks like that style without such a domain is rejected, unless the
+//! rest of the request shows that its bucket is in the path.
 
 use std::net::Ipv4Addr;
 
 use http::request::Parts;
 
-use crate::error::{Code, Result};
+use crate::error::{Code, Error, Result};
 use crate::target::Target;
 use crate::text::header;
 
@@ -18,6 +19,19 @@ pub struct Addressing {
     node_names: Vec<String>,
 }
 
+/// A host name that begins with the name of a bucket, although the request was read as path-style.
+pub(crate) struct Doubt {
+    pub(crate) bucket: String,
+    /// The response, unless the signature or the operation rules that bucket out.
+    pub(crate) rejection: Error,
+}
+
+enum Style<'h> {
+    Path,
+    Doubtful(Doubt),
+    VirtualHosted { bucket: &'h str },
+}
+
 impl Addressing {
     /// The subdomains of `domains` are buckets. `node_names` are the other names of the node. All must be in lower case.
     #[must_use]
@@ -25,29 +39,33 @@ impl Addressing {
         Self { domains, node_names }
     }
 
-    pub(crate) fn target(&self, head: &Parts, is_bucket: &dyn Fn(&str) -> bool) -> Result<Target> {
+    pub(crate) fn target(
+        &self,
+        head: &Parts,
+        is_bucket: &dyn Fn(&str) -> bool,
+    ) -> Result<(Target, Option<Doubt>)> {
         let path = head.uri.path();
         let query = head.uri.query().unwrap_or_default();
         let host = host_name(head)?;
-        match self.bucket_in(&host, path, is_bucket)? {
-            Some(bucket) => {
+        match self.style(&host, path, is_bucket)? {
+            Style::VirtualHosted { bucket } => {
                 let key = path.strip_prefix('/').unwrap_or(path);
-                Ok(Target { is_virtual_hosted: true, ..Target::read(&format!("/{bucket}/{key}"), query)? })
+                let target = Target::read(&format!("/{bucket}/{key}"), query)?;
+                Ok((Target { is_virtual_hosted: true, ..target }, None))
             }
-            None => Target::read(path, query),
+            Style::Path => Ok((Target::read(path, query)?, None)),
+            Style::Doubtful(doubt) => match Target::read(path, query) {
+                Ok(target) => Ok((target, Some(doubt))),
+                Err(_) => Err(doubt.rejection),
+            },
         }
     }
 
-    fn bucket_in<'h>(
-        &self,
-        host: &'h str,
-        path: &str,
-        is_bucket: &dyn Fn(&str) -> bool,
-    ) -> Result<Option<&'h str>> {
+    fn style<'h>(&self, host: &'h str, path: &str, is_bucket: &dyn Fn(&str) -> bool) -> Result<Style<'h>> {
         let is_among = |names: &[String], name: &str| names.iter().any(|known| known == name);
-        let Some((label, parent)) = host.split_once('.') else { return Ok(None) };
+        let Some((label, parent)) = host.split_once('.') else { return Ok(Style::Path) };
         if host.parse::<Ipv4Addr>().is_ok() || is_among(&self.domains, host) {
-            return Ok(None);
+            return Ok(Style::Path);
         }
         if is_among(&self.domains, parent) {
             let is_plain = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '_');
@@ -56,7 +74,7 @@ impl Addressing {
                     Code::InvalidBucketName.because("the host name does not begin with the name of a bucket")
                 );
             }
-            return Ok(Some(label));
+            return Ok(Style::VirtualHosted { bucket: label });
         }
         let looks_virtual = if parent.parse::<Ipv4Addr>().is_ok() {
             true
@@ -71,13 +89,17 @@ impl Addressing {
             is_bucket(label) && path.split('/').nth(1) != Some(label)
         };
         if is_among(&self.node_names, host) || self.domains.is_empty() && !looks_virtual {
-            return Ok(None);
+            return Ok(Style::Path);
         }
-        Err(Code::InvalidRequest.because(format!(
+        let rejection = Code::InvalidRequest.because(format!(
             "the host name {host:.253} matches no S3 domain of this node; nothing was changed. If {label:.63} is the bucket, \
              start the node with --s3-domain {parent:.253}, or turn on path-style addressing in the client. Otherwise start it \
              with --s3-domain {host:.253}"
-        )))
+        ));
+        if self.domains.is_empty() && is_bucket(label) {
+            return Ok(Style::Doubtful(Doubt { bucket: label.to_owned(), rejection }));
+        }
+        Err(rejection)
     }
 }
 
@@ -111,10 +133,10 @@ mod tests {
             Addressing::new(domains.iter().map(ToString::to_string).collect(), vec!["node.test".to_owned()]);
         let (head, ()) =
             http::Request::get("/a/b").header("host", host).body(()).expect("a request").into_parts();
-        let target = addressing
+        let (target, doubt) = addressing
             .target(&head, &|name| ["photos", "node", "10", "s3", "my_files"].contains(&name))
             .ok()?;
-        Some(format!("{} {}", target.bucket, target.key))
+        doubt.is_none().then(|| format!("{} {}", target.bucket, target.key))
     }
 
     #[test]

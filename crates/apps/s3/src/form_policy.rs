@@ -40,9 +40,9 @@ pub(crate) fn check(policy: &str, fields: &Fields, now_s: u64) -> Result<RangeIn
         }
         match condition.as_array().map(Vec::as_slice) {
             Some([operator, least, most]) if operator == "content-length-range" => {
-                let size =
-                    |value: &Value| value.as_u64().or_else(|| number(value.as_str()?)).ok_or_else(unknown);
-                sizes = size(least)?.max(*sizes.start())..=size(most)?.min(*sizes.end());
+                let least = size(least, f64::ceil).ok_or_else(unknown)?;
+                let most = size(most, f64::floor).ok_or_else(unknown)?;
+                sizes = least.max(*sizes.start())..=most.min(*sizes.end());
             }
             Some([Value::String(operator), Value::String(name), expected]) => {
                 let name = name.strip_prefix('$').ok_or_else(unknown)?;
@@ -57,6 +57,15 @@ pub(crate) fn check(policy: &str, fields: &Fields, now_s: u64) -> Result<RangeIn
         Some(name) => Err(broken(&format!("no condition allows the field {name:.80}"))),
         None => Ok(sizes),
     }
+}
+
+/// A bound of a size. Programs compute it as in `2.5 * 1024 * 1024`, so it may have a fraction, which `round` removes.
+fn size(bound: &Value, round: fn(f64) -> f64) -> Option<u64> {
+    let text = bound.as_str();
+    bound.as_u64().or_else(|| number(text?)).or_else(|| {
+        let bytes = bound.as_f64().or_else(|| text?.parse().ok())?;
+        (bytes.is_finite() && bytes >= 0.0).then(|| round(bytes) as u64)
+    })
 }
 
 /// Returns the name of the field in lower case. A missing field counts as empty.

@@ -4,10 +4,11 @@
 //! - `addressing`, `target`, `signature` and `operation` read the head of a request. `chunks` and `payload` check its body.
 //! - `form_data`, `form_policy`, `cors`, `policy`, `lifecycle` and `tags` parse the documents of clients, without IO.
 //! - `gateway` asks `login` for the caller, and makes a `call` of the request.
-//! - `buckets`, `settings`, `download`, `attributes`, `upload`, `form`, `deletion`, `listing` and `multipart` have the operations.
+//! - `buckets`, `settings`, `download`, `attributes`, `acl`, `upload`, `form`, `deletion`, `listing` and `multipart` have the operations.
 //!
 //! The blobs check the rights of the caller. This crate must not know their shards or their records.
 
+mod acl;
 mod addressing;
 mod attributes;
 mod buckets;

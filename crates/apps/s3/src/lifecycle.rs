@@ -55,10 +55,10 @@ fn read_rule(element: &Element) -> Result<LifecycleRule> {
     let mut rule = match (element.single("Filter")?, element.value("Prefix")?) {
         (Some(filter), None) => read_filter(filter)?,
         (None, Some(prefix)) => LifecycleRule { prefix: prefix.to_owned(), ..LifecycleRule::default() },
-        _ => {
-            return Err(malformed(
-                "each rule needs either a Filter or a Prefix; an empty Filter selects all objects",
-            ));
+        // A misspelled filter was rejected above, so this rule is meant for all objects.
+        (None, None) => LifecycleRule::default(),
+        (Some(_), Some(_)) => {
+            return Err(malformed("a rule can have either a Filter or a Prefix, but not both"));
         }
     };
     rule.id = element.value("ID")?.unwrap_or_default().to_owned();

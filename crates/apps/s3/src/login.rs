@@ -115,6 +115,7 @@ fn stays_among_objects(operation: Operation) -> bool {
         operation,
         O::GetObject
             | O::HeadObject
+            | O::GetObjectAcl
             | O::GetObjectAttributes
             | O::GetObjectTagging
             | O::PutObject

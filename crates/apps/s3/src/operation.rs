@@ -15,7 +15,8 @@ pub(crate) const COPY_SOURCE: &str = "x-amz-copy-source";
 /// The parameters that select no operation, besides those that begin with `x-` or `response-`.
 const ARGUMENTS: &str = "AWSAccessKeyId Expires Signature bucket-region content-md5 content-type continuation-token delimiter \
                          encoding-type fetch-owner key-marker list-type marker max-buckets max-keys max-parts max-uploads \
-                         part-number-marker partNumber prefix start-after upload-id-marker version-id-marker versionId";
+                         part-number-marker partNumber prefix start-after upload-id-marker version-id-marker versionId \
+                         withUpdatedAt";
 /// The parameters that make a `GET` of an object something other than a download.
 const OBJECT_SUBRESOURCES: [&str; 8] =
     ["acl", "annotation", "attributes", "legal-hold", "retention", "tagging", "torrent", "uploadId"];
@@ -71,6 +72,7 @@ pub(crate) enum Operation {
     CreateBucket,
     HeadBucket,
     DeleteBucket,
+    GetBucketAcl,
     GetBucketLocation,
     GetBucketVersioning,
     GetBucketPolicyStatus,
@@ -86,6 +88,7 @@ pub(crate) enum Operation {
     CopyObject,
     GetObject,
     HeadObject,
+    GetObjectAcl,
     GetObjectAttributes,
     GetObjectTagging,
     PutObjectTagging,
@@ -123,10 +126,29 @@ impl Operation {
         check_headers(headers).map(|()| operation)
     }
 
+    /// Whether the request would be invalid if the bucket in its path were the key of an object.
+    pub(crate) fn fits_only_buckets(self) -> bool {
+        match self {
+            Self::GetBucketSetting(setting)
+            | Self::PutBucketSetting(setting)
+            | Self::DeleteBucketSetting(setting) => setting != Setting::Tagging,
+            Self::GetBucketLocation
+            | Self::GetBucketVersioning
+            | Self::GetBucketPolicyStatus
+            | Self::ListObjectVersions
+            | Self::ListObjectsV2
+            | Self::ListMultipartUploads
+            | Self::DeleteObjects
+            | Self::PostObject => true,
+            _ => false,
+        }
+    }
+
     fn of_bucket(method: &Method, selector: Option<&str>, target: &Target) -> Option<Self> {
         Some(match (method.as_str(), selector) {
             ("GET", None) if target.get("list-type") == Some("2") => Self::ListObjectsV2,
             ("GET", None) => Self::ListObjects,
+            ("GET", Some("acl")) => Self::GetBucketAcl,
             ("GET", Some("location")) => Self::GetBucketLocation,
             ("GET", Some("versioning")) => Self::GetBucketVersioning,
             ("GET", Some("uploads")) => Self::ListMultipartUploads,
@@ -150,6 +172,7 @@ impl Operation {
             ("GET", Some("tagging")) => Self::GetObjectTagging,
             ("PUT", Some("tagging")) => Self::PutObjectTagging,
             ("DELETE", Some("tagging")) => Self::DeleteObjectTagging,
+            ("GET", Some("acl")) => Self::GetObjectAcl,
             ("GET", Some("attributes")) => Self::GetObjectAttributes,
             ("GET", Some("uploadId")) => Self::ListParts,
             ("HEAD", None) => Self::HeadObject,

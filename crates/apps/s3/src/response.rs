@@ -11,6 +11,8 @@ use crate::xml::Document;
 
 /// The region of all buckets. The port accepts signatures for any region.
 pub(crate) const REGION: &str = "us-east-1";
+/// The owner of all buckets and objects.
+pub(crate) const OWNER: &str = "slipring";
 
 /// A response while it is made.
 pub(crate) struct Response(pub(crate) http::Response<Body>);
@@ -98,7 +100,7 @@ pub(crate) fn add_digests(document: &mut Document, attributes: &Attributes) {
 /// Adds an element that names the owner. Buckets have none, so it is the same for all.
 pub(crate) fn add_owner(document: &mut Document, name: &str) {
     document.group(name, |owner| {
-        owner.field("ID", "slipring").field("DisplayName", "slipring");
+        owner.field("ID", OWNER).field("DisplayName", OWNER);
     });
 }
 

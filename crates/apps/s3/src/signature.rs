@@ -53,7 +53,7 @@ impl Signature {
             (None, true, false) => Self::V4(v4::Signature::in_url(&head.headers, target, now_s)?),
             (None, false, true) => Self::V2(v2::Signature::in_url(target, now_s)?),
             (Some(Some((v4::ALGORITHM, fields))), false, false) => {
-                Self::V4(v4::Signature::in_header(fields, &head.headers, now_s)?)
+                Self::V4(v4::Signature::in_header(fields, &head.headers, target, now_s)?)
             }
             (Some(Some(("AWS", fields))), false, false) => {
                 Self::V2(v2::Signature::in_header(fields, &head.headers, now_s)?)
@@ -84,8 +84,7 @@ impl Signature {
             }
             Self::V4(signature) => {
                 let chunks = signature.check(secret, head, target)?;
-                // Some libraries put the checksum of an empty body into every URL that they sign.
-                add_parameters(&mut head.headers, target, |name| !name.contains("-checksum-"));
+                add_parameters(&mut head.headers, target, v4::acts_as_header);
                 Some(Proof { chunks: Some(chunks) })
             }
         }

@@ -44,9 +44,28 @@ pub(crate) fn http_time(time_ms: u64) -> String {
     httpdate::fmt_http_date(whole_seconds(time_ms))
 }
 
-/// The Unix seconds of a time in a header.
+/// The Unix seconds of a time in a header. Many clients write it as in a mail, with a zone such as `-0000` instead of `GMT`.
 pub(crate) fn from_http_time(text: &str) -> Option<u64> {
-    seconds(httpdate::parse_http_date(&text.replace("+0000", "GMT")).ok()?)
+    let read = |text: &str| seconds(httpdate::parse_http_date(text).ok()?);
+    match text.trim().rsplit_once(' ').and_then(|(local, zone)| Some((local, zone_offset_s(zone)?))) {
+        Some((local, offset_s)) => read(&format!("{local} GMT"))?.checked_add_signed(-offset_s),
+        None => read(text),
+    }
+}
+
+/// The seconds by which a zone such as `+0530` is ahead of UTC.
+fn zone_offset_s(zone: &str) -> Option<i64> {
+    if matches!(zone, "UTC" | "UT") {
+        return Some(0);
+    }
+    let (sign, digits) = zone.split_at_checked(1).filter(|(_, digits)| digits.len() == 4)?;
+    let clock = number::<i64>(digits).filter(|clock| clock / 100 < 24 && clock % 100 < 60)?;
+    let offset_s = clock / 100 * 3_600 + clock % 100 * 60;
+    match sign {
+        "+" => Some(offset_s),
+        "-" => Some(-offset_s),
+        _ => None,
+    }
 }
 
 /// The Unix seconds of a time such as `20130524T000000Z`.
@@ -91,6 +110,17 @@ mod tests {
         assert_eq!(from_http_time(&http_time(1_369_353_601_999)), Some(1_369_353_601));
         for wrong in ["", "20130524", "20131324T000000Z", "2013052ä000000Z", "20130524T000000Z0"] {
             assert_eq!(from_compact_time(wrong), None, "{wrong}");
+        }
+    }
+
+    #[test]
+    fn time_in_a_header_may_have_any_zone() {
+        for time in ["00:00:01 -0000", "00:00:01 +0000", "00:00:01 UTC", "05:30:01 +0530"] {
+            assert_eq!(from_http_time(&format!("Fri, 24 May 2013 {time}")), Some(1_369_353_601), "{time}");
+        }
+        assert_eq!(from_http_time("Thu, 23 May 2013 23:00:01 -0100"), Some(1_369_353_601));
+        for zone in ["+0060", "+2400", "00000", "+000", "ä000"] {
+            assert_eq!(from_http_time(&format!("Fri, 24 May 2013 00:00:01 {zone}")), None, "{zone}");
         }
     }
 

@@ -158,7 +158,17 @@ impl Document {
 
     /// Adds an element with the children that `fill` adds.
     pub(crate) fn group(&mut self, name: &str, fill: impl FnOnce(&mut Self)) -> &mut Self {
-        self.text.extend(["<", name, ">"]);
+        self.group_with(name, "", fill)
+    }
+
+    /// As [`group`](Self::group), with the XML of some attributes, each after a space.
+    pub(crate) fn group_with(
+        &mut self,
+        name: &str,
+        attributes: &'static str,
+        fill: impl FnOnce(&mut Self),
+    ) -> &mut Self {
+        self.text.extend(["<", name, attributes, ">"]);
         fill(self);
         self.text.extend(["</", name, ">"]);
         self

@@ -38,7 +38,7 @@ pub(crate) struct ChunkSigner {
 }
 
 impl Signature {
-    pub(super) fn in_header(fields: &str, headers: &HeaderMap, now_s: u64) -> Result<Self> {
+    pub(super) fn in_header(fields: &str, headers: &HeaderMap, target: &Target, now_s: u64) -> Result<Self> {
         let signed_s = match header(headers, "x-amz-date") {
             Some(time) => from_compact_time(time),
             None => header(headers, "date").and_then(from_http_time),
@@ -58,7 +58,7 @@ impl Signature {
             )
         })?;
         check_skew(signed_s, now_s)?;
-        signature.check_coverage(headers).map(|()| signature)
+        signature.check_coverage(headers, target).map(|()| signature)
     }
 
     pub(super) fn in_url(headers: &HeaderMap, target: &Target, now_s: u64) -> Result<Self> {
@@ -88,7 +88,7 @@ impl Signature {
                 Code::AccessDenied.because("x-amz-content-sha256 differs from that of the signed URL")
             );
         }
-        signature.check_coverage(headers).map(|()| signature)
+        signature.check_coverage(headers, target).map(|()| signature)
     }
 
     fn new(
@@ -108,7 +108,7 @@ impl Signature {
         })
     }
 
-    fn check_coverage(&self, headers: &HeaderMap) -> Result<()> {
+    fn check_coverage(&self, headers: &HeaderMap, target: &Target) -> Result<()> {
         // Without this order, a small request could name one large header many thousand times.
         if !self.signed_headers.split(';').is_sorted_by(|one, next| one < next)
             || self.signed_headers.contains(|letter: char| letter.is_ascii_uppercase())
@@ -117,10 +117,16 @@ impl Signature {
                 Code::AuthorizationHeaderMalformed.because("SignedHeaders must be sorted, and in lower case")
             );
         }
+        // The signature covers the parameters, so a header that only repeats one adds nothing.
+        let repeats_url = |name: &str| {
+            parameter(target, name).is_some_and(|signed| {
+                headers.get_all(name).iter().map(|value| value.as_bytes()).eq([signed.as_bytes()])
+            })
+        };
         let own = headers
             .keys()
             .map(|name| name.as_str())
-            .filter(|name| name.starts_with(AMZ) && *name != CONTENT_SHA256);
+            .filter(|name| name.starts_with(AMZ) && *name != CONTENT_SHA256 && !repeats_url(name));
         match own.chain(["host"]).find(|name| !self.signed_headers.split(';').any(|signed| signed == *name)) {
             Some(name) => {
                 Err(Code::AccessDenied.because(format!("the signature must cover the header {name}")))
@@ -150,8 +156,14 @@ impl Signature {
         let query: Vec<_> = pairs.iter().map(|(name, value)| format!("{name}={value}")).collect();
         let mut text = format!("{}\n{path}\n{}\n", head.method, query.join("&")).into_bytes();
         for name in self.signed_headers.split(';') {
-            let values = head.headers.get_all(name).iter().map(|value| {
-                let words = value.as_bytes().split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+            let mut values: Vec<_> =
+                head.headers.get_all(name).iter().map(|value| value.as_bytes()).collect();
+            // Some libraries sign a header and also move it into the URL, so the client need not send it.
+            if values.is_empty() && acts_as_header(name) {
+                values.extend(parameter(target, name).map(str::as_bytes));
+            }
+            let values = values.into_iter().map(|value| {
+                let words = value.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
                 words.collect::<Vec<_>>().join(&b' ')
             });
             text.extend([name.as_bytes(), b":", &values.collect::<Vec<_>>().join(&b','), b"\n"].concat());
@@ -195,6 +207,18 @@ impl ChunkSigner {
     fn is_of(&self, signature: &str, text: &str) -> bool {
         verify(&self.key, text, signature)
     }
+}
+
+/// Whether the parameter with this name in lower case stands for a header. Some libraries put the checksum of an empty body
+/// into every URL that they sign.
+pub(super) fn acts_as_header(name: &str) -> bool {
+    name.starts_with(AMZ) && !name.contains("-checksum-")
+}
+
+/// The first parameter with the name of a header.
+fn parameter<'t>(target: &'t Target, header: &str) -> Option<&'t str> {
+    let found = target.parameters.iter().find(|(name, _)| name.eq_ignore_ascii_case(header));
+    found.map(|(_, value)| value.as_str())
 }
 
 /// The id of the key and the scope, if the scope has the day of `time`.

@@ -27,8 +27,12 @@ def begin(
     *arguments: object, node: Node | None = None, variables: Mapping[str, str] | None = None
 ) -> subprocess.Popen[str]:
     command = [str(BINARY), "backup", *map(str, arguments), *(["--node", f"http://{node.http}"] if node else [])]
-    environment = {name: value for name, value in os.environ.items() if not name.startswith(("AWS_", "SLIPRING_AWS_"))}
-    # The profiles of the person who runs the tests must stay unused.
+    environment = {
+        name: value
+        for name, value in os.environ.items()
+        if not name.startswith(("AWS_", "SLIPRING_AWS_")) and not name.upper().endswith("_PROXY")
+    }
+    # The profiles and proxies of the person who runs the tests must stay unused.
     environment |= {"AWS_CONFIG_FILE": os.devnull, "AWS_SHARED_CREDENTIALS_FILE": os.devnull, **(variables or {})}
     return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=environment)
 

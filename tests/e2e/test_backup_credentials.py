@@ -36,6 +36,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.server.signers.append((key, fields.get("X-Amz-Security-Token"), region))
         if key in self.server.expired:
             return 400, "<Error><Code>ExpiredToken</Code></Error>"
+        if key in self.server.denied:
+            return 403, "<Error><Code>AccessDenied</Code></Error>"
         if self.command == "PUT":
             checksum = base64.b64encode(hashlib.md5(body).digest()).decode()
             if self.headers["Content-MD5"] != checksum or "content-md5" not in fields["X-Amz-SignedHeaders"]:
@@ -85,6 +87,7 @@ class Aws(http.server.HTTPServer):
         self.signers = []
         self.asked = []
         self.expired = set()
+        self.denied = set()
         self.objects = {}
         self.issued = 0
         self.expiration = "2096-01-01T00:00:00Z"
@@ -163,6 +166,38 @@ def test_mistake_is_named_and_no_service_is_asked(aws, cause):
     message = refusal("list", TARGET, variables=aws.variables(config) | variables)
     assert cause in message and "hush" not in message
     assert aws.asked == aws.signers == []
+
+
+VARIABLE = SOURCES["variable"][1]
+RIVALS = {
+    f'the role {ROLE} of the profile "default"': (f"{WITH_ROLE}source_profile = default\n{KEY}", VARIABLE),
+    'the key of the profile "work"': (f"[work]\n{KEY}", WEB | {"AWS_PROFILE": "work"}),
+    'the region eu-west-3 of the profile "default" (set AWS_PROFILE': ("[default]\nregion = eu-west-3", VARIABLE),
+    'the profile "typo" (it does not exist)': ("", VARIABLE | {"AWS_PROFILE": "typo"}),
+    f"the role {ROLE} in AWS_ROLE_ARN (it needs": ("", VARIABLE | {"AWS_ROLE_ARN": ROLE}),
+    "the role of the instance in SLIPRING_AWS_ROLE": ("", VARIABLE | {"SLIPRING_AWS_ROLE": "instance"}),
+}
+
+
+@pytest.mark.parametrize("rival", RIVALS)
+def test_setting_that_is_passed_over_is_named_beside_the_identity(aws, rival):
+    config, variables = RIVALS[rival]
+    message = end(begin("list", TARGET, variables=aws.variables(config) | variables))[1]
+    is_web = "AWS_WEB_IDENTITY_TOKEN_FILE" in variables
+    used = f"the role {ROLE} in AWS_ROLE_ARN" if is_web else "the key in AWS_ACCESS_KEY_ID"
+    assert f"requests to S3 use {used}; passed over: {rival}" in message and "hush" not in message
+    assert set(aws.signers) == {
+        ("role-of-web-1", "temporary", "us-east-1") if is_web else ("variable", None, "us-east-1")
+    }
+
+
+def test_only_identity_is_named_only_when_s3_rejects_it(aws):
+    variables = aws.variables(f"[default]\nregion = eu-west-3\n{KEY}")
+    assert end(begin("list", TARGET, variables=variables))[1] == ""
+    aws.denied.add("stored")
+    assert 'AccessDenied; requests to S3 use the key of the profile "default"' in refusal(
+        "list", TARGET, variables=variables
+    )
 
 
 def test_rejected_identity_is_not_replaced_by_another(aws):

@@ -210,7 +210,13 @@ fn open(
         )));
     }
     let key = key_file.as_ref().map(|file| read_key(Path::new(file))).transpose().map_err(Error::Refused)?;
-    Ok(Archive { target: Target::at(target, patience)?.watched(pulse), key })
+    let target = Target::at(target, patience)?;
+    if let Some(notice) = target.notice() {
+        // A schedule opens its target again and again, with the same environment.
+        static LOGGED: std::sync::Once = std::sync::Once::new();
+        LOGGED.call_once(|| tracing::warn!(notice, "scheduled backups ignore some settings of AWS"));
+    }
+    Ok(Archive { target: target.watched(pulse), key })
 }
 
 fn stall_limit(schedule: &BackupSchedule) -> Duration {

@@ -31,6 +31,10 @@ trait Store: Send + Sync {
     fn list(&self, folder: &str) -> Result<BTreeMap<String, u64>, String>;
     /// A missing file is no error.
     fn delete(&self, name: &str) -> Result<(), String>;
+    /// As [`Target::notice`].
+    fn notice(&self) -> Option<String> {
+        None
+    }
 }
 
 impl Target {
@@ -84,6 +88,12 @@ impl Target {
     #[must_use]
     pub fn address(&self) -> &str {
         &self.address
+    }
+
+    /// A sentence that names the identity in use, if other credentials or settings of AWS were passed over for it.
+    #[must_use]
+    pub fn notice(&self) -> Option<String> {
+        self.store.notice()
     }
 
     /// Checks that a folder exists. A prefix in S3 has no existence of its own, and each request checks its bucket.

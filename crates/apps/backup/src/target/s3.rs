@@ -1,11 +1,13 @@
 //! S3 as a target. The credentials and the endpoint come from the usual variables and files of AWS.
 
 mod access_key;
+mod choice;
 mod client;
 mod credentials;
 mod metadata;
 mod process;
 mod profiles;
+mod proxy;
 mod settings;
 mod sts;
 
@@ -24,6 +26,7 @@ use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
 
 use super::Store;
 use access_key::AccessKey;
+use choice::Choice;
 use client::{Client, describe, error_code};
 use settings::Settings;
 
@@ -37,6 +40,7 @@ pub(super) struct S3 {
     /// Empty, or with a `/` at its end.
     prefix: String,
     key: Mutex<AccessKey>,
+    choice: Choice,
     client: Client,
 }
 
@@ -59,8 +63,9 @@ impl S3 {
         let url = endpoint.parse().ok().filter(|_| !name.is_empty()).ok_or_else(invalid)?;
         let bucket = Bucket::new(url, style, name.to_owned(), settings.region()).map_err(|_| invalid())?;
         let client = Client::new(settings.authorities(), patience).map_err(unusable)?;
+        let choice = Choice::of(&settings);
         let key = credentials::find(&client).map_err(unusable)?;
-        Ok(Self { bucket, prefix, key: Mutex::new(key), client })
+        Ok(Self { bucket, prefix, key: Mutex::new(key), choice, client })
     }
 
     /// Renews the key first if it is stale. Other requests wait for that renewal, and need none of their own.
@@ -91,12 +96,20 @@ impl S3 {
         match error_code(&response) {
             _ if response.status().is_success() => Ok(Some(response.into_body())),
             Some("NoSuchKey") => Ok(None),
+            // A wrong region gets 301 or 400, and a wrong identity 403.
+            _ if matches!(response.status().as_u16(), 301 | 400 | 401 | 403) => {
+                Err(format!("{}; {}", describe("S3", &response), self.choice.sentence()))
+            }
             _ => Err(describe("S3", &response)),
         }
     }
 }
 
 impl Store for S3 {
+    fn notice(&self) -> Option<String> {
+        self.choice.is_contested().then(|| self.choice.sentence())
+    }
+
     fn put(&self, name: &str, bytes: &[u8]) -> Result<(), String> {
         let object = self.prefix.clone() + name;
         // Object Lock needs a checksum, and MD5 is the one that older servers know too.

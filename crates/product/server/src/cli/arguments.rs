@@ -12,9 +12,14 @@ use slipring_core::host::{counts_if_empty, suggestion};
 use slipring_model::limits::VALUE_BYTES_MAX;
 
 const PREFIX: &str = "SLIPRING_";
-/// The variables without a flag. They contain secrets.
-const WITHOUT_FLAG: [&str; 4] =
-    ["SLIPRING_PASSWORD", "SLIPRING_INITIAL_PASSWORD", "SLIPRING_CLUSTER_KEY", "SLIPRING_AWS_ROLE"];
+/// The variables without a flag. They contain secrets, or accompany the variables of other programs.
+const WITHOUT_FLAG: [&str; 5] = [
+    "SLIPRING_PASSWORD",
+    "SLIPRING_INITIAL_PASSWORD",
+    "SLIPRING_CLUSTER_KEY",
+    "SLIPRING_AWS_ROLE",
+    "SLIPRING_USE_PROXY",
+];
 /// The ids and names of the flags of clients that look like settings of a node, with the right settings.
 const OF_CLIENTS: [(&str, &str, &str); 6] = [
     ("client_certificate", "--cert", "--tls-cert, or --tls auto"),

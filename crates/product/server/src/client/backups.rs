@@ -123,7 +123,7 @@ pub(crate) enum BackupCommand {
 #[derive(Args)]
 pub(crate) struct Place {
     /// A folder, or s3://BUCKET/PREFIX. S3 uses the variables and profiles of AWS. For the role of the machine, set
-    /// SLIPRING_AWS_ROLE to instance or container.
+    /// SLIPRING_AWS_ROLE to instance or container. For the proxy in HTTPS_PROXY, set SLIPRING_USE_PROXY to true.
     #[arg(value_parser = FILE)]
     target: PathBuf,
     /// A file with the key of encrypted backups: 32 bytes, or their base64 or hexadecimal form.
@@ -222,10 +222,11 @@ impl BackupCommand {
 impl Place {
     fn open(&self, limit: Duration) -> anyhow::Result<Archive> {
         let key = self.key_file.as_deref().map(disk_key::of_backups).transpose()?;
-        Ok(Archive {
-            target: Target::at(self.target.to_str().context("the target must be text in UTF-8")?, limit)?,
-            key,
-        })
+        let target = Target::at(self.target.to_str().context("the target must be text in UTF-8")?, limit)?;
+        if let Some(notice) = target.notice() {
+            note!("slipring: {notice}");
+        }
+        Ok(Archive { target, key })
     }
 }
 

@@ -24,10 +24,10 @@ pub(super) fn of_instance(client: &Client, settings: &Settings) -> Result<Access
     let session = Request::put(format!("{endpoint}/latest/api/token"))
         .header("x-aws-ec2-metadata-token-ttl-seconds", "600")
         .header(header::CONTENT_LENGTH, "0");
-    let token = client.text(SERVICE, session, "")?;
+    let token = client.local_text(SERVICE, session, "")?;
     let get = |role: &str| {
         let request = Request::get(format!("{endpoint}/latest/meta-data/iam/security-credentials/{role}"));
-        client.text(SERVICE, request.header("x-aws-ec2-metadata-token", token.trim()), "")
+        client.local_text(SERVICE, request.header("x-aws-ec2-metadata-token", token.trim()), "")
     };
     let role = get("").map_err(|cause| format!("{cause}; check that the instance has a role"))?;
     AccessKey::from_json(SERVICE, &get(role.trim())?)
@@ -50,7 +50,7 @@ pub(super) fn of_container(client: &Client) -> Result<AccessKey, String> {
     if let Some(token) = token {
         request = request.header(header::AUTHORIZATION, token);
     }
-    AccessKey::from_json(SERVICE, &client.text(SERVICE, request, "")?)
+    AccessKey::from_json(SERVICE, &client.local_text(SERVICE, request, "")?)
 }
 
 fn keeps_token_private(url: &Uri) -> bool {

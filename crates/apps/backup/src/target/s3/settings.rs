@@ -18,15 +18,14 @@ pub(super) struct Settings {
 
 impl Settings {
     pub(super) fn load() -> Result<Self, String> {
-        let named = variable("AWS_PROFILE").or_else(|| variable("AWS_DEFAULT_PROFILE"));
+        let named = Self::named_profile();
         let has_key = variable("AWS_ACCESS_KEY_ID").is_some();
         let mut settings = Self { profiles: Profiles::default(), selected: None };
         // A default profile for another server must not redirect the backups of a job that only sets variables.
         if has_key && named.is_none() {
             return Ok(settings);
         }
-        settings.add_file("AWS_CONFIG_FILE", "~/.aws/config")?;
-        settings.add_file("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials")?;
+        settings.add_files()?;
         let name = named.as_deref().unwrap_or("default");
         match settings.profile(name) {
             Ok(_) => settings.selected = Some(name.to_owned()),
@@ -34,6 +33,20 @@ impl Settings {
             Err(_) => {}
         }
         Ok(settings)
+    }
+
+    pub(super) fn named_profile() -> Option<String> {
+        variable("AWS_PROFILE").or_else(|| variable("AWS_DEFAULT_PROFILE"))
+    }
+
+    /// The settings with the default profile, if [`load`](Self::load) has left it out. Its files need not be valid then.
+    pub(super) fn unread_default(&self) -> Option<Self> {
+        if self.selected.is_some() || Self::named_profile().is_some() {
+            return None;
+        }
+        let mut settings = Self { profiles: Profiles::default(), selected: Some("default".to_owned()) };
+        settings.add_files().ok()?;
+        settings.profile("default").is_ok().then_some(settings)
     }
 
     pub(super) fn profile(&self, name: &str) -> Result<&Section, String> {
@@ -74,6 +87,11 @@ impl Settings {
 
     fn of_profile(&self, setting: &str) -> Option<String> {
         self.profiles.profile(self.selected.as_ref()?)?.get(setting).cloned()
+    }
+
+    fn add_files(&mut self) -> Result<(), String> {
+        self.add_file("AWS_CONFIG_FILE", "~/.aws/config")?;
+        self.add_file("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials")
     }
 
     fn add_file(&mut self, name: &str, default: &str) -> Result<(), String> {

@@ -1,12 +1,17 @@
 """Commands do what their users expect, and their output fits a terminal."""
 
+import contextlib
 import json
+import os
+import pty
 import socket
+import subprocess
+import termios
 
 import pytest
 import redis
 
-from conftest import Node, free_port, http, slipring, wait_until
+from conftest import BINARY, Node, free_port, http, slipring, wait_until
 from test_input import run
 
 
@@ -14,6 +19,26 @@ from test_input import run
 def test_output_fits_80_columns(cluster, command):
     lines = run(*command.split(), COLUMNS="80", SLIPRING_NODE=cluster.nodes[0].http)[0].splitlines()
     assert len(lines) > 3 and max(map(len, lines)) <= 80, "\n".join(lines)
+
+
+@pytest.mark.parametrize("columns", [120, 0])
+def test_status_fits_120_columns_on_a_terminal_and_is_whole_in_a_pipe(cluster, columns):
+    """A terminal that does not know its size reports 0 columns."""
+    command, shown = [BINARY, "status", "--node", cluster.nodes[0].http], b""
+    screen, terminal = pty.openpty()
+    termios.tcsetwinsize(terminal, (0, columns))
+    with subprocess.Popen(command, stdout=terminal, env={}):
+        os.close(terminal)
+        # A terminal without a process fails the read.
+        with contextlib.suppress(OSError), open(screen, "rb", buffering=0) as reader:
+            while more := reader.read(65536):
+                shown += more
+    lines = shown.decode().splitlines()
+    assert max(map(len, lines)) <= 120, shown.decode()
+    assert all(any(node.redis in line and "yes" in line for line in lines) for node in cluster.nodes)
+    head = run(*command[1:])[0].splitlines()[1]
+    titles = "node redis redis cluster http zone start seen reachable clock layout group primaries keys hints version"
+    assert head.strip("│").split() == titles.split()
 
 
 def test_short_help_has_one_screen_and_the_long_one_headings():

@@ -31,11 +31,17 @@ macro_rules! note {
 
 pub use {explain, note, say};
 
+/// The width of a terminal that does not report its size, as under `script` or at the start of `docker exec -t`.
+const ASSUMED_COLUMNS: u16 = 120;
+
 /// The columns of the terminal: those of the variable `COLUMNS`, or those of standard output. `None` for a pipe or a file.
 pub fn width() -> Option<u16> {
     let set = std::env::var("COLUMNS").ok().and_then(|columns| columns.parse().ok());
-    set.or_else(|| rustix::termios::tcgetwinsize(io::stdout()).ok().map(|size| size.ws_col))
-        .filter(|width| *width > 0)
+    let reported = || {
+        let columns = rustix::termios::tcgetwinsize(io::stdout()).ok()?.ws_col;
+        Some(if columns == 0 { ASSUMED_COLUMNS } else { columns })
+    };
+    set.or_else(reported).filter(|width| *width > 0)
 }
 
 /// A sentence in lines that fit the terminal. Further lines are indented.

@@ -43,9 +43,9 @@ pub(super) fn tell(StopAdvice { wholeness, outage }: &StopAdvice) -> anyhow::Res
             explain!("  {reason}");
         }
     } else if outage.is_empty() {
-        say!("all partitions have their copies: one node may be stopped");
+        explain!("all partitions have their copies: one node may be stopped");
     } else {
-        say!("a stop is an outage: a node may be stopped, but requests fail until it returns");
+        explain!("a stop is an outage: a node may be stopped, but requests fail until it returns");
         explain!("  these buckets need every copy: {}", few(outage));
         explain!("  to stay available, use three nodes, and more copies than acknowledgements");
     }

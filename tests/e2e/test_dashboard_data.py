@@ -152,6 +152,51 @@ def test_queues_locks_and_groups_show_their_backlog(nodes, page):
     assert_accessible(page)
 
 
+def lengths(page, label):
+    """The length of each key, and the change of its trend."""
+    return {key: (length, trend.split(" ")[0]) for key, length, trend in page.rows(label)}
+
+
+def test_lists_and_streams_show_their_length_and_its_trend(nodes, page):
+    (store, *_) = create(nodes, "jobs", "--preset", "strong")
+    store.rpush("queue:mail", *range(1500))
+    store.rpush(MARKUP, "a", "b")
+    store.xadd("events", {"n": 1})
+    store.set("other", "v")
+    page.open(nodes[1], "queues?bucket=jobs")
+    page.settle()
+    assert [row[:2] for row in page.rows("Lists")] == [["queue:mail", "1,500"], [MARKUP, "2"]]
+    store.rpush("queue:mail", *range(40))
+    store.delete(MARKUP)
+    expected = {"queue:mail": ("1,540", "+40"), MARKUP: ("0", "\N{MINUS SIGN}2")}
+    wait_until("the page shows the trends", lambda: lengths(page, "Lists") == expected)
+    assert lengths(page, "Streams") == {"events": ("1", "±0")}
+    store.rpush("late", "a")
+    page.activate("Refresh")
+    wait_until("the new list appears", lambda: "late" in lengths(page, "Lists"))
+    assert lengths(page, "Lists")["queue:mail"] == ("1,540", "+40")
+    assert_accessible(page)
+
+
+def test_many_lists_cost_one_page_of_commands_until_the_view_is_left(nodes, page):
+    (store, *_) = create(nodes, "crowded", "--preset", "strong")
+    for number in range(60):
+        store.rpush(f"list:{number}", "a")
+    page.open(nodes[1], "queues?bucket=crowded")
+    page.settle()
+    assert len({row[0] for row in all_rows(page, "Lists")}) == 60
+    page.follow("First page")
+    inspections = lambda: sum("/v1/inspect/" in url for _, url in page.sent())
+    polls = lambda: sum(url.endswith("/v1/cluster") for _, url in page.sent())
+    before = inspections()
+    wait_until("the page has sampled again", lambda: "±0" in page.text("#lengths"))
+    assert len(page.rows("Lists")) == 25 and inspections() - before <= 2
+    page.follow("Events")
+    before, polled = inspections(), polls()
+    wait_until("two intervals have passed", lambda: polls() >= polled + 2)
+    assert inspections() == before
+
+
 def test_clients_and_slow_commands_of_another_node_appear(nodes, page):
     worker = client(nodes[2], client_name="<b>worker</b>")
     worker.config_set("slowlog-log-slower-than", 0)
@@ -169,6 +214,7 @@ def test_user_with_a_prefix_sees_only_its_data(nodes, page):
     (store, *_) = create(nodes, "tenants", "--preset", "strong")
     for prefix in ("own", "secret"):
         store.hset(f"{prefix}:hash", "field", f"{prefix}-value")
+        store.rpush(f"{prefix}:list", "a")
         store.xgroup_create(f"{prefix}:stream", "group", mkstream=True)
         post(nodes[0], f"/v1/locks/{prefix}:lock?bucket=tenants", ttl_ms="1h")
         post(nodes[0], f"/v1/queues/{prefix}:queue/send?bucket=tenants", messages=[{"body": "a"}])
@@ -181,6 +227,12 @@ def test_user_with_a_prefix_sees_only_its_data(nodes, page):
         page.show(f"{view}?bucket=tenants")
         page.settle()
         assert "secret" not in page.wait_for(f"own:{name}")
+    page.show("queues?bucket=tenants")
+    page.settle()
+    assert [row[:2] for row in page.rows("Lists") + page.rows("Streams")] == [["own:list", "1"], ["own:stream", "0"]]
+    store.execute_command("ACL", "SETUSER", "tenant", "-llen")
+    page.wait_for("You may not see this", "#lengths")
+    assert page.rows("Lists") == [["own:list", "\N{EN DASH}", "\N{EN DASH}"]]
     show_key(page, "tenants", "own:hash")
     assert page.rows("Content") == [["field", "own-value"]]
     store.set("own:long", "v" * 2**20)

@@ -56,6 +56,7 @@ const PARTS: &[(&str, &str)] = files![
     "format.js",
     "health.js",
     "icon.svg",
+    "lengths.js",
     "login.js",
     "main.js",
     "paging.js",

@@ -10,16 +10,22 @@ from redis.cluster import ClusterNode, RedisCluster
 TIMEOUT_S = 5
 
 
+def connect_through_sentinels(mode, sentinels, database):
+    tls = {"ssl": True, "ssl_ca_certs": os.environ["REDIS_CA"]} if "REDIS_CA" in os.environ else {}
+    login = {"password": os.environ.get("SENTINEL_PASSWORD"), **tls}
+    sentinel = redis.Sentinel(sentinels, sentinel_kwargs=login, password=os.environ.get("REDIS_PASSWORD"), **tls)
+    return (sentinel.slave_for if mode == "replica" else sentinel.master_for)("mymaster", db=database)
+
+
 def connect(mode, addresses, database):
     nodes = [address.rsplit(":", 1) for address in addresses.split(",")]
+    if mode in ("sentinel", "replica"):
+        return connect_through_sentinels(mode, [(host, int(port)) for host, port in nodes], int(database))
     options = {"socket_timeout": TIMEOUT_S}
     if authority := os.environ.get("REDIS_CA"):
         options |= {"ssl": True, "ssl_ca_certs": authority, "username": os.environ["REDIS_USER"], "password": os.environ["REDIS_PASSWORD"]}
     if mode == "cluster":
         return RedisCluster(startup_nodes=[ClusterNode(host, int(port)) for host, port in nodes], **options)
-    if mode == "sentinel":
-        sentinel = redis.Sentinel([(host, int(port)) for host, port in nodes], sentinel_kwargs=options, **options)
-        return sentinel.master_for("mymaster", db=int(database))
     (host, port), *_ = nodes
     return redis.Redis(host=host, port=int(port), db=int(database), client_name="matrix", **options)
 

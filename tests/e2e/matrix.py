@@ -16,7 +16,8 @@ database. It reads one step a line, a JSON array of a name and its arguments, an
     watch KEY                 WATCH
     round PREFIX COUNT VALUE  SET and GET of VALUE under PREFIX:i for each i below COUNT, one after the other
 
-The programs of redis-py, ioredis, go-redis and Redisson also have the mode `sentinel`.
+In the modes `sentinel` and `replica`, the addresses are those of Sentinels, and the library has its default settings. It uses
+the master, or reads from replicas. Each of the variables REDIS_CA, REDIS_PASSWORD and SENTINEL_PASSWORD is then optional.
 Programs with `has_tls` use TLS and a login if the variables REDIS_CA, REDIS_USER and REDIS_PASSWORD are set.
 """
 
@@ -56,6 +57,11 @@ def java(program, **options):
     return Client("java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", paths, program, **options)
 
 
+def php(script):
+    # A failed connection also raises a warning, which would be taken for an answer.
+    return Client("php", "-d", "display_errors=0", "-d", "log_errors=0", SOURCES / "php" / script)
+
+
 CLIENTS = {
     "redis-py-5": Client(sys.executable, SOURCES / "redis_py.py", not_in_clusters=["multi"]),
     "redis-py-8": Client(sys.executable, SOURCES / "redis_py.py", variables={"PYTHONPATH": str(BUILT / "redis-py")}),
@@ -71,7 +77,13 @@ CLIENTS = {
     "spring-data-redis-4": java("SpringSteps", not_in_clusters=["multi"], has_tls=False),
 }
 # These have only some of the steps.
-PARTIAL = {"redisson-4": java("RedissonSteps", has_tls=False)}
+PARTIAL = {
+    "redisson-4": java("RedissonSteps"),
+    "rueidis-1": Client(BUILT / "rueidis"),
+    "predis": php("predis.php"),
+    "phpredis": php("phpredis.php"),
+    "redis-rb": Client("ruby", SOURCES / "ruby" / "redis_rb.rb"),
+}
 # Those that are built in seconds; `SLIPRING_CLIENTS` names others, with commas between, or `all`.
 USUAL = "redis-py-5,go-redis-9.18,ioredis-5,node-redis-5"
 

@@ -37,10 +37,10 @@ func connect(mode, addresses, database string) (redis.UniversalClient, error) {
 		return redis.NewClusterClient(options), nil
 	}
 	number, err := strconv.Atoi(database)
-	if mode == "sentinel" {
-		// By default, the client dials a dead Sentinel for four seconds before it asks another.
+	if mode == "sentinel" || mode == "replica" {
 		return redis.NewFailoverClient(&redis.FailoverOptions{MasterName: "mymaster", SentinelAddrs: nodes, DB: number,
-			DialerRetries: 1}), err
+			ReplicaOnly: mode == "replica", TLSConfig: authority, Password: password,
+			SentinelPassword: os.Getenv("SENTINEL_PASSWORD")}), err
 	}
 	return redis.NewClient(&redis.Options{Addr: nodes[0], DB: number, ClientName: "matrix",
 		TLSConfig: authority, Username: user, Password: password}), err

@@ -2,7 +2,7 @@
 "use strict";
 
 const Redis = require("ioredis");
-const { secure, serve } = require("./serve.js");
+const { passwords, secure, serve } = require("./serve.js");
 
 const [mode, addresses, database] = process.argv.slice(2);
 const nodes = addresses.split(",").map((address) => {
@@ -11,7 +11,14 @@ const nodes = addresses.split(",").map((address) => {
 });
 const isCluster = mode === "cluster";
 const login = secure && { tls: { ca: secure.ca }, username: secure.username, password: secure.password };
-const server = mode === "sentinel" ? { sentinels: nodes, name: "mymaster" } : nodes[0];
+const sentinels = {
+  sentinels: nodes,
+  name: "mymaster",
+  password: passwords.server,
+  sentinelPassword: passwords.sentinel,
+  ...(secure && { enableTLSForSentinelMode: true, sentinelTLS: login.tls }),
+};
+const server = { sentinel: sentinels, replica: { ...sentinels, role: "slave" } }[mode] ?? nodes[0];
 const client = isCluster
   ? new Redis.Cluster(nodes, { enableAutoPipelining: true, redisOptions: login })
   : new Redis({ ...server, db: Number(database), connectionName: "matrix", ...login });

@@ -2,7 +2,7 @@
 "use strict";
 
 const { setTimeout } = require("node:timers/promises");
-const { secure, serve } = require("./serve.js");
+const { passwords, secure, serve } = require("./serve.js");
 
 const [library, mode, addresses, database] = process.argv.slice(2);
 const redis = require(library);
@@ -37,6 +37,18 @@ async function connect() {
     if (await Promise.race([connected, setTimeout(CONNECT_TIMEOUT_MS, false)])) return;
     drop();
   }
+}
+
+async function connectThroughSentinels() {
+  const sentinelRootNodes = urls.map((url) => new URL(url)).map(({ hostname, port }) => ({ host: hostname, port: Number(port) }));
+  client = redis.createSentinel({
+    name: "mymaster",
+    sentinelRootNodes,
+    nodeClientOptions: { socket: login?.socket, password: passwords.server },
+    sentinelClientOptions: { socket: login?.socket, password: passwords.sentinel },
+    replicaPoolSize: mode === "replica" ? 1 : 0,
+  });
+  await client.on("error", () => {}).connect();
 }
 
 // Takes a new client after any error that no server has sent.
@@ -102,4 +114,4 @@ const steps = {
 };
 
 if (isRenewed) for (const [name, step] of Object.entries(steps)) steps[name] = renewing(step);
-connect().then(() => serve(steps));
+(["sentinel", "replica"].includes(mode) ? connectThroughSentinels() : connect()).then(() => serve(steps));

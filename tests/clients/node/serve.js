@@ -4,7 +4,8 @@
 const fs = require("node:fs");
 const readline = require("node:readline");
 
-const { REDIS_CA, REDIS_USER: username, REDIS_PASSWORD: password } = process.env;
+const { REDIS_CA, REDIS_USER: username, REDIS_PASSWORD: password, SENTINEL_PASSWORD } = process.env;
+exports.passwords = { server: password, sentinel: SENTINEL_PASSWORD };
 exports.secure = REDIS_CA ? { ca: fs.readFileSync(REDIS_CA), username, password } : undefined;
 
 async function round(steps, prefix, count, value) {

@@ -13,8 +13,12 @@ use xtask::tools;
 use crate::e2e;
 
 /// The tests, and the variable with the names of the clients.
-const TESTS: [&str; 3] =
-    ["tests/e2e/test_first_program.py", "tests/e2e/test_matrix.py", "tests/e2e/test_programs.py"];
+const TESTS: [&str; 4] = [
+    "tests/e2e/test_first_program.py",
+    "tests/e2e/test_matrix.py",
+    "tests/e2e/test_programs.py",
+    "tests/e2e/sentinel_clients.py",
+];
 const ALL: (&str, &str) = ("SLIPRING_CLIENTS", "all");
 
 /// Each program in Go, and the file that names the version of its library.
@@ -26,11 +30,15 @@ pub(crate) fn run(binary: &Path, arguments: &[String]) -> Result<Tally> {
     e2e::prepare()?;
     if tools::recent_go().is_ok() {
         go(GO_LATEST)?;
+        run_in(&sources().join("rueidis"), "go", &["build", "-o", &built("rueidis")?, "."], &[])?;
     }
     rust()?;
     tools::java()?;
     java()?;
     python()?;
+    tools::script_clients()?;
+    tools::import_sources()?;
+    check_scripts()?;
     e2e::run_with(binary, &[&TESTS.map(str::to_owned), arguments].concat(), &[ALL])
 }
 
@@ -82,6 +90,14 @@ fn java() -> Result<()> {
     let maven = |goal: &str| run_with("mvn", &["-q", "-B", "-f", project_text, goal], &[]);
     tools::install_once(&libraries, &[&project], || maven("dependency:copy-dependencies"))?;
     maven("compile")
+}
+
+/// Checks the syntax of the programs in PHP and Ruby.
+fn check_scripts() -> Result<()> {
+    for script in ["php/serve.php", "php/predis.php", "php/phpredis.php"] {
+        run_in(&sources(), "php", &["-l", script], &[])?;
+    }
+    run_in(&sources(), "ruby", &["-wc", "ruby/redis_rb.rb"], &[])
 }
 
 /// A later redis-py than the one that the other tests use.

@@ -57,6 +57,15 @@ const JAVA: &[(&[&str], &str)] =
 /// Sidekiq, with the Ruby that runs it.
 const SIDEKIQ: &[(&[&str], &str)] = &[(&["sidekiq", "--version"], "ruby-sidekiq")];
 
+/// The Redis clients for PHP and Ruby.
+const SCRIPT_CLIENTS: &[(&[&str], &str)] = &[
+    (&["php", "--version"], "php-cli"),
+    (&["php", "--ri", "redis"], "php-redis"),
+    (&["php", "-r", "require 'Predis/Autoloader.php';"], "php-predis"),
+    (&["ruby", "--version"], "ruby"),
+    (&["ruby", "-e", "require 'redis'"], "ruby-redis"),
+];
+
 /// Packages with a service that the system may start, and its name.
 const SERVICES: &[(&str, &str)] = &[
     ("redis-server", "redis-server"),
@@ -350,6 +359,11 @@ pub fn node() -> Result<()> {
 /// Installs Go and Node.js if they are missing.
 pub fn clients() -> Result<()> {
     packages(&[GO, NODE].concat())
+}
+
+/// Installs the Redis clients for PHP and Ruby if they are missing.
+pub fn script_clients() -> Result<()> {
+    packages(SCRIPT_CLIENTS)
 }
 
 /// Installs Go, Node.js and Sidekiq if they are missing.

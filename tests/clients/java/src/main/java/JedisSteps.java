@@ -1,19 +1,15 @@
 import java.nio.charset.StandardCharsets;
-import java.nio.file.Files;
-import java.nio.file.Path;
-import java.security.KeyStore;
-import java.security.cert.CertificateFactory;
 import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.stream.Collectors;
 import javax.net.ssl.SSLContext;
-import javax.net.ssl.SSLSocketFactory;
-import javax.net.ssl.TrustManagerFactory;
 import redis.clients.jedis.DefaultJedisClientConfig;
 import redis.clients.jedis.HostAndPort;
 import redis.clients.jedis.RedisClient;
 import redis.clients.jedis.RedisClusterClient;
+import redis.clients.jedis.RedisSentinelClient;
 import redis.clients.jedis.Response;
 import redis.clients.jedis.UnifiedJedis;
 
@@ -27,10 +23,11 @@ final class JedisSteps implements Steps {
 
   public static void main(String[] arguments) throws Exception {
     var nodes = Arrays.stream(arguments[1].split(",")).map(HostAndPort::from).toList();
-    var config = DefaultJedisClientConfig.builder();
-    if (System.getenv("REDIS_CA") != null) {
-      config.ssl(true).sslSocketFactory(trusting(System.getenv("REDIS_CA")));
-      config.user(System.getenv("REDIS_USER")).password(System.getenv("REDIS_PASSWORD"));
+    var config = login(System.getenv("REDIS_PASSWORD"));
+    if (arguments[0].equals("sentinel")) {
+      var sentinels = RedisSentinelClient.builder().masterName("mymaster").sentinels(new LinkedHashSet<>(nodes));
+      sentinels.sentinelClientConfig(login(System.getenv("SENTINEL_PASSWORD")).build());
+      Steps.serve(new JedisSteps(sentinels.clientConfig(config.build()).build()));
     }
     if (arguments[0].equals("cluster")) {
       var all = nodes.stream().collect(Collectors.toSet());
@@ -40,17 +37,14 @@ final class JedisSteps implements Steps {
     Steps.serve(new JedisSteps(RedisClient.builder().hostAndPort(nodes.get(0)).clientConfig(config.build()).build()));
   }
 
-  private static SSLSocketFactory trusting(String file) throws Exception {
-    var store = KeyStore.getInstance(KeyStore.getDefaultType());
-    store.load(null, null);
-    try (var input = Files.newInputStream(Path.of(file))) {
-      store.setCertificateEntry("authority", CertificateFactory.getInstance("X.509").generateCertificate(input));
+  private static DefaultJedisClientConfig.Builder login(String password) throws Exception {
+    var config = DefaultJedisClientConfig.builder().user(System.getenv("REDIS_USER")).password(password);
+    if (Authority.isSet()) {
+      var context = SSLContext.getInstance("TLS");
+      context.init(null, Authority.managers().getTrustManagers(), null);
+      config.ssl(true).sslSocketFactory(context.getSocketFactory());
     }
-    var managers = TrustManagerFactory.getInstance(TrustManagerFactory.getDefaultAlgorithm());
-    managers.init(store);
-    var context = SSLContext.getInstance("TLS");
-    context.init(null, managers.getTrustManagers(), null);
-    return context.getSocketFactory();
+    return config;
   }
 
   public String name() {

@@ -1,9 +1,12 @@
+import io.lettuce.core.ClientOptions;
 import io.lettuce.core.LettuceFutures;
+import io.lettuce.core.ReadFrom;
 import io.lettuce.core.RedisClient;
 import io.lettuce.core.RedisFuture;
 import io.lettuce.core.RedisURI;
 import io.lettuce.core.ScanArgs;
 import io.lettuce.core.ScanIterator;
+import io.lettuce.core.SslOptions;
 import io.lettuce.core.api.StatefulRedisConnection;
 import io.lettuce.core.cluster.ClusterClientOptions;
 import io.lettuce.core.cluster.ClusterTopologyRefreshOptions;
@@ -16,6 +19,7 @@ import io.lettuce.core.cluster.models.partitions.RedisClusterNode.NodeFlag;
 import io.lettuce.core.codec.ByteArrayCodec;
 import io.lettuce.core.codec.RedisCodec;
 import io.lettuce.core.codec.StringCodec;
+import io.lettuce.core.masterreplica.MasterReplica;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Arrays;
@@ -33,8 +37,7 @@ final class LettuceSteps implements Steps {
   /** A connection to the master of a key, which transactions need. */
   private final Function<String, StatefulRedisConnection<String, String>> master;
 
-  private LettuceSteps(RedisClient client) {
-    StatefulRedisConnection<String, String> connection = client.connect();
+  private LettuceSteps(RedisClient client, StatefulRedisConnection<String, String> connection) {
     commands = connection.sync();
     queue = connection.async();
     bytes = client.connect(BYTES).sync();
@@ -53,6 +56,7 @@ final class LettuceSteps implements Steps {
   }
 
   public static void main(String[] arguments) throws Exception {
+    if (List.of("sentinel", "replica").contains(arguments[0])) Steps.serve(throughSentinels(arguments[0], arguments[1]));
     List<RedisURI> nodes = Arrays.stream(arguments[1].split(",")).map(address -> {
       var parts = address.split(":");
       return RedisURI.builder().withHost(parts[0]).withPort(Integer.parseInt(parts[1])).withTimeout(TIMEOUT).build();
@@ -65,7 +69,31 @@ final class LettuceSteps implements Steps {
     RedisURI node = nodes.get(0);
     node.setDatabase(Integer.parseInt(arguments[2]));
     node.setClientName(NAME);
-    Steps.serve(new LettuceSteps(RedisClient.create(node)));
+    var client = RedisClient.create(node);
+    Steps.serve(new LettuceSteps(client, client.connect()));
+  }
+
+  private static LettuceSteps throughSentinels(String mode, String addresses) throws Exception {
+    var builder = RedisURI.builder().withSentinelMasterId("mymaster").withSsl(Authority.isSet());
+    for (String address : addresses.split(",")) {
+      builder.withSentinel(secured(RedisURI.create("redis://" + address), System.getenv("SENTINEL_PASSWORD")));
+    }
+    RedisURI uri = secured(builder.build(), System.getenv("REDIS_PASSWORD"));
+    var client = RedisClient.create(uri);
+    if (Authority.isSet()) {
+      var tls = SslOptions.builder().trustManager(Authority.managers()).build();
+      client.setOptions(ClientOptions.builder().sslOptions(tls).build());
+    }
+    if (mode.equals("sentinel")) return new LettuceSteps(client, client.connect());
+    var connection = MasterReplica.connect(client, StringCodec.UTF8, uri);
+    connection.setReadFrom(ReadFrom.REPLICA_PREFERRED);
+    return new LettuceSteps(client, connection);
+  }
+
+  private static RedisURI secured(RedisURI uri, String password) {
+    uri.setSsl(Authority.isSet());
+    if (password != null) uri.setAuthentication(password);
+    return uri;
   }
 
   /** What a client needs to leave out a node that is gone: it asks for the masters now and then, and for those alone that answer. */

@@ -1,5 +1,6 @@
-import com.google.gson.Gson;
+import com.google.gson.GsonBuilder;
 import java.util.Arrays;
+import java.util.Collections;
 import java.util.List;
 import java.util.Map;
 import java.util.Scanner;
@@ -11,25 +12,30 @@ import org.redisson.api.map.event.EntryExpiredListener;
 import org.redisson.client.codec.StringCodec;
 import org.redisson.config.Config;
 
-/** Redisson offers objects instead of commands, so it has only the step `round`, and one step for each tested object. */
+/** Redisson offers objects instead of commands, so it has only `put`, `get`, `round`, and one step for each tested object. */
 final class RedissonSteps {
   private static final long PATIENCE_S = 60;
   /** The id of a second lock owner. */
   private static final long OTHER_THREAD = -1;
 
-  public static void main(String[] arguments) {
-    var nodes = Arrays.stream(arguments[1].split(",")).map(node -> "redis://" + node).toArray(String[]::new);
+  public static void main(String[] arguments) throws Exception {
+    String scheme = Authority.isSet() ? "rediss://" : "redis://";
+    var nodes = Arrays.stream(arguments[1].split(",")).map(node -> scheme + node).toArray(String[]::new);
     var config = new Config().setCodec(StringCodec.INSTANCE).setMinCleanUpDelay(1);
+    config.setPassword(System.getenv("REDIS_PASSWORD"));
+    if (Authority.isSet()) config.setSslTrustManagerFactory(Authority.managers());
     switch (arguments[0]) {
-      case "sentinel" -> config.useSentinelServers().setMasterName("mymaster").addSentinelAddress(nodes);
+      // It reads from replicas by default.
+      case "sentinel", "replica" -> config.useSentinelServers().setMasterName("mymaster").addSentinelAddress(nodes);
       case "cluster" -> config.useClusterServers().addNodeAddress(nodes);
       default -> config.useSingleServer().setAddress(nodes[0]);
     }
     var client = Redisson.create(config);
-    var gson = new Gson();
+    var gson = new GsonBuilder().serializeNulls().create();
     for (var input = new Scanner(System.in); input.hasNextLine(); ) {
       try {
-        System.out.println(gson.toJson(Map.of("ok", run(client, gson.fromJson(input.nextLine(), String[].class)))));
+        Object found = run(client, gson.fromJson(input.nextLine(), String[].class));
+        System.out.println(gson.toJson(Collections.singletonMap("ok", found)));
       } catch (Exception error) {
         System.out.println(gson.toJson(Map.of("error", error.toString())));
       }
@@ -40,6 +46,11 @@ final class RedissonSteps {
   private static Object run(RedissonClient client, String[] words) throws Exception {
     String key = words[1];
     switch (words[0]) {
+      case "put":
+        client.getBucket(key).set(words[2]);
+        return true;
+      case "get":
+        return client.getBucket(key).get();
       case "round":
         for (int index = 0; index < Integer.parseInt(words[2]); index++) {
           var bucket = client.getBucket(key + ":" + index);

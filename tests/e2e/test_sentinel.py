@@ -11,6 +11,7 @@ import redis
 
 import strong
 from conftest import SOON, Cluster, Node, free_port, slipring, wait_until
+from cutting import CuttableCluster, host
 from matrix import BUILT, Program, StepError, chosen
 from wire import OK, Wire, error_of
 
@@ -325,6 +326,21 @@ def test_roles_agree_with_sentinel(nodes_with_roles):
         assert ask(node.cluster_port, "ROLE")[0] == b"master"
     master.kill()
     wait_until("a replica is the master", lambda: {roles(node) for node in replicas} == {("master",) * 3, is_replica})
+
+
+def test_node_that_misses_only_the_master_still_names_it():
+    with closing(CuttableCluster(3, ("--profile", "redis", "--sentinel-roles"))) as cluster:
+        reach = lambda node: redis.Redis(host(node.index), node.redis_port)
+        named = lambda node: reach(node).sentinel_get_master_addr_by_name("mymaster")[1]
+        is_master = lambda node: reach(node).role()[0] == b"master"
+        wait_until("one node is the master", lambda: sum(map(is_master, cluster.nodes)) == 1)
+        master, other, _ = sorted(cluster.nodes, key=is_master, reverse=True)
+        wait_until("the other node names it", lambda: named(other) == master.redis_port)
+        with cluster.cut([(master, other), (other, master)]):
+            wait_until("the other node notices the cut", lambda: named(other) != master.redis_port)
+            wait_until(
+                "it names the master again", lambda: named(other) == master.redis_port and is_master(master), SOON
+            )
 
 
 def test_master_has_several_names(nodes_with_roles):

@@ -31,6 +31,7 @@ impl Responder {
         let server = &*self.server;
         Some(match postcard::from_bytes(question).ok()? {
             Question::Health => encode(&server.sentinel.own_report(&self.node)),
+            Question::Master => encode(&server.sentinel.selected_master()),
             Question::LoadScript(body) => {
                 run_for(body.len(), || server.scripts.add(&body, true)).ok()?;
                 encode(&())

@@ -18,6 +18,7 @@ use slipring_model::{NodeId, PartitionId};
 use slipring_node::{LocalChannels, Node};
 use slipring_ring::Layout;
 use tokio::sync::OnceCell;
+use tokio::time::Instant;
 
 use super::peers::{self, NoAnswer, Question};
 use crate::slots::split_address;
@@ -28,6 +29,8 @@ pub(crate) const SWITCH_CHANNEL: &[u8] = b"+switch-master";
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// The most listed nodes. Some clients connect to each, and this node probes them.
 const MEMBERS_MAX: usize = 7;
+/// Nodes notice a silent master at different times. A disagreement that lasts longer than this is due to a broken link.
+const DISAGREEMENT_MAX: Duration = Duration::from_secs(3);
 
 /// How a node supports the failover of Redis clients.
 #[derive(Clone, Debug)]
@@ -139,9 +142,24 @@ pub(crate) struct Sentinel {
 struct State {
     reports: BTreeMap<NodeId, Report>,
     announced: Announced,
+    /// The master according to `reports`.
+    selected: Option<NodeId>,
+    hidden_master: Option<HiddenMaster>,
+}
+
+/// A node that this node cannot reach, but that its selected master names as the master.
+#[derive(Clone, Copy)]
+struct HiddenMaster {
+    id: NodeId,
+    since: Instant,
 }
 
 impl Member {
+    fn new(layout: &Layout, id: NodeId, Report { health, sentinel_port }: Report) -> Option<Self> {
+        let (host, port) = split_address(&layout.nodes().get(&id)?.addresses.redis);
+        Some(Self { id, host, port, sentinel_port, health })
+    }
+
     pub(crate) fn is_down(&self) -> bool {
         self.health == Health::Down
     }
@@ -212,6 +230,30 @@ impl Sentinel {
         }
     }
 
+    /// The master according to this node's own probes.
+    pub(crate) fn selected_master(&self) -> Option<NodeId> {
+        self.state.lock().selected
+    }
+
+    /// Asks the selected master whether it agrees. If only the link between this node and the first master is broken, the selected
+    /// one reports the role of a replica, and clients that check roles would find no master.
+    async fn look_for_hidden_master(&self, node: &Node) {
+        let selected =
+            self.selected_master().filter(|master| *master != node.id() && node.is_connected(*master));
+        let mut answers = peers::ask::<Option<NodeId>>(node, Vec::from_iter(selected), &Question::Master);
+        let named = match answers.next().await {
+            Some((_, Ok(named))) => named,
+            Some((_, Err(NoAnswer::Late))) => return,
+            Some((_, Err(NoAnswer::Failed))) | None => None,
+        };
+        let mut state = self.state.lock();
+        let hidden =
+            named.filter(|id| state.reports.get(id).is_none_or(|report| report.health == Health::Down));
+        if hidden != state.hidden_master.map(|master| master.id) {
+            state.hidden_master = hidden.map(|id| HiddenMaster { id, since: Instant::now() });
+        }
+    }
+
     /// Selects the master, and announces changes.
     fn review(&self, node: &Node) -> Option<Topology> {
         let mut state = self.state.lock();
@@ -226,18 +268,23 @@ impl Sentinel {
                 report.health = Health::Down;
             }
             // Lettuce, Redisson and Predis ask no other Sentinel after one that names no master.
-            let Report { health, sentinel_port } = if knowledge == Knowledge::Inferred
-                && !node.is_connected(id)
-            {
-                // Redisson needs a second Sentinel, even if this node has never asked for its port.
-                Report { health: Health::Ready, sentinel_port: report.sentinel_port.or(self.settings().port) }
-            } else {
-                *report
-            };
-            let (host, port) = split_address(&layout.nodes().get(&id)?.addresses.redis);
-            members.push(Member { id, host, port, sentinel_port, health });
+            let is_presumed = knowledge == Knowledge::Inferred && !node.is_connected(id);
+            members.push(Member::new(
+                &layout,
+                id,
+                if is_presumed { self.presumed(*report) } else { *report },
+            )?);
         }
         members.sort_by_key(|member| member.health);
+        state.selected = members.first().filter(|master| !master.is_down()).map(|master| master.id);
+        if let Some(HiddenMaster { id, since }) = state.hidden_master
+            && since.elapsed() > DISAGREEMENT_MAX
+            && let Some(master) =
+                Member::new(&layout, id, self.presumed(state.reports.get(&id).copied().unwrap_or_default()))
+        {
+            members.retain(|member| member.id != id);
+            members.insert(0, master);
+        }
         let mut members = members.into_iter();
         let master = members.next()?;
         let topology = Topology { master, replicas: members.collect() };
@@ -250,6 +297,12 @@ impl Sentinel {
             }
         }
         Some(topology)
+    }
+
+    /// The report for a node that is out of reach, but must be serving.
+    fn presumed(&self, last: Report) -> Report {
+        // Redisson needs a second Sentinel, even if this node has never asked for its port.
+        Report { health: Health::Ready, sentinel_port: last.sentinel_port.or(self.settings().port) }
     }
 
     fn announce(&self, node: &Node, channel: &'static [u8], message: Bytes) {
@@ -285,6 +338,9 @@ async fn monitor(sentinel: Weak<Sentinel>, node: Node) {
         tokio::time::sleep(PROBE_INTERVAL).await;
         let Some(sentinel) = sentinel.upgrade() else { return };
         sentinel.probe(&node).await;
+        if sentinel.settings().reports_roles {
+            sentinel.look_for_hidden_master(&node).await;
+        }
         sentinel.review(&node);
     }
 }

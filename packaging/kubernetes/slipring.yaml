@@ -91,7 +91,7 @@ spec:
     - { name: http, port: 7379, targetPort: http }
 ---
 # Source: slipring/templates/services.yaml
-# For the nodes: a name for each, also before it is ready.
+# For the nodes: a name for each, also before it is ready. Without this service, their stop hooks do not wait.
 apiVersion: v1
 kind: Service
 metadata:
@@ -140,10 +140,10 @@ spec:
         app.kubernetes.io/managed-by: Helm
     spec:
       automountServiceAccountToken: false
-      # These links are variables, and some would have the names of settings.
-      enableServiceLinks: false
       # The node waits in preStop, and then finishes the requests of its clients.
       terminationGracePeriodSeconds: 300
+      # These links are variables, and some would have the names of settings.
+      enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -168,14 +168,20 @@ spec:
               app.kubernetes.io/instance: slipring
       containers:
         - name: slipring
-          image: "slipring:latest"
+          image: "slipring:0.1.4"
           imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
           args: ["start","--token-file","/run/secrets/slipring/token"]
           env:
             - name: POD_NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            - name: SLIPRING_POD_IP
+              valueFrom: { fieldRef: { fieldPath: status.podIP } }
             - name: SLIPRING_EXPECT
               valueFrom: { configMapKeyRef: { name: slipring, key: expect } }
             - name: SLIPRING_NAME
@@ -225,24 +231,24 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 5
           # Only one node stops at a time, and only while no partition lacks a copy. So a rolling update waits for each repair.
+          # Once the service of the nodes is gone, all pods are meant to stop, and none waits.
           lifecycle:
-            preStop: { exec: { command: [slipring, ok-to-stop, --local, --reserve, --wait, --timeout, "240"] } }
+            preStop: { exec: { command: [slipring, ok-to-stop, --local, --reserve, --wait, --unless-gone, slipring-peers, --timeout, "240"] } }
           resources:
             limits:
               memory: 2Gi
             requests:
               cpu: 250m
               memory: 2Gi
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: "/data" }
             - { name: secret, mountPath: /run/secrets/slipring, readOnly: true }
+            - { name: slipring-tmp, mountPath: /tmp }
       volumes:
         - name: secret
           secret: { secretName: "slipring", defaultMode: 0440 }
+        - name: slipring-tmp
+          emptyDir: {}
   volumeClaimTemplates:
     - metadata: { name: data }
       spec:

@@ -18,7 +18,7 @@ ALL = ["discovery=kubernetes", "tls.secret=certificate", "zoneFromKubernetes=tru
 
 def program(name):
     """The path of a program that `cargo xtask e2e` installs where it can. Without it, the test is skipped."""
-    path = f"{ROOT}/target/tools/packaging/bin:{os.environ['PATH']}"
+    path = f"{ROOT}/target/tools/packaging/bin:{os.environ['PATH']}:/usr/sbin"
     return shutil.which(name, path=path) or pytest.skip(f"there is no {name}")
 
 
@@ -36,6 +36,15 @@ def values(*settings):
 
 def render(*settings, check=True):
     return tool("helm", "template", "slipring", CHART, *values(*settings), check=check)
+
+
+def released_chart(folder):
+    """Writes the chart of release 0.1.3 into a folder, and returns its path."""
+    archive = folder / "released.tar"
+    if tool("git", "-C", ROOT, "archive", f"--output={archive}", "47c1860f", "packaging/helm", check=False).returncode:
+        pytest.skip("this clone lacks the commit of release 0.1.3")
+    tool("tar", "-xf", archive, "-C", folder)
+    return folder / CHART.relative_to(ROOT)
 
 
 def compose(token, password, check=True):

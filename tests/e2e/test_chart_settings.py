@@ -1,13 +1,15 @@
 """Each setting of a node reaches it through the chart, and the rest of the chart follows."""
 
 import json
+import re
+import shutil
 import subprocess
 
 import pytest
 import yaml
 
-from conftest import BINARY, slipring
-from packagers import CHART, tool
+from conftest import BINARY, ROOT, slipring
+from packagers import CHART, released_chart, tool
 from test_containers import variables_of_pod
 from test_packaging import validate
 
@@ -55,9 +57,9 @@ CHOSEN = {
 }
 
 
-def render(values, check=True):
+def render(values, check=True, chart=CHART):
     """Unlike those of --set, the numbers of a file become floats."""
-    return tool("helm", "template", "slipring", CHART, "--values", "-", input=json.dumps(values), check=check)
+    return tool("helm", "template", "slipring", chart, "--values", "-", input=json.dumps(values), check=check)
 
 
 def install(values):
@@ -126,3 +128,78 @@ def test_further_files_and_variables_reach_the_pod():
 def test_impossible_setting_is_refused_by_name(settings):
     refused = render({"settings": settings}, check=False)
     assert refused.returncode != 0 and f"settings.{next(iter(settings))} must be" in refused.stderr
+
+
+def objects_of(values, chart=CHART):
+    return {one["kind"]: one for one in yaml.safe_load_all(render(values, chart=chart).stdout) if one}
+
+
+def pod_of(objects, kind="StatefulSet"):
+    return objects[kind]["spec"]["template"]["spec"]
+
+
+def test_values_of_the_released_chart_are_enough(tmp_path):
+    """`helm upgrade --reuse-values` replaces the defaults too, so each later value may be absent."""
+    chart = shutil.copytree(CHART, tmp_path / "chart")
+    released = released_chart(tmp_path)
+    shutil.copy(released / "values.yaml", chart)
+    values = {
+        "extraVolumes": [{"name": "tmp", "emptyDir": {}}],
+        "extraVolumeMounts": [{"name": "tmp", "mountPath": "/tmp/"}],
+    }
+    before, now = objects_of(values, released), objects_of(values, chart)
+    assert now.keys() == before.keys()
+    assert pod_of(now)["volumes"] == pod_of(before)["volumes"]
+    for field in ("image", "args", "volumeMounts"):
+        assert pod_of(now)["containers"][0][field] == pod_of(before)["containers"][0][field]
+    for field in ("selector", "serviceName", "volumeClaimTemplates", "podManagementPolicy"):
+        assert now["StatefulSet"]["spec"][field] == before["StatefulSet"]["spec"][field], "it cannot be changed"
+
+
+def test_default_image_has_the_version_of_the_chart():
+    def image(**values):
+        return pod_of(objects_of({"image": values}))["containers"][0]["image"]
+
+    assert image() == "slipring:" + yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"]
+    assert image(repository="own") == "own:latest"
+
+
+def test_schedule_to_s3_gets_its_secrets_and_its_account():
+    backup = {"target": "s3://a/b", "keep": 7, "keepWithin": "30d", "secret": "aws", "keySecret": "key"}
+    values = {"backup": backup, "serviceAccount": "role", "discovery": "kubernetes"}
+    validate(render(values).stdout)
+    objects = objects_of(values)
+    assert " ".join(pod_of(objects, "Job")["containers"][0]["args"]) == (
+        "backup schedule s3://a/b --every 1h --keep 7 --keep-within 30d --key-file /run/secrets/backup/key"
+    )
+    assert pod_of(objects)["containers"][0]["envFrom"] == [{"secretRef": {"name": "aws"}}]
+    assert pod_of(objects)["serviceAccountName"] == objects["RoleBinding"]["subjects"][0]["name"] == "role"
+    assert "ServiceAccount" not in objects
+
+
+@pytest.mark.parametrize(
+    "values, step",
+    [
+        ({"backup": {"target": "/backups"}}, "set backup.claim"),
+        ({"backup": {"target": "/backups-2", "claim": "a"}}, "set backup.claim"),
+        ({"recover": {"lost": ["slipring-1"]}}, "add --set recover.pod=,recover.lost="),
+        ({"recover": {"lost": ["slipring-1"]}, "stopped": True}, "needs recover.pod"),
+    ],
+)
+def test_unsafe_values_are_refused_with_the_next_step(values, step):
+    refused = render(values, check=False)
+    assert refused.returncode != 0 and step in refused.stderr
+
+
+def test_alerts_are_those_of_the_manual_for_one_release(tmp_path):
+    original = ROOT / "docs" / "monitoring" / "alerts.yaml"
+    assert (CHART / "files" / "alerts.yaml").read_text() == original.read_text(), f"copy {original} into the chart"
+    objects = objects_of({"prometheus": {"podMonitor": True, "rules": True}})
+    (endpoint,) = objects["PodMonitor"]["spec"]["podMetricsEndpoints"]
+    matcher = f'{{job="{endpoint["relabelings"][0]["replacement"]}"'
+    (group,) = objects["PrometheusRule"]["spec"]["groups"]
+    assert len(group["rules"]) == original.read_text().count("- alert:")
+    for rule in group["rules"]:
+        assert rule["expr"].count(matcher) == len(re.findall(r"\b(?:up|slipring_\w+)\b", rule["expr"])) > 0, rule
+    (tmp_path / "rules.yaml").write_text(yaml.safe_dump({"groups": [group]}))
+    tool("promtool", "check", "rules", tmp_path / "rules.yaml")

@@ -14,9 +14,9 @@ import pytest
 import redis
 import yaml
 
-from conftest import BINARY, COMMAND_TIMEOUT, PATIENCE, SOONER, free_port, keep_logs, slipring, wait_until
+from conftest import BINARY, COMMAND_TIMEOUT, PATIENCE, ROOT, SOONER, free_port, keep_logs, slipring, wait_until
 from machines import needs_root, run
-from packagers import compose, render, tool
+from packagers import PACKAGING, compose, render, tool
 
 pytestmark = pytest.mark.feature_22
 PASSWORD = secrets.token_hex()
@@ -104,7 +104,7 @@ def founding_token():
 
 
 def variables_of_pod(entries, name, config):
-    variables, fields = {}, {"metadata.name": name, "metadata.namespace": "blue"}
+    variables, fields = {}, {"metadata.name": name, "metadata.namespace": "blue", "status.podIP": "10.0.0.1"}
     for entry in entries:
         match entry:
             case {"valueFrom": {"fieldRef": {"fieldPath": field}}}:
@@ -284,3 +284,52 @@ def test_stop_hook_lets_one_pod_stop_at_a_time(tmp_path, settings):
         in_pod(1, f"SLIPRING {hook}"),
     )
     assert shown.count("the stop is reserved for this node") == 2 and "has reserved the next stop" in shown
+
+
+def confined(*writable):
+    """The words before a command that has the user of the image, and may write only these folders."""
+    steps = [f"mount --bind {folder} {folder}" for folder in writable]
+    steps += ["mount -o remount,bind,ro /", "mount -o remount,bind,ro /run"]
+    script = "; ".join([*steps, 'exec setpriv --reuid 65532 --regid 65532 --clear-groups "$@"'])
+    return f"unshare --mount sh -ec {shlex.quote(script)} -"
+
+
+@needs_root
+def test_docker_run_of_the_install_page_gives_a_node_with_a_password(tmp_path):
+    """As from a published port, the client's connection arrives from another address."""
+    page = (ROOT / "docs" / "start" / "install.md").read_text()
+    line = re.search(r"^docker run .* -e (\S+) REGISTRY/slipring:\S+ (.*)\n(redis-cli) (.*)\ndocker exec slipring slipring (.*)", page, re.M)
+    variable, arguments, client, request, command = line.groups()
+    program = f"{confined('/run/data')} env -i SLIPRING_DATA=/run/data {variable} /run/slipring"
+    container = f"""
+    cp $(command -v slipring) /run/slipring
+    install -d -o 65532 /run/data
+    ! {program.replace(variable, "SLIPRING_INITIAL_PASSWORD=")} {arguments} 2>&1
+    {program} {arguments} >&2 &
+    {program} health --within 2m
+    {program} {command}
+    """
+    host = f"# on 10.0.0.2\n{client} -h 10.0.0.1 {request}; {client} -h 10.0.0.1 get greeting || true"
+    shown = run(tmp_path, container, host, count=2)
+    assert "SLIPRING_INITIAL_PASSWORD is empty" in shown and "OK\nNOAUTH" in shown
+
+
+@needs_root
+def test_systemd_service_can_write_backups_to_the_folder_of_the_manual(tmp_path):
+    """`ProtectSystem=strict` leaves only the state and `ReadWritePaths` writable."""
+    paths = " ".join(re.findall(r"^ReadWritePaths=(.*)", (PACKAGING / "systemd" / "slipring.service").read_text(), re.M))
+    writable = [path for path in paths.replace("-/", "/").split() if path == "/mnt"]
+    program = f"{confined('/run/data', *writable)} env -i SLIPRING_DATA=/run/data /run/slipring"
+    commands = f"""
+    cp $(command -v slipring) /run/slipring
+    install -d -o 65532 /run/data /run/mnt/backups
+    mount --bind /run/mnt /mnt
+    {"" if writable else "mount -o remount,bind,ro /mnt"}
+    {program} start >&2 &
+    {program} health --within 2m
+    {program} put greeting hello
+    {program} backup schedule /mnt/backups --every 1h
+    for _ in $(seq 120); do {program} backup status --check && break; sleep 1; done
+    {program} backup verify /mnt/backups
+    """
+    assert "the backups are healthy" in run(tmp_path, commands, count=1)

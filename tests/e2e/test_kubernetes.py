@@ -30,10 +30,10 @@ def apiserver():
     return os.environ.get("SLIPRING_KUBE_APISERVER") or built or program("kube-apiserver")
 
 
-@pytest.fixture(scope="module")
-def server(tmp_path_factory):
+@contextlib.contextmanager
+def api_server(folder):
     """Starts an API server with its etcd. Returns the variables for its clients."""
-    folder, port, token = tmp_path_factory.mktemp("kubernetes"), free_port(), secrets.token_hex()
+    port, token = free_port(), secrets.token_hex()
     store, peers = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
     tool("openssl", "genrsa", "-out", folder / "key", "2048")
     (folder / "tokens").write_text(f"{token},tests,1,system:masters\n")
@@ -57,6 +57,12 @@ def server(tmp_path_factory):
             return tool("curl", "-fsk", f"https://127.0.0.1:{port}/readyz", check=False).returncode == 0
 
         wait_until("the API server is ready", is_ready)
+        yield variables
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory):
+    with api_server(tmp_path_factory.mktemp("kubernetes")) as variables:
         yield variables
 
 

@@ -18,7 +18,7 @@ BUILD_TIMEOUT = 3600
 # The oldest and the newest release of Kubernetes to check.
 KUBERNETES = ["1.27", "1.34"]
 # Variables that are no settings of a node.
-OTHERS = {"SLIPRING_CA", "SLIPRING_IMAGE", "SLIPRING_NODE", "SLIPRING_PASSWORD", "SLIPRING_PASSWORD_FILE", "SLIPRING_USER"}
+OTHERS = {"SLIPRING_POD_IP", "SLIPRING_CERT", "SLIPRING_KEY", "SLIPRING_CA", "SLIPRING_IMAGE", "SLIPRING_NODE", "SLIPRING_PASSWORD", "SLIPRING_PASSWORD_FILE", "SLIPRING_USER"}
 
 
 def validate(text):
@@ -110,6 +110,8 @@ def test_packages_use_only_settings_that_exist():
 def test_chart_has_the_version_of_the_binary():
     version = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
     assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == version
+    page = (ROOT / "docs" / "start" / "install.md").read_text()
+    assert set(re.findall(r"slipring(?::| --version )([\d.]{5,})", page)) == {version}
 
 
 def test_health_is_an_exit_code(cluster):

@@ -5,3 +5,6 @@ type: application
 version: 0.1.4
 appVersion: 0.1.4
 kubeVersion: ">=1.27.0-0"
+annotations:
+  # The default image. The release workflow adds its registry.
+  image: slipring

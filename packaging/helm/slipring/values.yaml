@@ -1,16 +1,23 @@
-# The number of nodes. Before you lower it, remove the last node: `slipring remove NAME --wait`.
+# docs/operate/kubernetes.md has recipes for these values.
+
+# The number of nodes. If you lower it, a job first moves their data away, and fails if too few would stay for all copies.
 replicas: 3
 
-# Build the image with packaging/container/Dockerfile, and push it to a registry that your cluster reaches.
+# Stop all nodes at once. Their volumes stay.
+stopped: false
+
 image:
-  repository: slipring
+  # Empty: the image that was published with the chart. In a checkout, that is `slipring`, without a registry.
+  repository: ""
+  # Empty: the version of the chart, or `latest` if you set the repository.
   # Write a tag such as "1.10" in quotes, or YAML reads it as the number 1.1.
-  tag: latest
+  tag: ""
   pullPolicy: IfNotPresent
   # Names of secrets, each as `name: NAME`.
   pullSecrets: []
 
 # The secret with two keys. `token` lets the nodes join each other. `password` is the first password of the user `default`.
+# After `slipring ca rotate`, the jobs of the chart also need the key `authority.pem`.
 secret: slipring
 
 tls:
@@ -35,6 +42,7 @@ settings:
   profile: ""
 
 # For settings that name files, such as `limits` and `disk_key_file`: volumes and their mounts, as in a pod.
+# The chart's jobs get them too. A volume at /tmp replaces the emptyDir that imports and restores use.
 extraVolumes: []
 extraVolumeMounts: []
 # Further variables, as in a container, such as OTEL_EXPORTER_OTLP_HEADERS from a secret.
@@ -47,6 +55,42 @@ storage:
   size: 10Gi
   # Empty: the default class of the cluster.
   class: ""
+
+# A schedule of backups. Without a target, the chart leaves the schedule of the cluster as it is.
+backup:
+  # s3://BUCKET/PREFIX, or /backups together with `claim`.
+  target: ""
+  every: 1h
+  # The number of full backups that stay. Empty: 2.
+  keep: ""
+  # Also keep all that restores any moment of this time, such as 30d.
+  keepWithin: ""
+  # An existing volume claim that all pods can write (ReadWriteMany). They mount it at /backups.
+  claim: ""
+  # A secret whose keys become variables of the nodes, such as AWS_ACCESS_KEY_ID.
+  secret: ""
+  # A secret whose key `key` encrypts the backups. Keep a copy outside of Kubernetes.
+  keySecret: ""
+
+# With `stopped`, a job runs `slipring recover` on the volume of this pod. Without `lost`, it only shows the pod's state.
+recover:
+  pod: ""
+  # The pods whose volumes are gone for good.
+  lost: []
+
+# Objects for the Prometheus Operator.
+prometheus:
+  podMonitor: false
+  # A PrometheusRule with the alerts of Slipring. It needs the PodMonitor's label `job`, which is NAMESPACE/RELEASE.
+  rules: false
+  # The labels by which your Prometheus selects both objects.
+  labels: {}
+  # A secret with `username`, `password` and `authority.pem`; with `tls_client_ca` also `tls.crt` and `tls.key`.
+  # Empty: RELEASE-prometheus.
+  secret: ""
+
+# An existing service account for the nodes, such as one with a role for S3.
+serviceAccount: ""
 
 # Memory limits of the node follow the limit here.
 resources:

@@ -20,3 +20,18 @@ kubernetes://$(POD_NAMESPACE)/?selector=kubernetes.io/service-name={{ $peers }}
 {{- fail "discovery must be dns or kubernetes" -}}
 {{- end -}}
 {{- end }}
+
+{{- /* The size of the installed release, as JSON. `helm template` has no cluster to ask, so `isKnown` is false there. */ -}}
+{{- define "slipring.scale" -}}
+{{- $sets := lookup "apps/v1" "StatefulSet" .Release.Namespace "" -}}
+{{- $scale := dict "isKnown" (not (empty $sets)) "pods" 0 "members" 0 -}}
+{{- range $sets.items -}}
+  {{- if eq .metadata.name $.Release.Name -}}
+    {{- /* A node stays a member while its pod is scaled away. */ -}}
+    {{- $expected := lookup "v1" "ConfigMap" $.Release.Namespace $.Release.Name | dig "data" "expect" "0" -}}
+    {{- $_ := set $scale "pods" .spec.replicas -}}
+    {{- $_ := set $scale "members" (max .spec.replicas (atoi $expected)) -}}
+  {{- end -}}
+{{- end -}}
+{{ toJson $scale }}
+{{- end }}

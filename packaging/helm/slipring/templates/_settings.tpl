@@ -49,7 +49,8 @@
 {{ toJson $node }}
 {{- end }}
 
-{{- /* The variables of a container. A setting replaces that of the chart, but `join` and `http_host` add to it. */ -}}
+{{- /* The variables of a container. A setting replaces that of the chart, but `join` and `http_host` add to it.
+A job adds `isClient` to the scope if it uses the service, or `pod` if it acts for that pod. */ -}}
 {{- define "slipring.variables" -}}
 {{- $given := include "slipring.given" . | fromJson -}}
 {{- $node := include "slipring.node" . | fromJson -}}
@@ -79,10 +80,33 @@
 {{- range $name, $texts := omit $given "limits" "token_file" -}}
   {{- $_ := set $all $name (join (has $name (list "http_host" "http_origin" "s3_domain") | ternary "," " ") $texts) -}}
 {{- end -}}
+{{- if (.Values.backup | default dict).keySecret }}{{ $_ := merge $all (dict "backup_key_file" "/run/secrets/backup/key") }}{{ end -}}
+{{- if .isClient -}}
+  {{- $_ := set $all "node" (printf "%s://%s:%s" (lower $node.scheme) $release $node.http_port) -}}
+  {{- if $node.isAutomatic -}}
+    {{- /* A job has no data directory. The founding token gives the authority, until `slipring ca rotate`. */ -}}
+    {{- $_ := set $all "ca" "/run/secrets/slipring/authority.pem" -}}
+    {{- $_ := set $all "ca_token_file" ($node.token_file | default "/run/secrets/slipring/token") -}}
+  {{- else if and $node.tls_client_ca $all.tls_cert -}}
+    {{- $_ := merge $all (dict "cert" $all.tls_cert "key" $all.tls_key) -}}
+  {{- end -}}
+  {{- /* Kubernetes takes the last of two equal names, but its server-side apply refuses them. */ -}}
+  {{- range .Values.extraEnv -}}
+    {{- if has .name (list "SLIPRING_CERT" "SLIPRING_KEY") }}{{ $_ := unset $all (trimPrefix "SLIPRING_" .name | lower) }}{{ end -}}
+  {{- end -}}
+{{- end -}}
 - name: POD_NAMESPACE
   valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
 - name: POD_NAME
+  {{- if .pod }}
+  value: {{ quote .pod }}
+  {{- else }}
   valueFrom: { fieldRef: { fieldPath: metadata.name } }
+  {{- end }}
+{{- if not $given.bind }}
+- name: SLIPRING_POD_IP
+  valueFrom: { fieldRef: { fieldPath: status.podIP } }
+{{- end }}
 {{- if not $given.expect }}
 - name: SLIPRING_EXPECT
   valueFrom: { configMapKeyRef: { name: {{ $release }}, key: expect } }

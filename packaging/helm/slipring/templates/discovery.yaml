@@ -1,11 +1,13 @@
 {{- if eq .Values.discovery "kubernetes" }}
 # The permissions to find other nodes over the API of Kubernetes.
+{{- if not .Values.serviceAccount }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: {{ .Release.Name }}
   labels: {{- include "slipring.labels" . | nindent 4 }}
 ---
+{{- end }}
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -23,7 +25,7 @@ metadata:
   labels: {{- include "slipring.labels" . | nindent 4 }}
 subjects:
   - kind: ServiceAccount
-    name: {{ .Release.Name }}
+    name: {{ .Values.serviceAccount | default .Release.Name }}
     namespace: {{ .Release.Namespace }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io

@@ -21,8 +21,9 @@ spec:
     {{- with $node.s3_port }}
     - { name: s3, port: {{ . }}, targetPort: s3 }
     {{- end }}
+{{- if not .Values.stopped }}
 ---
-# For the nodes: a name for each, also before it is ready.
+# For the nodes: a name for each, also before it is ready. Without this service, their stop hooks do not wait.
 apiVersion: v1
 kind: Service
 metadata:
@@ -35,3 +36,4 @@ spec:
   ports:
     - { name: peer, port: {{ $node.peer_port }}, targetPort: peer }
     - { name: gossip, port: {{ $node.peer_port }}, targetPort: gossip, protocol: UDP }
+{{- end }}

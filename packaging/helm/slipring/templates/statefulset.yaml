@@ -1,4 +1,5 @@
 {{- $node := include "slipring.node" . | fromJson -}}
+{{- $backup := .Values.backup | default dict -}}
 # Nodes read this only at their first start. It is not in the pod template, so a new number restarts no node.
 apiVersion: v1
 kind: ConfigMap
@@ -14,7 +15,7 @@ metadata:
   name: {{ .Release.Name }}
   labels: {{- include "slipring.labels" . | nindent 4 }}
 spec:
-  replicas: {{ .Values.replicas }}
+  replicas: {{ if .Values.stopped }}0{{ else }}{{ .Values.replicas }}{{ end }}
   serviceName: {{ .Release.Name }}-peers
   # A single node of many reaches no majority, so it would never become ready.
   podManagementPolicy: Parallel
@@ -27,30 +28,13 @@ spec:
       annotations: {{- include "slipring.texts" . | nindent 8 }}
       {{- end }}
     spec:
-      {{- if eq .Values.discovery "kubernetes" }}
-      serviceAccountName: {{ .Release.Name }}
+      {{- if or .Values.serviceAccount (eq .Values.discovery "kubernetes") }}
+      serviceAccountName: {{ .Values.serviceAccount | default .Release.Name }}
       {{- end }}
       automountServiceAccountToken: {{ eq .Values.discovery "kubernetes" }}
-      # These links are variables, and some would have the names of settings.
-      enableServiceLinks: false
       # The node waits in preStop, and then finishes the requests of its clients.
       terminationGracePeriodSeconds: 300
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: { type: RuntimeDefault }
-      {{- with .Values.image.pullSecrets }}
-      imagePullSecrets: {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector: {{- include "slipring.texts" . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations: {{- toYaml . | nindent 8 }}
-      {{- end }}
+      {{- include "slipring.pod" . | nindent 6 }}
       topologySpreadConstraints:
         {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
         - topologyKey: {{ . }}
@@ -61,10 +45,12 @@ spec:
         {{- end }}
       containers:
         - name: slipring
-          image: "{{ .Values.image.repository }}:{{ include "slipring.text" .Values.image.tag }}"
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- include "slipring.container" . | nindent 10 }}
           args: {{ include "slipring.arguments" . }}
           env: {{- include "slipring.variables" . | nindent 12 }}
+          {{- with $backup.secret }}
+          envFrom: [{ secretRef: { name: {{ include "slipring.text" . | quote }} } }]
+          {{- end }}
           ports:
             - { name: redis, containerPort: {{ $node.redis_port }} }
             - { name: redis-cluster, containerPort: {{ $node.redis_cluster_port }} }
@@ -92,31 +78,28 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 5
           # Only one node stops at a time, and only while no partition lacks a copy. So a rolling update waits for each repair.
+          # Once the service of the nodes is gone, all pods are meant to stop, and none waits.
           lifecycle:
-            preStop: { exec: { command: [slipring, ok-to-stop, --local, --reserve, --wait, --timeout, "240"] } }
+            preStop: { exec: { command: [slipring, ok-to-stop, --local, --reserve, --wait, --unless-gone, {{ .Release.Name }}-peers, --timeout, "240"] } }
           resources: {{- toYaml .Values.resources | nindent 12 }}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: {{ quote $node.data }} }
-            - { name: secret, mountPath: /run/secrets/slipring, readOnly: true }
-            {{- if .Values.tls.secret }}
-            - { name: tls, mountPath: /run/secrets/tls, readOnly: true }
+            {{- include "slipring.mounts" . | nindent 12 }}
+            {{- if $backup.claim }}
+            - { name: slipring-backups, mountPath: /backups }
             {{- end }}
-            {{- with .Values.extraVolumeMounts }}
-            {{- toYaml . | nindent 12 }}
+            {{- if $backup.keySecret }}
+            - { name: slipring-backup-key, mountPath: /run/secrets/backup, readOnly: true }
             {{- end }}
       volumes:
-        - name: secret
-          secret: { secretName: {{ include "slipring.text" .Values.secret | quote }}, defaultMode: 0440 }
-        {{- if .Values.tls.secret }}
-        - name: tls
-          secret: { secretName: {{ include "slipring.text" .Values.tls.secret | quote }}, defaultMode: 0440 }
+        {{- include "slipring.volumes" . | nindent 8 }}
+        {{- with $backup.claim }}
+        - name: slipring-backups
+          persistentVolumeClaim: { claimName: {{ include "slipring.text" . | quote }} }
         {{- end }}
-        {{- with .Values.extraVolumes }}
-        {{- toYaml . | nindent 8 }}
+        {{- with $backup.keySecret }}
+        - name: slipring-backup-key
+          secret: { secretName: {{ include "slipring.text" . | quote }}, defaultMode: 0440 }
         {{- end }}
   volumeClaimTemplates:
     - metadata: { name: data }

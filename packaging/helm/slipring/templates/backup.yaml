@@ -1,0 +1,18 @@
+{{- /* The cluster stores the schedule and takes the backups. This job only sets it. */ -}}
+{{- $backup := .Values.backup | default dict -}}
+{{- if $backup.target -}}
+{{- $folders := $backup.claim | empty | ternary list (list "/backups") -}}
+{{- range .Values.extraVolumeMounts }}{{ $folders = append $folders (clean .mountPath) }}{{ end -}}
+{{- $isReachable := hasPrefix "s3://" $backup.target -}}
+{{- range $folders }}{{ $isReachable = or $isReachable (hasPrefix (printf "%s/" .) (printf "%s/" $backup.target)) }}{{ end -}}
+{{- if not $isReachable -}}
+  {{- fail "backup.target must be s3://BUCKET/PREFIX, or a folder that all pods share: set backup.claim, and backup.target=/backups" -}}
+{{- end -}}
+{{- $arguments := list "backup" "schedule" $backup.target "--every" (include "slipring.text" ($backup.every | default "1h")) -}}
+{{- with $backup.keep }}{{ $arguments = concat $arguments (list "--keep" (include "slipring.text" .)) }}{{ end -}}
+{{- with $backup.keepWithin }}{{ $arguments = concat $arguments (list "--keep-within" (include "slipring.text" .)) }}{{ end -}}
+{{- if $backup.keySecret }}{{ $arguments = concat $arguments (list "--key-file" "/run/secrets/backup/key") }}{{ end -}}
+{{- if and (gt (int .Values.replicas) 0) (not .Values.stopped) }}
+{{ include "slipring.job" (dict "root" . "name" "schedule" "hooks" "post-install,post-upgrade,post-rollback" "arguments" $arguments "waits" true) }}
+{{- end }}
+{{- end }}

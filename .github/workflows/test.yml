@@ -19,8 +19,9 @@ jobs:
     # The tests install their tools from Debian.
     container:
       image: rust:1.95-bookworm
-      # Data directories of tests lie in shared memory.
-      options: --init --shm-size=4g
+      # Data directories of tests lie in shared memory. The tests run as root, so they create namespaces, mount file systems
+      # and write to control groups. Added capabilities would not lift the masks of /proc and /sys.
+      options: --init --shm-size=4g --privileged
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v5

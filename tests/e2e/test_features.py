@@ -46,7 +46,7 @@ def test_release_needs_the_tests_and_the_number_of_the_binary():
         return [step["run"] for step in job["steps"] if "run" in step]
 
     release = jobs(".github/workflows/release.yml")
-    assert release["draft"]["needs"] == ["test", "package"]
+    assert release["draft"]["needs"] == ["test", "package", "publish"]
     assert ".ci/run" in scripts(jobs(release["test"]["uses"])["test"])
     assert "cargo xtask package" in scripts(release["package"])
     (comparison,) = [script for script in scripts(release["package"]) if "GITHUB_REF_NAME" in script]

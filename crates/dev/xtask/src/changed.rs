@@ -56,7 +56,14 @@ enum Reader {
 /// The beginnings of paths, and their readers. Every matching row applies.
 const READERS: &[(&str, &[Reader])] = &[
     (".cargo/mutants.toml", &[]),
-    (".github/workflows/", &[Reader::Step(Step::Lint(Language::Workflow)), Reader::Module("test_features")]),
+    (
+        ".github/workflows/",
+        &[
+            Reader::Step(Step::Lint(Language::Workflow)),
+            Reader::Module("test_features"),
+            Reader::Module("test_workflows"),
+        ],
+    ),
     ("CHANGELOG.md", &[Reader::Module("test_releases")]),
     ("CONTRIBUTING.md", &[Reader::Module("test_features")]),
     ("README.md", &[Reader::Module("test_first_day")]),
@@ -72,13 +79,22 @@ const READERS: &[(&str, &[Reader])] = &[
     ("deny.toml", &[Reader::Step(Step::Licences)]),
     ("docs/", &[Reader::Step(Step::Book)]),
     ("docs/kubernetes-role.yaml", &[Reader::Module("test_packaging"), Reader::Part("sources")]),
-    ("docs/monitoring/", &[Reader::Module("test_alerts"), Reader::Module("test_monitoring")]),
+    (
+        "docs/monitoring/",
+        &[
+            Reader::Module("test_alerts"),
+            Reader::Module("test_monitoring"),
+            Reader::Module("test_chart_settings"),
+        ],
+    ),
+    ("docs/operate/kubernetes.md", &[Reader::Module("test_chart_recipes")]),
     ("docs/reference/limits.md", &[Reader::Step(Step::Interfaces)]),
     ("docs/reference/metrics.md", &[Reader::Step(Step::Interfaces)]),
     ("docs/reference/redis-commands.md", &[Reader::Package(PRODUCT)]),
     ("docs/reference/settings.md", &[Reader::Step(Step::Interfaces)]),
     ("docs/start/", &[Reader::Module("test_first_day")]),
     ("docs/start/first-program.md", &[Reader::Module("test_first_program")]),
+    ("docs/start/install.md", &[Reader::Module("test_containers"), Reader::Module("test_packaging")]),
     ("docs/use/library.md", &[Reader::Step(Step::DocExamples)]),
     ("docs/use/merging.md", &[Reader::Package("slipring-merges")]),
     ("docs/use/transports.md", &[Reader::Step(Step::DocExamples)]),

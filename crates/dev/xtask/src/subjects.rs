@@ -56,7 +56,7 @@ const SUBJECTS: &[(&str, &str)] = &[
         "monitoring",
         "alerts dashboard dashboard_data explorer incidents inspect key_usage monitoring openapi otlp traces",
     ),
-    ("packaging", "chart_settings containers first_day kubernetes packaging"),
+    ("packaging", "chart_recipes chart_settings containers first_day kubernetes packaging workflows"),
 ];
 
 /// The source of each Python module in [`FOLDER`], by its name.

@@ -138,7 +138,7 @@ def test_account_may_only_find_other_nodes(namespace):
 ], ids=["field", "root", "mount"])
 def test_server_refuses_a_broken_chart(namespace, tmp_path, right, wrong, error):
     chart = shutil.copytree(CHART, tmp_path / "chart")
-    file = chart / "templates" / "statefulset.yaml"
-    file.write_text(file.read_text().replace(right, wrong))
+    for file in (chart / "templates").iterdir():
+        file.write_text(file.read_text().replace(right, wrong))
     with pytest.raises(AssertionError, match=error):
         namespace.install(chart=chart)

@@ -72,7 +72,7 @@ def test_flag_gives_all_databases_leases_and_a_backup_keeps_them(tmp_path):
         (node,) = cluster.nodes
         strong.client(node, 3).set("key", 1)
         buckets = json.loads(http(node, "GET", "/v1/buckets")[1])["buckets"]
-        assert {one["number"]: one["policy"].get("reads") for one in buckets if one["number"] != 1} == {
+        assert {one["number"]: one["policy"].get("reads") for one in buckets if one["name"] != "cache"} == {
             0: "lease",
             3: "lease",
         }

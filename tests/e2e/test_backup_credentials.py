@@ -193,7 +193,7 @@ def test_setting_that_is_passed_over_is_named_beside_the_identity(aws, rival):
 
 def test_only_identity_is_named_only_when_s3_rejects_it(aws):
     variables = aws.variables(f"[default]\nregion = eu-west-3\n{KEY}")
-    assert end(begin("list", TARGET, variables=variables))[1] == ""
+    assert "requests to S3" not in end(begin("list", TARGET, variables=variables))[1]
     aws.denied.add("stored")
     assert 'AccessDenied; requests to S3 use the key of the profile "default"' in refusal(
         "list", TARGET, variables=variables

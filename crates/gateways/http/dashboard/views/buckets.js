@@ -59,7 +59,12 @@ addView({
 function kind({ policy, shards }) {
   const quorum = policy.quorum === "sloppy" ? "sloppy quorum" : "quorum";
   const base = shards ? `strong, ${counted(shards.length, "shard")}` : policy.on_full === "evict" ? "cache" : quorum;
-  return [base, policy.reads === "lease" && "leases", policy.scope === "global" && "global", policy.service !== "kv" && policy.service]
+  return [
+    base,
+    policy.reads === "lease" && "leases",
+    policy.scope === "global" && "global",
+    policy.service !== "kv" && policy.service,
+  ]
     .filter(Boolean)
     .join(", ");
 }

@@ -26,15 +26,16 @@ pub(super) fn sources(session: &Session, name: &Bytes) -> Vec<BucketId> {
             && databases.number_of(*bucket) < databases.count()
             && Internals::of(&session.node).is_strong_bucket_of(*bucket, "kv")
             && caller.as_ref().is_none_or(|caller| may_run(session, caller, *bucket, &call))
-            && !has_own_author(session, *bucket)
     };
     let mut sources: Vec<BucketId> = layout.visible_buckets().map(|(id, _)| *id).filter(is_source).collect();
     sources.sort_by_key(|bucket| databases.number_of(*bucket));
     sources
 }
 
-/// Whether a user or a token may store libraries in `source`, but not in the selected bucket.
-fn has_own_author(session: &Session, source: BucketId) -> bool {
+/// Whether a user or a token may store libraries in `source`, but not in the selected bucket. Its functions are then not shared.
+///
+/// This looks at every user, so ask only about a source that the search has reached.
+pub(super) fn has_own_author(session: &Session, source: BucketId) -> bool {
     let may_store = |caller: &Caller, bucket| {
         ["load", "restore"]
             .into_iter()

@@ -123,7 +123,9 @@ async fn find(session: &mut Session, command: &Command) -> Result<(Script, Scrip
         return Ok(own);
     }
     for bucket in function_sharing::sources(session, &argument(command, 0)) {
-        if let Some(shared) = named(&of_bucket(session, bucket).await?.libraries, &name) {
+        if !function_sharing::has_own_author(session, bucket)
+            && let Some(shared) = named(&of_bucket(session, bucket).await?.libraries, &name)
+        {
             return Ok(shared);
         }
     }

@@ -8,6 +8,8 @@ from typed_commands import FAR
 
 SCRIPT = "return redis.call('GET', KEYS[1])"
 SHA = hashlib.sha1(SCRIPT.encode()).hexdigest()
+# The DIGEST of "hello".
+DIGEST = "9555e8555c62dcfd"
 LIBRARY = """#!lua name=cases
 redis.register_function('add', function(keys) return redis.call('INCR', keys[1]) end)
 redis.register_function{function_name='get', flags={'no-writes'}, callback=function(keys) return redis.call('GET', keys[1]) end}"""
@@ -151,10 +153,20 @@ LATER = {
         HGETEX @hash PERSIST FIELDS 2 a b; HGETEX @hash PXAT 1 FIELDS 2 a b; HSETEX @new EX {LONG} FIELDS 1 a 1
         HSETEX @hash FXX KEEPTTL FIELDS 1 b 3; HSETEX @hash FNX FIELDS 2 c 3 a 3; HSETEX @hash EX 0 FIELDS 2 a 1 b 2
         HSETEX @str FIELDS 1 a 1; XACKDEL @stream g ACKED IDS 2 1 2; XDELEX @stream DELREF IDS 2 1 9
+        DIGEST @str; DIGEST @num; DIGEST @new; DIGEST @hash; DELEX @str; DELEX @hash; DELEX @new; DELEX @str IFEQ hello
+        DELEX @str IFNE hello; DELEX @str IFDEQ {DIGEST}; DELEX @new IFNE x; DELEX @hash IFNE x; DELEX @str IFEQ
+        SET @str v IFNE x EX {LONG}; SET @str v IFNE hello GET; SET @new v IFNE x; SET @hash v IFNE x
+        SET @str v IFDEQ {DIGEST} KEEPTTL GET; SET @new v IFDEQ {DIGEST}; SET @str v IFDNE {DIGEST}; SET @str v IFDNE 1
+        BITOP DIFF @new @str @num; BITOP DIFF1 @hash @str @num; BITOP ANDOR @str @str @num; BITOP ONE @str @new
+        BITOP ONE @new @str @hash; BITOP DIFF @new @str
+        XTRIM @stream MAXLEN 0 DELREF; XTRIM @stream MAXLEN 0 ACKED; XADD @stream KEEPREF MAXLEN 1 3 f c
+        XADD @stream DELREF MINID 3 3 f c; XREADGROUP GROUP g d CLAIM {LONG} STREAMS @stream >
     """),
-    "valkey-9.1": commands("""
+    "valkey-9.1": commands(f"""
         DELIFEQ @str hello; DELIFEQ @str other; DELIFEQ @new x; DELIFEQ @hash x; HSETEX @hash NX FIELDS 1 c 3
-        HSETEX @hash XX FIELDS 1 c 3
+        HSETEX @hash XX FIELDS 1 c 3; MSETEX 2 @str v @new w EX {LONG}; MSETEX 2 @hash v @str w KEEPTTL XX
+        MSETEX 2 @new v @str w NX; MSETEX 2 @str v @new w XX; MSETEX 1 @new v NX EXAT {FAR}; MSETEX 1 @new v EX 0
+        MSETEX 2 @str v; SCRIPT SHOW {SHA}; SCRIPT SHOW x
     """),
 }
 STRONG_ONLY += [words for words in LATER["redis-8.8"] if "@stream" in words]

@@ -51,6 +51,8 @@ def stable(words, reply):
     if words[0] in ("TTL", "HTTL", "PTTL", "HPTTL"):
         per_second = 1000 if "P" in words[0] else 1
         return rounded(reply, (FAR - time.time()) * per_second / 1000)
+    if "This Valkey command" in error_of(reply):
+        return "-", error_of(reply).replace("This Valkey command", "This Redis command")
     return comparable(words, reply)
 
 

@@ -105,7 +105,8 @@ KEEPING = commands(f"""
     HSET @new < % v >; HMSET @new f $value; HSETNX @new f $value; HGET @field f; HMGET @field < f >; HGETALL @hash
     HKEYS @hash; HVALS @field; HLEN @hash; HSTRLEN @field f; HEXISTS @field f; HDEL @hash < % >; HINCRBY @field f 1
     HGETDEL @hash FIELDS {MANY} < % >; HGETEX @field FIELDS {MANY} < f >; HSETEX @new EX 99999 FIELDS {MANY} < % v >
-    DELIFEQ @str $text
+    DELIFEQ @str $text; DELEX @str IFEQ $text; DIGEST @str; SET @str v IFDEQ 0000000000000000; BITOP ONE @new < @str >
+    MSETEX {MANY} < % v > EX 99999; MSETEX {MANY} < {{g}}% v > NX; SCRIPT SHOW {SHA}
     HINCRBYFLOAT @field f 1; HRANDFIELD @field -99999 WITHVALUES; HSCAN @hash 0 COUNT 999999
 
     SADD @new < % >; SREM @set < % >; SCARD @set; SISMEMBER @set $member; SMISMEMBER @set < % >; SMEMBERS @set

@@ -14,6 +14,7 @@ from conftest import wait_until
 NEWER = {"cl.throttle", "client|capa", "client|no-touch", "client|setinfo", "cluster|myshardid", "slipring.acks", "slipring.explain", "waitaof"}
 # test_later_commands.py compares these with the servers that have them.
 NEWER |= {"delifeq", "hgetdel", "hgetex", "hsetex", "xackdel", "xdelex"}
+NEWER |= {"delex", "digest", "msetex", "script|show"}
 # Redis has these only as a Sentinel.
 SENTINEL = "ckquorum config failover flushconfig get-master-addr-by-name help master masters monitor myid remove replicas reset sentinels set slaves"
 NEWER |= {"sentinel", *(f"sentinel|{word}" for word in SENTINEL.split())}
@@ -104,7 +105,10 @@ def words(docs):
 def test_documentation_has_every_option_of_redis(raw, typed):
     ours, theirs = (dict(words(docs)) for docs in raw(3, "COMMAND", "DOCS"))
     theirs.update(words(typed[1]))
-    added = {"set": {"IFEQ"}, "client|kill": {"MAXAGE", "NO", "YES"}}
+    added = {"set": {"IFEQ", "IFNE", "IFDEQ", "IFDNE"}, "client|kill": {"MAXAGE", "NO", "YES"}, "xreadgroup": {"CLAIM"}}
+    added["bitop"] = {"AND", "OR", "XOR", "NOT", "DIFF", "DIFF1", "ANDOR", "ONE"}
+    added["xtrim"] = {"KEEPREF", "DELREF", "ACKED"}
+    added["xadd"] = added["xtrim"] | {"IDMP", "IDMPAUTO"}
     left_out = {"client|kill": {"SLAVE"}}
     differences = {}
     for name, (since, group, options) in ours.items():

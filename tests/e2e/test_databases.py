@@ -366,3 +366,60 @@ def test_first_use_without_a_majority_has_no_effect(dial):
             assert "database 4 has no bucket yet" in error_of(reply)
         others[0].start()
         wait_until("the database opens", lambda: client.ask("GET", "k") == NO_STRING)
+
+
+def library(name, result):
+    return f"#!lua name={name}\nredis.register_function('{name}', function() redis.call('SET', 'ran', 1) return {result} end)"
+
+
+def test_function_runs_in_every_database_and_after_a_swap(connect):
+    first, other = connect(3), connect(4)
+    assert first.ask("FUNCTION", "LOAD", "REPLACE", library("everywhere", 7)) == b"everywhere"
+    assert ask(other, "FCALL everywhere 0|GET ran|MULTI|FCALL everywhere 0|EXEC")[::4] == [7, [7]]
+    assert ask(first, "EXISTS ran|SWAPDB 3 4|FCALL everywhere 0|SWAPDB 3 4") == [0, OK, 7, OK]
+    assert first.ask("FUNCTION", "DELETE", "everywhere") == OK
+    assert error_of(other.ask("FCALL", "everywhere", 0)) == "ERR Function not found"
+
+
+def test_own_function_comes_first_and_no_function_passes_permissions(dial):
+    with running(1, *PROFILE) as cluster:
+        node = cluster.nodes[0]
+        first, second, third = (dial(node.redis_port, number) for number in range(3))
+        assert first.ask("FUNCTION", "LOAD", library("shop", 0)) == b"shop"
+        assert third.ask("FUNCTION", "LOAD", library("shop", 2)) == b"shop"
+        assert [wire.ask("FCALL", "shop", 0) for wire in (first, second, third)] == [0, 0, 2]
+
+        def is_missing(wire, name):
+            return error_of(wire.ask("FCALL", name, 0)) == "ERR Function not found"
+
+        slipring("bucket", "create", "apart", "--preset", "strong", "--number", "99", node=node)
+        wait_until("the bucket serves", lambda: is_missing(dial(node.redis_port, 99), "shop"))
+
+        # A tenant of database 1 calls no function of the others, and they call none that it has loaded.
+        name = next(name for name, number in numbers(node).items() if number == 1)
+        assert first.ask("ACL", "SETUSER", "owner", "on", "~*", "+@all") == OK
+        token = json.loads(http(node, "POST", "/v1/users/owner/tokens", data=json.dumps({"bucket": name}).encode())[1])
+        tenant = dial(node.redis_port, 1)
+        assert tenant.ask("AUTH", "owner", token["token"]) == OK
+        assert is_missing(tenant, "shop")
+        assert tenant.ask("FUNCTION", "LOAD", library("planted", 1)) == b"planted"
+        assert is_missing(first, "planted") and second.ask("FCALL", "planted", 0) == 1
+        assert first.ask("ACL", "SETUSER", "tenant", "on", "nopass", "~*", "+@all", f"bucket={name}") == OK
+        assert first.ask("ACL", "DELUSER", "owner") == 1
+        assert is_missing(first, "planted")
+        assert first.ask("ACL", "SETUSER", "tenant", "-function") == OK
+        assert first.ask("FCALL", "planted", 0) == 1
+
+
+def test_select_of_the_selected_database_may_stand_anywhere_in_a_transaction(connect):
+    lines = "WATCH n|MULTI|SELECT 2|INCR n|SELECT 2|HSET h f v|SELECT 2|EXPIRE n 60|SELECT 2|EXEC"
+    assert ask(connect(2), lines)[-1] == [OK, 1, OK, 1, OK, 1, OK]
+
+
+def test_select_of_the_selected_database_keeps_a_quorum_transaction_whole(plain, dial):
+    wire = dial(plain.redis_port)
+    assert ask(wire, "MULTI|SELECT 0|INCR {t}n|SELECT 0|INCR {t}n|EXEC")[-1] == [OK, 1, OK, 2]
+    assert ask(wire, "MULTI|HSET {t}h f v|SELECT 0|INCR {t}n|SELECT 0|EXEC")[-1] == [1, OK, 3, OK]
+    # An undeclared key fails the whole transaction. In a pipeline, the increment would stay.
+    ask(wire, "MULTI|INCR {t}n|SELECT 0|EVAL return(redis.call('GET','other')) 1 {t}n|EXEC")
+    assert wire.ask("GET", "{t}n") == b"3"

@@ -309,8 +309,8 @@ HARMLESS = {
         cluster|myid cluster|myshardid cluster|nodes cluster|shards cluster|slots command|count command|docs command|getkeys
         command|getkeysandflags command|info command|list echo function|dump function|list function|stats info memory|doctor
         memory|malloc-stats memory|purge memory|stats ping pubsub|channels pubsub|numpat pubsub|numsub pubsub|shardchannels
-        pubsub|shardnumsub script|debug script|exists time sentinel|ckquorum sentinel|get-master-addr-by-name sentinel|master
-        sentinel|masters sentinel|myid sentinel|replicas sentinel|sentinels sentinel|slaves""",
+        pubsub|shardnumsub script|debug script|exists script|show time sentinel|ckquorum
+        sentinel|get-master-addr-by-name sentinel|master sentinel|masters sentinel|myid sentinel|replicas sentinel|sentinels sentinel|slaves""",
     "check each command of the script": "eval evalsha fcall",
     "add to a cache, under the digest of the content": "script|load",
     "reach only clients with the same permissions": "client|tracking function|kill script|kill",

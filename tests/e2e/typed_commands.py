@@ -95,7 +95,12 @@ TEMPLATES = {
         HGETALL|EXISTS hash; HPEXPIRETIME hash FIELDS 2 m m""",
     "later stream": """XADD stream 1-*|1-*|2-*|3-* m m; XGROUP CREATE stream g 0 MKSTREAM; XREADGROUP GROUP g c COUNT 2 STREAMS stream >
         XDELEX stream [KEEPREF|DELREF|ACKED] IDS 2 id id [ACKED]; XACKDEL stream g [KEEPREF|DELREF|ACKED] IDS 3 id id id
-        XPENDING stream g; XRANGE stream - +""",
+        XPENDING stream g; XRANGE stream - +; XTRIM stream MAXLEN 0|1|2|5 [KEEPREF|DELREF|ACKED]; XACK stream g id id
+        XTRIM stream DELREF|ACKED MINID id; XADD stream DELREF|ACKED MAXLEN 1|3|9 3-* m m; XINFO GROUPS stream""",
+    "later str": """SET {t}a|{t}b|{t}c m [IFNE m] [GET] [EXAT at]; SET {t}a|{t}b a|b IFDEQ|IFDNE e6c632b61e964e1f [GET]
+        DELEX {t}a|{t}b|{t}c [IFEQ|IFNE m]; DELEX {t}a|{t}b IFDEQ|IFDNE E6C632B61E964E1F; DIGEST|GET|PEXPIRETIME {t}a|{t}b|{t}c
+        MSETEX 2 {t}a|{t}b m {t}b|{t}c m [NX|XX] [KEEPTTL]; MSETEX 2 {t}a m {t}c m [NX|XX] PXAT atms; SADD {t}c a
+        BITOP DIFF|DIFF1|ANDOR|ONE {t}a|{t}b|{t}c {t}a|{t}b [{t}a|{t}b] [{t}b|{t}c] [{t}a]""",
     "hll": "PFADD hll [m] [m] [i]; PFCOUNT hll [hll]; PFMERGE hll [hll] [hll]",
     "str": """SET str|key m [NX|XX] [GET] [KEEPTTL]; GET|STRLEN|INCR|GETDEL key; APPEND|GETSET|SETNX key m; MGET key key; MSET|MSETNX str m str m
         GETRANGE key 0 n; SETBIT str n 1; BITCOUNT key; BITOP OR str str key; LCS str key; INCRBYFLOAT key d; DEL|UNLINK key; EXISTS|TOUCH key key

@@ -19,7 +19,9 @@ LARGE = b"x" * 6_000_000
 
 @pytest.fixture(scope="module")
 def cluster():
-    with strong_cluster(3, "--redeliver-pops", "--redeliver-keys=*jobs", "--redeliver-keys=}?", "--request-timeout-ms", "30000") as cluster:
+    with strong_cluster(
+        3, "--redeliver-pops", "--redeliver-keys=*jobs", "--redeliver-keys=}?", "--request-timeout-ms", "30000"
+    ) as cluster:
         yield cluster
 
 

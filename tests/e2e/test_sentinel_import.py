@@ -5,10 +5,10 @@ import subprocess
 
 import pytest
 import redis
+from test_live_import import Following
 
 from conftest import Node, free_port, slipring, wait_until
 from sources import Bucket, client, contents, fill, servers
-from test_live_import import Following
 
 
 @pytest.fixture(scope="module")
@@ -35,7 +35,9 @@ def sentinel(tmp_path):
         lines += [f"requirepass {password}"] if password else []
         conf = tmp_path / f"sentinel-{port}.conf"
         conf.write_text("\n".join(lines) + "\n")
-        processes.append(subprocess.Popen(["redis-server", conf, "--sentinel"], stdout=subprocess.DEVNULL, cwd=tmp_path))
+        processes.append(
+            subprocess.Popen(["redis-server", conf, "--sentinel"], stdout=subprocess.DEVNULL, cwd=tmp_path)
+        )
         wait_until("the Sentinel serves", client(port, password=password).ping)
         return processes[-1], port
 
@@ -45,6 +47,11 @@ def sentinel(tmp_path):
         process.wait()
 
 
+def wait_until_informed(ask):
+    wait_until("the Sentinel knows the others", lambda: len(ask("SENTINEL", "SENTINELS", "main")) == 2)
+    wait_until("it knows the replica", lambda: any(b"ok" in fields for fields in ask("SENTINEL", "REPLICAS", "main")))
+
+
 @pytest.mark.parametrize("cause", ["kill", "command"])
 def test_import_follows_a_failover(node, source, sentinel, cause):
     old, bucket = source(), Bucket(node)
@@ -52,9 +59,8 @@ def test_import_follows_a_failover(node, source, sentinel, cause):
     fill(old)
     wait_until("the replica has all keys", lambda: old.do("WAIT", 1, 100) == 1)
     (first, port), *others = [sentinel(old, quorum=2) for _ in range(3)]
-    for asked in (client(number) for number in (port, *(number for _, number in others))):
-        wait_until("it knows the others", lambda: len(asked.execute_command("SENTINEL", "SENTINELS", "main")) == 2)
-        wait_until("it knows the replica", lambda: b"ok" in asked.execute_command("SENTINEL", "REPLICAS", "main")[0])
+    for number in (port, *(number for _, number in others)):
+        wait_until_informed(client(number).execute_command)
     with Following(bucket, f"redis://127.0.0.1:{port}", "--sentinel-master", "main") as following:
         following.expect("following")
         first.kill()

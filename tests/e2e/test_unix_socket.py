@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 import redis
+from test_sidecar import sidecar
 
 from conftest import BINARY, PATIENCE, Node, free_port, slipring, wait_until
-from test_sidecar import sidecar
 
 
 @pytest.fixture
@@ -126,7 +126,10 @@ def test_foreign_file_is_left_alone(tmp_path, path, program, found, advice):
                 path = folder / ("x" * 120)
         files = lambda: {file: (file.lstat().st_ino, file.lstat().st_ctime_ns) for file in folder.iterdir()}
         before = files()
-        own = {"start": ("--data", tmp_path / "data", "--peer-port", "0"), "sidecar": ("--node", f"127.0.0.1:{free_port()}")}
+        own = {
+            "start": ("--data", tmp_path / "data", "--peer-port", "0"),
+            "sidecar": ("--node", f"127.0.0.1:{free_port()}"),
+        }
         done = slipring(program, *own[program], *free_ports(), "--unix-socket", path, check=False)
         assert done.returncode != 0 and advice in done.stderr, done.stderr
         assert files() == before

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 import strong
-from conftest import wait_until
+from conftest import SOON, wait_until
 from wire import Wire, error_of
 
 RENEW = "redis.call('pexpire', KEYS[1], ARGV[1]) return redis.call('get', KEYS[1])"
@@ -56,7 +56,7 @@ class Caching:
             assert not error_of(reply)
 
     def hears(self, key):
-        wait_until(f"{key} is invalidated", lambda: self.run(("PING",)) or key.encode() in self.heard)
+        wait_until(f"{key} is invalidated", lambda: self.run(("PING",)) or key.encode() in self.heard, SOON)
 
     def close(self):
         self.wire.close()

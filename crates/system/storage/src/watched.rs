@@ -91,22 +91,32 @@ impl WatchedEngine {
     #[cold]
     fn report_headers<'w>(&self, writes: &[Write<'w>], keys: &BTreeSet<Key<'w>>) {
         let of_keys = || writes.iter().filter(|write| keys.contains(&key_of(write.at)));
-        let mut reported = BTreeSet::new();
-        for write in of_keys() {
-            let Some(record) = write.record else { continue };
-            let unpacked = unpack(write.at, record, |subkey, cell| {
-                if subkey.is_none() {
-                    reported.insert(key_of(write.at));
-                    self.observer.header_changed(write.at, Some(cell));
-                }
-            });
-            if unpacked.is_err() {
-                self.observer.changed(write.at);
+        let of_headers = || of_keys().filter(|write| record_name::split(write.at.key).1.is_none());
+        // A header that moves into a pack or out of it is removed at its old place, which is no deletion.
+        let mut final_places = BTreeMap::new();
+        for write in of_headers() {
+            if write.record.is_some() {
+                final_places.insert(key_of(write.at), write.at);
+            } else if final_places.get(&key_of(write.at)) == Some(&write.at) {
+                final_places.remove(&key_of(write.at));
             }
         }
-        // A header that moves into a pack or out of it is removed at its old place, so a removal counts only without a new header.
-        for write in of_keys().filter(|write| write.record.is_none()) {
-            if record_name::split(write.at.key).1.is_none() && reported.insert(key_of(write.at)) {
+        // One batch may write a key and then delete it, so each header is reported, in order.
+        let mut reported = BTreeSet::new();
+        for write in of_headers() {
+            let key = key_of(write.at);
+            if let Some(record) = write.record {
+                let unpacked = unpack(write.at, record, |subkey, cell| {
+                    if subkey.is_none() {
+                        reported.insert(key);
+                        self.observer.header_changed(write.at, Some(cell));
+                    }
+                });
+                if unpacked.is_err() {
+                    self.observer.changed(write.at);
+                }
+            } else if final_places.get(&key).is_none_or(|place| *place == write.at) {
+                reported.insert(key);
                 self.observer.header_changed(write.at, None);
             }
         }

@@ -80,9 +80,10 @@ def test_redis_conf_with_only_a_socket(tmp_path, path):
             wait_until("the node serves", ready.exists)
             assert (mode_of(path), path.stat().st_gid) == (0o770, group.gr_gid)
             assert '"redis":""' in ready.read_text() and '"redis_cluster":""' in ready.read_text()
-            (tmp_path / "keys.json").write_text('{"key": "imported", "value": "yes"}')
-            slipring("import", tmp_path / "keys.json", "--node", f"http://127.0.0.1:{http_port}")
-            assert client(path).get("imported") == b"yes"
+            wait_until("a write succeeds", lambda: client(path).set("key", "value"))
+            assert client(path).get("key") == b"value"
+            done = slipring("export", "--node", f"http://127.0.0.1:{http_port}", check=False)
+            assert done.returncode == 1 and "without --node" in done.stderr
         finally:
             process.kill()
 

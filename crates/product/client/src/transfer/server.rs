@@ -60,7 +60,10 @@ impl Server {
         };
         let given = given.iter().map(|text| Ok(port(text)?.with_port(slipring_input::address::REDIS_PORT)));
         let addresses = client.redis_addresses(given.collect::<anyhow::Result<_>>()?)?;
-        anyhow::ensure!(!addresses.is_empty(), "no node of this cluster has a Redis port");
+        anyhow::ensure!(
+            !addresses.is_empty(),
+            "no node of this cluster has a Redis port; open one, or run the command on the machine of a node, without --node"
+        );
         let login = credentials::auth_command().map(|words| words.map(Bytes::from).into());
         let (addresses, tls) = (addresses.into(), tls::of_clients());
         Ok(Self {

@@ -68,14 +68,14 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "s3",
-        "error text xml checksum target addressing form_data form_policy signature chunks request_body payload range conditions cors policy tags lifecycle parts operation metrics metadata response call settings buckets download attributes upload form deletion listing multipart login gateway",
+        "error text xml checksum target addressing form_data form_policy signature chunks request_body payload range conditions cors policy tags lifecycle parts operation metrics metadata response call settings buckets download acl attributes upload form deletion listing multipart login gateway",
     ),
     ("interchange", "text command writes native aof json manifest fit steps replay changes digest"),
     ("input", "address boolean number duration rate size text field"),
     ("interfaces", "tree openapi proto generated library commands node record markdown pages"),
     (
         "kv",
-        "bits bitwise common_runs decimal payload request forwarded key execute+precondition events redis+service tests",
+        "bits bitwise common_runs comparison decimal payload request forwarded key execute+precondition events redis+service tests",
     ),
     (
         "logstore",
@@ -131,7 +131,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "redis",
-        "slots spec admit reader time_slice write reply digest executor/effects executor/words executor/message lua server executor commands+session reference input blocking connection inspect port",
+        "slots spec admit reader time_slice write reply digest executor/effects executor/words executor/message lua upgrade server executor commands+session reference input blocking connection inspect port",
     ),
     ("replica", "pressure budget failure syncer bucket stand_in stores view"),
     ("replication", "exchange hint quorums read tree unsent write"),

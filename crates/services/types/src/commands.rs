@@ -1,7 +1,5 @@
 //! All commands. The file of a command has its description and its function.
 
-mod bit_tally;
-mod comparing;
 mod dump;
 mod field_expiry;
 mod field_updates;
@@ -49,7 +47,7 @@ pub use strings::needs_keyspace;
 /// The commands for collections, with their groups.
 pub static COMMANDS: &[(Group, &[Command])] = &[
     (Group::Generic, sort::COMMANDS),
-    (Group::String, comparing::COMMANDS),
+    (Group::String, strings::COMPARING_COMMANDS),
     (Group::Hash, hashes::COMMANDS),
     (Group::Hash, field_expiry::COMMANDS),
     (Group::Hash, field_updates::COMMANDS),

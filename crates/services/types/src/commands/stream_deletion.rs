@@ -4,7 +4,6 @@ use bytes::Bytes;
 use slipring_model::Error;
 use slipring_service::redis_flags::*;
 
-use super::streams::open;
 use crate::call::Call;
 use crate::command::{Command, command};
 use crate::fault::{Done, SYNTAX, ensure};
@@ -79,7 +78,7 @@ fn read_options<'c>(call: &Call<'c>, mut at: usize) -> Done<(Strategy, &'c [Byte
 
 /// With the name of a group, it deletes only the entries that it acknowledges for that group.
 fn delete(call: &mut Call<'_>, group_name: Option<&Bytes>) -> Done {
-    let mut stream = open(call)?;
+    let mut stream = Stream::open(call.keys, call.word(1))?;
     let (strategy, words) = read_options(call, 2 + usize::from(group_name.is_some()))?;
     let acknowledger = group_name.map(|name| stream.group(name)).transpose()?.flatten();
     call.out.array(words.len());

@@ -2,6 +2,9 @@
 //!
 //! That service parses them, executes them, and words their replies and events.
 
+mod bit_tally;
+mod comparing;
+
 use bytes::Bytes;
 use slipring_kv::{ComparingSet, Condition, KV, Kv, MultiSet, Request, Tally};
 use slipring_service::keyspace::{KeyUse, Members};
@@ -10,10 +13,10 @@ use slipring_service::{Footprint, Lookup, RedisCall, RedisCommand, RedisReply, R
 
 use super::keys::{self, Describe};
 use super::open_key::OpenKey;
-use super::{bit_tally, comparing};
 use crate::call::{Call, Effects};
 use crate::command::Find;
 use crate::fault::{Done, SYNTAX};
+pub(super) use comparing::COMMANDS as COMPARING_COMMANDS;
 
 const COPIES: Flags = REPLACES_OTHER | INSERTS_OTHER;
 

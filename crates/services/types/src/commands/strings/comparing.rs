@@ -8,12 +8,12 @@ use slipring_model::EventClass;
 use slipring_service::redis_flags::*;
 use slipring_service::{Kind, RedisReply, is_queue};
 
-use super::strings::KvCommand;
+use super::KvCommand;
 use crate::call::{Call, Effects};
 use crate::command::{Command, command};
 use crate::fault::{Done, SYNTAX, ensure};
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     command(
         "delex",
         "key [IFEQ comparison | IFNE comparison | IFDEQ digest | IFDNE digest]",

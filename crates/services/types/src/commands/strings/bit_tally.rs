@@ -4,8 +4,8 @@ use bytes::Bytes;
 use slipring_kv::{Tally, WRONG_TYPE};
 use slipring_model::{EventClass, limits};
 
+use super::KvCommand;
 use super::comparing::string;
-use super::strings::KvCommand;
 use crate::call::{Call, Effects};
 use crate::fault::{Done, SYNTAX, ensure};
 

@@ -343,6 +343,17 @@ def test_node_that_misses_only_the_master_still_names_it():
             )
 
 
+def test_temporary_master_sends_its_clients_back(nodes_with_roles):
+    master, *replicas = nodes_with_roles
+    master.kill()
+    wait_until("a replica accepts writes", lambda: ask(replicas[0].redis_port, "SET", "a", 1) == OK)
+    [successor] = wait_until("it is the master", lambda: [node for node in replicas if roles(node)[0] == "master"])
+    with closing(Wire(successor.redis_port)) as idle:
+        master.start()
+        with pytest.raises(ConnectionError):
+            idle.read()
+
+
 def test_master_has_several_names(nodes_with_roles):
     port = sentinel_port(nodes_with_roles[1])
     assert [fields(one)["name"] for one in ask(port, "SENTINEL", "MASTERS")] == ["mymaster", "jobs"]

@@ -216,7 +216,7 @@ async fn accept(listener: Listener, mut port: Port) {
                 end_revoked(&port.server, &port.node);
                 continue;
             }
-            () = demotion.close_after_failure(&port.node), if is_demotable => {
+            () = demotion.close_after_failure(&port.node, &port.server.sentinel, port.view), if is_demotable => {
                 port.stopping = demotion.signal();
                 continue;
             }

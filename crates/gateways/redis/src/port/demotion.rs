@@ -1,4 +1,4 @@
-//! Closes the connections of a node that has stopped serving, as a Sentinel does to a demoted master.
+//! Closes the connections of a node that has stopped serving or being the master, as a Sentinel does to a demoted master.
 //!
 //! Most Sentinel clients ask for the master only when they connect. So they would stay with a node that is cut off.
 
@@ -8,6 +8,9 @@ use slipring_node::Node;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
+use crate::server::sentinel::{Knowledge, Sentinel};
+use crate::session::View;
+
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Other nodes may notice the failure later, and send clients back. So connections close several times. Afterwards they stay open,
 /// for operators and for buckets that need no majority.
@@ -15,6 +18,8 @@ const ROUNDS: u32 = 5;
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// A new member counts as unreachable until it has started and connected. In a small cluster, that looks like a lost majority.
 const JOIN_GRACE: Duration = Duration::from_secs(10);
+/// A former master waits until the other Sentinels name its successor too.
+const HANDOVER: Duration = Duration::from_secs(1);
 
 /// Owns the stop signal of a port's connections. Dropping it closes them too.
 pub(super) struct Demotion {
@@ -24,6 +29,8 @@ pub(super) struct Demotion {
     served_at: Instant,
     /// The number of members at `served_at`.
     members: usize,
+    /// When the node last reported the role of the master, if the connections of that time are still open.
+    was_master_at: Option<Instant>,
 }
 
 impl Demotion {
@@ -35,6 +42,7 @@ impl Demotion {
             rounds_left: 0,
             served_at: now,
             members: 0,
+            was_master_at: None,
         }
     }
 
@@ -43,8 +51,8 @@ impl Demotion {
         self.closing.subscribe()
     }
 
-    /// Waits until the node has failed, and closes the open connections. Dropping the future loses nothing.
-    pub(super) async fn close_after_failure(&mut self, node: &Node) {
+    /// Waits until the node has failed or has lost the role of the master, and closes the open connections. Dropping the future loses nothing.
+    pub(super) async fn close_after_failure(&mut self, node: &Node, sentinel: &Sentinel, view: View) {
         loop {
             sleep_until(self.next_check).await;
             self.next_check = Instant::now() + CHECK_INTERVAL;
@@ -54,6 +62,15 @@ impl Demotion {
                 self.rounds_left = ROUNDS;
                 self.served_at = Instant::now();
                 self.members = members;
+                if view == View::Plain
+                    && sentinel.settings().reports_roles
+                    && self.has_handed_over(node, sentinel)
+                {
+                    tracing::info!("this node is no longer the master, so it closes Redis connections");
+                    return self.close();
+                }
+            } else if view == View::Sentinel && Knowledge::of(node) == Knowledge::Inferred {
+                // This Sentinel still names the master, and its subscribers must not miss the switch.
             } else if self.rounds_left > 0 && !self.awaits_new_member(node) {
                 break;
             }
@@ -63,6 +80,18 @@ impl Demotion {
         );
         self.rounds_left -= 1;
         self.next_check = Instant::now() + ROUND_INTERVAL;
+        self.close();
+    }
+
+    fn has_handed_over(&mut self, node: &Node, sentinel: &Sentinel) -> bool {
+        if sentinel.selected_master() == Some(node.id()) {
+            self.was_master_at = Some(Instant::now());
+        }
+        self.was_master_at.is_some_and(|moment| moment.elapsed() > HANDOVER)
+    }
+
+    fn close(&mut self) {
+        self.was_master_at = None;
         std::mem::replace(&mut self.closing, watch::Sender::new(false)).send_replace(true);
     }
 

@@ -88,10 +88,15 @@ def test_redis_conf_with_only_a_socket(tmp_path, path):
             process.kill()
 
 
-def test_redis_conf_whose_folder_is_missing_still_serves_its_port(tmp_path, path):
-    (tmp_path / "redis.conf").write_text(f"dir {path.parent}\nunixsocket missing/redis.sock")
-    node = Node(tmp_path, 0, extra=("--config", tmp_path / "redis.conf")).start()
-    node.kill()
+@pytest.mark.parametrize("name", ["missing/redis.sock", "taken.sock"])
+def test_redis_conf_whose_socket_is_impossible_still_serves_its_port(tmp_path, path, name):
+    (tmp_path / "redis.conf").write_text(f"dir {path.parent}\nunixsocket {name}")
+    with socket.socket(socket.AF_UNIX) as other:
+        other.bind(str(path.parent / "taken.sock"))
+        other.listen()
+        node = Node(tmp_path, 0, extra=("--config", tmp_path / "redis.conf")).start()
+        node.kill()
+    assert (path.parent / "taken.sock").is_socket()
     assert "must use the port" in node.log.read_text()
 
 

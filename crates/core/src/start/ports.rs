@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use slipring_local::socket_file::{SocketFile, is_folder_unusable};
+use slipring_local::socket_file::SocketFile;
 use slipring_node::{SettingError, TransportFactory};
 use slipring_transport::{StreamTransport, TlsTransport, tcp};
 use tokio::net::{TcpListener, UdpSocket, UnixListener};
@@ -97,8 +97,8 @@ fn listen_on_socket(settings: &Settings) -> anyhow::Result<Option<(SocketFile, U
     let path = &settings.unix_socket;
     match SocketFile::listen(path, settings.unix_socket_mode, &settings.unix_socket_group) {
         Ok((file, listener)) => Ok(Some((file, UnixListener::from_std(listener)?))),
-        // Release 0.1.3 started with such a file, whose folder often exists only while the service of Redis runs.
-        Err(error) if is_folder_unusable(&error) && settings.redis_conf.may_lack_socket(path) => {
+        // Release 0.1.3 started with such a file, although Redis may still have the socket, or has removed its folder.
+        Err(error) if settings.redis_conf.may_lack_socket(path) => {
             tracing::warn!("{error:#}; Redis clients must use the port");
             Ok(None)
         }

@@ -161,14 +161,6 @@ fn group_id(group: &str) -> anyhow::Result<Option<u32>> {
         .with_context(|| format!("/etc/group has no group {group}; correct the name, or give its number"))
 }
 
-/// Whether an error of [`SocketFile::listen`] means that this user cannot create files in the folder.
-#[must_use]
-pub fn is_folder_unusable(error: &anyhow::Error) -> bool {
-    use io::ErrorKind::{NotFound, PermissionDenied, ReadOnlyFilesystem};
-    let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);
-    matches!(kind, Some(NotFound | PermissionDenied | ReadOnlyFilesystem))
-}
-
 impl Default for Mode {
     fn default() -> Self {
         Self(0o700)

@@ -2,6 +2,8 @@
 //!
 //! It has three lines: the summary as JSON, the content as JSON or encrypted in base64, and the SHA-256 of both.
 
+mod saved_policy;
+
 use std::collections::BTreeMap;
 
 use base64::Engine;
@@ -98,6 +100,7 @@ pub(crate) struct SavedBucket {
     /// Its id. [`Content::database_of`] gives the number for Redis clients.
     pub(crate) number: u32,
     pub(crate) name: BucketName,
+    #[serde(flatten, with = "saved_policy")]
     pub(crate) policy: BucketPolicy,
     /// One for a quorum bucket, one for each shard of a strong bucket, and none for a cache.
     pub(crate) parts: Vec<Part>,

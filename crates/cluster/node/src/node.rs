@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use slipring_accounts::{Right, check};
 use slipring_layout_group::{GroupStatus, PROPOSAL_PATIENCE};
+use slipring_model::bucket::ReadMode;
 use slipring_model::{
     BucketId, BucketPolicy, ClusterId, Error, ErrorKind, NodeId, Position, Space, limits, record_name,
 };
@@ -27,6 +28,9 @@ use crate::internals::Internals;
 use crate::plan::{self, Proposal};
 use crate::running::Running;
 use crate::status::Status;
+
+/// After the deletion of a bucket, this time lets its replicas learn of it, and the last lease of their leader run out.
+const LEASE_END: Duration = Duration::from_millis(500);
 
 /// The end of an objection to a change.
 const ADVICE: &str = "nothing was changed. Preview it with `slipring layout plan`, or override with --force";
@@ -204,6 +208,13 @@ impl Node {
                 }
             }
             let routing = &self.running.local.routing;
+            let has_leases = |bucket| {
+                self.layout()
+                    .buckets()
+                    .get(&bucket)
+                    .is_some_and(|entry| entry.policy.reads() == ReadMode::Lease)
+            };
+            let ends_leases = deleted.is_some_and(has_leases);
             let is_swap = matches!(edit, Edit::Labels(LabelChange::Swap(_)) | Edit::Fence(_));
             let applied =
                 history::propose(routing, self.running.repair.global(), edit, self.wall_ms()).await?;
@@ -215,6 +226,10 @@ impl Node {
                     "the change is made, but this node does not work with it yet: {advice} see `slipring status`"
                 );
                 return Err(Error::new(ErrorKind::OutcomeUnknown, message));
+            }
+            // A leader that is cut off answers from the deleted bucket until its lease ends, and the name may be used again.
+            if ends_leases {
+                tokio::time::sleep(LEASE_END).await;
             }
             Ok(applied)
         })

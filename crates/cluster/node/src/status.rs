@@ -187,6 +187,15 @@ impl VersionedStatus {
         let mut json = serde_json::to_value(&self.status).expect("a status is plain data");
         let wholeness = json.get_mut("wholeness").expect("a status has its wholeness");
         *wholeness = serde_json::to_value(&self.advice).expect("advice is plain data");
+        // The command line of release 0.1.3 refuses a policy with a field that it does not know.
+        for bucket in json.get_mut("buckets").and_then(Value::as_array_mut).into_iter().flatten() {
+            if let Some(fields) = bucket.as_object_mut()
+                && let Some(reads) =
+                    fields.get_mut("policy").and_then(|policy| policy.as_object_mut()?.remove("reads"))
+            {
+                fields.insert("reads".to_owned(), reads);
+            }
+        }
         let set_version = |object: &mut Value, node: NodeId| {
             let fields = object.as_object_mut().expect("a struct becomes an object");
             fields.insert("version".to_owned(), self.versions.get(&node).cloned().into());

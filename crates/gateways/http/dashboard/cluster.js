@@ -15,8 +15,9 @@ import { ApiError, get, refusal } from "./api.js";
  *   replicas: { node: string, is_voter: boolean, is_whole: boolean, lag: number }[] }} Shard
  * @typedef {{ service: string, replicas: number | string, read_acks: number | null, write_acks: number | null, engine: string,
  *   durability: string, on_conflict: string, ttl_ms: number | null, scope?: string, on_full?: string,
- *   quorum?: string, reads?: string }} Policy
- * @typedef {{ number: number, name: string, copies: number, wanted_copies: number, policy: Policy, shards?: Shard[] }} Bucket
+ *   quorum?: string }} Policy
+ * @typedef {{ number: number, name: string, copies: number, wanted_copies: number, policy: Policy, shards?: Shard[],
+ *   reads?: string }} Bucket
  * @typedef {{ reason: string, remedy: string | null }} Wait
  * @typedef {{ bytes_left: number | null, bytes_per_second: number | null, seconds_left: number | null }} MoveProgress
  * @typedef {{ cluster: string, node: string, epoch: number, partitions: number, nodes: Member[], buckets: Bucket[],

@@ -47,7 +47,7 @@ impl SocketFile {
     /// Creates a socket that does not block. `group` is a name or a number, or empty for the group of a new file.
     ///
     /// # Errors
-    /// The path is taken, or its folder cannot be used. In the second case, the cause is an [`io::Error`].
+    /// The path is taken, or its folder cannot be used.
     pub fn listen(path: &Path, mode: Mode, group: &str) -> anyhow::Result<(Self, UnixListener)> {
         Self::create(path, mode, group).with_context(|| format!("cannot listen on {}", path.display()))
     }

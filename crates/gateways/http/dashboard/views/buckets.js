@@ -56,12 +56,12 @@ addView({
 });
 
 /** @param {Bucket} bucket */
-function kind({ policy, shards }) {
+function kind({ policy, shards, reads }) {
   const quorum = policy.quorum === "sloppy" ? "sloppy quorum" : "quorum";
   const base = shards ? `strong, ${counted(shards.length, "shard")}` : policy.on_full === "evict" ? "cache" : quorum;
   return [
     base,
-    policy.reads === "lease" && "leases",
+    reads === "lease" && "leases",
     policy.scope === "global" && "global",
     policy.service !== "kv" && policy.service,
   ]

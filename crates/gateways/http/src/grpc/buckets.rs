@@ -197,6 +197,7 @@ fn policy_of(preset: BucketPolicy, request: v1::BucketPolicy) -> Result<BucketPo
     let ttl_ms = positive("ttl_ms", request.ttl_ms, base.ttl_ms())?;
     let max_bytes = positive("max_bytes", request.max_bytes, base.max_bytes())?;
     let is_sloppy = request.sloppy_quorum.unwrap_or(base.is_sloppy());
+    let has_leases = request.lease_reads.unwrap_or(base.reads() == ReadMode::Lease);
     let spec = base
         .with_service(&request.service.unwrap_or(preset.service))
         .with_replicas(replicas)
@@ -204,7 +205,7 @@ fn policy_of(preset: BucketPolicy, request: v1::BucketPolicy) -> Result<BucketPo
         .with_resolution(resolution)
         .with_scope(scope)
         .with_quorum_mode(if is_sloppy { QuorumMode::Sloppy } else { QuorumMode::Strict })
-        .with_reads(if request.lease_reads == Some(true) { ReadMode::Lease } else { ReadMode::Quorum })
+        .with_reads(if has_leases { ReadMode::Lease } else { ReadMode::Quorum })
         .with_engine(engine)
         .with_durability(durability)
         .with_ttl_ms(ttl_ms)

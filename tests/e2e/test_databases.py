@@ -21,7 +21,7 @@ PROFILE = ("--profile", "redis")
 
 @pytest.fixture(scope="module")
 def cluster():
-    with running(2, *PROFILE) as cluster:
+    with running(2, *PROFILE, "--share-functions") as cluster:
         strong.wait_until_whole(cluster)
         yield cluster
 
@@ -381,8 +381,15 @@ def test_function_runs_in_every_database_and_after_a_swap(connect):
     assert error_of(other.ask("FCALL", "everywhere", 0)) == "ERR Function not found"
 
 
-def test_own_function_comes_first_and_no_function_passes_permissions(dial):
+def test_functions_stay_in_their_database_by_default(dial):
     with running(1, *PROFILE) as cluster:
+        first, second = (dial(cluster.nodes[0].redis_port, number) for number in range(2))
+        assert first.ask("FUNCTION", "LOAD", library("shop", 0)) == b"shop"
+        assert error_of(second.ask("FCALL", "shop", 0)) == "ERR Function not found"
+
+
+def test_own_function_comes_first_and_no_function_passes_permissions(dial):
+    with running(1, *PROFILE, "--share-functions") as cluster:
         node = cluster.nodes[0]
         first, second, third = (dial(node.redis_port, number) for number in range(3))
         assert first.ask("FUNCTION", "LOAD", library("shop", 0)) == b"shop"
@@ -402,6 +409,7 @@ def test_own_function_comes_first_and_no_function_passes_permissions(dial):
         tenant = dial(node.redis_port, 1)
         assert tenant.ask("AUTH", "owner", token["token"]) == OK
         assert is_missing(tenant, "shop")
+        assert error_of(tenant.ask("SCRIPT", "SHOW", first.ask("SCRIPT", "LOAD", "return 1"))).startswith("NOPERM")
         assert tenant.ask("FUNCTION", "LOAD", library("planted", 1)) == b"planted"
         assert is_missing(first, "planted") and second.ask("FCALL", "planted", 0) == 1
         assert first.ask("ACL", "SETUSER", "tenant", "on", "nopass", "~*", "+@all", f"bucket={name}") == OK

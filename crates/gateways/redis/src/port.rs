@@ -6,6 +6,7 @@ use std::io::Write;
 use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -87,6 +88,13 @@ impl Port {
         self
     }
 
+    /// Lets `FCALL` take a function that the selected database lacks from another reserved database.
+    #[must_use]
+    pub fn with_shared_functions(self, are_shared: bool) -> Self {
+        self.server.shares_functions.store(are_shared, Ordering::Relaxed);
+        self
+    }
+
     /// Allows client-side caching on this port. `changes` must report every change of the node's records.
     #[must_use]
     pub fn with_changes(self, changes: Changes) -> Self {
@@ -100,6 +108,7 @@ impl Port {
         let mut server = Server::new(of, self.server.catalogue, Some(changes));
         server.sentinel = Arc::clone(&self.server.sentinel);
         server.redelivered_keys = Arc::clone(&self.server.redelivered_keys);
+        server.shares_functions = Arc::clone(&self.server.shares_functions);
         Self::of_server(self.node, Arc::new(server), self.view, self.stopping)
     }
 

@@ -18,7 +18,7 @@ pub(crate) mod stats;
 pub(crate) mod tracking;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -61,6 +61,8 @@ pub(crate) struct Server {
     pub(crate) sentinel: Arc<Sentinel>,
     /// The patterns of the lists whose pops are redelivered. Empty for all lists.
     pub(crate) redelivered_keys: Arc<Mutex<Vec<Pattern>>>,
+    /// Whether the reserved databases call each other's functions.
+    pub(crate) shares_functions: Arc<AtomicBool>,
     pub(crate) tracking: Arc<Tracking>,
     /// Whether `tracking` receives changes of records.
     pub(crate) has_changes: bool,
@@ -151,6 +153,7 @@ impl Server {
             scripts: Scripts::new(limits.memory_bytes),
             sentinel: Arc::default(),
             redelivered_keys: Arc::default(),
+            shares_functions: Arc::default(),
             finished_batches: AtomicU64::new(0),
             has_changes: changes.is_some(),
             tracking: changes.unwrap_or_default().0,

@@ -1,9 +1,12 @@
 //! Decides where `FCALL` looks for a function that the selected database lacks.
 //!
-//! In Redis a library belongs to the server, and here to a bucket. The reserved databases stand for one Redis server, so they use each
-//! other's libraries. Other buckets belong to separate applications, and share nothing.
+//! In Redis a library belongs to the server, and here to a bucket. The reserved databases stand for one Redis server, so on request they
+//! use each other's libraries. Other buckets belong to separate applications, and share nothing.
 //!
-//! Invariant: nobody gets code to run in a bucket by loading it into another, unless they may also load it into the first.
+//! Invariant: no present user or token gets code to run in a bucket by loading it into another, unless they may also load it into
+//! the first. A library does not record its author, so sharing is off by default.
+
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use slipring_model::BucketId;
@@ -16,7 +19,9 @@ use crate::session::Session;
 pub(super) fn sources(session: &Session, name: &Bytes) -> Vec<BucketId> {
     let layout = session.node.layout();
     let databases = layout.databases();
-    if session.database.number() >= databases.count() {
+    if !session.server.shares_functions.load(Ordering::Relaxed)
+        || session.database.number() >= databases.count()
+    {
         return Vec::new();
     }
     let call = [name.clone(), Bytes::new(), Bytes::from_static(b"0")];

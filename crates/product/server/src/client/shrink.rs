@@ -8,6 +8,7 @@ use anyhow::{bail, ensure};
 use serde_json::json;
 use slipring_client::grammar::SECONDS;
 use slipring_client::output::{note, say};
+use slipring_http_client::NoResponse;
 use slipring_model::copies::ON_ALL_NODES;
 use slipring_node::Status;
 use slipring_ring::{Addresses, NodeState};
@@ -29,7 +30,7 @@ pub(crate) struct Shrink {
     /// The number of nodes that stay. They are numbered from 0.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     to: u32,
-    /// In a pod of Kubernetes: do nothing if its namespace has no such POD.SERVICE.
+    /// In a pod of Kubernetes: succeed if no node can be reached, and its namespace has no such POD.SERVICE.
     #[arg(long, value_name = "NAME")]
     unless_gone: Option<String>,
     /// The time limit, in seconds or with units. The nodes continue to leave after it.
@@ -66,20 +67,28 @@ impl Pattern {
 
 impl Shrink {
     pub(crate) fn run(&self, client: &Client) -> anyhow::Result<()> {
-        if !self.unless_gone.as_deref().is_some_and(pod_names::is_gone) {
-            self.remove_surplus(client)?;
-        }
+        // A pod that is pending has no name either, and its node is a member. So the cluster decides if it can.
+        let is_gone = || self.unless_gone.as_deref().is_some_and(pod_names::is_gone);
+        let outcome = match status(client) {
+            Err(error) if error.is::<NoResponse>() && is_gone() => {
+                "no node can be reached and the pod is gone, so no node was removed; see `slipring status` later"
+                    .to_owned()
+            }
+            cluster => {
+                self.remove_surplus(client, cluster?)?;
+                format!("no node with the number {} or above is left", self.to)
+            }
+        };
         match client.is_json {
             true => say!("{}", json!({ "ok": true })),
-            false => say!("no node with the number {} or above is left", self.to),
+            false => say!("{outcome}"),
         }
         Ok(())
     }
 
-    fn remove_surplus(&self, client: &Client) -> anyhow::Result<()> {
+    fn remove_surplus(&self, client: &Client, mut cluster: Status) -> anyhow::Result<()> {
         let began = Instant::now();
         let mut told = began;
-        let mut cluster = status(client)?;
         self.begin(client, &cluster)?;
         loop {
             let left = cluster.nodes.iter().filter(|node| self.is_surplus(&node.addresses)).count();

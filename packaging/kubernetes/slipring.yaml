@@ -168,7 +168,7 @@ spec:
               app.kubernetes.io/instance: slipring
       containers:
         - name: slipring
-          image: "slipring:0.1.4"
+          image: "slipring:latest"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false

@@ -40,6 +40,8 @@ CHOSEN = {
     "otlp": "https://a.example",
     "peer_port": 7000,
     "profile": "redis",
+    "redeliver_keys": ["a:*", "b:*"],
+    "redeliver_pops": True,
     "redis_cluster_port": 6001,
     "redis_port": 6000,
     "region": "eu-west",
@@ -53,6 +55,8 @@ CHOSEN = {
     "tls_key": "/files/tls.key",
     "token_file": "/files/token",
     "trace_share": 0.000_000_1,
+    "unix_socket": "/tmp/redis.sock",
+    "unix_socket_group": "0",
     "zone": "1",
 }
 
@@ -156,12 +160,52 @@ def test_values_of_the_released_chart_are_enough(tmp_path):
         assert now["StatefulSet"]["spec"][field] == before["StatefulSet"]["spec"][field], "it cannot be changed"
 
 
-def test_default_image_has_the_version_of_the_chart():
+def test_image_of_a_checkout_has_the_tag_of_docker_build():
+    """`test_workflows.py` checks the image of the published chart."""
+
     def image(**values):
         return pod_of(objects_of({"image": values}))["containers"][0]["image"]
 
-    assert image() == "slipring:" + yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"]
+    assert image() == "slipring:latest"
     assert image(repository="own") == "own:latest"
+
+
+def stop_hook(values, chart=CHART):
+    return pod_of(objects_of(values, chart))["containers"][0]["lifecycle"]["preStop"]["exec"]["command"]
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        {"image": {"tag": "0.1.3"}},
+        {"image": {"tag": "v0.1.3-own"}, "tls": {"secret": "own"}, "settings": {"tls_client_ca": "/ca.crt"}},
+        {"image": {"tag": 20_260_101}},
+        {"image": {"repository": "own"}},
+        {"image": {"version": "0.1.3"}},
+    ],
+)
+def test_image_that_may_be_older_keeps_the_released_stop_hook(tmp_path, values):
+    assert stop_hook(values) == stop_hook(values, released_chart(tmp_path))
+
+
+@pytest.mark.parametrize("image", [{}, {"tag": "0.1.4-rc1"}, {"tag": "v0.1.10"}, {"tag": "own", "version": "0.1.4"}])
+def test_image_that_is_new_enough_reserves_its_stop(image):
+    assert "--reserve" in stop_hook({"image": image})
+
+
+def test_jobs_remove_nodes_only_on_request(tmp_path):
+    """`helm template` has no cluster to ask, so this copy of the chart states that five nodes run."""
+    chart = shutil.copytree(CHART, tmp_path / "chart")
+    names = chart / "templates" / "_names.tpl"
+    scale = '{"isKnown": true, "pods": 5, "members": 5}'
+    names.write_text(names.read_text().replace("{{ toJson $scale }}", scale))
+
+    def jobs(**values):
+        objects = yaml.safe_load_all(render(values, chart=chart).stdout)
+        return {one["metadata"]["name"] for one in objects if one and one["kind"] == "Job"}
+
+    assert jobs() == jobs(stopped=True) == set()
+    assert jobs(removeNodes=True) == {"slipring-shrink", "slipring-rollback"}
 
 
 def test_schedule_to_s3_gets_its_secrets_and_its_account():
@@ -184,6 +228,8 @@ def test_schedule_to_s3_gets_its_secrets_and_its_account():
         ({"backup": {"target": "/backups-2", "claim": "a"}}, "set backup.claim"),
         ({"recover": {"lost": ["slipring-1"]}}, "add --set recover.pod=,recover.lost="),
         ({"recover": {"lost": ["slipring-1"]}, "stopped": True}, "needs recover.pod"),
+        ({"removeNodes": True, "image": {"tag": "own"}}, "name its release in image.version"),
+        ({"image": {"version": "new"}}, "such as 0.1.4"),
     ],
 )
 def test_unsafe_values_are_refused_with_the_next_step(values, step):

@@ -1,7 +1,10 @@
 # docs/operate/kubernetes.md has recipes for these values.
 
-# The number of nodes. If you lower it, a job first moves their data away, and fails if too few would stay for all copies.
+# The number of nodes. Before you lower it, set removeNodes, or run `slipring remove` for the last nodes.
 replicas: 3
+
+# Before Helm removes pods, a job moves their data away, and fails if too few would stay for all copies. It needs a login.
+removeNodes: false
 
 # Stop all nodes at once. Their volumes stay.
 stopped: false
@@ -9,9 +12,12 @@ stopped: false
 image:
   # Empty: the image that was published with the chart. In a checkout, that is `slipring`, without a registry.
   repository: ""
-  # Empty: the version of the chart, or `latest` if you set the repository.
+  # Empty: the version of the chart for the published image, and `latest` for any other.
   # Write a tag such as "1.10" in quotes, or YAML reads it as the number 1.1.
   tag: ""
+  # The release of Slipring in the image, such as 0.1.4, if the tag does not begin with it. The default image counts as the
+  # chart's release. An older or unknown release gets a stop hook that waits for all copies, but reserves no stop.
+  version: ""
   pullPolicy: IfNotPresent
   # Names of secrets, each as `name: NAME`.
   pullSecrets: []

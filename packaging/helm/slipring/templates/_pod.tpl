@@ -1,11 +1,24 @@
 {{- /* The parts that the pods of nodes and of jobs share. */ -}}
 
-{{- /* The image. Charts up to 0.1.3 added `latest` to a repository without a tag, so that stays. */ -}}
+{{- /* The image. Only the published one is known to have the chart's version as a tag; `docker build -t` gives others `latest`. */ -}}
 {{- define "slipring.image" -}}
 {{- $image := .Values.image -}}
 {{- $tag := kindIs "invalid" $image.tag | ternary "" (include "slipring.text" $image.tag) -}}
-{{- $tag = $tag | default (empty $image.repository | ternary .Chart.AppVersion "latest") -}}
+{{- $isPublished := and (empty $image.repository) (contains "/" .Chart.Annotations.image) -}}
+{{- $tag = $tag | default ($isPublished | ternary .Chart.AppVersion "latest") -}}
 {{ $image.repository | default .Chart.Annotations.image }}:{{ $tag }}
+{{- end }}
+
+{{- /*
+"true" if the image is known to be of 0.1.4 or later. It has no shell that could try one command and then another, so the chart
+must choose. The commands of 0.1.3 work in every image.
+*/ -}}
+{{- define "slipring.hasHookCommands" -}}
+{{- $image := .Values.image -}}
+{{- $named := $image.version | default $image.tag | default (empty $image.repository | ternary .Chart.AppVersion "") -}}
+{{- $version := toString $named | trimPrefix "v" | regexFind `^(0|[1-9]\d*)(\.(0|[1-9]\d*)){2}` -}}
+{{- if and $image.version (not $version) }}{{ fail "image.version must be the release of Slipring in the image, such as 0.1.4" }}{{ end -}}
+{{- if semverCompare ">=0.1.4" ($version | default "0.0.0") }}true{{ end -}}
 {{- end }}
 
 {{- define "slipring.pod" -}}

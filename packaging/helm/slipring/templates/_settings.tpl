@@ -20,7 +20,7 @@
     {{- if or (kindIs "map" .) (kindIs "slice" .) }}{{ fail (printf "settings.%s must be a value or a list of values" $name) }}{{ end -}}
     {{- if not (kindIs "invalid" .) }}{{ $texts = append $texts (include "slipring.text" .) }}{{ end -}}
   {{- end -}}
-  {{- if and (gt (len $texts) 1) (not (has $name (list "join" "announce" "http_host" "http_origin" "s3_domain" "limits"))) -}}
+  {{- if and (gt (len $texts) 1) (not (has $name (list "join" "announce" "http_host" "http_origin" "s3_domain" "limits" "redeliver_keys"))) -}}
     {{- fail (printf "settings.%s must be one value" $name) -}}
   {{- end -}}
   {{- with compact $texts }}{{ $_ := set $given $name . }}{{ end -}}
@@ -77,7 +77,7 @@ A job adds `isClient` to the scope if it uses the service, or `pod` if it acts f
 {{- range list "" ".svc" ".svc.cluster.local" }}{{ $hosts = append $hosts (printf "%s.$(POD_NAMESPACE)%s" $release .) }}{{ end -}}
 {{- $_ := set $given "http_host" (concat $hosts ($given.http_host | default list)) -}}
 {{- $_ := set $given "join" (prepend ($given.join | default list) (include "slipring.join" .)) -}}
-{{- range $name, $texts := omit $given "limits" "token_file" -}}
+{{- range $name, $texts := omit $given "limits" "redeliver_keys" "token_file" -}}
   {{- $_ := set $all $name (join (has $name (list "http_host" "http_origin" "s3_domain") | ternary "," " ") $texts) -}}
 {{- end -}}
 {{- if (.Values.backup | default dict).keySecret }}{{ $_ := merge $all (dict "backup_key_file" "/run/secrets/backup/key") }}{{ end -}}
@@ -125,7 +125,7 @@ A job adds `isClient` to the scope if it uses the service, or `pod` if it acts f
 {{- end }}
 {{- end }}
 
-{{- /* The arguments of a container. A variable can name only one file with limits. */ -}}
+{{- /* The arguments of a container. A variable can name only one file with limits, and one pattern of keys. */ -}}
 {{- define "slipring.arguments" -}}
 {{- $given := include "slipring.given" . | fromJson -}}
 {{- $arguments := list "start" -}}
@@ -133,6 +133,7 @@ A job adds `isClient` to the scope if it uses the service, or `pod` if it acts f
   {{- $arguments = concat $arguments (list "--token-file") ($given.token_file | default (list "/run/secrets/slipring/token")) -}}
 {{- end -}}
 {{- range $given.limits }}{{ $arguments = concat $arguments (list "--limits" .) }}{{ end -}}
+{{- range $given.redeliver_keys }}{{ $arguments = concat $arguments (list "--redeliver-keys" .) }}{{ end -}}
 {{ toJson $arguments }}
 {{- end }}
 

@@ -1,4 +1,11 @@
-{{- /* Nodes leave the cluster before their pods go. If the cluster refuses, the hook fails, and Helm changes nothing. */ -}}
+{{- /*
+Nodes leave the cluster before their pods go. If the cluster refuses, the hook fails, and Helm changes nothing.
+The jobs must log in, which not every installation allows, so the operator asks for them.
+*/ -}}
+{{- if eq (toString .Values.removeNodes) "true" -}}
+{{- if not (include "slipring.hasHookCommands" .) -}}
+  {{- fail "removeNodes needs an image of 0.1.4 or later; if yours is one, name its release in image.version" -}}
+{{- end -}}
 {{- $replicas := int .Values.replicas -}}
 {{- $scale := include "slipring.scale" . | fromJson -}}
 {{- $isShrinking := and (gt $replicas 0) (gt (int $scale.members) $replicas) -}}
@@ -13,11 +20,12 @@
 {{ include "slipring.job" (dict "root" . "name" "shrink" "hooks" "pre-upgrade" "arguments" $arguments) }}
 {{- end }}
 {{- /*
-A rollback to this revision may lower the number of pods too, and renders nothing anew. If no further pod exists then, the job
-asks no node, so that a broken cluster can be rolled back.
+A rollback to this revision may lower the number of pods too, and renders nothing anew. If no node answers then, and no
+further pod exists, the job passes, so that a broken cluster can be rolled back.
 */ -}}
 {{- if and $scale.isKnown (gt $replicas 0) (not .Values.stopped) }}
 {{- $next := printf "%s-%d.%s-peers" .Release.Name $replicas .Release.Name }}
 ---
 {{ include "slipring.job" (dict "root" . "name" "rollback" "hooks" "pre-rollback" "arguments" (concat $arguments (list "--unless-gone" $next))) }}
+{{- end }}
 {{- end }}

@@ -16,7 +16,7 @@ import yaml
 
 from conftest import BINARY, COMMAND_TIMEOUT, PATIENCE, ROOT, SOONER, free_port, keep_logs, slipring, wait_until
 from machines import needs_root, run
-from packagers import PACKAGING, compose, render, tool
+from packagers import PACKAGING, compose, program, render, tool
 
 pytestmark = pytest.mark.feature_22
 PASSWORD = secrets.token_hex()
@@ -315,21 +315,37 @@ def test_docker_run_of_the_install_page_gives_a_node_with_a_password(tmp_path):
 
 
 @needs_root
+def test_shrink_asks_the_cluster_although_the_pod_has_no_name(tmp_path):
+    """The name server denies every name, as it does that of a pending pod."""
+    commands = f"""
+    printf 'nameserver 127.0.0.1\\nsearch blue.svc.cluster.local\\n' > resolv.conf
+    mount --bind resolv.conf /etc/resolv.conf
+    {program("dnsmasq")} --no-daemon --conf-file= --no-resolv --no-hosts --local=/#/ >&2 &
+    export SLIPRING_DATA=$PWD/data
+    slipring start --name db-1 >&2 &
+    slipring health --within 2m
+    slipring shrink 'db-*' --to 1 --unless-gone db-1.db-peers 2>&1 || echo refused
+    """
+    shown = run(tmp_path, commands, count=1)
+    assert "keep more nodes" in shown and shown.endswith("refused\n"), shown
+
+
+@needs_root
 def test_systemd_service_can_write_backups_to_the_folder_of_the_manual(tmp_path):
     """`ProtectSystem=strict` leaves only the state and `ReadWritePaths` writable."""
     paths = " ".join(re.findall(r"^ReadWritePaths=(.*)", (PACKAGING / "systemd" / "slipring.service").read_text(), re.M))
-    writable = [path for path in paths.replace("-/", "/").split() if path == "/mnt"]
+    writable = [path for path in paths.replace("-/", "/").split() if path == "/var/backups/slipring"]
     program = f"{confined('/run/data', *writable)} env -i SLIPRING_DATA=/run/data /run/slipring"
     commands = f"""
     cp $(command -v slipring) /run/slipring
-    install -d -o 65532 /run/data /run/mnt/backups
-    mount --bind /run/mnt /mnt
-    {"" if writable else "mount -o remount,bind,ro /mnt"}
+    install -d -o 65532 /run/data /run/var/backups/slipring
+    mount --bind /run/var /var
+    {"" if writable else "mount -o remount,bind,ro /var"}
     {program} start >&2 &
     {program} health --within 2m
     {program} put greeting hello
-    {program} backup schedule /mnt/backups --every 1h
+    {program} backup schedule /var/backups/slipring --every 1h
     for _ in $(seq 120); do {program} backup status --check && break; sleep 1; done
-    {program} backup verify /mnt/backups
+    {program} backup verify /var/backups/slipring
     """
     assert "the backups are healthy" in run(tmp_path, commands, count=1)

@@ -99,6 +99,34 @@ def test_systemd_service_is_valid_and_hardened(tmp_path):
     tool("systemd-analyze", "security", "--offline=true", "--threshold=20", unit)
 
 
+def service_setting(name):
+    unit = (PACKAGING / "systemd" / "slipring.service").read_text()
+    return re.findall(rf"^{name}=(.*)", unit, re.MULTILINE)
+
+
+def system_calls(name):
+    """The calls in a group of systemd, or the one call with this name."""
+    if not name.startswith("@"):
+        return {name}
+    lines = tool("systemd-analyze", "syscall-filter", name).stdout.splitlines()[1:]
+    return {call for line in map(str.strip, lines) if line and line[0] != "#" for call in system_calls(line)}
+
+
+def test_systemd_service_can_give_its_socket_to_a_group():
+    allowed = set()
+    for line in service_setting("SystemCallFilter"):
+        calls = {call for name in line.lstrip("~").split() for call in system_calls(name)}
+        allowed = allowed - calls if line.startswith("~") else allowed | calls
+    assert {"lchown", "fchownat"} <= allowed and "setuid" not in allowed
+    assert service_setting("PrivateUsers") == ["no"]
+    assert service_setting("RuntimeDirectory") == ["slipring"]
+
+
+def test_systemd_service_writes_backups_only_to_a_folder_of_its_own():
+    assert service_setting("ReadWritePaths") == ["-/var/backups/slipring"]
+    assert "d /var/backups/slipring 0700 slipring slipring" in (PACKAGING / "systemd" / "tmpfiles.conf").read_text()
+
+
 def test_packages_use_only_settings_that_exist():
     settings = json.loads(slipring("config", "--json").stdout)
     known = {f"SLIPRING_{setting['name'].upper()}" for setting in settings} | OTHERS

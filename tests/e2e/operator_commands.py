@@ -53,7 +53,7 @@ EXEMPT = {
         user enable, user key, user passwd, user revoke, user token"""
     ),
     "It changes where or how copies are stored, and no key, name or number.": tool(
-        "drain, join, key rotate, layout commit, layout revert, remove, replace, restore, start, upgrade finish"
+        "drain, join, key rotate, layout commit, layout revert, remove, replace, restore, shrink, start, upgrade finish"
     ),
     "It changes which node may stop or which alert is shown, and no data.": tool("dismiss, ok-to-stop"),
     "It changes which clusters share the global buckets, and no local bucket.": tool(

@@ -93,7 +93,9 @@ def inject_faults(cluster, history, workers):
     wait_for_writes()
     for number in range(ROUNDS):
         strong.wait_until_whole(cluster)
-        slipring("bucket", "set", BUCKET, "--set", f"reads={'lease' if number % 2 else 'quorum'}", node=cluster.nodes[0])
+        slipring(
+            "bucket", "set", BUCKET, "--set", f"reads={'lease' if number % 2 else 'quorum'}", node=cluster.nodes[0]
+        )
         for name in random.sample(list(FAULTS), len(FAULTS)):
             strong.wait_until_whole(cluster)
             leader = strong.leader(cluster, BUCKET, random.randrange(SHARDS))

@@ -66,7 +66,9 @@ def test_values_are_those_of_the_other_ports(cluster, clients):
         assert is_unchanged(refused(clients[0], QUERY, key=b"hash"), grpc.StatusCode.INVALID_ARGUMENT)
 
 
-@pytest.mark.parametrize("fields", [{"key": b""}, {"key": b"k" * 100_000}, {"ty": 3, "key": b"k"}], ids=["empty", "long", "operation"])
+@pytest.mark.parametrize(
+    "fields", [{"key": b""}, {"key": b"k" * 100_000}, {"ty": 3, "key": b"k"}], ids=["empty", "long", "operation"]
+)
 def test_invalid_query_is_rejected(clients, fields):
     assert is_unchanged(refused(clients[0], QUERY, **fields), grpc.StatusCode.INVALID_ARGUMENT)
 

@@ -63,5 +63,6 @@ def test_writes_resume_after_the_leader_stops(fresh, record_property, reads):
         with client(next(node for node in fresh.nodes if node is not leading), number) as db:
             pause = longest_pause(db, name, getattr(leading, stop))
         record_property(
-            "figure", f"writes pause for {pause * 1000:.0f} ms after {name} of the leader, reads={reads} (goal: {goal_ms})"
+            "figure",
+            f"writes pause for {pause * 1000:.0f} ms after {name} of the leader, reads={reads} (goal: {goal_ms})",
         )

@@ -81,7 +81,9 @@ def test_flag_gives_all_databases_leases_and_a_backup_keeps_them(tmp_path):
         assert reads_of(node, "copy") == "lease"
 
         # The command line of release 0.1.3 refuses a policy with a field that it does not know.
-        status, catalogue = ask(node, "POST", "/v1/backups/steps", b"\0\0", {"Content-Type": "application/octet-stream"})
+        status, catalogue = ask(
+            node, "POST", "/v1/backups/steps", b"\0\0", {"Content-Type": "application/octet-stream"}
+        )
         assert status == 200 and b'"with_leases"' in catalogue and b'"reads"' not in catalogue
         shown = strong.bucket(node, "default")
         assert shown["reads"] == "lease" and "reads" not in shown["policy"]

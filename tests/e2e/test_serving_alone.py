@@ -81,7 +81,9 @@ def test_node_waits_without_the_setting(three):
 def test_removed_node_reports_its_writes(three):
     a, b, c = three.nodes
     c.kill()
-    wait_until("it is given up", lambda: slipring("remove", "--lost", c.peer, "--force", node=a, check=False).returncode == 0)
+    wait_until(
+        "it is given up", lambda: slipring("remove", "--lost", c.peer, "--force", node=a, check=False).returncode == 0
+    )
     wait_until("it is removed", lambda: all(len(three.status(index)["nodes"]) == 2 for index in (0, 1)))
     a.kill()
     b.kill()

@@ -195,7 +195,7 @@ pub(crate) fn check(
             .into_iter()
             .try_for_each(|bucket| spec.check(caller, Some(bucket), command));
     }
-    if matches!(spec.name, "script|flush" | "script|show") {
+    if matches!(spec.name.as_str(), "script|flush" | "script|show") {
         // One cache holds the scripts of all buckets, whichever of them the port shows.
         for (bucket, _) in session.node.layout().visible_buckets() {
             spec.check(caller, Some(*bucket), command)?;

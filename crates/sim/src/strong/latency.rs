@@ -172,7 +172,11 @@ fn writes_resume_within_200_ms_after_the_leader_shuts_down() {
 #[test]
 fn writes_resume_within_2_s_after_the_leader_is_killed() {
     assert_failover_within(ReadMode::Quorum, Harm::Kill, 2_000);
-    assert_failover_within(ReadMode::Lease, Harm::Kill, 2_000);
+}
+
+#[test]
+fn promises_delay_the_election_after_a_kill_by_less_than_a_second() {
+    assert_failover_within(ReadMode::Lease, Harm::Kill, 1_000);
 }
 
 #[test]

@@ -73,7 +73,7 @@ const FUNCTION: &[Row] = &[
         MANAGE,
         (
             "7.0.0",
-            "Stores a library in the selected bucket. With --share-functions, reserved databases call each other's functions.",
+            "Stores a library in the selected bucket. With --share-functions, other databases can call it.",
         ),
     ),
     row(

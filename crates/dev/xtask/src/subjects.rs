@@ -37,7 +37,7 @@ const SUBJECTS: &[(&str, &str)] = &[
     ),
     (
         "strong",
-        "conditional_transactions failover leases splices strong strong_degraded strong_disks strong_operation strong_replay watch watched_keys",
+        "conditional_transactions failover leases splices strong leader_leases strong_degraded strong_disks strong_operation strong_replay watch watched_keys",
     ),
     ("federation", "federate federation global regional_apps names rendezvous"),
     ("storage", "bounds churn draining formats memory_budget room sealed storage"),
@@ -45,12 +45,12 @@ const SUBJECTS: &[(&str, &str)] = &[
     ("security", "browsers forged_gossip join_tokens logins origins reloading tls users"),
     (
         "backups",
-        "backup backup_changes backup_gaps backup_moments backup_s3 backup_schedule backup_credentials drill export import live_import sentinel_import cluster_import",
+        "backup backup_changes backup_gaps backup_moments backup_proxy backup_s3 backup_schedule backup_credentials drill export import live_import sentinel_import cluster_import",
     ),
     ("operator", "operator rewind"),
     (
         "blobs",
-        "blob_disks blob_faults blobs credits key_history log_history s3 s3_browser s3_forms s3_input s3_lifecycle s3_programs s3_web",
+        "blob_disks blob_faults blobs credits key_history log_history s3 s3_browser s3_forms s3_input s3_dialects s3_lifecycle s3_programs s3_web",
     ),
     (
         "monitoring",

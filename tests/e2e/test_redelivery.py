@@ -92,12 +92,12 @@ def test_job_returns_if_its_worker_could_not_record_it(cluster):
 def pop_until_closed(node, received):
     with closing(Wire(node.redis_port)) as wire, contextlib.suppress(OSError):
         while True:
-            received.append(int(wire.ask("BRPOP", "busy", 0)[1]))
+            received.append(int(wire.ask("BRPOP", "busy-jobs", 0)[1]))
 
 
 def test_busy_queue_loses_no_job_with_its_node(cluster, record_property):
     jobs, received = range(4000), []
-    strong.client(cluster.nodes[0], 0).lpush("busy", *jobs)
+    strong.client(cluster.nodes[0], 0).lpush("busy-jobs", *jobs)
     for node in cluster.nodes:
         with ThreadPoolExecutor(8) as pool:
             for _ in range(8):
@@ -108,11 +108,11 @@ def test_busy_queue_loses_no_job_with_its_node(cluster, record_property):
         node.start()
         wait_until_led(cluster)
     client = strong.client(cluster.nodes[0], 0)
-    received += map(int, client.rpop("busy", len(jobs)))
+    received += map(int, client.rpop("busy-jobs", len(jobs)))
     swallowed = len(set(jobs) - set(received))
 
     def is_drained():
-        if popped := client.brpop("busy", 1):
+        if popped := client.brpop("busy-jobs", 1):
             received.append(int(popped[1]))
         return not client.keys()
 

@@ -16,7 +16,7 @@ use slipring_raft::{EntryId, Envelope, Sleep};
 use crate::job::{Answers, Job, PeerJob};
 use crate::message::{Body, Doubt, Sum};
 
-/// A round may begin so long after one that is still under way. Where a round trip is shorter, more reads share each round.
+/// A round or an entry may begin so long after one that is still under way. Where a round trip is shorter, more jobs share each.
 pub(crate) const ROUND_SPACING: Duration = Duration::from_millis(1);
 /// The most rounds that are under way for reads, and for writes that have changed nothing.
 const ROUNDS_MAX: usize = 32;
@@ -54,8 +54,9 @@ pub(crate) struct Sent {
 pub(crate) enum Proof {
     /// This entry is applied.
     Entry(EntryId),
-    /// They have changed nothing, and this round of the current term is confirmed. Under a lease, it is already.
-    ReadIndex { round: u64, is_of_reads: bool, began: Moment },
+    /// They have changed nothing, and this round of the current term is confirmed. Under a lease, it is already. The entries up to
+    /// the index `seen` are applied, because the jobs have read their changes.
+    ReadIndex { round: u64, seen: u64, is_of_reads: bool, began: Moment },
 }
 
 /// The message that the timer sends for a replica during a long step.
@@ -120,6 +121,11 @@ impl Queues {
 
     pub(crate) fn waiting(&self) -> usize {
         self.reads.len() + self.writes.len() + self.parked.len()
+    }
+
+    /// Whether reads wait, and whether writes do.
+    pub(crate) fn has_jobs(&self) -> (bool, bool) {
+        (!self.reads.is_empty(), !self.writes.is_empty())
     }
 
     pub(crate) fn jobs_mut(&mut self) -> impl Iterator<Item = &mut Job> {

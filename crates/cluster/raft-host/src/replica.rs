@@ -8,6 +8,7 @@
 
 mod apply;
 mod conversion;
+mod in_flight;
 mod leading;
 mod long_run;
 mod memory;
@@ -18,7 +19,6 @@ mod propose;
 mod receipts;
 mod recovery;
 mod sleep;
-mod splices;
 mod time;
 mod upkeep;
 mod watched_keys;
@@ -93,10 +93,10 @@ pub(crate) struct Replica {
     epoch: u64,
     target: Vec<NodeId>,
     uses_leases: bool,
+    page_cache_bytes: usize,
     leading: Option<Leading>,
     /// The first long request of the current step.
     long_run: Option<long_run::Start>,
-    own_splices: Option<splices::OwnSplices>,
     heard_time: Option<time::HeardTime>,
     /// The failure of a write outside of a step. The next step ends with it.
     failure: Option<Error>,
@@ -107,7 +107,7 @@ pub(crate) struct Stepped {
     pub(crate) sync: Option<SyncKind>,
     pub(crate) has_more: bool,
     pub(crate) are_notices_paused: bool,
-    /// Whether jobs wait for the spacing between two rounds.
+    /// Whether jobs wait for the spacing between two rounds or entries.
     pub(crate) awaits_spacing: bool,
 }
 
@@ -150,7 +150,11 @@ impl Replica {
     /// A write has failed, and the replica must be closed.
     pub(crate) fn step(&mut self, ctx: &ReplicaContext<'_>, is_synced: bool) -> Result<Stepped, Error> {
         self.failure.take().map_or(Ok(()), Err)?;
-        let sleeping = ctx.shard.queues.lock().sleeping.take();
+        let mut queues = ctx.shard.queues.lock();
+        let sleeping = queues.sleeping.take();
+        let events = queues.events.replace(Vec::new()).unwrap_or_default();
+        drop(queues);
+        // The ticks of the sleep come before anything that has ended it.
         let has_slept = self.wake(ctx, sleeping);
         if is_synced {
             self.input(Input::Synced);
@@ -158,32 +162,41 @@ impl Replica {
         if self.epoch != ctx.view.epoch() {
             self.aim(ctx);
         }
-        let events = ctx.shard.queues.lock().events.replace(Vec::new()).unwrap_or_default();
         // A promise must count from after the arrival of its request.
         self.raft.set_uptime(ctx.local.peering.time.uptime());
         let has_ticked = events.iter().any(|event| matches!(event, Event::Tick));
-        match ctx.local.peering.may_serve() {
-            true => events.into_iter().for_each(|event| self.handle(ctx, event)),
-            false => self.input(Input::Suspended),
+        if ctx.local.peering.may_serve() {
+            for event in events {
+                self.handle(ctx, event);
+            }
+        } else {
+            self.input(Input::Suspended);
         }
         self.renew_keepalive(ctx, has_ticked || has_slept);
         self.raft.count_answers();
+        // Received entries must be in the WAL before their changes reach the memtable, which a flush may store at any time.
         self.persist(ctx)?;
         let mut answers = ctx.shard.answers();
         answers.commit = self.raft.commit();
         let applied_before = self.raft.applied().0;
         let mut has_more = self.apply(ctx, &mut answers)?;
+        // A new leader serves only once it has applied all earlier terms, and a former one must confirm no read.
         self.follow_role(ctx, &mut answers);
         self.answer_confirmed(ctx, &mut answers);
+        // These replies must not wait for the next proposal, which may run a long script.
         answers.send();
         let pauses = self.raft.applied().0 != applied_before && self.gains_from_pause(ctx);
         let now = ctx.local.now();
         has_more |= pauses || self.run_jobs(ctx, now, &mut answers);
+        // One message to each follower now carries the new entry, the commit index and the round of the reads.
         self.raft.flush(&mut self.effects);
         // The store may block this thread while other shards run their requests.
         self.count_memory();
+        // The second call stores the new entry, and the vote of an election that the flush has begun. The leader sends the entry
+        // before its own sync, so that the two overlap.
         self.persist(ctx)?;
         self.send(ctx);
+        // The flush may have ended the lead.
         self.follow_role(ctx, &mut answers);
         // The only voter confirms its own rounds at once.
         has_more |= self.answer_confirmed(ctx, &mut answers) && ctx.shard.queues.lock().waiting() > 0;
@@ -193,7 +206,7 @@ impl Replica {
             sync: self.raft.begin_sync().then_some(kind),
             has_more,
             are_notices_paused: self.raft.are_commit_notices_paused(),
-            awaits_spacing: self.leading.is_some() && ctx.shard.queues.lock().awaits_spacing(now),
+            awaits_spacing: self.awaits_spacing(ctx, now),
         })
     }
 
@@ -264,7 +277,9 @@ impl Replica {
             Event::HeardSleeping(from, last) => self.input(Input::HeardSleeping(from, last)),
             Event::Sum(sum) => self.sum = Some(sum),
             Event::Unwoken(name) => {
-                self.leading.iter_mut().for_each(|leading| leading.wake(ctx, &name, true))
+                if let Some(leading) = &mut self.leading {
+                    leading.wake(ctx, &name, true);
+                }
             }
             Event::Tick => {
                 self.paused_ticks = self.paused_ticks.saturating_sub(1);
@@ -282,6 +297,7 @@ impl Replica {
         let (layout, id) = (&ctx.view.layout, ctx.shard.id);
         let Some(holders) = layout.shard_holders(id.bucket, id.number) else { return };
         self.epoch = layout.epoch();
+        self.page_cache_bytes = memory::page_cache_bytes_max(ctx);
         self.uses_leases =
             layout.buckets().get(&id.bucket).is_some_and(|entry| entry.policy.reads() == ReadMode::Lease);
         self.target = holders.target().iter().map(|replica| replica.node).collect();
@@ -409,6 +425,10 @@ impl Replica {
     }
 
     fn send(&mut self, ctx: &ReplicaContext<'_>) {
+        assert!(
+            self.effects.is_empty() && !self.is_state_changed,
+            "no message leaves before its effects are stored"
+        );
         for (to, mut envelope, indices) in std::mem::take(&mut self.outbox) {
             let mut bytes = 0;
             if let (Message::Append { entries, .. }, Some(indices)) = (&mut envelope.message, indices) {

@@ -72,6 +72,10 @@ pub enum Bug {
     LeaseSurvivesTransfer,
     /// A replica forgets its promise to a leader when it restarts.
     VoteRightAfterRestart,
+    /// A leader answers a request that has read an entry in flight, before that entry is committed.
+    ReplyBeforeCommit,
+    /// A leader stores the pages of an entry in flight.
+    StoreUncommittedPages,
 }
 
 #[cfg(feature = "mutants")]

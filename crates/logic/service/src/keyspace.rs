@@ -1,7 +1,7 @@
 //! The keys of a transaction, for commands on collections and for scripts.
 //!
-//! A keyspace reads records on demand, and keeps all changes in memory. So requests see their own writes, each record is stored
-//! once however often it changes, and a request that fails needs no undoing.
+//! A keyspace reads records on demand, and keeps all changes in memory: headers here, and pages in a [`PageCache`]. So requests see
+//! their own writes, and each record is stored once however often it changes.
 //!
 //! A key has a header and numbered pages. In a strong bucket, a page is a cell with its number as the subkey. Quorum buckets store
 //! members and not pages: see `members`.
@@ -16,13 +16,14 @@ mod key_copy;
 mod members;
 mod memory;
 mod named;
+mod page_cache;
 mod paged_string;
+mod pages;
 pub mod splice;
 mod strings;
 mod summary;
 
 use std::cell::{Cell as Shared, RefCell};
-use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -36,13 +37,12 @@ pub use index::{Index, Indexer, Member};
 pub use key_copy::KeyCopy;
 pub use members::{KeyUse, MemberChange, MemberChanges, Members, Removal, Subkey, is_continued, revival};
 pub use named::NamedMembers;
+pub use page_cache::{CachedPage, PageCache, PageId, PageRecord};
 pub use paged_string::{PagedString, xor_into};
 pub use summary::{HEADER_SLICE, Slice, Summary, slice_name, slice_of_name};
 
 use crate::{Cell, Context, KeyEvent, Kind};
 
-/// A source keeps the pages that were only read in memory, up to about so many bytes.
-const CACHE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The memory of an entry besides its key and its value.
 const ENTRY_BYTES: usize = 64;
 /// The most memory of all headers that were used, and of all events.
@@ -76,6 +76,16 @@ pub trait Source {
     /// A page of the key with this header. A transaction may ask for it many times.
     fn page(&self, header: &Bytes, number: u64) -> Result<Option<Bytes>, Error> {
         Ok(self.header(&page_name(header, number), 0)?.map(|page| page.value))
+    }
+
+    /// As [`Source::page`], with the facts that a shard needs to log a change of the page.
+    fn page_with_record(&self, header: &Bytes, number: u64) -> Result<(Option<Bytes>, PageRecord), Error> {
+        Ok((self.page(header, number)?, PageRecord::default()))
+    }
+
+    /// A cache that outlives the transaction. The source must commit it or roll it back afterwards.
+    fn page_cache(&self) -> Option<&RefCell<PageCache>> {
+        None
     }
 
     /// The members that the transaction names, of a collection whose header has no value.
@@ -188,6 +198,9 @@ pub struct Keyspace<'s> {
     /// See [`Source::records_edits`].
     pub records_edits: bool,
     state: RefCell<State>,
+    source_pages: Option<&'s RefCell<PageCache>>,
+    /// Used if the source has no cache.
+    own_pages: RefCell<PageCache>,
     steps: Shared<u64>,
     random: Shared<u64>,
     memory: memory::Usage,
@@ -204,8 +217,8 @@ struct State {
     is_consuming: bool,
     /// Whether the current command, script or transaction has changed a key.
     has_changed: bool,
+    /// The bytes of the changes besides pages.
     changed_bytes: usize,
-    cached_bytes: usize,
     held_bytes: usize,
 }
 
@@ -215,7 +228,8 @@ struct Entry {
     is_changed: bool,
     /// Whether the stored pages are gone.
     is_cleared: bool,
-    changed: BTreeMap<u64, Option<Bytes>>,
+    /// Its place in the page cache, once that was looked up.
+    cached: Option<page_cache::KeyId>,
     string: Option<Box<strings::StringState>>,
     /// Whether a command has deleted the key itself, and not only its last member.
     is_deleted: bool,
@@ -251,6 +265,8 @@ impl<'s> Keyspace<'s> {
             merges: source.merges(),
             records_edits: source.records_edits(),
             state,
+            source_pages: source.page_cache(),
+            own_pages: RefCell::default(),
             steps,
             random,
             memory: memory::Usage::default(),
@@ -316,7 +332,8 @@ impl<'s> Keyspace<'s> {
             return if self.merges { self.change(key, |_| false) } else { Ok(false) };
         }
         self.state.borrow_mut().note_change();
-        let pages = self.change(key, |entry| {
+        self.revert_pages(key);
+        let ended = self.change(key, |entry| {
             let is_deleted = is_deleted || entry.is_deleted;
             let edits = std::mem::take(&mut entry.edits);
             std::mem::replace(
@@ -331,41 +348,9 @@ impl<'s> Keyspace<'s> {
             )
         })?;
         let state = &mut *self.state.borrow_mut();
-        state.held_bytes -= pages.string.map_or(0, |string| string.held_bytes());
-        state.changed_bytes -= pages.changed.values().map(|page| page_bytes(key, page)).sum::<usize>()
-            + pages.named.changed_bytes();
+        state.held_bytes -= ended.string.map_or(0, |string| string.held_bytes());
+        state.changed_bytes -= ended.named.changed_bytes();
         Ok(true)
-    }
-
-    /// A page that the header of the key refers to.
-    pub fn page(&self, key: &Bytes, number: u64) -> Result<Bytes, Error> {
-        self.find_page(key, number)?.ok_or_else(damaged)
-    }
-
-    #[inline]
-    fn find_page(&self, key: &Bytes, number: u64) -> Result<Option<Bytes>, Error> {
-        let known = |entry: &mut Entry| match entry.changed.get(&number) {
-            Some(page) => Some(page.clone()),
-            None => entry.is_cleared.then_some(None),
-        };
-        if let Some(page) = self.with_entry(key, known)? {
-            return Ok(page);
-        }
-        let Some(page) = self.source.page(&name_of(key), number)? else { return Ok(None) };
-        let state = &mut *self.state.borrow_mut();
-        if state.cached_bytes < CACHE_BYTES_MAX {
-            state.cached_bytes += page.len() + ENTRY_BYTES;
-        }
-        // The command may keep a large page after the cache is full.
-        self.cover_with(state, page.len())?;
-        Ok(Some(page))
-    }
-
-    /// Writes or removes a page. The caller must also write the header.
-    pub fn put_page(&self, key: &Bytes, number: u64, page: Option<Bytes>) -> Result<(), Error> {
-        let bytes = page_bytes(key, &page);
-        let before = self.with_entry(key, |entry| entry.changed.insert(number, page))?;
-        self.count_change(before.map_or(0, |before| page_bytes(key, &before)), bytes)
     }
 
     /// The keys with a value from a position on, and the position of the rest.
@@ -523,7 +508,7 @@ impl<'s> Keyspace<'s> {
     fn count_change(&self, before: usize, after: usize) -> Result<(), Error> {
         let state = &mut *self.state.borrow_mut();
         state.changed_bytes = state.changed_bytes + after - before;
-        match state.changed_bytes > limits::TRANSACTION_BYTES_MAX {
+        match state.changed_bytes + self.pages().borrow().changed_bytes() > limits::TRANSACTION_BYTES_MAX {
             true => Err(too_large("changes more than 80 MiB")),
             false => self.cover(state),
         }
@@ -555,10 +540,6 @@ fn too_large(problem: &str) -> Error {
     Error::new(ErrorKind::Invalid, format!("the request {problem}; nothing was done, split it"))
 }
 
-fn page_bytes(key: &Bytes, page: &Option<Bytes>) -> usize {
-    key.len() + ENTRY_BYTES + page.as_ref().map_or(0, Bytes::len)
-}
-
 fn name_of(key: &Bytes) -> Bytes {
     match record_name::of_key(key) {
         std::borrow::Cow::Borrowed(_) => key.clone(),
@@ -576,6 +557,13 @@ pub fn page_name(header: &[u8], number: u64) -> Bytes {
 #[must_use]
 pub fn page_position(header: Position, number: u64) -> Position {
     header.of_cell(page_subkey(&number.to_be_bytes()))
+}
+
+/// The number of the page with this subkey, if a page can have it.
+#[must_use]
+pub fn page_number(subkey: &[u8]) -> Option<u64> {
+    (subkey.len() <= 8 && subkey.first() != Some(&0))
+        .then(|| subkey.iter().fold(0, |number, digit| number << 8 | u64::from(*digit)))
 }
 
 fn page_subkey(digits: &[u8; 8]) -> &[u8] {

@@ -22,11 +22,14 @@ pub(crate) const HEIGHT_BYTES: usize = 1;
 /// A key and its value.
 pub(crate) type Entry<'e> = (&'e [u8], &'e [u8]);
 
+/// Some encoded entries. One entry of an inner node needs no allocation, and neither does a usual one of a leaf.
+pub(crate) type EntryBytes = smallvec::SmallVec<[u8; 256]>;
+
 /// A node that is being read.
 pub(crate) enum Node<'n> {
-    /// As the keyspace has it.
+    /// A page.
     Stored(Bytes),
-    /// A root, or the command's own copy of a page.
+    /// A root.
     Borrowed(&'n [u8]),
 }
 
@@ -59,16 +62,9 @@ impl Node<'_> {
     /// A part of this node that outlives later changes.
     pub(crate) fn share(&self, part: &[u8]) -> Bytes {
         match self {
-            Self::Stored(bytes) => bytes.slice_ref(part),
-            Self::Borrowed(_) => Bytes::copy_from_slice(part),
-        }
-    }
-
-    #[inline(always)]
-    pub(crate) fn into_stored(self) -> Option<Bytes> {
-        match self {
-            Self::Stored(bytes) => Some(bytes),
-            Self::Borrowed(_) => None,
+            // An edit would have to copy the whole page while a slice of it exists.
+            Self::Stored(bytes) if 2 * part.len() > bytes.len() => bytes.slice_ref(part),
+            _ => Bytes::copy_from_slice(part),
         }
     }
 }
@@ -88,11 +84,12 @@ impl<'n> Child<'n> {
         Ok(Self { count: count as usize, page, separator })
     }
 
-    /// Replaces some bytes of a node by this entry.
-    pub(crate) fn write(&self, parent: &mut Vec<u8>, replaced: Range<usize>) {
+    /// Appends this entry.
+    pub(crate) fn append_to(&self, entries: &mut EntryBytes) {
         let value_bytes = number_bytes(self.page) + number_bytes(self.count as u64);
-        let mut gap =
-            Gap::open(parent, replaced, string_bytes(self.separator.len()) + string_bytes(value_bytes));
+        let start = entries.len();
+        entries.resize(start + string_bytes(self.separator.len()) + string_bytes(value_bytes), 0);
+        let mut gap = Gap(entries.split_at_mut(start).1);
         gap.bytes(self.separator);
         gap.number(value_bytes as u64);
         gap.number(self.page);

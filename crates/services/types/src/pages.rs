@@ -1,9 +1,10 @@
-//! The pages of one collection, with the changes of the command that has opened it.
+//! The pages of one collection, for the command that has opened it. They are edited in place, so a command must not change a key
+//! that it has opened twice.
 //!
-//! Invariant: nothing reaches the keyspace before `save`, so a command that is refused halfway leaves the collection whole. Only named
-//! members change at once, so a command that names its members must make all its checks before its first write.
+//! Invariant: edits without a `save` are taken back, so a command that is refused halfway leaves the collection whole. Only named
+//! members cannot be taken back, so a command that names its members must make all its checks before its first write.
 
-use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::{Buf, Bytes};
 use slipring_kv::WRONG_TYPE;
@@ -20,10 +21,6 @@ use crate::node::Node;
 
 /// The version of the format of collections. It is the first number of a header.
 const FORMAT: u64 = 1;
-/// The room that a changed node has for further entries.
-pub(crate) const SPARE_BYTES: usize = 48;
-/// Most commands change at most so many pages.
-const FEW_PAGES: usize = 8;
 
 pub(crate) struct Pages<'k> {
     pub(crate) keys: &'k Keyspace<'k>,
@@ -33,10 +30,7 @@ pub(crate) struct Pages<'k> {
     pub(crate) expires_at: Option<u64>,
     /// The number of the next page.
     next: u64,
-    /// The command's own copies of the first pages that it has changed. A freed page is empty.
-    changed: Vec<(u64, Vec<u8>)>,
-    /// Those beyond `FEW_PAGES`.
-    more_changed: BTreeMap<u64, Vec<u8>>,
+    has_unsaved_pages: bool,
     /// The changes of members by their subkeys, if keys merge.
     pub(crate) members: MemberChanges,
     /// The number of known members, if the transaction sees only those that it names. The trees are empty then.
@@ -76,8 +70,7 @@ impl<'k> Pages<'k> {
             exists,
             expires_at,
             next,
-            changed: Vec::new(),
-            more_changed: BTreeMap::new(),
+            has_unsaved_pages: false,
             members: Vec::new(),
             known,
             edits: Vec::new(),
@@ -156,13 +149,9 @@ impl<'k> Pages<'k> {
         }
     }
 
-    pub(crate) fn get(&self, number: u64) -> Result<Node<'_>, Error> {
-        let own = self.changed.iter().find(|(changed, _)| *changed == number).map(|(_, page)| page);
-        match own.or_else(|| self.more_changed.get(&number)) {
-            Some(page) if page.is_empty() => Err(damaged()),
-            Some(page) => self.keys.step().map(|()| Node::Borrowed(page)),
-            None => self.keys.page(&self.key, number).map(Node::Stored),
-        }
+    #[inline]
+    pub(crate) fn get(&self, number: u64) -> Result<Node<'static>, Error> {
+        self.keys.page(&self.key, number).map(Node::Stored)
     }
 
     /// Returns the number for a new page.
@@ -171,31 +160,27 @@ impl<'k> Pages<'k> {
         self.next - 1
     }
 
-    /// Takes the command's own copy of a page. The page counts as freed until it is put back.
-    pub(crate) fn take(&mut self, number: u64) -> Vec<u8> {
-        self.exchange(number, Vec::new()).expect("the cursor has seen this copy")
+    /// Replaces a range of a page, and returns the page.
+    #[inline]
+    pub(crate) fn edit(&mut self, number: u64, replaced: Range<usize>, new: &[u8]) -> Result<Bytes, Error> {
+        self.has_unsaved_pages = true;
+        self.keys.edit_page(&self.key, number, replaced, new)
     }
 
     pub(crate) fn put(&mut self, number: u64, page: Vec<u8>) {
-        self.exchange(number, page);
+        self.has_unsaved_pages = true;
+        self.keys.replace_page(&self.key, number, Some(page.into()));
     }
 
     pub(crate) fn free(&mut self, number: u64) {
-        self.exchange(number, Vec::new());
+        self.has_unsaved_pages = true;
+        self.keys.replace_page(&self.key, number, None);
     }
 
-    fn exchange(&mut self, number: u64, page: Vec<u8>) -> Option<Vec<u8>> {
-        if let Some((_, own)) = self.changed.iter_mut().find(|(changed, _)| *changed == number) {
-            return Some(std::mem::replace(own, page));
+    fn revert_unsaved_pages(&mut self) {
+        if std::mem::take(&mut self.has_unsaved_pages) {
+            self.keys.revert_unsaved_pages(&self.key);
         }
-        if self.changed.len() == FEW_PAGES {
-            return self.more_changed.insert(number, page);
-        }
-        if self.changed.capacity() == 0 {
-            self.changed = Vec::with_capacity(FEW_PAGES);
-        }
-        self.changed.push((number, page));
-        None
     }
 
     /// Stores the changes with the rest of the header, and notes the event of the command. `None` deletes the key.
@@ -204,11 +189,12 @@ impl<'k> Pages<'k> {
         if keys.records_edits {
             self.save_edits(rest.is_some())?;
         }
+        if rest.is_none() {
+            self.revert_unsaved_pages();
+        }
         let key = &self.key;
         let existed = std::mem::replace(&mut self.exists, rest.is_some());
         let Some(mut header) = rest else {
-            self.changed.clear();
-            self.more_changed.clear();
             self.members.clear();
             self.known = None;
             if keys.remove_empty(key)? {
@@ -221,15 +207,8 @@ impl<'k> Pages<'k> {
         if keys.merges && matches!(self.kind, Kind::List | Kind::Stream) {
             return Err(members::needs_order());
         }
-        if !self.more_changed.is_empty() {
-            self.changed.extend(std::mem::take(&mut self.more_changed));
-        }
-        while let Some((number, mut page)) = self.changed.pop() {
-            // The memory budget counts only the length.
-            if page.capacity() > page.len() + 4 * SPARE_BYTES {
-                page.shrink_to_fit();
-            }
-            keys.put_page(key, number, (!page.is_empty()).then(|| page.into()))?;
+        if std::mem::take(&mut self.has_unsaved_pages) {
+            keys.save_pages(key)?;
         }
         if keys.merges {
             keys.put_members(key, std::mem::take(&mut self.members))?;
@@ -260,6 +239,13 @@ impl<'k> Pages<'k> {
         if self.keys.wants_events && !event.is_empty() {
             self.keys.note(&self.key, class, event);
         }
+    }
+}
+
+impl Drop for Pages<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        self.revert_unsaved_pages();
     }
 }
 

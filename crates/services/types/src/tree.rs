@@ -3,11 +3,12 @@
 //! Entries are read and changed by their rank. If their keys are in order, `find` gives the rank of a key. Each of these steps takes
 //! O(log n), and needs nothing in memory beforehand.
 //!
-//! A search leaves a [`Cursor`]. A change edits the node there in place, and then the entry of each ancestor. A node is freed when it is
-//! empty, and never merged.
+//! A search leaves a [`Cursor`], at which `edit` makes the change.
 //!
 //! Invariant: only the root may be empty, and a node over `NODE_BYTES` has one entry.
 //! Source: Sen and Tarjan, "Deletion without rebalancing in multiway search trees" (2014).
+
+mod edit;
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -15,16 +16,16 @@ use std::ops::Range;
 use bytes::{Buf, Bytes};
 use slipring_model::Error;
 use slipring_service::keyspace::damaged;
+use smallvec::SmallVec;
 
-use crate::encoding::{Gap, put_bytes, put_number, take_bytes, take_number};
+use crate::encoding::{put_bytes, put_number, take_bytes, take_number};
 use crate::node::{
-    self, Child, Entries, Entry, HEIGHT_BYTES, NODE_BYTES, Node, SEPARATOR_BYTES, children, compare, height,
-    separator_at, string_bytes,
+    Child, Entries, Entry, HEIGHT_BYTES, Node, SEPARATOR_BYTES, children, compare, height, separator_at,
 };
-use crate::pages::{Pages, SPARE_BYTES};
+use crate::pages::Pages;
 
 /// Few trees have more pages between the root and an entry.
-const USUAL_DEPTH: usize = 4;
+const USUAL_DEPTH: usize = 3;
 
 /// Gets entries until it returns `false`.
 pub(crate) type Visit<'v> = dyn FnMut(&[u8], &[u8]) -> Result<bool, Error> + 'v;
@@ -42,9 +43,11 @@ pub(crate) struct Tree {
 pub(crate) struct Cursor {
     /// The selected bytes of the root: the entry that leads to the first page, or else the selected entries.
     in_root: Range<usize>,
-    path: Vec<Step>,
+    path: SmallVec<[Step; USUAL_DEPTH]>,
     /// The number of selected entries, counted in the leaves.
     count: usize,
+    /// Whether it selects whole children of an inner node.
+    has_children: bool,
     /// Present if new entries would extend a list or a stream.
     edge: Option<Edge>,
     /// The value of the key that was found.
@@ -60,8 +63,10 @@ enum Edge {
 /// A page on the path of a cursor.
 struct Step {
     page: u64,
-    /// Absent if the command already has its own copy.
-    stored: Option<Bytes>,
+    /// The number of entries in the leaves below it.
+    count: usize,
+    /// The bytes of the page.
+    length: usize,
     /// The entry that leads to the next page, or else the selected entries.
     selected: Range<usize>,
 }
@@ -260,67 +265,6 @@ impl Tree {
         }
     }
 
-    /// Replaces the entries that a cursor selects. The cursor keeps only its value.
-    pub(crate) fn replace(
-        &mut self,
-        pages: &mut Pages<'_>,
-        cursor: &mut Cursor,
-        new: &[Entry<'_>],
-    ) -> Result<(), Error> {
-        if cursor.count == 0 && new.is_empty() {
-            return Ok(());
-        }
-        let mut new_bytes = 0;
-        for (key, value) in new {
-            new_bytes += string_bytes(key.len()) + string_bytes(value.len());
-        }
-        let selected = cursor.selected();
-        let mut node = self.check_out(pages, cursor.path.last(), new_bytes);
-        if height(&node) > 0 {
-            let mut removed = Entries::at(&node, selected.start);
-            while removed.offset() < selected.end {
-                free(pages, removed.next_child()?.page, height(&node) - 1)?;
-            }
-        }
-        // More entries will follow at this end. So a leaf that overflows stays full, and the new entries begin another one.
-        let mut cut = cursor.edge.map(|edge| match edge {
-            Edge::Front => selected.start + new_bytes,
-            Edge::Back => selected.start,
-        });
-        let mut gap = Gap::open(&mut node, selected, new_bytes);
-        for (key, value) in new {
-            gap.bytes(key);
-            gap.bytes(value);
-        }
-        self.len = (self.len + new.len()).checked_sub(cursor.count).ok_or_else(damaged)?;
-        while let Some(step) = cursor.path.pop() {
-            let selected = cursor.selected();
-            let mut parent = self.check_out(pages, cursor.path.last(), 0);
-            if (HEIGHT_BYTES + 1..=NODE_BYTES).contains(&node.len()) {
-                let count = Entries::at(&parent, selected.start).next_child()?.count;
-                let count = (count + new.len()).checked_sub(cursor.count).ok_or_else(damaged)?;
-                Child::new(&node, step.page, count)?.write(&mut parent, selected);
-                // A new value for an old key changes no inner node.
-                if cursor.count != new.len() || step.stored.as_deref() != Some(&node) {
-                    pages.put(step.page, node);
-                }
-            } else {
-                let entries = store_pieces(pages, node::split(&node, cut), Some(&step))?;
-                Gap::open(&mut parent, selected, entries.len()).raw(&entries);
-            }
-            cut = None;
-            node = parent;
-        }
-        self.own_root = node;
-        if self.own_root.len() > NODE_BYTES
-            || cursor.count > 0 && (self.len == 0 || height(&self.own_root) > 0)
-        {
-            self.adjust_height(pages)
-        } else {
-            Ok(())
-        }
-    }
-
     /// Visits all pages with their numbers.
     pub(crate) fn each_page(
         &self,
@@ -345,43 +289,6 @@ impl Tree {
         self.stored_root.as_deref().unwrap_or(&self.own_root)
     }
 
-    /// Takes a page or the root for a change. A stored node is copied, so the keyspace keeps its own until the command succeeds.
-    #[inline]
-    fn check_out(&mut self, pages: &mut Pages<'_>, step: Option<&Step>, more_bytes: usize) -> Vec<u8> {
-        let copy = |stored: &[u8]| {
-            let mut node = Vec::with_capacity(stored.len() + more_bytes + SPARE_BYTES);
-            node.extend_from_slice(stored);
-            node
-        };
-        match step {
-            Some(Step { stored: Some(stored), .. }) => copy(stored),
-            Some(step) => pages.take(step.page),
-            None => match self.stored_root.take() {
-                Some(stored) => copy(&stored),
-                None if self.own_root.is_empty() => copy(&[0]),
-                None => std::mem::take(&mut self.own_root),
-            },
-        }
-    }
-
-    /// Splits a root that is too large, and replaces one with a single child by that child.
-    fn adjust_height(&mut self, pages: &mut Pages<'_>) -> Result<(), Error> {
-        let root = &mut self.own_root;
-        if self.len == 0 {
-            root.clear();
-        }
-        while root.len() > NODE_BYTES && Entries::of(root).advance(2) == 2 {
-            let entries = store_pieces(pages, node::split(root, None), None)?;
-            *root = [&[height(root) + 1], &entries[..]].concat();
-        }
-        while height(root) > 0 && Entries::of(root).advance(2) == 1 {
-            let only = Entries::of(root).next_child()?.page;
-            *root = pages.get(only)?.to_vec();
-            pages.free(only);
-        }
-        Ok(())
-    }
-
     /// Descends to a key. `rank` gets the number of entries before it, but is valid only with `RANKS`.
     #[inline(always)]
     fn search<const RANKS: bool>(
@@ -398,10 +305,9 @@ impl Tree {
             while entries.offset() < start {
                 *rank += entries.next_child()?.count;
             }
-            let page = entries.next_child()?.page;
-            let selected = start..entries.offset();
-            cursor.select(node, selected);
-            node = cursor.descend(pages, page)?;
+            let child = entries.next_child()?;
+            cursor.select(start..entries.offset());
+            node = cursor.descend(pages, &child)?;
         }
         *rank += self.search_leaf(node, &mut cursor, |stored| compare(stored, key));
         Ok(cursor)
@@ -428,7 +334,7 @@ impl Tree {
                 }
             }
         };
-        cursor.select(leaf, selected);
+        cursor.select(selected);
         passed
     }
 
@@ -446,7 +352,6 @@ impl Tree {
             let start = if is_append { last_child(&node) } else { child_at(&node, &mut rank)? };
             let mut entries = Entries::at(&node, start);
             let child = entries.next_child()?;
-            let page = child.page;
             let mut selected = start..entries.offset();
             if rank == 0 && child.count < count {
                 cursor.count = child.count;
@@ -457,18 +362,18 @@ impl Tree {
                     cursor.count += next.count;
                     selected.end = entries.offset();
                 }
-                cursor.select(node, selected);
+                cursor.select(selected);
+                cursor.has_children = true;
                 return Ok(cursor);
             }
-            cursor.select(node, selected);
-            node = cursor.descend(pages, page)?;
+            cursor.select(selected);
+            node = cursor.descend(pages, &child)?;
         }
         let mut entries = Entries::at(&node, if is_append { node.len() } else { HEIGHT_BYTES });
         entries.advance(rank);
         let start = entries.offset();
         cursor.count = entries.advance(count);
-        let selected = start..entries.offset();
-        cursor.select(node, selected);
+        cursor.select(start..entries.offset());
         Ok(cursor)
     }
 }
@@ -481,23 +386,18 @@ impl Cursor {
     }
 
     #[inline(always)]
-    fn select(&mut self, lowest: Node<'_>, selected: Range<usize>) {
+    fn select(&mut self, selected: Range<usize>) {
         match self.path.last_mut() {
-            Some(step) => {
-                step.stored = lowest.into_stored();
-                step.selected = selected;
-            }
+            Some(step) => step.selected = selected,
             None => self.in_root = selected,
         }
     }
 
     #[inline(always)]
-    fn descend<'p>(&mut self, pages: &'p Pages<'_>, page: u64) -> Result<Node<'p>, Error> {
-        if self.path.is_empty() {
-            self.path = Vec::with_capacity(USUAL_DEPTH);
-        }
-        self.path.push(Step { page, stored: None, selected: 0..0 });
-        pages.get(page)
+    fn descend(&mut self, pages: &Pages<'_>, child: &Child<'_>) -> Result<Node<'static>, Error> {
+        let node = pages.get(child.page)?;
+        self.path.push(Step { page: child.page, count: child.count, length: node.len(), selected: 0..0 });
+        Ok(node)
     }
 }
 
@@ -612,40 +512,4 @@ fn visit_all<'n>(entries: impl Iterator<Item = Entry<'n>>, visit: &mut Visit<'_>
         }
     }
     Ok(true)
-}
-
-fn free(pages: &mut Pages<'_>, page: u64, height: u8) -> Result<(), Error> {
-    if height > 0 {
-        let below: Vec<u64> = children(&pages.get(page)?)?.iter().map(|child| child.page).collect();
-        for page in below {
-            free(pages, page, height - 1)?;
-        }
-    }
-    pages.free(page);
-    Ok(())
-}
-
-/// Stores the pieces of a node that is empty or too large. Returns their entries for its parent.
-fn store_pieces(
-    pages: &mut Pages<'_>,
-    pieces: Vec<Vec<u8>>,
-    before: Option<&Step>,
-) -> Result<Vec<u8>, Error> {
-    // A page that stays as it is keeps its number, so a large entry is not written again for its new neighbour.
-    let stored = before.and_then(|step| step.stored.as_deref());
-    let same = pieces.iter().position(|piece| Some(&piece[..]) == stored);
-    if let Some(step) = before.filter(|_| pieces.is_empty()) {
-        pages.free(step.page);
-    }
-    let mut entries = Vec::with_capacity(SEPARATOR_BYTES * pieces.len());
-    for (at, piece) in pieces.into_iter().enumerate() {
-        let page =
-            before.filter(|_| at == same.unwrap_or(0)).map_or_else(|| pages.allocate(), |step| step.page);
-        let end = entries.len();
-        Child::new(&piece, page, node::count(&piece)?)?.write(&mut entries, end..end);
-        if same != Some(at) {
-            pages.put(page, piece);
-        }
-    }
-    Ok(entries)
 }

@@ -4,11 +4,10 @@
 
 use slipring_model::{Error, Room, limits, record_name};
 use slipring_raft::{Body, Entry, EntryId};
-use slipring_replica::{Refusal, changes};
+use slipring_replica::{Fetching, Refusal, changes};
 use slipring_tasks::block_in_place;
 
 use super::memory::{INDEX_ENTRY_BYTES, history_bytes_max};
-use super::splices::has_before_images;
 use super::{Replica, ReplicaContext};
 use crate::job::{Answers, Job};
 use crate::queues::Proof;
@@ -56,6 +55,11 @@ pub(super) fn image_bytes_max(ctx: &ReplicaContext<'_>) -> u64 {
     log_bytes(ctx) + limits::TRANSACTION_BYTES_MAX as u64
 }
 
+/// Whether an entry contains old values for watches, in place of changes.
+pub(super) fn has_before_images(entry: &Entry) -> bool {
+    matches!(&entry.body, Body::Changes { changes, .. } if changes::before_images(changes).next().is_some())
+}
+
 impl Replica {
     /// Returns whether more entries wait.
     pub(super) fn apply(
@@ -91,6 +95,8 @@ impl Replica {
     /// Applies the entry after the applied one.
     pub(super) fn apply_entry(&mut self, ctx: &ReplicaContext<'_>, entry: &Entry) -> Result<(), Refusal> {
         let index = entry.id.index;
+        assert_eq!(index, self.raft.applied().0.index + 1, "entries are applied in order");
+        assert!(index <= self.raft.commit(), "only a committed entry reaches the records");
         self.compact(ctx);
         let (mut batch, kept_from) = (self.store.batch(), self.raft.log().base().index);
         batch.remove(self.kept_from..kept_from);
@@ -106,11 +112,22 @@ impl Replica {
             }
         };
         let ticks = ticks_for(entry);
-        let mut apply = || {
-            let spliced = self.resolve_splices(ctx, entry.id, changes)?;
-            ctx.bucket.apply(changes, &spliced, &batch.writes())
+        let mut apply = || match &mut self.leading {
+            // Its author still has the results of the splices.
+            Some(leading) if leading.in_flight.begins_with(entry.id) => {
+                leading.in_flight.apply_first(ctx.bucket, &batch.writes()).map(Some)
+            }
+            _ => {
+                let fetching = Fetching { missing: self.missing.clone(), is_ahead: index <= self.whole_at };
+                let spliced = ctx.bucket.resolve_splices(changes, &fetching)?;
+                ctx.bucket.apply(changes, &spliced, &batch.writes()).map(|()| None)
+            }
         };
-        if ticks >= LONG_ENTRY_TICKS { block_in_place(apply) } else { apply() }?;
+        let sequel = if ticks >= LONG_ENTRY_TICKS { block_in_place(apply) } else { apply() }?;
+        // A job of this entry may have written an expired key again, and its events must come later.
+        if let Some((leading, sequel)) = self.leading.as_mut().zip(sequel) {
+            leading.follow_commit(ctx, sequel);
+        }
         // The followers hear of the commit only after this step.
         self.raft.excuse_silence(ticks);
         self.kept_from = kept_from;
@@ -188,15 +205,11 @@ impl Replica {
     }
 
     /// Answers the jobs that waited for the entry at this index.
-    fn answer_entry(&mut self, ctx: &ReplicaContext<'_>, applied: EntryId, answers: &mut Answers<'_>) {
+    fn answer_entry(&self, ctx: &ReplicaContext<'_>, applied: EntryId, answers: &mut Answers<'_>) {
         let mut queues = ctx.shard.queues.lock();
         queues.note_commit(applied.term, applied.index);
         let due = queues.take_ran(|proof| matches!(proof, Proof::Entry(id) if id.index == applied.index));
         drop(queues);
-        // A job may have written one of these keys again, and its events must come later.
-        if let Some(leading) = self.leading.as_mut().filter(|_| applied.index != self.last_images) {
-            leading.publish_expired(ctx);
-        }
         for (proof, jobs) in due {
             if proof == Proof::Entry(applied) {
                 jobs.into_iter().for_each(|job| answers.give(job, Ok(())));

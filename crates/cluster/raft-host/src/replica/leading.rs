@@ -10,6 +10,7 @@ use slipring_service::{Cell, KeyEvent};
 use slipring_tasks::warn_limited;
 
 use super::apply::run_again;
+use super::in_flight::{InFlight, Sequel};
 use super::new_ttls::NewTtls;
 use super::pages::sum_of;
 use super::sleep::{EXPIRY_MARGIN_MS, SLEEP_TICKS_MAX};
@@ -32,10 +33,7 @@ pub(super) struct Leading {
     pub(super) time: LeaderTime,
     pub(super) deletions: RecentDeletions,
     pub(super) upkeep: Upkeep,
-    /// The keys that the entry under way removes because they have expired.
-    expired: Vec<Bytes>,
-    /// The events of the expired fields that it removes for watched keys.
-    events: Vec<KeyEvent>,
+    pub(super) in_flight: InFlight,
     new_ttls: NewTtls,
     /// The position of the next sum.
     compared: Position,
@@ -68,8 +66,7 @@ impl Replica {
             time: self.resume_time(ctx),
             deletions: RecentDeletions::new(self.raft.applied().1.revision, shard.id.of),
             upkeep: Upkeep::default(),
-            expired: Vec::new(),
-            events: Vec::new(),
+            in_flight: InFlight::default(),
             new_ttls: NewTtls::new(shard.id.of),
             compared: *ctx.range().start(),
             has_compared_all: false,
@@ -89,11 +86,12 @@ impl Replica {
             return false;
         }
         let confirmed = self.raft.confirmed();
+        let applied = self.raft.applied().0.index;
         let due = ctx
             .shard
             .queues
             .lock()
-            .take_ran(|proof| matches!(proof, Proof::ReadIndex { round, .. } if *round <= confirmed));
+            .take_ran(|proof| matches!(proof, Proof::ReadIndex { round, seen, .. } if *round <= confirmed && *seen <= applied));
         let has_any = !due.is_empty();
         due.into_iter().flat_map(|(_, jobs)| jobs).for_each(|job| answers.give(job, Ok(())));
         has_any
@@ -134,6 +132,10 @@ impl Leading {
         let to_sum = if self.has_compared_all { u32::MAX } else { self.ticks_to_sum(ctx).saturating_sub(1) };
         let time_ms = ctx.bucket.next_expiry_ms(&ctx.range()).saturating_sub(EXPIRY_MARGIN_MS);
         Some(Alarm { ticks: to_sum.min(SLEEP_TICKS_MAX), time_ms })
+    }
+
+    pub(super) fn is_upkeep_due(&self) -> bool {
+        self.upkeep.is_due() && !self.in_flight.has_upkeep()
     }
 
     /// Notes the ticks of a sleep.
@@ -179,18 +181,16 @@ impl Leading {
     }
 
     /// Notes the changes of the next entry.
-    pub(super) fn note(&mut self, ctx: &ReplicaContext<'_>, proposed: &mut Proposed, now_ms: u64) {
+    pub(super) fn note(&mut self, ctx: &ReplicaContext<'_>, proposed: &Proposed, now_ms: u64) {
         let restore = ctx.view.layout.backups().restores.get(&ctx.bucket.id);
         let is_target = ctx.view.layout.conversions().of_target(ctx.bucket.id).is_some();
         // The deadlines in a backup or a conversion come from another clock.
         if doubts_own_clock(ctx) && !is_target && restore.is_none_or(|restore| restore.is_served) {
             self.new_ttls.note(proposed, now_ms);
         }
-        self.events = std::mem::take(&mut proposed.events);
         self.deletions.note(proposed);
         self.upkeep.note(proposed);
         self.has_compared_all = false;
-        self.expired = std::mem::take(&mut proposed.expired);
     }
 
     /// Notes the waiters of a proposal, and wakes those of its changed keys. Their next requests run after its entry, so they need not
@@ -221,17 +221,18 @@ impl Leading {
         while self.waiters.take_woken(name, has_value).iter().filter(|waiter| !reaches(waiter)).count() > 0 {}
     }
 
-    /// Publishes the events of the keys and fields that the applied entry has removed.
-    pub(super) fn publish_expired(&mut self, ctx: &ReplicaContext<'_>) {
+    /// Plans the sweeps for an applied entry, and publishes the events of the keys and fields that it has removed.
+    pub(super) fn follow_commit(&mut self, ctx: &ReplicaContext<'_>, sequel: Sequel) {
+        self.upkeep.plan_sweeps(&sequel.cleared);
         let selected = ctx.view.layout.key_events();
         let database = ctx.view.layout.databases().number_of(ctx.bucket.id);
-        ctx.local.expired_keys.inc_by(self.expired.len() as u64);
-        for name in self.expired.drain(..).filter(|_| selected.has(EventClass::Expired)) {
+        ctx.local.expired_keys.inc_by(sequel.expired.len() as u64);
+        for name in sequel.expired.into_iter().filter(|_| selected.has(EventClass::Expired)) {
             let key = Bytes::copy_from_slice(&record_name::key_of(&name));
             let event = KeyEvent { key, class: EventClass::Expired, name: "expired" };
             ctx.local.events.happened(selected, database, &event);
         }
-        for event in self.events.drain(..).filter(|event| selected.has(event.class)) {
+        for event in sequel.events.into_iter().filter(|event| selected.has(event.class)) {
             ctx.local.events.happened(selected, database, &event);
         }
     }

@@ -12,7 +12,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use slipring_model::{Error, ErrorKind, Moment};
-use slipring_requests::LocalNode;
+use slipring_replica::Proposal;
+use slipring_requests::{LocalNode, Progress};
 use slipring_tasks::{LARGE_BYTES, block_in_place, is_crowded, warn_limited};
 
 use super::propose::JobBatch;
@@ -89,17 +90,22 @@ impl Replica {
 }
 
 /// Calls `run` once or twice, with the check of its time.
-pub(super) fn run_long<R>(
+pub(super) fn run_long<'b>(
     ctx: &ReplicaContext<'_>,
     batch: &mut JobBatch,
-    mut run: impl FnMut(&dyn Fn() -> Result<(), Error>) -> Result<R, Error>,
-) -> Result<R, Error> {
+    proposal: &mut Proposal<'b>,
+    mut run: impl FnMut(&mut Proposal<'b>, &dyn Fn() -> Result<(), Error>) -> Result<Progress, Error>,
+) -> Result<Progress, Error> {
     let local = ctx.local;
     let began = local.now();
     let is_long = Cell::new(false);
-    let first = run(&|| check_moment(local, began).inspect_err(|_| is_long.set(true)));
+    let first = run(proposal, &|| check_moment(local, began).inspect_err(|_| is_long.set(true)));
     if !is_long.get() {
         return first;
+    }
+    // The replies to the entries in flight must not wait for a long run.
+    if !proposal.is_drained() {
+        return Ok(Progress::Later);
     }
     // The first attempt may have ended at a pause of the process.
     let began = local.now();
@@ -113,7 +119,7 @@ pub(super) fn run_long<R>(
         }
         _ => Ok(()),
     };
-    run_apart(ctx, batch, || run(&check_time))
+    run_apart(ctx, batch, || run(proposal, &check_time))
 }
 
 /// Calls `run` on a thread without other tasks, while the timer sends the heartbeats. It does so until the step ends,

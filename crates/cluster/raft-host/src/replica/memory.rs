@@ -5,7 +5,6 @@
 
 use slipring_requests::Held;
 
-use super::splices::OwnSplices;
 use super::{Replica, ReplicaContext};
 
 /// The memory of one entry in the index of a log, and in that of the WAL.
@@ -13,10 +12,13 @@ pub(super) const INDEX_ENTRY_BYTES: u64 = 128;
 
 /// An entry is copied into a batch for the store, and into messages.
 const COPIES_OF_ENTRY: usize = 2;
+/// The page caches of all shards take at most their pool divided by this, and each at most so many bytes.
+const PAGE_CACHE_SHARE: usize = 4;
+const PAGE_CACHE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The bytes that one replica holds in the budget.
 pub(super) struct LogMemory {
-    /// The index, and the applied entries.
+    /// The index, the applied entries, and the page cache of a leader.
     history: Held,
     /// The other entries belong to running requests. A large one must not shorten the history of all shards.
     unapplied: Held,
@@ -36,8 +38,12 @@ impl Replica {
         let applied = self.raft.applied().0.index;
         let before_tail = self.tail.front().map_or(applied, |entry| entry.id.index.saturating_sub(1));
         let index_bytes = (log.last().index - log.base().index) * INDEX_ENTRY_BYTES;
-        self.memory.history.set((index_bytes + log.bytes_between(before_tail, applied)) as usize);
-        let spliced_bytes = self.own_splices.as_ref().map_or(0, OwnSplices::bytes);
+        let in_flight = self.leading.as_ref().map(|leading| &leading.in_flight);
+        let page_bytes = in_flight.map_or(0, |in_flight| in_flight.pages.bytes());
+        self.memory
+            .history
+            .set((index_bytes + log.bytes_between(before_tail, applied)) as usize + page_bytes);
+        let spliced_bytes = in_flight.map_or(0, |in_flight| in_flight.changes.bytes());
         self.memory
             .unapplied
             .set(spliced_bytes + COPIES_OF_ENTRY * log.bytes_between(applied, log.last().index) as usize);
@@ -51,4 +57,10 @@ pub(super) fn history_bytes_max(ctx: &ReplicaContext<'_>) -> u64 {
         return u64::MAX;
     }
     (pool.bytes_max() / ctx.view.layout.shards().count().max(1) / 2) as u64
+}
+
+/// The size of a leader's page cache between its proposals.
+pub(super) fn page_cache_bytes_max(ctx: &ReplicaContext<'_>) -> usize {
+    let pool = ctx.shard.host.requests().clients.budget.shards();
+    (pool.bytes_max() / PAGE_CACHE_SHARE / ctx.view.layout.shards().count().max(1)).min(PAGE_CACHE_BYTES_MAX)
 }

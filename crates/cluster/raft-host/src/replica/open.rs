@@ -23,7 +23,7 @@ impl Replica {
         let mut last_images = 0;
         let older = older.map_while(|index| store.entry(disk, index).ok().flatten().filter(|_| index > 0));
         let mut older = older.inspect(|entry| {
-            if super::splices::has_before_images(entry) {
+            if super::apply::has_before_images(entry) {
                 last_images = last_images.max(entry.id.index);
             }
         });
@@ -82,8 +82,8 @@ impl Replica {
             epoch: 0,
             target: Vec::new(),
             uses_leases: false,
+            page_cache_bytes: 0,
             leading: None,
-            own_splices: None,
             heard_time: None,
             failure: None,
         };

@@ -1,24 +1,24 @@
 //! A leader runs the waiting jobs: all writes in one proposal, which becomes one entry, and all reads with one round.
 //!
-//! A proposal begins only when the last entry is applied. So each entry is computed on the state after its predecessor, and the jobs
-//! that arrive during one sync share the next one.
+//! Writes run on top of the entries in flight, and reads on the applied state. So a read waits for no commit.
 //!
-//! Invariant: a job is answered after its entry is applied. If it has none, it is answered after a round that began after its run,
-//! or under a lease that was still valid after its run.
+//! Invariant: a job is answered after its entry is applied. If it has none, it is answered after the entries that it has read are
+//! applied, and after a round that began after its run, or under a lease that was still valid after its run.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use slipring_model::{Error, Moment, Mutant};
+use bytes::Bytes;
+use slipring_model::{Bug, Error, Moment, Mutant};
 use slipring_raft::{EntryId, Totals};
-use slipring_replica::{Proposal, is_damage, too_late};
+use slipring_replica::{Proposal, Proposed, SplicedRecord, is_damage, too_late};
 use slipring_requests::{EncodedOutcomes, Pipeline, Progress, ShardRequest};
 use slipring_tasks::warn_limited;
 
 use super::apply::image_bytes_max;
+use super::in_flight::{InFlight, Sequel};
 use super::long_run::{self, run_apart, run_long};
 use super::receipts::{self, Earlier};
-use super::splices::OwnSplices;
 use super::watched_keys::{self, ExpiredFields};
 use super::{Replica, ReplicaContext, conversion};
 use crate::holds::Throttle;
@@ -57,6 +57,14 @@ pub(super) struct JobBatch {
     receipts: Vec<u8>,
 }
 
+#[derive(Default)]
+struct NewEntry {
+    changes: Vec<u8>,
+    receipts: Vec<u8>,
+    spliced: Vec<SplicedRecord>,
+    sequel: Sequel,
+}
+
 /// Why a request has no outcome yet. It has had no effect.
 enum Deferral {
     NextProposal,
@@ -91,12 +99,14 @@ impl Replica {
             return false;
         }
         let Some(leading) = &self.leading else { return false };
+        let may_propose = |replica: &Self| replica.next_proposal(ctx, now).is_some_and(|next| next <= now);
+        let may_write = may_propose(self);
         let mut queues = ctx.shard.queues.lock();
         if queues.leader != Some(Leader { node: ctx.local.me, term: leading.term }) {
             return false;
         }
         let is_free = |of_reads| queues.next_round(of_reads).is_some_and(|next| next <= now);
-        let (may_read, may_write) = (is_free(true), is_free(false) && self.raft.accepts_changes());
+        let (may_read, may_write) = (is_free(true), is_free(false) && may_write);
         let may_write = may_write && self.readers_admit(ctx, &queues.writes);
         // A step can take long. A job that has arrived meanwhile may rely on a later layout, such as the end of a restore.
         let is_current = || ctx.local.view().epoch() == ctx.view.epoch();
@@ -107,7 +117,7 @@ impl Replica {
         let reads = take(&mut queues.reads, may_read);
         drop(queues);
         // Reads come first, because the orders of keys follow the proposal of the writes.
-        let (has_upkeep, mut has_run) = (may_write && leading.upkeep.is_due(), !reads.is_empty());
+        let (has_upkeep, mut has_run) = (may_write && leading.is_upkeep_due(), !reads.is_empty());
         if has_run {
             self.propose(ctx, reads, true, answers);
         }
@@ -117,9 +127,19 @@ impl Replica {
             has_run = true;
             self.propose(ctx, writes, false, answers);
         }
+        let (has_reads, has_writes) = ctx.shard.queues.lock().has_jobs();
+        (has_run || !is_current()) && (has_reads || has_writes && may_propose(self))
+    }
+
+    /// Whether jobs wait only for the spacing between two rounds or entries.
+    pub(super) fn awaits_spacing(&self, ctx: &ReplicaContext<'_>, now: Moment) -> bool {
+        if self.leading.is_none() {
+            return false;
+        }
         let queues = ctx.shard.queues.lock();
-        let has_jobs = !queues.reads.is_empty() || self.raft.accepts_changes() && !queues.writes.is_empty();
-        has_jobs && (has_run || !is_current())
+        let (awaits_round, has_writes) = (queues.awaits_spacing(now), !queues.writes.is_empty());
+        drop(queues);
+        awaits_round || has_writes && self.next_proposal(ctx, now).is_some_and(|next| now < next)
     }
 
     /// Whether the readers that save the log let the waiting writes run now. The next tick asks again.
@@ -143,20 +163,17 @@ impl Replica {
         is_of_reads: bool,
         answers: &mut Answers<'_>,
     ) {
+        let Some(leading) = &mut self.leading else { return };
+        let needs_upkeep = !is_of_reads && leading.is_upkeep_due();
+        // The proposal borrows it while the jobs use the replica.
+        let mut in_flight = std::mem::take(&mut leading.in_flight);
         let totals = if is_of_reads { self.raft.applied().1 } else { self.raft.log().totals() };
-        let context = self.context(ctx, totals, is_of_reads);
-        let mut proposal = Proposal::new(ctx.bucket, totals.revision, context);
-        if !is_of_reads {
-            proposal = proposal.writing(ctx.room_of_others());
-            let log = self.raft.log();
-            let log_start = log.at(log.base().index).map_or(0, |(_, totals)| totals.revision);
-            proposal = proposal.splicing(log_start, image_bytes_max(ctx) as usize);
-            if ctx.view.layout.records_edits(ctx.bucket.id) {
-                proposal.record_edits();
-            }
-            let leading = self.leading.as_mut().filter(|leading| leading.upkeep.is_due());
-            leading.into_iter().for_each(|leading| leading.upkeep(ctx, &mut proposal, context.now_ms));
+        let mut proposal = self.begin_proposal(ctx, &mut in_flight, totals, is_of_reads);
+        let now_ms = proposal.now_ms();
+        if let Some(leading) = self.leading.as_mut().filter(|_| needs_upkeep) {
+            leading.upkeep(ctx, &mut proposal, now_ms);
         }
+        let has_upkeep = proposal.revision() > totals.revision;
         let is_held =
             !is_of_reads && self.leading.as_ref().is_some_and(|leading| leading.upkeep.holds_writes());
         if is_held && !jobs.is_empty() {
@@ -182,37 +199,102 @@ impl Replica {
             warn_limited!(bucket = %ctx.bucket.name, %error, "a key whose cells have all expired could not be removed");
         }
         let mut proposed = proposal.finish();
-        self.leading.iter_mut().for_each(|leading| leading.wake_for(ctx, &mut proposed));
-        let must_log_lag = !is_of_reads && self.must_log_lag(ctx, context.now_ms);
+        in_flight.pages.limit(self.page_cache_bytes);
+        let has_seen = !is_of_reads && in_flight.changes.is_seen() && !Bug::ReplyBeforeCommit.is_planted();
+        if !is_of_reads {
+            in_flight.needs_drain = proposed.needs_drain;
+            in_flight.was_full = !batch.waiting.is_empty() && !is_held;
+        }
+        if let Some(leading) = &mut self.leading {
+            leading.in_flight = in_flight;
+            leading.wake_for(ctx, &mut proposed);
+        }
+        let must_log_lag = !is_of_reads && self.must_log_lag(ctx, now_ms);
         let proof = if proposed.changes.is_empty() && !must_log_lag {
             (!batch.done.is_empty()).then(|| Proof::ReadIndex {
                 round: self.round_for(ctx, &batch.done),
+                seen: if has_seen { self.raft.log().last().index } else { 0 },
                 is_of_reads,
                 began: batch.began,
             })
         } else {
-            let mut lag = Vec::new();
-            if let Some(leading) = &mut self.leading {
-                leading.note(ctx, &mut proposed, context.now_ms);
-                leading.time.note(&proposed, &mut lag);
-            }
-            let totals = Totals { time_ms: context.now_ms, ..totals };
-            // They change nothing, so a later leader may keep them without the entry that follows.
-            for images in proposed.before_images {
-                self.append(ctx, totals, images, lag.clone());
-            }
-            batch.receipts.extend(lag);
-            let bytes = totals.bytes.saturating_add_signed(proposed.growth);
-            let totals = Totals { revision: proposed.revision, bytes, ..totals };
-            let entry = self.append(ctx, totals, proposed.changes, batch.receipts);
-            self.own_splices = Some(OwnSplices { entry, records: proposed.spliced });
-            Some(Proof::Entry(entry))
+            let totals = Totals { time_ms: now_ms, ..totals };
+            Some(Proof::Entry(self.append_proposed(ctx, proposed, totals, &mut batch, has_upkeep)))
         };
         let mut queues = ctx.shard.queues.lock();
         queues.ran.extend(proof.filter(|_| !batch.done.is_empty()).map(|proof| (proof, batch.done)));
         queues.parked.extend(batch.parked);
         queues.put_back(batch.waiting.into_iter());
-        batch.later.into_iter().rev().for_each(|job| queues.writes.push_front(job));
+        for job in batch.later.into_iter().rev() {
+            queues.writes.push_front(job);
+        }
+    }
+
+    /// A proposal on the state with these totals.
+    fn begin_proposal<'b>(
+        &self,
+        ctx: &ReplicaContext<'b>,
+        in_flight: &'b mut InFlight,
+        totals: Totals,
+        is_of_reads: bool,
+    ) -> Proposal<'b> {
+        let mut proposal = Proposal::new(ctx.bucket, totals.revision, self.context(ctx, totals, is_of_reads));
+        // The cache is ahead of the applied state while entries are in flight.
+        let is_drained = in_flight.is_empty();
+        if is_drained || !is_of_reads {
+            proposal = proposal.with_pages(&mut in_flight.pages, self.page_cache_bytes);
+        }
+        if is_of_reads {
+            return proposal;
+        }
+        let log = self.raft.log();
+        assert!(
+            is_drained == (self.raft.applied().0 == log.last()) || Mutant::RunBeforeApplied.is_planted(),
+            "a proposal begins on the state after the last entry"
+        );
+        let log_start = log.at(log.base().index).map_or(0, |(_, totals)| totals.revision);
+        proposal = proposal.after(&mut in_flight.changes).writing(ctx.room_of_others());
+        proposal = proposal.splicing(log_start, image_bytes_max(ctx) as usize);
+        if ctx.view.layout.records_edits(ctx.bucket.id) {
+            proposal.record_edits();
+        }
+        proposal
+    }
+
+    /// Appends the entries of a proposal that began with these totals. Returns the last one.
+    fn append_proposed(
+        &mut self,
+        ctx: &ReplicaContext<'_>,
+        proposed: Proposed,
+        totals: Totals,
+        batch: &mut JobBatch,
+        has_upkeep: bool,
+    ) -> EntryId {
+        let mut lag = Vec::new();
+        if let Some(leading) = &mut self.leading {
+            leading.note(ctx, &proposed, totals.time_ms);
+            leading.time.note(&proposed, &mut lag);
+        }
+        if Bug::StoreUncommittedPages.is_planted() {
+            drop(ctx.bucket.apply(&proposed.changes, &proposed.spliced, &[]));
+        }
+        let Proposed { changes, revision, growth, expired, events, cleared, spliced, before_images, .. } =
+            proposed;
+        let began = batch.began;
+        // They change nothing, so a later leader may keep them without the entry that follows.
+        for changes in before_images {
+            self.append(
+                ctx,
+                totals,
+                began,
+                NewEntry { changes, receipts: lag.clone(), ..NewEntry::default() },
+            );
+        }
+        let mut receipts = std::mem::take(&mut batch.receipts);
+        receipts.extend(lag);
+        let totals = Totals { revision, bytes: totals.bytes.saturating_add_signed(growth), ..totals };
+        let sequel = Sequel { expired, events, cleared, has_upkeep };
+        self.append(ctx, totals, began, NewEntry { changes, receipts, spliced, sequel })
     }
 
     /// The round that confirms jobs that have just run, and have changed nothing.
@@ -240,12 +322,17 @@ impl Replica {
         &mut self,
         ctx: &ReplicaContext<'_>,
         totals: Totals,
-        changes: Vec<u8>,
-        receipts: Vec<u8>,
+        began: Moment,
+        entry: NewEntry,
     ) -> EntryId {
+        let NewEntry { changes, receipts, spliced, sequel } = entry;
         ctx.shard.host.metrics.entries.inc();
         ctx.shard.host.metrics.entry_bytes.inc_by((changes.len() + receipts.len()) as u64);
-        self.raft.propose(totals, (changes.into(), receipts.into()), &mut self.effects)
+        let changes = Bytes::from(changes);
+        let id = self.raft.propose(totals, (changes.clone(), receipts.into()), &mut self.effects);
+        let leading = self.leading.as_mut().expect("only a leader proposes");
+        leading.in_flight.push(id, began, changes, spliced, sequel);
+        id
     }
 
     /// Returns the job if it must run. Otherwise answers it.
@@ -381,7 +468,7 @@ impl Replica {
         }
         let on = (ctx.shard.host.requests(), ctx.view, ctx.bucket);
         let result = if request.is_on_demand() {
-            run_long(ctx, batch, |check_time| request.run(on, proposal, check_time))
+            run_long(ctx, batch, proposal, |proposal, check_time| request.run(on, proposal, check_time))
         } else if request.is_large() {
             run_apart(ctx, batch, || request.run(on, proposal, &|| Ok(())))
         } else {
@@ -436,6 +523,8 @@ fn run_admin_task(
     proposal: &mut Proposal<'_>,
 ) -> Result<Progress, Error> {
     let is_restoring = is_restoring(ctx);
+    // The outcome contains the revision, and a barrier must follow all writes that have begun.
+    proposal.see_all();
     let (deleted, next) = match *task {
         AdminTask::Revision => (0, None),
         AdminTask::RevisionOf(_) if is_restoring => (0, None),

@@ -84,12 +84,16 @@ impl Upkeep {
         self.patrol.get_or_insert(from);
     }
 
-    /// Notes the changes of the next entry.
-    pub(super) fn note(&mut self, proposed: &Proposed) {
-        for position in &proposed.cleared {
+    /// Notes the keys whose cells an applied entry has made dead.
+    pub(super) fn plan_sweeps(&mut self, cleared: &[Position]) {
+        for position in cleared {
             self.plan_sweep(*position.of_cells().start());
         }
-        if self.is_behind || !self.sweeps.is_empty() {
+    }
+
+    /// Notes the changes of the next entry.
+    pub(super) fn note(&mut self, proposed: &Proposed) {
+        if self.is_behind || !self.sweeps.is_empty() || !proposed.cleared.is_empty() {
             let values = changes::each(&proposed.changes).filter(changes::Changed::has_value);
             let records = values.filter_map(|change| change.record);
             let written: u64 = records.map(|record| 1 + record.len() as u64 / UNIT_BYTES).sum();

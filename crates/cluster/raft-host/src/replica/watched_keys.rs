@@ -3,7 +3,7 @@
 //! A record contains the revision of its last change, but a deletion leaves no record. So a leader remembers its latest deletions,
 //! and finds earlier ones in the log.
 //!
-//! Invariant: a transaction aborts only for a committed change of a watched key, or if the log has dropped the watched revision.
+//! Invariant: a client hears of an abort only after the change of a watched key is committed, or if the log has dropped the watched revision.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -83,7 +83,7 @@ impl Replica {
         watched: &[(Bytes, u64)],
         proposal: &mut Proposal<'_>,
     ) -> Result<Progress, Error> {
-        let applied = self.raft.applied().1.revision;
+        let base = proposal.base_revision();
         let mut absent = AbsentKeys::new();
         for (name, revision) in watched {
             // The log has no deletions from before a conversion.
@@ -91,12 +91,12 @@ impl Replica {
                 return Err(has_changed());
             }
             match proposal.last_change(name)? {
-                // A change in this proposal may never be committed, or may only free the space of an old deletion.
-                Some(changed) if changed > applied && proposal.revision() > applied => {
+                // A change in this proposal may only free the space of an old deletion.
+                Some(changed) if changed > base && proposal.revision() > base => {
                     return Ok(Progress::Later);
                 }
                 Some(changed) if changed > *revision => return Err(has_changed()),
-                // The next proposal finds the removal of a field as a committed change.
+                // The next proposal finds the removal of a field as an earlier change.
                 Some(_) if expire(ctx, proposal, name)? != ExpiredFields::None => return Ok(Progress::Later),
                 Some(_) => {}
                 None => {
@@ -105,7 +105,7 @@ impl Replica {
                 }
             }
         }
-        match self.has_deleted(ctx, &absent) {
+        match self.has_deleted(ctx, &absent, base) {
             Some(false) => Ok(Progress::Done),
             Some(true) => Err(has_changed()),
             None => {
@@ -117,13 +117,13 @@ impl Replica {
         }
     }
 
-    /// Whether an applied entry has deleted one of the keys after its revision. `None` if the log cannot tell.
-    fn has_deleted(&self, ctx: &ReplicaContext<'_>, keys: &AbsentKeys) -> Option<bool> {
+    /// Whether one of the keys was deleted after its revision, and up to `until`. `None` if the log cannot tell.
+    fn has_deleted(&self, ctx: &ReplicaContext<'_>, keys: &AbsentKeys, until: u64) -> Option<bool> {
         let Some(since) = keys.values().copied().min() else { return Some(false) };
         let recent = &self.leading.as_ref()?.deletions;
-        let (applied, totals) = self.raft.applied();
+        let aborts = |deletion: Deletion| deletion.revision <= until && deletion.aborts(keys);
         let mut later = recent.deletions.iter().rev().take_while(|deletion| deletion.revision > since);
-        if later.any(|deletion| deletion.revision <= totals.revision && deletion.aborts(keys)) {
+        if later.any(|deletion| aborts(*deletion)) {
             return Some(true);
         }
         if since >= recent.after {
@@ -131,12 +131,12 @@ impl Replica {
         }
         let log = self.raft.log();
         let before = log.last_up_to(since)?;
-        let last = applied.index.min(log.last_up_to(recent.after)? + 1);
+        let last = log.last().index.min(log.last_up_to(recent.after)? + 1);
         let search = || {
             for index in before + 1..=last {
                 let entry = self.store.entry(ctx.disk(), index).ok()??;
                 if let Body::Changes { changes, .. } = &entry.body
-                    && deletions(changes, entry.totals.revision).any(|deletion| deletion.aborts(keys))
+                    && deletions(changes, entry.totals.revision).any(aborts)
                 {
                     return Some(true);
                 }

@@ -40,6 +40,11 @@ impl Bucket {
         self.is_counted() || parts.iter().all(|part| lock(part).uncounted.is_none_or(|from| from > end))
     }
 
+    /// Whether a partition is known to have no key with a value.
+    pub fn has_no_keys(&self, partition: PartitionId) -> bool {
+        self.counts(partition, self.bits) && self.live.keys(partition, self.bits) == 0
+    }
+
     /// Counts some keys of a partition. Returns `true` while uncounted keys are left.
     pub fn count_some(&self, partition: PartitionId) -> Result<bool, Error> {
         let end = partition.end(self.bits);

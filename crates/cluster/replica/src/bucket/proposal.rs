@@ -1,4 +1,5 @@
-//! The next entry of a shard's log, while its leader runs requests. They see the stored records and the changes before theirs.
+//! The next entry of a shard's log, while its leader runs requests. They see the stored records, the entries in flight, and the
+//! changes before theirs.
 //!
 //! A proposal stores nothing. Its cells have one actor, and the revision of the shard as their counter.
 //!
@@ -9,6 +10,7 @@ mod entry;
 mod keyspace;
 mod load;
 mod open_keys;
+mod pages;
 mod strings;
 mod upkeep;
 
@@ -19,7 +21,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use slipring_clients::Reservation;
 use slipring_model::{Actor, Error, ErrorKind, Position, Room, Timestamp, record_name};
-use slipring_service::keyspace::Wait;
+use slipring_service::keyspace::{PageCache, Wait};
 use slipring_service::{
     Cell, Cells, Change, Context, Found, KeyEvent, Kind, PlainCell, Queried, Query, Rules, Scope, Search,
 };
@@ -30,12 +32,15 @@ use super::room::Purpose;
 use super::transaction::records::{Records, Touched, cells_of};
 use super::transaction::steps::StepState;
 use super::transaction::{CellVisitor, Step, Transaction, visit_cell};
+use super::uncommitted::{Base, Uncommitted};
 use super::write_set::WriteSet;
 use super::{Bucket, CellAddress, Partition, SplicedRecord, changes, decode};
 use open_keys::OpenKeys;
 
 /// The most bytes of records that one transaction reads. One of the largest values can replace another.
 const READ_BYTES_MAX: usize = 160 * 1024 * 1024;
+/// The page cache has at least this size while a proposal runs.
+const PAGE_CACHE_BYTES_MIN: usize = 4 * 1024 * 1024;
 /// A search reads at most so many pieces of a key for one proposal.
 const SEARCH_PIECES_MAX: usize = 16;
 /// The buffers of a proposal begin with room for so many changes, and for a record of so many bytes.
@@ -45,6 +50,9 @@ const USUAL_RECORD_BYTES: usize = 1024;
 /// The changes of one entry so far.
 pub struct Proposal<'b> {
     bucket: &'b Bucket,
+    base: Base<'b>,
+    /// The revision before its first change.
+    base_revision: u64,
     /// Its counter is the revision.
     partition: Partition,
     context: Context,
@@ -53,8 +61,11 @@ pub struct Proposal<'b> {
     /// The purpose of the current request.
     purpose: Purpose,
     writes: WriteSet,
-    /// Present once a command has read a page, or used a keyspace in a proposal that takes changes.
+    /// Present once a command has used a keyspace in a proposal that takes changes.
     open: Option<Box<OpenKeys>>,
+    pages: PageCache,
+    /// The place to which `pages` returns at the end.
+    pages_home: Option<&'b mut PageCache>,
     /// The revision after which the leader's log begins. Present if all replicas read splices and strings with pages.
     log_start: Option<u64>,
     /// The most bytes of its before-images.
@@ -94,6 +105,8 @@ pub struct Proposed {
     pub waits: Vec<Wait>,
     /// The result of each splice among the changes.
     pub spliced: Vec<SplicedRecord>,
+    /// Whether a request that was put off needs all entries applied.
+    pub needs_drain: bool,
     /// The contents of the entries that must precede this one, for [`changes::before_images`].
     pub before_images: Vec<Vec<u8>>,
 }
@@ -134,8 +147,14 @@ impl<'b> Proposal<'b> {
     /// A proposal for reads alone, on the state with this revision. `context.random` is the seed of the requests' numbers.
     #[must_use]
     pub fn new(bucket: &'b Bucket, revision: u64, context: Context) -> Self {
+        let mut pages = PageCache::default();
+        pages.limit(PAGE_CACHE_BYTES_MIN);
         Self {
             bucket,
+            base: Base::stored(bucket),
+            base_revision: revision,
+            pages,
+            pages_home: None,
             partition: Partition { counter: revision, draws: context.random >> 1, ..Partition::default() },
             context,
             others: None,
@@ -160,6 +179,37 @@ impl<'b> Proposal<'b> {
         self.writes.reserve(USUAL_CHANGES);
         self.partition.scratch.reserve(USUAL_RECORD_BYTES);
         Self { others: Some(others), ..self }
+    }
+
+    /// The same proposal on top of the entries in flight. Its revision must be that of the last one.
+    #[must_use]
+    pub fn after(self, uncommitted: &'b mut Uncommitted) -> Self {
+        Self { base: Base::after(self.bucket, uncommitted), ..self }
+    }
+
+    /// The same proposal with the cache of earlier ones, which must have become the entries before it.
+    #[must_use]
+    pub fn with_pages(self, home: &'b mut PageCache, bytes_max: usize) -> Self {
+        let mut pages = std::mem::take(home);
+        pages.limit(bytes_max.max(PAGE_CACHE_BYTES_MIN));
+        Self { pages, pages_home: Some(home), ..self }
+    }
+
+    /// The revision before its first change.
+    #[must_use]
+    pub fn base_revision(&self) -> u64 {
+        self.base_revision
+    }
+
+    /// Notes that the result of a request may depend on any entry in flight.
+    pub fn see_all(&self) {
+        self.base.see_all();
+    }
+
+    /// Whether it runs on the stored records alone. Otherwise it asks that the next proposal does.
+    pub fn is_drained(&mut self) -> bool {
+        self.made.needs_drain |= !self.base.is_stored();
+        self.base.is_stored()
     }
 
     /// The same proposal for replicas that all read splices and strings with pages. The leader's log begins after the revision `log_start`.
@@ -209,7 +259,7 @@ impl<'b> Proposal<'b> {
     /// The bytes of the changes, and those of the records that were read.
     #[must_use]
     pub fn sizes(&self) -> (usize, usize) {
-        let pages = self.open.as_ref().map_or(0, |open| open.changed_bytes);
+        let pages = self.open.as_ref().map_or(0, |open| open.pages.changed_bytes);
         (self.writes.bytes() + pages + self.edits.as_ref().map_or(0, Vec::len), self.bytes_read)
     }
 
@@ -223,10 +273,16 @@ impl<'b> Proposal<'b> {
     pub fn finish(mut self) -> Proposed {
         let growth = self.growth();
         let mut changes = std::mem::take(&mut self.writes).into_bytes();
+        self.pages.roll_back();
         if let Some(mut open) = self.open.take() {
-            let encoded = entry::encode(changes, &mut open, self.stamp(), self.log_start.is_some());
+            let encoded =
+                entry::encode(changes, &mut open, &self.pages, self.stamp(), self.log_start.is_some());
             changes = encoded.changes;
             self.made.spliced = encoded.spliced;
+            open.pages.note_logged(&mut self.pages);
+        }
+        if let Some(home) = self.pages_home.take() {
+            *home = std::mem::take(&mut self.pages);
         }
         self.made.before_images = self.before_images(&changes);
         if let Some(edits) = self.edits.take().filter(|edits| !edits.is_empty()) {
@@ -355,18 +411,22 @@ impl<'b> Proposal<'b> {
     }
 
     fn with_order<R>(
-        &self,
+        &mut self,
         header: &[u8],
         rules: &'static dyn Rules,
         look: impl FnOnce(&Order) -> R,
     ) -> Result<Option<R>, Error> {
+        let bucket = self.bucket;
+        self.see_all();
         for _ in 0..SEARCH_PIECES_MAX {
-            let mut partition = self.bucket.enter(Position::of(header))?;
-            // An order follows the changes of a proposal, but it can be built only from stored records.
-            if self.has_changed(header) && partition.orders.complete(header).is_none() {
+            let mut partition = bucket.enter(Position::of(header))?;
+            // An order follows the changes of proposals, but it can be built only from stored records.
+            if partition.orders.complete(header).is_none() && (!self.is_drained() || self.has_changed(header))
+            {
+                self.made.needs_drain = true;
                 break;
             }
-            if let Some(order) = self.bucket.order(&mut partition, header, rules)? {
+            if let Some(order) = bucket.order(&mut partition, header, rules)? {
                 return Ok(Some(look(order)));
             }
         }
@@ -381,9 +441,8 @@ impl<'b> Proposal<'b> {
         scope: &Scope,
         before: usize,
     ) -> Result<(), Error> {
-        let stamp = self.stamp();
-        if let Some(open) = self.open.as_mut().filter(|_| !scope.is_empty()) {
-            self.partition.counter += open.close_pages_of(key, &mut self.writes, stamp);
+        if !scope.is_empty() {
+            self.close_pages_of(key);
         }
         let mut names: Vec<Bytes> = std::iter::once(key).chain(&scope.names).cloned().collect();
         for header in &scope.whole {
@@ -394,6 +453,11 @@ impl<'b> Proposal<'b> {
             if self.has_changed(header) {
                 let changed = self.writes.records().map(|(_, name, _)| name);
                 names.extend(changed.filter(is_its_cell).map(Bytes::copy_from_slice));
+            }
+            if self.base.changed(header).is_some() {
+                let changed = self.base.changed_names().map(|name| &name[..]);
+                names.extend(changed.filter(is_its_cell).map(Bytes::copy_from_slice));
+                names.sort_unstable();
             }
         }
         for name in names {
@@ -442,7 +506,7 @@ impl<'b> Proposal<'b> {
     /// Calls `visit` once, with the current record of a name, after the removal of an expired value.
     fn visit(&mut self, position: Position, name: &Bytes, visit: CellVisitor<'_>) -> Result<(), Error> {
         let mut must_expire = false;
-        visit_cell(self.bucket, &self.writes, position, name, &mut |record, cell| {
+        visit_cell(self.base, &self.writes, position, name, &mut |record, cell| {
             self.bytes_read += name.len() + record.map_or(0, <[u8]>::len);
             if cell.kind() == Kind::PagedString {
                 self.paged_strings.insert(name.clone());
@@ -463,9 +527,10 @@ impl<'b> Proposal<'b> {
         } else if self.bucket.ends_with_last_cell() {
             self.expiring.insert(Bytes::copy_from_slice(record_name::split(name).0));
         }
-        visit_cell(self.bucket, &self.writes, position, name, visit)
+        visit_cell(self.base, &self.writes, position, name, visit)
     }
 
+    /// Whether this proposal itself changes a record.
     fn has_changed(&self, name: &[u8]) -> bool {
         !self.writes.is_empty() && self.writes.logged(Position::of(name), name).is_some()
     }
@@ -486,7 +551,7 @@ impl<'b> Proposal<'b> {
         run: impl FnOnce(&mut Transaction<'_>) -> Result<R, Error>,
     ) -> Result<R, Error> {
         let mark = self.writes.mark();
-        let mut transaction = Transaction::begin(self.bucket, &mut self.partition, &mut self.writes);
+        let mut transaction = Transaction::begin(self.base, &mut self.partition, &mut self.writes);
         let result = run(&mut transaction)?;
         if self.others.is_some() {
             transaction.commit(self.purpose, self.others)?;
@@ -496,6 +561,7 @@ impl<'b> Proposal<'b> {
             let headers = self.writes.since(mark).filter(|(_, name, _)| !record_name::is_cell(name));
             self.made.cleared.extend(headers.map(|(position, ..)| position));
         }
+        self.forget_pages_since(mark);
         // The searches of later requests must see the changes.
         if !self.bucket.orders.is_empty() {
             for (position, name, record) in self.writes.since(mark) {

@@ -25,7 +25,7 @@ pub struct SplicedRecord {
     pub(super) position: Position,
     pub(super) name: Bytes,
     /// `None` if the stored record stays.
-    pub(super) record: Option<Vec<u8>>,
+    pub(super) record: Option<Bytes>,
 }
 
 /// How the records of a replica may differ from the state before an entry, because it fetches records beside the log.
@@ -56,7 +56,7 @@ impl SplicedRecord {
     /// Its memory, about.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        size_of::<Self>() + self.name.len() + self.record.as_ref().map_or(0, Vec::len)
+        size_of::<Self>() + self.name.len() + self.record.as_ref().map_or(0, Bytes::len)
     }
 }
 
@@ -99,14 +99,14 @@ impl Bucket {
                 },
             }
             let record = match rebuilt {
-                Ok(record) => Some(record),
+                Ok(record) => Some(record.into()),
                 Err(Mismatch::Later) if fetching.is_ahead => None,
                 Err(_) if fetching.missing.as_ref().is_some_and(|missing| missing.contains(&position)) => {
                     None
                 }
                 Err(_) => {
                     self.note_damage(position, &name);
-                    Some(MISSED_SPLICE.to_vec())
+                    Some(Bytes::from_static(MISSED_SPLICE))
                 }
             };
             results.push(SplicedRecord { position, name, record });

@@ -22,6 +22,7 @@ use slipring_service::{Bundle, Cell, with_cell};
 
 use super::live::Difference;
 use super::room::{Demand, Purpose};
+use super::uncommitted::Base;
 use super::write_set::{Mark, WriteSet};
 use super::{Bucket, CellAddress, Executed, Partition, Refusal};
 use crate::failure::{damaged, too_late};
@@ -35,6 +36,7 @@ pub type Ran = Result<Executed<Result<(), Error>>, Refusal>;
 
 pub(super) struct Transaction<'t> {
     bucket: &'t Bucket,
+    pub(super) base: Base<'t>,
     pub(super) partition: &'t mut Partition,
     pub(super) writes: &'t mut WriteSet,
     /// The room that its changes need.
@@ -54,17 +56,17 @@ struct Savepoint {
 impl<'t> Transaction<'t> {
     /// Unless `writes` is a log entry, it must contain no change of the slots that the transaction uses, because reads and scans go to the engine.
     #[inline]
-    pub(super) fn begin(bucket: &'t Bucket, partition: &'t mut Partition, writes: &'t mut WriteSet) -> Self {
+    pub(super) fn begin(base: Base<'t>, partition: &'t mut Partition, writes: &'t mut WriteSet) -> Self {
         let demand = Demand::default();
         let start = Savepoint { mark: writes.mark(), counter: partition.counter, demand };
-        Self { bucket, partition, writes, demand, start, is_committed: false }
+        Self { bucket: base.bucket, base, partition, writes, demand, start, is_committed: false }
     }
 
     /// A copy of the current record.
     pub(super) fn read(&self, name: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         let mut record = None;
         let keep = &mut |found: Option<&[u8]>| record = found.map(<[u8]>::to_vec);
-        read_through(self.bucket, self.writes, Position::of(name), name, keep)?;
+        read_through(self.base, self.writes, Position::of(name), name, keep)?;
         Ok(record)
     }
 
@@ -78,7 +80,7 @@ impl<'t> Transaction<'t> {
         mut change: impl FnMut(&mut Partition, Option<&[u8]>, &Cell<'_>) -> Option<Difference>,
     ) -> Result<bool, Error> {
         let mut difference = None;
-        visit_cell(self.bucket, self.writes, position, name, &mut |record, cell| {
+        visit_cell(self.base, self.writes, position, name, &mut |record, cell| {
             difference = change(self.partition, record, cell);
         })?;
         let Some(difference) = &difference else { return Ok(false) };
@@ -182,16 +184,16 @@ impl Drop for Transaction<'_> {
     }
 }
 
-/// Calls `with` once, with the latest record in a log entry, or else with the stored one.
+/// Calls `with` once, with the latest record in a log entry, or else with the one before that entry.
 #[inline]
 fn read_through(
-    bucket: &Bucket,
+    base: Base<'_>,
     writes: &WriteSet,
     position: Position,
     name: &[u8],
     with: &mut dyn FnMut(Option<&[u8]>),
 ) -> Result<(), Error> {
-    let Some(logged) = writes.logged(position, name) else { return bucket.read(position, name, with) };
+    let Some(logged) = writes.logged(position, name) else { return base.read(position, name, with) };
     with(logged.record);
     Ok(())
 }
@@ -201,17 +203,17 @@ pub(super) type CellVisitor<'v> = &'v mut dyn FnMut(Option<&[u8]>, &Cell<'_>);
 
 /// As [`read_through`], also with the cell of the record.
 pub(super) fn visit_cell(
-    bucket: &Bucket,
+    base: Base<'_>,
     writes: &WriteSet,
     position: Position,
     name: &[u8],
     visit: CellVisitor<'_>,
 ) -> Result<(), Error> {
     let mut decoded = Ok(());
-    read_through(bucket, writes, position, name, &mut |record| {
+    read_through(base, writes, position, name, &mut |record| {
         decoded = with_cell(record, |cell| visit(record, cell));
     })?;
-    bucket.noting(position, name, decoded.map_err(damaged))
+    base.bucket.noting(position, name, decoded.map_err(damaged))
 }
 
 fn unchanged(response: Result<(), Error>) -> Ran {

@@ -18,6 +18,7 @@ use super::store::{Guards, Held};
 use super::transaction::records::run_for_records;
 use super::transaction::steps::Mode;
 use super::transaction::{Ran, Runner, Step, Transaction, Uses};
+use super::uncommitted::Base;
 use super::write_set::{Mark, WriteSet};
 use super::{Bucket, CellAddress, Executed, Locked, Refusal};
 
@@ -198,7 +199,7 @@ impl<'b> Writer<'b> {
         if self.writes.is_empty() {
             self.writes.reserve(self.size * USUAL_TRANSACTION_CHANGES);
         }
-        Ok(Transaction::begin(self.bucket, partition, &mut self.writes))
+        Ok(Transaction::begin(Base::stored(self.bucket), partition, &mut self.writes))
     }
 
     #[inline(always)]

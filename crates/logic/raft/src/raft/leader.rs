@@ -88,13 +88,15 @@ impl Raft {
         (has_applied && self.health.is_whole).then_some(leading.first)
     }
 
-    /// Whether the leader may compute an entry now: its state has all entries, and it does not hand over.
+    /// Whether the leader may compute an entry now: it has applied all entries besides its own changes, and it does not hand over.
+    ///
+    /// The entry may rely on those changes, because no entry survives without its predecessors (Raft, log matching).
     #[must_use]
     pub fn accepts_changes(&self) -> bool {
         let Role::Leader(leading) = &self.role else { return false };
         let last = self.log.last().index;
-        let has_applied =
-            self.applied == last || Mutant::RunBeforeApplied.is_planted() && last == leading.first;
+        let has_applied = self.applied >= leading.first.max(self.log.voters_index())
+            || Mutant::RunBeforeApplied.is_planted() && last == leading.first;
         has_applied && self.health.is_whole && leading.successor.is_none()
     }
 

@@ -1,7 +1,5 @@
 //! The changes that a keyspace leaves for the node.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use slipring_model::EventClass;
 
@@ -32,8 +30,8 @@ pub struct KeyChange {
     pub name: Bytes,
     /// The new header; `None` if the key is deleted.
     pub header: Option<Header>,
-    /// The new bytes of pages, by their numbers.
-    pub pages: BTreeMap<u64, Option<Bytes>>,
+    /// The changed pages with their new bytes, in the order of their numbers.
+    pub pages: Vec<(u64, Option<Bytes>)>,
     /// The changed members in the order of their subkeys, each once, if keys merge.
     pub members: MemberChanges,
     /// A list of [`Edit`](super::Edit), if the source records them.
@@ -65,13 +63,12 @@ impl Keyspace<'_> {
             {
                 let mut unchanged = Entry { header: entry.header.clone(), ..Entry::default() };
                 if entry.is_paged_string() {
-                    // The source has none of these changes, so later commands still need the pages.
+                    // Later commands may edit the pages again, so they go with the last change of the key.
                     entry.seal_string();
-                    unchanged.changed = std::mem::take(&mut entry.changed);
                     unchanged.string = entry.string.take();
                     unchanged.string.get_or_insert_default().last_change = Some(outcome.changes.len());
                 }
-                outcome.changes.push(std::mem::replace(entry, unchanged).into_change(key, false));
+                outcome.changes.push(std::mem::replace(entry, unchanged).into_change(key, Vec::new()));
             }
         }
     }
@@ -79,7 +76,7 @@ impl Keyspace<'_> {
     /// Ends the transaction.
     #[must_use]
     pub fn finish(self) -> Outcome {
-        let State { keys, own_record, mut outcome, .. } = self.state.into_inner();
+        let State { keys, own_record, mut outcome, .. } = self.state.take();
         let mut keys = keys.all;
         keys.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
         let mut expired = Vec::new();
@@ -88,14 +85,15 @@ impl Keyspace<'_> {
                 if let Some(change) =
                     entry.string.and_then(|string| outcome.changes.get_mut(string.last_change?))
                 {
-                    change.pages = entry.changed;
+                    change.pages = self.changed_pages(&key);
                 }
                 continue;
             }
             if entry.is_paged_string() {
                 entry.seal_string();
             }
-            outcome.changes.push(entry.into_change(&key, self.merges));
+            let pages = if self.merges { Vec::new() } else { self.changed_pages(&key) };
+            outcome.changes.push(entry.into_change(&key, pages));
             if self.wants_events && self.source.has_just_expired(&name_of(&key)) {
                 expired.push(KeyEvent { key, class: EventClass::Expired, name: "expired" });
             }
@@ -112,10 +110,9 @@ impl Keyspace<'_> {
 }
 
 impl Entry {
-    fn into_change(self, key: &Bytes, merges: bool) -> KeyChange {
-        let Self { header, changed, members, edits, is_cleared, is_deleted, intent, .. } = self;
+    fn into_change(self, key: &Bytes, pages: Vec<(u64, Option<Bytes>)>) -> KeyChange {
+        let Self { header, members, edits, is_cleared, is_deleted, intent, .. } = self;
         let name = name_of(key);
-        let pages = if merges { BTreeMap::new() } else { changed };
         KeyChange { name, header, pages, members: members.finish(), edits, is_cleared, is_deleted, intent }
     }
 }

@@ -119,6 +119,7 @@ impl Keyspace<'_> {
         let must_restart = self.memory.must_restart.take();
         if must_restart {
             self.state.take();
+            self.pages().borrow_mut().roll_back();
             self.steps.set(0);
             self.random.set(self.context.random);
             self.begin_command();
@@ -156,7 +157,8 @@ impl Keyspace<'_> {
 
     #[inline]
     fn used_bytes(&self, state: &State) -> usize {
-        let keys = state.held_bytes + state.cached_bytes + COPIES_OF_CHANGE * state.changed_bytes;
+        let changed_bytes = state.changed_bytes + self.pages().borrow().changed_bytes();
+        let keys = state.held_bytes + COPIES_OF_CHANGE * changed_bytes;
         keys + self.memory.command.get() + self.memory.script.get()
     }
 }

@@ -4,6 +4,8 @@
 //! length, and then the offset and the length of a piece of the old value. Numbers are LEB128. Bytes beyond the end of the old value
 //! are zeros. Revision 0 is the state before the first change of a shard, in which every value is empty.
 //!
+//! The splice of a page is recorded while the page is edited. A header is rewritten as a whole, so its splice comes from a comparison.
+//!
 //! Source: the search for moved blocks is that of rsync (Tridgell and Mackerras, 1996).
 
 use std::ops::Range;
@@ -23,6 +25,8 @@ const SLOTS: usize = 256;
 const IN_PLACE_BYTES: usize = 3;
 /// Equal bytes are skipped in runs of this length, which the compiler compares with vector instructions.
 const RUN_BYTES: usize = 32;
+/// A step takes about so many bytes besides the new ones, so a shorter piece is sent as new bytes.
+const STEP_BYTES: usize = 4;
 
 /// A splice that is being read.
 #[derive(Clone, Copy)]
@@ -60,10 +64,98 @@ impl<'s> Splice<'s> {
     }
 }
 
+/// The pieces of its base that a value still contains, in their order.
+#[derive(Default)]
+pub(super) struct Recorder(Vec<Piece>);
+
+#[derive(Clone, Copy)]
+struct Piece {
+    /// Its offset in the value, and in the base.
+    at: u32,
+    from: u32,
+    length: u32,
+}
+
+impl Piece {
+    fn end(self) -> u32 {
+        self.at + self.length
+    }
+
+    /// Its part from an offset of the value on.
+    fn rest(self, at: u32) -> Self {
+        Self { at, from: self.from + (at - self.at), length: self.end() - at }
+    }
+}
+
+impl Recorder {
+    /// Begins with a value that equals a base of this length.
+    pub(super) fn begin(&mut self, length: usize) {
+        self.0.clear();
+        if length > 0 {
+            self.0.push(Piece { at: 0, from: 0, length: length as u32 });
+        }
+    }
+
+    /// Notes that so many new bytes replace a range.
+    pub(super) fn note_edit(&mut self, replaced: Range<usize>, length: usize) {
+        let (start, end) = (replaced.start as u32, replaced.end as u32);
+        let mut first = self.0.partition_point(|piece| piece.end() <= start);
+        if let Some(piece) = self.0.get_mut(first).filter(|piece| piece.at < start) {
+            let rest = piece.rest(start);
+            piece.length -= rest.length;
+            first += 1;
+            self.0.insert(first, rest);
+        }
+        let gone = self.0.iter().skip(first).take_while(|piece| piece.end() <= end).count();
+        if gone > 0 {
+            self.0.drain(first..first + gone);
+        }
+        for piece in self.0.iter_mut().skip(first) {
+            *piece = piece.rest(piece.at.max(end));
+            piece.at = piece.at - end + start + length as u32;
+        }
+    }
+
+    /// Notes that the last bytes are zeros, as they are beyond the end of any base.
+    pub(super) fn note_zeros(&mut self, zeros: Range<usize>) {
+        self.0.push(Piece {
+            at: zeros.start as u32,
+            from: VALUE_BYTES_MAX as u32,
+            length: zeros.len() as u32,
+        });
+    }
+
+    /// Appends the splice that leads to `value`.
+    pub(super) fn encode(&self, base: u64, value: &[u8], out: &mut Vec<u8>) {
+        let mut pieces = self.0.iter().peekable();
+        let mut done =
+            pieces.next_if(|piece| piece.at == 0 && piece.from == 0).map_or(0, |piece| piece.length as usize);
+        put_varint(out, base);
+        put_varint(out, done as u64);
+        for piece in pieces.filter(|piece| piece.length as usize > STEP_BYTES) {
+            let from = piece.from as usize;
+            put_step(out, tail(head(value, piece.at as usize), done), from..from + piece.length as usize);
+            done = piece.end() as usize;
+        }
+        if done < value.len() {
+            put_step(out, tail(value, done), 0..0);
+        }
+    }
+}
+
+/// The lengths of the beginning and of the end that two values share. These do not overlap.
+#[inline]
+pub(super) fn common_ends(old: &[u8], new: &[u8]) -> (usize, usize) {
+    if old.is_empty() || new.is_empty() {
+        return (0, 0);
+    }
+    let prefix = common_prefix(old, new);
+    (prefix, common_suffix(tail(old, prefix), tail(new, prefix)))
+}
+
 /// Appends the splice between two nodes of a tree, in which an insertion moves the later bytes.
 pub fn between_nodes(base: u64, old: &[u8], new: &[u8], out: &mut Vec<u8>) {
-    let prefix = common_prefix(old, new);
-    let suffix = common_suffix(tail(old, prefix), tail(new, prefix));
+    let (prefix, suffix) = common_ends(old, new);
     let old = head(old, old.len() - suffix);
     let new = head(new, new.len() - suffix);
     put_varint(out, base);

@@ -164,12 +164,13 @@ impl Keyspace<'_> {
             let (piece, rest) = part.split_at_mut(part.len().min(PAGE_BYTES - within));
             let number = string.page_at(offset);
             let old = self.find_page(key, number)?.unwrap_or_default();
-            let mut page = vec![0; old.len().max(within + piece.len())];
-            overwrite(&mut page, 0, &old);
-            overwrite(&mut page, within, piece);
-            xor_into(piece, old.get(within..).unwrap_or_default());
-            string.checksum ^= string.page_checksum(number, &old) ^ string.page_checksum(number, &page);
-            self.put_page(key, number, Some(page.into()))?;
+            string.checksum ^= string.page_checksum(number, &old);
+            let replaced = old.get(within..old.len().min(within + piece.len())).unwrap_or_default().to_vec();
+            drop(old);
+            let page = self.edit_page(key, number, within..within + piece.len(), piece)?;
+            string.checksum ^= string.page_checksum(number, &page);
+            self.save_pages(key)?;
+            xor_into(piece, &replaced);
             offset += piece.len();
             part = rest;
         }

@@ -49,6 +49,7 @@ impl Leader {
             }
             let proposed = proposal.finish();
             self.upkeep.note(&proposed);
+            self.upkeep.plan_sweeps(&proposed.cleared);
             self.bucket.apply(&proposed.changes, &proposed.spliced, &[]).expect("it is stored");
             self.revision = proposed.revision;
             self.bytes += proposed.growth;

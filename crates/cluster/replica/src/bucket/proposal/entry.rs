@@ -1,4 +1,4 @@
-//! Turns the write set of a proposal and its open pages into the changes of an entry.
+//! Turns the write set of a proposal and its changed pages into the changes of an entry.
 //!
 //! Many commands on one collection change the same few records. The entry contains only the last version of each, as a splice if that is
 //! shorter.
@@ -7,18 +7,17 @@
 
 use bytes::Bytes;
 use slipring_model::{Position, Timestamp};
-use slipring_service::keyspace::{PagedString, ShardRecord, splice};
+use slipring_service::keyspace::{PageCache, PagedString, ShardRecord, splice};
 
 use super::super::SplicedRecord;
 use super::super::changes::{BLANK, Changed, Form};
-use super::open_keys::{KeyNumber, OpenKeys, OpenPage, StoredHeader, Subject};
+use super::open_keys::{KeyNumber, OpenKeys, StoredHeader, Subject};
+use super::pages::ChangedPage;
 
 /// A shorter value is logged whole, which spares the followers a read.
 pub(super) const SPLICED_BYTES_MIN: usize = 96;
 /// The bytes of a usual splice in an entry, generously.
 const USUAL_SPLICE_BYTES: usize = 128;
-
-type Differ = fn(u64, &[u8], &[u8], &mut Vec<u8>);
 
 /// The changes of an entry, and the whole record for each of its splices.
 pub(super) struct Encoded {
@@ -28,6 +27,7 @@ pub(super) struct Encoded {
 
 struct Encoder<'o> {
     open: &'o OpenKeys,
+    cache: &'o PageCache,
     may_splice: bool,
     entry: Encoded,
     /// The key of the last splice.
@@ -44,7 +44,13 @@ struct HeaderHistory<'w> {
     base: Option<&'w [u8]>,
 }
 
-pub(super) fn encode(written: Vec<u8>, open: &mut OpenKeys, stamp: Timestamp, may_splice: bool) -> Encoded {
+pub(super) fn encode(
+    written: Vec<u8>,
+    open: &mut OpenKeys,
+    cache: &PageCache,
+    stamp: Timestamp,
+    may_splice: bool,
+) -> Encoded {
     if open.rewrites.is_empty() {
         return Encoded { changes: written, spliced: Vec::new() };
     }
@@ -54,6 +60,7 @@ pub(super) fn encode(written: Vec<u8>, open: &mut OpenKeys, stamp: Timestamp, ma
     let count = open.rewrites.len();
     let mut encoder = Encoder {
         open,
+        cache,
         may_splice,
         entry: Encoded {
             changes: Vec::with_capacity(count * USUAL_SPLICE_BYTES),
@@ -73,8 +80,8 @@ pub(super) fn encode(written: Vec<u8>, open: &mut OpenKeys, stamp: Timestamp, ma
         let change = Changed::take(&mut rest).expect("a rewrite has the offset of a change");
         let is_obsolete = matches!(last.subject, Subject::Replaced) && change.was == change.is;
         match first.subject {
-            Subject::Page { index, revision } if open.page(index).changed_at == Some(revision) => {
-                encoder.add_page(open.page(index), stamp);
+            Subject::Page { index, revision } if open.pages.get(index).changed_at == Some(revision) => {
+                encoder.add_page(open.pages.get(index), stamp);
             }
             Subject::Header { key, earlier } => {
                 let history = histories.get_mut(key.0).expect("each key has a history");
@@ -110,7 +117,8 @@ impl Encoder<'_> {
     fn add_header(&mut self, key: KeyNumber, change: &Changed<'_>, base: Option<&[u8]>) {
         if let Some(base) = base.and_then(ShardRecord::decode)
             && let Some(next) = change.record.and_then(ShardRecord::decode)
-            && self.find_splice(splice::between_nodes, base.revision, base.value, &next)
+            && self
+                .find_splice(&next, |out| splice::between_nodes(base.revision, base.value, next.value, out))
         {
             let change = Changed { form: Form::Splice { omits_key: false }, ..*change };
             self.add_splice(key, &change, self.open.key(key).position, &self.open.key(key).name, &next);
@@ -119,18 +127,18 @@ impl Encoder<'_> {
         }
     }
 
-    fn add_page(&mut self, page: &OpenPage, stamp: Timestamp) {
-        let is = page.difference(page.value.is_some()).is;
+    fn add_page(&mut self, page: &ChangedPage, stamp: Timestamp) {
+        let cached = self.cache.page(page.id);
+        let is = page.difference(cached.value().is_some()).is;
         let mut change = Changed { name: &page.name, record: None, was: page.was, is, form: Form::Whole };
-        if let Some(next) = page.record(stamp) {
-            let has_splice = match (&page.base, PagedString::is_page(page.number)) {
-                (Some((base, old)), true) => {
-                    self.find_splice(splice::between_string_pages, *base, old, &next)
-                }
-                (Some((base, old)), false) => self.find_splice(splice::between_nodes, *base, old, &next),
+        if let Some(next) = page.record(self.cache, stamp) {
+            let has_splice = match cached.record.and_then(|record| record.base) {
+                Some(base) => self.find_splice(&next, |out| cached.encode_splice(base, out)),
                 // A new page of a bitmap is mostly zeros.
-                (None, true) => self.find_splice(splice::between_string_pages, 0, &[], &next),
-                (None, false) => false,
+                None if PagedString::is_page(cached.number()) => {
+                    self.find_splice(&next, |out| splice::between_string_pages(0, &[], next.value, out))
+                }
+                None => false,
             };
             if has_splice {
                 let omits_key = self.last_key == Some(page.key);
@@ -148,12 +156,12 @@ impl Encoder<'_> {
     }
 
     /// Leaves a splice in `self.splice`, and returns whether it is worth using.
-    fn find_splice(&mut self, differ: Differ, base: u64, old: &[u8], next: &ShardRecord<'_>) -> bool {
+    fn find_splice(&mut self, next: &ShardRecord<'_>, encode: impl FnOnce(&mut Vec<u8>)) -> bool {
         if !self.may_splice || !(SPLICED_BYTES_MIN..=splice::VALUE_BYTES_MAX).contains(&next.value.len()) {
             return false;
         }
         self.splice.clear();
-        differ(base, old, next.value, &mut self.splice);
+        encode(&mut self.splice);
         self.splice.len() + SPLICED_BYTES_MIN / 2 <= next.value.len()
     }
 
@@ -168,7 +176,11 @@ impl Encoder<'_> {
         self.record.clear();
         ShardRecord { value: &self.splice, ..*next }.encode(&mut self.record);
         Changed { record: Some(&self.record), ..*change }.encode(&mut self.entry.changes);
-        self.entry.spliced.push(SplicedRecord { position, name: name.clone(), record: Some(next.to_vec()) });
+        self.entry.spliced.push(SplicedRecord {
+            position,
+            name: name.clone(),
+            record: Some(next.to_vec().into()),
+        });
         self.last_key = Some(key);
     }
 }

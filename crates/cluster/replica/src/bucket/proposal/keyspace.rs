@@ -8,17 +8,21 @@ use slipring_model::{
     Actor, Error, ErrorKind, Mutant, Position, Timestamp, VersionVector, limits, record_name,
 };
 use slipring_service::Kind;
-use slipring_service::keyspace::{Header, KeyChange, Keyspace, Outcome, ShardRecord, Source};
+use slipring_service::keyspace::{
+    Header, KeyChange, Keyspace, Outcome, PageCache, PageRecord, ShardRecord, Source,
+};
 
 use super::super::changes::KeyEdits;
 use super::super::live::{Counts, Difference};
 use super::super::{Bucket, decode};
 use super::entry::SPLICED_BYTES_MIN;
-use super::open_keys::{KeyNumber, OpenKeys, Rewrite, StoredHeader, Subject, read_shared};
+use super::open_keys::{KeyNumber, OpenKeys, Rewrite, StoredHeader, Subject};
 use super::{ADDRESS, Proposal, Purpose, Transaction};
 
 struct Reader<'r, 'b> {
     proposal: RefCell<&'r mut Proposal<'b>>,
+    /// The proposal's own, while the request runs.
+    pages: RefCell<PageCache>,
     shard: RangeInclusive<Position>,
     check_time: &'r dyn Fn() -> Result<(), Error>,
 }
@@ -27,8 +31,9 @@ struct Reader<'r, 'b> {
 struct OutcomeWriter<'w> {
     bucket: &'w Bucket,
     open: &'w mut OpenKeys,
+    cache: &'w mut PageCache,
     stamp: Timestamp,
-    /// The open pages get these changes only after the commit, so a rollback need not restore them.
+    /// The changed pages get these records only after the commit, so a rollback need not restore them.
     pages: Vec<PageChange>,
     /// The same for the edits, if the proposal records them.
     edits: Option<Vec<u8>>,
@@ -37,7 +42,7 @@ struct OutcomeWriter<'w> {
 struct PageChange {
     index: usize,
     revision: u64,
-    value: Option<Bytes>,
+    record_bytes: usize,
 }
 
 /// What a new header needs to know about the record that it replaces.
@@ -81,9 +86,14 @@ impl Proposal<'_> {
         self.context.random = self.partition.draw(Actor::OF_SHARDS);
         self.memory.resize(0)?;
         let context = self.context;
-        let reader = Reader { proposal: RefCell::new(self), shard, check_time };
+        // An earlier request may have failed, or its outcome was not taken.
+        self.pages.roll_back();
+        let pages = RefCell::new(std::mem::take(&mut self.pages));
+        let reader = Reader { proposal: RefCell::new(&mut *self), pages, shard, check_time };
         let keyspace = Keyspace::new(&reader, context, wants_events);
-        run(&keyspace).map(|()| keyspace.finish())
+        let outcome = run(&keyspace).map(move |()| keyspace.finish());
+        self.pages = reader.pages.into_inner();
+        outcome
     }
 
     /// Adds all changes of an outcome, or none. Returns `false` if they need a proposal that takes changes.
@@ -117,31 +127,28 @@ impl Proposal<'_> {
             }
         }
         let rewrites_before = open.rewrites.len();
-        let pages_before = open.page_count();
+        let pages_before = open.pages.len();
+        let mut cache = std::mem::take(&mut self.pages);
         let pages = Vec::with_capacity(page_count);
         let edits = self.edits.as_ref().map(|_| Vec::new());
-        let mut writer = OutcomeWriter { bucket: self.bucket, open, stamp: self.stamp(), pages, edits };
+        let mut writer =
+            OutcomeWriter { bucket: self.bucket, open, cache: &mut cache, stamp: self.stamp(), pages, edits };
         let stored = self
             .transact(|transaction| keys.iter_mut().try_for_each(|key| writer.write_key(transaction, key)));
         if stored.is_ok() {
             if let (Some(all), Some(new)) = (&mut self.edits, writer.edits) {
                 all.extend(new);
             }
-            for PageChange { index, revision, value } in writer.pages {
-                self.made.growth += open.change_page(index, revision, value);
+            for PageChange { index, revision, record_bytes } in writer.pages {
+                self.made.growth += open.pages.change(index, revision, record_bytes);
             }
+            cache.commit();
         } else {
             open.rewrites.truncate(rewrites_before);
-            open.close_unchanged(pages_before);
+            open.pages.truncate(&mut cache, pages_before);
         }
+        self.pages = cache;
         stored
-    }
-
-    /// The current value of a page.
-    pub(super) fn read_page(&mut self, header: &Bytes, number: u64) -> Result<Option<Bytes>, Error> {
-        let open = self.open.get_or_insert_default();
-        let key = open.open(header);
-        open.read_page(self.bucket, &self.writes, key, number, &mut self.bytes_read)
     }
 }
 
@@ -150,8 +157,9 @@ impl OutcomeWriter<'_> {
     fn write_key(&mut self, transaction: &mut Transaction<'_>, change: &mut KeyChange) -> Result<(), Error> {
         let key = self.open.open(&change.name);
         let revision = transaction.partition.counter;
-        for (number, value) in &mut change.pages {
-            self.write_page(transaction, key, *number, value.take())?;
+        // The next edit would have to copy a page that the outcome still shares.
+        for (number, value) in std::mem::take(&mut change.pages) {
+            self.write_page(transaction, key, number, value.as_ref().map(Bytes::len))?;
         }
         let after_pages = transaction.partition.counter;
         self.write_header(transaction, key, change, after_pages > revision)?;
@@ -174,19 +182,20 @@ impl OutcomeWriter<'_> {
         transaction: &mut Transaction<'_>,
         key: KeyNumber,
         number: u64,
-        value: Option<Bytes>,
+        length: Option<usize>,
     ) -> Result<(), Error> {
-        let index = self.open.open_page(self.bucket, transaction.writes, key, number)?;
-        let page = self.open.page(index);
-        if value.is_none() && page.record_bytes == 0 {
+        let index = self.open.open_page(self.cache, (transaction.base, transaction.writes), key, number)?;
+        let page = self.open.pages.get(index);
+        // A page that has come and gone within the transaction needs no change.
+        if length.is_none() && page.record_bytes == 0 {
             return Ok(());
         }
         let offset = transaction.writes.bytes();
         let revision = transaction.partition.counter + 1;
-        let bytes = value.as_ref().map_or(0, |value| ShardRecord::page_bytes(revision, value.len()));
-        transaction.put_page(&page.name, bytes, &page.difference(value.is_some()))?;
+        let record_bytes = length.map_or(0, |length| ShardRecord::page_bytes(revision, length));
+        transaction.put_page(&page.name, record_bytes, &page.difference(length.is_some()))?;
         self.open.rewrites.push(Rewrite { offset, subject: Subject::Page { index, revision } });
-        self.pages.push(PageChange { index, revision, value });
+        self.pages.push(PageChange { index, revision, record_bytes });
         Ok(())
     }
 
@@ -207,7 +216,7 @@ impl OutcomeWriter<'_> {
             (None, StoredHeader::Record(record)) => Some(&record[..]),
             (None, StoredHeader::Absent) => None,
             (None, StoredHeader::Unknown) => {
-                read_again = self.bucket.cell(position, &change.name)?;
+                read_again = transaction.base.record(position, &change.name)?;
                 read_again.as_deref()
             }
         };
@@ -268,10 +277,10 @@ impl Source for Reader<'_, '_> {
             let key = open.open(name);
             match proposal.writes.logged(self.within_shard(open.key(key).position)?, name) {
                 Some(logged) => logged.record.map(Bytes::copy_from_slice),
-                None => open.stored_header(proposal.bucket, key)?,
+                None => open.stored_header(proposal.base, key)?,
             }
         } else {
-            read_shared(proposal.bucket, self.within_shard(Position::of(name))?, name)?
+            proposal.base.record(self.within_shard(Position::of(name))?, name)?
         };
         proposal.bytes_read += name.len() + record.as_ref().map_or(0, Bytes::len);
         Ok(record)
@@ -306,8 +315,12 @@ impl Source for Reader<'_, '_> {
         Ok(header)
     }
 
-    fn page(&self, header: &Bytes, number: u64) -> Result<Option<Bytes>, Error> {
-        self.proposal.borrow_mut().read_page(header, number)
+    fn page_with_record(&self, header: &Bytes, number: u64) -> Result<(Option<Bytes>, PageRecord), Error> {
+        self.proposal.borrow_mut().load_page(header, number)
+    }
+
+    fn page_cache(&self) -> Option<&RefCell<PageCache>> {
+        Some(&self.pages)
     }
 
     fn has_service_cells(&self, name: &Bytes) -> Result<bool, Error> {
@@ -323,7 +336,9 @@ impl Source for Reader<'_, '_> {
     }
 
     fn revision(&self) -> u64 {
-        self.proposal.borrow().revision()
+        let proposal = self.proposal.borrow();
+        proposal.see_all();
+        proposal.revision()
     }
 
     fn keys(&self, from: Position) -> Result<(Vec<Bytes>, Option<Position>), Error> {
@@ -331,7 +346,10 @@ impl Source for Reader<'_, '_> {
         // No value has expired at time 0. A request must miss one only after a change has removed it.
         let (stored, next) = proposal.bucket.keys(from..=*self.shard.end(), limits::PAGE_RECORDS_MAX, 0)?;
         let mut names = Vec::new();
-        for (position, name, _) in proposal.writes.records() {
+        let in_flight = proposal.base.changed_names().map(|name| (Position::of(name), &name[..]));
+        for (position, name) in
+            proposal.writes.records().map(|(position, name, _)| (position, name)).chain(in_flight)
+        {
             if !record_name::is_cell(name) && from <= position && next.is_none_or(|next| position < next) {
                 names.push(Bytes::copy_from_slice(name));
             }

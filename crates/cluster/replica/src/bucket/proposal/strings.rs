@@ -7,12 +7,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use slipring_model::{Error, Position, Room, limits};
+use slipring_model::{Error, Position, Room};
 use slipring_service::Kind;
 use slipring_service::keyspace::{PagedString, ShardRecord, damaged, page_name, page_position};
 use slipring_tasks::run_for;
 
-use super::super::transaction::records::cells_of;
+use super::super::uncommitted::Base;
 use super::super::write_set::Mark;
 use super::super::{Bucket, changes, decode};
 use super::Proposal;
@@ -42,20 +42,26 @@ impl Bucket {
     /// # Errors
     /// A record is damaged.
     pub fn whole_string(&self, name: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        Base::stored(self).whole_string(name)
+    }
+}
+
+impl Base<'_> {
+    fn whole_string(self, name: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         let position = Position::of(name);
-        let record = self.cell(position, name)?;
-        let header = self.decode_named(name, record.as_deref())?;
+        let record = self.record(position, name)?;
+        let header = self.bucket.decode_named(name, record.as_deref())?;
         let Some(value) = header.value(0) else { return Ok(None) };
         if header.kind() != Kind::PagedString {
             return Ok(Some(value.bytes.into_owned()));
         }
-        let page = &mut |number| self.stored_page(name, position, number);
+        let page = &mut |number| self.page(name, position, number);
         let string = PagedString::decode(&value.bytes)?;
         run_for(string.length, || string.assemble(page)).map(Some)
     }
 
-    /// The stored value of a page. `position` is that of its header.
-    fn stored_page(&self, header: &[u8], position: Position, number: u64) -> Result<Option<Bytes>, Error> {
+    /// The value of a page. `position` is that of its header.
+    fn page(self, header: &[u8], position: Position, number: u64) -> Result<Option<Bytes>, Error> {
         let name = page_name(header, number);
         let position = page_position(position, number);
         let mut page = Ok(None);
@@ -67,7 +73,7 @@ impl Bucket {
                 }
             };
         })?;
-        self.noting(position, &name, page)
+        self.bucket.noting(position, &name, page)
     }
 }
 
@@ -106,9 +112,13 @@ impl Proposal<'_> {
             may_have_cells =
                 header.has_value() && header.kind() == Kind::String && header.cleared().is_some();
         })?;
-        // With the limit used up, the search fails at the first living cell.
-        let mut bytes = limits::TRANSACTION_BYTES_MAX;
-        Ok(may_have_cells && (self.has_changed(name) || cells_of(self.bucket, name, &mut bytes).is_err()))
+        if !may_have_cells || self.has_changed(name) {
+            return Ok(may_have_cells);
+        }
+        let header = self.base.record(Position::of(name), name)?;
+        let has_cell =
+            self.base.has_cell(name, &decode(header.as_deref())?, usize::MAX, |_, cell| cell.has_value());
+        Ok(has_cell? != Some(false))
     }
 
     /// The before-images that watches may need. A watch that lacks one ends as if its revision had left the log.
@@ -128,7 +138,7 @@ impl Proposal<'_> {
                 image_bytes -= bytes;
                 continue;
             }
-            let Ok(Some(image)) = self.bucket.whole_string(name) else { continue };
+            let Ok(Some(image)) = self.base.whole_string(name) else { continue };
             let mut last = entries.pop_if(|last| last.len() + bytes <= IMAGE_ENTRY_BYTES).unwrap_or_default();
             changes::add_before_image(&mut last, name, &image);
             entries.push(last);
@@ -153,7 +163,7 @@ impl Proposal<'_> {
     }
 
     fn abandoned<'n>(&self, name: &'n [u8], changes: &StringChanges) -> Option<Abandoned<'n>> {
-        let record = self.bucket.cell(Position::of(name), name).ok()??;
+        let record = self.base.record(Position::of(name), name).ok()??;
         let paged = ShardRecord::decode(&record).filter(|header| header.kind == Kind::PagedString);
         let edited_at = if changes.edits_stored { self.revision() } else { paged?.revision };
         let length = match paged {

@@ -42,9 +42,8 @@ impl Proposal<'_> {
             if self.has_changed(&name) || !header.only_holds_cells() {
                 continue;
             }
-            let stays =
-                |cell_name: &[u8], _: &[u8], cell: &Cell<'_>| cell.has_value() && !self.removes(cell_name);
-            if self.bucket.has_member(&name, &header, records_max, stays)? == Some(false) {
+            let stays = |cell_name: &[u8], cell: &Cell<'_>| cell.has_value() && !self.removes(cell_name);
+            if self.base.has_cell(&name, &header, records_max, stays)? == Some(false) {
                 self.remove(position, &name)?;
             }
         }
@@ -76,8 +75,12 @@ impl Proposal<'_> {
         let mut cells = Vec::new();
         let mut bare_headers = Vec::new();
         for (name, record) in &page.records {
-            // The stored records say nothing about a key that this proposal has changed.
-            if self.has_changed(name) || self.has_changed(record_name::split(name).0) {
+            // The stored records say nothing about a key that this proposal has changed, because its pages are not in the write set.
+            // An entry in flight names each record. So the dead cells of a key are swept even while it is written without a pause.
+            if self.has_changed(name)
+                || self.has_changed(record_name::split(name).0)
+                || self.base.changed(name).is_some()
+            {
                 continue;
             }
             let cell = decode(Some(record))?;
@@ -107,13 +110,18 @@ impl Proposal<'_> {
         let was = Counts::of(&decode(Some(record))?);
         self.partition.counter += 1;
         let difference = Difference { before: record.len(), is_kept: false, was, is: Counts::default() };
+        let mark = self.writes.mark();
         self.writes.add_record(Position::of(name), name, &difference, None);
+        self.forget_pages_since(mark);
         Ok(())
     }
 
-    /// Whether this proposal removes a record.
+    /// Whether this proposal, or else an entry in flight, removes a record.
     fn removes(&self, name: &[u8]) -> bool {
-        self.writes.logged(Position::of(name), name).is_some_and(|change| change.record.is_none())
+        match self.writes.logged(Position::of(name), name) {
+            Some(change) => change.record.is_none(),
+            None => self.base.changed(name) == Some(None),
+        }
     }
 
     /// Whether a key may have cells after this proposal. If many were removed lately, only a later sweep can tell in a short time.

@@ -1,0 +1,118 @@
+//! The entries that a leader has proposed and not applied, and the moment at which the next one may follow them.
+//!
+//! Between zones a commit takes many milliseconds, so the leader executes ahead: the next proposal runs on top of these entries.
+//!
+//! Invariant: they are exactly the entries of the leader's log after its applied one, unless it takes no proposals.
+//! Source: MemoryDB (Taleb et al., 2024) holds replies back in the same way.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use slipring_model::{Moment, Position, Room};
+use slipring_raft::EntryId;
+use slipring_replica::{Bucket, Refusal, SplicedRecord, Uncommitted};
+use slipring_service::KeyEvent;
+use slipring_service::keyspace::PageCache;
+use slipring_storage::Write;
+
+use super::{Replica, ReplicaContext};
+use crate::queues::ROUND_SPACING;
+
+/// No proposal begins while so many entries are in flight, or so many bytes.
+const ENTRIES_MAX: usize = 64;
+const BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// Nor does one begin behind an entry of this age. The majority may be gone, and a write that has not run can still be rejected.
+const AGE_MAX: Duration = Duration::from_millis(250);
+
+#[derive(Default)]
+pub(super) struct InFlight {
+    entries: VecDeque<OwnEntry>,
+    pub(super) changes: Uncommitted,
+    /// The pages after the last entry.
+    pub(super) pages: PageCache,
+    /// Whether a waiting job needs all entries applied.
+    pub(super) needs_drain: bool,
+    /// Whether the last proposal has left jobs for lack of room.
+    pub(super) was_full: bool,
+}
+
+struct OwnEntry {
+    id: EntryId,
+    began: Moment,
+    sequel: Sequel,
+}
+
+/// What follows the commit of an entry.
+#[derive(Default)]
+pub(super) struct Sequel {
+    /// The keys that it removes because they have expired.
+    pub(super) expired: Vec<Bytes>,
+    /// The events of the expired fields that it removes for watched keys.
+    pub(super) events: Vec<KeyEvent>,
+    /// The keys whose cells it makes dead. A sweep judges by the stored headers, so it would find none before.
+    pub(super) cleared: Vec<Position>,
+    /// Whether it removes garbage.
+    pub(super) has_upkeep: bool,
+}
+
+impl InFlight {
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Upkeep finds its work among the stored records, so it would find the work of such an entry again.
+    pub(super) fn has_upkeep(&self) -> bool {
+        self.entries.iter().any(|entry| entry.sequel.has_upkeep)
+    }
+
+    pub(super) fn push(
+        &mut self,
+        id: EntryId,
+        began: Moment,
+        changes: Bytes,
+        spliced: Vec<SplicedRecord>,
+        sequel: Sequel,
+    ) {
+        assert!(
+            self.entries.back().is_none_or(|last| last.id == EntryId { index: id.index - 1, ..id }),
+            "an entry is computed on the state after its predecessor"
+        );
+        self.entries.push_back(OwnEntry { id, began, sequel });
+        self.changes.push(changes, spliced);
+    }
+
+    /// Whether the next committed entry is the oldest one. Another leader's entry may have taken its index, but then has another term.
+    pub(super) fn begins_with(&self, committed: EntryId) -> bool {
+        self.entries.front().is_some_and(|first| first.id == committed)
+    }
+
+    /// Stores the oldest entry, and `also` in the same batch.
+    pub(super) fn apply_first(&mut self, bucket: &Bucket, also: &[Write<'_>]) -> Result<Sequel, Refusal> {
+        self.changes.apply_first(bucket, also)?;
+        Ok(self.entries.pop_front().expect("both queues have the same entries").sequel)
+    }
+}
+
+impl Replica {
+    /// The moment from which the next proposal of writes may begin. `None` if it must wait for a commit.
+    pub(super) fn next_proposal(&self, ctx: &ReplicaContext<'_>, now: Moment) -> Option<Moment> {
+        let leading = self.leading.as_ref().filter(|_| self.raft.accepts_changes())?;
+        let in_flight = &leading.in_flight;
+        let Some((first, last)) = in_flight.entries.front().zip(in_flight.entries.back()) else {
+            return Some(Moment(0));
+        };
+        let must_wait = in_flight.needs_drain
+            // The only voter syncs one batch at a time, so smaller entries would be committed no earlier.
+            || self.raft.is_only_voter() && !in_flight.was_full
+            || in_flight.entries.len() >= ENTRIES_MAX
+            || self.raft.log().bytes_between(first.id.index - 1, last.id.index) >= BYTES_MAX
+            || now.since(first.began) >= AGE_MAX
+            || leading.upkeep.holds_writes()
+            // The room for a change is judged by the stored records.
+            || ctx.disk().room(BYTES_MAX) != Room::Ample
+            || ctx.room_of_others() != Room::Ample;
+        // Where a commit is quicker than the spacing, the writes that arrive during it share the next entry.
+        (!must_wait).then(|| if in_flight.was_full { now } else { last.began.after(ROUND_SPACING) })
+    }
+}

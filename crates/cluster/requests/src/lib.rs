@@ -77,7 +77,7 @@ pub use slipring_ring::HIDDEN_DATABASE;
 pub use stand_ins::{check_handed_off, count_held, held_by, silent_stand_ins};
 pub use transaction::Transaction;
 pub use turn::{
-    Turn, add_transaction, begin_sequence, call_in_batch, call_shared, measured_batch, prefetch_window,
-    submit_to_batch,
+    Turn, add_transaction, begin_sequence, call_in_batch, call_shared, commit_in_batch, measured_batch,
+    prefetch_window, submit_to_batch,
 };
 pub use write::replicate::regroup;

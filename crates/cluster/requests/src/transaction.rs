@@ -181,6 +181,17 @@ impl Transaction {
         call
     }
 
+    pub(crate) fn commit_to(mut self, committers: &mut Committers) -> Call<()> {
+        let (client, call) = ToFuture.later();
+        self.body.client = Some(client);
+        if self.is_strong {
+            self.add_to(committers);
+        } else {
+            self.body.answer(&self.requests, Err(slipring_replica::switching()));
+        }
+        call
+    }
+
     pub(crate) fn add_to(self, committers: &mut Committers) {
         let Self { requests, bucket, options, body, .. } = self;
         let position = body.names().next().map(|name| Position::of(name)).unwrap_or_default();

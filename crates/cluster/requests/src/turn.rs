@@ -175,6 +175,11 @@ pub fn add_transaction<T>(turn: &mut Turn<T>, transaction: Transaction) {
     transaction.add_to(&mut turn.batch.committers);
 }
 
+/// As [`add_transaction`], with a call for the outcome of the whole. Only strong buckets can do this.
+pub fn commit_in_batch<T>(turn: &mut Turn<T>, transaction: Transaction) -> Call<()> {
+    transaction.commit_to(&mut turn.batch.committers)
+}
+
 impl<T> Drop for Turn<T> {
     /// Starts the requests that wait, or leaves them to other connections.
     fn drop(&mut self) {

@@ -34,6 +34,9 @@ const HANDOVER_TIME: Duration = Duration::from_secs(1);
 const LOGIN_TIME: Duration = Duration::from_secs(60);
 const TOO_LARGE_BEFORE_LOGIN: &str = "ERR Protocol error: unauthenticated bulk length; log in first";
 
+/// A pipeline for a strong bucket is read up to about so many bytes before it starts, because each part costs a commit.
+const READ_AHEAD_BYTES_MAX: usize = 256 * 1024;
+
 /// Finished replies wait for later ones at most about this long.
 const SHORT_TIME: Duration = Duration::from_millis(1);
 
@@ -117,7 +120,8 @@ async fn exchange(
                 continue;
             }
         };
-        room = if read == spare { READ_BYTES.1 } else { READ_BYTES.0 };
+        input.may_have_more = read == spare;
+        room = if input.may_have_more { READ_BYTES.1 } else { READ_BYTES.0 };
         session.writer.counts.input_bytes += read as u64;
         session.begin();
         run_all(&mut reader, &mut input, &mut session, &mut stream).await?;
@@ -216,6 +220,8 @@ async fn run_all(
     let mut count = 0;
     // The node has made room for the commands up to this count.
     let mut admitted_to = 0;
+    // The bytes that it has read for the pending commands, beyond the first read.
+    let mut read_ahead = 0;
     while !session.is_closing {
         if reader.is_empty() && !input.buffer.is_empty() {
             if let Err(ProtocolError(message)) = reader.fill(&mut input.buffer) {
@@ -241,6 +247,15 @@ async fn run_all(
             continue;
         }
         if reader.is_empty() {
+            if input.may_have_more && read_ahead < READ_AHEAD_BYTES_MAX && session.gains_from_more_commands()
+            {
+                let bytes = Box::pin(input.read_ahead(session, stream, read_ahead)).await?;
+                read_ahead += bytes;
+                if bytes > 0 {
+                    continue;
+                }
+            }
+            read_ahead = 0;
             let unparsed = input.buffer.len();
             if session.pushes.tracking.is_some() {
                 // The client must not use its cache between the reply to its write and the message about it.
@@ -368,7 +383,7 @@ async fn wait_for_room(
     Ok(commands)
 }
 
-/// Runs the commands of EXEC, and waits for their replies.
+/// Runs the commands of EXEC, and waits for their replies unless the transaction joins the pipeline.
 async fn run_transaction(
     queued: Vec<Command>,
     session: &mut Session,
@@ -376,7 +391,8 @@ async fn run_transaction(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> std::io::Result<()> {
     let began = Instant::now();
-    for part in session.exec(queued).await {
+    let Some(parts) = session.exec(queued).await else { return Ok(()) };
+    for part in parts {
         match part {
             Part::Reply(reply) => session.requeue(reply),
             Part::Command(mut command) => {
@@ -435,7 +451,11 @@ async fn finish_replies(
     while session.has_pending_replies() {
         session.settle_some().await;
         review_pause(session, input, stream).await?;
-        if session.writer.out.len() >= limits::REPLY_BYTES_MAX {
+        let is_large = session.writer.out.len() >= limits::REPLY_BYTES_MAX;
+        if session.has_uncounted() && (is_large || !session.has_pending_replies()) {
+            Box::pin(session.write_counts()).await;
+        }
+        if is_large {
             flush(session, input, stream).await?;
         }
     }

@@ -38,6 +38,8 @@ pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// little, and a receipt has room for its replies.
 const BATCH_STEPS_MAX: u64 = 2048;
 const BATCH_BYTES_MAX: usize = 64 * 1024;
+/// In a strong bucket, the rest of a batch costs another commit.
+const SHARD_BATCH_STEPS_MAX: u64 = 8192;
 
 /// The room that a reply begins with. Most need no more.
 const REPLY_BYTES: usize = 32;
@@ -107,7 +109,7 @@ impl Service for Executor {
             other_bytes += response.bytes();
             responses.push(response);
             if responses.len() == requests.len()
-                || keys.steps() >= BATCH_STEPS_MAX
+                || keys.steps() >= if keys.merges { BATCH_STEPS_MAX } else { SHARD_BATCH_STEPS_MAX }
                 || replies.len() + other_bytes >= BATCH_BYTES_MAX
             {
                 break;

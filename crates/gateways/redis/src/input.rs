@@ -36,6 +36,8 @@ pub(super) struct Input {
     pub(super) buffer: BytesMut,
     /// Whether the client has finished sending, or the node has stopped reading.
     pub(super) has_ended: bool,
+    /// Whether the last read has filled the buffer, so that more bytes probably wait.
+    pub(super) may_have_more: bool,
     /// Whether the buffer is a part of a large allocation. Its capacity shows only the part behind the parsed commands.
     has_grown: bool,
     bytes_max: usize,
@@ -77,6 +79,7 @@ impl Input {
         Self {
             buffer: BytesMut::new(),
             has_ended: false,
+            may_have_more: false,
             has_grown: false,
             bytes_max: client_memory / SHARE,
             stopping,
@@ -125,6 +128,23 @@ impl Input {
         let read = poll_fn(|context| Poll::Ready(pin!(stream.read_buf(&mut self.buffer)).poll(context)));
         let Poll::Ready(read) = read.await else { return Ok(0) };
         read.inspect(|bytes| self.has_ended = *bytes == 0)
+    }
+
+    /// As [`Self::top_up`], while the pending commands keep `held_bytes` of earlier reads in memory.
+    pub(super) async fn read_ahead(
+        &mut self,
+        session: &mut Session,
+        stream: &mut (impl AsyncRead + Unpin),
+        held_bytes: usize,
+    ) -> std::io::Result<usize> {
+        self.may_have_more = false;
+        if *self.stopping.borrow() || !session.try_count_input(held_bytes + 2 * READ_BYTES.1) {
+            return Ok(0);
+        }
+        let bytes = self.top_up(stream).await?;
+        self.may_have_more = bytes > 0 && self.buffer.len() == self.buffer.capacity();
+        session.writer.counts.input_bytes += bytes as u64;
+        Ok(bytes)
     }
 
     /// Waits at most `time` for the signal to close the connection. Returns whether it has come.

@@ -15,6 +15,7 @@ mod long_reply;
 mod meter;
 mod own_writes;
 mod pipeline;
+mod publication;
 mod pushes;
 pub(crate) mod quota;
 mod redirect;
@@ -214,6 +215,16 @@ impl Session {
     pub(crate) fn count_input(&mut self, bytes: usize) -> bool {
         self.memory.input_bytes = bytes;
         self.has_room()
+    }
+
+    /// Lets the input count with at least `bytes`, if the clients' memory has room for that.
+    pub(crate) fn try_count_input(&mut self, bytes: usize) -> bool {
+        let before = self.memory.input_bytes;
+        let has_room = self.count_input(bytes.max(before));
+        if !has_room {
+            self.memory.input_bytes = before;
+        }
+        has_room
     }
 
     /// Counts `bytes` of values that a command collects. Returns `false` if the clients' memory is full.

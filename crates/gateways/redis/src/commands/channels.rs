@@ -6,12 +6,11 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use slipring_formats::resp::Command;
 use slipring_model::{Pattern, Slot, limits};
-use slipring_node::{Receivers, Topic, TopicKind};
+use slipring_node::{Topic, TopicKind};
 
 use super::row::{Row, family, row};
 use super::{argument, help_row, too_many};
 use crate::executor::keyless::{self, Context};
-use crate::reply::error_text;
 use crate::session::Handler::{Now, Wait, WaitAnywhere};
 use crate::session::{self, Session, View};
 use crate::spec::flags::{ANY_TIME, FAST, NOSCRIPT, NOT_KEY, PUBLISHES, PUBSUB, WHILE_SUBSCRIBED};
@@ -153,12 +152,7 @@ async fn unsubscribe(session: &mut Session, command: &Command, kind: TopicKind) 
 
 fn publish(session: &mut Session, command: &Command, kind: TopicKind) {
     let (topic, message) = keyless::publication(command, kind);
-    let bytes = message.len();
-    match session.node.channels().publish(topic, message) {
-        Ok(Receivers::Counted(count)) => session.writer.integer(count as i64),
-        Ok(Receivers::Pending(count)) => session.reply_with_count(count, bytes),
-        Err(error) => session.writer.error(error_text(&error)),
-    }
+    session.publish(topic, message);
 }
 
 fn list<'s>(context: &'s mut dyn Context, command: &'s [Bytes], kind: TopicKind) -> BoxFuture<'s, ()> {

@@ -2,13 +2,17 @@
 //!
 //! The commands of a batch have one shard or one hash tag, and run in order. So they share a round trip, and the pages that they change.
 //!
+//! The executor may answer only the first commands of a batch, and the rest then needs a second request. So if another request for
+//! the shard must follow at once, the commands are submitted one by one. They still share its proposal.
+//!
 //! Invariant: each command runs at most once. If a batch has had no effect, its commands run again one by one, so that the error of one
 //! is not that of the others.
 
+use std::collections::VecDeque;
 use std::mem::take;
 
 use bytes::Bytes;
-use slipring_model::{Error, ErrorKind};
+use slipring_model::{Error, ErrorKind, limits};
 use slipring_node::{
     Address, Internals, Mailbox, RequestDelivery as Delivery, begin_sequence, submit_to_batch,
 };
@@ -20,8 +24,6 @@ use crate::executor::message::{Request, Response, Task};
 
 /// The most commands of a batch in a quorum bucket.
 const QUORUM_COMMANDS_MAX: usize = 64;
-/// The same in a strong bucket, where all further commands for the shard wait for a full batch.
-const SHARD_COMMANDS_MAX: usize = 256;
 /// A batch takes no more commands once it has so many bytes.
 const BYTES_MAX: usize = 256 * 1024;
 /// A batch with a second command gets room for so many more.
@@ -63,6 +65,8 @@ pub(super) struct Batch {
     /// The number of commands in the last attempt.
     sent: usize,
     answer: Option<Delivery<Vec<Response>>>,
+    /// The answers after that one, if the commands were submitted one by one.
+    later_answers: VecDeque<Delivery<Vec<Response>>>,
     responses: std::vec::IntoIter<Response>,
     /// The failure of the last attempt.
     failure: Option<Error>,
@@ -72,7 +76,8 @@ pub(super) struct Batch {
 
 impl Batch {
     pub(super) fn has_room(&self) -> bool {
-        let commands_max = if self.is_for_shard { SHARD_COMMANDS_MAX } else { QUORUM_COMMANDS_MAX };
+        let commands_max =
+            if self.is_for_shard { limits::PIPELINE_IN_FLIGHT_MAX } else { QUORUM_COMMANDS_MAX };
         self.requests.len() < commands_max && self.bytes < BYTES_MAX
     }
 
@@ -180,6 +185,7 @@ impl Session {
             requests: vec![request],
             sent: 0,
             answer: None,
+            later_answers: VecDeque::new(),
             responses: Vec::new().into_iter(),
             failure: None,
             is_divided: false,
@@ -199,6 +205,23 @@ impl Session {
             self.submit_open(Next::Other, |batch| {
                 if batch.is_for_shard { !batch.may_run_in_parts() } else { !batch.is_hot }
             });
+        }
+    }
+
+    /// Submits the open batches for one shard, or else for all, so that a further request can follow them in the same proposal.
+    pub(super) fn submit_one_by_one(&mut self, shard: Option<KeyGroup>) {
+        let Batches { all, open, .. } = &mut self.pipeline.batches;
+        let is_due = |batch: &Batch| shard.is_none_or(|shard| batch.group == shard);
+        let due: Vec<_> = open.extract_if(.., |id| all.get(id.0 as usize).is_some_and(is_due)).collect();
+        for id in due {
+            self.pipeline.in_flight.has_submitted = true;
+            let requests = take(&mut self.pipeline.batches.get(id).requests);
+            let answers =
+                requests.into_iter().map(|request| self.submit_requests(id, vec![request])).collect();
+            let batch = self.pipeline.batches.get(id);
+            batch.later_answers = answers;
+            batch.sent = 1;
+            batch.is_divided = true;
         }
     }
 
@@ -227,27 +250,32 @@ impl Session {
         if delays_others && next == Next::WritingScript {
             begin_sequence(&mut pipeline.requests);
         }
-        let answer = match self.staleness.check_requests(&self.node, &requests) {
-            Ok(()) => {
-                let arrival = &pipeline.requests.arrival();
-                let options = &self.choices.options;
-                let address =
-                    Address { arrival, bucket: self.bucket, key: &batch.key, position: None, options };
-                let mailbox = &pipeline.batches.mailbox;
-                submit_to_batch(&mut pipeline.requests, mailbox, &EXECUTOR, address, requests, Ok)
-            }
-            Err(error) => Delivery::Ready(Err(error)),
-        };
-        batch.answer = Some(answer);
+        let answer = self.submit_requests(id, requests);
+        self.pipeline.batches.get(id).answer = Some(answer);
         if delays_others && next == Next::Other {
-            pipeline.requests.run();
+            self.pipeline.requests.run();
         }
+    }
+
+    fn submit_requests(&mut self, id: BatchId, requests: Vec<Request>) -> Delivery<Vec<Response>> {
+        if let Err(error) = self.staleness.check_requests(&self.node, &requests) {
+            return Delivery::Ready(Err(error));
+        }
+        let pipeline = &mut self.pipeline;
+        let key = &pipeline.batches.all.get(id.0 as usize).expect("the batch was open").key;
+        let arrival = &pipeline.requests.arrival();
+        let address =
+            Address { arrival, bucket: self.bucket, key, position: None, options: &self.choices.options };
+        submit_to_batch(&mut pipeline.requests, &pipeline.batches.mailbox, &EXECUTOR, address, requests, Ok)
     }
 
     /// The response to the oldest command of a batch, if it has arrived.
     pub(super) fn try_next_of_batch(&mut self, id: BatchId) -> Option<Result<Response, Error>> {
         let Batches { all, mailbox, .. } = &mut self.pipeline.batches;
         let batch = all.get_mut(id.0 as usize)?;
+        if batch.answer.is_none() && batch.responses.len() == 0 && batch.failure.is_none() {
+            batch.answer = batch.later_answers.pop_front();
+        }
         if let Some(Delivery::Posted(ticket)) = &mut batch.answer {
             let result = mailbox.try_take(ticket)?;
             batch.answer = None;

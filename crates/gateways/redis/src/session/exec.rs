@@ -3,6 +3,8 @@
 //! In a strong bucket, the commands on its keys run first, in one entry of their shard. The others, such as `PUBLISH`, run only after that
 //! has succeeded. In a quorum bucket, only commands with one hash tag are collected. Any other queue runs as a pipeline.
 //!
+//! A usual transaction of a strong bucket joins the pipeline, so the connection goes on before its commit.
+//!
 //! Invariant: the replies keep the order of the commands.
 
 use std::mem::take;
@@ -10,19 +12,21 @@ use std::mem::take;
 use bytes::Bytes;
 use slipring_formats::resp::{Command, decimal};
 use slipring_model::{Error, ErrorKind, limits};
-use slipring_node::{Internals, Transaction};
+use slipring_node::{Internals, Transaction, commit_in_batch};
 
-use super::pipeline::PendingReply;
+use super::pipeline::{PendingReply, Source};
 use super::watch::Watched;
 use super::{Session, View};
 use crate::executor::transfer::CopyOptions;
 use crate::reader::Parsed;
 use crate::reply::error_text;
-use crate::spec::flags::{MULTI_SHARD, READONLY, WRITE};
-use crate::spec::{keys, requests};
+use crate::spec::flags::{MULTI_SHARD, PUBLISHES, READONLY, WRITE};
+use crate::spec::{CommandGroup, keys, requests};
 
 /// The commands on all keys that the executor can run within a transaction.
 const ON_ALL_KEYS: [&str; 5] = ["dbsize", "flushdb", "keys", "randomkey", "scan"];
+/// A transaction with more bytes would not share a proposal with others anyway.
+const PIPELINED_BYTES_MAX: usize = 256 * 1024;
 
 /// One command of a transaction, after its commit.
 pub(crate) enum Part {
@@ -39,13 +43,99 @@ impl Session {
         watched.has_failed || !watched.keys.is_empty() || self.rules.is_atomic
     }
 
-    /// Runs the commands that form a transaction. Returns what is left to do. No earlier reply may be pending.
-    pub(crate) async fn exec(&mut self, queued: Vec<Command>) -> Box<dyn Iterator<Item = Part> + Send> {
+    /// Whether EXEC may start while earlier replies are pending.
+    pub(super) fn queue_joins_pipeline(&self) -> bool {
+        let queued = self.transaction.commands();
+        let parse = |words: &Command| Parsed::new(self.server.catalogue, words.clone());
+        !queued.is_empty()
+            && self.transaction.bytes() <= PIPELINED_BYTES_MAX
+            && self.joins_pipeline(&queued.iter().map(parse).collect::<Vec<_>>())
+            && !Internals::of(&self.node).is_load_high()
+            // Their reports about a transaction end with its last reply.
+            && self.server.monitors.is_empty()
+            && !Internals::of(&self.node).traces().is_open()
+    }
+
+    /// Whether all commands start at once, and keep their order with earlier and later requests of the connection.
+    fn joins_pipeline(&self, commands: &[Parsed]) -> bool {
+        let fits = |command: &Parsed| {
+            let spec = command.spec;
+            let destination = self.destination(spec);
+            let is_step = spec.facts.is_pipelined && self.is_in_bucket(command) && destination.is_ordered;
+            // A script may have to be fetched from another node first.
+            spec.has(PUBLISHES)
+                || is_step
+                    && spec.group != CommandGroup::Scripting
+                    && self.pipeline.in_flight.may_add(destination)
+        };
+        let watched = &self.transaction.watched;
+        self.rules.is_atomic
+            && self.pushes.tracking.is_none()
+            && !watched.has_failed
+            && commands.iter().all(fits)
+            && commands.iter().any(|command| !command.spec.has(PUBLISHES))
+            && self.select_steps(commands, watched).is_ok()
+    }
+
+    /// Runs the commands that form a transaction. Returns what is left to do, or `None` if the transaction has joined the pipeline.
+    pub(crate) async fn exec(
+        &mut self,
+        queued: Vec<Command>,
+    ) -> Option<Box<dyn Iterator<Item = Part> + Send>> {
+        if !self.is_transaction_strong() {
+            return Some(self.exec_in_quorum(queued).await);
+        }
+        let commands: Vec<_> =
+            queued.into_iter().map(|words| Parsed::new(self.server.catalogue, words)).collect();
+        // Only such a transaction has started behind pending replies.
+        let joins_pipeline = self.has_pending_replies()
+            || self.transaction.bytes() <= PIPELINED_BYTES_MAX
+                && self.server.monitors.is_empty()
+                && !Internals::of(&self.node).traces().is_open()
+                && self.joins_pipeline(&commands);
+        if joins_pipeline {
+            self.exec_in_pipeline(commands).await;
+            return None;
+        }
+        Some(Box::new(self.exec_in_shard(commands).await.into_iter()))
+    }
+
+    async fn exec_in_pipeline(&mut self, mut commands: Vec<Parsed>) {
+        self.submit_one_by_one(None);
+        let first_reply = self.pipeline.len();
+        let is_hidden = self.choices.reply_mode.is_silent();
+        let began = self.meter.last;
+        let steps = commands.iter().filter(|command| !command.spec.has(PUBLISHES));
+        if let Some(step) = steps.clone().next() {
+            let destination = self.destination(step.spec);
+            self.pipeline.in_flight.add(destination, &[], None);
+        }
+        self.begin_collecting_steps(steps);
+        let mut done = 0;
+        while done < commands.len() {
+            done += self.run(commands.split_at_mut(done).1).await.commands;
+        }
+        let watched = take(&mut self.transaction.watched);
+        let transaction = self.end_collecting_steps(watched);
+        let outcome = commit_in_batch(&mut self.pipeline.requests, transaction);
+        let bytes = self.transaction.bytes();
+        self.transaction.end();
+        self.pipeline.value_bytes += bytes;
+        let source = Source::Exec { outcome, replies: self.pipeline.len() - first_reply, bytes };
+        self.insert_exec(first_reply, source, began, is_hidden);
+    }
+
+    /// Writes the reply to an EXEC that has failed.
+    pub(super) fn write_failed_exec(&mut self, error: &Error) {
+        match error.kind {
+            ErrorKind::Conflict => self.writer.null_array(),
+            _ => self.writer.error(error_text(error)),
+        }
+    }
+
+    async fn exec_in_quorum(&mut self, queued: Vec<Command>) -> Box<dyn Iterator<Item = Part> + Send> {
         let catalogue = self.server.catalogue;
         let parsed = queued.into_iter().map(|words| Parsed::new(catalogue, words));
-        if self.is_transaction_strong() {
-            return Box::new(self.exec_in_shard(parsed.collect()).await.into_iter());
-        }
         // The budget has no room for a second copy of so long a queue.
         if parsed.len() > limits::TRANSACTION_REQUESTS_MAX {
             return Box::new(parsed.map(Part::Command));
@@ -82,6 +172,26 @@ impl Session {
         self.transaction.collected.take().expect("only commands on keys run while a transaction is collected")
     }
 
+    /// Begins the transaction of a shard, and decides whether the executor or the services run its steps.
+    fn begin_collecting_steps<'c>(&mut self, steps: impl Iterator<Item = &'c Parsed> + Clone) {
+        let needs_executor = steps.clone().any(uses_executor);
+        let spares_values = steps.clone().any(|step| step.spec.facts.uses_string_part)
+            && steps.clone().all(is_same_in_executor);
+        let needs_effects = steps.clone().any(|step| self.is_own_write(step.spec, &step.words))
+            && steps.clone().all(|step| step.spec.is_of_strings());
+        let prefers_executor = !needs_executor && (spares_values || needs_effects);
+        self.begin_collecting(needs_executor || prefers_executor);
+        self.transaction.reports_each_value = prefers_executor;
+    }
+
+    fn end_collecting_steps(&mut self, watched: Watched) -> Transaction {
+        let mut transaction = self.end_collecting();
+        for ((_, key), revision) in watched.keys {
+            transaction.unless_changed(key, revision);
+        }
+        transaction
+    }
+
     /// Whether a quorum bucket can run the commands together. A search runs alone, where the size of its key has no limit.
     fn fits_one_slot(&self, commands: &[Parsed]) -> bool {
         let fits = |command: &Parsed| {
@@ -114,13 +224,11 @@ impl Session {
             Ok(are_steps) => match self.commit(commands, are_steps, watched, &mut parts).await {
                 Ok(()) => self.writer.array(parts.len()),
                 Err(error) => {
-                    match error.kind {
-                        ErrorKind::Conflict => self.writer.null_array(),
-                        _ => self.writer.error(error_text(&error)),
-                    }
+                    self.write_failed_exec(&error);
                     for part in parts.drain(..) {
-                        if let Part::Reply(reply) = part {
-                            self.requeue(reply.discarded());
+                        if let Part::Reply(mut reply) = part {
+                            reply.discard();
+                            self.requeue(reply);
                         }
                     }
                 }
@@ -140,15 +248,8 @@ impl Session {
         parts: &mut Vec<Part>,
     ) -> Result<(), Error> {
         let steps = commands.iter().zip(&are_steps).filter(|(_, is_step)| **is_step).map(|(step, _)| step);
-        let needs_executor = steps.clone().any(uses_executor);
         let flushes = steps.clone().any(|step| step.spec.name == "flushdb");
-        let spares_values = steps.clone().any(|step| step.spec.facts.uses_string_part)
-            && steps.clone().all(is_same_in_executor);
-        let needs_effects = steps.clone().any(|step| self.is_own_write(step.spec, &step.words))
-            && steps.clone().all(|step| step.spec.is_of_strings());
-        let prefers_executor = !needs_executor && (spares_values || needs_effects);
-        self.begin_collecting(needs_executor || prefers_executor);
-        self.transaction.reports_each_value = prefers_executor;
+        self.begin_collecting_steps(steps);
         for (mut command, is_step) in commands.into_iter().zip(are_steps) {
             if is_step {
                 self.run(std::slice::from_mut(&mut command)).await;
@@ -158,10 +259,7 @@ impl Session {
                 parts.push(Part::Command(command));
             }
         }
-        let mut transaction = self.end_collecting();
-        for ((_, key), revision) in watched.keys {
-            transaction.unless_changed(key, revision);
-        }
+        let transaction = self.end_collecting_steps(watched);
         match Internals::of(&self.node).traces().begin_request(None, || "exec".to_owned()) {
             None => transaction.commit().await?,
             Some(span) => span.within(async { transaction.commit().await }).await?,

@@ -140,6 +140,11 @@ impl Session {
         }
     }
 
+    /// Measures an EXEC that has joined the pipeline.
+    pub(super) fn measure_pending_exec(&mut self, exec: &Spec, began: Instant) {
+        self.meter.tally.add(&self.server.stats, exec.id, (1, began.elapsed()));
+    }
+
     fn is_slow(&self, took: Duration) -> bool {
         self.server.settings.is_slow(took) || self.server.settings.is_latency_event(took)
     }

@@ -4,19 +4,19 @@
 
 use std::collections::VecDeque;
 use std::mem::take;
-use std::pin::Pin;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use slipring_formats::resp::Command;
 use slipring_model::{Error, limits};
-use slipring_node::{Call, OpenSpan, RedisAnswer, RedisOutcome, Turn};
+use slipring_node::{Call, OpenSpan, RedisAnswer, RedisOutcome, Topic, Turn};
 use slipring_service::{Lookup, RedisReply};
 use slipring_tasks::{Company, let_others_run};
 use tokio::time::Instant;
 
 use super::batches::{BatchId, Batches};
 use super::fan_out::FanOut;
+use super::publication::{Count, Uncounted};
 use super::request_memory::RequestMemory;
 use super::route::InFlight;
 use super::{SMALL_BYTES, Session};
@@ -43,6 +43,7 @@ pub(super) struct Pipeline {
     pub(super) in_flight: InFlight,
     pub(super) batches: Batches,
     pub(super) request_memory: RequestMemory,
+    pub(super) uncounted: Vec<Uncounted>,
     /// The bytes of values and finished replies that wait.
     pub(super) value_bytes: usize,
     /// Whether other connections are usually ready together with this one.
@@ -110,6 +111,17 @@ pub(super) enum Source {
         call: Call<Vec<Response>>,
         is_write: bool,
     },
+    /// The start of the reply to EXEC. So many replies follow it if it succeeds. Until then, the `bytes` of its queue count.
+    Exec {
+        outcome: Call<()>,
+        replies: usize,
+        bytes: usize,
+    },
+    /// A message that leaves once the earlier commands have their replies.
+    Publication {
+        topic: Topic,
+        message: Bytes,
+    },
     /// Other nodes count the receivers of a message of so many bytes.
     Receivers {
         count: Count,
@@ -117,12 +129,11 @@ pub(super) enum Source {
     },
 }
 
-type Count = Pin<Box<dyn Future<Output = u64> + Send + Sync>>;
-
 impl PendingReply {
-    /// The same command, after its transaction has failed. It is still settled, so that its memory is released.
-    pub(super) fn discarded(self) -> Self {
-        Self { fate: Fate::Discarded, is_hidden: true, ..self }
+    /// Notes that its transaction has failed. It is still settled, so that its memory is released.
+    pub(super) fn discard(&mut self) {
+        self.fate = Fate::Discarded;
+        self.is_hidden = true;
     }
 }
 
@@ -137,6 +148,7 @@ impl Pipeline {
             in_flight: InFlight::default(),
             batches: Batches::default(),
             request_memory: RequestMemory::default(),
+            uncounted: Vec::new(),
             value_bytes: 0,
             company: Company::default(),
         }
@@ -145,6 +157,10 @@ impl Pipeline {
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.replies.is_empty()
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.replies.len()
     }
 
     #[inline]
@@ -225,11 +241,31 @@ impl Session {
         self.pipeline.in_flight.is_sealed = true;
     }
 
-    /// Replies with a number once other nodes have counted. Until then, `bytes` of the sent message count.
-    pub(crate) fn reply_with_count(&mut self, count: Count, bytes: usize) {
-        self.pipeline.value_bytes += bytes;
-        self.pipeline.defer(Source::Receivers { count, bytes });
-        self.recount();
+    /// Puts the start of the reply to EXEC before the replies to its commands.
+    pub(super) fn insert_exec(&mut self, at: usize, source: Source, began: Instant, is_hidden: bool) {
+        let spec = self.server.catalogue.command(b"EXEC").expect("EXEC has begun the transaction");
+        self.meter.command = Some(spec);
+        let words = KeptWords::Own(Command::new());
+        let reply = PendingReply {
+            source,
+            spec,
+            words,
+            began,
+            span: None,
+            fate: Fate::NotRun,
+            is_hidden,
+            is_tracked: false,
+        };
+        self.pipeline.replies.insert(at, reply);
+    }
+
+    /// Whether further commands could share the commit of the pending ones.
+    pub(crate) fn gains_from_more_commands(&self) -> bool {
+        let pipeline = &self.pipeline;
+        !pipeline.is_empty()
+            && pipeline.in_flight.is_ordered()
+            && !pipeline.in_flight.is_sealed
+            && !pipeline.is_full()
     }
 
     pub(crate) fn has_pending_replies(&self) -> bool {
@@ -283,7 +319,11 @@ impl Session {
                 (reply.fate == Fate::Discarded).then(|| Box::new(take(&mut self.writer.counts)));
             let mut rest = None;
             if !self.try_write(&mut reply) {
+                let is_exec = matches!(reply.source, Source::Exec { .. });
                 rest = self.wait_and_write(reply.source, reply.spec, reply.words.as_slice()).await;
+                if is_exec {
+                    self.measure_pending_exec(reply.spec, reply.began);
+                }
                 self.end_cohort(&mut cohort);
             }
             let words = reply.words.as_slice();
@@ -343,6 +383,12 @@ impl Session {
                 }
                 self.write_response(result, *is_write);
             }
+            Source::Publication { topic, message } => {
+                self.pipeline.release(message.len());
+                if reply.fate != Fate::Discarded {
+                    self.publish_in_turn(topic.clone(), take(message), reply.is_hidden);
+                }
+            }
             Source::Written { reply, .. } => {
                 self.pipeline.release(reply.len());
                 self.writer.out.extend_from_slice(reply);
@@ -355,7 +401,19 @@ impl Session {
     /// Waits for a reply and writes it. Returns the rest of a reply that is written in parts.
     async fn wait_and_write(&mut self, source: Source, spec: &Spec, words: &[Bytes]) -> Option<Source> {
         match source {
-            Source::Written { .. } => unreachable!("a finished reply needs no wait"),
+            Source::Written { .. } | Source::Publication { .. } => unreachable!("this reply needs no wait"),
+            Source::Exec { outcome, replies, bytes } => {
+                match outcome.await {
+                    Ok(()) => self.writer.array(replies),
+                    Err(error) => {
+                        self.write_failed_exec(&error);
+                        for reply in self.pipeline.replies.iter_mut().take(replies) {
+                            reply.discard();
+                        }
+                    }
+                }
+                self.pipeline.release(bytes);
+            }
             Source::Service(answer) => {
                 let result = answer.wait(self.pipeline.requests.mailbox()).await;
                 if has_met_collection(spec, &result) && self.rules.has_executor() {

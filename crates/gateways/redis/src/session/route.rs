@@ -1,6 +1,6 @@
 //! Decides which handler runs a command, and whether it may start while earlier commands are pending.
 //!
-//! A shard runs the requests that a connection submits together in their order, so commands for a strong bucket rarely wait. A quorum
+//! A shard runs the requests that a connection submits together in their order, so commands and transactions for a strong bucket rarely wait. A quorum
 //! bucket gives requests no order, so a command waits for those on its keys, unless it joins their batch.
 //!
 //! Invariant: commands of a connection on one shard, or on one key of a quorum bucket, take effect in their order.
@@ -71,6 +71,27 @@ impl InFlight {
         if !destination.is_ordered {
             self.keys.insert(self.keys.hasher().hash_one(key), batch);
         }
+    }
+
+    /// Whether an earlier command has made a request.
+    #[inline]
+    pub(super) fn has_requests(&self) -> bool {
+        self.destination.is_some()
+    }
+
+    /// Whether the last request went to a strong bucket.
+    #[inline]
+    pub(super) fn is_ordered(&self) -> bool {
+        self.destination.is_some_and(|destination| destination.is_ordered)
+    }
+
+    /// Whether a request for this destination takes effect after the earlier ones, or is independent of them.
+    ///
+    /// A request for another bucket may start the earlier ones, and a shard orders only those that start together.
+    #[inline]
+    pub(super) fn may_add(&self, destination: Destination) -> bool {
+        self.destination
+            .is_none_or(|earlier| earlier == destination || !earlier.is_ordered && !destination.is_ordered)
     }
 
     #[inline]
@@ -152,8 +173,10 @@ impl Session {
     fn usual_handler(&self, command: &Parsed) -> Handler {
         let spec = command.spec;
         let Some(service) = spec.service else {
-            let is_collected =
-                self.transaction.uses_executor && !spec.needs_executor() && spec.name != "select";
+            let is_collected = self.transaction.uses_executor
+                && !spec.needs_executor()
+                && !spec.has(PUBLISHES)
+                && spec.name != "select";
             return if is_collected {
                 Handler::Executor
             } else {
@@ -178,25 +201,29 @@ impl Session {
 
     /// Returns `None` if the command must wait for the pending replies.
     #[inline]
-    fn route_behind_pending(&self, command: &Parsed, handler: Handler) -> Option<Handler> {
+    fn route_behind_pending(&mut self, command: &Parsed, handler: Handler) -> Option<Handler> {
         let spec = command.spec;
-        let InFlight { destination: earlier, has_submitted, is_sealed, .. } = self.pipeline.in_flight;
+        let InFlight { has_submitted, is_sealed, .. } = self.pipeline.in_flight;
         if is_sealed || self.pipeline.is_full() {
             return None;
         }
+        if self.transaction.queues(spec) && self.rules.is_atomic {
+            return Some(handler);
+        }
         if !spec.facts.is_pipelined {
-            // The receivers of a message may read the keys that earlier commands write.
-            return (spec.has(PUBLISHES) && earlier.is_none()).then_some(handler);
+            let may_follow = match spec.name.as_str() {
+                "multi" => self.rules.is_atomic,
+                "exec" => self.queue_joins_pipeline(),
+                _ => spec.has(PUBLISHES),
+            };
+            return may_follow.then_some(handler);
         }
         // The submitted requests have not started, and must not age while a handler waits for other nodes.
         if has_submitted && matches!(handler, Handler::Wait(_)) {
             return None;
         }
-        // A request for another bucket may start the earlier ones, and a shard orders only those that start together.
         let destination = self.destination(spec);
-        if earlier
-            .is_some_and(|earlier| earlier != destination && (earlier.is_ordered || destination.is_ordered))
-        {
+        if !self.pipeline.in_flight.may_add(destination) {
             return None;
         }
         let is_independent = match command.words.get(1) {
@@ -216,7 +243,7 @@ impl Session {
         }
     }
 
-    fn route_to_shard(&self, command: &Parsed, handler: Handler) -> Option<Handler> {
+    fn route_to_shard(&mut self, command: &Parsed, handler: Handler) -> Option<Handler> {
         let spec = command.spec;
         let shard = self.rules.grouping.group_of(keys(spec, &command.words)).ok()?;
         let Some(batch) = self.pipeline.batches.open_for(shard) else {
@@ -225,12 +252,15 @@ impl Session {
         if batch.has_room() && !matches!(handler, Handler::Service(_)) {
             return Some(handler);
         }
-        if !batch.may_run_in_parts() {
-            return self.unless_overloaded(handler);
-        }
-        // No request may follow this batch, so the command joins it or waits. The executor limits the reply to `MGET`.
+        // The executor limits the reply to `MGET`.
         let fits = spec.is_of_strings() && command.is_small && (spec.facts.has_one_key || spec.has(WRITE));
-        (fits && batch.has_room()).then_some(Handler::Executor)
+        if fits && batch.has_room() && batch.may_run_in_parts() {
+            return Some(Handler::Executor);
+        }
+        let handler =
+            self.unless_overloaded(handler).filter(|handler| !matches!(handler, Handler::Wait(_)))?;
+        self.submit_one_by_one(Some(shard));
+        Some(handler)
     }
 
     fn route_to_quorum(&self, command: &Parsed, handler: Handler) -> Option<Handler> {

@@ -250,7 +250,9 @@ impl Session {
             self.pipeline.value_bytes += reply.len();
             self.pipeline.defer(Source::Written { reply, has_failed });
         }
-        self.enqueue(command, fate, span);
+        // The transaction adds the real reply to its EXEC, which is measured then.
+        let is_due = spec.facts.is_exec && self.transaction.is_under_way();
+        self.enqueue(command, if is_due { Fate::NotRun } else { fate }, span);
         self.end_choice(spec);
     }
 

@@ -264,6 +264,13 @@ impl Running {
             Sorted::TransactMany(many) => return turn.coordinate_many(from, id, &many, true),
             Sorted::Copy(request) => return self.copies.serve(from, id, request, trace),
             Sorted::Batch(request) => return self.copies.serve_batch(from, id, &request),
+            Sorted::Range(request) if self.ranges.needs_leader(&request) => {
+                let node = Arc::clone(self);
+                return self.local.peering.tasks.spawn("scan or count of a shard", async move {
+                    let reply = node.ranges.serve_as_leader(request).await.unwrap_or_else(Reply::from);
+                    node.local.peering.answer(from, id, reply);
+                });
+            }
             Sorted::Range(request) => self.ranges.serve(request).unwrap_or_else(Reply::from),
             Sorted::Bulk(request) => {
                 let node = Arc::clone(self);

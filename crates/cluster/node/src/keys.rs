@@ -38,7 +38,7 @@ impl Node {
         check(Right::List, Some(bucket), &[], &[])?;
         self.check_no_application(bucket)?;
         let scan = |bucket| async move {
-            self.running.shards.confirm_leaders(bucket, region).await?;
+            self.running.shards.find_leaders(bucket, region).await?;
             let mut page = self.running.ranges.scan(bucket, region, cursor, count).await?;
             page.keys.retain(|key| sees(bucket, key) || Mutant::UncheckedHttpScan.is_planted());
             Ok(page)
@@ -76,7 +76,7 @@ impl Node {
 
     async fn count_some(&self, bucket: BucketId, region: &Region, counted: Counted) -> Result<u64, Error> {
         let count = |bucket| async move {
-            self.running.shards.confirm_leaders(bucket, region).await?;
+            self.running.shards.find_leaders(bucket, region).await?;
             self.running.ranges.count(bucket, region, counted).await
         };
         self.across_conversion(bucket, count).await

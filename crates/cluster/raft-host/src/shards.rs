@@ -1,6 +1,7 @@
 //! All shards of strong buckets on one node, and their timer.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -9,7 +10,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use prometheus_client::registry::Registry;
-use slipring_model::{BucketId, Error, ErrorKind, NodeId, PartitionId, Position};
+use slipring_model::{BucketId, Error, ErrorKind, Feature, NodeId, PartitionId, Position};
 use slipring_raft::NODE_HEARTBEAT_TICKS;
 use slipring_replica::View;
 use slipring_requests::{
@@ -191,6 +192,16 @@ impl Shards {
             let within = all.iter().filter(|shard| region.within(&shard.id.range()).next().is_some());
             try_join_all(within.map(|shard| admin::revision(shard))).await.map(drop)
         })
+    }
+
+    /// Prepares a scan or a count: as [`Shards::confirm_leaders`], but a known leader that confirms its own answers is not asked.
+    ///
+    /// # Errors
+    /// `Unavailable`: a shard has no leader.
+    pub fn find_leaders<'a>(&'a self, bucket: BucketId, region: &'a Region) -> Boxed<'a, Result<(), Error>> {
+        let are_known = self.host.local.view().layout.uses(Feature::ConfirmedRanges)
+            && self.buckets.load().get(&bucket).into_iter().flatten().all(|shard| shard.leader().is_some());
+        if are_known { Boxed::new(async { Ok(()) }) } else { self.confirm_leaders(bucket, region) }
     }
 
     /// Returns once the leaders of a bucket have applied all writes that have begun, with their highest revision. A quorum bucket has 0.
@@ -496,6 +507,17 @@ impl ShardLeaders for Shards {
             buckets.get(&bucket).and_then(|all| all.get(usize::from(position.shard(all.len() as u8))));
         let lag_ms = shard.map_or(0, |shard| shard.lag_ms.load(Ordering::Relaxed));
         self.host.local.peering.time.agreed_ms().saturating_sub(lag_ms)
+    }
+
+    fn confirm_own(&self, bucket: BucketId, range: RangeInclusive<Position>) -> Boxed<'_, Result<(), Error>> {
+        Boxed::new(async move {
+            let mut own = self.of(bucket)?;
+            own.retain(|shard| {
+                overlap(Some(range.clone()), &shard.id.range()).is_some()
+                    && shard.queues.lock().is_led_by(self.host.local.me)
+            });
+            try_join_all(own.iter().map(|shard| admin::revision(shard))).await.map(drop)
+        })
     }
 
     fn leader(&self, bucket: BucketId, position: Position) -> Option<NodeId> {

@@ -7,14 +7,17 @@
 mod clear;
 mod count;
 mod largest;
+mod leaders;
 mod region;
 mod scan;
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use slipring_model::{BucketId, Error, Moment, NodeId, Position};
 use slipring_replica::{BucketView, Place, View};
+use slipring_tasks::Boxed;
 use slipring_wire::{RangeRequest, Reply};
 
 use crate::failure::unknown_bucket;
@@ -33,6 +36,9 @@ pub trait ShardLeaders: Send + Sync {
 
     /// The time by which the values at a position expire, in Unix milliseconds. This node must be their source.
     fn time_ms(&self, bucket: BucketId, position: Position) -> u64;
+
+    /// Confirms the lead of this node over its shards in a range, as for a read.
+    fn confirm_own(&self, bucket: BucketId, range: RangeInclusive<Position>) -> Boxed<'_, Result<(), Error>>;
 }
 
 /// The keys of whole ranges, for clients of this node and for peers that read its copies.

@@ -36,6 +36,8 @@ pub enum Feature {
     Services,
     /// The leaders of a strong bucket answer reads under a lease.
     Leases,
+    /// The leader of a shard confirms its lead before it answers a scan or a count, and scans to the end of its shard.
+    ConfirmedRanges,
 }
 
 impl Feature {
@@ -55,6 +57,7 @@ impl Feature {
             | Self::Formation
             | Self::Services
             | Self::Leases
+            | Self::ConfirmedRanges
             | Self::SloppyDeletions
             | Self::SearchesInTransactions
             | Self::Reconciler => 14,

@@ -107,7 +107,7 @@ impl Scan {
         let running = &self.node.running;
         let bucket = self.pass_fence().await?;
         check(Right::List, Some(bucket), &[], &[])?;
-        running.shards.confirm_leaders(bucket, &self.region).await?;
+        running.shards.find_leaders(bucket, &self.region).await?;
         let mut page = running
             .ranges
             .scan_as_read(bucket, &self.region, cursor, PAGE_KEYS, self.options.read_acks)

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use slipring_model::{BucketId, Error, ErrorKind, NodeId, PartitionId, limits};
 use slipring_tasks::Boxed;
 use slipring_wire::Count;
 
+use super::leaders::has_confirming_leaders;
 use super::{Ranges, Region};
 use crate::failure::unknown_bucket;
 
@@ -70,18 +72,23 @@ impl Ranges {
     }
 
     async fn sum(&self, counts: BTreeMap<NodeId, Count>) -> Result<u64, Error> {
-        let mut total = 0;
-        for (node, count) in counts {
-            total += match node == self.local.me {
-                true => self.count_here(&count)?,
-                false => {
-                    let silent = "a replica did not answer the count in time; try again";
-                    let asked = self.local.peering.ask(node, count, self.local.timeouts.request).await;
-                    asked.map_err(|unanswered| unanswered.or(silent))?
-                }
-            };
+        let numbers =
+            try_join_all(counts.into_iter().map(|(node, count)| self.count_on(node, count))).await?;
+        Ok(numbers.into_iter().sum())
+    }
+
+    async fn count_on(&self, node: NodeId, count: Count) -> Result<u64, Error> {
+        let bucket = count.bucket;
+        let is_confirmed = has_confirming_leaders(&self.local.view(), bucket);
+        if node == self.local.me {
+            return if is_confirmed { self.count_shards(&count).await } else { self.count_here(&count) };
         }
-        Ok(total)
+        let at = PartitionId(count.partitions.first().copied().unwrap_or(0)).start(count.bits);
+        let asked = async {
+            let asked = self.local.peering.ask(node, count, self.local.timeouts.request).await;
+            asked.map_err(|unanswered| unanswered.or("a replica did not answer the count in time; try again"))
+        };
+        if is_confirmed { self.unless_succeeded((node, bucket, at), asked).await } else { asked.await }
     }
 
     /// Counts the keys of some partitions on this node.

@@ -63,7 +63,7 @@ impl Region {
         let mut next = Some(from);
         let piece = || {
             let (start, end) = self.from(next?)?.into_inner();
-            let end = end.min(start.partition(bits).end(bits));
+            let end = end.min(Position(start.0 | u64::MAX >> bits));
             next = end.0.checked_add(1).map(Position);
             Some(start..=end)
         };

@@ -17,6 +17,7 @@ use slipring_replica::{BucketView, View};
 use slipring_tasks::Boxed;
 use slipring_wire::{Keys, Scan};
 
+use super::leaders::has_confirming_leaders;
 use super::{Ranges, Region, place_of, within_partition};
 use crate::failure::unknown_bucket;
 
@@ -172,6 +173,10 @@ impl Ranges {
     ) -> Result<Piece, Error> {
         let (from, end) = range.into_inner();
         let (id, local) = (bucket.bucket.id, &self.local);
+        if node == local.me && has_confirming_leaders(view, id) {
+            let Keys { keys, next } = self.scan_shard(id, from..=end, limit).await?;
+            return Ok(Piece { keys, next, end });
+        }
         if node == local.me {
             let now_ms = self.shards.time_ms(id, from);
             let (keys, next) = bucket.bucket.keys(from..=end, limit, now_ms)?;
@@ -186,8 +191,17 @@ impl Ranges {
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
         let scan = Scan { bucket: id, from, to: end, limit };
         let silent = "a replica did not answer the scan in time; continue with the same cursor";
-        let asked = local.peering.ask(node, scan, local.timeouts.request).await;
-        let Keys { keys, next } = asked.map_err(|unanswered| unanswered.or(silent))?;
+        let asked = async {
+            local
+                .peering
+                .ask(node, scan, local.timeouts.request)
+                .await
+                .map_err(|unanswered| unanswered.or(silent))
+        };
+        let Keys { keys, next } = match view.is_strong(id) {
+            true => self.unless_succeeded((node, id, from), asked).await?,
+            false => asked.await?,
+        };
         Ok(Piece { keys, next: next.filter(|next| from < *next && *next <= end), end })
     }
 
@@ -222,9 +236,11 @@ impl Walk<'_> {
         let (ranges, view, bucket) = (self.ranges, self.view, self.bucket);
         let sources = self.sources;
         let (mut looks, mut at_once) = (0, 1);
+        let shards = bucket.bucket.spec.shards().filter(|_| has_confirming_leaders(view, bucket.bucket.id));
+        let bits = shards.map_or(view.bits, |shards| shards.ilog2() as u8);
         while let Some(from) = self.at.filter(|_| looks < LOOKS_PER_PAGE && !self.is_full(count)) {
             let left = count - self.keys.len();
-            let parts = self.region.pieces(view.bits, from, at_once);
+            let parts = self.region.pieces(bits, from, at_once);
             looks += parts.len();
             let pieces: Vec<_> = parts
                 .into_iter()

@@ -3,25 +3,31 @@
 //! Other new commands need no gate: they store the usual records, and an older node rejects them without effect.
 
 use bytes::Bytes;
+use slipring_model::Feature;
 use slipring_node::Node;
 
 use crate::lua::Library;
 
-/// The first protocol version with idempotent producers of streams, and with `server` in Lua.
-const LEVEL: u8 = 14;
-
 /// Checks the words of an `XADD`. Returns the error reply.
 pub(crate) fn check_xadd(node: &Node, words: &[Bytes]) -> Result<(), String> {
-    if slipring_types::names_producer(words) { check(node, "XADD with IDMP or IDMPAUTO") } else { Ok(()) }
+    if slipring_types::names_producer(words) {
+        check(node, Feature::StreamProducers, "XADD with IDMP or IDMPAUTO")
+    } else {
+        Ok(())
+    }
 }
 
 /// Checks a library before it is stored. One that an older node cannot load would take all functions of the bucket from that node.
 pub(crate) fn check_library(node: &Node, library: &Library) -> Result<(), String> {
-    if library.uses_server { check(node, "a library that registers through `server`") } else { Ok(()) }
+    if library.uses_server {
+        check(node, Feature::ServerInLibraries, "a library that registers through `server`")
+    } else {
+        Ok(())
+    }
 }
 
-fn check(node: &Node, subject: &str) -> Result<(), String> {
-    if node.layout().has_used(LEVEL) {
+fn check(node: &Node, feature: Feature, subject: &str) -> Result<(), String> {
+    if node.layout().uses(feature) {
         return Ok(());
     }
     Err(format!(

@@ -38,6 +38,10 @@ pub enum Feature {
     Leases,
     /// The leader of a shard confirms its lead before it answers a scan or a count, and scans to the end of its shard.
     ConfirmedRanges,
+    /// A stream stores the messages of its idempotent producers.
+    StreamProducers,
+    /// A bucket stores a library of functions whose top level uses the name `server`.
+    ServerInLibraries,
 }
 
 impl Feature {
@@ -58,6 +62,8 @@ impl Feature {
             | Self::Services
             | Self::Leases
             | Self::ConfirmedRanges
+            | Self::StreamProducers
+            | Self::ServerInLibraries
             | Self::SloppyDeletions
             | Self::SearchesInTransactions
             | Self::Reconciler => 14,

@@ -89,7 +89,7 @@ pub(super) fn read(path: &Path, text: &str) -> anyhow::Result<Content> {
     reader.reject(&REJECTED)?;
     reader.address(path)?;
     reader.ports()?;
-    reader.socket()?;
+    reader.socket();
     reader.access()?;
     let has_log = reader.take_if_on("appendonly")?.is_some();
     reader.files(has_log)?;
@@ -172,8 +172,9 @@ impl RedisConf {
 
 impl Reader {
     fn set(&mut self, setting: &str, value: impl ToString, line: &Directive) -> anyhow::Result<()> {
+        self.content.layer.set(setting, &[value.to_string()]).map_err(|problem| line.error(problem))?;
         self.content.places.insert(setting.to_owned(), line.place.clone());
-        self.content.layer.set(setting, &[value.to_string()]).map_err(|problem| line.error(problem))
+        Ok(())
     }
 
     fn set_at_most(&mut self, setting: &str, most: u64, line: &Directive) -> anyhow::Result<()> {
@@ -286,18 +287,35 @@ impl Reader {
         Ok(())
     }
 
-    fn socket(&mut self) -> anyhow::Result<()> {
-        let Some(line) = self.directives.take_unless_empty("unixsocket") else { return Ok(()) };
-        self.set_path("unix_socket", &line)?;
-        self.content.redis_conf.socket = self.content.layer.unix_socket.clone();
-        // With 0, Redis leaves the permissions to the umask, which usually admits only the owner.
-        if let Some(line) = self.directives.take("unixsocketperm")
-            && line.number()? != 0
-        {
-            self.set("unix_socket_mode", line.text()?, &line)?;
+    /// Release 0.1.3 ignored the lines about a socket, so an invalid one must not fail the start.
+    fn socket(&mut self) {
+        let Some(line) = self.directives.take_unless_empty("unixsocket") else { return };
+        if let Err(error) = self.set_path("unix_socket", &line) {
+            self.content
+                .redis_conf
+                .notes
+                .push(format!("{error}; until you correct that, the line opens no socket"));
+            return;
         }
+        self.content.redis_conf.socket = self.content.layer.unix_socket.clone();
+        if let Err(error) = self.socket_access() {
+            let note = format!("{error}; until you correct that, the socket admits only its owner");
+            self.content.redis_conf.notes.push(note);
+        }
+    }
+
+    /// After an error the socket keeps its default mode, which admits only the owner.
+    fn socket_access(&mut self) -> anyhow::Result<()> {
+        let mode = self.directives.take("unixsocketperm");
+        // The group comes first, because without it the mode would admit another group.
         if let Some(line) = self.directives.take_unless_empty("unixsocketgroup") {
             self.set("unix_socket_group", line.text()?, &line)?;
+        }
+        // With 0, Redis leaves the permissions to the umask, which usually admits only the owner.
+        if let Some(line) = mode
+            && line.text()?.parse() != Ok(0_u32)
+        {
+            self.set("unix_socket_mode", line.text()?, &line)?;
         }
         Ok(())
     }

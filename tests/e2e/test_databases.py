@@ -399,6 +399,9 @@ def test_own_function_comes_first_and_no_function_passes_permissions(dial):
         def is_missing(wire, name):
             return error_of(wire.ask("FCALL", name, 0)) == "ERR Function not found"
 
+        def is_unshared(name):
+            return "database 1 has one of this name" in error_of(first.ask("FCALL", name, 0))
+
         slipring("bucket", "create", "apart", "--preset", "strong", "--number", "99", node=node)
         wait_until("the bucket serves", lambda: is_missing(dial(node.redis_port, 99), "shop"))
 
@@ -411,12 +414,46 @@ def test_own_function_comes_first_and_no_function_passes_permissions(dial):
         assert is_missing(tenant, "shop")
         assert error_of(tenant.ask("SCRIPT", "SHOW", first.ask("SCRIPT", "LOAD", "return 1"))).startswith("NOPERM")
         assert tenant.ask("FUNCTION", "LOAD", library("planted", 1)) == b"planted"
-        assert is_missing(first, "planted") and second.ask("FCALL", "planted", 0) == 1
-        assert first.ask("ACL", "SETUSER", "tenant", "on", "nopass", "~*", "+@all", f"bucket={name}") == OK
+        assert is_unshared("planted") and second.ask("FCALL", "planted", 0) == 1
         assert first.ask("ACL", "DELUSER", "owner") == 1
-        assert is_missing(first, "planted")
-        assert first.ask("ACL", "SETUSER", "tenant", "-function") == OK
+        assert is_unshared("planted")
+
+        # An administrator shares only the library that it loads, and only until a tenant replaces it.
+        assert second.ask("FUNCTION", "LOAD", library("common", 3)) == b"common"
+        assert second.ask("FUNCTION", "LOAD", library("taken", 4)) == b"taken"
+        assert first.ask("ACL", "SETUSER", "tenant", "on", "nopass", "~*", "+@all", f"bucket={name}") == OK
+        tenant = dial(node.redis_port, 1)
+        assert tenant.ask("AUTH", "tenant", "any") == OK
+        assert tenant.ask("FUNCTION", "LOAD", "REPLACE", library("taken", 5)) == b"taken"
+        assert first.ask("ACL", "DELUSER", "tenant") == 1
+        assert first.ask("FCALL", "common", 0) == 3 and is_unshared("planted") and is_unshared("taken")
+        assert second.ask("FUNCTION", "RESTORE", second.ask("FUNCTION", "DUMP"), "REPLACE") == OK
         assert first.ask("FCALL", "planted", 0) == 1
+
+
+def test_restore_shares_only_the_libraries_that_were_shared(dial, tmp_path):
+    with running(1, *PROFILE, "--share-functions") as cluster:
+        node = cluster.nodes[0]
+        wire = dial(node.redis_port, 1)
+        assert wire.ask("FUNCTION", "LOAD", library("common", 1)) == b"common"
+        name = next(name for name, number in numbers(node).items() if number == 1)
+        assert wire.ask("ACL", "SETUSER", "tenant", "on", "nopass", "~*", "+@all", f"bucket={name}") == OK
+        assert wire.ask("AUTH", "tenant", "any") == OK
+        assert wire.ask("FUNCTION", "LOAD", library("planted", 2)) == b"planted"
+        assert dial(node.redis_port).ask("ACL", "DELUSER", "tenant") == 1
+        slipring("backup", "create", tmp_path / "backups", node=node)
+    with running(1, *PROFILE, "--share-functions") as cluster:
+        slipring("backup", "restore", tmp_path / "backups", node=cluster.nodes[0])
+        wire = dial(cluster.nodes[0].redis_port)
+        assert wire.ask("FCALL", "common", 0) == 1
+        assert "does not share it" in error_of(wire.ask("FCALL", "planted", 0))
+
+
+def test_held_upgrade_shares_no_library(dial):
+    with running(1, *PROFILE, "--share-functions", "--hold-upgrade") as cluster:
+        first, second = (dial(cluster.nodes[0].redis_port, number) for number in range(2))
+        assert first.ask("FUNCTION", "LOAD", library("shop", 0)) == b"shop"
+        assert "upgrade has finished" in error_of(second.ask("FCALL", "shop", 0))
 
 
 def test_select_of_the_selected_database_may_stand_anywhere_in_a_transaction(connect):

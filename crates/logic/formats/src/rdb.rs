@@ -37,7 +37,10 @@ mod payload;
 mod read_file;
 mod write_file;
 
-pub use payload::{decompressed_string_bytes, dump, dump_libraries, restore, restore_libraries};
+pub use payload::{
+    StoredLibrary, decompressed_string_bytes, dump, dump_libraries, dump_stored_libraries, restore,
+    restore_libraries, restore_stored_libraries,
+};
 pub use read_file::{Cause, Damage, is_file, read_file};
 pub use record::{Piece, Record, Skip};
 pub use value::{Consumer, Field, Group, Invalid, Pending, Stream, StreamId, Value};

@@ -42,6 +42,8 @@ pub enum Feature {
     StreamProducers,
     /// A bucket stores a library of functions whose top level uses the name `server`.
     ServerInLibraries,
+    /// A bucket records which of its libraries other databases may call.
+    SharedLibraries,
 }
 
 impl Feature {
@@ -64,6 +66,7 @@ impl Feature {
             | Self::ConfirmedRanges
             | Self::StreamProducers
             | Self::ServerInLibraries
+            | Self::SharedLibraries
             | Self::SloppyDeletions
             | Self::SearchesInTransactions
             | Self::Reconciler => 14,

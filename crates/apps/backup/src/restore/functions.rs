@@ -1,8 +1,8 @@
 //! Restores the Lua functions of a bucket. They are in its own record, a cell without a key: a version, and the libraries.
 
-use bytes::{Buf, Bytes};
-use slipring_formats::rdb;
-use slipring_model::{BucketId, Position, limits, record_name};
+use bytes::Buf;
+use slipring_formats::rdb::{self, StoredLibrary};
+use slipring_model::{BucketId, Feature, Position, limits, record_name};
 use slipring_node::backup::{LogMark, Step};
 use slipring_service::keyspace::OWN_RECORD_KEY;
 use slipring_service::{SavedRecord, SavedWrite};
@@ -14,35 +14,41 @@ pub(super) fn is_own_record(record: &SavedRecord) -> bool {
     record_name::split(&record.name).0 == OWN_RECORD_KEY
 }
 
-/// Returns the reason if the bucket cannot take the functions.
+/// Returns the reason if the bucket cannot take the functions. `level` is the protocol version of the cluster.
 pub(super) fn restore(
     session: &mut Session<'_>,
     bucket: BucketId,
     shards: u8,
     saved: SavedRecord,
+    level: u8,
 ) -> Result<Option<&'static str>, Error> {
     let position = Position::of(&saved.name);
     let shard = position.shard(shards);
     let (mark, _): (LogMark, u64) = session.ask(&Step::Mark(bucket, shard))?;
     let (page, _) = session.shard_page(bucket, shard, position, mark.index)?;
     let (version, present) = decode(&page.records.into_iter().find(is_own_record).unwrap_or_default())?;
-    let (_, libraries) = decode(&saved)?;
-    if libraries.iter().all(|library| present.contains(library)) {
+    let (_, mut libraries) = decode(&saved)?;
+    if libraries.iter().all(|library| present.iter().any(|known| known.code == library.code)) {
         return Ok(None);
     } else if !present.is_empty() {
         return Ok(Some(
             "it has other functions; restore it under another name with --as, and use FUNCTION DUMP there",
         ));
     }
+    if level < Feature::SharedLibraries.level() {
+        for library in &mut libraries {
+            library.is_shared = false;
+        }
+    }
     // Nodes cache the libraries by their version, so it must be one that this bucket has never had.
-    let value = [&(version + 1).to_be_bytes()[..], &rdb::dump_libraries(&libraries)].concat();
+    let value = [&(version + 1).to_be_bytes()[..], &rdb::dump_stored_libraries(libraries)].concat();
     let writes = vec![SavedWrite { value: Some(value.into()), expires_at: None, kind: 0 }];
     session.ask::<()>(&Step::Load(bucket, vec![SavedRecord { writes, ..saved }], 0))?;
     Ok(None)
 }
 
-/// The version, and the code of each library.
-fn decode(record: &SavedRecord) -> Result<(u64, Vec<Bytes>), Error> {
+/// The version, and the libraries.
+fn decode(record: &SavedRecord) -> Result<(u64, Vec<StoredLibrary>), Error> {
     let mut value = record.writes.last().and_then(|write| write.value.clone()).unwrap_or_default();
     let version = value.try_get_u64().unwrap_or(0);
     if value.is_empty() {
@@ -53,5 +59,5 @@ fn decode(record: &SavedRecord) -> Result<(u64, Vec<Bytes>), Error> {
             "the functions of the bucket are invalid; choose another backup with --backup".to_owned(),
         )
     };
-    Ok((version, rdb::restore_libraries(&value, 2 * limits::VALUE_BYTES_MAX).map_err(invalid)?))
+    Ok((version, rdb::restore_stored_libraries(&value, 2 * limits::VALUE_BYTES_MAX).map_err(invalid)?))
 }

@@ -3,13 +3,13 @@
 //! In Redis a library belongs to the server, and here to a bucket. The reserved databases stand for one Redis server, so on request they
 //! use each other's libraries. Other buckets belong to separate applications, and share nothing.
 //!
-//! Invariant: no present user or token gets code to run in a bucket by loading it into another, unless they may also load it into
-//! the first. A library does not record its author, so sharing is off by default.
+//! Invariant: nobody gets code to run in a bucket by loading it into another, unless they could also load it into the first. So the
+//! right to share is decided when a library is loaded, and is stored with it. Later changes of users and tokens do not affect it.
 
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use slipring_model::BucketId;
+use slipring_model::{BucketId, Feature};
 use slipring_node::Internals;
 use slipring_node::accounts::Caller;
 
@@ -37,30 +37,22 @@ pub(super) fn sources(session: &Session, name: &Bytes) -> Vec<BucketId> {
     sources
 }
 
-/// Whether a user or a token may store libraries in `source`, but not in the selected bucket. Its functions are then not shared.
-///
-/// This looks at every user, so ask only about a source that the search has reached.
-pub(super) fn has_own_author(session: &Session, source: BucketId) -> bool {
-    let may_store = |caller: &Caller, bucket| {
-        ["load", "restore"]
-            .into_iter()
-            .any(|verb| may_run(session, caller, bucket, &["function".into(), verb.into()]))
-    };
-    Internals::of(&session.node).accounts().users().values().any(|user| {
-        let has_own_token = || {
-            user.tokens().iter().map(|token| &token.limits).any(|limits| {
-                let changes_functions =
-                    limits.prefix.is_empty() && !limits.is_read_only && !limits.is_add_only;
-                changes_functions
-                    && limits
-                        .bucket
-                        .as_ref()
-                        .is_some_and(|name| session.node.bucket_named(name) == Some(source))
-            })
-        };
-        let caller = Caller::of(user);
-        may_store(&caller, source) && (!may_store(&caller, session.bucket) || has_own_token())
-    })
+/// Whether the libraries that this `FUNCTION LOAD` or `FUNCTION RESTORE` stores are shared: its client may run it in every bucket.
+pub(super) fn may_share(session: &Session, command: &[Bytes]) -> bool {
+    // No rule names this bucket, so it stands for all buckets, including those of databases that are still unused.
+    let any_bucket = BucketId(u32::MAX);
+    session.server.shares_functions.load(Ordering::Relaxed)
+        && session.node.layout().uses(Feature::SharedLibraries)
+        && session.choices.login.limited().is_none_or(|caller| may_run(session, &caller, any_bucket, command))
+}
+
+/// The error reply for a function that a source has, but does not share.
+pub(super) fn not_shared(session: &Session, source: BucketId) -> String {
+    let number = session.node.layout().databases().number_of(source);
+    format!(
+        "ERR Function not found; database {number} has one of this name, but does not share it: if you trust its library, load \
+         it again as a user with all buckets, once any upgrade has finished"
+    )
 }
 
 fn may_run(session: &Session, caller: &Caller, bucket: BucketId, words: &[Bytes]) -> bool {

@@ -3,10 +3,11 @@
 //! One record of the bucket has all libraries and a version. Each command reads that version, so a node never uses an old library. A
 //! change is a compare-and-set.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use slipring_formats::rdb::{self, Invalid};
+use slipring_formats::rdb::{self, Invalid, StoredLibrary};
 use slipring_formats::resp::Command;
 use slipring_model::{BucketId, Pattern};
 use slipring_node::{Held, Internals};
@@ -122,18 +123,25 @@ async fn find(session: &mut Session, command: &Command) -> Result<(Script, Scrip
     if let Some(own) = named(&current(session).await?.libraries, &name) {
         return Ok(own);
     }
+    let mut unshared_in = None;
     for bucket in function_sharing::sources(session, &argument(command, 0)) {
-        if !function_sharing::has_own_author(session, bucket)
-            && let Some(shared) = named(&of_bucket(session, bucket).await?.libraries, &name)
-        {
-            return Ok(shared);
+        let functions = of_bucket(session, bucket).await?;
+        let shared = functions.libraries.iter().filter(|library| functions.shared.contains(&library.name));
+        if let Some(found) = named(shared, &name) {
+            return Ok(found);
+        }
+        if named(&functions.libraries, &name).is_some() {
+            unshared_in.get_or_insert(bucket);
         }
     }
-    Err("ERR Function not found".to_owned())
+    Err(match unshared_in {
+        Some(bucket) => function_sharing::not_shared(session, bucket),
+        None => "ERR Function not found".to_owned(),
+    })
 }
 
-fn named(libraries: &[Library], name: &[u8]) -> Option<(Script, ScriptFlags)> {
-    libraries.iter().find_map(|library| {
+fn named<'l>(libraries: impl IntoIterator<Item = &'l Library>, name: &[u8]) -> Option<(Script, ScriptFlags)> {
+    libraries.into_iter().find_map(|library| {
         let function =
             library.functions.iter().find(|function| function.name.as_bytes().eq_ignore_ascii_case(name))?;
         let script = Script {
@@ -157,7 +165,7 @@ async fn manage(session: &mut Session, command: &Command) -> Result<(), String> 
         ("flush", 3) if option != "sync" && option != "async" => {
             return Err("ERR FUNCTION FLUSH only supports SYNC|ASYNC option".to_owned());
         }
-        ("flush", 2 | 3) => change(session, |_| Ok(Vec::new())).await?,
+        ("flush", 2 | 3) => change(session, command, &[], |_| Ok(Vec::new())).await?,
         ("delete", _) => {
             let remove = |mut all: Vec<Library>| {
                 all.remove(
@@ -167,7 +175,7 @@ async fn manage(session: &mut Session, command: &Command) -> Result<(), String> 
                 );
                 Ok(all)
             };
-            change(session, remove).await?;
+            change(session, command, &[], remove).await?;
         }
         ("dump" | "list" | "stats", _) => {
             let all = current(session).await?;
@@ -201,7 +209,7 @@ async fn load(session: &mut Session, command: &Command, length: usize) -> Result
     }
     let library = load_library(session, Bytes::copy_from_slice(&argument(command, length - 1)))?;
     upgrade::check_library(&session.node, &library)?;
-    change(session, |all| with(all, &library, length > 3)).await?;
+    change(session, command, std::slice::from_ref(&library), |all| with(all, &library, length > 3)).await?;
     session.writer.bulk(library.name.as_bytes());
     Ok(())
 }
@@ -213,7 +221,8 @@ async fn restore(session: &mut Session, command: &Command) -> Result<(), String>
             "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.".to_owned()
         );
     }
-    let libraries = libraries_in(session, &argument(command, 2))?;
+    let codes = read_payload(session, &argument(command, 2), rdb::restore_libraries)?;
+    let libraries = load_libraries(session, codes)?;
     for library in &libraries {
         upgrade::check_library(&session.node, library)?;
     }
@@ -222,7 +231,7 @@ async fn restore(session: &mut Session, command: &Command) -> Result<(), String>
         all.retain(|_| policy != "flush");
         libraries.iter().try_fold(all, |all, library| with(all, library, policy == "replace"))
     };
-    change(session, add).await
+    change(session, command, &libraries, add).await
 }
 
 /// The libraries with one more.
@@ -266,17 +275,25 @@ fn load_library(session: &Session, code: Bytes) -> Result<Library, String> {
     block_in_place(|| Library::load_within(code, granted))
 }
 
-fn libraries_in(session: &Session, payload: &[u8]) -> Result<Vec<Library>, String> {
+/// Reads the libraries of a payload with `read`, which gets the available memory.
+fn read_payload<T>(
+    session: &Session,
+    payload: &[u8],
+    read: fn(&[u8], usize) -> Result<Vec<T>, Invalid>,
+) -> Result<Vec<T>, String> {
     const BYTES_MAX: usize = 2 * LIBRARIES_BYTES_MAX;
     // A short payload can be compressed code of that size.
     let pool = Internals::of(&session.node).budget().execution();
     let room = (pool.available() / COMPILED_GROWTH).max(2 * payload.len()).min(BYTES_MAX);
-    let codes = rdb::restore_libraries(payload, room).map_err(|invalid| match invalid {
+    read(payload, room).map_err(|invalid| match invalid {
         Invalid::Checksum => "ERR DUMP payload version or checksum are wrong".to_owned(),
         Invalid::Type => "ERR given type is not a function".to_owned(),
         Invalid::TooLarge if room < BYTES_MAX => error_text(&pool.refusal()),
         Invalid::Value | Invalid::TooLarge => "ERR Failed loading library payload".to_owned(),
-    })?;
+    })
+}
+
+fn load_libraries(session: &Session, codes: Vec<Bytes>) -> Result<Vec<Library>, String> {
     let _held = hold(session, codes.iter().map(Bytes::len).sum())?;
     codes.into_iter().map(|code| load_library(session, code)).collect()
 }
@@ -305,25 +322,42 @@ async fn of_bucket(session: &mut Session, bucket: BucketId) -> Result<Arc<Functi
     if version == known.version {
         return Ok(known);
     }
-    let functions = Arc::new(Functions {
-        version,
-        libraries: if reply.is_empty() { Vec::new() } else { libraries_in(session, &reply)? },
-    });
+    let stored = match reply.is_empty() {
+        true => Vec::new(),
+        false => read_payload(session, &reply, rdb::restore_stored_libraries)?,
+    };
+    let libraries = load_libraries(session, stored.iter().map(|library| library.code.clone()).collect())?;
+    let mut shared = BTreeSet::new();
+    for (library, stored) in libraries.iter().zip(&stored) {
+        if stored.is_shared {
+            shared.insert(library.name.clone());
+        }
+    }
+    let functions = Arc::new(Functions { version, libraries, shared });
     let mut copies = session.server.scripts.functions.lock();
     copies.retain(|bucket, _| session.node.has_bucket(*bucket));
     copies.insert(bucket, Arc::clone(&functions));
     Ok(functions)
 }
 
+/// Stores the result of `change`. `loaded` are the libraries that the command adds or replaces.
 async fn change(
     session: &mut Session,
+    command: &Command,
+    loaded: &[Library],
     change: impl Fn(Vec<Library>) -> Result<Vec<Library>, String>,
 ) -> Result<(), String> {
+    let may_share = function_sharing::may_share(session, command);
+    let loaded: BTreeSet<&str> = loaded.iter().map(|library| library.name.as_str()).collect();
     for _ in 0..ATTEMPTS_MAX {
         let before = current(session).await?;
         let libraries = change(before.libraries.clone())?;
         let _held = hold(session, code_bytes(&before.libraries) + code_bytes(&libraries))?;
-        let payload = payload_of(&libraries);
+        let payload = rdb::dump_stored_libraries(libraries.iter().map(|library| {
+            let name = library.name.as_str();
+            let is_shared = if loaded.contains(name) { may_share } else { before.shared.contains(name) };
+            StoredLibrary { code: library.code.clone(), is_shared }
+        }));
         if payload.len() > LIBRARIES_BYTES_MAX {
             return Err(
                 "ERR the libraries of a bucket have at most 16 MiB; nothing was changed: delete some"

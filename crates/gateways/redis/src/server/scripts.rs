@@ -1,6 +1,6 @@
 //! The scripts that clients have sent to this node, and its copies of the buckets' functions.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -32,6 +32,8 @@ pub(crate) struct Scripts {
 pub(crate) struct Functions {
     pub(crate) version: u64,
     pub(crate) libraries: Vec<Library>,
+    /// The names of the libraries that other databases may call.
+    pub(crate) shared: BTreeSet<String>,
 }
 
 /// The effect of the `SCRIPT` commands so far in a transaction. They run after its commit, but a later `EVALSHA` must see them.

@@ -54,6 +54,9 @@ pub(super) const EXPIRY_SECONDS: u8 = 253;
 pub(super) const DATABASE: u8 = 254;
 pub(super) const END: u8 = 255;
 
+/// A library that other databases may call. Only the record of a bucket has this entry, which Redis lacks.
+pub(super) const SHARED_LIBRARY: u8 = 128;
+
 /// The first byte of a long length.
 pub(super) const LENGTH_32: u8 = 0x80;
 pub(super) const LENGTH_64: u8 = 0x81;

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::code::{self, LIBRARY, REDIS_7_0, REDIS_7_4, REDIS_8_8, VALKEY_9};
+use super::code::{self, LIBRARY, REDIS_7_0, REDIS_7_4, REDIS_8_8, SHARED_LIBRARY, VALKEY_9};
 use super::read_value::{self, Dialect};
 use super::reader::Reader;
 use super::source::CHECKSUM;
@@ -35,23 +35,53 @@ pub fn dump(value: &Value) -> Vec<u8> {
     seal(writer, version)
 }
 
+/// A library of functions, as a bucket stores it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct StoredLibrary {
+    /// The source, with its `#!lua` line.
+    pub code: Bytes,
+    /// Whether other databases may call its functions.
+    pub is_shared: bool,
+}
+
 /// The payload of FUNCTION DUMP with the code of some libraries.
 pub fn dump_libraries(codes: &[Bytes]) -> Vec<u8> {
-    let mut writer = Writer(Vec::new());
-    for code in codes {
-        writer.raw(&[LIBRARY]);
-        writer.string(code);
-    }
-    seal(writer, REDIS_7_0)
+    dump_stored_libraries(codes.iter().map(|code| StoredLibrary { code: code.clone(), is_shared: false }))
 }
 
 /// The code of the libraries in such a payload.
 pub fn restore_libraries(payload: &[u8], bytes_max: usize) -> Result<Vec<Bytes>, Invalid> {
-    let (mut reader, mut codes) = (Reader::new(unseal(payload)?.0, bytes_max), Vec::new());
-    while let Ok(kind) = reader.source.byte() {
-        codes.push(if kind == LIBRARY { reader.element()? } else { return Err(Invalid::Type) });
+    let libraries = restore_stored_libraries(payload, bytes_max)?;
+    if libraries.iter().any(|library| library.is_shared) {
+        return Err(Invalid::Type);
     }
-    Ok(codes)
+    Ok(libraries.into_iter().map(|library| library.code).collect())
+}
+
+/// The payload that a bucket stores. Without a shared library, it equals the payload of FUNCTION DUMP.
+#[doc(hidden)]
+pub fn dump_stored_libraries(libraries: impl IntoIterator<Item = StoredLibrary>) -> Vec<u8> {
+    let mut writer = Writer(Vec::new());
+    for library in libraries {
+        writer.raw(&[if library.is_shared { SHARED_LIBRARY } else { LIBRARY }]);
+        writer.string(&library.code);
+    }
+    seal(writer, REDIS_7_0)
+}
+
+/// The libraries in the payload that a bucket stores.
+#[doc(hidden)]
+pub fn restore_stored_libraries(payload: &[u8], bytes_max: usize) -> Result<Vec<StoredLibrary>, Invalid> {
+    let mut reader = Reader::new(unseal(payload)?.0, bytes_max);
+    let mut libraries = Vec::new();
+    while let Ok(kind) = reader.source.byte() {
+        if kind != LIBRARY && kind != SHARED_LIBRARY {
+            return Err(Invalid::Type);
+        }
+        libraries.push(StoredLibrary { code: reader.element()?, is_shared: kind == SHARED_LIBRARY });
+    }
+    Ok(libraries)
 }
 
 /// The value in a payload. Like Redis, it ignores bytes between the value and the version.

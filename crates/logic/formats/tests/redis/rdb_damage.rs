@@ -1,7 +1,7 @@
 //! Payloads that are damaged or too large.
 
 use bytes::Bytes;
-use slipring_formats::rdb::{Field, Invalid, Stream, Value, dump, restore};
+use slipring_formats::rdb::{self, Field, Invalid, StoredLibrary, Stream, Value, dump, restore};
 
 use crate::rdb_payloads::stream;
 use crate::table::{checksum, payloads};
@@ -127,4 +127,15 @@ fn large_value_is_refused() {
         assert_eq!(restore(&dump(&value), BYTES_MAX), Err(Invalid::TooLarge));
     }
     assert_eq!(restore_content(b"\0\xc3\x02\x80\xff\xff\xff\xff\0a", 10), Err(Invalid::TooLarge));
+}
+
+#[test]
+fn only_the_record_of_a_bucket_has_shared_libraries() {
+    let library = |code: &'static str, is_shared| StoredLibrary { code: code.into(), is_shared };
+    let libraries = [library("own", false), library("common", true)];
+    let stored = rdb::dump_stored_libraries(libraries.clone());
+    assert_eq!(rdb::restore_stored_libraries(&stored, BYTES_MAX), Ok(libraries.to_vec()));
+    assert_eq!(rdb::restore_libraries(&stored, BYTES_MAX), Err(Invalid::Type));
+    // Release 0.1.3 stores and reads this form: the entry 245, a length, and the code.
+    assert!(rdb::dump_stored_libraries([library("own", false)]).starts_with(b"\xf5\x03own"));
 }

@@ -10,9 +10,10 @@ from test_commands import described
 import strong
 from backups import running
 from command_cases import DIGEST, commands
-from conftest import slipring, wait_until
+from conftest import http, slipring, wait_until
 from sources import Bucket, servers
 from test_types import comparable
+from states import fill_siblings, siblings
 from typed_commands import command
 from wire import NO_ARRAY, NO_STRING, OK, Wire, error_of
 
@@ -194,8 +195,38 @@ def test_msetex_needs_a_hash_tag_only_for_a_condition_even_with_siblings(cluster
         assert [reply for _, reply in replies(wire, lines)] == [1, DIGEST.encode(), 1, 0, [b"1", NO_STRING]]
         assert 900 < wire.ask("TTL", "later:b") <= 1000
         assert error_of(wire.ask("MSETEX", 2, "later:a", 1, "later:b", 2, "XX")).startswith("CROSSSLOT")
-    for words, reply in replies(wire, "SET later:a 1 IFNE 2; BITOP ONE {later}c {later}a; DELEX later:a"):
-        assert "on_conflict=latest" in error_of(reply), words
+
+
+def test_conditions_use_the_latest_sibling_and_replace_all(cluster):
+    node = cluster.nodes[0]
+    bucket = Bucket(node, "durable", "--set", "on_conflict=siblings")
+    wire = Wire(node.redis_port, bucket.number)
+
+    def ask(lines):
+        return [reply for _, reply in replies(wire, lines)]
+
+    fill_siblings(node, bucket.name)
+    before = siblings(node, bucket.name)
+    failing = f"SET three x IFNE a; SET three x IFDEQ {DIGEST}; DELEX three IFEQ b; DELIFEQ revived a"
+    assert ask(failing) == [NO_STRING, NO_STRING, 0, 0]
+    # A copy would lose siblings, even in a batch or a transaction with such a command.
+    copying = [["DELEX", "three", "IFEQ", "b"], ["RENAME", "three", "{three}2"]]
+    client = redis.Redis(port=node.redis_port, db=bucket.number)
+    for is_transaction in (False, True):
+        pipeline = client.pipeline(transaction=is_transaction)
+        for words in copying:
+            pipeline.execute_command(*words)
+        deleted, renamed = pipeline.execute(raise_on_error=False)
+        assert deleted == 0 and "CONFLICT" in str(renamed)
+    assert siblings(node, bucket.name) == before
+
+    passing = f"BITOP ONE {{three}}c three; GET {{three}}c; SET three x IFDNE {DIGEST} GET; DELEX revived IFNE a"
+    assert ask(passing) == [1, b"a", b"a", 1]
+    assert http(node, "GET", f"/v1/kv/{bucket.name}/three")[:2] == (200, b"x")
+    assert http(node, "GET", f"/v1/kv/{bucket.name}/revived")[0] == 404
+    transaction = "MULTI; SET {t}a 1 IFNE 2; INCR {t}a; DELIFEQ {t}a 2; DELEX {t}a; GET {t}a; EXEC"
+    assert ask(transaction)[-1] == [OK, 2, 1, 0, NO_STRING]
+    assert "on_conflict=latest" in error_of(wire.ask("HSET", "hash", "field", 1))
 
 
 def test_held_upgrade_stores_nothing_that_the_previous_release_lacks():

@@ -237,6 +237,17 @@ impl Spec {
         command.len() > 3 && self.is_of_strings() && slipring_types::needs_keyspace(&self.name, command)
     }
 
+    /// Whether it uses only strings, but needs the executor. A bucket with siblings uses the executor only for these commands.
+    #[inline]
+    pub(crate) fn needs_executor_for_strings(&self, command: &[Bytes]) -> bool {
+        self.group == CommandGroup::Typed(Group::String) || self.has_executor_form(command)
+    }
+
+    /// Whether it copies a key or restores one. The executor would drop the siblings of the source, or store a collection.
+    pub(crate) fn is_unfit_for_siblings(&self) -> bool {
+        self.has(REPLACES_OTHER | INSERTS_OTHER) || self.name == "restore"
+    }
+
     /// Whether the key-value service has the command for strings, and the executor for keys of any kind.
     #[inline]
     pub(crate) fn is_of_any_kind(&self) -> bool {

@@ -31,11 +31,9 @@ type Made = Result<RedisRequest<Kv>, RedisReply>;
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 const QUEUE: RedisReply =
     error("WRONGTYPE the key is a queue; read it with `slipring queue`, or copy it with `slipring export`");
-/// The reply to an option that no request can express. In all other buckets, a keyspace runs such a command.
-const NEEDS_KEYSPACE: RedisReply = error(
-    "ERR this option needs a bucket of the service kv that keeps no siblings; nothing was done: SELECT a bucket with \
-     on_conflict=latest",
-);
+/// The reply to an option that no request can express. In a bucket of this service, a keyspace runs such a command.
+const NEEDS_KEYSPACE: RedisReply =
+    error("ERR this option needs a bucket of the service kv; nothing was done: SELECT one");
 const SYNTAX: RedisReply = error("ERR syntax error");
 
 /// All commands.

@@ -80,6 +80,14 @@ impl<'n> Internals<'n> {
             .is_some_and(|known| known.bucket.spec.is_strong() && known.bucket.spec.service() == service)
     }
 
+    /// Whether a bucket belongs to the service `kv`, and keeps siblings.
+    #[must_use]
+    pub fn keeps_string_siblings(self, bucket: BucketId) -> bool {
+        let view = self.node.running.local.routing.load();
+        view.bucket(view.layout.conversions().current_id(bucket))
+            .is_some_and(|known| known.bucket.spec.service() == "kv" && known.bucket.spec.keeps_siblings())
+    }
+
     /// Checks that a bucket has Redis' collections and scripts.
     ///
     /// # Errors

@@ -141,10 +141,15 @@ impl Session {
             return Box::new(parsed.map(Part::Command));
         }
         let mut commands: Vec<Parsed> = parsed.collect();
-        if !self.fits_one_slot(&commands) {
+        let compares_siblings = self.rules.keeps_siblings
+            && commands.iter().any(|command| command.spec.needs_executor_for_strings(&command.words));
+        if !self.fits_one_slot(&commands)
+            || compares_siblings && commands.iter().any(|command| command.spec.is_unfit_for_siblings())
+        {
             return Box::new(commands.into_iter().map(Part::Command));
         }
         self.begin_collecting(commands.iter().any(uses_executor));
+        self.transaction.uses_executor |= compares_siblings;
         let mut done = 0;
         while done < commands.len() {
             done += self.run(commands.split_at_mut(done).1).await.commands;

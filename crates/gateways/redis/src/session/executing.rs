@@ -59,6 +59,9 @@ impl Session {
         if spec.needs_order() && !self.rules.has_pages {
             return Err(self.needs_strong_bucket(&spec.name));
         }
+        if self.rules.keeps_siblings && spec.needs_executor_for_strings(&[]) {
+            return Ok(());
+        }
         let Some(problem) = self.rules.without_executor else { return Ok(()) };
         Err(format!("ERR {} cannot run in this bucket, because {problem}", spec.name.to_uppercase()))
     }

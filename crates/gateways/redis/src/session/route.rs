@@ -186,7 +186,8 @@ impl Session {
         let prefers_executor = command.is_hot
             || self.transaction.uses_executor && spec.is_of_strings()
             || spec.is_of_any_kind() && self.expects_collection(spec)
-            || spec.has_executor_form(&command.words) && self.rules.has_executor()
+            || spec.has_executor_form(&command.words)
+                && (self.rules.has_executor() || self.rules.keeps_siblings)
             || self.rules.spares_values(spec, &command.words) && self.transaction.collected.is_none()
             || self.has_noloop() && self.needs_effects(command);
         if prefers_executor { Handler::Executor } else { Handler::Service(service) }
@@ -287,8 +288,11 @@ impl Session {
             && keys(spec, &command.words).count() == 1;
         // Stand-ins would accept a deletion alone, but not the batch.
         let may_join = |key: &Bytes| !Internals::of(&self.node).may_need_stand_ins(self.bucket, key);
-        (is_hot_string || spec.is_of_any_kind() && command.words.get(1).is_none_or(may_join))
-            .then_some(Handler::Executor)
+        (is_hot_string
+            || spec.is_of_any_kind()
+                && self.rules.has_executor()
+                && command.words.get(1).is_none_or(may_join))
+        .then_some(Handler::Executor)
     }
 
     /// On a busy node, each connection has one request at a time.

@@ -19,6 +19,8 @@ pub(crate) struct BucketRules {
     pub(super) is_atomic: bool,
     /// The reason why the bucket has no collections and no scripts.
     pub(super) without_executor: Option<&'static str>,
+    /// Whether it keeps siblings. It then has no collections, but the executor compares and combines its strings.
+    pub(super) keeps_siblings: bool,
     /// Whether it stores pages. Lists, streams, functions and parts of long strings need them.
     pub(crate) has_pages: bool,
     /// Whether one request of the executor can reach every key.
@@ -43,7 +45,8 @@ impl BucketRules {
         let without_executor = Internals::of(node).check_collections(bucket).err();
         let has_pages = is_atomic && without_executor.is_none();
         let reaches_all_keys = has_pages && grouping == Grouping::Shards(1);
-        Self { grouping, is_atomic, without_executor, has_pages, reaches_all_keys }
+        let keeps_siblings = Internals::of(node).keeps_string_siblings(bucket);
+        Self { grouping, is_atomic, without_executor, keeps_siblings, has_pages, reaches_all_keys }
     }
 
     #[inline]

@@ -80,7 +80,12 @@ def test_mistakes_about_the_sentinel_name_the_next_step(node, source, sentinel, 
     master, bucket = source(), Bucket(node)
     master.do("SET", "key", "value")
     url, guarded = (f"redis://127.0.0.1:{sentinel(master, password=word)[1]}" for word in (None, "hidden"))
+    locked = source()
+    locked.do("CONFIG", "SET", "requirepass", "hidden")
     for arguments, advice in [
+        ((url.replace("//", "//:hidden@"),), "name its master with --sentinel-master"),
+        ((locked.url.replace("//", "//:hidden@"), "--sentinel-master", "main"), "name a Sentinel"),
+        ((locked.url,), "--source-password-file"),
         ((url, "--sentinel-master", "other"), "one of its masters: main"),
         ((url,), "name its master with --sentinel-master"),
         ((master.url, "--sentinel-master", "main"), "name a Sentinel"),

@@ -361,11 +361,11 @@ impl Run<'_> {
     /// Finds the masters of a Redis Cluster. Refuses a source that is the bucket itself.
     fn examine(&mut self, source: &mut Server) -> anyhow::Result<()> {
         if let Err(error) = source.key_count(0) {
-            let is_sentinel = !error.is::<Lost>()
-                && source
-                    .info("sentinel")
-                    .is_ok_and(|info| info.iter().any(|(name, _)| name == "sentinel_masters"));
-            ensure!(!is_sentinel, "it is a Sentinel; name its master with --sentinel-master");
+            if !error.is::<Lost>()
+                && let Some(advice) = source.advice_after_rejection()
+            {
+                return Err(error.context(advice));
+            }
             return Err(error);
         }
         let run_id = |info: Vec<(String, String)>| info.into_iter().find(|(name, _)| name == "run_id");

@@ -278,6 +278,21 @@ impl Server {
             .collect())
     }
 
+    /// The next step for a source that has rejected the first command, if its replies show one.
+    pub(crate) fn advice_after_rejection(&mut self) -> Option<&'static str> {
+        let is_sentinel = |server: &mut Self| {
+            server.info("sentinel").is_ok_and(|info| info.iter().any(|(name, _)| name == "sentinel_masters"))
+        };
+        // A Sentinel without a password rejects the login that is meant for its master.
+        let mut anonymous = Self { login: None, ..self.another() };
+        if is_sentinel(self) || is_sentinel(&mut anonymous) {
+            return Some("it is a Sentinel; name its master with --sentinel-master");
+        }
+        let needs_login = self.try_ask(0, command([&"PING"])).is_ok_and(|reply| reply.is_error("NOAUTH"));
+        needs_login
+            .then_some("it needs a login; give its password in the URL, or with --source-password-file")
+    }
+
     /// Whether the server is a node of Slipring.
     pub(crate) fn is_node(&mut self) -> anyhow::Result<bool> {
         let info = self.info("server")?;

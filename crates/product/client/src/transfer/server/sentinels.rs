@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use slipring_interchange::{Command, command};
 
 use super::{Lost, Server, address_as_seen_from};
@@ -42,7 +42,8 @@ impl Sentinels {
             first.login = source_login.cloned();
             first.open = None;
             let advice = "it needs a login; give its password with --sentinel-password-file";
-            masters = first.ask(0, command([&"SENTINEL", &"MASTERS"])).context(advice)?;
+            masters = first.try_ask(0, command([&"SENTINEL", &"MASTERS"])).context(advice)?;
+            ensure!(!masters.is_error("NOAUTH"), advice);
         }
         if let Reply::Error(_) = masters {
             bail!(

@@ -12,8 +12,8 @@ from backups import running
 from command_cases import DIGEST, commands
 from conftest import http, slipring, wait_until
 from sources import Bucket, servers
-from test_types import comparable
 from states import fill_siblings, siblings
+from test_types import comparable
 from typed_commands import command
 from wire import NO_ARRAY, NO_STRING, OK, Wire, error_of
 

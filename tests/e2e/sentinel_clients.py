@@ -4,7 +4,8 @@ All clients run at once. For each library, one program writes to the master, and
 and the master is stopped, killed, and cut off from the other two machines.
 
 A pause is the time between two useful answers. A write is useful unless it is lost later, and a read is useful if it
-returns a newer value. Otherwise a server that is cut off and goes on answering would look best.
+returns a newer value, unless the read before it went back to an older one. Otherwise a server that is cut off and goes on
+answering would look best.
 """
 
 import contextlib
@@ -66,6 +67,7 @@ class Caller(threading.Thread):
         # Pairs of a time and the written key, or None for a read.
         self.answers = []
         self.newest = 0
+        self.has_gone_back = False
         self.error = None
         self.start()
 
@@ -76,9 +78,11 @@ class Caller(threading.Thread):
 
     def read(self, _number):
         value = float(self.program.step("get", "clock", timeout=DRILL_SECONDS) or 0)
-        if value > self.newest:
-            self.newest = value
+        # Redisson asks the replicas in turn, so a fresh replica would hide a stale one.
+        if value > self.newest and not self.has_gone_back:
             self.answers.append((time.monotonic(), None))
+        self.has_gone_back = value < self.newest
+        self.newest = max(self.newest, value)
 
     def run(self):
         for number in itertools.count():
@@ -165,7 +169,8 @@ def drill(system, setup):
     replica, third = (host for host in HOSTS if host != master)
     # A fault hurts most if it hits both the server of a client and the first Sentinel in its list.
     callers = [Caller(library, "sentinel", [master, replica, third], security) for library in WRITERS]
-    callers += [Caller(library, "replica", [replica, master, third], security) for library in READERS]
+    readers = [Caller(library, "replica", [replica, master, third], security) for library in READERS]
+    callers += readers
     require_work(callers)
     # Readers pick a replica at random, so only faults of both replicas hit each reader for certain.
     victims = [("replica", replica), ("replica", third), ("master", master)]
@@ -173,7 +178,11 @@ def drill(system, setup):
     for fault, (role, host) in itertools.product(FAULTS, victims):
         return_to(servers, master)
         # A library that has given up in one fault must not spoil the next.
-        for caller in idle_callers(callers, SOON / 2):
+        outdated = set(idle_callers(callers, SOON / 2))
+        if host == replica and results:
+            # After a failover, some readers stay with the returned master, where no fault of a replica would hit them.
+            outdated.update(readers)
+        for caller in outdated:
             caller.restart()
         require_work(callers)
         for label, result in run_fault(servers, callers, getattr(servers, fault)(host)).items():

@@ -168,11 +168,15 @@ pub fn restore(
         check(&mut session, &before, saved, planned)?;
     }
     let numbers = numbers::plan(&manifest, selection, &before, "nothing was restored")?;
+    let policy_of = |saved: &SavedBucket| match &selection.name {
+        Some(name) if *name != saved.name => settings::of_copy(&saved.policy),
+        _ => saved.policy.clone(),
+    };
     for (saved, Planned { name, restoring, .. }) in &plan {
         let number = if selection.name.is_some() { 0 } else { saved.number };
         session.change(&BackupChange::Begin {
             name: name.clone(),
-            policy: saved.policy.clone(),
+            policy: policy_of(saved),
             number,
             restoring: restoring.clone(),
         })?;
@@ -203,7 +207,9 @@ pub fn restore(
     let now = session.catalogue()?;
     for saved in selection.of(&manifest) {
         let present = named(&now, selection.name.as_ref().unwrap_or(&saved.name));
-        omissions.skipped.extend(present.and_then(|(_, entry)| settings::difference(&saved.policy, entry)));
+        omissions
+            .skipped
+            .extend(present.and_then(|(_, entry)| settings::difference(&policy_of(saved), entry)));
     }
     if is_whole && summary.cluster != now.cluster {
         omissions.add_cluster(content);

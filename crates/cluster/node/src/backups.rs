@@ -8,7 +8,7 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_accounts::{Right, check, current_caller};
-use slipring_model::bucket::ReadMode;
+use slipring_model::bucket::{ReadMode, SizeLimit};
 use slipring_model::{BucketId, Error, ErrorKind, KeyEvents, Position};
 use slipring_raft_host::{LogHold, LogMark};
 use slipring_requests::Region;
@@ -87,11 +87,14 @@ pub enum Setting {
     CacheBytes(BucketId, Option<NonZeroU64>),
     /// The number of copies of a bucket.
     Copies(BucketId, u8),
+    /// The size limit of a strong bucket. Since version 14.
+    SizeLimit(BucketId, SizeLimit),
 }
 
 impl Setting {
-    fn command(self) -> Command {
-        match self {
+    fn edit(self) -> Edit {
+        let command = match self {
+            Self::SizeLimit(bucket, limit) => return Edit::SizeLimit { bucket, limit, expected_epoch: None },
             Self::KeyEvents(selected) => Command::SelectKeyEvents { selected },
             Self::CacheBytes(bucket, max_bytes) => {
                 Command::ResizeCache { bucket, max_bytes, expected_epoch: None }
@@ -99,7 +102,8 @@ impl Setting {
             Self::Copies(bucket, replicas) => {
                 Changes { nodes: Vec::new(), spreads: vec![Spread { bucket, replicas }] }.command(None)
             }
-        }
+        };
+        Edit::Command { command, number: None }
     }
 }
 
@@ -138,19 +142,21 @@ pub struct Catalogue {
     pub history: BucketHistory,
 }
 
-/// A catalogue as it travels. Release 0.1.3 refuses a policy with leases, but ignores a further field.
+/// A catalogue as it travels. Release 0.1.3 refuses a policy with leases or a size limit, but ignores further fields.
 #[derive(Serialize)]
 struct Sent {
     #[serde(flatten)]
     catalogue: Catalogue,
     with_leases: Vec<BucketId>,
+    size_limits: Vec<(BucketId, SizeLimit)>,
 }
 
-/// The further field of [`Sent`]. It is read apart, because a flattened struct cannot read numbers as the keys of maps.
+/// The further fields of [`Sent`]. They are read apart, because a flattened struct cannot read numbers as the keys of maps.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Leases {
+struct FurtherFields {
     with_leases: Vec<BucketId>,
+    size_limits: Vec<(BucketId, SizeLimit)>,
 }
 
 impl Catalogue {
@@ -158,7 +164,12 @@ impl Catalogue {
     #[must_use]
     pub fn from_json(json: &str) -> Option<Self> {
         let mut catalogue: Self = serde_json::from_str(json).ok()?;
-        for bucket in serde_json::from_str::<Leases>(json).ok()?.with_leases {
+        let FurtherFields { with_leases, size_limits } = serde_json::from_str(json).ok()?;
+        for (bucket, limit) in size_limits {
+            let policy = &mut catalogue.buckets.get_mut(&bucket)?.policy;
+            *policy = policy.spec().with_size_limit(limit).try_into().ok()?;
+        }
+        for bucket in with_leases {
             let policy = &mut catalogue.buckets.get_mut(&bucket)?.policy;
             *policy = policy.spec().with_reads(ReadMode::Lease).try_into().ok()?;
         }
@@ -167,13 +178,18 @@ impl Catalogue {
 
     fn into_json(mut self) -> Result<String, Error> {
         let mut with_leases = Vec::new();
+        let mut size_limits = Vec::new();
         for (bucket, BucketEntry { policy, .. }) in &mut self.buckets {
+            if !policy.size_limit().is_default() {
+                size_limits.push((*bucket, policy.size_limit()));
+                *policy = policy.spec().with_size_limit(SizeLimit::default()).try_into()?;
+            }
             if policy.reads() == ReadMode::Lease {
                 *policy = policy.spec().with_reads(ReadMode::Quorum).try_into()?;
                 with_leases.push(*bucket);
             }
         }
-        Ok(serde_json::to_string(&Sent { catalogue: self, with_leases }).expect("plain data"))
+        Ok(serde_json::to_string(&Sent { catalogue: self, with_leases, size_limits }).expect("plain data"))
     }
 }
 
@@ -258,7 +274,7 @@ impl Node {
                     shards.backup(bucket, shard)?.hold(hold);
                     Bytes::new()
                 }
-                Step::Set(setting) => encode(&self.commit(setting.command()).await.map(|_| ())?),
+                Step::Set(setting) => encode(&self.commit_edit(setting.edit()).await.map(|_| ())?),
                 Step::Relabel(change) => encode(&self.commit_edit(Edit::Labels(change)).await.map(|_| ())?),
                 Step::Damage(problem) => {
                     tracing::error!(problem, "a backup is damaged; see `slipring backup verify`");

@@ -1,7 +1,7 @@
 //! Changes of the layout that clients ask for: each goes to the audit log, and with its author to the history.
 
 use slipring_accounts::{AUDIT, DEFAULT_USER, current_caller};
-use slipring_model::bucket::ReadMode;
+use slipring_model::bucket::{ReadMode, SizeLimit};
 use slipring_model::{BucketId, ClusterId, Error, Feature};
 use slipring_repair::Global;
 use slipring_requests::Routing;
@@ -33,6 +33,11 @@ pub(crate) enum Edit {
         reads: ReadMode,
         expected_epoch: Option<u64>,
     },
+    SizeLimit {
+        bucket: BucketId,
+        limit: SizeLimit,
+        expected_epoch: Option<u64>,
+    },
 }
 
 impl Edit {
@@ -57,6 +62,7 @@ impl Edit {
             | Self::FinishUpgrade
             | Self::Stop(_)
             | Self::Reads { .. }
+            | Self::SizeLimit { .. }
             | Self::Dismiss(_) => false,
         }
     }
@@ -93,6 +99,14 @@ impl Edit {
             Self::Dismiss(rival) => return Proposal::Amendment(Amendment::Dismiss { rival, author }),
             Self::Reads { bucket, reads, expected_epoch } => {
                 return Proposal::Amendment(Amendment::SetReads { bucket, reads, expected_epoch, author });
+            }
+            Self::SizeLimit { bucket, limit, expected_epoch } => {
+                return Proposal::Amendment(Amendment::SetSizeLimit {
+                    bucket,
+                    limit,
+                    expected_epoch,
+                    author,
+                });
             }
             Self::Command { command, number } => (command, number),
         };
@@ -158,6 +172,13 @@ impl Edit {
             Self::Reads { bucket, reads, .. } => {
                 let mode = if *reads == ReadMode::Lease { "lease" } else { "quorum" };
                 format!("reads of bucket {}: {mode}", layout.databases().number_of(*bucket))
+            }
+            Self::SizeLimit { bucket, limit, .. } => {
+                format!(
+                    "size limit of bucket {}: {}",
+                    layout.databases().number_of(*bucket),
+                    serde_json::json!(limit)
+                )
             }
             Self::Conversion(_) => "cancel the conversion of a bucket".to_owned(),
             Self::Labels(LabelChange::Open(number)) => format!("create the bucket of database {number}"),

@@ -272,8 +272,14 @@ fn run(
         events,
         traces,
         expired_keys: Default::default(),
+        evicted_keys: Default::default(),
     };
     registry.register("expired_keys", "Values dropped because they had expired", local.expired_keys.clone());
+    registry.register(
+        "evicted_keys",
+        "Keys evicted from caches and from strong buckets",
+        local.evicted_keys.clone(),
+    );
     let shards = Shards::new(&local, log_entries, &mut registry)?;
     let repair =
         Arc::new(Repair::new(&local, Arc::clone(&shards), Arc::clone(&held), leaf_records, &mut registry)?);

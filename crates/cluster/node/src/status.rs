@@ -189,11 +189,13 @@ impl VersionedStatus {
         *wholeness = serde_json::to_value(&self.advice).expect("advice is plain data");
         // The command line of release 0.1.3 refuses a policy with a field that it does not know.
         for bucket in json.get_mut("buckets").and_then(Value::as_array_mut).into_iter().flatten() {
-            if let Some(fields) = bucket.as_object_mut()
-                && let Some(reads) =
-                    fields.get_mut("policy").and_then(|policy| policy.as_object_mut()?.remove("reads"))
-            {
-                fields.insert("reads".to_owned(), reads);
+            for name in ["reads", "eviction", "limit_scope"] {
+                if let Some(fields) = bucket.as_object_mut()
+                    && let Some(value) =
+                        fields.get_mut("policy").and_then(|policy| policy.as_object_mut()?.remove(name))
+                {
+                    fields.insert(name.to_owned(), value);
+                }
             }
         }
         let set_version = |object: &mut Value, node: NodeId| {

@@ -12,6 +12,7 @@ use slipring_wire::{Message, Reply, Request, Unanswered};
 use crate::generations::Generations;
 use crate::message::{Body, ShardId, encode};
 use crate::metrics::Metrics;
+use crate::sizes::ShardSizes;
 use crate::wake_ups::WakeUps;
 
 pub(crate) struct ShardHost {
@@ -25,6 +26,7 @@ pub(crate) struct ShardHost {
     /// The number of the next job.
     pub(crate) next_job: AtomicU64,
     pub(crate) wake_ups: WakeUps,
+    pub(crate) sizes: ShardSizes,
     pub(crate) is_stopping: AtomicBool,
 }
 

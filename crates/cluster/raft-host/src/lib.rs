@@ -23,6 +23,7 @@ mod receive;
 mod replica;
 mod shard;
 mod shards;
+mod sizes;
 mod store;
 mod supervise;
 mod unsafe_recovery;

@@ -93,6 +93,16 @@ pub(crate) enum Body {
         term: u64,
         numbers: Vec<u64>,
     },
+    /// The sender leads a shard of this size. Only a bucket with a size limit sends it, which needs version 14.
+    Size(ShardSize),
+}
+
+/// What a shard takes of its size limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ShardSize {
+    pub(crate) bytes: u64,
+    /// Whether it has no key that it may evict.
+    pub(crate) is_stuck: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

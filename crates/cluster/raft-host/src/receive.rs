@@ -24,6 +24,7 @@ pub(crate) fn receive(shard: &Arc<Shard>, (from, id): (NodeId, u64), body: Body,
                 && check_epoch(&host.local.routing.load(), shard.id.bucket, epoch).is_err() => {}
         Body::Raft(envelope) => shard.post(Event::Raft(from, envelope)),
         Body::Sum(sum) => shard.post(Event::Sum(sum)),
+        Body::Size(size) => host.sizes.note(shard.id, size),
         Body::Wake { number, name } => {
             if !host.wake_ups.wake(number) {
                 host.send(from, shard.id, &Body::Unwoken { name });

@@ -8,6 +8,7 @@
 
 mod apply;
 mod conversion;
+mod eviction;
 mod in_flight;
 mod leading;
 mod long_run;
@@ -286,6 +287,7 @@ impl Replica {
                 self.examine(ctx);
                 self.input(Input::Ticked { time_ms: ctx.local.peering.time.agreed_ms() });
                 self.tick_leader(ctx);
+                self.report_size(ctx);
                 if self.wants_checkpoint || self.range_to_fetch(ctx).is_some() {
                     ctx.shard.wake_filler.notify_one();
                 }

@@ -34,6 +34,7 @@ use crate::node_heartbeats::{self, SleepTick};
 use crate::queues::Event;
 use crate::replica::{ReplicaContext, no_other_copy, overlap};
 use crate::shard::{Report, Shard};
+use crate::sizes::ShardSizes;
 use crate::wake_ups::{WakeUp, WakeUps};
 use crate::watch::{Watch, Watched};
 use crate::{admin, fill, forward, reachability, receive, supervise, unsafe_recovery};
@@ -70,6 +71,7 @@ impl Shards {
             log_entries,
             next_job: AtomicU64::new(local.peering.own.incarnation << 40),
             wake_ups: WakeUps::default(),
+            sizes: ShardSizes::default(),
             is_stopping: AtomicBool::new(false),
             requests: OnceLock::new(),
             local,
@@ -117,6 +119,7 @@ impl Shards {
             lost.inspect(|leader| shard.queues.lock().lose(leader.node, &mut shard.answers()));
         }
         self.buckets.store(Arc::new(buckets));
+        self.host.sizes.adopt(&view.layout);
         for shard in
             before.iter().filter(|(id, _)| view.bucket(**id).is_none()).flat_map(|(_, shards)| shards)
         {
@@ -374,6 +377,12 @@ impl Shards {
             .flatten()
             .map(|shard| shard.queues.lock().jobs_mut().map(|job| job.task.len()).sum::<usize>())
             .sum()
+    }
+
+    /// The bytes that count against the size limit of a strong bucket, as its leaders have last reported. `None` without a limit.
+    #[must_use]
+    pub fn limited_bytes(&self, bucket: BucketId) -> Option<u64> {
+        self.host.sizes.used_bytes(&self.host.local.view().layout, bucket)
     }
 
     /// Updates the gauges before they are read.

@@ -25,7 +25,6 @@ pub(crate) struct RepairMetrics {
     pub(crate) purged: Counter,
     pub(crate) purge_rounds: Counter,
     pub(crate) purge_waits_for: Family<[(&'static str, String); 1], Gauge>,
-    pub(crate) evicted: Counter,
     pub(crate) eviction_events_lost: Counter,
     pub(crate) partitions_taken_over: Counter,
     pub(crate) moved_cells: Counter,
@@ -88,7 +87,6 @@ impl RepairMetrics {
             ),
             purge_rounds: counter("purge_rounds", "Rounds of the purge that this node has led"),
             purge_waits_for,
-            evicted: counter("evicted_keys", "Keys removed from caches for lack of memory"),
             eviction_events_lost: counter(
                 "eviction_events_lost",
                 "Evicted keys without an event, because too many waited",

@@ -298,7 +298,7 @@ impl Repair {
         self.global.refresh_metrics();
         self.metrics.hints_waiting.set(self.hints.total() as i64);
         let evicted = self.local.view().buckets().map(|bucket| bucket.bucket.take_evicted()).sum();
-        self.metrics.evicted.inc_by(evicted);
+        self.local.evicted_keys.inc_by(evicted);
         let lost = self.local.view().buckets().map(|bucket| bucket.bucket.take_eviction_events_lost()).sum();
         self.metrics.eviction_events_lost.inc_by(lost);
     }

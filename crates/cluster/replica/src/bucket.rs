@@ -80,7 +80,7 @@ pub use load::keys_of;
 pub use moves::{Refusal, Wiped};
 pub use notes::{Notes, Taken};
 use partition::{Edit, Merged, Partition, decode, not_a_cell};
-pub use proposal::{Proposal, Proposed, TtlChange};
+pub use proposal::{Allowance, EvictableKey, KeySample, Proposal, Proposed, TtlChange};
 pub use room::Purpose;
 use scan::PieceSize;
 pub use shard::ShardPage;

@@ -15,10 +15,10 @@ mod syncer;
 mod view;
 
 pub use bucket::{
-    Bucket, Capture, CellAddress, Clearing, Compared, DirtySet, DropTimes, Dropped, Executed, Fetching,
-    Notes, Outline, PAUSE_MAX, Page, Proposal, Proposed, Purpose, Refusal, ShardPage, SplicedRecord,
-    StampClock, Taken, TtlChange, Uncommitted, UnfinishedFetch, Wiped, Writer, changes, dead_cells, first_of,
-    keys_of, switching, transaction,
+    Allowance, Bucket, Capture, CellAddress, Clearing, Compared, DirtySet, DropTimes, Dropped, EvictableKey,
+    Executed, Fetching, KeySample, Notes, Outline, PAUSE_MAX, Page, Proposal, Proposed, Purpose, Refusal,
+    ShardPage, SplicedRecord, StampClock, Taken, TtlChange, Uncommitted, UnfinishedFetch, Wiped, Writer, changes,
+    dead_cells, first_of, keys_of, switching, transaction,
 };
 pub use budget::{Backlog, Budget, Class, PIECE_RECORDS};
 pub use failure::{damaged, is_damage, stored, too_late};

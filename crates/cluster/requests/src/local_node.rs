@@ -63,6 +63,8 @@ pub struct LocalNode {
     pub traces: Traces,
     /// The expired keys that this node has dropped: as a replica of a quorum bucket, or as the leader of a shard.
     pub expired_keys: Counter,
+    /// The keys that this node has evicted: as a replica of a cache, or as the leader of a shard.
+    pub evicted_keys: Counter,
 }
 
 impl LocalNode {

@@ -28,22 +28,25 @@ struct Creation {
     number: Option<u32>,
     /// Fields that differ from the preset: service (an application that the node runs), replicas, read_acks,
     /// write_acks, on_conflict, engine, durability, ttl_ms, on_full (refuse or evict), max_bytes, consistency, shards,
-    /// scope, quorum, reads. With quorum = sloppy, other nodes stand in for absent replicas. With reads = lease, the leaders of a
+    /// scope, quorum, reads, eviction, limit_scope. A strong bucket evicts at max_bytes by the Redis policy in eviction, such as
+    /// allkeys-lru. With quorum = sloppy, other nodes stand in for absent replicas. With reads = lease, the leaders of a
     /// strong bucket answer reads without a round trip.
     /// With on_conflict = merge, the service resolves concurrent writes. All clusters of a federation have a
     /// global bucket. A strong bucket is linearizable; it has one shard by default, and a transaction stays in one
     /// shard. Responses have consistency, shards and scope only for strong or global buckets.
     /// `{ properties = { on_conflict.enum = ["latest", "siblings", "merge"], scope.enum = ["local", "global"],
-    /// quorum.enum = ["strict", "sloppy"], reads.enum = ["quorum", "lease"],
+    /// quorum.enum = ["strict", "sloppy"], reads.enum = ["quorum", "lease"], limit_scope.enum = ["bucket", "shared"],
     /// consistency.enum = ["quorum", "strong"], shards.enum = [1, 2, 4, 8, 16, 32, 64] } }`
     #[serde(default)]
     policy: serde_json::Map<String, Value>,
 }
 
 /// The request for a change of a bucket. `{ properties = { max_bytes = { type = ["integer", "string", "null"],
-/// description = "The memory of a cache on each node, such as \"1GB\". Null lifts the limit" }, replicas = {
+/// description = "The memory of a cache on each node, or the size of a strong bucket, such as \"1GB\". Null lifts the limit" }, replicas = {
 /// type = ["integer", "string"], minimum = 1, maximum = 7, description = "A number, or \"all\" for a copy on each node"
-/// }, reads = { enum = ["quorum", "lease"], description = "How a strong bucket confirms its reads" } } }`
+/// }, reads = { enum = ["quorum", "lease"], description = "How a strong bucket confirms its reads" }, eviction = {
+/// type = "string", description = "The keys that a strong bucket evicts, such as allkeys-lru" }, limit_scope = {
+/// enum = ["bucket", "shared"], description = "Whether strong buckets with the same limit share it" } } }`
 #[derive(Deserialize)]
 struct Modification {
     /// Reject the change if the layout has another epoch.
@@ -165,7 +168,7 @@ pub(super) async fn create(
     Ok((StatusCode::CREATED, Json(CreatedBucket { name, number, policy })))
 }
 
-/// Changes the number of copies of a bucket, so that data begins to move, the memory of a cache, or the reads of a strong bucket.
+/// Changes the number of copies of a bucket, so that data begins to move, the memory of a cache, or the reads or the size limit of a strong bucket.
 ///
 /// # Operation
 /// - Tag: Buckets
@@ -194,14 +197,21 @@ pub(super) async fn change(
     let replicas = policy.replicas;
     let max_bytes = after.max_bytes();
     let reads = after.reads();
-    if is_empty
-        || after != before.clone().with_replicas(after.replicas()).with_max_bytes(max_bytes).with_reads(reads)
-    {
+    let limit = policy.size_limit();
+    let with_limit = before.clone().with_size_limit(limit).with_max_bytes(max_bytes);
+    if is_empty || after != with_limit.clone().with_replicas(after.replicas()).with_reads(reads) {
         return Err(Failure::invalid(
-            "only replicas and max_bytes can change, and the reads of a strong bucket; for another policy, run `slipring bucket convert` or create another bucket; nothing was changed",
+            "only replicas and max_bytes can change, and the reads, eviction and limit_scope of a strong bucket; for another policy, run `slipring bucket convert` or create another bucket; nothing was changed",
         ));
     }
-    if reads != before.reads() {
+    if limit != entry.policy.size_limit() {
+        if after != with_limit {
+            return Err(Failure::invalid(
+                "change the size limit and the other fields one after the other; nothing was changed",
+            ));
+        }
+        Internals::of(&node).set_size_limit(bucket, limit, epoch).await?;
+    } else if reads != before.reads() {
         if replicas != entry.policy.replicas {
             return Err(Failure::invalid(
                 "change replicas and reads one after the other; nothing was changed",

@@ -77,6 +77,10 @@ fn count(lookup: Option<Lookup>, counts: &mut Counts) {
 
 /// An error of the platform as this protocol writes it. No other place translates its kinds.
 pub(crate) fn error_text(error: &Error) -> String {
+    // Clients recognize this reply by its whole text.
+    if error.is_over_limit() {
+        return "OOM command not allowed when used memory > 'maxmemory'.".to_owned();
+    }
     let prefix = match error.kind {
         ErrorKind::Invalid => "ERR",
         ErrorKind::Conflict => "CONFLICT",

@@ -2,6 +2,7 @@
 
 mod fields;
 mod policy;
+mod size_limit;
 mod spec;
 
 use std::fmt;
@@ -11,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits;
 pub use policy::BucketPolicy;
+pub use size_limit::{Eviction, LimitScope, SizeLimit};
 pub use spec::{
     BucketScope, BucketSpec, ConflictResolution, QuorumMode, ReadMode, ReplicaCount, Replication,
 };
@@ -127,7 +129,7 @@ mod tests {
     /// A preset with some changed settings. Their numbers include the marks of a policy.
     fn specs() -> impl Strategy<Value = BucketSpec> {
         let number = || select(vec![0, 1, 2, 3, 8, 64, 129, ON_ALL_NODES]);
-        let changes = prop::collection::vec((0..9, number(), number()), 0..4);
+        let changes = prop::collection::vec((0..12, number(), number()), 0..5);
         (select(vec!["durable", "cache", "everywhere", "strong"]), changes).prop_map(|(name, changes)| {
             let mut spec = BucketSpec::preset(name).expect("a preset");
             for (setting, first, second) in changes {
@@ -143,6 +145,9 @@ mod tests {
                     5 => spec.with_resolution(ConflictResolution::Merge),
                     6 => spec.with_quorum_mode(QuorumMode::Sloppy),
                     7 => spec.with_reads(ReadMode::Lease),
+                    8 => spec.with_max_bytes(NonZeroU64::new(u64::from(first) << (second % 57).max(20))),
+                    9 => spec.with_eviction(Eviction::ALL[usize::from(first) % Eviction::ALL.len()]),
+                    10 => spec.with_limit_scope(LimitScope::Shared),
                     _ => spec.with_resolution(ConflictResolution::Siblings),
                 };
             }
@@ -257,6 +262,22 @@ mod tests {
         }
         let largest = BucketPolicy { max_bytes: Some(NonZeroU64::MAX), ..BucketPolicy::cache() };
         assert_eq!((largest.validate(), largest.cache_bytes()), (Ok(()), largest.max_bytes));
+    }
+
+    #[test]
+    fn limit_of_a_strong_policy_is_shown_in_plain_fields() {
+        let spec = BucketSpec::strong()
+            .with_reads(ReadMode::Lease)
+            .with_max_bytes(NonZeroU64::new(1 << 30))
+            .with_eviction(Eviction::VolatileTtl)
+            .with_limit_scope(LimitScope::Shared);
+        let policy = BucketPolicy::try_from(spec.clone()).expect("it is valid");
+        let shown = serde_json::json!(policy);
+        assert!(shown["max_bytes"] == 1 << 30 && shown["eviction"] == "volatile-ttl", "{shown}");
+        assert!(shown["limit_scope"] == "shared" && shown["reads"] == "lease", "{shown}");
+        assert_eq!(serde_json::from_value::<BucketPolicy>(shown).expect("a policy").spec(), spec);
+        assert_eq!(policy.level(), crate::Feature::Eviction.level());
+        assert!(BucketPolicy::try_from(spec.with_service("queue")).is_err());
     }
 
     #[test]

@@ -44,6 +44,8 @@ pub enum Feature {
     ServerInLibraries,
     /// A bucket records which of its libraries other databases may call.
     SharedLibraries,
+    /// A strong bucket has a size limit, and its leaders report the sizes of their shards.
+    Eviction,
 }
 
 impl Feature {
@@ -67,6 +69,7 @@ impl Feature {
             | Self::StreamProducers
             | Self::ServerInLibraries
             | Self::SharedLibraries
+            | Self::Eviction
             | Self::SloppyDeletions
             | Self::SearchesInTransactions
             | Self::Reconciler => 14,

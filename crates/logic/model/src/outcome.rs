@@ -5,6 +5,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+/// Begins the message of a write that a size limit has rejected. [`ErrorKind`] is released, and cannot get a kind for it.
+const OVER_LIMIT: &str = "the write exceeds max_bytes of the bucket: ";
+
 /// How the caller should react to an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ErrorKind {
@@ -47,6 +50,21 @@ impl Error {
     #[cold]
     pub fn unavailable(message: impl Into<Cow<'static, str>>) -> Self {
         Self::new(ErrorKind::Unavailable, message)
+    }
+
+    /// An `Overloaded` error for a write that the size limit of a strong bucket rejects.
+    #[cold]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn over_limit(reason: &str) -> Self {
+        Self::new(ErrorKind::Overloaded, format!("{OVER_LIMIT}{reason}"))
+    }
+
+    /// Whether [`Error::over_limit`] has made it, on any node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_over_limit(&self) -> bool {
+        self.kind == ErrorKind::Overloaded && self.message.starts_with(OVER_LIMIT)
     }
 }
 

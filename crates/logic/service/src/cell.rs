@@ -35,7 +35,7 @@ pub(crate) use codec::{put_varint, take_varint};
 pub use extremes::Extreme;
 pub(crate) use intent::Presence;
 pub use intent::{Intent, Write};
-pub use kind::{Kind, QUEUE_MARK, is_queue};
+pub use kind::{Kind, LOCK_MARK, QUEUE_MARK, UNSENT_PREFIX, is_lock, is_queue};
 pub use plain::{PlainCell, with_cell};
 pub use renewals::{LostRenewal, RenewedMembers, RenewedValue};
 pub use resolve::{Value, ValueKind, integer};

@@ -25,6 +25,8 @@ pub use cell::{
     with_cell,
 };
 #[doc(hidden)]
+pub use cell::{LOCK_MARK, UNSENT_PREFIX, is_lock};
+#[doc(hidden)]
 pub use cell::{LostRenewal, QUEUE_MARK, RenewedMembers, RenewedValue, SavedRecord, SavedWrite, is_queue};
 pub use cells::{Cells, Change, Subcells};
 pub use codec::decode as decode_message;

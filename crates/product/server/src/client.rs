@@ -163,7 +163,7 @@ impl Client {
                 at(bucket, "/policy/durability"),
                 at(bucket, "/policy/on_conflict"),
                 at(bucket, "/policy/ttl_ms"),
-                at(bucket, "/policy/on_full"),
+                bucket.pointer("/policy/eviction").unwrap_or(at(bucket, "/policy/on_full")),
                 at(bucket, "/policy/max_bytes"),
                 bucket.pointer("/policy/scope").unwrap_or(&local),
             ];

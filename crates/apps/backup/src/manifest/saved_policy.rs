@@ -1,31 +1,38 @@
-//! The policy of a saved bucket, with its leases in a field beside it.
+//! The policy of a saved bucket, with its leases and its size limit in fields beside it.
 //!
-//! Release 0.1.3 would take a policy with an unknown field for damage. It ignores the further field, and restores no leases.
+//! Release 0.1.3 would take a policy with an unknown field for damage. It ignores the further fields, and restores neither.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 use slipring_model::BucketPolicy;
-use slipring_model::bucket::ReadMode;
+use slipring_model::bucket::{ReadMode, SizeLimit};
 
 #[derive(Serialize, Deserialize)]
 struct Fields {
     policy: BucketPolicy,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     reads: Option<ReadMode>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    size_limit: Option<SizeLimit>,
 }
 
 pub(super) fn serialize<S: Serializer>(policy: &BucketPolicy, serializer: S) -> Result<S::Ok, S::Error> {
-    let fields = match policy.reads() {
-        ReadMode::Quorum => Fields { policy: policy.clone(), reads: None },
-        reads => {
-            let plain = policy.spec().with_reads(ReadMode::Quorum).try_into().map_err(ser::Error::custom)?;
-            Fields { policy: plain, reads: Some(reads) }
-        }
+    let reads = Some(policy.reads()).filter(|reads| *reads != ReadMode::Quorum);
+    let size_limit = Some(policy.size_limit()).filter(|limit| !limit.is_default());
+    let policy = if reads.is_none() && size_limit.is_none() {
+        policy.clone()
+    } else {
+        let plain = policy.spec().with_reads(ReadMode::Quorum).with_size_limit(SizeLimit::default());
+        plain.try_into().map_err(ser::Error::custom)?
     };
-    fields.serialize(serializer)
+    Fields { policy, reads, size_limit }.serialize(serializer)
 }
 
 pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BucketPolicy, D::Error> {
-    let Fields { policy, reads } = Fields::deserialize(deserializer)?;
-    let Some(reads) = reads else { return Ok(policy) };
-    policy.spec().with_reads(reads).try_into().map_err(de::Error::custom)
+    let Fields { policy, reads, size_limit } = Fields::deserialize(deserializer)?;
+    if reads.is_none() && size_limit.is_none() {
+        return Ok(policy);
+    }
+    let spec =
+        policy.spec().with_reads(reads.unwrap_or_default()).with_size_limit(size_limit.unwrap_or_default());
+    spec.try_into().map_err(de::Error::custom)
 }

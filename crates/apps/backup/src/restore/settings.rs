@@ -1,5 +1,6 @@
 //! Restores the settings that a new cluster has before any restore. A value that its operator has chosen stays, and is listed.
 
+use slipring_model::bucket::LimitScope;
 use slipring_model::{BucketId, BucketPolicy};
 use slipring_node::backup::{Catalogue, Setting, Step};
 use slipring_ring::BucketEntry;
@@ -33,10 +34,18 @@ pub(super) fn restore(
         let Some((bucket, BucketEntry { name, policy, made_with })) = named(catalogue, &saved.name) else {
             continue;
         };
+        // Even a limit that the operator has chosen must go, because it could evict the restored keys.
+        let limit = saved.policy.size_limit();
+        if policy.is_strong() && policy.size_limit() != limit {
+            settings
+                .push((Setting::SizeLimit(bucket, limit), format!("the size limit of the bucket {name}")));
+        }
         if bucket > LAST_FOUNDED || policy.on_full != saved.policy.on_full {
             continue;
         }
-        if let Some(bytes) = saved.policy.cache_bytes().filter(|_| policy.max_bytes.is_none()) {
+        if let Some(bytes) =
+            saved.policy.cache_bytes().filter(|_| policy.max_bytes.is_none() && limit.is_default())
+        {
             settings.push((
                 Setting::CacheBytes(bucket, Some(bytes)),
                 format!("the size of the cache {name}, {bytes} bytes"),
@@ -60,6 +69,11 @@ pub(super) fn restore(
         }
     }
     Ok(())
+}
+
+/// The policy of a bucket that is restored under another name. If it shared a limit, it would make the original evict.
+pub(super) fn of_copy(saved: &BucketPolicy) -> BucketPolicy {
+    saved.spec().with_limit_scope(LimitScope::Bucket).try_into().unwrap_or_else(|_| saved.clone())
 }
 
 /// The saved settings that differ from those of the bucket, as a phrase.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use slipring_accounts::{Right, check};
-use slipring_model::bucket::{Durability, ReadMode};
+use slipring_model::bucket::{Durability, ReadMode, SizeLimit};
 use slipring_model::{BucketId, Error, Position, record_name};
 use slipring_requests::{CallOptions, ShardLeaders};
 use slipring_ring::{Amendment, Applied, Proposal};
@@ -170,6 +170,25 @@ impl<'n> Internals<'n> {
             check(Right::Manage, None, &[], &[])?;
             self.node.commit_edit(Edit::Reads { bucket, reads, expected_epoch }).await.map(drop)
         })
+    }
+
+    /// Sets the size limit of a strong bucket, and of the buckets that share it. It has the errors of [`Self::set_reads`].
+    pub fn set_size_limit(
+        self,
+        bucket: BucketId,
+        limit: SizeLimit,
+        expected_epoch: Option<u64>,
+    ) -> Boxed<'n, Result<(), Error>> {
+        Boxed::new(async move {
+            check(Right::Manage, None, &[], &[])?;
+            self.node.commit_edit(Edit::SizeLimit { bucket, limit, expected_epoch }).await.map(drop)
+        })
+    }
+
+    /// The bytes that count against the size limit of a strong bucket. `None` without a limit.
+    #[must_use]
+    pub fn limited_bytes(self, bucket: BucketId) -> Option<u64> {
+        self.node.running.shards.limited_bytes(bucket)
     }
 
     /// The number of records and their hash in this node's tree of a partition, if it has built that tree.

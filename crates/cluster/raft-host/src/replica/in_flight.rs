@@ -48,6 +48,8 @@ struct OwnEntry {
 pub(super) struct Sequel {
     /// The keys that it removes because they have expired.
     pub(super) expired: Vec<Bytes>,
+    /// The keys that it evicts.
+    pub(super) evicted: Vec<Bytes>,
     /// The events of the expired fields that it removes for watched keys.
     pub(super) events: Vec<KeyEvent>,
     /// The keys whose cells it makes dead. A sweep judges by the stored headers, so it would find none before.

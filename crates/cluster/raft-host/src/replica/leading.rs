@@ -10,6 +10,7 @@ use slipring_service::{Cell, KeyEvent};
 use slipring_tasks::warn_limited;
 
 use super::apply::run_again;
+use super::eviction::{self, Limiter};
 use super::in_flight::{InFlight, Sequel};
 use super::new_ttls::NewTtls;
 use super::pages::sum_of;
@@ -34,6 +35,8 @@ pub(super) struct Leading {
     pub(super) deletions: RecentDeletions,
     pub(super) upkeep: Upkeep,
     pub(super) in_flight: InFlight,
+    /// Present while the bucket has a size limit.
+    pub(super) limiter: Option<Limiter>,
     new_ttls: NewTtls,
     /// The position of the next sum.
     compared: Position,
@@ -67,6 +70,7 @@ impl Replica {
             deletions: RecentDeletions::new(self.raft.applied().1.revision, shard.id.of),
             upkeep: Upkeep::default(),
             in_flight: InFlight::default(),
+            limiter: None,
             new_ttls: NewTtls::new(shard.id.of),
             compared: *ctx.range().start(),
             has_compared_all: false,
@@ -126,7 +130,11 @@ impl Replica {
 impl Leading {
     /// The next work of an idle leader. `None` if it has work now.
     pub(super) fn alarm(&self, ctx: &ReplicaContext<'_>) -> Option<Alarm> {
-        if !self.upkeep.is_idle() || !self.waiters.is_empty() || self.time.may_lag() {
+        if !self.upkeep.is_idle()
+            || !self.waiters.is_empty()
+            || self.time.may_lag()
+            || self.has_size_to_report(ctx)
+        {
             return None;
         }
         let to_sum = if self.has_compared_all { u32::MAX } else { self.ticks_to_sum(ctx).saturating_sub(1) };
@@ -226,6 +234,7 @@ impl Leading {
         self.upkeep.plan_sweeps(&sequel.cleared);
         let selected = ctx.view.layout.key_events();
         let database = ctx.view.layout.databases().number_of(ctx.bucket.id);
+        eviction::publish(ctx, sequel.evicted);
         ctx.local.expired_keys.inc_by(sequel.expired.len() as u64);
         for name in sequel.expired.into_iter().filter(|_| selected.has(EventClass::Expired)) {
             let key = Bytes::copy_from_slice(&record_name::key_of(&name));

@@ -174,6 +174,7 @@ impl Replica {
             leading.upkeep(ctx, &mut proposal, now_ms);
         }
         let has_upkeep = proposal.revision() > totals.revision;
+        self.enforce_limit(ctx, &mut proposal, totals, is_of_reads);
         let is_held =
             !is_of_reads && self.leading.as_ref().is_some_and(|leading| leading.upkeep.holds_writes());
         if is_held && !jobs.is_empty() {
@@ -208,6 +209,7 @@ impl Replica {
         if let Some(leading) = &mut self.leading {
             leading.in_flight = in_flight;
             leading.wake_for(ctx, &mut proposed);
+            leading.note_for_limit(&proposed, now_ms);
         }
         let must_log_lag = !is_of_reads && self.must_log_lag(ctx, now_ms);
         let proof = if proposed.changes.is_empty() && !must_log_lag {
@@ -278,7 +280,7 @@ impl Replica {
         if Bug::StoreUncommittedPages.is_planted() {
             drop(ctx.bucket.apply(&proposed.changes, &proposed.spliced, &[]));
         }
-        let Proposed { changes, revision, growth, expired, events, cleared, spliced, before_images, .. } =
+        let Proposed { changes, revision, growth, expired, evicted, events, cleared, spliced, before_images, .. } =
             proposed;
         let began = batch.began;
         // They change nothing, so a later leader may keep them without the entry that follows.
@@ -293,7 +295,7 @@ impl Replica {
         let mut receipts = std::mem::take(&mut batch.receipts);
         receipts.extend(lag);
         let totals = Totals { revision, bytes: totals.bytes.saturating_add_signed(growth), ..totals };
-        let sequel = Sequel { expired, events, cleared, has_upkeep };
+        let sequel = Sequel { expired, evicted, events, cleared, has_upkeep };
         self.append(ctx, totals, began, NewEntry { changes, receipts, spliced, sequel })
     }
 

@@ -34,6 +34,8 @@ pub(super) struct Upkeep {
     /// Whether the last run has left garbage for lack of time.
     is_behind: bool,
     is_due: bool,
+    /// Whether eviction has yet to make up for the last writes.
+    is_evicting: bool,
 }
 
 struct Sweep {
@@ -72,7 +74,16 @@ impl Upkeep {
 
     /// Whether writes must wait for a later proposal.
     pub(super) fn holds_writes(&self) -> bool {
-        self.debt > DEBT_MAX
+        self.debt > DEBT_MAX || self.is_evicting
+    }
+
+    pub(super) fn hold_for_eviction(&mut self, is_evicting: bool) {
+        self.is_evicting = is_evicting;
+    }
+
+    /// Whether the last run has left expired values or dead cells.
+    pub(super) fn is_behind(&self) -> bool {
+        self.is_behind
     }
 
     pub(super) fn tick(&mut self) {

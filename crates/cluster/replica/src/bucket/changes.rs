@@ -81,6 +81,12 @@ impl<'b> Changed<'b> {
         self.was.is_live || self.is.is_live
     }
 
+    /// Whether the record has a deadline after the change.
+    #[must_use]
+    pub fn has_deadline(&self) -> bool {
+        self.is.end.is_some()
+    }
+
     /// Whether it only keeps a revision.
     #[must_use]
     pub fn is_blank(&self) -> bool {

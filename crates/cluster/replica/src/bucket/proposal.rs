@@ -7,6 +7,7 @@
 //! so a later leader with a slower clock cannot bring it back.
 
 mod entry;
+mod evict;
 mod keyspace;
 mod load;
 mod open_keys;
@@ -35,6 +36,7 @@ use super::transaction::{CellVisitor, Step, Transaction, visit_cell};
 use super::uncommitted::{Base, Uncommitted};
 use super::write_set::WriteSet;
 use super::{Bucket, CellAddress, Partition, SplicedRecord, changes, decode};
+pub use evict::{Allowance, EvictableKey, KeySample};
 use open_keys::OpenKeys;
 
 /// The most bytes of records that one transaction reads. One of the largest values can replace another.
@@ -60,6 +62,8 @@ pub struct Proposal<'b> {
     others: Option<Room>,
     /// The purpose of the current request.
     purpose: Purpose,
+    /// Present if the bucket has a size limit.
+    allowance: Option<Allowance>,
     writes: WriteSet,
     /// Present once a command has used a keyspace in a proposal that takes changes.
     open: Option<Box<OpenKeys>>,
@@ -95,6 +99,10 @@ pub struct Proposed {
     pub growth: i64,
     /// The headers of keys that have expired.
     pub expired: Vec<Bytes>,
+    /// The headers of keys that were evicted.
+    pub evicted: Vec<Bytes>,
+    /// The positions of the keys that requests have used, after [`Proposal::track_uses`].
+    pub used: Option<Vec<Position>>,
     /// The events of other changes that no request has made.
     pub events: Vec<KeyEvent>,
     /// The positions of keys that may have left dead cells.
@@ -159,6 +167,7 @@ impl<'b> Proposal<'b> {
             context,
             others: None,
             purpose: Purpose::Write,
+            allowance: None,
             made: Proposed::default(),
             writes: WriteSet::for_log(),
             open: None,
@@ -480,6 +489,7 @@ impl<'b> Proposal<'b> {
     /// As [`Proposal::load`], but a string with pages is assembled.
     #[inline]
     fn load_for_service(&mut self, position: Position, name: &Bytes) -> Result<ServiceRecord, Error> {
+        self.note_use(name);
         let record = self.load(position, name)?;
         match &record {
             Some(stored)
@@ -553,6 +563,11 @@ impl<'b> Proposal<'b> {
         let mark = self.writes.mark();
         let mut transaction = Transaction::begin(self.base, &mut self.partition, &mut self.writes);
         let result = run(&mut transaction)?;
+        if let Some(allowance) = &self.allowance {
+            // The size includes the entries in flight.
+            let checked = allowance.check(mark.growth + self.made.growth, &transaction.demand, self.purpose);
+            checked.inspect_err(|_| self.see_all())?;
+        }
         if self.others.is_some() {
             transaction.commit(self.purpose, self.others)?;
         }

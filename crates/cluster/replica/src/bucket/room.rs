@@ -19,6 +19,8 @@ use super::live::Difference;
 const RECORD_BYTES: usize = 72;
 /// A deletion may add so many bytes to the values that stay, for longer counters or a deadline.
 const DELETION_GROWTH_MAX: i64 = 128;
+/// A record with the same value may grow by so many bytes, because its revision has more digits.
+const REVISION_GROWTH_MAX: i64 = 8;
 /// Consumers that add bytes leave the disk's reserve divided by this to deletions.
 const DELETION_SHARE: u64 = 8;
 
@@ -34,6 +36,8 @@ pub(super) struct Demand {
     writes_value: bool,
     /// Whether a value is deleted, or expires earlier than before.
     pub(super) ends_value: bool,
+    /// Whether a value stays, and gets another deadline or none.
+    moves_deadline: bool,
 }
 
 /// The purpose of a request.
@@ -55,6 +59,17 @@ impl Purpose {
 }
 
 impl Demand {
+    /// The bytes that all values gain together, or 0.
+    pub(super) fn net_bytes(&self) -> u64 {
+        u64::try_from(self.net).unwrap_or(0)
+    }
+
+    /// Whether a bucket above its size limit must reject the request. As in Redis, it still lets clients change TTLs.
+    pub(super) fn adds_data(&self, purpose: Purpose) -> bool {
+        let is_of_ttl = self.moves_deadline && self.net <= REVISION_GROWTH_MAX;
+        purpose == Purpose::Write && !self.frees_space(purpose) && !is_of_ttl
+    }
+
     fn frees_space(&self, purpose: Purpose) -> bool {
         !self.writes_value
             || self.net < 0
@@ -193,6 +208,7 @@ impl Bucket {
         demand.added += growth as u64;
         demand.net += size(has_value, after) - size(was.is_live, before);
         demand.writes_value |= has_value && !is_smaller;
+        demand.moves_deadline |= was.is_live && has_value && was.end != is.end;
         demand.ends_value |= was.is_live && (!has_value || expires_earlier);
         Ok(())
     }

@@ -40,7 +40,7 @@ pub(super) struct Transaction<'t> {
     pub(super) partition: &'t mut Partition,
     pub(super) writes: &'t mut WriteSet,
     /// The room that its changes need.
-    demand: Demand,
+    pub(super) demand: Demand,
     start: Savepoint,
     is_committed: bool,
 }

@@ -3,8 +3,8 @@
 use std::num::NonZeroU64;
 
 use slipring_model::bucket::{
-    BucketScope, ConflictResolution, Durability, EngineKind, OnConflict, OnFull, QuorumMode, ReadMode,
-    ReplicaCount, Replication,
+    BucketScope, ConflictResolution, Durability, EngineKind, Eviction, LimitScope, OnConflict, OnFull,
+    QuorumMode, ReadMode, ReplicaCount, Replication,
 };
 use slipring_model::{BucketName, BucketPolicy, limits};
 use slipring_node::{Force, Node};
@@ -118,6 +118,7 @@ pub(super) fn described(number: u32, name: String, policy: &BucketPolicy) -> v1:
     };
     let consistency = if policy.is_strong() { v1::Consistency::Strong } else { v1::Consistency::Quorum };
     let (read_acks, write_acks) = policy.acks();
+    let limit = policy.size_limit();
     let policy = v1::BucketPolicy {
         service: Some(policy.service.clone()),
         replicas: Some(policy.replicas.into()),
@@ -134,6 +135,8 @@ pub(super) fn described(number: u32, name: String, policy: &BucketPolicy) -> v1:
         scope: if policy.is_global() { v1::Scope::Global } else { v1::Scope::Local }.into(),
         sloppy_quorum: policy.is_sloppy().then_some(true),
         lease_reads: (policy.reads() == ReadMode::Lease).then_some(true),
+        eviction: (limit.eviction != Eviction::Never).then(|| limit.eviction.name().to_owned()),
+        shares_limit: (limit.scope == LimitScope::Shared).then_some(true),
     };
     v1::Bucket { number, name, policy: Some(policy) }
 }
@@ -198,6 +201,12 @@ fn policy_of(preset: BucketPolicy, request: v1::BucketPolicy) -> Result<BucketPo
     let max_bytes = positive("max_bytes", request.max_bytes, base.max_bytes())?;
     let is_sloppy = request.sloppy_quorum.unwrap_or(base.is_sloppy());
     let has_leases = request.lease_reads.unwrap_or(base.reads() == ReadMode::Lease);
+    let eviction = match &request.eviction {
+        None => base.eviction(),
+        Some(name) => Eviction::named(name)
+            .ok_or_else(|| invalid("eviction must be noeviction, or a policy such as allkeys-lru"))?,
+    };
+    let shares_limit = request.shares_limit.unwrap_or(base.limit_scope() == LimitScope::Shared);
     let spec = base
         .with_service(&request.service.unwrap_or(preset.service))
         .with_replicas(replicas)
@@ -210,6 +219,8 @@ fn policy_of(preset: BucketPolicy, request: v1::BucketPolicy) -> Result<BucketPo
         .with_durability(durability)
         .with_ttl_ms(ttl_ms)
         .with_on_full(on_full)
+        .with_eviction(eviction)
+        .with_limit_scope(if shares_limit { LimitScope::Shared } else { LimitScope::Bucket })
         .with_max_bytes(max_bytes);
     BucketPolicy::try_from(spec).map_err(|error| invalid(error.to_string()))
 }

@@ -10,7 +10,7 @@ use slipring_model::{KeyEvents, Pattern, UnknownClass, limits};
 use slipring_node::Internals;
 use slipring_ring::Command::SelectKeyEvents;
 
-use super::info::memory_policy;
+use super::info::{memory_limit, memory_policy};
 use super::row::{Row, family, row};
 use super::{SYNTAX, acl, argument, help_row, shown, word};
 use crate::reply::error_text;
@@ -98,7 +98,7 @@ static SETTINGS: &[Setting] = &[
         |server| 1..=i64::try_from(server.clients.limit_max()).unwrap_or(i64::MAX),
         |server, limit| server.clients.set_limit(usize::try_from(limit).unwrap_or(usize::MAX)),
     ),
-    fixed("maxmemory", |session| session.node.spaces().1.limit.to_string()),
+    fixed("maxmemory", |session| memory_limit(session).to_string()),
     fixed("maxmemory-clients", |session| {
         Internals::of(&session.node).client_memory().bytes_max().to_string()
     }),

@@ -1,6 +1,7 @@
 //! The sections of INFO.
 
 use std::fmt::Write as _;
+use std::num::NonZeroU64;
 
 use slipring_model::Room;
 use slipring_model::bucket::OnFull;
@@ -146,28 +147,40 @@ fn memory(session: &Session) -> Vec<(&'static str, String)> {
     // The memory of a strong bucket is in memtables, caches and logs, which only the size of the process adds up.
     let is_strong = session.node.shard_count(session.bucket).is_some();
     let used = if is_strong { resident } else { buckets.used + clients.bytes() as u64 };
+    // Monitors compare this figure with `maxmemory`.
+    let limited = Internals::of(&session.node).limited_bytes(session.bucket);
+    let used = limited.unwrap_or(used);
+    let limit = memory_limit(session);
     vec![
         ("used_memory", used.to_string()),
         ("used_memory_human", human(used)),
-        ("used_memory_dataset", buckets.used.to_string()),
+        ("used_memory_dataset", limited.unwrap_or(buckets.used).to_string()),
         ("used_memory_rss", resident.to_string()),
         ("used_memory_rss_human", human(resident)),
         ("mem_clients_normal", clients.bytes().to_string()),
         ("mem_clients_max", clients.bytes_max().to_string()),
         ("mem_clients_refused", clients.refused().to_string()),
-        ("maxmemory", buckets.limit.to_string()),
-        ("maxmemory_human", human(buckets.limit)),
+        ("maxmemory", limit.to_string()),
+        ("maxmemory_human", human(limit)),
         ("maxmemory_policy", memory_policy(session).to_owned()),
     ]
+}
+
+/// The size limit of the selected strong bucket, or else the limit for the buckets in memory.
+pub(super) fn memory_limit(session: &Session) -> u64 {
+    let layout = session.node.layout();
+    let own = layout.buckets().get(&session.bucket).and_then(|bucket| bucket.policy.size_limit().max_bytes);
+    own.map_or_else(|| session.node.spaces().1.limit, NonZeroU64::get)
 }
 
 /// The name that Redis has for the behaviour of the selected bucket when the memory is full.
 pub(super) fn memory_policy(session: &Session) -> &'static str {
     let layout = session.node.layout();
     let bucket = layout.buckets().get(&session.bucket);
-    match bucket.map(|bucket| bucket.policy.on_full) {
-        Some(OnFull::Evict) => "allkeys-lru",
-        _ => "noeviction",
+    match bucket.map(|bucket| &bucket.policy) {
+        Some(policy) if policy.on_full == OnFull::Evict => "allkeys-lru",
+        Some(policy) => policy.size_limit().eviction.name(),
+        None => "noeviction",
     }
 }
 

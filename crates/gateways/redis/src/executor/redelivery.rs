@@ -9,6 +9,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use slipring_formats::resp::{Element, Elements, decimal};
 use slipring_model::{Error, ErrorKind, SLOT_COUNT, Slot};
+use slipring_service::UNSENT_PREFIX;
 use slipring_service::keyspace::{Keyspace, Waiter};
 use slipring_types::{Client, Effects};
 
@@ -113,7 +114,7 @@ fn hash_of(list: &[u8]) -> Bytes {
         tags
     });
     let tag = TAGS.get(usize::from(Slot::of(list).0)).expect("each slot has a place");
-    format!("slipring:unsent:{{{tag}}}:{}", sha1_hex(list).escape_ascii()).into()
+    format!("{UNSENT_PREFIX}{{{tag}}}:{}", sha1_hex(list).escape_ascii()).into()
 }
 
 #[cfg(test)]

@@ -7,8 +7,8 @@ use std::num::NonZeroU64;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BucketPolicy, BucketScope, ConflictResolution, Durability, EngineKind, OnConflict, OnFull, QuorumMode,
-    ReadMode,
+    BucketPolicy, BucketScope, ConflictResolution, Durability, EngineKind, Eviction, LimitScope, OnConflict,
+    OnFull, QuorumMode, ReadMode, SizeLimit,
 };
 use crate::copies;
 
@@ -46,6 +46,10 @@ pub(super) struct Fields {
     quorum: QuorumMode,
     #[serde(default, skip_serializing_if = "is_default")]
     reads: ReadMode,
+    #[serde(default, skip_serializing_if = "is_default")]
+    eviction: Eviction,
+    #[serde(default, skip_serializing_if = "is_default")]
+    limit_scope: LimitScope,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -59,6 +63,8 @@ impl From<BucketPolicy> for Fields {
             scope: if policy.is_global() { BucketScope::Global } else { BucketScope::Local },
             quorum: policy.quorum_mode(),
             reads: policy.reads(),
+            eviction: policy.size_limit().eviction,
+            limit_scope: policy.size_limit().scope,
             on_conflict: policy.resolution(),
             max_bytes: policy.cache_bytes(),
             service: policy.service,
@@ -86,6 +92,11 @@ impl TryFrom<Fields> for BucketPolicy {
             }
             (Consistency::Strong, shards) => shards.or(Some(1)),
         };
+        let limit = SizeLimit {
+            max_bytes: fields.max_bytes.filter(|_| shards.is_some()),
+            eviction: fields.eviction,
+            scope: fields.limit_scope,
+        };
         let policy = Self {
             service: fields.service,
             replicas: fields.replicas,
@@ -99,12 +110,13 @@ impl TryFrom<Fields> for BucketPolicy {
             durability: fields.durability,
             ttl_ms: fields.ttl_ms,
             on_full: fields.on_full,
-            max_bytes: fields.max_bytes,
+            max_bytes: fields.max_bytes.filter(|_| shards.is_none()),
         };
         let policy = policy.with_choices(
             fields.scope == BucketScope::Global,
             fields.on_conflict == ConflictResolution::Merge,
         )?;
-        policy.with_quorum_mode(fields.quorum)?.with_consistency(shards)?.with_reads(fields.reads)
+        let policy = policy.with_quorum_mode(fields.quorum)?.with_consistency(shards)?;
+        policy.with_reads(fields.reads)?.with_size_limit(limit)
     }
 }

@@ -9,10 +9,10 @@ use std::num::NonZeroU64;
 use serde::{Deserialize, Serialize};
 
 use super::fields::Fields;
-use super::spec::{ACKS_RANGE, NEEDS_EVICTION, NEEDS_LEADER};
+use super::spec::{ACKS_RANGE, LIMIT_TOO_HIGH, NEEDS_EVICTION, NEEDS_LEADER, NEEDS_STRONG};
 use super::{
-    BucketScope, BucketSpec, ConflictResolution, Durability, EngineKind, OnConflict, OnFull, QuorumMode,
-    ReadMode, ReplicaCount, Replication,
+    BucketScope, BucketSpec, ConflictResolution, Durability, EngineKind, Eviction, LimitScope, OnConflict,
+    OnFull, QuorumMode, ReadMode, ReplicaCount, Replication, SizeLimit,
 };
 use crate::{Error, ErrorKind, Quorum};
 
@@ -24,11 +24,18 @@ const GLOBAL: u64 = 1;
 const MERGES: u64 = 2;
 const SLOPPY: u64 = 4;
 const LEASE: u64 = 8;
+/// A strong policy with a size limit has the bytes in the lower part of `max_bytes`. Above them are the number of its [`Eviction`],
+/// and two bits.
+const EVICTION_SHIFT: u32 = SizeLimit::BYTES_MAX.count_ones();
+const LIMIT_IS_SHARED: u64 = 1 << 61;
+const LIMIT_WITH_LEASE: u64 = 1 << 62;
 
-/// The promises of a bucket. Only the number of copies, `max_bytes` and the [`ReadMode`] change during the life of a bucket.
+/// The promises of a bucket. Only the number of copies, `max_bytes`, the [`Eviction`], the [`LimitScope`] and the [`ReadMode`]
+/// change during the life of a bucket.
 ///
 /// Prefer to build a [`BucketSpec`] and convert it. If you overwrite both acknowledgements of a strong policy, it becomes a
-/// quorum policy. If you overwrite `max_bytes`, a policy is no longer global, merging or sloppy, and has no leases.
+/// quorum policy. If you overwrite `max_bytes`, a policy is no longer global, merging or sloppy, and has no leases
+/// and no [`Eviction`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Fields", into = "Fields")]
 pub struct BucketPolicy {
@@ -198,7 +205,59 @@ impl BucketPolicy {
     /// How a strong bucket confirms its reads.
     #[must_use]
     pub fn reads(&self) -> ReadMode {
-        if self.marks() & LEASE == 0 { ReadMode::Quorum } else { ReadMode::Lease }
+        let has_lease = match self.marked_limit() {
+            Some(_) => self.max_bytes.is_some_and(|bits| bits.get() & LIMIT_WITH_LEASE != 0),
+            None => self.marks() & LEASE != 0,
+        };
+        if has_lease { ReadMode::Lease } else { ReadMode::Quorum }
+    }
+
+    /// The size limit of a strong bucket. Other buckets have the default.
+    #[must_use]
+    #[doc(hidden)]
+    #[inline]
+    pub fn size_limit(&self) -> SizeLimit {
+        self.marked_limit().unwrap_or_default()
+    }
+
+    #[inline]
+    fn marked_limit(&self) -> Option<SizeLimit> {
+        let bits = self.max_bytes.filter(|_| self.is_strong())?.get();
+        // The other marks have the highest bit, so they are no number of a policy.
+        let number = (bits & !(LIMIT_IS_SHARED | LIMIT_WITH_LEASE)) >> EVICTION_SHIFT;
+        Some(SizeLimit {
+            max_bytes: NonZeroU64::new(bits & SizeLimit::BYTES_MAX),
+            eviction: *Eviction::ALL.get(number as usize)?,
+            scope: if bits & LIMIT_IS_SHARED == 0 { LimitScope::Bucket } else { LimitScope::Shared },
+        })
+    }
+
+    /// Completes a policy with the limit that a user has written. It must be the last step.
+    pub(super) fn with_size_limit(self, limit: SizeLimit) -> Result<Self, &'static str> {
+        if limit.is_default() {
+            Ok(self)
+        } else if !self.is_strong() {
+            Err(NEEDS_STRONG)
+        } else if limit.max_bytes.is_some_and(|bytes| bytes.get() > SizeLimit::BYTES_MAX) {
+            Err(LIMIT_TOO_HIGH)
+        } else {
+            Ok(self.limited(limit))
+        }
+    }
+
+    fn limited(self, limit: SizeLimit) -> Self {
+        // Another mark makes a strong policy invalid, and must stay for the validation to find it.
+        if limit.is_default() || self.marks() & !LEASE != 0 {
+            return self;
+        }
+        let mut bits = limit.max_bytes.map_or(0, NonZeroU64::get) | (limit.eviction as u64) << EVICTION_SHIFT;
+        if limit.scope == LimitScope::Shared {
+            bits |= LIMIT_IS_SHARED;
+        }
+        if self.reads() == ReadMode::Lease {
+            bits |= LIMIT_WITH_LEASE;
+        }
+        Self { max_bytes: NonZeroU64::new(bits), ..self }
     }
 
     /// Completes a policy with the reads that a user has written.
@@ -214,7 +273,10 @@ impl BucketPolicy {
     /// `max_bytes` as a user would write it.
     #[must_use]
     pub fn cache_bytes(&self) -> Option<NonZeroU64> {
-        self.max_bytes.filter(|_| self.marks() == 0)
+        match self.marked_limit() {
+            Some(limit) => limit.max_bytes,
+            None => self.max_bytes.filter(|_| self.marks() == 0),
+        }
     }
 
     #[inline]
@@ -269,6 +331,8 @@ impl BucketPolicy {
             ttl_ms: self.ttl_ms,
             on_full: self.on_full,
             max_bytes: self.cache_bytes(),
+            eviction: self.size_limit().eviction,
+            limit_scope: self.size_limit().scope,
         }
     }
 
@@ -312,7 +376,8 @@ impl BucketPolicy {
         };
         let policy = if spec.is_sloppy() { policy.marked(SLOPPY) } else { policy };
         let policy = if spec.reads == ReadMode::Lease { policy.marked(LEASE) } else { policy };
-        if spec.is_global() { policy.global() } else { policy }
+        let policy = if spec.is_global() { policy.global() } else { policy };
+        policy.limited(spec.size_limit())
     }
 }
 

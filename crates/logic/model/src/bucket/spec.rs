@@ -6,7 +6,7 @@ use std::num::NonZeroU64;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Durability, EngineKind, OnFull};
+use super::{Durability, EngineKind, Eviction, LimitScope, OnFull, SizeLimit};
 use crate::copies::{self, ON_ALL_NODES};
 use crate::{Feature, Quorum, Versions, limits};
 
@@ -16,6 +16,9 @@ const KINDS_LEVEL: u8 = 12;
 const SLOPPY_LEVEL: u8 = 13;
 pub(super) const ACKS_RANGE: &str = "read_acks and write_acks must lie in 1..=replicas";
 pub(super) const NEEDS_EVICTION: &str = "max_bytes needs on_full = evict";
+pub(super) const NEEDS_STRONG: &str = "only a strong bucket has the fields eviction and limit_scope: remove them, or use \
+                                       the preset strong";
+pub(super) const LIMIT_TOO_HIGH: &str = "max_bytes is too large: remove it to lift the limit";
 pub(super) const NEEDS_LEADER: &str =
     "only a strong bucket has a leader that can hold a lease: use reads = quorum, or the preset strong";
 
@@ -156,6 +159,8 @@ pub struct BucketSpec {
     pub(super) ttl_ms: Option<NonZeroU64>,
     pub(super) on_full: OnFull,
     pub(super) max_bytes: Option<NonZeroU64>,
+    pub(super) eviction: Eviction,
+    pub(super) limit_scope: LimitScope,
 }
 
 impl BucketSpec {
@@ -175,6 +180,8 @@ impl BucketSpec {
             ttl_ms: None,
             on_full: OnFull::Refuse,
             max_bytes: None,
+            eviction: Eviction::Never,
+            limit_scope: LimitScope::Bucket,
         }
     }
 
@@ -285,10 +292,29 @@ impl BucketSpec {
         Self { on_full, ..self }
     }
 
-    /// Sets the memory limit of a cache on each node.
+    /// Sets the memory limit of a cache on each node, or the size limit of a strong bucket.
     #[must_use]
     pub fn with_max_bytes(self, max_bytes: Option<NonZeroU64>) -> Self {
         Self { max_bytes, ..self }
+    }
+
+    /// Sets the keys that a strong bucket evicts at its `max_bytes`.
+    #[must_use]
+    pub fn with_eviction(self, eviction: Eviction) -> Self {
+        Self { eviction, ..self }
+    }
+
+    /// Sets the data that counts against the `max_bytes` of a strong bucket.
+    #[must_use]
+    pub fn with_limit_scope(self, limit_scope: LimitScope) -> Self {
+        Self { limit_scope, ..self }
+    }
+
+    /// Sets all settings that limit the size of a strong bucket.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn with_size_limit(self, limit: SizeLimit) -> Self {
+        Self { max_bytes: limit.max_bytes, eviction: limit.eviction, limit_scope: limit.scope, ..self }
     }
 
     /// The service that runs on the bucket.
@@ -360,11 +386,29 @@ impl BucketSpec {
         self.on_full
     }
 
-    /// The memory limit of a cache on each node.
+    /// The memory limit of a cache on each node, or the size limit of a strong bucket.
     #[must_use]
     #[inline]
     pub fn max_bytes(&self) -> Option<NonZeroU64> {
         self.max_bytes
+    }
+
+    /// The keys that a strong bucket evicts at its `max_bytes`.
+    #[must_use]
+    pub fn eviction(&self) -> Eviction {
+        self.eviction
+    }
+
+    /// The data that counts against the `max_bytes` of a strong bucket.
+    #[must_use]
+    pub fn limit_scope(&self) -> LimitScope {
+        self.limit_scope
+    }
+
+    /// The size limit of a strong bucket. The `max_bytes` of a cache is none.
+    pub(super) fn size_limit(&self) -> SizeLimit {
+        let max_bytes = self.max_bytes.filter(|_| self.is_strong());
+        SizeLimit { max_bytes, eviction: self.eviction, scope: self.limit_scope }
     }
 
     /// The number of shards of a strong bucket. `None` for a quorum bucket.
@@ -420,7 +464,9 @@ impl BucketSpec {
 
     /// The first protocol version with these settings.
     pub(super) fn level(&self) -> u8 {
-        if self.reads == ReadMode::Lease {
+        if !self.size_limit().is_default() {
+            Feature::Eviction.level()
+        } else if self.reads == ReadMode::Lease {
             Feature::Leases.level()
         } else if self.is_sloppy() {
             SLOPPY_LEVEL
@@ -453,9 +499,14 @@ impl BucketSpec {
         if self.reads == ReadMode::Lease && !self.is_strong() {
             return Err(NEEDS_LEADER.to_owned());
         }
+        if !self.size_limit().is_default() {
+            self.validate_size_limit()?;
+        }
         match self.on_full {
             OnFull::Evict => self.validate_cache()?,
-            OnFull::Refuse if self.max_bytes.is_some() => return Err(NEEDS_EVICTION.to_owned()),
+            OnFull::Refuse if self.max_bytes.is_some() && !self.is_strong() => {
+                return Err(NEEDS_EVICTION.to_owned());
+            }
             OnFull::Refuse => {}
         }
         if self.max_bytes.is_some_and(|bytes| bytes.get() < limits::CACHE_BYTES_MIN) {
@@ -515,8 +566,26 @@ impl BucketSpec {
         }
     }
 
+    fn validate_size_limit(&self) -> Result<(), &'static str> {
+        if !self.is_strong() {
+            Err(NEEDS_STRONG)
+        } else if self.service != "kv" {
+            Err(
+                "only a bucket of the service kv can have a size limit: remove max_bytes, eviction and limit_scope",
+            )
+        } else if self.max_bytes.is_some_and(|bytes| bytes.get() > SizeLimit::BYTES_MAX) {
+            Err(LIMIT_TOO_HIGH)
+        } else {
+            Ok(())
+        }
+    }
+
     fn validate_cache(&self) -> Result<(), &'static str> {
-        if self.engine == EngineKind::Disk {
+        if self.is_strong() {
+            Err(
+                "a strong bucket evicts by a policy: remove on_full, and set max_bytes and eviction = allkeys-lru",
+            )
+        } else if self.engine == EngineKind::Disk {
             Err("only a memory bucket can evict keys: use engine = memory")
         } else if self.is_global() {
             Err("a global bucket cannot evict keys: use on_full = refuse")

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 
-use slipring_model::bucket::{OnFull, ReadMode};
+use slipring_model::bucket::{OnFull, ReadMode, SizeLimit};
 use slipring_model::{BucketId, BucketName, BucketPolicy, limits};
 
 use super::{Applied, BucketEntry, HIDDEN_DATABASE, Layout, Refused, StandIns, TableId};
@@ -138,6 +138,41 @@ impl Layout {
             *policy = changed.map_err(|error| Refused::Impossible(error.message.to_string()))?;
             self.epoch += 1;
         }
+        Ok(Applied::Changed { epoch: self.epoch })
+    }
+
+    /// Sets the size limit of a strong bucket. If the limit is shared and stays so, it changes for all its buckets.
+    pub(super) fn set_size_limit(
+        &mut self,
+        bucket: BucketId,
+        limit: SizeLimit,
+        expected_epoch: Option<u64>,
+    ) -> Result<Applied, Refused> {
+        let deleted = || Refused::Impossible("the bucket was deleted".to_owned());
+        let policy = &self.buckets.get(&bucket).ok_or_else(deleted)?.policy;
+        if !policy.is_strong() {
+            return Err(Refused::Impossible("only a strong bucket has this limit".to_owned()));
+        }
+        let before = policy.size_limit();
+        if before == limit {
+            return Ok(Applied::Changed { epoch: self.epoch });
+        }
+        self.check_epoch(expected_epoch)?;
+        let mut changed = Vec::new();
+        for (id, entry) in &self.buckets {
+            let follows = limit.scope == before.scope && before.is_shared_with(entry.policy.size_limit());
+            if *id == bucket || follows && !self.is_hidden(*id) {
+                // Their switch would replace the bucket by one with the former setting.
+                self.check_not_converting(*id)?;
+                self.check_not_rewinding(*id)?;
+                let policy = BucketPolicy::try_from(entry.policy.spec().with_size_limit(limit));
+                changed.push((*id, policy.map_err(|error| Refused::Impossible(error.message.to_string()))?));
+            }
+        }
+        for (id, policy) in changed {
+            self.buckets.entry(id).and_modify(|entry| entry.policy = policy);
+        }
+        self.epoch += 1;
         Ok(Applied::Changed { epoch: self.epoch })
     }
 

@@ -7,7 +7,7 @@ use std::fmt;
 use serde::de::value::{EnumAccessDeserializer, StringDeserializer};
 use serde::de::{DeserializeSeed, EnumAccess, VariantAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
-use slipring_model::bucket::ReadMode;
+use slipring_model::bucket::{ReadMode, SizeLimit};
 use slipring_model::{BucketId, ClusterId, Feature, NodeId};
 
 use super::{
@@ -179,6 +179,18 @@ pub enum Amendment {
         /// The client that has asked for it.
         author: Option<Author>,
     },
+    /// Sets the size limit of a strong bucket, and of the buckets that share it.
+    #[doc(hidden)]
+    SetSizeLimit {
+        /// The bucket.
+        bucket: BucketId,
+        /// The new limit.
+        limit: SizeLimit,
+        /// The change is refused if the layout has another epoch.
+        expected_epoch: Option<u64>,
+        /// The client that has asked for it.
+        author: Option<Author>,
+    },
 }
 
 impl Proposal {
@@ -201,6 +213,7 @@ impl Proposal {
             ) => Feature::Reconciler.level(),
             Self::Amendment(Amendment::ListServices { .. }) => Feature::Services.level(),
             Self::Amendment(Amendment::SetReads { .. }) => Feature::Leases.level(),
+            Self::Amendment(Amendment::SetSizeLimit { .. }) => Feature::Eviction.level(),
             Self::Amendment(
                 Amendment::CreateWithIntents(command) | Amendment::CreateNumbered { command, .. },
             ) => command.level().max(INTENTS_LEVEL),
@@ -360,6 +373,11 @@ impl Layout {
             Amendment::SetReads { bucket, reads, expected_epoch, author } => {
                 return self
                     .change_by(author.as_ref(), |layout| layout.set_reads(*bucket, *reads, *expected_epoch));
+            }
+            Amendment::SetSizeLimit { bucket, limit, expected_epoch, author } => {
+                return self.change_by(author.as_ref(), |layout| {
+                    layout.set_size_limit(*bucket, *limit, *expected_epoch)
+                });
             }
             Amendment::BecomeClone(cluster) => return Ok(self.become_clone(*cluster)),
             Amendment::ListServices { node, incarnation, services } => {

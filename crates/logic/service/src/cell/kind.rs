@@ -14,6 +14,23 @@ pub fn is_queue(value: &[u8]) -> bool {
     value.strip_prefix(QUEUE_MARK).is_some_and(|counters| counters.len() == size_of::<[u64; 5]>())
 }
 
+/// The value of a lock is this text, its token, a colon and its holder.
+#[doc(hidden)]
+pub const LOCK_MARK: &str = "lock:";
+
+/// Begins the keys in which the Redis port keeps popped elements until their clients have received them.
+#[doc(hidden)]
+pub const UNSENT_PREFIX: &str = "slipring:unsent:";
+
+/// Whether a value has the form of a lock.
+#[must_use]
+#[doc(hidden)]
+pub fn is_lock(value: &[u8]) -> bool {
+    let Some(rest) = value.strip_prefix(LOCK_MARK.as_bytes()) else { return false };
+    let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    digits > 0 && rest.get(digits) == Some(&b':')
+}
+
 /// The kind of a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]

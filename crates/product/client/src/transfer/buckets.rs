@@ -178,6 +178,17 @@ impl Buckets {
             self.warnings.push(format!("bucket \"{name}\" evicts keys when it is full"));
             self.caches.push(bucket.number);
         }
+        if let Some(max_bytes) = policy("max_bytes").as_u64().filter(|_| bucket.shards.is_some()) {
+            let action = match policy("eviction").as_str() {
+                Some(eviction) => format!("evicts keys by {eviction}"),
+                None => "rejects writes".to_owned(),
+            };
+            let whose = if policy("limit_scope") == "shared" { "the databases have" } else { "it has" };
+            self.warnings.push(format!(
+                "bucket \"{name}\" {action} once {whose} {max_bytes} bytes; to keep all keys, first raise max_bytes with \
+                 `slipring bucket set`"
+            ));
+        }
         if self.by_database.insert(database, bucket).is_some() {
             bail!("--bucket names two buckets for database {database}; write each as DATABASE=NAME");
         }

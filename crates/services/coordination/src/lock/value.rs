@@ -1,14 +1,12 @@
 //! The stored form of a lock: the text `lock:TOKEN:HOLDER`, which a Redis client can read.
 
-use slipring_service::Value;
+use slipring_service::{LOCK_MARK, Value};
 
 use crate::lock::request::{HOLDER_BYTES_MAX, Holding};
 
-const PREFIX: &str = "lock:";
-
 /// The value of a lock.
 pub(crate) fn encode(token: u64, holder: &str) -> String {
-    format!("{PREFIX}{token}:{holder}")
+    format!("{LOCK_MARK}{token}:{holder}")
 }
 
 /// The holder that a value stands for. Every value holds the lock, also one that this service has not written.
@@ -24,7 +22,7 @@ pub(crate) fn holding(value: &Value<'_>, now_ms: u64) -> Holding {
 
 /// The token and the holder in the value of a lock.
 pub(crate) fn decode(bytes: &[u8]) -> Option<(u64, &[u8])> {
-    let mut parts = bytes.strip_prefix(PREFIX.as_bytes())?.splitn(2, |byte| *byte == b':');
+    let mut parts = bytes.strip_prefix(LOCK_MARK.as_bytes())?.splitn(2, |byte| *byte == b':');
     let token = std::str::from_utf8(parts.next()?).ok()?.parse().ok()?;
     Some((token, parts.next()?))
 }

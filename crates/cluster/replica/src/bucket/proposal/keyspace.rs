@@ -287,6 +287,7 @@ impl Source for Reader<'_, '_> {
     }
 
     fn header(&self, name: &Bytes, now_ms: u64) -> Result<Option<Header>, Error> {
+        self.proposal.borrow_mut().note_use(name);
         let Some(record) = self.read(name)? else { return Ok(None) };
         let proposal = &mut **self.proposal.borrow_mut();
         if let Some(ShardRecord { kind, value, expires_at, stamp, .. }) = ShardRecord::decode(&record)

@@ -31,6 +31,7 @@ pub struct BucketPolicy {
     #[prost(enumeration = "OnFull", tag = "9")]
     pub on_full: i32,
     /// The memory for the bucket on each node in bytes, at least 1 MiB, if it evicts keys. All memory for buckets if absent.
+    /// For a strong bucket, the limit on its size.
     #[prost(uint64, optional, tag = "10")]
     pub max_bytes: ::core::option::Option<u64>,
     #[prost(enumeration = "Consistency", tag = "11")]
@@ -46,6 +47,12 @@ pub struct BucketPolicy {
     /// Whether the leaders of a strong bucket answer reads under a lease.
     #[prost(bool, optional, tag = "15")]
     pub lease_reads: ::core::option::Option<bool>,
+    /// The keys that a strong bucket evicts at `max_bytes`, as a Redis policy such as `allkeys-lru`. None if absent.
+    #[prost(string, optional, tag = "16")]
+    pub eviction: ::core::option::Option<::prost::alloc::string::String>,
+    /// Whether strong buckets with the same `max_bytes` and `eviction` share that limit.
+    #[prost(bool, optional, tag = "17")]
+    pub shares_limit: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Bucket {

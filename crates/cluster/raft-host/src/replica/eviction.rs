@@ -1,0 +1,156 @@
+//! A leader keeps its shard within the size limit of the bucket. Eviction is a write of the leader, like expiry.
+//!
+//! `evictor` chooses and removes keys, and `uses` remembers how they were used. This file ties them to the proposals and the ticks.
+//!
+//! Invariant: nobody hears of an eviction before its entry is applied.
+
+mod evictor;
+#[cfg(test)]
+mod tests;
+mod uses;
+
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use bytes::Bytes;
+use slipring_model::bucket::SizeLimit;
+use slipring_model::{EventClass, Moment, record_name};
+use slipring_raft::Totals;
+use slipring_replica::{Proposal, Proposed};
+use slipring_service::KeyEvent;
+use slipring_tasks::warn_limited;
+
+use super::leading::Leading;
+use super::{Replica, ReplicaContext};
+use crate::message::{Body, ShardSize};
+use crate::sizes::limit_of;
+use evictor::{Evictor, Fill};
+
+/// A leader repeats an unchanged size after this time, for nodes that have missed it.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The state of a leader whose bucket has a limit.
+pub(super) struct Limiter {
+    evictor: Evictor,
+    /// The last size that it has sent to the other nodes.
+    reported: Option<(ShardSize, Moment)>,
+    /// Whether the size may have changed since then.
+    has_news: bool,
+}
+
+impl Replica {
+    /// Prepares a proposal for the limit, after its upkeep and before its requests. `totals` are those that it builds on.
+    pub(super) fn enforce_limit(
+        &mut self,
+        ctx: &ReplicaContext<'_>,
+        proposal: &mut Proposal<'_>,
+        totals: Totals,
+        is_of_reads: bool,
+    ) {
+        let Some(leading) = &mut self.leading else { return };
+        let Some(limit) = leading.follow_limit(ctx) else { return };
+        let Some(Limiter { evictor, .. }) = &mut leading.limiter else { return };
+        if evictor.needs_uses() {
+            proposal.track_uses();
+        }
+        if is_of_reads {
+            return;
+        }
+        // A conversion that is about to switch would not copy the deletions any more, and its barrier must not wait.
+        if ctx.bucket.capture.check_unsealed().is_err() {
+            return leading.upkeep.hold_for_eviction(false);
+        }
+        let fill = Fill {
+            bytes: totals.bytes,
+            applied_revision: self.raft.applied().1.revision,
+            max_bytes: limit.max_bytes.map_or(u64::MAX, NonZeroU64::get),
+            share: ctx.shard.host.sizes.share(&ctx.view.layout, ctx.shard.id, limit),
+        };
+        if let Err(error) = evictor.run(proposal, &mut leading.upkeep, fill) {
+            warn_limited!(bucket = %ctx.bucket.name, %error, "keys could not be evicted");
+        }
+    }
+
+    /// Tells the other shards under the same limit the size of this one. Call it at each tick.
+    pub(super) fn report_size(&mut self, ctx: &ReplicaContext<'_>) {
+        let host = &ctx.shard.host;
+        let bytes = self.raft.applied().1.bytes;
+        let is_pending = self.has_pending_proposal();
+        let Some(leading) = &mut self.leading else {
+            // An outdated size would make the shards that this node leads evict too much.
+            let is_current =
+                self.raft.leader().is_some() && self.raft.applied().0.index >= ctx.shard.heard().index;
+            if is_current && limit_of(&ctx.view.layout, ctx.shard.id.bucket).is_some() {
+                host.sizes.assume(ctx.shard.id, bytes);
+            }
+            return;
+        };
+        leading.follow_limit(ctx);
+        let Some(limiter) = &mut leading.limiter else { return };
+        let size = ShardSize { bytes, is_stuck: limiter.evictor.is_stuck() };
+        let now = ctx.local.now();
+        host.sizes.note(ctx.shard.id, size);
+        limiter.has_news = is_pending;
+        if limiter.reported.is_some_and(|(last, at)| last == size && now.since(at) < REPORT_INTERVAL) {
+            return;
+        }
+        limiter.reported = Some((size, now));
+        for node in ctx.view.layout.nodes().keys().filter(|node| **node != ctx.local.me) {
+            host.send(*node, ctx.shard.id, &Body::Size(size));
+        }
+    }
+}
+
+impl Leading {
+    /// Begins, changes or ends the limiter, as the layout says. Returns the limit.
+    fn follow_limit(&mut self, ctx: &ReplicaContext<'_>) -> Option<SizeLimit> {
+        let limit = limit_of(&ctx.view.layout, ctx.shard.id.bucket);
+        let policy = limit.map(|limit| limit.eviction);
+        if self.limiter.as_ref().map(|limiter| limiter.evictor.policy()) != policy {
+            self.upkeep.hold_for_eviction(false);
+            self.limiter = policy.map(|policy| Limiter {
+                evictor: Evictor::new(policy, ctx.range(), ctx.shard.id.of),
+                reported: None,
+                has_news: true,
+            });
+        }
+        limit
+    }
+
+    /// Notes the uses and the changes of a finished proposal, whether or not it becomes an entry.
+    pub(super) fn note_for_limit(&mut self, proposed: &Proposed, now_ms: u64) {
+        let Some(limiter) = &mut self.limiter else { return };
+        limiter.evictor.note(proposed, &mut self.upkeep, now_ms);
+        limiter.has_news |= !proposed.changes.is_empty();
+        // Dead pages count against the limit until their sweep, which finds them only among the stored records.
+        self.in_flight.needs_drain |= !proposed.cleared.is_empty();
+    }
+
+    /// Whether the leader needs a tick to report its size.
+    pub(super) fn has_size_to_report(&self, ctx: &ReplicaContext<'_>) -> bool {
+        match &self.limiter {
+            Some(Limiter { evictor, reported, has_news }) => {
+                *has_news || reported.is_none_or(|(size, _)| size.is_stuck != evictor.is_stuck())
+            }
+            None => limit_of(&ctx.view.layout, ctx.shard.id.bucket).is_some(),
+        }
+    }
+}
+
+/// Counts the keys that an applied entry has evicted, and publishes their events.
+pub(super) fn publish(ctx: &ReplicaContext<'_>, evicted: Vec<Bytes>) {
+    if evicted.is_empty() {
+        return;
+    }
+    ctx.local.evicted_keys.inc_by(evicted.len() as u64);
+    let selected = ctx.view.layout.key_events();
+    let database = ctx.view.layout.databases().number_of(ctx.bucket.id);
+    for name in evicted.iter().filter(|_| selected.has(EventClass::Evicted)) {
+        let key = Bytes::copy_from_slice(&record_name::key_of(name));
+        ctx.local.events.happened(
+            selected,
+            database,
+            &KeyEvent { key, class: EventClass::Evicted, name: "evicted" },
+        );
+    }
+}

@@ -64,9 +64,15 @@ def test_lines_become_settings(conf):
     }
     assert "ignored: replica-priority save\n" in notes and f"{folder}/a.rdb contains data" in notes
     assert read(conf, "maxmemory 64m")[0] == read(conf, "maxmemory 64000000")[0]
-    assert read(conf, "maxmemory 1g\nmaxmemory-policy allkeys-lfu")[0]["default_preset"] == "cache"
-    for rest in ("volatile-lru\nmaxmemory 1g", "allkeys-lru", "allkeys-lru\nmaxmemory 1g\nappendonly yes"):
-        assert "default_preset" not in read(conf, f"maxmemory-policy {rest}")[0]
+    for rest, evicts in {
+        "allkeys-lfu\nmaxmemory 1g": True,
+        "volatile-lru\nmaxmemory 1g": True,
+        "allkeys-lru\nmaxmemory 1g\nappendonly yes": True,
+        "allkeys-lru": False,
+        "noeviction\nmaxmemory 1g": False,
+    }.items():
+        settings, notes = read(conf, f"maxmemory-policy {rest}")
+        assert "default_preset" not in settings and ("of a new cluster evict by" in notes) == evicts, rest
     assert read(conf, "port 7000\ncluster-enabled yes")[0]["redis_cluster_port"] == 7000
     assert read(conf, "port 0", "--redis-port", "1")[0] == {"profile": "redis"}
 
@@ -185,7 +191,7 @@ def test_tls_demands_a_client_certificate_by_default(conf, node):
             client(node.redis_port, retry=None, **options).ping()
 
 
-def test_nodes_with_one_file_found_a_cluster_of_caches(conf, node):
+def test_nodes_with_one_file_found_a_cluster_that_evicts(conf, node):
     conf.write_text("maxmemory 32mb\nmaxmemory-policy allkeys-lru\nuser default off\nuser root on >pw ~* &* +@all")
     other = Node(conf.parent, 1, join=node.start().peer, extra=node.extra).start()
     try:

@@ -204,6 +204,21 @@ impl Settings {
         Ok(policy.spec().with_reads(ReadMode::Lease).try_into()?)
     }
 
+    /// Gives the policy of the bucket `default` the size limit of a Redis configuration. The other databases copy it.
+    pub(crate) fn with_size_limit(&self, policy: BucketPolicy) -> anyhow::Result<BucketPolicy> {
+        let Some(limit) = self.redis_conf.size_limit.filter(|_| policy.is_strong()) else {
+            return Ok(policy);
+        };
+        if self.hold_upgrade {
+            tracing::warn!(
+                "maxmemory-policy has no effect with hold_upgrade, because the previous release cannot evict from strong \
+                 buckets; after `slipring upgrade finish`, set max_bytes and eviction with `slipring bucket set`"
+            );
+            return Ok(policy);
+        }
+        Ok(policy.spec().with_size_limit(limit).try_into()?)
+    }
+
     /// The copies of the bucket `cache`, if they are set and this node founds the cluster.
     pub(crate) fn cache_replicas(&self) -> anyhow::Result<Option<u8>> {
         match copies::parse(&self.cache_replicas) {

@@ -7,11 +7,13 @@ mod syntax;
 mod users;
 
 use std::collections::BTreeSet;
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
 use anyhow::{bail, ensure};
 use slipring_input::address::REDIS_PORT;
 use slipring_local::grammar::HOST;
+use slipring_model::bucket::{Eviction, LimitScope, SizeLimit};
 use slipring_model::{KeyEvents, limits};
 use slipring_node::SettingError;
 use slipring_ring::DATABASES_MAX;
@@ -46,6 +48,8 @@ const FIXED_CIPHERS: &str = "is not supported: a node offers AES-GCM and ChaCha2
 pub(crate) struct RedisConf {
     pub(crate) users: DeclaredUsers,
     pub(crate) key_events: KeyEvents,
+    /// The limit for the databases of a new cluster, if the file makes Redis evict.
+    pub(crate) size_limit: Option<SizeLimit>,
     /// Where the node differs from the file.
     notes: Vec<String>,
     /// The files in which Redis may have saved its data, the most recent first.
@@ -93,7 +97,8 @@ pub(super) fn read(path: &Path, text: &str) -> anyhow::Result<Content> {
     reader.access()?;
     let has_log = reader.take_if_on("appendonly")?.is_some();
     reader.files(has_log)?;
-    reader.databases(path, has_log)?;
+    reader.memory()?;
+    reader.databases(path)?;
     reader.clients()?;
     reader.note_ignored(path);
     Ok(reader.content)
@@ -379,37 +384,36 @@ impl Reader {
         Ok(())
     }
 
-    fn databases(&mut self, path: &Path, has_log: bool) -> anyhow::Result<()> {
+    fn memory(&mut self) -> anyhow::Result<()> {
         let limit = self.directives.take("maxmemory");
-        // Without a limit Redis never evicts, and with its log it keeps each write over a restart.
-        let may_be_cache = limit.as_ref().map_or(Ok(0), Directive::size)? > 0 && !has_log;
-        let mut evicts = false;
+        let bytes = limit.as_ref().map_or(Ok(0), Directive::size)?;
+        let max_bytes = NonZeroU64::new(bytes.min(SizeLimit::BYTES_MAX));
         if let Some(line) = self.directives.take("maxmemory-policy") {
-            match line.text()?.to_lowercase().as_str() {
-                "noeviction" => {}
-                "allkeys-lru" | "allkeys-lfu" | "allkeys-lrm" | "allkeys-random" if !may_be_cache => {
-                    self.note(&line, "is ignored with appendonly, or without maxmemory; --default-preset cache gives caches");
-                }
-                "allkeys-lru" | "allkeys-lfu" | "allkeys-lrm" | "allkeys-random" => {
-                    evicts = true;
-                    self.set("default_preset", "cache", &line)?;
-                    self.note(&line, "makes the databases of a new cluster caches: a restart empties them, and they have no lists or streams");
-                }
-                "volatile-lru" | "volatile-lfu" | "volatile-lrm" | "volatile-random" | "volatile-ttl" => {
-                    self.note(
-                        &line,
-                        "protects keys without a TTL, so no key is evicted; --default-preset cache gives caches",
-                    );
-                }
-                _ => return Err(line.error("must be noeviction, or a policy such as allkeys-lru")),
+            let eviction = Eviction::named(&line.text()?.to_lowercase())
+                .ok_or_else(|| line.error("must be noeviction, or a policy such as allkeys-lru"))?;
+            if eviction != Eviction::Never && max_bytes.is_none() {
+                self.note(&line, "is ignored without maxmemory, as in Redis");
+            } else if eviction != Eviction::Never {
+                self.content.redis_conf.size_limit =
+                    Some(SizeLimit { max_bytes, eviction, scope: LimitScope::Shared });
+                let name = eviction.name();
+                let text = format!(
+                    "makes the strong databases of a new cluster evict by {name} once they have {bytes} bytes together; an \
+                     existing cluster keeps its buckets as they are, and --default-preset cache gives caches in memory"
+                );
+                self.note(&line, &text);
             }
         }
         if let Some(line) = limit {
-            self.set("memory_limit", line.size()?, &line)?;
-            if !evicts && line.size()? > 0 {
+            self.set("memory_limit", bytes, &line)?;
+            if bytes > 0 && self.content.redis_conf.size_limit.is_none() {
                 self.note(&line, "limits only buckets in memory; the databases are on the disk");
             }
         }
+        Ok(())
+    }
+
+    fn databases(&mut self, path: &Path) -> anyhow::Result<()> {
         if let Some(line) = self.directives.take("databases") {
             ensure!(line.number()? > 0, line.error("must be at least 1"));
             self.set_at_most("databases", DATABASES_MAX.into(), &line)?;

@@ -42,7 +42,7 @@ pub(super) fn configured(
         Some(policy) if !settings.is_set("default_preset") && !settings.is_set("default_quorum") => policy,
         _ => settings.default_policy()?,
     };
-    builder = builder.default_policy(settings.with_reads(policy)?);
+    builder = builder.default_policy(settings.with_size_limit(settings.with_reads(policy)?)?);
     builder = slipring_apps::install(builder);
     #[cfg(feature = "blobs")]
     {

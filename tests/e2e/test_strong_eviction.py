@@ -1,0 +1,277 @@
+"""Strong buckets with a size limit. The unit tests of the evictor compare the order of each policy with a model."""
+
+import itertools
+import json
+
+import pytest
+import redis
+
+import strong
+from backups import backup, running
+from conftest import http, slipring, wait_until
+from operated import ask, metric
+
+MIB = 1 << 20
+VALUE = b"v" * 4000
+OOM = "command not allowed when used memory > 'maxmemory'"
+NAMES = (f"limited{number}" for number in itertools.count())
+CONF = "maxmemory 2mb\nmaxmemory-policy allkeys-lru\n"
+
+
+@pytest.fixture(scope="module")
+def alone():
+    with running(1) as cluster:
+        yield cluster
+
+
+def limited(cluster, eviction, *settings, max_bytes=MIB):
+    """The name of a new bucket, and a client for it."""
+    name = next(NAMES)
+    number = strong.create(cluster, name, f"max_bytes={max_bytes}", f"eviction={eviction}", *settings)
+    return name, strong.client(cluster.nodes[0], number)
+
+
+def fill(db, prefix, count, **options):
+    for first in range(0, count, 10):
+        pipeline = db.pipeline(transaction=False)
+        for number in range(first, min(first + 10, count)):
+            pipeline.set(f"{prefix}:{number}", VALUE, **options)
+        pipeline.execute()
+
+
+def fill_until_rejected(db):
+    """Returns the number of keys that were admitted."""
+    for number in range(1000):
+        try:
+            db.set(f"kept:{number}", VALUE)
+        except redis.ResponseError as error:
+            assert OOM in str(error)
+            return number
+    raise AssertionError("the limit rejects nothing")
+
+
+def count(db, prefix):
+    return len(db.keys(f"{prefix}:*"))
+
+
+def wait_until_keys_fit(db, max_bytes=MIB):
+    wait_until("the keys fit", lambda: db.dbsize() * len(VALUE) <= max_bytes)
+
+
+def limit_of(node, name):
+    policy = json.loads(http(node, "GET", f"/v1/buckets/{name}")[1])["policy"]
+    return policy.get("max_bytes"), policy.get("eviction"), policy.get("limit_scope")
+
+
+@pytest.mark.parametrize("order", ["lru", "lfu", "random"])
+def test_allkeys_policy_keeps_the_limit_and_the_keys_in_use(alone, order):
+    _, db = limited(alone, f"allkeys-{order}")
+    before = db.info("stats")["evicted_keys"]
+    fill(db, "hot", 10)
+    hot = [f"hot:{number}" for number in range(10)]
+    for turn in range(20):
+        fill(db, f"cold:{turn}", 30)
+        db.mget(hot)
+    wait_until("each missing key is counted", lambda: db.info("stats")["evicted_keys"] - before == 610 - db.dbsize())
+    wait_until_keys_fit(db)
+    assert db.dbsize() > 230 and (order == "random" or count(db, "hot") == 10)
+    wait_until("INFO has the size", lambda: 0.9 * MIB < db.info("memory")["used_memory"] <= MIB)
+    assert db.config_get("maxmemory") == {"maxmemory": str(MIB)}
+    assert db.config_get("maxmemory-policy") == {"maxmemory-policy": f"allkeys-{order}"}
+
+
+@pytest.mark.parametrize("order", ["lru", "lfu", "random", "ttl"])
+def test_volatile_policy_takes_only_keys_with_a_ttl(alone, order):
+    _, db = limited(alone, f"volatile-{order}")
+    fill(db, "plain", 100)
+    db.hset("fields", "only", 1)
+    db.execute_command("HEXPIRE", "fields", 600, "FIELDS", 1, "only")
+    fill(db, "late", 20, ex=9000)
+    fill(db, "soon", 400, ex=900)
+    wait_until("the keys fit", lambda: count(db, "soon") < 163)
+    assert count(db, "plain") == 100 and (order != "ttl" or count(db, "late") == 20)
+
+    admitted = fill_until_rejected(db)
+    assert 140 < admitted < 170 and db.dbsize() == 101 + admitted and db.exists("fields")
+
+
+def test_full_bucket_rejects_growth_and_admits_the_rest(alone):
+    name, db = limited(alone, "noeviction")
+    db.rpush("jobs", 1, 2)
+    admitted = fill_until_rejected(db)
+    assert 250 < admitted < 265
+    for command in (
+        ("RPUSH", "jobs", 3),
+        ("HSET", "hash", "field", 1),
+        ("APPEND", "kept:0", "more"),
+        ("EVAL", "return redis.call('set', KEYS[1], 1)", 1, "new"),
+    ):
+        with pytest.raises(redis.ResponseError, match=OOM):
+            db.execute_command(*command)
+    with pytest.raises(redis.ResponseError, match=OOM):
+        db.pipeline().set("one", 1).set("two", 2).execute()
+    assert db.dbsize() == admitted + 1
+
+    assert db.expire("kept:0", 100) and db.expire("kept:0", 200) and db.persist("kept:0")
+    assert db.lpop("jobs") == b"1" and db.delete("kept:1", "kept:2") == 2 and db.set("new", 1)
+    slipring("bucket", "set", name, "--set", "max_bytes=null", node=alone.nodes[0])
+    fill(db, "more", 50)
+
+
+def test_all_types_are_evicted_whole_by_scripts_and_transactions_too(alone):
+    _, db = limited(alone, "allkeys-lru")
+    members = [b"%03d" % number + b"m" * 200 for number in range(100)]
+    db.rpush("list", *members)
+    db.sadd("set", *members)
+    db.hset("hash", mapping=dict.fromkeys(members, 1))
+    db.zadd("zset", dict.fromkeys(members, 1))
+    db.xadd("stream", {"field": VALUE})
+    db.setrange("paged", 0, b"p" * 100_000)
+    db.setrange("paged", 5, b"q")
+    for number in range(60):
+        db.eval("return redis.call('rpush', KEYS[1], unpack(ARGV))", 1, f"scripted:{number}", *members)
+        db.pipeline().rpush(f"queued:{number}", *members).expire(f"queued:{number}", 900).execute()
+    wait_until("the lists fit", lambda: db.dbsize() <= 52)
+    assert db.exists("list", "set", "hash", "zset", "stream", "paged") == 0
+    keys = db.keys()
+    assert len(keys) >= 40 and all(db.lrange(key, 0, -1) in (members, []) for key in keys)
+    db.flushdb()
+    wait_until("no page is left", lambda: db.info("memory")["used_memory"] < 1000)
+
+
+def test_value_above_the_limit_costs_no_other_key(alone):
+    _, db = limited(alone, "allkeys-lru")
+    fill(db, "small", 20)
+    for command in ("SET", "RPUSH"):
+        with pytest.raises(redis.ResponseError, match=OOM):
+            db.execute_command(command, "large", b"x" * 2 * MIB)
+    assert db.set("next", 1) and db.dbsize() == 21
+
+
+def test_limit_lowered_to_a_tenth_evicts_with_events_and_aborts_a_watch(alone):
+    name, db = limited(alone, "allkeys-lrm", max_bytes=10 * MIB)
+    db.config_set("notify-keyspace-events", "Ee")
+    db.set("watched", VALUE)
+    fill(db, "key", 2000)
+    channel = f"__keyevent@{strong.bucket(alone.nodes[0], name)['number']}__:evicted"
+    with db.pubsub() as events, db.pipeline() as transaction:
+        events.subscribe(channel)
+        assert events.get_message(timeout=30)["type"] == "subscribe"
+        transaction.watch("watched")
+        slipring("bucket", "set", name, "--set", "max_bytes=1MiB", node=alone.nodes[0])
+        wait_until("the size is reached", lambda: 0 < db.info("memory")["used_memory"] <= MIB)
+        kept = set(db.keys())
+        evicted = {events.get_message(timeout=30)["data"] for _ in range(2001 - len(kept))}
+        assert len(kept) > 250 and len(evicted | kept) == 2001 and b"watched" in evicted
+        transaction.multi()
+        transaction.set("result", 1)
+        with pytest.raises(redis.WatchError):
+            transaction.execute()
+
+
+def test_locks_queues_and_functions_stay(alone):
+    name, db = limited(alone, "allkeys-lru")
+    node = alone.nodes[0]
+    lock = ("POST", f"/v1/locks/leader?bucket={name}", b'{"ttl_ms": 600000}')
+    send = ("POST", f"/v1/queues/jobs/send?bucket={name}", b'{"messages": [{"body": "job"}]}')
+    for request in (lock, send):
+        status, answer = ask(node, *request, {"Content-Type": "application/json"})
+        assert status < 300, answer
+    db.function_load("#!lua name=kept\nredis.register_function('one', function() return 1 end)")
+    fill(db, "key", 700)
+    wait_until_keys_fit(db)
+    assert db.get("leader").startswith(b"lock:") and db.type("jobs") == b"queue" and db.fcall("one", 0) == 1
+
+
+def test_shards_share_the_limit_whatever_their_skew(alone):
+    _, db = limited(alone, "allkeys-lru", "shards=4")
+    fill(db, "{one}", 240)
+    assert db.dbsize() == 240
+    fill(db, "spread", 600)
+    wait_until_keys_fit(db)
+    assert db.dbsize() > 150
+
+
+def test_next_leader_goes_on_evicting_the_oldest_keys(fresh):
+    name, db = limited(fresh, "allkeys-lru")
+    fill(db, "old", 300)
+    wait_until_keys_fit(db)
+    number = strong.bucket(fresh.nodes[0], name)["number"]
+    leader = strong.leader(fresh, name)
+    leader.kill()
+    others = [node for node in fresh.nodes if node is not leader]
+    db = strong.client(others[0], number)
+    wait_until("the next leader takes a write", lambda: db.set("probe", 1))
+    fill(db, "new", 100)
+    wait_until("the old keys make room", lambda: count(db, "old") <= 162)
+    assert count(db, "new") == 100 and sum(metric(node, "evicted_keys_total") for node in others) >= 95
+
+
+def test_databases_of_a_configuration_share_its_limit_and_a_restore_keeps_it(tmp_path):
+    (tmp_path / "redis.conf").write_text(CONF)
+    saved = tmp_path / "backup"
+    with running(1, "--config", str(tmp_path / "redis.conf")) as cluster:
+        (node,) = cluster.nodes
+        first, second = strong.client(node, 0), strong.client(node, 3)
+        fill(first, "key", 480)
+        assert first.dbsize() == 480
+        # The first database is idle, and must still make room.
+        fill(second, "key", 600)
+        wait_until("both databases fit", lambda: (first.dbsize() + second.dbsize()) * len(VALUE) <= 2 * MIB)
+        assert first.dbsize() > 240 and second.dbsize() > 240 and second.rpush("jobs", 1) == 1
+
+        slipring("bucket", "set", "default", "--set", "max_bytes=3MiB", node=node)
+        assert limit_of(node, "db3") == (3 * MIB, "allkeys-lru", "shared")
+        backup("create", saved, node=node)
+        backup("restore", saved, "--bucket", "default", "--as", "copy", node=node)
+        assert limit_of(node, "copy") == (3 * MIB, "allkeys-lru", None)
+
+        slipring("export", tmp_path / "dump.rdb", node=node)
+        checked = slipring("import", tmp_path / "dump.rdb", "--check", node=node, check=False)
+        assert "evicts keys by allkeys-lru" in checked.stderr
+
+        # The command line of release 0.1.3 refuses a policy with a field that it does not know.
+        _, catalogue = ask(node, "POST", "/v1/backups/steps", b"\0\0", {"Content-Type": "application/octet-stream"})
+        assert b'"size_limits"' in catalogue and b'"limit_scope"' not in catalogue
+        assert not {"eviction", "limit_scope"} & strong.bucket(node, "default")["policy"].keys()
+    with running(1, "--profile", "redis") as cluster:
+        (node,) = cluster.nodes
+        backup("restore", saved, node=node)
+        assert limit_of(node, "default") == limit_of(node, "db3") == (3 * MIB, "allkeys-lru", "shared")
+
+
+def test_configuration_changes_no_existing_cluster(tmp_path):
+    conf = tmp_path / "redis.conf"
+    conf.write_text("databases 16\n")
+    with running(1, "--config", str(conf)) as cluster:
+        (node,) = cluster.nodes
+        node.terminate()
+        conf.write_text(CONF)
+        node.start()
+        wait_until("the node serves", lambda: strong.client(node, 2).set("key", 1))
+        assert limit_of(node, "default") == limit_of(node, "db2") == (None, None, None)
+
+
+def test_held_upgrade_admits_no_limit(tmp_path):
+    (tmp_path / "redis.conf").write_text(CONF)
+    with running(1, "--hold-upgrade", "--config", str(tmp_path / "redis.conf")) as cluster:
+        (node,) = cluster.nodes
+        assert limit_of(node, "default") == (None, None, None)
+        for arguments in (("set", "default"), ("create", "other", "--preset", "strong")):
+            done = slipring("bucket", *arguments, "--set", "max_bytes=1GB", node=node, check=False)
+            assert done.returncode != 0 and "upgrade" in done.stderr, arguments
+
+
+@pytest.mark.parametrize(
+    ("settings", "advice"),
+    [
+        (("--preset=cache", "--set=eviction=allkeys-lfu"), "only a strong bucket"),
+        (("--preset=strong", "--set=on_full=evict"), "eviction = allkeys-lru"),
+        (("--preset=strong", "--set=eviction=lru"), "`allkeys-lru`"),
+        (("--preset=strong", "--set=max_bytes=1000"), "at least"),
+        (("--preset=strong", "--set=service=queue", "--set=max_bytes=1GB"), "the service kv"),
+    ],
+)
+def test_impossible_limits_are_rejected(alone, settings, advice):
+    done = slipring("bucket", "create", "refused", *settings, node=alone.nodes[0], check=False)
+    assert done.returncode != 0 and advice in done.stderr

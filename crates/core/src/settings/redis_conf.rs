@@ -1,4 +1,4 @@
-//! Translates a `redis.conf` or `valkey.conf` into settings (decision 111).
+//! Translates a `redis.conf` or `valkey.conf` into settings.
 //!
 //! Invariant: each directive is obeyed, reported as ignored, or rejected. One that restricts access is never ignored, and so an
 //! unknown one is rejected.

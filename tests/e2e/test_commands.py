@@ -1,6 +1,6 @@
 """The table of commands, and the commands that manage a server, beside a real redis-server.
 
-docs/use/redis.md lists the intended differences. These tests exclude them by name.
+docs/reference/redis.md lists the intended differences. These tests exclude them by name.
 """
 
 import random

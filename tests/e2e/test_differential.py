@@ -1,6 +1,6 @@
 """The same commands on a cluster and on a real redis-server, and the same replies.
 
-docs/use/redis.md lists the intended differences. These tests exclude them: commands that need a strong bucket,
+docs/reference/redis.md lists the intended differences. These tests exclude them: commands that need a strong bucket,
 OBJECT ENCODING of long strings, the memory and replication figures of INFO, and decimals of more digits than the
 processor's floating point holds.
 """

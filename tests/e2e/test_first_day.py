@@ -26,7 +26,7 @@ def test_readme_runs_in_its_order(tmp_path):
 def test_quick_start_runs_in_its_order(tmp_path):
     shown = run(tmp_path, "".join(blocks("docs/start/quick-start.md")))
     assert "allowed: 4 of 5 remain" in shown and "\nhello again\n" in shown
-    last = shown[shown.rindex("┌") :]
+    last = shown[shown.rindex("│ node ") :]
     assert sorted(re.findall(r"^│ [0-9a-f]{8}\*? (\w) ", last, re.MULTILINE)) == ["a", "c", "d"]
 
 

@@ -111,6 +111,6 @@ def test_disperse_changes_all_nodes_or_one():
 @pytest.mark.feature_61
 @pytest.mark.feature_63
 def test_examples_of_the_manual_run_in_one_folder(tmp_path):
-    shown = run(tmp_path, *blocks("docs/use/profiles.md"))
+    shown = run(tmp_path, *blocks("docs/reference/other-systems.md"))
     for reply in ("{}hello", 'OK{"name": "Jack"}', 'test[{"addr"', '"name":"alpha"', '"name":"beta"'):
         assert reply in shown

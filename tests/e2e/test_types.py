@@ -160,7 +160,7 @@ def events_of(port, database, commands):
 def test_key_events_are_those_of_redis(cluster, on_one, redis_7_4):
     rng = random.Random(1)
     commands = [command(rng, KINDS[1:], wrong=0) for _ in range(1500)]
-    # Redis reports these in other ways, which docs/use/collections.md lists.
+    # Redis reports these in other ways, which docs/reference/redis.md lists.
     commands = [
         words
         for words in commands

@@ -1,6 +1,6 @@
 //! HTTP routes and a gRPC service that clients of older systems use, over the buckets `default` and `cache`.
 //!
-//! `docs/use/other-systems.md` compares them with the originals.
+//! `docs/reference/other-systems.md` compares them with the originals.
 
 mod cache;
 mod dht;

@@ -15,7 +15,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
 # Has the C library, certificates and the user "nonroot" (65532), but no shell.
 FROM gcr.io/distroless/cc-debian12:nonroot
 LABEL org.opencontainers.image.title="Slipring" \
-      org.opencontainers.image.description="A peer-to-peer data store for Redis, HTTP and gRPC clients" \
+      org.opencontainers.image.description="A replicated data store for Redis, HTTP, gRPC and S3 clients" \
       org.opencontainers.image.licenses="Apache-2.0"
 COPY --from=build /usr/local/bin/slipring /usr/local/bin/slipring
 # A new volume takes its owner from this folder.

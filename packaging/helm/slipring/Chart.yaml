@@ -1,6 +1,6 @@
 apiVersion: v2
 name: slipring
-description: A peer-to-peer data store for Redis, HTTP and gRPC clients
+description: A replicated data store for Redis, HTTP, gRPC and S3 clients
 type: application
 version: 0.1.4
 appVersion: 0.1.4

@@ -30,7 +30,7 @@ use crate::recover;
 use crate::settings::{Program, Sources};
 use crate::{clone, http, shell, sidecar, start, top, transfer};
 
-/// A peer-to-peer data store: replicated keys without a master, for Redis, HTTP and gRPC clients.
+/// A replicated data store for Redis, HTTP, gRPC and S3 clients.
 #[derive(Parser)]
 #[command(name = "slipring", version, max_term_width = 110, after_help = help::GENERAL)]
 struct Cli {

@@ -280,8 +280,18 @@ impl Replica {
         if Bug::StoreUncommittedPages.is_planted() {
             drop(ctx.bucket.apply(&proposed.changes, &proposed.spliced, &[]));
         }
-        let Proposed { changes, revision, growth, expired, evicted, events, cleared, spliced, before_images, .. } =
-            proposed;
+        let Proposed {
+            changes,
+            revision,
+            growth,
+            expired,
+            evicted,
+            events,
+            cleared,
+            spliced,
+            before_images,
+            ..
+        } = proposed;
         let began = batch.began;
         // They change nothing, so a later leader may keep them without the entry that follows.
         for changes in before_images {

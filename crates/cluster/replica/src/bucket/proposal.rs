@@ -566,7 +566,7 @@ impl<'b> Proposal<'b> {
         if let Some(allowance) = &self.allowance {
             // The size includes the entries in flight.
             let checked = allowance.check(mark.growth + self.made.growth, &transaction.demand, self.purpose);
-            checked.inspect_err(|_| self.see_all())?;
+            checked.inspect_err(|_| self.base.see_all())?;
         }
         if self.others.is_some() {
             transaction.commit(self.purpose, self.others)?;

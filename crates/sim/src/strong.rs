@@ -14,6 +14,8 @@ pub mod degraded;
 #[cfg(test)]
 mod latency;
 mod leases;
+#[cfg(test)]
+mod lost_entries;
 mod watchers;
 pub mod wrong_clocks;
 

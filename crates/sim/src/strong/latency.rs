@@ -1,4 +1,4 @@
-//! Latency bounds of a strong bucket on the simulated clock: failover, reads between zones, and the wake-up of a blocked client.
+//! Latency bounds of a strong bucket on the simulated clock: failover, requests between zones, and the wake-up of a blocked client.
 //!
 //! A message takes at most one tick here, unless a test adds the delay between zones.
 
@@ -12,23 +12,25 @@ use slipring_model::bucket::ReadMode;
 use super::clients::Clients;
 use crate::guest::BUCKET;
 use crate::plan::{Fault, Harm, Plan};
+use crate::report::Report;
 use crate::run::{form_cluster, run_world};
 use crate::violation::Violation;
 use crate::workload::redis::Redis;
 use crate::world::{Event, Size, TICK_MS, World};
 
-const HOSTS: usize = 3;
+pub(super) const HOSTS: usize = 3;
 const SEEDS: Range<u64> = 0..8;
 /// The time in which a new shard elects its leader and makes all replicas voters.
 const SETTLING_MS: u64 = 5_000;
 /// The timeout of a client's task. A stopped leader stays down for as long.
-const TIMEOUT_MS: u64 = 20_000;
+pub(super) const TIMEOUT_MS: u64 = 20_000;
 /// A client writes for so long, and the leader stops near the start of that time.
 const WRITING_MS: u64 = 4_000;
 const ZONE_ROUND_TRIP_MS: u64 = 20;
 /// The ticks of the simulation may add so much to a round trip.
 const ROUND_TRIP_SLACK_MS: u64 = 2 * TICK_MS;
-const READERS: u64 = 20;
+const ZONE_SYNC_MS: u64 = 10;
+const CLIENTS: u64 = 20;
 
 /// Runs a scenario for each seed, in an idle cluster with one shard.
 fn for_each_seed(scenario: impl Fn(&mut World) -> Result<(), Violation>) {
@@ -37,27 +39,35 @@ fn for_each_seed(scenario: impl Fn(&mut World) -> Result<(), Violation>) {
 
 fn for_seeds(seeds: Range<u64>, reads: ReadMode, scenario: impl Fn(&mut World) -> Result<(), Violation>) {
     for seed in seeds {
-        let mut clients = Clients::new(0);
-        clients.reads = reads;
-        let size = Size { founders: HOSTS, hosts: HOSTS };
-        let world = World::new(seed, size, Some(Arc::new(clients)));
-        assert_eq!(world.shard_count(), Some(1));
-        world.network.limit_delay(TICK_MS);
-        let report = run_world(world, Plan::default(), |world, _| {
-            form_cluster(world)?;
-            world.run_for(SETTLING_MS)?;
-            scenario(world)
-        });
+        let report = in_idle_cluster(seed, reads, &scenario);
         assert!(report.verdict.is_ok(), "{report}");
     }
 }
 
-fn connect(world: &World, host: usize) -> Redis {
+pub(super) fn in_idle_cluster(
+    seed: u64,
+    reads: ReadMode,
+    scenario: impl Fn(&mut World) -> Result<(), Violation>,
+) -> Report {
+    let mut clients = Clients::new(0);
+    clients.reads = reads;
+    let size = Size { founders: HOSTS, hosts: HOSTS };
+    let world = World::new(seed, size, Some(Arc::new(clients)));
+    assert_eq!(world.shard_count(), Some(1));
+    world.network.limit_delay(TICK_MS);
+    run_world(world, Plan::default(), |world, _| {
+        form_cluster(world)?;
+        world.run_for(SETTLING_MS)?;
+        scenario(world)
+    })
+}
+
+pub(super) fn connect(world: &World, host: usize) -> Redis {
     let node = world.node(host).expect("the host is up");
     Redis::new(node, format!("client-{host}"), Arc::clone(&world.workload))
 }
 
-fn is_follower(world: &World, host: usize) -> bool {
+pub(super) fn is_follower(world: &World, host: usize) -> bool {
     let node = world.node(host).expect("the host is up");
     node.shards().iter().any(|shard| shard.leader.is_some_and(|leader| leader != node.id()))
 }
@@ -91,52 +101,69 @@ fn longest_pause_ms(world: &mut World, harm: Harm) -> Result<u64, Violation> {
     Ok(longest_ms)
 }
 
-/// The longest time for a command that changes nothing, while many clients of a leader or of a follower repeat it between zones.
-fn slowest_read_ms(
-    world: &mut World,
-    via_follower: bool,
-    command: &'static [&'static str],
-) -> Result<u64, Violation> {
+/// Puts each host into a zone of its own, on a network disk.
+fn spread_over_zones(world: &mut World) {
+    let for_ms = 100 * TIMEOUT_MS;
+    for from in 0..HOSTS {
+        world.schedule(0, Event::Begin(Fault::SlowDisk { host: from, by_ms: ZONE_SYNC_MS, for_ms }));
+        for to in (0..HOSTS).filter(|to| *to != from) {
+            world.schedule(0, Event::Begin(Fault::Slow { from, to, by_ms: ZONE_ROUND_TRIP_MS / 2, for_ms }));
+        }
+    }
+}
+
+/// The sorted times of some pipelines in a row, while many clients of a leader or of a follower repeat them.
+///
+/// Commas separate the commands of a pipeline, and `KEY` becomes the client's own key.
+fn times_ms(world: &mut World, via_follower: bool, pipelines: &[&str]) -> Result<Vec<u64>, Violation> {
     let host = (0..HOSTS).find(|host| is_follower(world, *host) == via_follower).expect("both roles exist");
-    let readers = (0..READERS).map(|number| {
+    let clients = (0..CLIENTS).map(|number| {
         let mut client = connect(world, host);
         let journal = Arc::clone(&world.journal);
+        let pipelines: Vec<_> =
+            pipelines.iter().map(|text| text.replace("KEY", &number.to_string())).collect();
         async move {
-            let mut longest_ms = 0;
-            for turn in 0..20 {
+            let mut times = Vec::new();
+            for turn in 0..12 {
                 tokio::time::sleep(Duration::from_millis((number * 7 + turn * 3) % 30)).await;
                 let began_ms = journal.now_ms();
-                assert!(matches!(client.ask_any(BUCKET, command).await, Some(Ok(_))));
+                for pipeline in &pipelines {
+                    let commands: Vec<Vec<&str>> = pipeline
+                        .split_terminator(',')
+                        .map(|line| line.split_whitespace().collect())
+                        .collect();
+                    let replies = client.ask_all(BUCKET, &commands).await;
+                    assert!(
+                        replies.len() == commands.len() && replies.iter().all(Result::is_ok),
+                        "{replies:?}"
+                    );
+                }
                 // The first reads obtain the lease.
                 if turn >= 3 {
-                    longest_ms = longest_ms.max(journal.now_ms() - began_ms);
+                    times.push(journal.now_ms() - began_ms);
                 }
             }
-            longest_ms
+            times
         }
     });
-    let reading = join_all(readers);
-    let times = world.run_task(host, TIMEOUT_MS, reading)?.expect("all reads are answered");
-    Ok(times.into_iter().max().expect("there are readers"))
+    let running = join_all(clients);
+    let mut times = world.run_task(host, TIMEOUT_MS, running)?.expect("all commands are answered").concat();
+    times.sort_unstable();
+    Ok(times)
 }
 
 fn assert_round_trips_of_reads(reads: ReadMode, round_trips: u64) {
     for_seeds(0..2, reads, |world| {
-        for from in 0..HOSTS {
-            for to in (0..HOSTS).filter(|to| *to != from) {
-                let slow = Fault::Slow { from, to, by_ms: ZONE_ROUND_TRIP_MS / 2, for_ms: 10 * TIMEOUT_MS };
-                world.schedule(0, Event::Begin(slow));
-            }
-        }
-        for command in [&["GET", "key"], &["RPOP", "empty"]] {
+        spread_over_zones(world);
+        for command in ["GET key", "RPOP empty", "SCAN 0"] {
             for via_follower in [false, true] {
-                let took_ms = slowest_read_ms(world, via_follower, command)?;
+                let took_ms = times_ms(world, via_follower, &[command])?.pop().expect("there are clients");
                 let round_trips = round_trips + u64::from(via_follower);
                 let least_ms = round_trips * ZONE_ROUND_TRIP_MS;
                 let most_ms = least_ms + round_trips * ROUND_TRIP_SLACK_MS + TICK_MS;
                 assert!(
                     (least_ms..=most_ms).contains(&took_ms),
-                    "{command:?} took {took_ms} ms, not {least_ms}"
+                    "{command} took {took_ms} ms, not {least_ms}"
                 );
             }
         }
@@ -152,6 +179,35 @@ fn read_takes_one_round_trip_while_others_are_under_way() {
 #[test]
 fn read_under_a_lease_takes_no_round_trip() {
     assert_round_trips_of_reads(ReadMode::Lease, 0);
+}
+
+#[test]
+fn pipeline_takes_one_commit_while_others_are_under_way() {
+    let transactions = "MULTI, INCR nKEY, EXPIRE nKEY 99, EXEC,".repeat(5);
+    let with_messages = "SET KEY 1, GET KEY, HSET hKEY f 1, EXPIRE hKEY 99, PUBLISH c 1,".repeat(4);
+    let rows: [(&[&str], u64); 4] = [
+        (&["SET KEY 1"], 42),
+        (&[&transactions], 42),
+        (&[&with_messages], 65),
+        (&["WATCH KEY", "GET KEY", "MULTI, SET KEY 2, EXEC"], 46),
+    ];
+    for_seeds(0..1, ReadMode::Lease, |world| {
+        spread_over_zones(world);
+        for (pipelines, leader_ms) in rows {
+            for via_follower in [false, true] {
+                let times = times_ms(world, via_follower, pipelines)?;
+                let median_ms = times[times.len() / 2];
+                let forwarded = u64::from(via_follower) * pipelines.len() as u64;
+                let most_ms = leader_ms + forwarded * (ZONE_ROUND_TRIP_MS + ROUND_TRIP_SLACK_MS);
+                println!("{pipelines:?}, via a follower: {via_follower}: {median_ms} ms");
+                assert!(
+                    (ZONE_ROUND_TRIP_MS + ZONE_SYNC_MS..=most_ms).contains(&median_ms),
+                    "{pipelines:?} took {median_ms} ms, not {most_ms}"
+                );
+            }
+        }
+        Ok(())
+    });
 }
 
 fn assert_failover_within(reads: ReadMode, harm: Harm, limit_ms: u64) {

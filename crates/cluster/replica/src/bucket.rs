@@ -2,48 +2,13 @@
 //!
 //! Requests on one partition run one at a time under a short lock. No task holds this lock while it waits.
 
-mod capture;
 pub mod changes;
-mod clear;
-mod count;
-pub mod dead_cells;
-mod early_sums;
-mod eviction;
-mod execution;
-mod existence;
-mod expiries;
-mod indexes;
-mod inspect;
-mod invalidation;
-mod large;
-mod live;
-mod load;
-mod memory;
-mod missed;
-mod moves;
 mod name;
-mod notes;
-mod partition;
-mod proposal;
-mod purge;
-mod renewals;
-mod restore;
-mod room;
-mod save;
-mod scan;
+mod quorum;
+mod records;
 mod shard;
-mod sizes;
-mod splices;
-mod split;
-mod store;
-mod tombstones;
-mod torn;
 pub mod transaction;
-mod tree;
-mod uncommitted;
-mod upkeep;
 mod write_set;
-mod writer;
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -65,32 +30,35 @@ use slipring_tasks::{DiskSeries, lock, lock_unless_crowded};
 
 use crate::failure::{damaged, is_damage, stored, too_late};
 
-pub use capture::{Capture, DirtySet, PAUSE_MAX, switching};
-pub use clear::{Clearing, Page};
-use dead_cells::{Found, Headers};
-use eviction::Evictor;
-use execution::is_overwrite;
-pub use execution::{CellAddress, Executed, StampClock};
-use expiries::Expiries;
-pub use indexes::{Compared, first_of};
-pub use inspect::Outline;
-use large::LargeRecords;
-use live::Live;
-pub use load::keys_of;
-pub use moves::{Refusal, Wiped};
-pub use notes::{Notes, Taken};
-use partition::{Edit, Merged, Partition, decode, not_a_cell};
-pub use proposal::{Allowance, EvictableKey, KeySample, Proposal, Proposed, TtlChange};
-pub use room::Purpose;
-use scan::PieceSize;
+pub use quorum::clear::{Clearing, Page};
+pub use quorum::dead_cells;
+use quorum::dead_cells::{Found, Headers};
+use quorum::eviction::Evictor;
+pub use quorum::moves::{Refusal, Wiped};
+pub use quorum::notes::{Notes, Taken};
+pub use quorum::summary::Compared;
+use quorum::tombstones::Tombstones;
+pub use quorum::upkeep::{DropTimes, Dropped};
+pub use quorum::writer::Writer;
+pub use records::capture::{Capture, DirtySet, PAUSE_MAX, switching};
+use records::execution::is_overwrite;
+pub use records::execution::{CellAddress, Executed, StampClock};
+use records::expiries::Expiries;
+use records::indexes;
+pub use records::indexes::first_of;
+pub use records::inspect::Outline;
+use records::large::LargeRecords;
+use records::live::Live;
+pub use records::load::keys_of;
+use records::partition::{Edit, Merged, Partition, decode, not_a_cell};
+pub use records::room::Purpose;
+use records::scan::PieceSize;
 pub use shard::ShardPage;
-pub use splices::{Fetching, SplicedRecord};
-use tombstones::Tombstones;
-pub use torn::UnfinishedFetch;
-pub use uncommitted::Uncommitted;
-pub use upkeep::{DropTimes, Dropped};
+pub use shard::proposal::{Allowance, EvictableKey, KeySample, Proposal, Proposed, TtlChange};
+pub use shard::splices::{Fetching, SplicedRecord};
+pub use shard::torn::UnfinishedFetch;
+pub use shard::uncommitted::Uncommitted;
 use write_set::WriteSet;
-pub use writer::Writer;
 
 /// The number of damaged keys that a bucket remembers. The scrub finds the rest again.
 const DAMAGED_KEYS_MAX: usize = 100_000;
@@ -145,7 +113,7 @@ pub struct Bucket {
 }
 
 /// A locked partition that has admitted a request.
-struct Locked<'l> {
+pub(crate) struct Locked<'l> {
     partition: &'l mut Partition,
     /// Collects the change. Without it, the change goes to the engine at once.
     batch: Option<&'l mut WriteSet>,

@@ -20,7 +20,7 @@ use slipring_model::record_name;
 use slipring_service::Kind;
 use slipring_service::keyspace::{PagedString, ShardRecord, put_sized, take_sized};
 
-use super::live::Counts;
+use super::records::live::Counts;
 
 const WAS_LIVE: u8 = 1;
 const HAD_END: u8 = 2;

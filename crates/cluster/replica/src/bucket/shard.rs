@@ -2,6 +2,11 @@
 //!
 //! The replica of the shard calls all of this under its own lock, so no other writer exists.
 
+pub(super) mod proposal;
+pub(super) mod splices;
+pub(super) mod torn;
+pub(super) mod uncommitted;
+
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
@@ -9,8 +14,8 @@ use slipring_model::{Error, ErrorKind, PartitionId, Position, limits};
 use slipring_storage::{PackCache, Write};
 
 use super::changes;
-use super::live::Counts;
-use super::store::{Logging, Sorted};
+use super::records::live::Counts;
+use super::records::store::{Logging, Sorted};
 use super::write_set::Effect;
 use super::{Bucket, Refusal, SplicedRecord};
 use crate::failure::stored;

@@ -20,9 +20,9 @@ mod uses;
 use slipring_model::{Error, Position, Room, Timestamp, check_message_size};
 use slipring_service::{Bundle, Cell, with_cell};
 
-use super::live::Difference;
-use super::room::{Demand, Purpose};
-use super::uncommitted::Base;
+use super::records::live::Difference;
+use super::records::room::{Demand, Purpose};
+use super::shard::uncommitted::Base;
 use super::write_set::{Mark, WriteSet};
 use super::{Bucket, CellAddress, Executed, Partition, Refusal};
 use crate::failure::{damaged, too_late};

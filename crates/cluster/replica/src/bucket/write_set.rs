@@ -12,11 +12,11 @@ use slipring_model::Position;
 use slipring_storage::PackCache;
 
 use super::changes::{BLANK, Changed, Form};
-use super::live::{Counts, Difference};
+use super::records::live::{Counts, Difference};
 
 /// The effect of one write on the counts of its partition.
 #[derive(Clone, Copy)]
-pub(super) struct Effect {
+pub(crate) struct Effect {
     pub(super) was: Counts,
     pub(super) is: Counts,
 }
@@ -26,7 +26,7 @@ pub(super) static NO_PACKS: LazyLock<PackCache> = LazyLock::new(PackCache::defau
 
 /// The changes. One buffer contains all names and records.
 #[derive(Default)]
-pub(super) struct WriteSet {
+pub(crate) struct WriteSet {
     bytes: Vec<u8>,
     entries: Vec<Entry>,
     /// Empty in a log entry, whose bytes contain the effects.

@@ -11,12 +11,12 @@ use slipring_service::keyspace::{KeyChange, Removal, Write, revival, undeclared}
 use slipring_service::{Cell, Cells, Change, Kind, Rules};
 use smallvec::SmallVec;
 
-use super::super::partition::Edit;
 use super::super::{CellAddress, decode};
 use super::Transaction;
 use super::read_set::{ReadSet, Stored};
 use super::removal::{HeldMembers, room_beside};
 use super::uses::UsedKey;
+use crate::bucket::records::partition::Edit;
 
 /// The records that a transaction has read of one key.
 pub(super) struct DeclaredKey<'r> {

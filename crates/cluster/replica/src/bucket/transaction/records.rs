@@ -10,8 +10,8 @@ use slipring_service::keyspace::slice_of_name;
 use slipring_service::{Cell, Scope};
 use slipring_storage::PackCache;
 
-use super::super::live::Difference;
 use super::super::{Bucket, decode};
+use crate::bucket::records::live::Difference;
 use crate::failure::stored;
 
 /// The records that a transaction uses, by name.

@@ -5,8 +5,8 @@ use slipring_model::{Error, Position, limits};
 use slipring_service::keyspace::{KeyChange, MemberChange, Removal, Subkey, Summary};
 use slipring_service::{Cell, Kind, Rules, value_of};
 
-use super::super::existence::{is_announced, is_of_kind};
 use super::super::{Bucket, decode};
+use crate::bucket::quorum::existence::{is_announced, is_of_kind};
 
 /// The most members that one request removes singly. Their partition is locked meanwhile.
 pub(super) const SINGLE_REMOVALS_MAX: usize = 50_000;

@@ -11,11 +11,11 @@ use slipring_service::keyspace::Write;
 use slipring_service::{Cell, Cells, Change, Context, Kind, Scope, Subcells};
 use slipring_tasks::run_for;
 
-use super::super::live::Difference;
-use super::super::partition::Edit;
 use super::super::{Bucket, CellAddress, Partition, Purpose, decode};
 use super::records::{Records, Touched, cells_of, check_size, touch};
 use super::{Ran, Transaction, unchanged};
+use crate::bucket::records::live::Difference;
+use crate::bucket::records::partition::Edit;
 
 /// One request of a transaction.
 pub struct Step<'s> {

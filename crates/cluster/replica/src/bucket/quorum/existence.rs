@@ -1,0 +1,194 @@
+//! A collection exists while it has a member. Its header repeats that fact for commands that read no members.
+//!
+//! A merge or an expiry can make the two disagree. The replica then notes the key as *doubted*, and a background transaction writes the
+//! header again. That write removes no member, so a mistake loses nothing.
+//!
+//! The key of another service ends in the same way when its last cell expires, if it is *hollow*: only an empty header is left.
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use slipring_model::limits::SCAN_PIECE_RECORDS;
+use slipring_model::{Error, Feature, Position, record_name};
+use slipring_service::{Cell, Kind};
+
+use crate::bucket::transaction::records::cells_of;
+use crate::bucket::{Bucket, Merged, Partition, decode};
+use crate::failure::stored;
+
+impl Bucket {
+    /// Lets writes store their intents from now on. Every node that may receive them must read them.
+    pub fn use_intents(&self, is_allowed: bool) {
+        for partition in &self.partitions {
+            let mut partition = slipring_tasks::lock(partition);
+            partition.uses_intents = is_allowed && partition.keeps_tombstones;
+        }
+    }
+
+    /// Sets the protocol version of every node that may ever get its cells, in any cluster.
+    pub fn use_cell_level(&self, level: u8) {
+        self.cell_level.store(level, Ordering::Release);
+    }
+
+    /// Whether all those nodes support a feature.
+    pub(crate) fn uses(&self, feature: Feature) -> bool {
+        self.cell_level.load(Ordering::Acquire) >= feature.level()
+    }
+
+    /// Notes that the header of a record's key may disagree with its members.
+    pub(super) fn doubt_key(&self, name: &[u8]) {
+        self.doubted.add(record_name::split(name).0, &[]);
+    }
+
+    /// Whether its keys end when their last cell expires. In `kv`, an empty header is an empty string.
+    pub(crate) fn ends_with_last_cell(&self) -> bool {
+        self.spec.service() != "kv"
+    }
+
+    /// Notes the work that the merged cell in `partition.scratch` leaves. `header` is the stored header of a member.
+    #[inline]
+    pub(crate) fn note_merged(
+        &self,
+        name: &[u8],
+        header: Option<&[u8]>,
+        merged: &Merged,
+        partition: &mut Partition,
+    ) {
+        if let Some(conflicts) = self.conflicts.as_ref().filter(|_| merged.has_new_loser) {
+            conflicts.add(name, &partition.scratch);
+        }
+        let Some(difference) = &merged.difference else { return };
+        if let Some(lost) = &merged.lost_renewal {
+            self.note_lost_renewal(name, lost);
+        }
+        if merged.may_disagree {
+            self.doubt_key(name);
+        }
+        match header {
+            Some(header) => self.note_member(partition, name, header, difference.is.is_live),
+            None => partition.early_sums.note_header(name, &partition.scratch),
+        }
+    }
+
+    fn note_member(&self, partition: &mut Partition, name: &[u8], record: &[u8], is_live: bool) {
+        let Ok(header) = Cell::decode(record) else { return };
+        let (key, subkey) = record_name::split(name);
+        if partition.uses_intents
+            && let Ok(member) = Cell::decode(&partition.scratch)
+        {
+            partition.early_sums.note_member(key, &header, &member);
+        }
+        if !is_live || header.is_emptied() {
+            self.doubt_key(name);
+        } else if let Some(conflicts) = &self.conflicts
+            && !is_of_kind(subkey, header.kind())
+            && header.has_value()
+            && self.spec.service() == "kv"
+        {
+            conflicts.add(key, record);
+        }
+    }
+
+    /// Whether a header may disagree with the members in this copy. Members that expire after `expired_ms` still count.
+    ///
+    /// # Errors
+    /// The header is damaged, or the engine has failed.
+    pub fn may_disagree(&self, name: &[u8], expired_ms: u64) -> Result<bool, Error> {
+        let position = Position::of(name);
+        let record = self.cell(position, name)?;
+        let header = decode(record.as_deref())?;
+        let is_emptied = header.is_emptied();
+        let kind = header.kind();
+        // The key of another service stays if a request removes its last cell.
+        if !is_emptied && (kind == Kind::String || header.value(expired_ms).is_none()) {
+            return Ok(false);
+        }
+        let is_member = |_: &[u8], subkey: &[u8], cell: &Cell<'_>| match is_emptied {
+            true => cell.has_value(),
+            false => is_of_kind(Some(subkey), kind) && cell.value(expired_ms).is_some(),
+        };
+        Ok(self
+            .has_member(name, &header, SCAN_PIECE_RECORDS, is_member)?
+            .is_none_or(|has_member| has_member == is_emptied))
+    }
+
+    /// Whether this copy of a key may be hollow.
+    ///
+    /// # Errors
+    /// The header is damaged, or the engine has failed.
+    pub fn may_be_hollow(&self, name: &[u8]) -> Result<bool, Error> {
+        let record = self.cell(Position::of(name), name)?;
+        let header = decode(record.as_deref())?;
+        Ok(header.only_holds_cells()
+            && self.has_member(name, &header, SCAN_PIECE_RECORDS, |_, _, cell| cell.has_value())?
+                != Some(true))
+    }
+
+    /// Whether a stored cell of a key counts. `counts` gets its name and its subkey. `None` if damage or too many other cells leave that open.
+    pub(crate) fn has_member(
+        &self,
+        name: &[u8],
+        header: &Cell<'_>,
+        records_max: usize,
+        counts: impl Fn(&[u8], &[u8], &Cell<'_>) -> bool,
+    ) -> Result<Option<bool>, Error> {
+        let cleared = header.cleared().unwrap_or_default();
+        let mut has_member = false;
+        let mut has_damage = false;
+        let mut visited = 0;
+        let visit = &mut |_, cell_name: &[u8], record: Option<&[u8]>| {
+            visited += 1;
+            if let (key, Some(subkey)) = record_name::split(cell_name)
+                && key == name
+            {
+                match record.map(Cell::decode) {
+                    Some(Ok(cell)) => has_member = counts(cell_name, subkey, &cell.after(&cleared)),
+                    _ => has_damage = true,
+                }
+            }
+            !has_member && visited < records_max
+        };
+        self.engine.scan(self.id, Position::of(name).of_cells(), None, visit).map_err(stored)?;
+        Ok((has_member || !has_damage && visited < records_max).then_some(has_member))
+    }
+
+    /// Whether this copy of a key has more than so many cells.
+    ///
+    /// # Errors
+    /// The engine has failed.
+    pub fn has_more_cells(&self, header: &[u8], count: usize) -> Result<bool, Error> {
+        let mut visited = 0;
+        let visit = &mut |_, _: &[u8], _: Option<&[u8]>| {
+            visited += 1;
+            visited <= count
+        };
+        self.engine.scan(self.id, Position::of(header).of_cells(), None, visit).map_err(stored)?;
+        Ok(visited > count)
+    }
+
+    /// The names and cells of the members of a collection that has lost against another type.
+    ///
+    /// # Errors
+    /// A record is damaged, or the key has more than 80 MiB.
+    pub fn displaced_members(&self, name: &Bytes, header: &Cell<'_>) -> Result<Vec<(Bytes, Vec<u8>)>, Error> {
+        if self.spec.service() != "kv" || header.cleared().is_none() || header.value(0).is_none() {
+            return Ok(Vec::new());
+        }
+        let mut cells = cells_of(self, name, &mut 0)?;
+        cells.retain(|(name, record)| {
+            !is_of_kind(record_name::split(name).1, header.kind())
+                && Cell::decode(record).is_ok_and(|cell| is_announced(&cell, header))
+        });
+        Ok(cells)
+    }
+}
+
+/// Whether a subkey names a member of a collection of this kind.
+pub(crate) fn is_of_kind(subkey: Option<&[u8]>, kind: Kind) -> bool {
+    subkey.and_then(<[u8]>::first) == Some(&(kind as u8))
+}
+
+/// Whether the header has seen the writes of a cell. If not, a header of the cell's own kind is still on its way.
+pub(crate) fn is_announced(cell: &Cell<'_>, header: &Cell<'_>) -> bool {
+    cell.siblings.iter().all(|sibling| header.context.covers(sibling.dot))
+}

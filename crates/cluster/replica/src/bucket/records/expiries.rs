@@ -1,0 +1,266 @@
+//! The times at which the values of a partition expire, and the positions of their keys. With them, the removal of
+//! expired values reads no other records.
+//!
+//! Each entry takes about 37 bytes. A bucket remembers at most a million entries, those with the earliest times. When
+//! the time of a forgotten entry may have come, the node reads the whole partition once. It then remembers the earliest
+//! entries again.
+//!
+//! Invariant: `soonest` contains every expiry time before `known_before`. Exceptions are records that the node has not
+//! read yet while `reading` is set or while it counts the partition.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use slipring_model::{Position, record_name};
+use slipring_storage::memory_of_process;
+
+/// A bucket remembers one expiry time for so many bytes of the process's memory.
+const BYTES_PER_END: u64 = 2048;
+/// The most expiry times that a bucket remembers.
+const ENDS_MAX: usize = 1 << 20;
+
+/// The number of entries that a bucket remembers in this process.
+pub(crate) fn most_remembered() -> usize {
+    let share = memory_of_process().and_then(|bytes| usize::try_from(bytes / BYTES_PER_END).ok());
+    share.unwrap_or(ENDS_MAX).min(ENDS_MAX)
+}
+
+/// The expiry times of one partition.
+pub(crate) struct Expiries {
+    /// The expiry time in Unix milliseconds, and the position of the record. The value says whether it is a header.
+    soonest: BTreeMap<(u64, u64), bool>,
+    known_before: u64,
+    /// The position from which the partition is still to be read.
+    reading: Option<Position>,
+    /// The number of entries that this partition remembers at most.
+    max: usize,
+    /// The last entry that was reported before its removal.
+    announced: (u64, u64),
+}
+
+impl Default for Expiries {
+    fn default() -> Self {
+        Self::new(0)
+    }
+}
+
+impl Expiries {
+    /// Creates an empty set for a partition that is one of `1 << bits`.
+    pub(crate) fn new(bits: u8) -> Self {
+        Self {
+            soonest: BTreeMap::new(),
+            known_before: u64::MAX,
+            reading: None,
+            max: most_remembered() >> bits,
+            announced: (0, 0),
+        }
+    }
+
+    /// Notes that the expiry time of the record at a position changed from `before` to `after`.
+    pub(super) fn note(&mut self, at: Position, name: &[u8], before: Option<u64>, after: Option<u64>) {
+        if before == after {
+            return;
+        }
+        if let Some(end) = before {
+            self.soonest.remove(&(end, at.0));
+        }
+        if let Some(end) = after {
+            self.add(end, at, name);
+        }
+    }
+
+    /// Notes the expiry time `end` of the record at a position.
+    pub(crate) fn add(&mut self, end: u64, at: Position, name: &[u8]) {
+        self.insert(end, at, !record_name::is_cell(name));
+    }
+
+    fn insert(&mut self, end: u64, at: Position, is_header: bool) {
+        if end >= self.known_before {
+            return;
+        }
+        self.soonest.insert((end, at.0), is_header);
+        while self.soonest.len() > self.max {
+            self.known_before = self.soonest.pop_last().map_or(0, |((end, _), _)| end);
+        }
+    }
+
+    /// The number of keys that have expired at `now_ms`, within a range of positions. Members do not count.
+    pub(crate) fn passed(&self, now_ms: u64, from: Position, to: Position) -> usize {
+        let passed = self.soonest.range(..=(now_ms, u64::MAX));
+        passed.filter(|((_, at), is_header)| **is_header && (from.0..=to.0).contains(at)).count()
+    }
+
+    /// The number of expiry times that have passed at `now_ms`, counted up to `limit`.
+    pub(crate) fn passed_up_to(&self, limit: usize, now_ms: u64) -> usize {
+        self.soonest.range(..=(now_ms, u64::MAX)).take(limit).count()
+    }
+
+    /// The earliest expiry time that is remembered.
+    pub(crate) fn earliest_ms(&self) -> Option<u64> {
+        self.soonest.keys().next().map(|(end, _)| *end)
+    }
+
+    /// Removes up to `limit` entries that have passed at `now_ms`, the earliest first, and returns their positions.
+    pub(crate) fn take_passed(&mut self, limit: usize, now_ms: u64) -> Vec<Position> {
+        let mut taken = Vec::new();
+        while taken.len() < limit && self.soonest.keys().next().is_some_and(|(end, _)| *end <= now_ms) {
+            taken.extend(self.soonest.pop_first().map(|((_, at), _)| Position(at)));
+        }
+        taken
+    }
+
+    /// Returns up to `limit` entries that have passed at `now_ms`, each only once. They stay in the set.
+    pub(crate) fn announce(&mut self, limit: usize, now_ms: u64) -> Vec<(u64, u64)> {
+        // An entry that is not read yet would count as announced.
+        let known_before = if self.reading.is_some() { 0 } else { self.known_before };
+        let later =
+            self.soonest.range((Bound::Excluded(self.announced), Bound::Unbounded)).map(|(entry, _)| entry);
+        let passed: Vec<_> =
+            later.take_while(|(end, _)| *end <= now_ms && *end < known_before).take(limit).copied().collect();
+        self.announced = passed.last().copied().unwrap_or(self.announced);
+        passed
+    }
+
+    /// Whether [`Self::announce`] has returned this entry.
+    pub(crate) fn is_announced(&self, end: u64, at: Position) -> bool {
+        (end, at.0) <= self.announced
+    }
+
+    /// There is no work to do before this time.
+    pub(crate) fn next_due_ms(&self) -> u64 {
+        if self.reading.is_some() { 0 } else { self.earliest_ms().unwrap_or(u64::MAX).min(self.known_before) }
+    }
+
+    /// Whether there is work to do at `now_ms`.
+    pub(crate) fn is_due(&self, now_ms: u64) -> bool {
+        self.reading.is_some()
+            || self.must_read(now_ms)
+            || self.soonest.keys().next().is_some_and(|(end, _)| *end <= now_ms)
+    }
+
+    /// The position at which to read on for forgotten entries, if the time of any may have come.
+    pub(crate) fn read_on(&mut self, now_ms: u64, start: Position) -> Option<Position> {
+        if self.reading.is_none() && self.must_read(now_ms) {
+            (self.reading, self.known_before) = (Some(start), u64::MAX);
+        }
+        self.reading
+    }
+
+    /// Notes that the partition was read up to `next`, or completely.
+    pub(crate) fn read_until(&mut self, next: Option<Position>) {
+        self.reading = next;
+    }
+
+    /// Notes that entries may be missing, so that the partition is read again.
+    pub(crate) fn doubt(&mut self) {
+        (self.reading, self.known_before) = (None, 0);
+    }
+
+    /// Removes all entries: no value of the partition expires.
+    pub(crate) fn clear(&mut self) {
+        (self.reading, self.known_before) = (None, u64::MAX);
+        self.soonest.clear();
+    }
+
+    /// The expiry times of a part of this partition, one of `1 << bits`.
+    pub(super) fn within(&self, from: Position, to: Position, bits: u8) -> Self {
+        let known_before = if self.reading.is_some() { 0 } else { self.known_before };
+        let mut part = Self { known_before, announced: self.announced, ..Self::new(bits) };
+        let inside = self.soonest.iter().filter(|((_, at), _)| (from.0..=to.0).contains(at));
+        inside.for_each(|((end, at), is_header)| part.insert(*end, Position(*at), *is_header));
+        part
+    }
+
+    /// Whether forgotten entries are due. Reading waits until half of the entries are free.
+    fn must_read(&self, now_ms: u64) -> bool {
+        self.known_before <= now_ms && self.soonest.len() <= self.max / 2
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BITS: u8 = 18;
+    const MAX: u64 = 4;
+
+    fn filled(ends: impl Iterator<Item = u64>) -> Expiries {
+        let mut found = Expiries::new(BITS);
+        ends.for_each(|end| found.add(end, Position(end), b"key"));
+        found
+    }
+
+    #[test]
+    fn announced_entries_stay_until_they_are_taken() {
+        let mut ends = filled([10, 20, 30].into_iter());
+        let pieces = [(1, 25), (9, 25), (9, 25)].map(|(limit, now_ms)| ends.announce(limit, now_ms));
+        assert_eq!(pieces, [vec![(10, 10)], vec![(20, 20)], vec![]]);
+        assert_eq!([20, 30].map(|end| ends.is_announced(end, Position(end))), [true, false]);
+        ends.doubt();
+        assert_eq!((ends.announce(9, 99).len(), ends.take_passed(9, 99).len()), (0, 3));
+    }
+
+    #[test]
+    fn expiry_times_are_returned_once_and_in_order() {
+        let mut ends = Expiries::new(BITS);
+        ends.note(Position(1), b"key", None, Some(30));
+        ends.note(Position(2), b"key", None, Some(10));
+        ends.note(Position(3), b"key", None, Some(20));
+        ends.note(Position(3), b"key", Some(20), None);
+        ends.note(Position(1), b"key", Some(30), Some(5));
+        assert!(!ends.is_due(4) && ends.is_due(5));
+        assert_eq!(ends.take_passed(9, 4), []);
+        assert_eq!(ends.take_passed(1, 10), [Position(1)]);
+        assert_eq!(ends.take_passed(9, 10), [Position(2)]);
+        assert!(!ends.is_due(u64::MAX - 1));
+    }
+
+    #[test]
+    fn passed_expiry_times_are_counted_within_a_range() {
+        let ends = filled([1, 2, 3].into_iter());
+        let passed = |now_ms, from, to| ends.passed(now_ms, Position(from), Position(to));
+        assert_eq!((passed(0, 0, 9), passed(2, 0, 9), passed(3, 2, 3), passed(3, 3, 3)), (0, 2, 2, 1));
+        assert_eq!((ends.passed_up_to(2, 9), ends.passed_up_to(9, 2)), (2, 2));
+    }
+
+    #[test]
+    fn expired_member_is_due_but_no_expired_key() {
+        let mut ends = Expiries::new(BITS);
+        ends.add(1, Position(1), &record_name::of_cell(b"key", b"field"));
+        assert!(ends.is_due(1));
+        assert_eq!(ends.passed(1, Position(0), Position(9)), 0);
+    }
+
+    #[test]
+    fn forgotten_expiry_times_are_read_again_when_due() {
+        for count in [MAX - 1, MAX] {
+            assert!(!filled(1..=count).must_read(u64::MAX - 1), "{count} are remembered");
+        }
+        let mut ends = filled((1..=MAX + 2).rev());
+        assert_eq!(ends.passed_up_to(9, 99), 4, "the latest two are forgotten");
+        assert_eq!(ends.read_on(5, Position(0)), None, "there is no room for them yet");
+        assert_eq!(ends.take_passed(9, 4).len(), 4);
+        assert_eq!(ends.read_on(4, Position(0)), None, "their time has not come");
+        assert!(ends.is_due(5) && !ends.is_due(4));
+        assert_eq!(ends.read_on(5, Position(0)), Some(Position(0)));
+        assert_eq!(ends.read_on(5, Position(7)), Some(Position(0)), "the reading goes on");
+        [5, 6].into_iter().for_each(|end| ends.add(end, Position(end), b"key"));
+        ends.read_until(None);
+        assert_eq!((ends.take_passed(9, 6).len(), ends.is_due(99)), (2, false));
+    }
+
+    #[test]
+    fn doubt_reads_the_partition_again_and_parts_keep_their_share() {
+        let mut ends = filled([1, 8].into_iter());
+        let part = ends.within(Position(5), Position(9), BITS);
+        assert_eq!((part.passed_up_to(9, 99), part.must_read(99)), (1, false));
+        ends.doubt();
+        assert_eq!(ends.read_on(0, Position(3)), Some(Position(3)));
+        assert!(
+            ends.within(Position(5), Position(9), BITS).must_read(0),
+            "the whole partition was not read yet"
+        );
+        ends.clear();
+        assert!(!ends.is_due(99));
+    }
+}

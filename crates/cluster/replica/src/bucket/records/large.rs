@@ -1,0 +1,130 @@
+//! The slots with large records. To read one takes milliseconds, so other tasks of the thread must not wait for it.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use slipring_model::{Position, SLOT_COUNT};
+use slipring_tasks::{LARGE_BYTES, run_for};
+
+/// Slots in which a large record was read or stored since the node started.
+pub(crate) struct LargeRecords {
+    /// Absent until there is one. Most buckets have none.
+    slots: OnceLock<Box<[AtomicBool]>>,
+}
+
+impl LargeRecords {
+    pub(crate) fn new() -> Self {
+        Self { slots: OnceLock::new() }
+    }
+
+    /// Notes the size of a record.
+    #[inline(always)]
+    pub(crate) fn note(&self, at: Position, bytes: usize) {
+        let none = || (0..SLOT_COUNT).map(|_| AtomicBool::new(false)).collect();
+        if bytes >= LARGE_BYTES
+            && let Some(slot) = self.slots.get_or_init(none).get(usize::from(at.slot().0))
+        {
+            slot.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Runs a read at a position, as [`run_for`] does if the record may be large.
+    #[inline(always)]
+    pub(crate) fn read<R>(&self, at: Position, read: impl FnOnce() -> R) -> R {
+        let is_set = |slot: &AtomicBool| slot.load(Ordering::Relaxed);
+        let may_be_large =
+            self.slots.get().and_then(|slots| slots.get(usize::from(at.slot().0))).is_some_and(is_set);
+        run_for(if may_be_large { LARGE_BYTES } else { 0 }, read)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::RangeInclusive;
+    use std::sync::Arc;
+    use std::sync::mpsc::{Receiver, TrySendError, sync_channel};
+    use std::time::Duration;
+
+    use parking_lot::Mutex;
+    use slipring_model::{BucketId, BucketSpec};
+    use slipring_service::{Cell, Change};
+    use slipring_storage::{Engine, Error, MemoryEngine, RecordKey, Write};
+    use tokio::task::yield_now;
+
+    use super::*;
+    use crate::bucket::Bucket;
+
+    /// An engine that reads and writes large records only once another task has run.
+    struct Waiting {
+        engine: MemoryEngine,
+        another: Mutex<Receiver<()>>,
+    }
+
+    impl Waiting {
+        fn wait(&self) {
+            self.another.lock().recv_timeout(Duration::from_secs(30)).expect("other tasks go on");
+        }
+    }
+
+    impl Engine for Waiting {
+        fn read(&self, at: RecordKey<'_>, with: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Error> {
+            self.engine.read(at, &mut |record| {
+                if record.is_some() {
+                    self.wait();
+                }
+                with(record);
+            })
+        }
+
+        fn apply(&self, writes: &[Write<'_>]) -> Result<(), Error> {
+            self.wait();
+            self.engine.apply(writes)
+        }
+
+        fn scan(
+            &self,
+            bucket: BucketId,
+            range: RangeInclusive<Position>,
+            after: Option<(Position, &[u8])>,
+            with: &mut dyn FnMut(Position, &[u8], Option<&[u8]>) -> bool,
+        ) -> Result<(), Error> {
+            self.engine.scan(bucket, range, after, with)
+        }
+
+        fn sync(&self) -> Result<(), Error> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn other_tasks_go_on_beside_a_large_record() {
+        let runtime =
+            tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().expect("a runtime");
+        let (other, another) = sync_channel(0);
+        let engine = Arc::new(Waiting { engine: MemoryEngine::new(), another: Mutex::new(another) });
+        let name = "default".parse().expect("a name");
+        let bucket = Bucket::open(BucketId(0), name, BucketSpec::durable(), engine, 1).expect("a bucket");
+        let value = Change::Put { value: vec![0; LARGE_BYTES].into(), expires_at: None, seen: None };
+        let mut cell = Vec::new();
+        Cell::default()
+            .changed(&value, slipring_model::Dot::default(), slipring_model::Timestamp(1))
+            .encode(&mut cell);
+        let at = Position::of(b"key");
+        let bucket = Arc::new(bucket);
+        let written = Arc::clone(&bucket);
+        let work = runtime.spawn(async move {
+            let is_stored = written.merge(at, b"key", &cell, 1).is_ok();
+            // From here on, the thread runs all tasks again.
+            yield_now().await;
+            is_stored && written.cell(at, b"key").is_ok_and(|read| read.is_some())
+        });
+        // This task waits for the partition of the large record, which stays locked while it is written.
+        runtime.spawn(async move { bucket.backlog(0, |_| true) });
+        runtime.spawn(async move {
+            while !matches!(other.try_send(()), Err(TrySendError::Disconnected(()))) {
+                yield_now().await;
+            }
+        });
+        assert!(runtime.block_on(work).expect("no panic"));
+    }
+}

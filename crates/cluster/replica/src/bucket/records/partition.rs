@@ -1,0 +1,367 @@
+//! The state of one partition, and the changes of a cell under its lock.
+
+use std::sync::Arc;
+
+use slipring_model::{Actor, Bug, Dot, Error, ErrorKind, Floors, Mutant, Position, Timestamp};
+use slipring_service::keyspace::Intent;
+use slipring_service::{Cell, Change, Kind, LostRenewal, PlainCell, Retired};
+
+use super::expiries::Expiries;
+use super::indexes::{Indexes, Order};
+use super::live::{Counts, Difference, Digest};
+use crate::bucket::quorum::early_sums::EarlySums;
+use crate::bucket::quorum::summary::KeySummary;
+use crate::bucket::quorum::tombstones::Tombstones;
+use crate::bucket::quorum::tree::Tree;
+use crate::failure::damaged;
+
+/// Scratch space that a partition keeps between writes. After a larger write, the partition frees it.
+const SCRATCH_BYTES_MAX: usize = 4 * 1024;
+
+#[derive(Default)]
+pub(crate) struct Partition {
+    /// The partition refuses requests made under a layout older than this epoch.
+    pub(crate) fence: u64,
+    /// Whether the node is still removing the leftovers of an earlier assignment.
+    pub(crate) is_closed: bool,
+    /// Whether the partition was split into others. If so, nothing changes here any more.
+    pub(crate) is_over: bool,
+    pub(crate) counter: u64,
+    pub(crate) draws: u64,
+    pub(crate) last_stamp: Timestamp,
+    /// Until their first purge, the partitions of a bucket share this and `retired`.
+    pub(crate) floors: Arc<Floors>,
+    /// Empty unless this replica has seen all that the floors say.
+    pub(crate) retired: Arc<Retired>,
+    /// Whether the policy hides all values but the latest, so that a register may replace sums.
+    pub(crate) may_fold: bool,
+    /// The stamp of a write that could have dropped entries of its context, if they had been retired.
+    pub(crate) crowded: Timestamp,
+    /// Whether its bucket has a purge.
+    pub(crate) keeps_tombstones: bool,
+    /// Whether all replicas read the siblings that an [`Intent`] leaves.
+    pub(crate) uses_intents: bool,
+    /// Whether expired values wait for a round of the purge.
+    pub(crate) awaits_floor: bool,
+    /// Whether other clusters write to its bucket too.
+    pub(crate) is_global: bool,
+    /// Whether its bucket has a sloppy quorum.
+    pub(crate) is_sloppy: bool,
+    pub(crate) tombstones: Tombstones,
+    /// Present from the first exchange on.
+    pub(crate) tree: Option<Box<Tree>>,
+    /// The times at which the values of this partition expire.
+    pub(crate) expiries: Expiries,
+    /// The position from which the keys are not counted yet.
+    pub(crate) uncounted: Option<Position>,
+    /// Whether cells may have died since the last sweep.
+    pub(crate) has_dead_cells: bool,
+    /// Whether this node has made a change that is not stored yet. Only a global bucket resets it.
+    pub(crate) has_own_change: bool,
+    pub(crate) early_sums: EarlySums,
+    pub(crate) summaries: Indexes<KeySummary>,
+    pub(crate) orders: Indexes<Order>,
+    pub(crate) scratch: Vec<u8>,
+}
+
+/// A change of one cell, and its author.
+#[derive(Clone, Copy)]
+pub(crate) struct Edit<'e> {
+    /// The name of the header of the key.
+    pub(crate) key: &'e [u8],
+    pub(crate) change: &'e Change,
+    /// Absent if the change implies it.
+    pub(crate) intent: Option<&'e Intent>,
+    pub(crate) actor: Actor,
+    /// The timestamp of a new write.
+    pub(crate) stamp: Timestamp,
+    /// Whether this node holds the only copy, so that a deletion needs no tombstone.
+    pub(crate) is_alone: bool,
+    /// Whether the cell is a header, and the request also changes cells of its key.
+    pub(crate) has_cells: bool,
+    /// Whether the cell has a subkey.
+    pub(crate) is_member: bool,
+    pub(crate) kind: Kind,
+}
+
+/// The result of merging a cell.
+pub(crate) struct Merged {
+    /// `None` if the stored cell did not change.
+    pub(crate) difference: Option<Difference>,
+    /// Whether a sibling is unknown to the other replica.
+    pub(crate) has_unseen_write: bool,
+    /// Whether a value loses that the stored cell did not have as a loser.
+    pub(crate) has_new_loser: bool,
+    /// Whether the cell is a header that may be wrong about the existence of members.
+    pub(crate) may_disagree: bool,
+    /// The content that the stored cell had kept alive with a TTL that the received write has missed.
+    pub(crate) lost_renewal: Option<Box<LostRenewal>>,
+}
+
+impl Merged {
+    pub(crate) const UNCHANGED: Self = Self {
+        difference: None,
+        has_unseen_write: false,
+        has_new_loser: false,
+        may_disagree: false,
+        lost_renewal: None,
+    };
+}
+
+impl Partition {
+    /// Whether a write must merge with concurrent ones by its intent.
+    #[inline]
+    pub(crate) fn merges(&self, is_alone: bool) -> bool {
+        self.uses_intents && !is_alone
+    }
+
+    /// Whether another node may hold a write that no replica has.
+    #[inline]
+    pub(crate) fn has_stand_ins(&self, is_alone: bool) -> bool {
+        self.is_sloppy && !is_alone
+    }
+
+    /// The dot of the next change.
+    #[inline]
+    pub(crate) fn next_dot(&self, actor: Actor) -> Dot {
+        Dot { actor, counter: self.counter + 1 }
+    }
+
+    /// The timestamp of the next write to a cell.
+    #[inline]
+    pub(crate) fn next_stamp(&self, wall_ms: u64, cell: &Cell<'_>) -> Timestamp {
+        Timestamp::next(wall_ms, self.stamp_floor(), cell.last_stamp())
+    }
+
+    /// The timestamp that every new write must exceed, whatever its key.
+    ///
+    /// In a global bucket, `last_stamp` may come from the wrong clock of another cluster, which must not reach further keys.
+    #[inline]
+    pub(crate) fn stamp_floor(&self) -> Timestamp {
+        if self.is_global && !Bug::SpreadFastestClock.is_planted() {
+            self.floors.sealed.stamp
+        } else {
+            self.last_stamp
+        }
+    }
+
+    /// Turns a change into a record. Every write of this node begins here, alone, in a transaction or in a clearing.
+    ///
+    /// Leaves the new record in `scratch`, and returns how it differs from `record`, which has `cell`.
+    pub(crate) fn change(&mut self, record: Option<&[u8]>, cell: &Cell<'_>, edit: &Edit<'_>) -> Difference {
+        let Edit { change, actor, stamp, is_alone, has_cells, kind, .. } = *edit;
+        let (dot, was) = (self.next_dot(actor), self.counts_of(cell));
+        // The end of a key is as old as its last write, so that every concurrent write wins over it.
+        let (written, stamp) = (stamp, if matches!(change, Change::End) { cell.last_stamp() } else { stamp });
+        (self.counter, self.has_own_change) = (dot.counter, true);
+        self.last_stamp = self.last_stamp.max(stamp);
+        let compacted = if cell.context.len() > 1 { self.compact(cell, edit, dot) } else { None };
+        let cell = compacted.as_ref().unwrap_or(cell);
+        let is_clearing = matches!(change, Change::Clear { .. } | Change::End);
+        self.has_dead_cells |= is_clearing && !cell.context.is_empty();
+        self.scratch.clear();
+        let names_parts =
+            edit.intent.map_or(matches!(change, Change::Add(_)), |intent| !intent.is_overwrite());
+        let follows_intent = names_parts && (self.merges(is_alone) || cell.has_roles());
+        let keeps_cleared_sums = edit.is_member && self.merges(is_alone);
+        let is_encoded = match kind {
+            _ if follows_intent => false,
+            Kind::String => !has_cells && cell.encode_overwritten(change, (dot, stamp), &mut self.scratch),
+            _ if keeps_cleared_sums && decode(record).is_ok_and(|stored| stored.has_counted()) => false,
+            _ => cell.encode_overwritten_as(kind, has_cells, change, dot, stamp, &mut self.scratch),
+        };
+        if is_encoded && let Change::Put { expires_at, .. } | Change::Clear { expires_at, .. } = change {
+            return Difference::to_value(record, was, *expires_at);
+        }
+        let mut changed = if follows_intent {
+            let increment = Intent::increment(None);
+            let intent = edit.intent.unwrap_or(&increment);
+            let (changed, last) = cell.clone().updated(change, intent, kind, dot, stamp);
+            self.counter = self.counter.max(last.counter);
+            self.has_dead_cells |= intent.clears_members();
+            changed
+        } else {
+            // The time of its write tells other replicas that an expiry has ended the key, and no client.
+            let is_dated = matches!(change, Change::End) && self.merges(is_alone);
+            let changed = match self.floors.epoch {
+                0 if !is_dated => cell.clone().changed(change, dot, stamp),
+                _ => cell.clone().changed_above(change, dot, (stamp, written)),
+            };
+            let changed = changed.with_kind(dot, kind);
+            if has_cells { changed.with_cells(dot) } else { changed }
+        };
+        if edit.intent.is_some_and(Intent::is_by_clock) {
+            changed = changed.deleted_by_clock(dot);
+        }
+        if keeps_cleared_sums && let Ok(stored) = decode(record) {
+            changed.keep_cleared_sums(&stored, cell, Dot { counter: self.counter, ..dot });
+        }
+        if matches!(change, Change::Clear { .. })
+            && let Some(sums) = self.early_sums.under(edit.key, cell)
+        {
+            let written = changed.siblings.iter_mut().filter(|sibling| !cell.context.covers(sibling.dot));
+            for cleared in written.filter_map(|sibling| sibling.cleared.as_mut()) {
+                cleared.join(sums);
+            }
+        }
+        changed.encode(&mut self.scratch);
+        let is_last = is_alone || Mutant::DropTombstone.is_planted();
+        // The cells of a deleted key are dead only as long as its header says so.
+        let is_kept = !is_last || !changed.is_bare() || changed.cleared().is_some();
+        let difference = Difference::between(record, was, &changed);
+        if is_kept { difference } else { Difference { is_kept, is: Counts::default(), ..difference } }
+    }
+
+    /// As [`Partition::change`], for a cell that may lack the dead writes of its record.
+    pub(crate) fn change_member(
+        &mut self,
+        record: Option<&[u8]>,
+        cell: &Cell<'_>,
+        edit: &Edit<'_>,
+    ) -> Difference {
+        let difference = self.change(record, cell, &Edit { is_member: true, ..*edit });
+        let was = decode(record).map_or(difference.was, |stored| self.counts_of(&stored));
+        Difference { was, ..difference }
+    }
+
+    /// The cell on which the write `dot` builds, if retired actors make it smaller.
+    fn compact<'c>(&mut self, cell: &Cell<'c>, edit: &Edit<'_>, dot: Dot) -> Option<Cell<'c>> {
+        let mut folded = None;
+        if self.may_fold
+            && !edit.is_member
+            && matches!(edit.change, Change::Add(_))
+            && self.retired.has_sums(cell)
+        {
+            // A dot must be unique only within its key. One before that of the write leaves the context as the service expects it.
+            let last =
+                cell.context.iter().find(|seen| seen.actor == dot.actor).map_or(0, |seen| seen.counter);
+            let spare = Dot { counter: last + 1, ..dot };
+            folded = self.retired.fold(cell, spare).filter(|_| spare.counter < dot.counter);
+            self.counter += 1;
+        }
+        let compacted = match self.retired.shorten(&cell.context) {
+            Some(context) => Some(Cell { context, ..folded.unwrap_or_else(|| cell.clone()) }),
+            None => folded,
+        };
+        let is_earlier =
+            |seen: &Dot| seen.actor.assignment == dot.actor.assignment && seen.actor != dot.actor;
+        if compacted.as_ref().unwrap_or(cell).context.iter().filter(is_earlier).count() > 1 {
+            self.crowded = edit.stamp;
+        }
+        compacted
+    }
+
+    /// The record that the last change or merge has made. `None` if it removes the record.
+    #[inline]
+    pub(crate) fn record(&self, difference: &Difference) -> Option<&[u8]> {
+        difference.is_kept.then_some(&self.scratch)
+    }
+
+    /// Merges a cell into a record. Leaves the merged cell in `scratch`, and returns how it differs from the old one.
+    ///
+    /// `header` is the stored header, if the record is a member.
+    pub(crate) fn merge(
+        &mut self,
+        record: Option<&[u8]>,
+        received: &[u8],
+        header: Option<&[u8]>,
+    ) -> Result<Merged, Error> {
+        if let Some(theirs) = PlainCell::of(received).filter(|_| !Mutant::RestampOnReplay.is_planted())
+            && theirs.expires_at.is_none_or(|at| at > self.floors.seen.expired_ms)
+            && let Some(was) = replaced_by(record, &theirs, self.tree.is_some())
+        {
+            self.scratch.clear();
+            self.scratch.extend_from_slice(received);
+            self.last_stamp = self.last_stamp.max(theirs.stamp);
+            let difference = Some(Difference::to_value(record, was, theirs.expires_at));
+            return Ok(Merged { difference, ..Merged::UNCHANGED });
+        }
+        let ours = decode(record)?;
+        let (was, cleared) = (self.counts_of(&ours), ours.cleared());
+        let lost: Vec<Dot> = ours.losers().map(|loser| loser.dot).collect();
+        let mut theirs = Cell::decode(received).map_err(|_| not_a_cell())?;
+        if Mutant::RestampOnReplay.is_planted() {
+            self.last_stamp = Timestamp::next(0, self.last_stamp, theirs.last_stamp());
+            theirs.siblings.iter_mut().for_each(|sibling| sibling.stamp = self.last_stamp);
+        }
+        if record.is_none() && theirs.is_under(self.floors.swept) {
+            return Ok(Merged::UNCHANGED);
+        }
+        let lost_renewal = ours.lost_renewal(&theirs, header).map(Box::new);
+        self.scratch.clear();
+        let mut is_corrected = false;
+        let (merged, has_unseen_write) =
+            if header.is_some() && (theirs.has_exact_sums() || ours.has_exact_sums()) {
+                let cleared = decode(header).ok().and_then(|header| header.cleared()).unwrap_or_default();
+                let merged;
+                (merged, is_corrected) = ours.merge_member(theirs, self.floors.seen, &cleared);
+                merged.encode(&mut self.scratch);
+                (merged, false)
+            } else if theirs.replaces(&ours) && !Mutant::RestampOnReplay.is_planted() {
+                self.scratch.extend_from_slice(received);
+                (theirs, false)
+            } else {
+                let seen = theirs.context.clone();
+                let merged = ours.merge_above(theirs, self.floors.seen);
+                let merged = if self.is_sloppy { merged.ordered_by_clock() } else { merged };
+                merged.encode(&mut self.scratch);
+                let has_unseen_write = merged.siblings.iter().any(|sibling| !seen.covers(sibling.dot));
+                (merged, has_unseen_write)
+            };
+        // In a local bucket, the next write must be later than all timestamps that this partition has seen.
+        self.last_stamp = self.last_stamp.max(merged.last_stamp());
+        if let Some(seen) = merged.cleared() {
+            self.has_dead_cells |=
+                merged.is_bare() && !merged.is_emptied() || !seen.is_empty() && Some(seen) != cleared;
+        }
+        let is_changed = record != Some(self.scratch.as_slice());
+        let difference = is_changed.then(|| Difference::between(record, was, &merged));
+        let has_new_loser = merged.losers().any(|loser| !lost.contains(&loser.dot))
+            || is_changed && merged.hidden_increments().is_some();
+        let may_disagree = merged.is_emptied() || merged.kind() != Kind::String && merged.cleared().is_some();
+        // The cluster that has sent the sum still counts increments that are deleted.
+        self.has_own_change |= is_changed && is_corrected;
+        Ok(Merged { difference, has_unseen_write, has_new_loser, may_disagree, lost_renewal })
+    }
+
+    /// The counts of a cell that is replaced.
+    #[inline]
+    pub(crate) fn counts_of(&self, cell: &Cell<'_>) -> Counts {
+        if self.tree.is_some() { Counts::of(cell) } else { Counts::without_digest(cell) }
+    }
+
+    #[inline]
+    pub(crate) fn trim_scratch(&mut self) {
+        if self.scratch.capacity() > SCRATCH_BYTES_MAX {
+            self.scratch = Vec::new();
+        }
+    }
+
+    /// SplitMix64 over the actor and a counter. The result differs for each request, and repeats for the same history.
+    #[inline]
+    pub(crate) fn draw(&mut self, actor: Actor) -> u64 {
+        self.draws += 1;
+        let mut mixed = (actor.assignment << 32 ^ actor.incarnation)
+            .wrapping_add(self.draws.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        mixed = (mixed ^ mixed >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+        mixed ^ mixed >> 31
+    }
+}
+
+/// The counts of a record, if the bytes alone show that a received cell replaces it.
+#[inline]
+fn replaced_by(record: Option<&[u8]>, theirs: &PlainCell<'_>, needs_digest: bool) -> Option<Counts> {
+    let Some(record) = record else { return Some(Counts::default()) };
+    let ours = PlainCell::of(record).filter(|ours| theirs.follows(ours))?;
+    let digest = if needs_digest { Digest::Of(ours.digest()) } else { Digest::Unknown };
+    Some(Counts { digest, ..Counts::of_value(ours.expires_at) })
+}
+
+pub(crate) fn decode(record: Option<&[u8]>) -> Result<Cell<'_>, Error> {
+    record.map_or_else(|| Ok(Cell::default()), |bytes| Cell::decode(bytes).map_err(damaged))
+}
+
+pub(crate) fn not_a_cell() -> Error {
+    Error::new(ErrorKind::Invalid, "a peer sent bytes that are not a cell; nothing was stored")
+}

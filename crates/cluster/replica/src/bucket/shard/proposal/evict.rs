@@ -1,0 +1,206 @@
+//! What a proposal does for the size limit of its bucket: it samples and evicts keys, notes their uses, and rejects growth.
+//!
+//! Invariant: stored records only suggest keys. A key is judged and removed in the state that the proposal sees.
+
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use slipring_model::{Error, Position, record_name};
+use slipring_service::keyspace::expiry_of_hash;
+use slipring_service::{Cell, Kind, UNSENT_PREFIX, is_lock, is_queue};
+
+use super::Proposal;
+use crate::bucket::records::room::{Demand, Purpose};
+use crate::bucket::records::scan::PieceSize;
+
+/// The records of one sample.
+const SAMPLE: PieceSize = PieceSize { records: 128, bytes: 1024 * 1024 };
+/// A proposal notes at most so many uses of keys.
+const USES_MAX: usize = 64 * 1024;
+
+/// The growth that a size limit allows the requests of a proposal.
+#[derive(Clone, Copy, Debug)]
+pub struct Allowance {
+    /// Requests that add data are rejected once [`Proposal::growth`] is higher.
+    pub growth_max: i64,
+    /// The most bytes that one request may add. More would push out every other key.
+    pub request_bytes_max: u64,
+}
+
+/// A key that does not belong to a service, so that a policy may evict it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EvictableKey {
+    /// The name of its header.
+    pub name: Bytes,
+    /// The Unix millisecond of its last write.
+    pub written_ms: u64,
+    /// The deadline of the whole key.
+    pub expires_at: Option<u64>,
+}
+
+/// The keys among the first records of a range.
+#[derive(Debug, Default)]
+pub struct KeySample {
+    /// Those that a policy may evict.
+    pub keys: Vec<EvictableKey>,
+    /// The number of records that were read.
+    pub records: usize,
+    /// Their bytes.
+    pub bytes: usize,
+    /// The first position of a large key that is deleted, and whose pages are still stored.
+    pub garbage: Option<Position>,
+    /// The position of the rest.
+    pub next: Option<Position>,
+}
+
+impl Allowance {
+    /// Checks the changes of one request, which follow a growth of the proposal. As in Redis, a request may cross the limit.
+    pub(super) fn check(&self, growth: i64, demand: &Demand, purpose: Purpose) -> Result<(), Error> {
+        if demand.net_bytes() > self.request_bytes_max {
+            Err(Error::over_limit("the request alone is larger; nothing was done: raise max_bytes"))
+        } else if growth > self.growth_max && demand.adds_data(purpose) {
+            Err(Error::over_limit("no key may be evicted; nothing was done: delete keys, or raise max_bytes"))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl EvictableKey {
+    fn of(name: &[u8], header: &Cell<'_>) -> Option<Self> {
+        let value = header.value(0)?;
+        let kind = header.kind();
+        let is_lock = value.expires_at.is_some() && is_lock(&value.bytes);
+        if kind == Kind::String && (is_lock || is_queue(&value.bytes))
+            || name.starts_with(UNSENT_PREFIX.as_bytes())
+        {
+            return None;
+        }
+        // The header of a hash also expires with its last field, which gives the key no TTL.
+        let expires_at = if kind == Kind::Hash { expiry_of_hash(&value.bytes) } else { value.expires_at };
+        Some(Self {
+            name: Bytes::copy_from_slice(name),
+            written_ms: header.last_stamp().unix_ms(),
+            expires_at,
+        })
+    }
+}
+
+impl Proposal<'_> {
+    /// Limits the growth of the later requests.
+    pub fn allow(&mut self, allowance: Allowance) {
+        self.allowance = Some(allowance);
+    }
+
+    /// Makes the proposal note the keys that its requests use, in [`Proposed::used`](super::Proposed::used).
+    pub fn track_uses(&mut self) {
+        self.made.used = Some(Vec::new());
+    }
+
+    #[inline]
+    pub(super) fn note_use(&mut self, name: &[u8]) {
+        if let Some(used) = &mut self.made.used
+            && used.len() < USES_MAX
+            && !record_name::is_cell(name)
+        {
+            used.push(Position::of(name));
+        }
+    }
+
+    /// The keys among the first stored records of a range. It skips the pages of a large key.
+    ///
+    /// # Errors
+    /// The records cannot be read.
+    pub fn sample_keys(&mut self, range: RangeInclusive<Position>) -> Result<KeySample, Error> {
+        let mut sample = KeySample::default();
+        let mut doubtful = Vec::new();
+        let mut has_header = false;
+        let mut last_owner = Vec::new();
+        let mut owners = 0;
+        let end = *range.end();
+        sample.next = self.bucket.scan_piece(range, SAMPLE, |position, name, record| {
+            sample.records += 1;
+            sample.bytes += name.len() + record.map_or(0, <[u8]>::len);
+            if let (owner, Some(_)) = record_name::split(name) {
+                if owner != last_owner || owners == 0 {
+                    owner.clone_into(&mut last_owner);
+                    owners += 1;
+                }
+            } else if let Some(header) = self.bucket.decode(position, name, record) {
+                has_header = true;
+                if header.kind() == Kind::String && header.cleared().is_some() {
+                    doubtful.push(Bytes::copy_from_slice(name));
+                } else {
+                    sample.keys.extend(EvictableKey::of(name, &header));
+                }
+            }
+            true
+        })?;
+        if !has_header && owners == 1 && sample.next.is_some() {
+            let owner = Bytes::from(last_owner);
+            let cells = Position::of(&owner).of_cells();
+            sample.next = (*cells.end() < end).then(|| Position(cells.end().0 + 1));
+            let mut is_deleted = false;
+            self.visit(Position::of(&owner), &owner, &mut |_, header| is_deleted = header.is_bare())?;
+            sample.garbage = is_deleted.then_some(*cells.start());
+            doubtful.push(owner);
+        }
+        let is_outdated = |name: &[u8]| self.has_changed(name) || self.base.changed(name).is_some();
+        doubtful.extend(sample.keys.extract_if(.., |key| is_outdated(&key.name)).map(|key| key.name));
+        for name in doubtful {
+            sample.keys.extend(self.evictable(&name)?);
+        }
+        Ok(sample)
+    }
+
+    /// The current state of a key, unless it has no value or belongs to a service.
+    ///
+    /// # Errors
+    /// The record is damaged.
+    pub fn evictable(&mut self, name: &Bytes) -> Result<Option<EvictableKey>, Error> {
+        // These reads must not leave the requests of the proposal without room for theirs.
+        let bytes_read = self.bytes_read;
+        let mut key = None;
+        let mut may_have_cells = false;
+        self.visit(Position::of(name), name, &mut |_, header| {
+            key = EvictableKey::of(name, header);
+            may_have_cells = header.kind() == Kind::String && header.cleared().is_some();
+        })?;
+        let is_of_service = key.is_some() && may_have_cells && self.has_service_cells(name)?;
+        self.bytes_read = bytes_read;
+        Ok(key.filter(|_| !is_of_service))
+    }
+
+    /// Deletes a key that [`Proposal::evictable`] has just returned. Its pages stay until a sweep.
+    ///
+    /// # Errors
+    /// The record is damaged, or the disk is full.
+    pub fn evict(&mut self, key: EvictableKey) -> Result<(), Error> {
+        self.remove(Position::of(&key.name), &key.name)?;
+        self.made.evicted.push(key.name);
+        Ok(())
+    }
+
+    /// The bytes in the pages of the keys that the proposal has deleted, without the first `counted` keys. Updates that number.
+    ///
+    /// Returns `None` if a key is too large to measure.
+    ///
+    /// # Errors
+    /// The records cannot be read.
+    pub fn dead_bytes(&self, counted: &mut usize) -> Result<Option<u64>, Error> {
+        let mut bytes = 0;
+        for position in self.made.cleared.iter().skip(*counted) {
+            *counted += 1;
+            let rest = self.bucket.scan_piece(position.of_cells(), PieceSize::USUAL, |_, name, record| {
+                if record_name::is_cell(name) {
+                    bytes += (name.len() + record.map_or(0, <[u8]>::len)) as u64;
+                }
+                true
+            })?;
+            if rest.is_some() {
+                return Ok(None);
+            }
+        }
+        Ok(Some(bytes))
+    }
+}

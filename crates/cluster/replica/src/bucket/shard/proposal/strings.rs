@@ -1,0 +1,175 @@
+//! Strings with pages, for those who need them whole: services, and watches.
+//!
+//! A watch derives the old values of such a string from the stored one, by the edits in the log. So an entry that deletes or replaces the
+//! string follows a before-image, as long as the log contains one of its edits.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use slipring_model::{Error, Position, Room};
+use slipring_service::Kind;
+use slipring_service::keyspace::{PagedString, ShardRecord, damaged, page_name, page_position};
+use slipring_tasks::run_for;
+
+use super::super::uncommitted::Base;
+use super::Proposal;
+use crate::bucket::write_set::Mark;
+use crate::bucket::{Bucket, changes, decode};
+
+/// Before-images share an entry up to so many bytes.
+const IMAGE_ENTRY_BYTES: usize = 1024 * 1024;
+
+/// A string that needs a before-image.
+struct Abandoned<'n> {
+    name: &'n [u8],
+    /// The revision of its last edit.
+    edited_at: u64,
+    bytes: usize,
+}
+
+/// What an entry does to a string.
+struct StringChanges {
+    /// Whether its first change is an edit of the stored value.
+    edits_stored: bool,
+    /// Whether any change deletes or replaces it.
+    is_replaced: bool,
+}
+
+impl Bucket {
+    /// The stored value of a key in a strong bucket, with its pages if it is a string. The caller must hold the lock of the replica.
+    ///
+    /// # Errors
+    /// A record is damaged.
+    pub fn whole_string(&self, name: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        Base::stored(self).whole_string(name)
+    }
+}
+
+impl Base<'_> {
+    fn whole_string(self, name: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        let position = Position::of(name);
+        let record = self.record(position, name)?;
+        let header = self.bucket.decode_named(name, record.as_deref())?;
+        let Some(value) = header.value(0) else { return Ok(None) };
+        if header.kind() != Kind::PagedString {
+            return Ok(Some(value.bytes.into_owned()));
+        }
+        let page = &mut |number| self.page(name, position, number);
+        let string = PagedString::decode(&value.bytes)?;
+        run_for(string.length, || string.assemble(page)).map(Some)
+    }
+
+    /// The value of a page. `position` is that of its header.
+    fn page(self, header: &[u8], position: Position, number: u64) -> Result<Option<Bytes>, Error> {
+        let name = page_name(header, number);
+        let position = page_position(position, number);
+        let mut page = Ok(None);
+        self.read(position, &name, &mut |record| {
+            page = match record.and_then(ShardRecord::decode) {
+                Some(stored) => Ok(Some(Bytes::copy_from_slice(stored.value))),
+                None => {
+                    decode(record).map(|cell| cell.value(0).map(|value| Bytes::copy_from_slice(&value.bytes)))
+                }
+            };
+        })?;
+        self.bucket.noting(position, &name, page)
+    }
+}
+
+impl Proposal<'_> {
+    /// The record that a service sees in place of the header of a string with pages.
+    ///
+    /// It declares the pages dead. So whichever change the service makes on top of it, they are swept afterwards.
+    pub(super) fn assemble(&mut self, name: &Bytes, record: &[u8]) -> Result<Vec<u8>, Error> {
+        let header = ShardRecord::decode(record).ok_or_else(damaged)?;
+        let string = PagedString::decode(header.value)?;
+        // A few pages can stand for a long string.
+        self.memory.resize(2 * string.length)?;
+        let value = run_for(string.length, || string.assemble(&mut |number| self.read_page(name, number)))?;
+        Ok(ShardRecord { kind: Kind::String, cleared: Some(header.revision), value: &value, ..header }
+            .to_vec())
+    }
+
+    /// Corrects the totals if a request since `mark` has replaced an assembled record, which was `surplus` bytes longer than the stored one.
+    pub(super) fn note_replacement(&mut self, name: &[u8], surplus: i64, mark: Mark) {
+        let position = Position::of(name);
+        if self.writes.logged(position, name).is_some_and(|change| change.offset >= mark.bytes) {
+            self.made.growth += surplus;
+            self.made.cleared.push(position);
+        }
+    }
+
+    /// Whether a string may move into pages. Cells that a service keeps under its key would later die with those pages.
+    pub(super) fn may_page_string(&mut self, name: &Bytes) -> Result<bool, Error> {
+        Ok(self.log_start.is_some() && !self.has_service_cells(name)?)
+    }
+
+    /// Whether a service may keep cells under the key of a string.
+    pub(super) fn has_service_cells(&mut self, name: &Bytes) -> Result<bool, Error> {
+        let mut may_have_cells = false;
+        self.visit(Position::of(name), name, &mut |_, header| {
+            may_have_cells =
+                header.has_value() && header.kind() == Kind::String && header.cleared().is_some();
+        })?;
+        if !may_have_cells || self.has_changed(name) {
+            return Ok(may_have_cells);
+        }
+        let header = self.base.record(Position::of(name), name)?;
+        let has_cell =
+            self.base.has_cell(name, &decode(header.as_deref())?, usize::MAX, |_, cell| cell.has_value());
+        Ok(has_cell? != Some(false))
+    }
+
+    /// The before-images that watches may need. A watch that lacks one ends as if its revision had left the log.
+    pub(super) fn before_images(&self, entry: &[u8]) -> Vec<Vec<u8>> {
+        let mut entries = Vec::<Vec<u8>>::new();
+        // A deletion must work on a full disk.
+        if self.paged_strings.is_empty() || self.others != Some(Room::Ample) {
+            return entries;
+        }
+        let mut image_bytes = 0;
+        for Abandoned { name, bytes, .. } in self.abandoned_strings(entry) {
+            image_bytes += bytes;
+            if image_bytes > self.image_bytes_max
+                || self.bucket.engine.room((entry.len() + image_bytes) as u64) != Room::Ample
+                || self.memory.resize(entry.len() + 2 * image_bytes).is_err()
+            {
+                image_bytes -= bytes;
+                continue;
+            }
+            let Ok(Some(image)) = self.base.whole_string(name) else { continue };
+            let mut last = entries.pop_if(|last| last.len() + bytes <= IMAGE_ENTRY_BYTES).unwrap_or_default();
+            changes::add_before_image(&mut last, name, &image);
+            entries.push(last);
+        }
+        entries
+    }
+
+    /// The latest edits come first, because the most watches have yet to report them.
+    fn abandoned_strings(&self, entry: &[u8]) -> Vec<Abandoned<'_>> {
+        let mut strings = BTreeMap::new();
+        for change in changes::each(entry).filter(changes::Changed::is_visible) {
+            if let Some(name) = self.paged_strings.get(change.name) {
+                let is_edit = change.continued_string().is_some();
+                let first = StringChanges { edits_stored: is_edit, is_replaced: false };
+                strings.entry(name).or_insert(first).is_replaced |= !is_edit;
+            }
+        }
+        let replaced = strings.into_iter().filter(|(_, changes)| changes.is_replaced);
+        let mut all: Vec<_> = replaced.filter_map(|(name, changes)| self.abandoned(name, &changes)).collect();
+        all.sort_by_key(|string| Reverse(string.edited_at));
+        all
+    }
+
+    fn abandoned<'n>(&self, name: &'n [u8], changes: &StringChanges) -> Option<Abandoned<'n>> {
+        let record = self.base.record(Position::of(name), name).ok()??;
+        let paged = ShardRecord::decode(&record).filter(|header| header.kind == Kind::PagedString);
+        let edited_at = if changes.edits_stored { self.revision() } else { paged?.revision };
+        let length = match paged {
+            Some(header) => PagedString::decode(header.value).ok()?.length,
+            None => record.len(),
+        };
+        (edited_at > self.log_start?).then_some(Abandoned { name, edited_at, bytes: name.len() + length })
+    }
+}

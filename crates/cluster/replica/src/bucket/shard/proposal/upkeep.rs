@@ -1,0 +1,142 @@
+//! The changes of a shard that no service makes: expiry, the deletion of all keys, and the removal of dead cells.
+//!
+//! They go through the log like any other change, so that all replicas keep the same records.
+
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use slipring_model::limits::SCAN_PIECE_RECORDS;
+use slipring_model::{Error, Position, record_name};
+use slipring_service::Cell;
+
+use super::Proposal;
+use crate::bucket::decode;
+use crate::bucket::quorum::dead_cells::{self, Found};
+use crate::bucket::records::live::{Counts, Difference};
+use crate::failure::stored;
+
+impl Proposal<'_> {
+    /// Removes the value of a record if it has expired.
+    ///
+    /// # Errors
+    /// The record is damaged, or the disk is full.
+    pub fn expire(&mut self, name: &Bytes) -> Result<(), Error> {
+        self.visit(Position::of(name), name, &mut |_, _| {})
+    }
+
+    /// Removes the keys that the expiry of their last cell has left hollow. Call it after the last request.
+    ///
+    /// # Errors
+    /// A record is damaged, or the disk is full.
+    pub fn end_hollow_keys(&mut self) -> Result<(), Error> {
+        if self.expiring.is_empty() {
+            return Ok(());
+        }
+        // The cells that this proposal removes are still stored.
+        let records_max = self.writes.records().count() + SCAN_PIECE_RECORDS;
+        for name in std::mem::take(&mut self.expiring) {
+            let position = Position::of(&name);
+            let record = self.load(position, &name)?;
+            let header = decode(record.as_deref())?;
+            // A request that writes a cell also changes the header. Otherwise this proposal has only removed cells of the key.
+            if self.has_changed(&name) || !header.only_holds_cells() {
+                continue;
+            }
+            let stays = |cell_name: &[u8], cell: &Cell<'_>| cell.has_value() && !self.removes(cell_name);
+            if self.base.has_cell(&name, &header, records_max, stays)? == Some(false) {
+                self.remove(position, &name)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the first keys of a range. Returns their number, and the position of the rest.
+    ///
+    /// # Errors
+    /// A record is damaged, or the disk is full. Some keys may be deleted.
+    pub fn clear(&mut self, range: RangeInclusive<Position>) -> Result<(u64, Option<Position>), Error> {
+        let (page, mut count) = (self.bucket.shard_page(range)?, 0);
+        for (name, _) in page.records.iter().filter(|(name, _)| !record_name::is_cell(name)) {
+            let record = self.load(Position::of(name), name)?;
+            if decode(record.as_deref())?.has_value() {
+                self.remove(Position::of(name), name)?;
+                count += 1;
+            }
+        }
+        Ok((count, page.next))
+    }
+
+    /// Removes the dead cells among the first records of a range, and the headers of deleted keys without cells. Returns the position of the rest.
+    ///
+    /// # Errors
+    /// A record is damaged.
+    pub fn sweep(&mut self, range: RangeInclusive<Position>) -> Result<Option<Position>, Error> {
+        let page = self.bucket.brief_page(range)?;
+        let mut cells = Vec::new();
+        let mut bare_headers = Vec::new();
+        for (name, record) in &page.records {
+            // The stored records say nothing about a key that this proposal has changed, because its pages are not in the write set.
+            // An entry in flight names each record. So the dead cells of a key are swept even while it is written without a pause.
+            if self.has_changed(name)
+                || self.has_changed(record_name::split(name).0)
+                || self.base.changed(name).is_some()
+            {
+                continue;
+            }
+            let cell = decode(Some(record))?;
+            if record_name::is_cell(name) {
+                cells.push(Found::of(Position::of(name), name, &cell));
+            } else if cell.is_bare() {
+                bare_headers.push((name, record));
+            }
+        }
+        let mut dead = dead_cells::dead_among(self.bucket, cells)?.dead.into_iter().peekable();
+        for (name, record) in &page.records {
+            if dead.next_if(|cell| cell.name == name).is_some() {
+                self.discard(name, record)?;
+            }
+        }
+        // Only its header shows that a cell is dead, so the header must not go in an earlier entry than the cell.
+        for (name, record) in bare_headers {
+            if !self.may_have_cells(name)? {
+                self.discard(name, record)?;
+            }
+        }
+        Ok(page.next)
+    }
+
+    /// Removes a record that no request can see.
+    fn discard(&mut self, name: &Bytes, record: &[u8]) -> Result<(), Error> {
+        let was = Counts::of(&decode(Some(record))?);
+        self.partition.counter += 1;
+        let difference = Difference { before: record.len(), is_kept: false, was, is: Counts::default() };
+        let mark = self.writes.mark();
+        self.writes.add_record(Position::of(name), name, &difference, None);
+        self.forget_pages_since(mark);
+        Ok(())
+    }
+
+    /// Whether this proposal, or else an entry in flight, removes a record.
+    fn removes(&self, name: &[u8]) -> bool {
+        match self.writes.logged(Position::of(name), name) {
+            Some(change) => change.record.is_none(),
+            None => self.base.changed(name) == Some(None),
+        }
+    }
+
+    /// Whether a key may have cells after this proposal. If many were removed lately, only a later sweep can tell in a short time.
+    fn may_have_cells(&self, header: &Bytes) -> Result<bool, Error> {
+        let mut has_cells = false;
+        let visit = &mut |_, name: &[u8], _: Option<&[u8]>| {
+            has_cells =
+                matches!(record_name::split(name), (of, Some(_)) if of == header) && !self.removes(name);
+            !has_cells
+        };
+        let rest = self
+            .bucket
+            .engine
+            .scan_briefly(self.bucket.id, Position::of(header).of_cells(), visit)
+            .map_err(stored)?;
+        Ok(has_cells || rest.is_some())
+    }
+}

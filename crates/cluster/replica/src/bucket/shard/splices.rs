@@ -1,0 +1,136 @@
+//! Rebuilds the records that an entry contains as splices, from the versions that this replica stores.
+//!
+//! Invariant: a splice is applied only to the version that it names. A record that has missed a splice is never served: either the
+//! replica is about to fetch it, or it is replaced by a damaged record, which survives a restart and is mended like any other damage.
+
+use std::collections::HashMap;
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use foldhash::fast::RandomState;
+use slipring_model::{Bug, Error, Position, record_name};
+use slipring_service::keyspace::ShardRecord;
+use slipring_service::keyspace::splice::Splice;
+
+use crate::bucket::changes::{self, SpliceNames};
+use crate::bucket::{Bucket, decode};
+use crate::failure::is_damage;
+
+/// These bytes are no cell, so every reader treats them as damage.
+const MISSED_SPLICE: &[u8] = b"\0missed a splice";
+
+/// The result of one splice.
+#[derive(Debug)]
+pub struct SplicedRecord {
+    pub(super) position: Position,
+    pub(super) name: Bytes,
+    /// `None` if the stored record stays.
+    pub(super) record: Option<Bytes>,
+}
+
+/// How the records of a replica may differ from the state before an entry, because it fetches records beside the log.
+#[derive(Clone, Debug, Default)]
+pub struct Fetching {
+    /// The records that it has yet to fetch, in a state that is not older than the entry.
+    pub missing: Option<RangeInclusive<Position>>,
+    /// Whether it may have fetched records that already contain the entry.
+    pub is_ahead: bool,
+}
+
+/// Why a splice does not apply.
+enum Mismatch {
+    /// The record is newer or absent, as it may be after later entries.
+    Later,
+    /// The record is older or damaged.
+    Lost,
+}
+
+/// The latest change of a header in the entry.
+enum Earlier<'e> {
+    Whole(Option<&'e [u8]>),
+    /// The index of its result.
+    Splice(usize),
+}
+
+impl SplicedRecord {
+    /// Its memory, about.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        size_of::<Self>() + self.name.len() + self.record.as_ref().map_or(0, Bytes::len)
+    }
+}
+
+impl Bucket {
+    /// The result of each splice in the next entry.
+    ///
+    /// # Errors
+    /// The engine cannot be read. Damage is no error.
+    pub fn resolve_splices(&self, changes: &[u8], fetching: &Fetching) -> Result<Vec<SplicedRecord>, Error> {
+        let count = changes::each(changes).filter(changes::Changed::is_splice).count();
+        let mut results: Vec<SplicedRecord> = Vec::with_capacity(count);
+        if count == 0 {
+            return Ok(results);
+        }
+        // The splice of a page applies to its stored version. That of a header may follow a change that has set a TTL.
+        let mut headers = HashMap::<&[u8], Earlier<'_>, RandomState>::default();
+        let mut names = SpliceNames::default();
+        let mut value = Vec::new();
+        for change in changes::each(changes).filter(|change| !change.is_blank()) {
+            let latest = if change.is_splice() {
+                Earlier::Splice(results.len())
+            } else {
+                Earlier::Whole(change.record)
+            };
+            let earlier =
+                if record_name::is_cell(change.name) { None } else { headers.insert(change.name, latest) };
+            let Some(splice) = change.record.filter(|_| change.is_splice()) else { continue };
+            let name = names.complete(&change);
+            let position = Position::of(&name);
+            let mut rebuilt = Err(Mismatch::Lost);
+            let mut apply_to = |base: Option<&[u8]>| rebuilt = rebuild(base, splice, &mut value);
+            match earlier {
+                Some(Earlier::Whole(record)) => apply_to(record),
+                Some(Earlier::Splice(index)) => {
+                    apply_to(results.get(index).and_then(|result| result.record.as_deref()))
+                }
+                None => match self.read(position, &name, &mut apply_to) {
+                    Err(error) if !is_damage(&error) => return Err(error),
+                    _ => {}
+                },
+            }
+            let record = match rebuilt {
+                Ok(record) => Some(record.into()),
+                Err(Mismatch::Later) if fetching.is_ahead => None,
+                Err(_) if fetching.missing.as_ref().is_some_and(|missing| missing.contains(&position)) => {
+                    None
+                }
+                Err(_) => {
+                    self.note_damage(position, &name);
+                    Some(Bytes::from_static(MISSED_SPLICE))
+                }
+            };
+            results.push(SplicedRecord { position, name, record });
+        }
+        Ok(results)
+    }
+}
+
+/// Applies the record of a splice to a stored record. `value` is scratch space.
+fn rebuild(stored: Option<&[u8]>, change: &[u8], value: &mut Vec<u8>) -> Result<Vec<u8>, Mismatch> {
+    let next = ShardRecord::decode(change).ok_or(Mismatch::Lost)?;
+    let splice = Splice::decode(next.value).ok_or(Mismatch::Lost)?;
+    let old = match stored.and_then(ShardRecord::decode) {
+        _ if splice.base == 0 => &[],
+        Some(base) if base.revision == splice.base || Bug::SpliceWrongVersion.is_planted() => base.value,
+        _ => {
+            let cell = decode(stored).map_err(|_| Mismatch::Lost)?;
+            let is_later = cell.context.iter().all(|dot| dot.counter >= next.revision);
+            return Err(if is_later { Mismatch::Later } else { Mismatch::Lost });
+        }
+    };
+    splice.apply(old, value).ok_or(Mismatch::Lost)?;
+    Ok(ShardRecord { value, ..next }.to_vec())
+}
+
+#[cfg(test)]
+mod tests;

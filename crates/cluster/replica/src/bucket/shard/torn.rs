@@ -1,0 +1,170 @@
+//! Finds the keys whose records an unfinished fetch has left in different versions, for an unsafe recovery.
+//!
+//! A long string has a checksum. A collection has none, so the revisions of its records must prove that they belong together.
+//! The messages of a queue do not depend on each other, so they stay, and the header counts them again.
+//!
+//! Invariant: a string or a collection that stays has a value that it once had on a leader.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use slipring_model::{Error, Position, record_name};
+use slipring_service::keyspace::{OWN_RECORD_KEY, PagedString, ShardRecord, page_name};
+use slipring_service::{Kind, is_queue};
+
+use crate::bucket::records::scan::PieceSize;
+use crate::bucket::{Bucket, Refusal};
+use crate::failure::is_damage;
+
+/// Takes the value of a collection's header, and a reader of its pages. Returns whether the reader has all of them.
+type PageWalk = fn(&[u8], &mut dyn FnMut(u64) -> Result<Option<Bytes>, Error>) -> Result<bool, Error>;
+
+/// Takes the value of a queue's header, and a scan of the values of its cells. Returns the header that fits them.
+type Recount = fn(&[u8], &dyn Fn(&mut dyn FnMut(&[u8])) -> Result<(), Error>) -> Result<Vec<u8>, Error>;
+
+/// What a replica knows about its records before the end of a fetch.
+#[derive(Clone, Debug)]
+pub struct UnfinishedFetch {
+    /// The records that it has not fetched.
+    pub missing: Option<RangeInclusive<Position>>,
+    /// The revision at which all its records were last whole.
+    pub whole_revision: u64,
+    /// The revisions that it has applied since its log began again.
+    pub applied: RangeInclusive<u64>,
+}
+
+impl UnfinishedFetch {
+    /// Whether a record has the version that it had at `whole_revision`.
+    fn is_old(&self, revision: u64) -> bool {
+        revision <= self.whole_revision
+    }
+
+    /// Whether a record has the version that it had at the last applied revision. A fetched one may be newer.
+    fn is_current(&self, name: &[u8], revision: u64) -> bool {
+        if self.missing.as_ref().is_some_and(|missing| missing.contains(&Position::of(name))) {
+            self.applied.contains(&revision)
+        } else {
+            revision <= *self.applied.end()
+        }
+    }
+}
+
+impl Bucket {
+    /// Removes the keys whose pages may not match their header, and the cells without a header. `removed` gets the name of each
+    /// key. The caller must count the keys again.
+    ///
+    /// # Errors
+    /// As [`Bucket::apply`]. A damaged table is no error, and stays for the readers to report.
+    pub fn remove_torn_keys(
+        &self,
+        range: &RangeInclusive<Position>,
+        fetch: &UnfinishedFetch,
+        walk: PageWalk,
+        recount: Recount,
+        removed: &mut dyn FnMut(&[u8]),
+    ) -> Result<(), Refusal> {
+        let mut next = Some(*range.start());
+        while let Some(from) = next.filter(|from| range.contains(from)) {
+            // The header of each key, if this piece contains it.
+            let mut keys = BTreeMap::new();
+            let scanned = self.scan_piece(from..=*range.end(), PieceSize::USUAL, |_, name, record| {
+                match record_name::split(name) {
+                    (OWN_RECORD_KEY, _) => {}
+                    (header, Some(_)) => _ = keys.entry(header.to_vec()).or_insert(None),
+                    _ if record
+                        .and_then(ShardRecord::decode)
+                        .is_none_or(|header| header.kind == Kind::String && !is_queue(header.value)) => {}
+                    _ => _ = keys.insert(name.to_vec(), record.map(<[u8]>::to_vec)),
+                }
+                true
+            });
+            next = match scanned {
+                Err(error) if is_damage(&error) => from.slot().end().0.checked_add(1).map(Position),
+                scanned => scanned?,
+            };
+            for (name, record) in keys {
+                let is_whole = match record.as_deref().and_then(ShardRecord::decode) {
+                    None => self.cell(Position::of(&name), &name).map(|header| header.is_some()),
+                    Some(header) if header.kind == Kind::PagedString => self.is_whole_string(&name, &header),
+                    Some(header) if header.kind == Kind::String => {
+                        self.recount_queue(&name, &header, recount).map(|()| true)
+                    }
+                    Some(header) => self.is_whole_collection(&name, &header, fetch, walk),
+                };
+                let removal = match is_whole {
+                    Ok(true) => continue,
+                    Ok(false) => self.remove_records_of(&name),
+                    Err(error) => Err(error.into()),
+                };
+                match removal {
+                    Ok(()) => removed(&name),
+                    Err(Refusal::Failed(error)) if is_damage(&error) => {}
+                    Err(refusal) => return Err(refusal),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// A scan also finds the pages beyond the end of an old header.
+    fn is_whole_string(&self, name: &[u8], header: &ShardRecord<'_>) -> Result<bool, Error> {
+        let Ok(string) = PagedString::decode(header.value) else { return Ok(true) };
+        let mut checksum = 0;
+        self.scan_members(name, Position::of(name).of_cells(), |subkey, record| {
+            if let (Ok(number), Some(page)) = (subkey.try_into(), record.and_then(ShardRecord::decode)) {
+                checksum ^= string.page_checksum(u64::from_be_bytes(number), page.value);
+            }
+            true
+        })?;
+        Ok(checksum == string.checksum)
+    }
+
+    fn is_whole_collection(
+        &self,
+        name: &[u8],
+        header: &ShardRecord<'_>,
+        fetch: &UnfinishedFetch,
+        walk: PageWalk,
+    ) -> Result<bool, Error> {
+        let mut are_old = fetch.is_old(header.revision);
+        let mut are_current = fetch.is_current(name, header.revision);
+        walk(header.value, &mut |number| {
+            let name = page_name(name, number);
+            let record = self.cell(Position::of(&name), &name)?;
+            let Some(page) = record.as_deref().and_then(ShardRecord::decode) else { return Ok(None) };
+            are_old &= fetch.is_old(page.revision);
+            are_current &= fetch.is_current(&name, page.revision);
+            Ok((are_old || are_current).then(|| Bytes::copy_from_slice(page.value)))
+        })
+    }
+
+    fn recount_queue(&self, name: &[u8], header: &ShardRecord<'_>, recount: Recount) -> Result<(), Error> {
+        let value = recount(header.value, &|count| {
+            self.scan_members(name, Position::of(name).of_cells(), |_, record| {
+                if let Some(cell) = record.and_then(ShardRecord::decode)
+                    && Some(cell.revision) > header.cleared
+                {
+                    count(cell.value);
+                }
+                true
+            })
+        })?;
+        if value != header.value {
+            let record = ShardRecord { value: &value, ..*header }.to_vec();
+            self.store_uncounted(vec![self.write(name, Some(&record))], &[])?;
+        }
+        Ok(())
+    }
+
+    fn remove_records_of(&self, header: &[u8]) -> Result<(), Refusal> {
+        let mut names = vec![header.to_vec()];
+        self.scan_members(header, Position::of(header).of_cells(), |subkey, _| {
+            names.push(record_name::of_cell(header, subkey));
+            true
+        })?;
+        self.store_uncounted(names.iter().map(|name| self.write(name, None)).collect(), &[])?;
+        self.damaged.lock().retain(|(_, damaged)| record_name::split(damaged).0 != header);
+        Ok(())
+    }
+}

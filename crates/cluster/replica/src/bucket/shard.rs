@@ -10,29 +10,15 @@ pub(super) mod uncommitted;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use slipring_model::{Error, ErrorKind, PartitionId, Position, limits};
+use slipring_model::{Error, PartitionId, Position, limits};
 use slipring_storage::{PackCache, Write};
 
-use super::changes;
 use super::records::live::Counts;
+use super::records::scan::ShardPage;
 use super::records::store::{Logging, Sorted};
 use super::write_set::Effect;
-use super::{Bucket, Refusal, SplicedRecord};
+use super::{Bucket, Refusal, SplicedRecord, changes};
 use crate::failure::stored;
-
-/// A page ends once it has so many bytes.
-const PAGE_BYTES: usize = 512 * 1024;
-
-type Visit<'v> = dyn FnMut(Position, &[u8], Option<&[u8]>) -> bool + 'v;
-
-/// The first records of a range.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ShardPage {
-    /// Their names and bytes, in the order of their positions.
-    pub records: Vec<(Bytes, Bytes)>,
-    /// The position of the rest.
-    pub next: Option<Position>,
-}
 
 impl Bucket {
     /// Stores the changes of an entry, and `also` in the same unlogged batch. `spliced` contains the result of each splice.
@@ -71,47 +57,12 @@ impl Bucket {
         self.short_page(range, limits::PAGE_RECORDS_MAX)
     }
 
-    /// As [`Bucket::shard_page`], but the page ends after about so many records.
-    ///
-    /// # Errors
-    /// As [`Bucket::shard_page`].
-    pub fn short_page(&self, range: RangeInclusive<Position>, records: usize) -> Result<ShardPage, Error> {
-        self.read_page(records, |visit| self.engine.scan(self.id, range, None, visit).map(|()| None))
-    }
-
     /// As [`Bucket::shard_page`], for work that requests wait for. The page also ends among many records that were removed lately.
     ///
     /// # Errors
     /// As [`Bucket::shard_page`].
     pub fn brief_page(&self, range: RangeInclusive<Position>) -> Result<ShardPage, Error> {
         self.read_page(limits::PAGE_RECORDS_MAX, |visit| self.engine.scan_briefly(self.id, range, visit))
-    }
-
-    fn read_page(
-        &self,
-        records_max: usize,
-        scan: impl FnOnce(&mut Visit<'_>) -> Result<Option<Position>, slipring_storage::Error>,
-    ) -> Result<ShardPage, Error> {
-        let (mut page, mut bytes, mut last, mut is_damaged) = (ShardPage::default(), 0, None, false);
-        let visit = &mut |position, name: &[u8], record: Option<&[u8]>| {
-            let size = name.len() + record.map_or(0, <[u8]>::len);
-            let is_full = page.records.len() >= records_max || bytes + size > PAGE_BYTES;
-            if is_full && last.is_some_and(|last| last != position) {
-                page.next = Some(position);
-                return false;
-            }
-            (bytes, last) = (bytes + size, Some(position));
-            is_damaged |= self.decode(position, name, record).is_none();
-            page.records
-                .push((Bytes::copy_from_slice(name), Bytes::copy_from_slice(record.unwrap_or_default())));
-            true
-        };
-        let rest = scan(visit).map_err(stored)?;
-        page.next = page.next.or(rest);
-        if is_damaged {
-            return Err(Error::new(ErrorKind::Corrupt, "a record of the shard is damaged on this node"));
-        }
-        Ok(page)
     }
 
     /// Replaces the first records of a range by those of `records`, which has all records of the range. Stores `also` in the same
@@ -153,13 +104,6 @@ impl Bucket {
         Ok(next)
     }
 
-    /// The first position of a range with a record that is known to be damaged.
-    pub fn first_damage(&self, range: &RangeInclusive<Position>) -> Option<Position> {
-        let damaged = self.damaged.lock();
-        let (position, _) = damaged.range((*range.start(), Bytes::new())..).next()?;
-        range.contains(position).then_some(*position)
-    }
-
     /// Forgets the orders of a range, because they have followed a proposal that may never be applied.
     pub fn forget_orders(&self, range: &RangeInclusive<Position>) {
         for partition in self.partitions_of(range) {
@@ -194,13 +138,6 @@ impl Bucket {
             self.read_expiries(&mut guard, partition, now_ms)?;
         }
         Ok(names)
-    }
-
-    pub(super) fn partitions_of(
-        &self,
-        range: &RangeInclusive<Position>,
-    ) -> impl Iterator<Item = PartitionId> + use<> {
-        (range.start().partition(self.bits).0..=range.end().partition(self.bits).0).map(PartitionId)
     }
 
     pub(super) fn write<'w>(&self, name: &'w [u8], record: Option<&'w [u8]>) -> Write<'w> {

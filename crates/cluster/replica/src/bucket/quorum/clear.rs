@@ -10,14 +10,13 @@ use bytes::Bytes;
 use slipring_model::{Actor, Error, ErrorKind, Position, Room, limits, record_name};
 use slipring_service::{Cell, Change};
 
-use super::moves::Refusal;
 use crate::bucket::records::live::Counts;
 use crate::bucket::records::live::Difference;
 use crate::bucket::records::partition::Edit;
 use crate::bucket::records::room::{Demand, Purpose};
 use crate::bucket::records::scan::PieceSize;
 use crate::bucket::write_set::WriteSet;
-use crate::bucket::{Bucket, Partition, StampClock, decode, not_a_cell};
+use crate::bucket::{Bucket, Partition, Refusal, StampClock, decode, not_a_cell};
 use crate::failure::too_late;
 
 /// The number of keys that one page deletes. Keys on one position stay on one page.

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use slipring_model::limits::SCAN_PIECE_RECORDS;
-use slipring_model::{Error, Feature, Position, record_name};
+use slipring_model::{Error, Feature, Position, limits, record_name};
 use slipring_service::{Cell, Kind};
 
 use crate::bucket::transaction::records::cells_of;
@@ -35,14 +35,15 @@ impl Bucket {
         self.cell_level.load(Ordering::Acquire) >= feature.level()
     }
 
-    /// Notes that the header of a record's key may disagree with its members.
-    pub(super) fn doubt_key(&self, name: &[u8]) {
-        self.doubted.add(record_name::split(name).0, &[]);
+    /// The largest cell that every node accepts that may ever receive its records, in any cluster.
+    #[must_use]
+    pub fn sent_cell_bytes_max(&self) -> usize {
+        if self.uses(Feature::LargeCells) { limits::CELL_BYTES_MAX } else { limits::TRANSACTION_BYTES_MAX }
     }
 
-    /// Whether its keys end when their last cell expires. In `kv`, an empty header is an empty string.
-    pub(crate) fn ends_with_last_cell(&self) -> bool {
-        self.spec.service() != "kv"
+    /// Notes that the header of a record's key may disagree with its members.
+    pub(crate) fn doubt_key(&self, name: &[u8]) {
+        self.doubted.add(record_name::split(name).0, &[]);
     }
 
     /// Notes the work that the merged cell in `partition.scratch` leaves. `header` is the stored header of a member.
@@ -122,34 +123,6 @@ impl Bucket {
         Ok(header.only_holds_cells()
             && self.has_member(name, &header, SCAN_PIECE_RECORDS, |_, _, cell| cell.has_value())?
                 != Some(true))
-    }
-
-    /// Whether a stored cell of a key counts. `counts` gets its name and its subkey. `None` if damage or too many other cells leave that open.
-    pub(crate) fn has_member(
-        &self,
-        name: &[u8],
-        header: &Cell<'_>,
-        records_max: usize,
-        counts: impl Fn(&[u8], &[u8], &Cell<'_>) -> bool,
-    ) -> Result<Option<bool>, Error> {
-        let cleared = header.cleared().unwrap_or_default();
-        let mut has_member = false;
-        let mut has_damage = false;
-        let mut visited = 0;
-        let visit = &mut |_, cell_name: &[u8], record: Option<&[u8]>| {
-            visited += 1;
-            if let (key, Some(subkey)) = record_name::split(cell_name)
-                && key == name
-            {
-                match record.map(Cell::decode) {
-                    Some(Ok(cell)) => has_member = counts(cell_name, subkey, &cell.after(&cleared)),
-                    _ => has_damage = true,
-                }
-            }
-            !has_member && visited < records_max
-        };
-        self.engine.scan(self.id, Position::of(name).of_cells(), None, visit).map_err(stored)?;
-        Ok((has_member || !has_damage && visited < records_max).then_some(has_member))
     }
 
     /// Whether this copy of a key has more than so many cells.

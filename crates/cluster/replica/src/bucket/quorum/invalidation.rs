@@ -14,7 +14,7 @@ use slipring_service::{Cell, Content, PlainCell};
 use super::eviction::Evictor;
 use crate::bucket::records::live::Counts;
 use crate::bucket::write_set::WriteSet;
-use crate::bucket::{Bucket, Locked, Partition, Refusal};
+use crate::bucket::{Bucket, CellAddress, Locked, Partition, Refusal};
 use crate::failure::stored;
 
 impl Bucket {
@@ -82,6 +82,12 @@ impl Bucket {
             self.note_forgetting();
         }
         self.store_all(&mut *partition, &batch).map(|()| !batch.is_empty())
+    }
+
+    /// Whether other replicas may have keys that this one has evicted.
+    #[inline]
+    pub(crate) fn may_lack_keys(&self, address: &CellAddress<'_>) -> bool {
+        !address.is_alone && self.has_forgotten()
     }
 }
 

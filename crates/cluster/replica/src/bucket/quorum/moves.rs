@@ -1,32 +1,18 @@
 //! Partitions that move: the requests that they accept, and the removal of their records.
 
-use std::ops::Bound;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
-use bytes::Bytes;
-use parking_lot::Mutex;
 use slipring_model::{Error, Mutant, PartitionId, Position};
-
-use crate::budget::PIECE_RECORDS;
-use crate::failure::stored;
 
 use super::tombstones::Tombstones;
 use crate::bucket::records::live::Counts;
 use crate::bucket::write_set::WriteSet;
-use crate::bucket::{Bucket, Partition};
+use crate::bucket::{Bucket, Partition, Refusal};
+use crate::budget::PIECE_RECORDS;
+use crate::failure::stored;
 
 /// The number of records that are removed under one lock.
 const WIPED_AT_ONCE: usize = PIECE_RECORDS;
-
-/// The reason why a partition did not run a request.
-#[derive(Clone, Debug)]
-pub enum Refusal {
-    /// The request was made under an older layout of this partition. Nothing was changed.
-    Stale,
-    /// The request failed.
-    Failed(Error),
-}
 
 /// The result of an attempt to empty a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,21 +23,6 @@ pub enum Wiped {
     All,
     /// Nothing was removed, because the partition must keep its records now.
     Nothing,
-}
-
-impl From<Error> for Refusal {
-    fn from(error: Error) -> Self {
-        Self::Failed(error)
-    }
-}
-
-impl From<Refusal> for Error {
-    fn from(refusal: Refusal) -> Self {
-        match refusal {
-            Refusal::Stale => Error::unavailable("the partition is moving; nothing was done, try again"),
-            Refusal::Failed(error) => error,
-        }
-    }
 }
 
 impl Bucket {
@@ -109,54 +80,6 @@ impl Bucket {
             damaged.retain(|(position, _)| position.partition(self.bits) != partition);
         }
         Ok(next.map_or(Wiped::All, Wiped::Until))
-    }
-
-    /// Returns the same bucket with `1 << bits` partitions, at least as many as now.
-    ///
-    /// The old bucket changes no record any more. It refuses requests under an older layout as stale.
-    pub fn split(&self, bits: u8) -> Self {
-        let parts = 1_usize << bits.saturating_sub(self.bits);
-        let partitions = self.partitions.iter().enumerate().flat_map(|(index, partition)| {
-            let mut partition = partition.lock();
-            partition.is_over = true;
-            let ids = (index * parts..(index + 1) * parts).map(|part| PartitionId(part as u16));
-            ids.map(|id| Mutex::new(partition.successor(id, bits))).collect::<Vec<_>>()
-        });
-        let partitions: Box<[_]> = partitions.collect();
-        let closed_partitions = partitions.iter().filter(|partition| partition.lock().is_closed).count();
-        Self {
-            id: self.id,
-            name: self.name.clone(),
-            spec: self.spec.clone(),
-            engine: self.engine.clone(),
-            written: self.written.clone(),
-            doubted: self.doubted.clone(),
-            expiring: self.expiring.clone(),
-            capture: self.capture.clone(),
-            conflicts: self.conflicts.clone(),
-            packed: self.packed.clone(),
-            bits,
-            partitions,
-            closed_partitions: closed_partitions.into(),
-            live: self.live.clone(),
-            is_counted: self.is_counted.clone(),
-            damaged: self.damaged.clone(),
-            troubles: self.troubles.clone(),
-            orders: Arc::default(),
-            summaries: Arc::default(),
-            execution: self.execution.clone(),
-            rules: self.rules.clone(),
-            large: self.large.clone(),
-            evictor: self.evictor.clone(),
-            has_forgotten: self.has_forgotten.clone(),
-            cell_level: self.cell_level.clone(),
-        }
-    }
-
-    /// Whether a record between two positions is known to be damaged and not repaired yet.
-    pub fn is_damaged_within(&self, from: Position, to: Position) -> bool {
-        let range = (Bound::Included((from, Bytes::new())), Bound::Unbounded);
-        self.damaged.lock().range(range).next().is_some_and(|(position, _)| *position <= to)
     }
 }
 

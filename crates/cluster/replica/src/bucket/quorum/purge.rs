@@ -3,15 +3,15 @@
 //! Invariant: the header of a key goes after all its cells.
 
 use std::ops::RangeInclusive;
-use std::sync::atomic::Ordering;
 
 use slipring_model::{Error, Floor, Floors, PartitionId, Position, Slot, Timestamp, record_name};
 use slipring_service::{Cell, Retired};
 
-use super::dead_cells::{Found, has_cells, is_unended};
+use super::dead_cells::{has_cells, is_unended};
 use super::tombstones::Pass;
 use crate::bucket::records::live::Counts;
 use crate::bucket::records::scan::PieceSize;
+use crate::bucket::records::verdicts::Found;
 use crate::bucket::write_set::WriteSet;
 use crate::bucket::{Bucket, Partition};
 use crate::budget::PIECE_RECORDS;
@@ -58,12 +58,6 @@ impl Bucket {
             || partition.awaits_floor
             || partition.crowded > partition.floors.seen.stamp;
         (partition.last_stamp.max(partition.tombstones.latest), wants_round)
-    }
-
-    /// A number that changes with each damaged record and each failed write. `None` while damage is not repaired.
-    pub fn troubles(&self) -> Option<u64> {
-        let count = self.troubles.load(Ordering::Acquire);
-        (self.damaged_count() == 0).then_some(count)
     }
 
     /// Whether [`Bucket::purge_some`] has work.

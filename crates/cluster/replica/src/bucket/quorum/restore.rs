@@ -1,7 +1,5 @@
 //! Damaged records, and their replacement by the cells of other replicas.
 
-use std::ops::Bound;
-
 use bytes::Bytes;
 use slipring_model::{Error, Floor, Position, record_name};
 use slipring_service::Cell;
@@ -13,17 +11,6 @@ use crate::bucket::{Bucket, Locked, Partition, Refusal};
 use crate::failure::{is_damage, stored};
 
 impl Bucket {
-    /// Up to `limit` keys with a damaged record, starting after the key `after`.
-    pub fn damaged(&self, after: &(Position, Bytes), limit: usize) -> Vec<(Position, Bytes)> {
-        let after = (Bound::Excluded(after.clone()), Bound::Unbounded);
-        self.damaged.lock().range(after).take(limit).cloned().collect()
-    }
-
-    /// The number of keys that are known to have a damaged record.
-    pub fn damaged_count(&self) -> usize {
-        self.damaged.lock().len()
-    }
-
     /// Replaces a damaged record with the merge of `cells`. Removes the record if there are no cells.
     pub fn restore<'c>(
         &self,

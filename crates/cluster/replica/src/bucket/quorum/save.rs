@@ -7,7 +7,7 @@ use slipring_model::limits::{SCAN_PIECE_BYTES, SCAN_PIECE_RECORDS, TRANSACTION_B
 use slipring_model::{Error, ErrorKind, Position, record_name};
 use slipring_service::{Cell, SavedRecord};
 
-use super::dead_cells::Headers;
+use crate::bucket::records::verdicts::Headers;
 use crate::bucket::{Bucket, decode};
 use crate::failure::stored;
 

@@ -6,7 +6,6 @@ use slipring_model::{Bug, Error, Mutant, PartitionId, Position, record_name};
 use slipring_tasks::lock;
 
 use crate::bucket::records::live::Counts;
-use crate::bucket::records::scan::PieceSize;
 use crate::bucket::write_set::{Effect, WriteSet};
 use crate::bucket::{Bucket, Partition};
 use crate::budget::{Backlog, Budget, Class, PIECE_RECORDS};
@@ -147,21 +146,6 @@ impl Bucket {
         Backlog { due, kept }
     }
 
-    /// No value of a range expires before this Unix millisecond, unless the range changes.
-    pub fn next_expiry_ms(&self, range: &std::ops::RangeInclusive<Position>) -> u64 {
-        if !self.is_counted() {
-            return 0;
-        }
-        let indices = range.start().partition(self.bits).index()..=range.end().partition(self.bits).index();
-        let partitions = self.partitions.get(indices).unwrap_or_default();
-        partitions.iter().map(|partition| lock(partition).expiries.next_due_ms()).min().unwrap_or(0)
-    }
-
-    /// The earliest expiry time among the stored values of a partition, in Unix milliseconds.
-    pub fn earliest_expiry_ms(&self, partition: PartitionId) -> Option<u64> {
-        self.partition(partition.start(self.bits)).expiries.earliest_ms()
-    }
-
     /// Removes the values that have expired at some positions.
     fn drop_at(
         &self,
@@ -214,27 +198,6 @@ impl Bucket {
         lasting.into_iter().for_each(|(end, position, name)| partition.expiries.add(end, position, &name));
         partition.has_dead_cells |= have_cells_died;
         Ok(batch.len())
-    }
-
-    /// Reads on for expiry times that the bucket has forgotten, if one of them may have passed. Returns whether more
-    /// records are left.
-    pub(crate) fn read_expiries(
-        &self,
-        partition: &mut Partition,
-        id: PartitionId,
-        now_ms: u64,
-    ) -> Result<bool, Error> {
-        let (start, end) = (id.start(self.bits), id.end(self.bits));
-        let Some(from) = partition.expiries.read_on(now_ms, start) else { return Ok(false) };
-        let read =
-            self.scan_piece(from..=end, PieceSize::of_records(PIECE_RECORDS), |position, key, record| {
-                let ends = self.decode(position, key, record).and_then(|cell| cell.first_end());
-                ends.into_iter().for_each(|end| partition.expiries.add(end, position, key));
-                true
-            });
-        let next = read.inspect_err(|_| partition.expiries.doubt())?;
-        partition.expiries.read_until(next);
-        Ok(next.is_some())
     }
 }
 

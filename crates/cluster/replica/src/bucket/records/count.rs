@@ -15,7 +15,7 @@ use slipring_tasks::lock;
 
 use super::live::{Counts, Live};
 use super::scan::PieceSize;
-use crate::bucket::quorum::dead_cells::Headers;
+use super::verdicts::Headers;
 use crate::bucket::{Bucket, Partition};
 use crate::budget::PIECE_RECORDS;
 use crate::failure::{is_damage, stored};
@@ -167,6 +167,31 @@ impl Bucket {
             Err(error) if is_damage(&error) => Ok(true),
             scanned => scanned.map(|()| holds_any),
         }
+    }
+
+    /// The number of keys with a value at `now_ms` in a partition, one of `1 << bits`.
+    ///
+    /// `bits` is 1 to 14 and may differ from that of the bucket.
+    pub fn live(&self, partition: PartitionId, bits: u8, now_ms: u64) -> u64 {
+        self.live.keys(partition, bits).saturating_sub(self.expired(partition, bits, now_ms))
+    }
+
+    /// The number of keys as in [`Bucket::live`] that will expire.
+    pub fn ending(&self, partition: PartitionId, bits: u8, now_ms: u64) -> u64 {
+        self.live.ending(partition, bits).saturating_sub(self.expired(partition, bits, now_ms))
+    }
+
+    /// Counts the keys of a partition that have expired at `now_ms`, and that the node has not removed yet.
+    fn expired(&self, partition: PartitionId, bits: u8, now_ms: u64) -> u64 {
+        let (start, end) = (partition.start(bits), partition.end(bits));
+        let parts = start.partition(self.bits).index()..=end.partition(self.bits).index();
+        let parts = self.partitions.get(parts).unwrap_or_default();
+        parts.iter().map(|part| lock(part).expiries.passed(now_ms, start, end) as u64).sum()
+    }
+
+    /// The number of keys with a value, including those that have expired a moment ago. Waits for no lock.
+    pub fn keys_roughly(&self) -> u64 {
+        (0..2).map(|half| self.live.keys(PartitionId(half), 1)).sum()
     }
 }
 

@@ -11,8 +11,13 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use slipring_model::{Position, record_name};
+use slipring_model::{Error, PartitionId, Position, record_name};
 use slipring_storage::memory_of_process;
+use slipring_tasks::lock;
+
+use super::scan::PieceSize;
+use crate::bucket::{Bucket, Partition};
+use crate::budget::PIECE_RECORDS;
 
 /// A bucket remembers one expiry time for so many bytes of the process's memory.
 const BYTES_PER_END: u64 = 2048;
@@ -174,6 +179,49 @@ impl Expiries {
     /// Whether forgotten entries are due. Reading waits until half of the entries are free.
     fn must_read(&self, now_ms: u64) -> bool {
         self.known_before <= now_ms && self.soonest.len() <= self.max / 2
+    }
+}
+
+impl Bucket {
+    /// No value of a range expires before this Unix millisecond, unless the range changes.
+    pub fn next_expiry_ms(&self, range: &std::ops::RangeInclusive<Position>) -> u64 {
+        if !self.is_counted() {
+            return 0;
+        }
+        let indices = range.start().partition(self.bits).index()..=range.end().partition(self.bits).index();
+        let partitions = self.partitions.get(indices).unwrap_or_default();
+        partitions.iter().map(|partition| lock(partition).expiries.next_due_ms()).min().unwrap_or(0)
+    }
+
+    /// The earliest expiry time among the stored values of a partition, in Unix milliseconds.
+    pub fn earliest_expiry_ms(&self, partition: PartitionId) -> Option<u64> {
+        self.partition(partition.start(self.bits)).expiries.earliest_ms()
+    }
+
+    /// Reads on for expiry times that the bucket has forgotten, if one of them may have passed. Returns whether more
+    /// records are left.
+    pub(crate) fn read_expiries(
+        &self,
+        partition: &mut Partition,
+        id: PartitionId,
+        now_ms: u64,
+    ) -> Result<bool, Error> {
+        let (start, end) = (id.start(self.bits), id.end(self.bits));
+        let Some(from) = partition.expiries.read_on(now_ms, start) else { return Ok(false) };
+        let read =
+            self.scan_piece(from..=end, PieceSize::of_records(PIECE_RECORDS), |position, key, record| {
+                let ends = self.decode(position, key, record).and_then(|cell| cell.first_end());
+                ends.into_iter().for_each(|end| partition.expiries.add(end, position, key));
+                true
+            });
+        let next = read.inspect_err(|_| partition.expiries.doubt())?;
+        partition.expiries.read_until(next);
+        Ok(next.is_some())
+    }
+
+    /// Whether its keys end when their last cell expires. In `kv`, an empty header is an empty string.
+    pub(crate) fn ends_with_last_cell(&self) -> bool {
+        self.spec.service() != "kv"
     }
 }
 

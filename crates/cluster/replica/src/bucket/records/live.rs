@@ -105,7 +105,7 @@ impl Live {
     }
 
     /// The memory of the numbers.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.all().iter().map(|counters| size_of_val(counters.slots())).sum()
     }
 

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use slipring_model::{Actor, Bug, Dot, Error, ErrorKind, Floors, Mutant, Position, Timestamp};
 use slipring_service::keyspace::Intent;
-use slipring_service::{Cell, Change, Kind, LostRenewal, PlainCell, Retired};
+use slipring_service::{Cell, Change, Kind, Retired};
 
 use super::expiries::Expiries;
 use super::indexes::{Indexes, Order};
-use super::live::{Counts, Difference, Digest};
+use super::live::{Counts, Difference};
 use crate::bucket::quorum::early_sums::EarlySums;
 use crate::bucket::quorum::summary::KeySummary;
 use crate::bucket::quorum::tombstones::Tombstones;
@@ -82,30 +82,6 @@ pub(crate) struct Edit<'e> {
     /// Whether the cell has a subkey.
     pub(crate) is_member: bool,
     pub(crate) kind: Kind,
-}
-
-/// The result of merging a cell.
-pub(crate) struct Merged {
-    /// `None` if the stored cell did not change.
-    pub(crate) difference: Option<Difference>,
-    /// Whether a sibling is unknown to the other replica.
-    pub(crate) has_unseen_write: bool,
-    /// Whether a value loses that the stored cell did not have as a loser.
-    pub(crate) has_new_loser: bool,
-    /// Whether the cell is a header that may be wrong about the existence of members.
-    pub(crate) may_disagree: bool,
-    /// The content that the stored cell had kept alive with a TTL that the received write has missed.
-    pub(crate) lost_renewal: Option<Box<LostRenewal>>,
-}
-
-impl Merged {
-    pub(crate) const UNCHANGED: Self = Self {
-        difference: None,
-        has_unseen_write: false,
-        has_new_loser: false,
-        may_disagree: false,
-        lost_renewal: None,
-    };
 }
 
 impl Partition {
@@ -257,73 +233,6 @@ impl Partition {
         difference.is_kept.then_some(&self.scratch)
     }
 
-    /// Merges a cell into a record. Leaves the merged cell in `scratch`, and returns how it differs from the old one.
-    ///
-    /// `header` is the stored header, if the record is a member.
-    pub(crate) fn merge(
-        &mut self,
-        record: Option<&[u8]>,
-        received: &[u8],
-        header: Option<&[u8]>,
-    ) -> Result<Merged, Error> {
-        if let Some(theirs) = PlainCell::of(received).filter(|_| !Mutant::RestampOnReplay.is_planted())
-            && theirs.expires_at.is_none_or(|at| at > self.floors.seen.expired_ms)
-            && let Some(was) = replaced_by(record, &theirs, self.tree.is_some())
-        {
-            self.scratch.clear();
-            self.scratch.extend_from_slice(received);
-            self.last_stamp = self.last_stamp.max(theirs.stamp);
-            let difference = Some(Difference::to_value(record, was, theirs.expires_at));
-            return Ok(Merged { difference, ..Merged::UNCHANGED });
-        }
-        let ours = decode(record)?;
-        let (was, cleared) = (self.counts_of(&ours), ours.cleared());
-        let lost: Vec<Dot> = ours.losers().map(|loser| loser.dot).collect();
-        let mut theirs = Cell::decode(received).map_err(|_| not_a_cell())?;
-        if Mutant::RestampOnReplay.is_planted() {
-            self.last_stamp = Timestamp::next(0, self.last_stamp, theirs.last_stamp());
-            theirs.siblings.iter_mut().for_each(|sibling| sibling.stamp = self.last_stamp);
-        }
-        if record.is_none() && theirs.is_under(self.floors.swept) {
-            return Ok(Merged::UNCHANGED);
-        }
-        let lost_renewal = ours.lost_renewal(&theirs, header).map(Box::new);
-        self.scratch.clear();
-        let mut is_corrected = false;
-        let (merged, has_unseen_write) =
-            if header.is_some() && (theirs.has_exact_sums() || ours.has_exact_sums()) {
-                let cleared = decode(header).ok().and_then(|header| header.cleared()).unwrap_or_default();
-                let merged;
-                (merged, is_corrected) = ours.merge_member(theirs, self.floors.seen, &cleared);
-                merged.encode(&mut self.scratch);
-                (merged, false)
-            } else if theirs.replaces(&ours) && !Mutant::RestampOnReplay.is_planted() {
-                self.scratch.extend_from_slice(received);
-                (theirs, false)
-            } else {
-                let seen = theirs.context.clone();
-                let merged = ours.merge_above(theirs, self.floors.seen);
-                let merged = if self.is_sloppy { merged.ordered_by_clock() } else { merged };
-                merged.encode(&mut self.scratch);
-                let has_unseen_write = merged.siblings.iter().any(|sibling| !seen.covers(sibling.dot));
-                (merged, has_unseen_write)
-            };
-        // In a local bucket, the next write must be later than all timestamps that this partition has seen.
-        self.last_stamp = self.last_stamp.max(merged.last_stamp());
-        if let Some(seen) = merged.cleared() {
-            self.has_dead_cells |=
-                merged.is_bare() && !merged.is_emptied() || !seen.is_empty() && Some(seen) != cleared;
-        }
-        let is_changed = record != Some(self.scratch.as_slice());
-        let difference = is_changed.then(|| Difference::between(record, was, &merged));
-        let has_new_loser = merged.losers().any(|loser| !lost.contains(&loser.dot))
-            || is_changed && merged.hidden_increments().is_some();
-        let may_disagree = merged.is_emptied() || merged.kind() != Kind::String && merged.cleared().is_some();
-        // The cluster that has sent the sum still counts increments that are deleted.
-        self.has_own_change |= is_changed && is_corrected;
-        Ok(Merged { difference, has_unseen_write, has_new_loser, may_disagree, lost_renewal })
-    }
-
     /// The counts of a cell that is replaced.
     #[inline]
     pub(crate) fn counts_of(&self, cell: &Cell<'_>) -> Counts {
@@ -347,15 +256,6 @@ impl Partition {
         mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^ mixed >> 31
     }
-}
-
-/// The counts of a record, if the bytes alone show that a received cell replaces it.
-#[inline]
-fn replaced_by(record: Option<&[u8]>, theirs: &PlainCell<'_>, needs_digest: bool) -> Option<Counts> {
-    let Some(record) = record else { return Some(Counts::default()) };
-    let ours = PlainCell::of(record).filter(|ours| theirs.follows(ours))?;
-    let digest = if needs_digest { Digest::Of(ours.digest()) } else { Digest::Unknown };
-    Some(Counts { digest, ..Counts::of_value(ours.expires_at) })
 }
 
 pub(crate) fn decode(record: Option<&[u8]>) -> Result<Cell<'_>, Error> {

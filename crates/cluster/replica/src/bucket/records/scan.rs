@@ -4,11 +4,27 @@
 
 use std::ops::RangeInclusive;
 
+use bytes::Bytes;
 use slipring_model::limits::{SCAN_PIECE_BYTES, SCAN_PIECE_RECORDS};
-use slipring_model::{Error, Position, record_name};
+use slipring_model::{Error, ErrorKind, Position, record_name};
+use slipring_service::Cell;
 
 use crate::bucket::Bucket;
 use crate::failure::stored;
+
+/// A page ends once it has so many bytes.
+const PAGE_BYTES: usize = 512 * 1024;
+
+type Visit<'v> = dyn FnMut(Position, &[u8], Option<&[u8]>) -> bool + 'v;
+
+/// The first records of a range.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ShardPage {
+    /// Their names and bytes, in the order of their positions.
+    pub records: Vec<(Bytes, Bytes)>,
+    /// The position of the rest.
+    pub next: Option<Position>,
+}
 
 /// A piece of a scan is full at so many records, or so many bytes of names and records.
 #[derive(Clone, Copy)]
@@ -67,5 +83,93 @@ impl Bucket {
             record_name::subkey_under(header, name).is_none_or(|subkey| visit(subkey, record))
         };
         self.engine.scan(self.id, range, None, visit).map_err(stored)
+    }
+
+    /// Returns up to `limit` keys with a value at `now_ms` in `range`, and the position of the next page, if keys are
+    /// left.
+    ///
+    /// Keys on one position stay on one page.
+    pub fn keys(
+        &self,
+        range: RangeInclusive<Position>,
+        limit: usize,
+        now_ms: u64,
+    ) -> Result<(Vec<Bytes>, Option<Position>), Error> {
+        let mut keys = Vec::new();
+        let next = self.scan_piece(range, PieceSize::USUAL, |position, key, record| {
+            // A damaged record may have a value. The other replicas know.
+            if record_name::is_cell(key) {
+                return true;
+            }
+            let cell = self.decode(position, key, record);
+            if cell.is_none_or(|cell| cell.value(now_ms).is_some()) {
+                keys.push(Bytes::copy_from_slice(&record_name::key_of(key)));
+            }
+            keys.len() < limit
+        })?;
+        Ok((keys, next))
+    }
+
+    /// Whether a stored cell of a key counts. `counts` gets its name and its subkey. `None` if damage or too many other cells leave that open.
+    pub(crate) fn has_member(
+        &self,
+        name: &[u8],
+        header: &Cell<'_>,
+        records_max: usize,
+        counts: impl Fn(&[u8], &[u8], &Cell<'_>) -> bool,
+    ) -> Result<Option<bool>, Error> {
+        let cleared = header.cleared().unwrap_or_default();
+        let mut has_member = false;
+        let mut has_damage = false;
+        let mut visited = 0;
+        let visit = &mut |_, cell_name: &[u8], record: Option<&[u8]>| {
+            visited += 1;
+            if let (key, Some(subkey)) = record_name::split(cell_name)
+                && key == name
+            {
+                match record.map(Cell::decode) {
+                    Some(Ok(cell)) => has_member = counts(cell_name, subkey, &cell.after(&cleared)),
+                    _ => has_damage = true,
+                }
+            }
+            !has_member && visited < records_max
+        };
+        self.engine.scan(self.id, Position::of(name).of_cells(), None, visit).map_err(stored)?;
+        Ok((has_member || !has_damage && visited < records_max).then_some(has_member))
+    }
+
+    /// As [`Bucket::shard_page`], but the page ends after about so many records.
+    ///
+    /// # Errors
+    /// As [`Bucket::shard_page`].
+    pub fn short_page(&self, range: RangeInclusive<Position>, records: usize) -> Result<ShardPage, Error> {
+        self.read_page(records, |visit| self.engine.scan(self.id, range, None, visit).map(|()| None))
+    }
+
+    pub(crate) fn read_page(
+        &self,
+        records_max: usize,
+        scan: impl FnOnce(&mut Visit<'_>) -> Result<Option<Position>, slipring_storage::Error>,
+    ) -> Result<ShardPage, Error> {
+        let (mut page, mut bytes, mut last, mut is_damaged) = (ShardPage::default(), 0, None, false);
+        let visit = &mut |position, name: &[u8], record: Option<&[u8]>| {
+            let size = name.len() + record.map_or(0, <[u8]>::len);
+            let is_full = page.records.len() >= records_max || bytes + size > PAGE_BYTES;
+            if is_full && last.is_some_and(|last| last != position) {
+                page.next = Some(position);
+                return false;
+            }
+            (bytes, last) = (bytes + size, Some(position));
+            is_damaged |= self.decode(position, name, record).is_none();
+            page.records
+                .push((Bytes::copy_from_slice(name), Bytes::copy_from_slice(record.unwrap_or_default())));
+            true
+        };
+        let rest = scan(visit).map_err(stored)?;
+        page.next = page.next.or(rest);
+        if is_damaged {
+            return Err(Error::new(ErrorKind::Corrupt, "a record of the shard is damaged on this node"));
+        }
+        Ok(page)
     }
 }

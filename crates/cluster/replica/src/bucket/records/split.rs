@@ -5,9 +5,56 @@
 //!
 //! Invariant: a record changes under one lock at a time, and no successor issues a dot that its partition issued.
 
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 use slipring_model::{Mutant, PartitionId};
 
-use crate::bucket::Partition;
+use crate::bucket::{Bucket, Partition};
+
+impl Bucket {
+    /// Returns the same bucket with `1 << bits` partitions, at least as many as now.
+    ///
+    /// The old bucket changes no record any more. It refuses requests under an older layout as stale.
+    pub fn split(&self, bits: u8) -> Self {
+        let parts = 1_usize << bits.saturating_sub(self.bits);
+        let partitions = self.partitions.iter().enumerate().flat_map(|(index, partition)| {
+            let mut partition = partition.lock();
+            partition.is_over = true;
+            let ids = (index * parts..(index + 1) * parts).map(|part| PartitionId(part as u16));
+            ids.map(|id| Mutex::new(partition.successor(id, bits))).collect::<Vec<_>>()
+        });
+        let partitions: Box<[_]> = partitions.collect();
+        let closed_partitions = partitions.iter().filter(|partition| partition.lock().is_closed).count();
+        Self {
+            id: self.id,
+            name: self.name.clone(),
+            spec: self.spec.clone(),
+            engine: self.engine.clone(),
+            written: self.written.clone(),
+            doubted: self.doubted.clone(),
+            expiring: self.expiring.clone(),
+            capture: self.capture.clone(),
+            conflicts: self.conflicts.clone(),
+            packed: self.packed.clone(),
+            bits,
+            partitions,
+            closed_partitions: closed_partitions.into(),
+            live: self.live.clone(),
+            is_counted: self.is_counted.clone(),
+            damaged: self.damaged.clone(),
+            troubles: self.troubles.clone(),
+            orders: Arc::default(),
+            summaries: Arc::default(),
+            execution: self.execution.clone(),
+            rules: self.rules.clone(),
+            large: self.large.clone(),
+            evictor: self.evictor.clone(),
+            has_forgotten: self.has_forgotten.clone(),
+            cell_level: self.cell_level.clone(),
+        }
+    }
+}
 
 impl Partition {
     /// Creates the successor with this id, one of `1 << bits` partitions, from the state of this partition.

@@ -7,15 +7,14 @@ use std::mem::take;
 use std::sync::atomic::Ordering;
 
 use parking_lot::MutexGuard;
-use slipring_model::{Error, Mutant, PartitionId, Position, Room};
+use slipring_model::{Error, Mutant, PartitionId, Room};
 use slipring_storage::{PackCache, RecordKey, Write};
 use slipring_tasks::run_for;
 use smallvec::SmallVec;
 
 use super::live::Difference;
-use super::room::Demand;
 use crate::bucket::write_set::{Effect, NO_PACKS, WriteSet};
-use crate::bucket::{Bucket, Locked, Merged, Notes, Partition, decode};
+use crate::bucket::{Bucket, Notes, Partition, decode};
 use crate::failure::stored;
 
 /// Whether a batch goes to the WAL.
@@ -24,6 +23,13 @@ pub(crate) enum Logging {
     Logged,
     /// A Raft entry has the changes already.
     Unlogged,
+}
+
+/// A locked partition that has admitted a request.
+pub(crate) struct Locked<'l> {
+    pub(crate) partition: &'l mut Partition,
+    /// Collects the change. Without it, the change goes to the engine at once.
+    pub(crate) batch: Option<&'l mut WriteSet>,
 }
 
 /// The locked partitions of some records.
@@ -175,27 +181,6 @@ impl Bucket {
             }
         }
         writes.iter().for_each(|write| held.partition(id(write)).has_own_change = false);
-    }
-
-    /// Adds the merged cell in `partition.scratch` to a batch, if it differs from the stored one. The caller must check the demand.
-    pub(crate) fn add_merged(
-        &self,
-        partition: &mut Partition,
-        batch: &mut WriteSet,
-        demand: &mut Demand,
-        key: &[u8],
-        header: Option<&[u8]>,
-        merged: Result<Merged, Error>,
-    ) -> Result<(), Error> {
-        let position = Position::of(key);
-        let merged = self.noting(position, key, merged)?;
-        self.note_merged(key, header, &merged, partition);
-        let Some(difference) = merged.difference else { return Ok(()) };
-        self.add_demand(demand, key, partition.scratch.len(), &difference)
-            .inspect_err(|_| partition.trim_scratch())?;
-        batch.add_record(position, key, &difference, partition.record(&difference));
-        partition.trim_scratch();
-        Ok(())
     }
 
     /// Drops the trees and counts of all records, because a failed write may still be visible.

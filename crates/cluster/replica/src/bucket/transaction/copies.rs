@@ -9,10 +9,10 @@ use slipring_service::keyspace::is_continued;
 use slipring_service::{Bundle, Cell, Scope, digest_of};
 use slipring_storage::PackCache;
 
-use super::super::{Bucket, Partition, Purpose, not_a_cell};
 use super::Transaction;
 use super::records::{Records, check_size, counted_bytes, record_beside, run_for_records, touch};
-use crate::bucket::quorum::dead_cells::Headers;
+use crate::bucket::records::verdicts::Headers;
+use crate::bucket::{Bucket, Partition, Purpose, not_a_cell};
 use crate::failure::damaged;
 
 /// The copy of the header of a key, or the bundle of several records at one instant.

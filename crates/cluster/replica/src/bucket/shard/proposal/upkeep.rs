@@ -11,8 +11,8 @@ use slipring_service::Cell;
 
 use super::Proposal;
 use crate::bucket::decode;
-use crate::bucket::quorum::dead_cells::{self, Found};
 use crate::bucket::records::live::{Counts, Difference};
+use crate::bucket::records::verdicts::{self, Found};
 use crate::failure::stored;
 
 impl Proposal<'_> {
@@ -90,7 +90,7 @@ impl Proposal<'_> {
                 bare_headers.push((name, record));
             }
         }
-        let mut dead = dead_cells::dead_among(self.bucket, cells)?.dead.into_iter().peekable();
+        let mut dead = verdicts::dead_among(self.bucket, cells)?.dead.into_iter().peekable();
         for (name, record) in &page.records {
             if dead.next_if(|cell| cell.name == name).is_some() {
                 self.discard(name, record)?;

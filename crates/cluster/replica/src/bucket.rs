@@ -27,6 +27,7 @@ use quorum::eviction::Evictor;
 use quorum::merge::Merged;
 pub use quorum::moves::Wiped;
 pub use quorum::notes::{Notes, Taken};
+use quorum::partition::QuorumPartition;
 pub use quorum::summary::Compared;
 use quorum::tombstones::Tombstones;
 pub use quorum::upkeep::{DropTimes, Dropped};
@@ -113,17 +114,20 @@ impl Bucket {
         let may_fold = is_latest && !spec.is_global();
         let (written, conflicts) =
             (spec.is_global().then(Arc::default), (is_latest && keeps_tombstones).then(Arc::default));
-        let empty = Partition::default();
+        let empty = QuorumPartition::default();
         let partition = |_| {
             Mutex::new(Partition {
                 expiries: Expiries::new(bits),
-                floors: Arc::clone(&empty.floors),
-                retired: Arc::clone(&empty.retired),
-                tombstones: Tombstones::new(bits),
-                may_fold,
-                keeps_tombstones,
-                is_global: spec.is_global(),
-                is_sloppy: spec.is_sloppy(),
+                quorum: QuorumPartition {
+                    floors: Arc::clone(&empty.floors),
+                    retired: Arc::clone(&empty.retired),
+                    tombstones: Tombstones::new(bits),
+                    may_fold,
+                    keeps_tombstones,
+                    is_global: spec.is_global(),
+                    is_sloppy: spec.is_sloppy(),
+                    ..QuorumPartition::default()
+                },
                 ..Partition::default()
             })
         };

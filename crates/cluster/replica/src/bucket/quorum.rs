@@ -15,6 +15,7 @@ pub(super) mod missed;
 pub(super) mod moves;
 pub(super) mod notes;
 pub(super) mod packs;
+pub(super) mod partition;
 pub(super) mod purge;
 pub(super) mod renewals;
 pub(super) mod restore;

@@ -93,7 +93,7 @@ pub fn sweep_some(bucket: &Bucket, from: Position, is_alone: impl Fn() -> bool) 
             batch.remove(cell.position, &cell.name, cell.counts);
         }
     }
-    for cell in half_dead.iter().filter(|_| partition.uses_intents) {
+    for cell in half_dead.iter().filter(|_| partition.quorum.uses_intents) {
         bury(bucket, &mut owners, cell, &mut batch)?;
     }
     partition.has_dead_cells |= !ended.is_empty();

@@ -21,7 +21,7 @@ impl Bucket {
     ) -> Result<(Vec<PageEntry<Bytes>>, Option<Position>), Error> {
         let mut page: Vec<PageEntry<Bytes>> = Vec::new();
         let mut cells = Vec::new();
-        let swept = self.partition(*range.start()).floors.swept;
+        let swept = self.partition(*range.start()).quorum.floors.swept;
         let next = self.scan_piece(range, PieceSize::of_records(limit), |position, name, record| {
             if let Some(cell) = self.decode(position, name, record).filter(|cell| !cell.is_under(swept)) {
                 // The note of a deleted key that must get rid of its losers may have been lost.

@@ -39,7 +39,7 @@ impl Bucket {
         if partition.uncounted.is_none() || !partition.merges(is_alone) {
             return Ok(());
         }
-        partition.early_sums.search(self, key)
+        partition.quorum.early_sums.search(self, key)
     }
 }
 

@@ -47,7 +47,7 @@ impl Bucket {
         self.read(address.position, address.key, &mut |record| {
             let decoded = with_cell(record, |cell| {
                 let (next, shortened) =
-                    (partition.next_dot(address.actor), partition.retired.shorten(&cell.context));
+                    (partition.next_dot(address.actor), partition.quorum.retired.shorten(&cell.context));
                 let mut cells = Cells::new(cell, context.now_ms).before(next).shortened(shortened.as_ref());
                 if may_lack_keys {
                     cells.expect_other_keys();

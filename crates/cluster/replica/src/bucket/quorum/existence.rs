@@ -21,7 +21,7 @@ impl Bucket {
     pub fn use_intents(&self, is_allowed: bool) {
         for partition in &self.partitions {
             let mut partition = slipring_tasks::lock(partition);
-            partition.uses_intents = is_allowed && partition.keeps_tombstones;
+            partition.quorum.uses_intents = is_allowed && partition.quorum.keeps_tombstones;
         }
     }
 
@@ -67,17 +67,17 @@ impl Bucket {
         }
         match header {
             Some(header) => self.note_member(partition, name, header, difference.is.is_live),
-            None => partition.early_sums.note_header(name, &partition.scratch),
+            None => partition.quorum.early_sums.note_header(name, &partition.scratch),
         }
     }
 
     fn note_member(&self, partition: &mut Partition, name: &[u8], record: &[u8], is_live: bool) {
         let Ok(header) = Cell::decode(record) else { return };
         let (key, subkey) = record_name::split(name);
-        if partition.uses_intents
+        if partition.quorum.uses_intents
             && let Ok(member) = Cell::decode(&partition.scratch)
         {
-            partition.early_sums.note_member(key, &header, &member);
+            partition.quorum.early_sums.note_member(key, &header, &member);
         }
         if !is_live || header.is_emptied() {
             self.doubt_key(name);

@@ -66,7 +66,7 @@ impl Bucket {
     ) -> Result<Option<Bytes>, Refusal> {
         let mut headers = Headers::default();
         // A dead cell may still replace a stored value that the clearing has not covered.
-        if partition.floors.epoch > 0
+        if partition.quorum.floors.epoch > 0
             && headers.is_dead(self, key, cell)?
             && self.cell(position, key)?.is_none()
         {
@@ -125,12 +125,12 @@ impl Partition {
         header: Option<&[u8]>,
     ) -> Result<Merged, Error> {
         if let Some(theirs) = PlainCell::of(received).filter(|_| !Mutant::RestampOnReplay.is_planted())
-            && theirs.expires_at.is_none_or(|at| at > self.floors.seen.expired_ms)
-            && let Some(was) = replaced_by(record, &theirs, self.tree.is_some())
+            && theirs.expires_at.is_none_or(|at| at > self.quorum.floors.seen.expired_ms)
+            && let Some(was) = replaced_by(record, &theirs, self.quorum.tree.is_some())
         {
             self.scratch.clear();
             self.scratch.extend_from_slice(received);
-            self.last_stamp = self.last_stamp.max(theirs.stamp);
+            self.quorum.last_stamp = self.quorum.last_stamp.max(theirs.stamp);
             let difference = Some(Difference::to_value(record, was, theirs.expires_at));
             return Ok(Merged { difference, ..Merged::UNCHANGED });
         }
@@ -139,10 +139,10 @@ impl Partition {
         let lost: Vec<Dot> = ours.losers().map(|loser| loser.dot).collect();
         let mut theirs = Cell::decode(received).map_err(|_| not_a_cell())?;
         if Mutant::RestampOnReplay.is_planted() {
-            self.last_stamp = Timestamp::next(0, self.last_stamp, theirs.last_stamp());
-            theirs.siblings.iter_mut().for_each(|sibling| sibling.stamp = self.last_stamp);
+            self.quorum.last_stamp = Timestamp::next(0, self.quorum.last_stamp, theirs.last_stamp());
+            theirs.siblings.iter_mut().for_each(|sibling| sibling.stamp = self.quorum.last_stamp);
         }
-        if record.is_none() && theirs.is_under(self.floors.swept) {
+        if record.is_none() && theirs.is_under(self.quorum.floors.swept) {
             return Ok(Merged::UNCHANGED);
         }
         let lost_renewal = ours.lost_renewal(&theirs, header).map(Box::new);
@@ -152,7 +152,7 @@ impl Partition {
             if header.is_some() && (theirs.has_exact_sums() || ours.has_exact_sums()) {
                 let cleared = decode(header).ok().and_then(|header| header.cleared()).unwrap_or_default();
                 let merged;
-                (merged, is_corrected) = ours.merge_member(theirs, self.floors.seen, &cleared);
+                (merged, is_corrected) = ours.merge_member(theirs, self.quorum.floors.seen, &cleared);
                 merged.encode(&mut self.scratch);
                 (merged, false)
             } else if theirs.replaces(&ours) && !Mutant::RestampOnReplay.is_planted() {
@@ -160,14 +160,14 @@ impl Partition {
                 (theirs, false)
             } else {
                 let seen = theirs.context.clone();
-                let merged = ours.merge_above(theirs, self.floors.seen);
-                let merged = if self.is_sloppy { merged.ordered_by_clock() } else { merged };
+                let merged = ours.merge_above(theirs, self.quorum.floors.seen);
+                let merged = if self.quorum.is_sloppy { merged.ordered_by_clock() } else { merged };
                 merged.encode(&mut self.scratch);
                 let has_unseen_write = merged.siblings.iter().any(|sibling| !seen.covers(sibling.dot));
                 (merged, has_unseen_write)
             };
         // In a local bucket, the next write must be later than all timestamps that this partition has seen.
-        self.last_stamp = self.last_stamp.max(merged.last_stamp());
+        self.quorum.last_stamp = self.quorum.last_stamp.max(merged.last_stamp());
         if let Some(seen) = merged.cleared() {
             self.has_dead_cells |=
                 merged.is_bare() && !merged.is_emptied() || !seen.is_empty() && Some(seen) != cleared;
@@ -178,7 +178,7 @@ impl Partition {
             || is_changed && merged.hidden_increments().is_some();
         let may_disagree = merged.is_emptied() || merged.kind() != Kind::String && merged.cleared().is_some();
         // The cluster that has sent the sum still counts increments that are deleted.
-        self.has_own_change |= is_changed && is_corrected;
+        self.quorum.has_own_change |= is_changed && is_corrected;
         Ok(Merged { difference, has_unseen_write, has_new_loser, may_disagree, lost_renewal })
     }
 }

@@ -29,7 +29,7 @@ impl Bucket {
     /// Starts or stops refusing every request on a partition.
     pub fn close(&self, partition: PartitionId, is_closed: bool) {
         let mut partition = self.partition(partition.start(self.bits));
-        if std::mem::replace(&mut partition.is_closed, is_closed) == is_closed {
+        if std::mem::replace(&mut partition.quorum.is_closed, is_closed) == is_closed {
             return;
         }
         if is_closed {
@@ -42,7 +42,7 @@ impl Bucket {
     /// Whether a partition refuses requests because the node is emptying it.
     #[inline]
     pub fn is_closed(&self, partition: PartitionId) -> bool {
-        self.closed_partitions.load(SeqCst) > 0 && self.partition(partition.start(self.bits)).is_closed
+        self.closed_partitions.load(SeqCst) > 0 && self.partition(partition.start(self.bits)).quorum.is_closed
     }
 
     /// Removes some records of a partition, from a position on, if `is_left` returns `true` under the partition's lock.
@@ -68,13 +68,13 @@ impl Bucket {
             })
             .map_err(stored)?;
         guard.drop_indexes();
-        guard.tree = None;
+        guard.quorum.tree = None;
         self.store_all(&mut *guard, &batch)?;
         let next = (batch.len() >= WIPED_AT_ONCE).then_some(last);
         if next.is_none() {
             guard.uncounted = None;
             guard.expiries.clear();
-            guard.tombstones = Tombstones::new(self.bits);
+            guard.quorum.tombstones = Tombstones::new(self.bits);
             self.live.clear(partition, self.bits);
             let mut damaged = self.damaged.lock();
             damaged.retain(|(position, _)| position.partition(self.bits) != partition);
@@ -86,10 +86,10 @@ impl Bucket {
 impl Partition {
     #[inline]
     pub(crate) fn admit(&self, epoch: u64) -> Result<(), Refusal> {
-        if self.is_over || epoch < self.fence && !Mutant::IgnoreFence.is_planted() {
+        if self.is_over || epoch < self.quorum.fence && !Mutant::IgnoreFence.is_planted() {
             return Err(Refusal::Stale);
         }
-        if self.is_closed {
+        if self.quorum.is_closed {
             return Err(
                 Error::unavailable("the partition is being emptied of an earlier copy; try again").into()
             );

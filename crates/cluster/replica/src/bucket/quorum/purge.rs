@@ -33,16 +33,16 @@ impl Bucket {
     /// When this returns, all requests that were admitted before have finished.
     pub fn raise(&self, id: PartitionId, since: Option<u64>, (floors, retired): (Floors, Retired)) {
         let partition = &mut *self.partition(id.start(self.bits));
-        partition.tombstones.is_due |= partition.floors.swept != floors.swept;
-        partition.last_stamp = partition.last_stamp.max(floors.sealed.stamp);
+        partition.quorum.tombstones.is_due |= partition.quorum.floors.swept != floors.swept;
+        partition.quorum.last_stamp = partition.quorum.last_stamp.max(floors.sealed.stamp);
         // The first write may need a dot before its own.
         partition.counter = partition.counter.max((!retired.last.is_empty()).into());
-        partition.fence = since.unwrap_or(u64::MAX);
-        if *partition.floors != floors {
-            partition.floors = floors.into();
+        partition.quorum.fence = since.unwrap_or(u64::MAX);
+        if *partition.quorum.floors != floors {
+            partition.quorum.floors = floors.into();
         }
-        if *partition.retired != retired {
-            partition.retired = retired.into();
+        if *partition.quorum.retired != retired {
+            partition.quorum.retired = retired.into();
         }
     }
 
@@ -55,15 +55,16 @@ impl Bucket {
     pub fn stock(&self, id: PartitionId) -> (Timestamp, bool) {
         let partition = self.partition(id.start(self.bits));
         let wants_round = self.tombstones(id) > 0
-            || partition.awaits_floor
-            || partition.crowded > partition.floors.seen.stamp;
-        (partition.last_stamp.max(partition.tombstones.latest), wants_round)
+            || partition.quorum.awaits_floor
+            || partition.quorum.crowded > partition.quorum.floors.seen.stamp;
+        (partition.quorum.last_stamp.max(partition.quorum.tombstones.latest), wants_round)
     }
 
     /// Whether [`Bucket::purge_some`] has work.
     pub fn is_purge_due(&self, id: PartitionId) -> bool {
         let partition = self.partition(id.start(self.bits));
-        !partition.is_over && (partition.tombstones.is_due || partition.tombstones.pass.is_some())
+        !partition.is_over
+            && (partition.quorum.tombstones.is_due || partition.quorum.tombstones.pass.is_some())
     }
 
     /// Removes some tombstones of a partition. Returns their number.
@@ -72,13 +73,14 @@ impl Bucket {
     /// The engine has failed. A later call reads the partition again.
     pub fn purge_some(&self, id: PartitionId) -> Result<usize, Error> {
         let partition = &mut *self.partition(id.start(self.bits));
-        let pass = partition.tombstones.go_on(id.start(self.bits), partition.floors.swept);
+        let pass = partition.quorum.tombstones.go_on(id.start(self.bits), partition.quorum.floors.swept);
         let Some(pass) = pass.filter(|_| !partition.is_over) else { return Ok(0) };
-        self.purge_piece(partition, pass, id.end(self.bits)).inspect_err(|_| partition.tombstones.doubt())
+        self.purge_piece(partition, pass, id.end(self.bits))
+            .inspect_err(|_| partition.quorum.tombstones.doubt())
     }
 
     fn purge_piece(&self, partition: &mut Partition, pass: Pass, end: Position) -> Result<usize, Error> {
-        let swept = partition.floors.swept;
+        let swept = partition.quorum.floors.swept;
         let mut piece = Piece {
             swept,
             batch: WriteSet::default(),
@@ -89,7 +91,7 @@ impl Bucket {
         let next = if pass.reads_slots {
             self.read_slots(pass.next..=end, &mut piece)?
         } else {
-            let positions = partition.tombstones.take_under(swept, pass.next, PIECE_RECORDS);
+            let positions = partition.quorum.tombstones.take_under(swept, pass.next, PIECE_RECORDS);
             positions.iter().try_for_each(|at| self.read_tombstones(*at..=*at, &mut piece).map(drop))?;
             positions.last().filter(|last| **last < end).map(|last| Position(last.0 + 1))
         };
@@ -108,9 +110,9 @@ impl Bucket {
             }
         }
         self.store_all(partition, &headers)?;
-        piece.staying.into_iter().for_each(|(at, end)| partition.tombstones.note(at, end));
+        piece.staying.into_iter().for_each(|(at, end)| partition.quorum.tombstones.note(at, end));
         partition.has_dead_cells |= piece.needs_sweep;
-        partition.tombstones.pass = next.map(|next| Pass { next, ..pass });
+        partition.quorum.tombstones.pass = next.map(|next| Pass { next, ..pass });
         Ok(piece.batch.len() + headers.len())
     }
 
@@ -163,9 +165,9 @@ impl Piece {
 impl Partition {
     /// Notes a stored tombstone.
     pub(crate) fn note_tombstone(&mut self, at: Position, cell: &Cell<'_>) {
-        if let Some(end) = cell.end().filter(|_| self.keeps_tombstones) {
-            self.tombstones.note(at, end);
-            self.tombstones.is_due |= self.floors.swept.covers(end);
+        if let Some(end) = cell.end().filter(|_| self.quorum.keeps_tombstones) {
+            self.quorum.tombstones.note(at, end);
+            self.quorum.tombstones.is_due |= self.quorum.floors.swept.covers(end);
         }
     }
 }

@@ -23,7 +23,7 @@ impl Bucket {
         partition.admit(epoch)?;
         // A whole record was repaired since a request noted its damage.
         if self.whole_record(position, key)?.is_none() {
-            let merged = merge_all(cells, partition.floors.seen)?;
+            let merged = merge_all(cells, partition.quorum.floors.seen)?;
             self.replace(&mut partition, position, key, merged, Counts::of_damaged())?;
         }
         self.damaged.lock().remove(&(position, key.clone()));
@@ -46,7 +46,8 @@ impl Bucket {
             Some(own) => Counts::of(&decode(own.as_deref())?),
             None => Counts::of_damaged(),
         };
-        let merged = merge_all(own.iter().flatten().chain(cells).map(Bytes::as_ref), partition.floors.seen)?;
+        let merged =
+            merge_all(own.iter().flatten().chain(cells).map(Bytes::as_ref), partition.quorum.floors.seen)?;
         self.replace(&mut partition, position, key, merged, was)?;
         self.damaged.lock().remove(&(position, key.clone()));
         Ok(())
@@ -66,7 +67,7 @@ impl Bucket {
             let mut batch = WriteSet::default();
             batch.remove(pack.position, header, Counts::default());
             // These may include members that only the pack had.
-            partition.tree = None;
+            partition.quorum.tree = None;
             partition.drop_indexes();
             self.store_all(partition, &batch)?;
             // The damaged key has counted as live, and no other replica has sent a header in its place.

@@ -110,7 +110,7 @@ impl Bucket {
         header: &[u8],
         indexer: Option<Indexer>,
     ) -> Result<bool, Error> {
-        let summaries = &mut partition.summaries;
+        let summaries = &mut partition.quorum.summaries;
         if indexer.is_some() && summaries.0.get(header).is_some_and(|key| key.index.summary.index().is_none())
         {
             summaries.0.remove(header);
@@ -132,7 +132,7 @@ impl Bucket {
         self.make_room_for_summaries();
         let mut partition = self.enter(Position::of(header))?;
         self.summarize(&mut partition, header, indexer)?;
-        let Some(summary) = partition.summaries.whole(header) else { return Ok(None) };
+        let Some(summary) = partition.quorum.summaries.whole(header) else { return Ok(None) };
         Ok(Some(summary.digest(&decode(self.cell(Position::of(header), header)?.as_deref())?)))
     }
 
@@ -149,13 +149,13 @@ impl Bucket {
         self.make_room_for_summaries();
         let mut partition = self.enter(Position::of(header))?;
         self.summarize(&mut partition, header, indexer)?;
-        let Some(summary) = partition.summaries.whole(header) else { return Ok(None) };
+        let Some(summary) = partition.quorum.summaries.whole(header) else { return Ok(None) };
         let record = self.cell(Position::of(header), header)?;
         let cell = decode(record.as_deref())?;
         let is_equal = Some(summary.digest(&cell)) == digest;
         let compared = if is_equal { Compared::Equal } else { Compared::Slices(summary.slices(&cell)) };
         if indexer.is_none() {
-            partition.summaries.release(header);
+            partition.quorum.summaries.release(header);
         }
         Ok(Some(compared))
     }
@@ -189,7 +189,7 @@ impl Bucket {
         let is_full = || self.summaries.weight() > limit;
         self.summaries.sweep(self, &is_full, &mut |partition| {
             if let Some(mut partition) = partition.try_lock() {
-                partition.summaries.evict(|_| true);
+                partition.quorum.summaries.evict(|_| true);
             }
         });
     }

@@ -90,7 +90,7 @@ impl Bucket {
     /// As [`Bucket::sum`], if it needs no read.
     pub fn known_sum(&self, range: &RangeInclusive<Position>) -> Option<Sum> {
         let partition = self.partition(*range.start());
-        partition.tree.as_ref().filter(|_| !partition.is_over)?.sum(range)
+        partition.quorum.tree.as_ref().filter(|_| !partition.is_over)?.sum(range)
     }
 
     /// Reads the next records of a partition into its tree.
@@ -99,7 +99,7 @@ impl Bucket {
         if partition.is_over {
             return Err(Error::unavailable("the partition was just split; try again"));
         }
-        let tree = partition.tree.get_or_insert_with(|| Box::new(Tree::new(id, self.bits)));
+        let tree = partition.quorum.tree.get_or_insert_with(|| Box::new(Tree::new(id, self.bits)));
         let Some(from) = tree.unread.take() else { return Ok(()) };
         let mut has_cleared = false;
         let size = PieceSize::of_records(PIECE_RECORDS);
@@ -113,7 +113,7 @@ impl Bucket {
         });
         // A start forgets which partitions need a sweep.
         partition.has_dead_cells |= has_cleared;
-        read.map(|next| tree.unread = next).inspect_err(|_| partition.tree = None)
+        read.map(|next| tree.unread = next).inspect_err(|_| partition.quorum.tree = None)
     }
 }
 

@@ -64,7 +64,7 @@ impl Bucket {
                 break;
             }
             let mut guard = lock(part);
-            guard.awaits_floor = self.spec.is_global() && guard.expiries.is_due(times.drop_ms);
+            guard.quorum.awaits_floor = self.spec.is_global() && guard.expiries.is_due(times.drop_ms);
             if guard.is_over || !guard.expiries.is_due(times.now_ms) {
                 continue;
             }
@@ -87,7 +87,7 @@ impl Bucket {
     /// The time up to which values may go. Another cluster may have renewed a value, until the purge shows that its writes have arrived.
     fn safe_drop_ms(&self, partition: &Partition, drop_ms: u64) -> u64 {
         match self.spec.is_global() && !Bug::ExpireBeforeDelivery.is_planted() {
-            true => drop_ms.min(partition.floors.seen.expired_ms),
+            true => drop_ms.min(partition.quorum.floors.seen.expired_ms),
             false => drop_ms,
         }
     }

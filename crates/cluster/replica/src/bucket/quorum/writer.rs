@@ -134,7 +134,7 @@ impl<'b> Writer<'b> {
     ) -> Ran {
         let bucket = self.bucket;
         let transaction = self.begin(address.position, Reach::Partition, epoch)?;
-        transaction.partition.summaries.release(address.key);
+        transaction.partition.quorum.summaries.release(address.key);
         let order = bucket.order(transaction.partition, address.key, rules)?.ok_or(Refusal::Stale)?;
         let steps = vec![step(order.answer(query))];
         transaction.execute_steps(address, context, steps, Mode::Query)

@@ -75,7 +75,7 @@ impl Bucket {
             if let Ok(Some((key, header))) = headers.of(self, name)
                 && let (Ok(header), Ok(member)) = (Cell::decode(header), Cell::decode(record))
             {
-                guard.early_sums.note_member(key, &header, &member);
+                guard.quorum.early_sums.note_member(key, &header, &member);
             }
         }
         Ok(next.is_some())
@@ -85,7 +85,7 @@ impl Bucket {
     pub fn saved_count(&self) -> Option<Vec<u8>> {
         let batches = self.engine.batches().filter(|_| self.is_counted())?;
         // Only a new count would find them again.
-        if self.partitions.iter().any(|part| !lock(part).early_sums.is_empty()) {
+        if self.partitions.iter().any(|part| !lock(part).quorum.early_sums.is_empty()) {
             return None;
         }
         let bits = self.bits | if self.live.have_cells_ends() { CELLS_END } else { 0 };
@@ -122,7 +122,7 @@ impl Bucket {
                 guard.expiries.doubt();
             }
             if self.live.tombstones(PartitionId(index as u16), self.bits) > 0 {
-                guard.tombstones.doubt();
+                guard.quorum.tombstones.doubt();
             }
         }
         self.is_counted.store(true, Ordering::Release);

@@ -228,7 +228,7 @@ impl<I> Drop for Cached<I> {
 impl Partition {
     /// Drops all indexes, because the records have changed in another way.
     pub(crate) fn drop_indexes(&mut self) {
-        self.summaries.clear();
+        self.quorum.summaries.clear();
         self.orders.clear();
     }
 }
@@ -237,8 +237,8 @@ impl Bucket {
     /// Brings a write into the indexes of its key. This comes before the write, because a summary needs the old record.
     #[inline]
     pub(super) fn note_in_indexes(&self, partition: &mut Partition, write: &Write<'_>) {
-        if !partition.summaries.0.is_empty() {
-            partition.summaries.note(self, write);
+        if !partition.quorum.summaries.0.is_empty() {
+            partition.quorum.summaries.note(self, write);
         }
         if !partition.orders.0.is_empty() {
             self.note_in_order(partition, write);

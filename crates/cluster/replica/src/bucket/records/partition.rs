@@ -1,18 +1,13 @@
 //! The state of one partition, and the changes of a cell under its lock.
 
-use std::sync::Arc;
-
-use slipring_model::{Actor, Bug, Dot, Error, ErrorKind, Floors, Mutant, Position, Timestamp};
+use slipring_model::{Actor, Bug, Dot, Error, ErrorKind, Mutant, Position, Timestamp};
 use slipring_service::keyspace::Intent;
-use slipring_service::{Cell, Change, Kind, Retired};
+use slipring_service::{Cell, Change, Kind};
 
 use super::expiries::Expiries;
 use super::indexes::{Indexes, Order};
 use super::live::{Counts, Difference};
-use crate::bucket::quorum::early_sums::EarlySums;
-use crate::bucket::quorum::summary::KeySummary;
-use crate::bucket::quorum::tombstones::Tombstones;
-use crate::bucket::quorum::tree::Tree;
+use crate::bucket::quorum::partition::QuorumPartition;
 use crate::failure::damaged;
 
 /// Scratch space that a partition keeps between writes. After a larger write, the partition frees it.
@@ -20,48 +15,19 @@ const SCRATCH_BYTES_MAX: usize = 4 * 1024;
 
 #[derive(Default)]
 pub(crate) struct Partition {
-    /// The partition refuses requests made under a layout older than this epoch.
-    pub(crate) fence: u64,
-    /// Whether the node is still removing the leftovers of an earlier assignment.
-    pub(crate) is_closed: bool,
     /// Whether the partition was split into others. If so, nothing changes here any more.
     pub(crate) is_over: bool,
     pub(crate) counter: u64,
     pub(crate) draws: u64,
-    pub(crate) last_stamp: Timestamp,
-    /// Until their first purge, the partitions of a bucket share this and `retired`.
-    pub(crate) floors: Arc<Floors>,
-    /// Empty unless this replica has seen all that the floors say.
-    pub(crate) retired: Arc<Retired>,
-    /// Whether the policy hides all values but the latest, so that a register may replace sums.
-    pub(crate) may_fold: bool,
-    /// The stamp of a write that could have dropped entries of its context, if they had been retired.
-    pub(crate) crowded: Timestamp,
-    /// Whether its bucket has a purge.
-    pub(crate) keeps_tombstones: bool,
-    /// Whether all replicas read the siblings that an [`Intent`] leaves.
-    pub(crate) uses_intents: bool,
-    /// Whether expired values wait for a round of the purge.
-    pub(crate) awaits_floor: bool,
-    /// Whether other clusters write to its bucket too.
-    pub(crate) is_global: bool,
-    /// Whether its bucket has a sloppy quorum.
-    pub(crate) is_sloppy: bool,
-    pub(crate) tombstones: Tombstones,
-    /// Present from the first exchange on.
-    pub(crate) tree: Option<Box<Tree>>,
     /// The times at which the values of this partition expire.
     pub(crate) expiries: Expiries,
     /// The position from which the keys are not counted yet.
     pub(crate) uncounted: Option<Position>,
     /// Whether cells may have died since the last sweep.
     pub(crate) has_dead_cells: bool,
-    /// Whether this node has made a change that is not stored yet. Only a global bucket resets it.
-    pub(crate) has_own_change: bool,
-    pub(crate) early_sums: EarlySums,
-    pub(crate) summaries: Indexes<KeySummary>,
     pub(crate) orders: Indexes<Order>,
     pub(crate) scratch: Vec<u8>,
+    pub(crate) quorum: QuorumPartition,
 }
 
 /// A change of one cell, and its author.
@@ -88,13 +54,13 @@ impl Partition {
     /// Whether a write must merge with concurrent ones by its intent.
     #[inline]
     pub(crate) fn merges(&self, is_alone: bool) -> bool {
-        self.uses_intents && !is_alone
+        self.quorum.uses_intents && !is_alone
     }
 
     /// Whether another node may hold a write that no replica has.
     #[inline]
     pub(crate) fn has_stand_ins(&self, is_alone: bool) -> bool {
-        self.is_sloppy && !is_alone
+        self.quorum.is_sloppy && !is_alone
     }
 
     /// The dot of the next change.
@@ -114,10 +80,10 @@ impl Partition {
     /// In a global bucket, `last_stamp` may come from the wrong clock of another cluster, which must not reach further keys.
     #[inline]
     pub(crate) fn stamp_floor(&self) -> Timestamp {
-        if self.is_global && !Bug::SpreadFastestClock.is_planted() {
-            self.floors.sealed.stamp
+        if self.quorum.is_global && !Bug::SpreadFastestClock.is_planted() {
+            self.quorum.floors.sealed.stamp
         } else {
-            self.last_stamp
+            self.quorum.last_stamp
         }
     }
 
@@ -129,8 +95,8 @@ impl Partition {
         let (dot, was) = (self.next_dot(actor), self.counts_of(cell));
         // The end of a key is as old as its last write, so that every concurrent write wins over it.
         let (written, stamp) = (stamp, if matches!(change, Change::End) { cell.last_stamp() } else { stamp });
-        (self.counter, self.has_own_change) = (dot.counter, true);
-        self.last_stamp = self.last_stamp.max(stamp);
+        (self.counter, self.quorum.has_own_change) = (dot.counter, true);
+        self.quorum.last_stamp = self.quorum.last_stamp.max(stamp);
         let compacted = if cell.context.len() > 1 { self.compact(cell, edit, dot) } else { None };
         let cell = compacted.as_ref().unwrap_or(cell);
         let is_clearing = matches!(change, Change::Clear { .. } | Change::End);
@@ -159,7 +125,7 @@ impl Partition {
         } else {
             // The time of its write tells other replicas that an expiry has ended the key, and no client.
             let is_dated = matches!(change, Change::End) && self.merges(is_alone);
-            let changed = match self.floors.epoch {
+            let changed = match self.quorum.floors.epoch {
                 0 if !is_dated => cell.clone().changed(change, dot, stamp),
                 _ => cell.clone().changed_above(change, dot, (stamp, written)),
             };
@@ -173,7 +139,7 @@ impl Partition {
             changed.keep_cleared_sums(&stored, cell, Dot { counter: self.counter, ..dot });
         }
         if matches!(change, Change::Clear { .. })
-            && let Some(sums) = self.early_sums.under(edit.key, cell)
+            && let Some(sums) = self.quorum.early_sums.under(edit.key, cell)
         {
             let written = changed.siblings.iter_mut().filter(|sibling| !cell.context.covers(sibling.dot));
             for cleared in written.filter_map(|sibling| sibling.cleared.as_mut()) {
@@ -203,26 +169,26 @@ impl Partition {
     /// The cell on which the write `dot` builds, if retired actors make it smaller.
     fn compact<'c>(&mut self, cell: &Cell<'c>, edit: &Edit<'_>, dot: Dot) -> Option<Cell<'c>> {
         let mut folded = None;
-        if self.may_fold
+        if self.quorum.may_fold
             && !edit.is_member
             && matches!(edit.change, Change::Add(_))
-            && self.retired.has_sums(cell)
+            && self.quorum.retired.has_sums(cell)
         {
             // A dot must be unique only within its key. One before that of the write leaves the context as the service expects it.
             let last =
                 cell.context.iter().find(|seen| seen.actor == dot.actor).map_or(0, |seen| seen.counter);
             let spare = Dot { counter: last + 1, ..dot };
-            folded = self.retired.fold(cell, spare).filter(|_| spare.counter < dot.counter);
+            folded = self.quorum.retired.fold(cell, spare).filter(|_| spare.counter < dot.counter);
             self.counter += 1;
         }
-        let compacted = match self.retired.shorten(&cell.context) {
+        let compacted = match self.quorum.retired.shorten(&cell.context) {
             Some(context) => Some(Cell { context, ..folded.unwrap_or_else(|| cell.clone()) }),
             None => folded,
         };
         let is_earlier =
             |seen: &Dot| seen.actor.assignment == dot.actor.assignment && seen.actor != dot.actor;
         if compacted.as_ref().unwrap_or(cell).context.iter().filter(is_earlier).count() > 1 {
-            self.crowded = edit.stamp;
+            self.quorum.crowded = edit.stamp;
         }
         compacted
     }
@@ -236,7 +202,7 @@ impl Partition {
     /// The counts of a cell that is replaced.
     #[inline]
     pub(crate) fn counts_of(&self, cell: &Cell<'_>) -> Counts {
-        if self.tree.is_some() { Counts::of(cell) } else { Counts::without_digest(cell) }
+        if self.quorum.tree.is_some() { Counts::of(cell) } else { Counts::without_digest(cell) }
     }
 
     #[inline]

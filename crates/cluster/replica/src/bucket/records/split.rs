@@ -25,7 +25,8 @@ impl Bucket {
             ids.map(|id| Mutex::new(partition.successor(id, bits))).collect::<Vec<_>>()
         });
         let partitions: Box<[_]> = partitions.collect();
-        let closed_partitions = partitions.iter().filter(|partition| partition.lock().is_closed).count();
+        let closed_partitions =
+            partitions.iter().filter(|partition| partition.lock().quorum.is_closed).count();
         Self {
             id: self.id,
             name: self.name.clone(),
@@ -61,22 +62,12 @@ impl Partition {
     pub(crate) fn successor(&self, id: PartitionId, bits: u8) -> Self {
         Self {
             uncounted: self.uncounted_within(id.start(bits), id.end(bits)),
-            fence: self.fence,
-            is_closed: self.is_closed,
             // New dots must differ from all dots that the keys of this part have seen.
             counter: if Mutant::SplitForgetsDots.is_planted() { 0 } else { self.counter },
             draws: self.draws,
-            last_stamp: self.last_stamp,
-            floors: self.floors.clone(),
-            uses_intents: self.uses_intents,
-            early_sums: self.early_sums.clone(),
-            may_fold: self.may_fold,
-            keeps_tombstones: self.keeps_tombstones,
-            is_global: self.is_global,
-            is_sloppy: self.is_sloppy,
-            tombstones: self.tombstones.within(id.start(bits), id.end(bits), bits),
             has_dead_cells: self.has_dead_cells,
             expiries: self.expiries.within(id.start(bits), id.end(bits), bits),
+            quorum: self.quorum.successor(id, bits),
             ..Self::default()
         }
     }

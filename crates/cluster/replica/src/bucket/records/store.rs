@@ -143,6 +143,7 @@ impl Bucket {
             let partition = held.partition(at.position.partition(self.bits));
             // A failed write may still be visible.
             partition
+                .quorum
                 .tree
                 .take_if(|tree| result.is_err() || !tree.note(at.position, effect.was.digest, *record));
             self.large.note(at.position, size(write));
@@ -176,11 +177,11 @@ impl Bucket {
     fn note_written(&self, written: &Notes, held: &mut impl Held, writes: &[Write<'_>]) {
         let id = |write: &Write<'_>| write.at.position.partition(self.bits);
         for write in writes.iter().filter(|write| write.record.is_some()) {
-            if held.partition(id(write)).has_own_change {
+            if held.partition(id(write)).quorum.has_own_change {
                 written.add(write.at.key, &[]);
             }
         }
-        writes.iter().for_each(|write| held.partition(id(write)).has_own_change = false);
+        writes.iter().for_each(|write| held.partition(id(write)).quorum.has_own_change = false);
     }
 
     /// Drops the trees and counts of all records, because a failed write may still be visible.
@@ -188,7 +189,7 @@ impl Bucket {
         self.troubles.fetch_add(1, Ordering::Release);
         for partition in &self.partitions {
             let mut partition = partition.lock();
-            partition.tree = None;
+            partition.quorum.tree = None;
             partition.drop_indexes();
         }
         self.recount();

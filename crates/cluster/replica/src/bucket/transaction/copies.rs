@@ -74,7 +74,7 @@ impl Transaction<'_> {
                 return Err(Error::new(ErrorKind::Invalid, "the key is longer than 4096 bytes"));
             }
             let record = record_beside(bucket, position, key, &mut self.writes.packs)?;
-            if record.is_none() && partition.floors.epoch > 0 && headers.is_dead(bucket, key, cell)? {
+            if record.is_none() && partition.quorum.floors.epoch > 0 && headers.is_dead(bucket, key, cell)? {
                 continue;
             }
             let header = headers.of_member(bucket, key)?;

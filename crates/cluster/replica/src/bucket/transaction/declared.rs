@@ -84,7 +84,7 @@ impl Transaction<'_> {
         });
         let conflicts = writer.conflicts;
         for key in keys.iter().filter(|key| key.is_whole) {
-            self.partition.summaries.release(key.header.name);
+            self.partition.quorum.summaries.release(key.header.name);
         }
         match written {
             Ok(written) => written?,
@@ -207,7 +207,8 @@ impl Source for Snapshot<'_> {
         if !key.is_whole {
             return Ok((!is_emptied || !named_members(key, now_ms).is_empty()).then_some(header));
         }
-        let summary = self.partition.summaries.whole(name).expect("the key was summarized under this lock");
+        let summary =
+            self.partition.quorum.summaries.whole(name).expect("the key was summarized under this lock");
         // The index of a summary keeps expired fields until they are dropped.
         let members = HeldMembers { bucket: self.bucket, name, header: cell, summary, rules };
         if is_emptied && !members.has_any(now_ms)? {
@@ -223,7 +224,7 @@ impl Source for Snapshot<'_> {
     }
 
     fn page(&self, header: &Bytes, number: u64) -> Result<Option<Bytes>, Error> {
-        let index = self.partition.summaries.whole(header).and_then(|summary| summary.index());
+        let index = self.partition.quorum.summaries.whole(header).and_then(|summary| summary.index());
         index.map_or(Ok(None), |index| index.page(header, number))
     }
 

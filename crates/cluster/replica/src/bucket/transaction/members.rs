@@ -99,7 +99,8 @@ impl<'w> MemberWriter<'w, '_> {
             return self.write_header(declared.header, header, &revival(header), header.member_kind(), stamp);
         }
         // Without intents the key would be cleared, together with members that are still on their way.
-        let may_end = self.merges() || self.address.is_alone || !self.transaction.partition.keeps_tombstones;
+        let may_end =
+            self.merges() || self.address.is_alone || !self.transaction.partition.quorum.keeps_tombstones;
         let is_collection = Cells::new(header, self.now_ms).kind() != Kind::String;
         if may_end && (header.is_emptied() || is_collection && !members.has_any(expired_ms)?) {
             self.change_keys(vec![KeyChange::emptied(Bytes::copy_from_slice(name))])?;
@@ -126,7 +127,7 @@ impl<'w> MemberWriter<'w, '_> {
 
     fn held_members(&self, key: &DeclaredKey<'w>) -> Option<HeldMembers<'_>> {
         let Stored { name, cell, .. } = key.header;
-        let summary = self.transaction.partition.summaries.whole(name).filter(|_| key.is_whole)?;
+        let summary = self.transaction.partition.quorum.summaries.whole(name).filter(|_| key.is_whole)?;
         Some(HeldMembers { bucket: self.transaction.bucket, name, header: cell, summary, rules: self.rules })
     }
 
@@ -149,7 +150,7 @@ impl<'w> MemberWriter<'w, '_> {
             return Ok(Removal::Clearing);
         };
         let awaits_member =
-            header.awaits_member(members.summary.held(), self.transaction.partition.floors.seen);
+            header.awaits_member(members.summary.held(), self.transaction.partition.quorum.floors.seen);
         members.remove(key, awaits_member, self.now_ms, room)
     }
 
@@ -202,7 +203,7 @@ impl<'w> MemberWriter<'w, '_> {
             }
             cleared.to_mut().join(&header.context);
             self.transaction.bucket.find_early_sums(partition, &key.name, self.address.is_alone)?;
-            if let Some(sums) = partition.early_sums.under(&key.name, &header) {
+            if let Some(sums) = partition.quorum.early_sums.under(&key.name, &header) {
                 cleared.to_mut().join(sums);
             }
         }

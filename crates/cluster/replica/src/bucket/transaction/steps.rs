@@ -235,7 +235,7 @@ impl Partition {
         }
         let others = others_of(records, &step.scope)?;
         let next = Dot { actor: address.actor, counter: self.counter + 1 };
-        let shortened = self.retired.shorten(&header.context);
+        let shortened = self.quorum.retired.shorten(&header.context);
         let cells = Cells::new(&header, context.now_ms).before(next).shortened(shortened.as_ref());
         let mut cells = cells.beside(&beside).with_others(&others);
         let merges = self.merges(address.is_alone);

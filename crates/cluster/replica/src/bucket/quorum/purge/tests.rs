@@ -112,9 +112,9 @@ fn tombstones_go_in_the_third_round_and_values_stay() {
     // With 20 bits, a partition remembers one position.
     for bits in [1, 20] {
         let mut replica = Replica::new();
-        HALVES
-            .iter()
-            .for_each(|half| replica.bucket.partition(half.start(1)).tombstones = Tombstones::new(bits));
+        HALVES.iter().for_each(|half| {
+            replica.bucket.partition(half.start(1)).quorum.tombstones = Tombstones::new(bits)
+        });
         replica.fill();
         assert_eq!((replica.rounds(1), replica.counts()), (0, (1_000, 500)));
         replica.run("2", |cells| cells.remove());

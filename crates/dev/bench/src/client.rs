@@ -4,7 +4,9 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
+
+use crate::template::Template;
 
 /// The time limit of a reply. Saving or counting ten million keys fits.
 const PATIENCE: Duration = Duration::from_secs(300);
@@ -61,6 +63,43 @@ impl Client {
         let count = lines.into_iter().map(|line| add(&mut batch, &Vec::from_iter(line.split(' ')))).count();
         self.send(&batch)?;
         (0..count).try_for_each(|_| self.reply().map(drop))
+    }
+
+    /// Runs the commands for each of the keys, all in one pipeline, and drops their replies.
+    pub(crate) fn run_for(
+        &mut self,
+        commands: &[Template],
+        keys: impl IntoIterator<Item = u32>,
+    ) -> Result<()> {
+        let mut batch = Vec::new();
+        let mut count = 0;
+        for key in keys {
+            for command in commands {
+                command.write(key, &mut batch);
+                count += 1;
+            }
+        }
+        self.send(&batch)?;
+        (0..count).try_for_each(|_| self.reply().map(drop))
+    }
+
+    /// Runs `SCAN` from the first key to the last, and drops the names.
+    pub(crate) fn scan_all(&mut self) -> Result<()> {
+        let mut cursor = "0".to_owned();
+        loop {
+            let mut batch = Vec::new();
+            add(&mut batch, &["SCAN", &cursor, "COUNT", "1000"]);
+            self.send(&batch)?;
+            let mut header = String::new();
+            self.stream.read_line(&mut header)?;
+            ensure!(header == "*2\r\n", "an unexpected reply: {header:?}");
+            self.reply()?;
+            cursor = String::from_utf8_lossy(&self.text).into_owned();
+            self.reply()?;
+            if cursor == "0" {
+                return Ok(());
+            }
+        }
     }
 
     /// The number after `prefix` in a line of `INFO`. It is 0 if no line has that prefix.

@@ -1,8 +1,9 @@
-//! Distance on one machine: a proxy before a node's port for peers, which delays the bytes to and from other clusters.
-//! It also counts all bytes.
+//! Distance on one machine: a proxy before a node's port for peers, which delays the bytes to and from other hosts, and a
+//! disk whose syncs cross a network. The proxy also counts all bytes.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread::{sleep, spawn};
@@ -10,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use parking_lot::Mutex;
+use xtask::shell::output;
 
 const PIECE_BYTES: usize = 64 * 1024;
 
@@ -61,6 +63,17 @@ impl Proxy {
     pub(crate) fn carried_bytes(&self) -> u64 {
         self.carried.load(Ordering::Relaxed)
     }
+}
+
+/// Returns the environment variables that add `delay` to each sync of a node. They name files that this creates in `folder`.
+pub(crate) fn slow_syncs(folder: &Path, delay: Duration) -> Result<Vec<String>> {
+    let library = format!("{}/slow_disk.so", folder.display());
+    // Running nodes have mapped the library, so it must not be written again.
+    if !Path::new(&library).exists() {
+        output("cc", &["-shared", "-fPIC", "-O2", "-o", &library, "tests/e2e/slow_disk.c", "-ldl"])?;
+        std::fs::write(folder.join("slow_disk"), format!("{} syncs", delay.as_millis()))?;
+    }
+    Ok(vec![format!("LD_PRELOAD={library}"), format!("SLOW_DISK={}/slow_disk", folder.display())])
 }
 
 impl Read for Counted {

@@ -4,16 +4,18 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use crate::cluster;
-use crate::processes::Processes;
+use crate::processes::{Processes, retry};
 
 /// The interval between looks at the cluster.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The time limit of a move.
 const PATIENCE: Duration = Duration::from_secs(900);
+/// A shard of a new cluster hands its lead to the preferred replica within this time.
+const HANDOVER: Duration = Duration::from_secs(4);
 
 /// The addresses and the directory of a running node.
 pub(crate) struct Node {
@@ -104,6 +106,26 @@ pub(crate) fn has_all_voters(node: &Node, name: &str, shards: u8, voters: usize)
     };
     let own = list(&status, "buckets").filter(|bucket| bucket.get("name").is_some_and(|own| own == name));
     Ok(own.flat_map(|bucket| list(bucket, "shards")).filter(is_ready).count() == usize::from(shards))
+}
+
+/// The node that leads the only shard of a cluster.
+pub(crate) fn leader(nodes: &[Node]) -> Result<&Node> {
+    for node in nodes {
+        if metric([node], "slipring_shard_replicas_leading")? > 0.0 {
+            return Ok(node);
+        }
+    }
+    bail!("no node leads the shard")
+}
+
+/// As [`leader`], when the lead has come to rest.
+pub(crate) fn wait_for_lasting_leader(nodes: &[Node]) -> Result<&Node> {
+    retry(|| {
+        let earlier = leader(nodes)?;
+        std::thread::sleep(HANDOVER);
+        ensure!(leader(nodes)?.redis == earlier.redis, "the lead keeps moving");
+        Ok(earlier)
+    })
 }
 
 /// The status of each bucket that a node knows.

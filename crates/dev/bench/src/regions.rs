@@ -1,6 +1,6 @@
-//! Clusters behind proxies, and a federation of them with a distance between its clusters.
+//! Nodes behind proxies: a federation with a distance between its clusters, and zones with a distance between single nodes.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -14,6 +14,10 @@ use crate::processes::{Processes, wait_until};
 
 /// The round trip between two regions.
 pub(crate) const ROUND_TRIP: Duration = Duration::from_millis(50);
+/// The round trip between two zones, and the time of a sync there. They are about ten times a cloud's, so that CPU time
+/// hardly counts in a latency.
+const ZONE_ROUND_TRIP: Duration = Duration::from_millis(20);
+pub(crate) const ZONE_SYNC: Duration = Duration::from_millis(10);
 /// The clusters of a federation.
 const CLUSTERS: u8 = 3;
 
@@ -47,6 +51,40 @@ pub(crate) fn start_federation(
     Ok(regions)
 }
 
+/// Starts a node in a zone of its own. `index` counts the nodes of its cluster.
+pub(crate) fn start_in_zone(
+    program: &[String],
+    folder: &Path,
+    index: usize,
+    flags: &[&str],
+    processes: &mut Processes,
+) -> Result<Node> {
+    let proxy = Proxy::start(host(index.try_into()?), ZONE_ROUND_TRIP)?;
+    start_behind(&proxy, program, folder, index, flags, processes)
+}
+
+/// Starts a node on the host of the proxy. Its peers know only the address of the proxy.
+fn start_behind(
+    proxy: &Proxy,
+    program: &[String],
+    folder: &Path,
+    index: usize,
+    flags: &[&str],
+    processes: &mut Processes,
+) -> Result<Node> {
+    let bind = proxy.address.ip().to_string();
+    let advertised = proxy.address.to_string();
+    let flags = [&["--bind", &bind, "--advertise", &advertised], flags].concat();
+    let node = nodes::start(program, folder, index, &flags, processes)?;
+    proxy.pass_to((proxy.address.ip(), nodes::port(&node.peer_listens)?).into());
+    Ok(node)
+}
+
+/// The loopback address of a region or a zone.
+fn host(number: u8) -> IpAddr {
+    Ipv4Addr::new(127, 0, 0, 10 + number).into()
+}
+
 impl Region {
     /// Starts a cluster, and waits until each node has its data.
     pub(crate) fn start(
@@ -64,7 +102,7 @@ impl Region {
             folder: folder.to_owned(),
         };
         for _ in 0..count {
-            region.proxies.push(Proxy::start(region.host().into(), ROUND_TRIP)?);
+            region.proxies.push(Proxy::start(host(number), ROUND_TRIP)?);
             region.start_next(processes)?;
         }
         nodes::wait_until_settled(&region.nodes).map(|()| region)
@@ -73,12 +111,9 @@ impl Region {
     /// Starts the first node that does not run, on the data that it has.
     pub(crate) fn start_next(&mut self, processes: &mut Processes) -> Result<()> {
         let proxy = self.proxies.get(self.nodes.len()).context("all nodes run")?;
-        let (bind, advertised) = (self.host().to_string(), proxy.address.to_string());
-        let mut flags = vec!["--bind", &bind, "--advertise", &advertised];
-        flags.extend(self.nodes.first().into_iter().flat_map(|seed| ["--join", &seed.peer]));
+        let flags = Vec::from_iter(self.nodes.first().into_iter().flat_map(|seed| ["--join", &seed.peer]));
         let index = usize::from(self.number) * 10 + self.nodes.len();
-        let node = nodes::start(&self.program, &self.folder, index, &flags, processes)?;
-        proxy.pass_to((self.host(), nodes::port(&node.peer_listens)?).into());
+        let node = start_behind(proxy, &self.program, &self.folder, index, &flags, processes)?;
         self.nodes.push(node);
         Ok(())
     }
@@ -104,10 +139,6 @@ impl Region {
 
     pub(crate) fn first(&self) -> Result<&Node> {
         self.nodes.first().context("a cluster has a node")
-    }
-
-    fn host(&self) -> Ipv4Addr {
-        Ipv4Addr::new(127, 0, 0, 10 + self.number)
     }
 }
 

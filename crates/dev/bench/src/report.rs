@@ -67,8 +67,25 @@ impl Results {
         self.columns.iter().flat_map(|column| &column.rounds)
     }
 
-    fn cpu_ratio(&self, title: &str) -> Option<Spread> {
-        self.ratios().iter().find(|ratio| ratio.title() == title)?.spread(CPU)
+    /// The CPU ratio of the row, or of each of its steps. The name of a step comes with its ratio.
+    fn cpu_ratios(&self, title: &str) -> Vec<(&str, Spread)> {
+        let Some(ratio) = self.ratios().into_iter().find(|ratio| ratio.title() == title) else {
+            return Vec::new();
+        };
+        let figures = distinct(self.turns().flat_map(Figures::names)).into_iter();
+        let of_server = figures.filter_map(|figure| {
+            let (step, name) = figure.rsplit_once(": ").unwrap_or(("", figure));
+            (name == CPU).then_some((step, ratio.spread(figure)?))
+        });
+        of_server.collect()
+    }
+
+    /// The spread of the CPU ratio over the rounds, or over the steps if the row has several.
+    fn cpu_spread(&self, title: &str) -> Option<Spread> {
+        match self.cpu_ratios(title).as_slice() {
+            [(_, only)] => Some(*only),
+            steps => Spread::of(steps.iter().map(|(_, ratio)| ratio.median)),
+        }
     }
 
     pub(crate) fn markdown(&self) -> String {
@@ -93,10 +110,10 @@ impl Results {
     }
 }
 
-/// The CPU ratios of all rows with their median and their maximum, and the errors of all turns.
+/// The CPU ratios of all rows with their distribution, and the errors of all turns.
 pub(crate) fn summary(all: &[Results]) -> String {
-    let ratios = all.iter().flat_map(Results::ratios).filter(|ratio| ratio.spread(CPU).is_some());
-    let titles = distinct(ratios.map(|ratio| ratio.title()));
+    let mut titles = distinct(all.iter().flat_map(Results::ratios).map(|ratio| ratio.title()));
+    titles.retain(|title| all.iter().any(|results| results.cpu_spread(title).is_some()));
     let headings = titles.iter().map(|title| format!("CPU, {title}"));
     let mut lines = vec![line("row", headings.chain(["errors".to_owned()]))];
     for results in all {
@@ -105,17 +122,33 @@ pub(crate) fn summary(all: &[Results]) -> String {
         } else {
             results.turns().map(Figures::errors).sum::<usize>().to_string()
         };
-        let cells = titles.iter().map(|title| cell(results.cpu_ratio(title)));
+        let cells = titles.iter().map(|title| cell(results.cpu_spread(title)));
         lines.push(line(&results.row, cells.chain([errors])));
     }
     let mut text = format!("\n## Summary\n\n{}\n", aligned(&lines));
     for title in titles {
-        let medians = all.iter().filter_map(|results| Some(results.cpu_ratio(&title)?.median));
-        if let Some(Spread { median, max, .. }) = Spread::of(medians) {
-            text += &format!("- CPU, {title}: median {median:.2}, worst {max:.2}\n");
+        if let Some(distribution) = distribution(all, &title) {
+            text += &format!("- CPU, {title}: {distribution}\n");
         }
     }
     text
+}
+
+/// Describes the CPU ratios of all loads. Each step of a row counts as a load.
+fn distribution(all: &[Results], title: &str) -> Option<String> {
+    let mut loads = Vec::new();
+    for results in all {
+        for (step, ratio) in results.cpu_ratios(title) {
+            loads.push((ratio.median, format!("{} {step}", results.row)));
+        }
+    }
+    loads.sort_by(|(a, _), (b, _)| a.total_cmp(b));
+    let count = loads.len();
+    let median = Spread::of(loads.iter().map(|(ratio, _)| *ratio))?.median;
+    let (p90, _) = loads.get(count * 9 / 10)?;
+    let (worst, name) = loads.last()?;
+    let name = name.trim_end();
+    Some(format!("median {median:.2}, 90th percentile {p90:.2}, worst {worst:.2} of {count} loads ({name})"))
 }
 
 /// The text of `--list`.
@@ -125,7 +158,7 @@ pub(crate) fn list(rows: &[Row]) -> String {
     for Row { name, about, size, rounds, peers, is_long, .. } in rows {
         let mark = if *is_long { "long" } else { "" };
         let peers = Vec::from_iter(peers.iter().map(|peer| peer.name())).join(",");
-        let seconds = size.time.as_secs();
+        let seconds = size.time.as_secs_f64();
         text += &format!("{name:32} {mark:4} {:8} {seconds:7} {rounds:6}  {peers:22}  {about}\n", size.keys);
     }
     text + "\n50x16 means 50 connections with pipelines of 16. A long row takes more than a minute.\n"
@@ -212,7 +245,27 @@ mod tests {
         all[0].columns[1].rounds[2].add(ERRORS, 17.0);
         all[1].columns[0].failure = Some("it has crashed".to_owned());
         let text = summary(&all);
-        for expected in ["| 17 ", "| FAILED ", "median 3.00, worst 9.00"] {
+        for expected in ["| 17 ", "| FAILED ", "median 3.00, 90th percentile 9.00, worst 9.00 of 3 loads"] {
+            assert!(text.contains(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn each_step_of_a_row_counts_as_a_load() {
+        let mut columns = vec![column("peer", [1.0; 3]), column("A", [30.0; 3])];
+        let single = Results { row: "single".to_owned(), columns };
+        columns = vec![column("peer", [0.0; 3]), column("A", [0.0; 3])];
+        for (column, slope) in columns.iter_mut().zip([0.0, 2.0]) {
+            let mut round = Figures::default();
+            for step in 0..20 {
+                round.add(format!("step {step}: {CPU}"), 1.0 + slope * f64::from(step));
+            }
+            round.add(format!("step 0: client {CPU}"), 5.0);
+            column.rounds = vec![round];
+        }
+        let text = summary(&[single, Results { row: "steps".to_owned(), columns }]);
+        let distribution = "median 21.00, 90th percentile 35.00, worst 39.00 of 21 loads (steps step 19)";
+        for expected in ["| 20.0 (1.0–39.0) ", distribution] {
             assert!(text.contains(expected), "{text}");
         }
     }

@@ -18,4 +18,6 @@ pub(crate) mod purge;
 pub(crate) mod queues;
 pub(crate) mod repair;
 pub(crate) mod rewind;
+pub(crate) mod sweep;
 pub(crate) mod transfer;
+pub(crate) mod zones;

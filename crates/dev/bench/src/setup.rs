@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// The memory limit of [`Storage::SmallCache`].
+/// The memory limit of [`Storage::SmallCache`] and [`Storage::SmallStrong`].
 pub(crate) const SMALL_CACHE_BYTES: usize = 16_000_000;
 
 #[derive(Clone, Copy)]
@@ -31,6 +31,10 @@ pub(crate) enum Storage {
     SyncedQuorum,
     /// A strong bucket `default`, with one shard.
     Strong,
+    /// As `Strong`, with leader leases.
+    LeasedStrong,
+    /// A strong bucket that must evict, by `allkeys-lru`.
+    SmallStrong,
     /// A strong bucket with this number of shards.
     Sharded(u8),
 }
@@ -40,6 +44,8 @@ pub(crate) enum Storage {
 pub(crate) enum Access {
     /// RESP on the first node. Replicas of Redis are asynchronous.
     FirstNode,
+    /// RESP on the leader of the only shard, or on the primary of Redis, whose replicas are asynchronous.
+    Leader,
     /// RESP on every node that accepts writes. Redis gets a `WAIT 1` after each pipeline of writes.
     AllNodes,
     /// Each key has one copy, and clients of Redis Cluster ask its node.
@@ -64,6 +70,8 @@ pub(crate) enum Variant {
     },
     /// Proxies count the bytes between the nodes.
     Proxied,
+    /// Messages between the nodes are delayed, and so are syncs.
+    Zones,
     /// The only node reaches a distant target for backups.
     DistantTarget,
     /// Three linked clusters, with a delay between them.
@@ -96,7 +104,10 @@ impl Setup {
 
 impl Storage {
     pub(crate) fn is_synced(self) -> bool {
-        matches!(self, Self::SyncedQuorum | Self::Strong | Self::Sharded(_))
+        matches!(
+            self,
+            Self::SyncedQuorum | Self::Strong | Self::LeasedStrong | Self::SmallStrong | Self::Sharded(_)
+        )
     }
 
     pub(crate) fn is_on_disk(self) -> bool {

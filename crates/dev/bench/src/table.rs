@@ -14,7 +14,7 @@ use crate::protocol::Operation::{self, Get, Read, Set, Write};
 use crate::scenarios::hit_rates::Pattern;
 use crate::scenarios::{
     applications, archive, blobs, bounds, embedded, footprint, growth, hit_rates, idle, instructions, lag,
-    large_keys, moving, purge, queues, repair, rewind, transfer,
+    large_keys, moving, purge, queues, repair, rewind, sweep, transfer, zones,
 };
 use crate::setup::{Access, Setup, Size, Storage, Variant};
 use crate::system::{Peer, Server};
@@ -29,12 +29,14 @@ const QUORUM_3: Setup = Setup::new(Storage::Quorum, 3);
 const SYNCED_3: Setup = Setup::new(Storage::SyncedQuorum, 3).through(Access::AllNodes);
 const STRONG: Setup = Setup::new(Storage::Strong, 1);
 const STRONG_3: Setup = Setup::new(Storage::Strong, 3);
+const LEASED_3: Setup = Setup::new(Storage::LeasedStrong, 3).through(Access::Leader);
 
 const VALKEY_OR_REDIS: &[Peer] = &[Peer::Valkey, Peer::Redis];
 const ON_DISK: &[Peer] = &[Peer::Valkey, Peer::Redis, Peer::Kvrocks];
 const IN_MEMORY: &[Peer] = &[Peer::Valkey, Peer::Redis, Peer::Memcached];
 
 const MILLION: u32 = 1_000_000;
+const MIB: u64 = 1 << 20;
 const BOTH: &[Shape] = &[CONCURRENT, PIPELINED];
 
 // `template` explains the placeholders. Values of 96 digits compress, as text does; those of `Set` are random bytes.
@@ -86,6 +88,17 @@ fn loads(table: &mut Table) {
         // Kvrocks rejects this form of the command.
         table.load(group.peers(VALKEY_OR_REDIS), SET, XADD, &[CONCURRENT]);
         table.load(group, SET, EVAL, &[CONCURRENT]);
+    }
+
+    let leases = Group::new("leases3", LEASED_3).peers(VALKEY_OR_REDIS);
+    table.load(leases, SET, GET, &[CONCURRENT]);
+    table.load(leases, SET, SET, &[CONCURRENT]);
+
+    for (name, setup) in [("zones/lease", LEASED_3), ("zones/no-lease", STRONG_3.through(Access::Leader))] {
+        let group = Group::new(name, setup.with(Variant::Zones)).keys(8_000).rounds(1);
+        let about = "20 clients on the leader and on a follower; round trips of 20 ms, syncs of 10 ms";
+        table.add(group.seconds(2), "latency", about, zones::latencies);
+        table.load(group, SET, SET, &[Shape { connections: 8, pipeline: 1_000 }]);
     }
 
     let quorum = Group::new("quorum", QUORUM).peers(ON_DISK).keys(MILLION).seconds(10).rounds(1);
@@ -186,6 +199,23 @@ fn collections(table: &mut Table) {
         "another client's waits during the eviction of a large key",
         large_keys::evict,
     );
+    table.add(
+        Group::new("backlog", STRONG.with(Variant::Confined { bytes: 512 * MIB })).keys(5 * MILLION).long(),
+        "strong",
+        "another client's waits beside a queue of --keys kB, on a node of 512 MiB; needs root",
+        large_keys::backlog,
+    );
+
+    // Redis 7.0 lacks some of the commands.
+    let small = Group::new("sweep", STRONG).peers(&[Peer::Valkey]).rounds(1);
+    let large = Group::new("sweep-large", STRONG).peers(small.peers).keys(MILLION).long();
+    for group in [small, large] {
+        for family in sweep::FAMILIES {
+            let work = |server: &mut Server, size| sweep::measure(server, family, size);
+            let about = "the CPU time of each command, beside keys with --keys members";
+            table.add(group.time(Duration::from_millis(500)), family.name, about, work);
+        }
+    }
 }
 
 /// A program with an embedded node, beside the same program with a Redis client.
@@ -306,9 +336,21 @@ fn resources(table: &mut Table, parameters: &Parameters) {
         ("zipf-0.99", Pattern::Zipf(0.99)),
         ("zipf-0.7", Pattern::Zipf(0.7)),
     ] {
-        let group = Group::new("hit-rate", SMALL_CACHE).long().seconds(80);
-        let about = "hits of a full cache, and of Redis with as many keys";
-        table.add(group, name, about, move |server, size| hit_rates::measure(server, pattern, size));
+        for (group, peer, about) in [
+            (
+                Group::new("hit-rate", SMALL_CACHE),
+                Peer::Redis,
+                "hits of a full cache, and of Redis with as many keys",
+            ),
+            (
+                Group::new("hit-rate-strong", Setup::new(Storage::SmallStrong, 1)),
+                Peer::Valkey,
+                "hits of a full strong bucket, and of Valkey with as many keys",
+            ),
+        ] {
+            let work = move |server: &mut Server, size| hit_rates::measure(server, peer, pattern, size);
+            table.add(group.long().seconds(80), name, about, work);
+        }
     }
     for (name, setup) in
         [("node", QUORUM), ("synced3", SYNCED_3), ("64-shards", Setup::new(Storage::Sharded(64), 3))]
@@ -526,7 +568,11 @@ impl Group {
     }
 
     fn seconds(self, seconds: u64) -> Self {
-        Self { size: Size { time: Duration::from_secs(seconds), ..self.size }, ..self }
+        self.time(Duration::from_secs(seconds))
+    }
+
+    fn time(self, time: Duration) -> Self {
+        Self { size: Size { time, ..self.size }, ..self }
     }
 
     fn rounds(self, rounds: u16) -> Self {

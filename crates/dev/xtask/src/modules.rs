@@ -38,7 +38,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "bench",
-        "figures processes syncs protobuf client template grpc+protocol load nats s3 cluster nodes distance distant_target regions setup confined system measure scenarios table report manual driver released training",
+        "figures processes syncs protobuf template client grpc+protocol load nats s3 cluster nodes distance distant_target regions setup confined system measure scenarios table report manual driver released training",
     ),
     (
         "client",

@@ -1,11 +1,11 @@
-//! The share of reads that a full cache answers, beside Redis with `allkeys-lru` and the same number of keys.
+//! The share of reads that a full cache or strong bucket answers, beside Redis or Valkey with `allkeys-lru` and the same number of keys.
 //!
 //! Redis notes the last use of a key in whole seconds. So both servers get the load at a rate at which keys stay for many
 //! seconds. The figures do not depend on the speed of the machine.
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use fastrand::Rng;
 
 use crate::client::{Client, add};
@@ -54,16 +54,17 @@ impl Pattern {
     }
 }
 
-/// The first half of the load does not count. Redis runs at the same time, because its size follows that of Slipring's cache.
-pub(crate) fn measure(server: &Server, pattern: Pattern, size: Size) -> Result<Figures> {
-    let redis = Peer::Redis.install()?.start(Setup::new(Storage::Memory, 1))?;
+/// The first half of the load does not count. The peer runs at the same time, because its size follows that of Slipring's bucket.
+pub(crate) fn measure(server: &Server, peer: Peer, pattern: Pattern, size: Size) -> Result<Figures> {
+    let redis = peer.install()?.start(Setup::new(Storage::Memory, 1))?;
     let mut ours = server.endpoint.client()?;
     let mut theirs = redis.endpoint.client()?;
     let batches = size.time.div_duration_f64(BATCH_INTERVAL).ceil() as usize;
     let unread: Vec<_> = (0..UNREAD_KEYS).map(|number| (u64::from(u32::MAX) - number, true)).collect();
     unread.chunks(BATCH).try_for_each(|batch| fetch(&mut ours, batch).map(drop))?;
     let resident = keys_in(&mut ours)?;
-    let first = unread.get(..resident as usize).context("the cache of Slipring is not full")?;
+    ensure!(resident < UNREAD_KEYS, "Slipring has evicted no key");
+    let first = unread.get(..resident as usize).unwrap_or_default();
     first.chunks(BATCH).try_for_each(|batch| fetch(&mut theirs, batch).map(drop))?;
     theirs.ask(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"])?;
     let requests: Vec<_> = pattern.requests(resident).take(batches * BATCH).collect();
@@ -84,9 +85,9 @@ pub(crate) fn measure(server: &Server, pattern: Pattern, size: Size) -> Result<F
     let [our_rate, their_rate] = hits.map(|hits| 100.0 * hits as f64 / reads as f64);
     let mut figures = Figures::default();
     figures.add("hits, %", our_rate);
-    figures.add("hits of Redis, %", their_rate);
+    figures.add(format!("hits of {peer:?}, %"), their_rate);
     figures.add("keys", keys_in(&mut ours)? as f64);
-    figures.add("keys in Redis", keys_in(&mut theirs)? as f64);
+    figures.add(format!("keys in {peer:?}"), keys_in(&mut theirs)? as f64);
     Ok(figures)
 }
 

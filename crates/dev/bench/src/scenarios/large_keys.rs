@@ -3,7 +3,7 @@
 use std::iter::once;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
 use crate::client::Client;
 use crate::figures::Figures;
@@ -13,6 +13,7 @@ use crate::processes::{retry, wait_until};
 use crate::protocol::Operation::{self, Read, Write};
 use crate::setup::Size;
 use crate::system::Server;
+use crate::template::Template;
 
 /// The members that one round trip adds.
 const BATCH: u32 = 1000;
@@ -20,6 +21,8 @@ const BATCH: u32 = 1000;
 const SMALL_KEYS: u32 = 1000;
 /// The other client's pause after each request. It leaves the CPUs to the server, and can hide as much of a delay.
 const PAUSE: Duration = Duration::from_micros(200);
+/// Adds [`BATCH`] jobs of 1,000 bytes, which do not compress.
+const PUSH_JOBS: &str = "RPUSH jobs {value:1000}{times:1000}";
 
 /// A type of collection. Its key has the name of the type.
 pub(crate) struct Kind {
@@ -148,6 +151,36 @@ pub(crate) fn evict(server: &mut Server, size: Size) -> Result<Figures> {
     Ok(figures)
 }
 
+/// The life of a long queue: it is filled, scanned and renamed, loses its older half in a trim, and is drained.
+///
+/// No step waits until the node is quiet, so the other client also sees all the work that a step leaves behind.
+pub(crate) fn backlog(server: &mut Server, size: Size) -> Result<Figures> {
+    let batches = size.keys.div_ceil(BATCH);
+    let jobs = batches * BATCH;
+    let kept = jobs / 2;
+    let mut figures = baseline(server, size.time)?;
+    let mut client = server.endpoint.client()?;
+    let mut step = |name: &str, key: &str, length: u32, event: &dyn Fn(&mut Client) -> Result<()>| {
+        let seen = waits_from_now(server, size.time, || event(&mut client));
+        figures.add_step(name, seen.with_context(|| format!("the {name} has failed"))?);
+        let left = client.text(&["LLEN", key])?;
+        ensure!(left == length.to_string(), "the {name} has left {left} jobs instead of {length}");
+        Ok(())
+    };
+    let push = Template::pipeline(PUSH_JOBS, size.keys);
+    step("fill", "jobs", jobs, &|client| (0..batches).try_for_each(|_| client.run_for(&push, [0])))?;
+    step("scan", "jobs", jobs, &|client| {
+        client.scan_all()?;
+        client.ask(&["KEYS", "*"]).map(drop)
+    })?;
+    step("rename", "late", jobs, &|client| client.ask(&["RENAME", "jobs", "late"]).map(drop))?;
+    step("trim", "late", kept, &|client| client.run_lines([format!("LTRIM late -{kept} -1")]))?;
+    step("drain", "late", 0, &|client| {
+        (0..kept.div_ceil(BATCH)).try_for_each(|_| client.run_lines([format!("LPOP late {BATCH}")]))
+    })?;
+    Ok(figures)
+}
+
 /// Writes the small keys, and measures the waits that the disk and the machine cause.
 fn baseline(server: &Server, time: Duration) -> Result<Figures> {
     retry(|| {
@@ -158,9 +191,14 @@ fn baseline(server: &Server, time: Duration) -> Result<Figures> {
     Ok(figures)
 }
 
-/// The waits of another client during an event, and for some time after it.
+/// As [`waits_from_now`], once the server is quiet.
 fn waits(server: &Server, after: Duration, event: impl FnOnce() -> Result<()>) -> Result<Figures> {
     server.processes.wait_until_quiet()?;
+    waits_from_now(server, after, event)
+}
+
+/// The waits of another client during an event, and for some time after it.
+fn waits_from_now(server: &Server, after: Duration, event: impl FnOnce() -> Result<()>) -> Result<Figures> {
     let mut client = server.endpoint.client()?;
     let mut done = Done::default();
     let request = || {

@@ -8,12 +8,13 @@ use xtask::tools;
 use super::Server;
 use super::redis::slot_ports;
 use crate::confined::Group;
+use crate::distance::slow_syncs;
 use crate::grpc::Service;
 use crate::load::Endpoint;
 use crate::nodes::{self, Node};
 use crate::processes::{retry, wait_until};
 use crate::protocol::Protocol;
-use crate::regions::{Region, start_federation};
+use crate::regions::{Region, ZONE_SYNC, start_federation, start_in_zone};
 use crate::s3::Bucket;
 use crate::setup::{Access, SMALL_CACHE_BYTES, Storage, Variant};
 
@@ -72,6 +73,10 @@ pub(super) fn start(server: &mut Server) -> Result<()> {
     };
     match server.setup.access {
         Access::FirstNode => server.endpoint = Endpoint::local(resp, &[server.first_node()?.redis.port()]),
+        Access::Leader => {
+            let addresses = vec![nodes::wait_for_lasting_leader(&server.nodes)?.redis];
+            server.endpoint = Endpoint { protocol: resp, addresses, slots: None };
+        }
         Access::AllNodes => server.endpoint = on_all(resp, |node| node.redis.port()),
         Access::Http => {
             server.endpoint = on_all(Protocol::Http { bucket: "default" }, |node| node.http.port())
@@ -95,14 +100,16 @@ impl Server {
         if let Some(seed) = self.nodes.first() {
             flags.extend(["--join", &seed.peer]);
         }
-        if self.setup.storage == Storage::Strong {
-            flags.extend(["--default-preset", "strong"]);
+        match self.setup.storage {
+            Storage::Strong => flags.extend(["--default-preset", "strong"]),
+            Storage::LeasedStrong => flags.extend(["--default-preset", "strong", "--lease-reads"]),
+            _ => {}
         }
         if self.setup.access == Access::S3 {
             flags.extend(["--s3-port", "0"]);
         }
-        let node =
-            nodes::start(&program, self.folder.path(), self.nodes.len() + 1, &flags, &mut self.processes)?;
+        let start = if self.setup.variant == Variant::Zones { start_in_zone } else { nodes::start };
+        let node = start(&program, self.folder.path(), self.nodes.len() + 1, &flags, &mut self.processes)?;
         self.nodes.push(node);
         Ok(())
     }
@@ -131,6 +138,7 @@ fn command_line(server: &mut Server) -> Result<Vec<String>> {
     words.extend_from_slice(&server.system.variables);
     match server.setup.variant {
         Variant::Plain | Variant::Proxied | Variant::Federation | Variant::Embedded => {}
+        Variant::Zones => words.extend(slow_syncs(server.folder(), ZONE_SYNC)?),
         Variant::DistantTarget => words.extend(crate::distant_target::start()?),
         Variant::Tls => {
             let [certificate, key] = server.certify()?;
@@ -160,9 +168,15 @@ fn prepare_bucket(server: &Server) -> Result<u16> {
     match server.setup.storage {
         Storage::Quorum => Ok(0),
         Storage::Cache => Ok(1),
-        Storage::Strong => server.wait_for_voters("default", 1).map(|()| 0),
+        Storage::Strong | Storage::LeasedStrong => server.wait_for_voters("default", 1).map(|()| 0),
         Storage::Memory => create_bucket(server, "durable", &["engine=memory", "durability=none"]),
         Storage::SmallCache => create_bucket(server, "cache", &[&format!("max_bytes={SMALL_CACHE_BYTES}")]),
+        Storage::SmallStrong => {
+            let limit = format!("max_bytes={SMALL_CACHE_BYTES}");
+            let number = create_bucket(server, "strong", &[&limit, "eviction=allkeys-lru"])?;
+            server.wait_for_voters(BUCKET, 1)?;
+            Ok(number)
+        }
         Storage::SloppyQuorum => create_bucket(server, "durable", &["quorum=sloppy"]),
         Storage::SyncedQuorum => create_bucket(server, "durable", &["durability=fsync"]),
         Storage::Sharded(shards) => {

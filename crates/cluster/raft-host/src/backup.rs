@@ -11,7 +11,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use slipring_model::{Error, ErrorKind, NodeId, Position};
 use slipring_raft::{Body as EntryBody, Entry};
-use slipring_replica::{Bucket, Class, PIECE_RECORDS, changes};
+use slipring_replica::{Class, PIECE_RECORDS, ShardState, changes};
 use slipring_service::keyspace::{KeyCopy, splice};
 use slipring_service::{Cell, SavedRecord};
 use slipring_tasks::Boxed;
@@ -126,7 +126,11 @@ impl ShardBackup {
     ///
     /// # Errors
     /// That of `read`. `Unavailable`: the replica is behind, or its clock is.
-    pub fn read<R>(&self, index: u64, read: impl FnOnce(&Bucket) -> Result<R, Error>) -> Result<R, Error> {
+    pub fn read<R>(
+        &self,
+        index: u64,
+        read: impl FnOnce(&ShardState) -> Result<R, Error>,
+    ) -> Result<R, Error> {
         self.0.with(|replica, ctx| {
             if !replica.is_readable() || replica.raft.applied().0.index < index {
                 return Err(no_leader());

@@ -31,7 +31,7 @@ use std::sync::atomic::Ordering;
 use slipring_model::bucket::ReadMode;
 use slipring_model::{Error, NodeId, PartitionId, Position, Room};
 use slipring_raft::{Aim, Effect, Entry, Envelope, Health, Input, Message, Raft};
-use slipring_replica::{Bucket, BucketView, View};
+use slipring_replica::{BucketView, ShardState, View};
 use slipring_requests::LocalNode;
 use slipring_ring::NodeState;
 use slipring_storage::Engine;
@@ -53,7 +53,7 @@ pub(crate) struct ReplicaContext<'s> {
     pub(crate) local: &'s LocalNode,
     pub(crate) view: &'s View,
     known: &'s BucketView,
-    pub(crate) bucket: &'s Bucket,
+    pub(crate) bucket: &'s ShardState,
 }
 
 pub(crate) struct Replica {
@@ -123,7 +123,7 @@ impl<'s> ReplicaContext<'s> {
     /// Returns `None` if the view does not have the bucket.
     pub(crate) fn of(shard: &'s Shard, view: &'s View) -> Option<Self> {
         let known = view.bucket(shard.id.bucket)?;
-        Some(Self { shard, local: &shard.host.local, view, known, bucket: &known.bucket })
+        Some(Self { shard, local: &shard.host.local, view, known, bucket: known.bucket.shard() })
     }
 
     fn disk(&self) -> &dyn Engine {

@@ -239,7 +239,7 @@ impl Shard {
         let slot = lock_unless_crowded(&self.slot)
             .filter(|slot| slot.is_only_copy || is_allowed && slot.is_readable)?;
         let view = local.view();
-        let bucket = &view.bucket(self.id.bucket)?.bucket;
+        let bucket = view.bucket(self.id.bucket)?.bucket.shard();
         // The orders of a leader follow changes that are not committed.
         if slot.replica.as_ref().is_some_and(Replica::has_pending_proposal) && request.is_search() {
             return None;

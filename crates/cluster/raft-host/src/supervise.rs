@@ -258,7 +258,7 @@ async fn remove_records(shard: &Shard) -> Result<bool, Error> {
     }
     if let Some(known) = local.view().bucket(id.bucket) {
         // This drops the notes of damage.
-        known.bucket.replace_range(id.range(), &[], &[])?;
+        known.bucket.shard().replace_range(id.range(), &[], &[])?;
         known.bucket.recount_within(&id.range());
     }
     // A sync would leave out the records that entries have removed.

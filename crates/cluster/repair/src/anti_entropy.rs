@@ -71,7 +71,7 @@ impl AntiEntropy {
             for peer in peers {
                 // The copies of a full cache always differ, because each node removes the keys that it uses least. So they are
                 // compared only after each new connection (`in_sync.rs`).
-                for bucket in view.quorum_buckets().filter(|bucket| !bucket.bucket.has_forgotten()) {
+                for bucket in view.quorum_buckets().filter(|bucket| !bucket.bucket.quorum().has_forgotten()) {
                     // A peer that does not hold the partition yet takes it over page by page. An exchange would do the
                     // same work again.
                     let is_shared = |place: &Place| place.is_held_by_both(self.local.me, *peer);
@@ -96,7 +96,7 @@ impl AntiEntropy {
     ) -> Result<bool, Error> {
         let shared = (0..).map(PartitionId).zip(&bucket.places).filter(|(_, place)| is_shared(place));
         let (closed, open): (Vec<_>, Vec<_>) =
-            shared.map(|(id, _)| id).partition(|id| bucket.bucket.is_closed(*id));
+            shared.map(|(id, _)| id).partition(|id| bucket.bucket.quorum().is_closed(*id));
         let ranges: Vec<_> = open.into_iter().map(|id| id.start(view.bits)..=id.end(view.bits)).collect();
         let partner = &Replica { anti_entropy: self, view, peer: (peer, class), bucket };
         let mut search = Search {
@@ -128,8 +128,12 @@ impl AntiEntropy {
         let (epoch, (mut from, end)) = (view.epoch(), range.into_inner());
         let mut received = Received::default();
         loop {
-            let (page, next) =
-                self.local.stores.budget.run(class, || bucket.bucket.page(from..=end, PAGE_KEYS)).await?;
+            let (page, next) = self
+                .local
+                .stores
+                .budget
+                .run(class, || bucket.bucket.quorum().page(from..=end, PAGE_KEYS))
+                .await?;
             self.metrics.exchange_reads.inc_by(page.len() as u64);
             let to = next.map_or(end, |next| Position(next.0 - 1));
             let entries = received.beside(page.into_iter().map(|entry| (entry.key, entry.digest)).collect());
@@ -154,7 +158,7 @@ impl AntiEntropy {
                             return Ok(false);
                         }
                     }
-                    Ok(None) => evicted.extend(bucket.bucket.has_forgotten().then_some(key)),
+                    Ok(None) => evicted.extend(bucket.bucket.quorum().has_forgotten().then_some(key)),
                     Err(error) if is_damage(&error) => {}
                     Err(error) => return Err(error),
                 }
@@ -198,7 +202,7 @@ impl AntiEntropy {
         let bucket = &view.bucket(*bucket).ok_or_else(unknown_bucket)?.bucket;
         let mut count = 0;
         for key in keys {
-            count += u64::from(bucket.invalidate(Position::of(key))?);
+            count += u64::from(bucket.quorum().invalidate(Position::of(key))?);
         }
         self.metrics.invalidated.inc_by(count);
         Ok(count)
@@ -212,18 +216,18 @@ impl AntiEntropy {
     ) -> Result<Differences, Error> {
         let view = self.local.view();
         let (bucket, place) = view.place(bucket, from).ok_or_else(unknown_bucket)?;
-        let is_closed = bucket.bucket.is_closed(from.partition(view.bits));
+        let is_closed = bucket.bucket.quorum().is_closed(from.partition(view.bits));
         if place.mine.is_none() || is_closed || to > from.partition(view.bits).end(view.bits) {
             return Err(Error::unavailable("this node holds no such part of a partition"));
         }
         let mut found = compare_with(bucket, from, to, entries)?;
         let mut missing = found.wanted;
-        if bucket.bucket.has_forgotten() {
+        if bucket.bucket.quorum().has_forgotten() {
             // A cell that the peer sent now could arrive after the eviction of a newer one.
             self.invalidate(&Invalidate { bucket: bucket.bucket.id, keys: std::mem::take(&mut missing) })?;
         }
         // Concurrent values may fit no message of release 0.1.3. Between clusters, their holder then sends them in parts.
-        found.cells.retain(|(_, cell)| cell.len() <= bucket.bucket.sent_cell_bytes_max());
+        found.cells.retain(|(_, cell)| cell.len() <= bucket.bucket.quorum().sent_cell_bytes_max());
         Ok(Differences { missing, cells: found.cells, next: found.next })
     }
 }
@@ -251,7 +255,7 @@ impl Partner for Replica<'_> {
 fn merge_found(bucket: &BucketView, cells: &[(Bytes, Bytes)], epoch: u64) -> Result<Vec<Bytes>, Refusal> {
     let mut evicted = Vec::new();
     for (key, cell) in cells {
-        match bucket.bucket.merge_found(Position::of(key), key, cell, epoch) {
+        match bucket.bucket.quorum().merge_found(Position::of(key), key, cell, epoch) {
             Ok(is_merged) => evicted.extend((!is_merged).then(|| key.clone())),
             Err(Refusal::Failed(error)) if is_damage(&error) => {}
             Err(refusal) => return Err(refusal),
@@ -267,7 +271,7 @@ pub(crate) fn compare_with(
     to: Position,
     entries: Vec<(Bytes, u64)>,
 ) -> Result<Difference, Error> {
-    let (ours, mut next) = bucket.bucket.page(from..=to, ANSWER_RECORDS)?;
+    let (ours, mut next) = bucket.bucket.quorum().page(from..=to, ANSWER_RECORDS)?;
     // If this node holds more than one page, only the part that both pages cover is compared.
     let is_covered = |position: Position| next.is_none_or(|next| position < next);
     let entry = |(key, digest): (Bytes, u64)| PageEntry { position: Position::of(&key), key, digest };
@@ -389,7 +393,7 @@ mod tests {
             );
             let mut record = Vec::new();
             cell.encode(&mut record);
-            let merged = bucket.bucket.merge(Position::of(name), name, &record, view.epoch());
+            let merged = bucket.bucket.quorum().merge(Position::of(name), name, &record, view.epoch());
             assert!(merged.is_ok());
         }
         let partition = Position::of(&names[0]).partition(view.bits);

@@ -99,7 +99,7 @@ impl Backup {
             let (end, began) = (from.partition(view.bits).end(view.bits), Instant::now());
             let (mut records, mut next, mut bytes) = (Vec::new(), Some(from), 0);
             while let Some(from) = next.filter(|_| bytes < PAGE_BYTES && began.elapsed() < PAGE_TIME) {
-                let save = || known.bucket.save_some(from..=end, record_bytes_max(&view));
+                let save = || known.bucket.quorum().save_some(from..=end, record_bytes_max(&view));
                 let (mut some, rest) = self.local.stores.budget.run(Class::Asked, save).await?;
                 bytes += some.iter().map(SavedRecord::bytes).sum::<usize>();
                 records.append(&mut some);
@@ -146,7 +146,7 @@ impl Backup {
                         others,
                         wall_ms: &|| Some(time.wall_ms()),
                     };
-                    known.bucket.load(keys, &address, (time.agreed_ms(), view.epoch()))
+                    known.bucket.quorum().load(keys, &address, (time.agreed_ms(), view.epoch()))
                 };
                 match local.stores.budget.run(Class::Asked, load).await {
                     Ok(mut loaded) => cells.append(&mut loaded),
@@ -245,7 +245,7 @@ impl Backup {
         let (known, place) = view.place(bucket, at).ok_or_else(unknown_bucket)?;
         let is_whole = place.mine.is_some()
             && place.is_held_by(self.local.me)
-            && !known.bucket.is_closed(at.partition(view.bits));
+            && !known.bucket.quorum().is_closed(at.partition(view.bits));
         is_whole.then_some((known, place)).ok_or_else(moving)
     }
 }

@@ -267,7 +267,7 @@ impl Global {
             neighbours.iter().for_each(|neighbour| neighbour.follow(&view, now, false));
             let mut waits = vec![epochs.changed().map(drop).boxed()];
             for BucketView { bucket, .. } in globals(&view) {
-                let Some(written) = &bucket.written else { continue };
+                let Some(written) = bucket.quorum().written() else { continue };
                 let taken = written.take();
                 let overflowed = neighbours.iter().map(|neighbour| neighbour.note(bucket.id, &taken, now));
                 self.metrics.overflowed.inc_by(overflowed.sum());

@@ -44,7 +44,7 @@ pub(crate) async fn run(local: LocalNode, requests: Arc<Requests>, clock_lead_ms
     loop {
         coarse_sleep(INTERVAL).await;
         let view = local.view();
-        for bucket in view.quorum_buckets().map(|view| &view.bucket) {
+        for bucket in view.quorum_buckets().map(|view| view.bucket.quorum()) {
             for (notes, doubt) in [(&bucket.doubted, Doubt::Disagrees), (&bucket.expiring, Doubt::Hollow)] {
                 doubted.extend(notes.take().notes.into_iter().map(|(name, _)| Key {
                     bucket: bucket.id,
@@ -79,9 +79,9 @@ async fn repair(
         let lead_ms = if bucket.spec.is_global() { lead_ms } else { 0 };
         let expired_ms = local.peering.time.agreed_ms().saturating_sub(lead_ms);
         let is_suspect = match key.doubt {
-            Doubt::Disagrees => bucket.may_disagree(&key.name, expired_ms),
+            Doubt::Disagrees => bucket.quorum().may_disagree(&key.name, expired_ms),
             Doubt::Hollow if view.layout.is_being_filled(key.bucket) => Ok(false),
-            Doubt::Hollow => bucket.may_be_hollow(&key.name),
+            Doubt::Hollow => bucket.quorum().may_be_hollow(&key.name),
         };
         // An unreadable key stays in doubt, because its repair fails too.
         is_suspect.unwrap_or(true).then(|| (key.clone(), lead_ms))

@@ -42,7 +42,7 @@ pub(crate) async fn run(local: LocalNode, healed: Counter) {
             let mut headers = BTreeSet::new();
             keys.retain(|(_, name)| {
                 let (header, _) = record_name::split(name);
-                headers.insert(header.to_vec()) || !bucket.bucket.has_damaged_pack(header)
+                headers.insert(header.to_vec()) || !bucket.bucket.quorum().has_damaged_pack(header)
             });
             let healing = keys.iter().map(|(position, key)| heal(&local, &view, bucket, (*position, key)));
             for outcome in join_all(healing).await {
@@ -71,10 +71,10 @@ async fn heal(
         .filter(|(_, place)| place.mine.is_some())
         .ok_or_else(|| Error::unavailable("this node no longer holds a copy of the key"))?;
     let (header, _) = record_name::split(key);
-    if bucket.bucket.has_damaged_pack(header) {
+    if bucket.bucket.quorum().has_damaged_pack(header) {
         // The pack goes last, so a crash leaves the key damaged, and never with only some of its members.
         fetch_range(local, (bucket, place), view.epoch(), position.of_cells()).await?;
-        bucket.bucket.remove_damaged_pack(header, view.epoch())?;
+        bucket.bucket.quorum().remove_damaged_pack(header, view.epoch())?;
         local.stores.syncer.mark_dirty();
         return Ok(());
     }
@@ -94,7 +94,7 @@ async fn heal(
         return Err(Error::unavailable(format!("only {told} other replicas sent their cell")));
     }
     let cells = cells.iter().filter_map(|(_, cell)| cell.as_deref());
-    bucket.bucket.restore(position, key, cells, view.epoch())?;
+    bucket.bucket.quorum().restore(position, key, cells, view.epoch())?;
     local.stores.syncer.mark_dirty();
     Ok(())
 }
@@ -127,8 +127,9 @@ pub(crate) async fn fetch_range(
                 cells.entry(key).or_default().push(cell);
             }
         }
-        let store =
-            |(key, cells): (&Bytes, &Vec<Bytes>)| bucket.bucket.rewrite(Position::of(key), key, cells, epoch);
+        let store = |(key, cells): (&Bytes, &Vec<Bytes>)| {
+            bucket.bucket.quorum().rewrite(Position::of(key), key, cells, epoch)
+        };
         local.stores.budget.run(Class::Recovery, || cells.iter().try_for_each(store)).await?;
         local.stores.syncer.mark_dirty();
     }

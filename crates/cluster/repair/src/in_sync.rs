@@ -158,7 +158,7 @@ impl SyncTracker {
         self.comparisons.adopted(before, now);
         // A move may have copied a replaced value of a cache from a replica that was not compared yet.
         let has_settled = before.layout.is_moving() && !now.layout.is_moving();
-        if has_settled && now.buckets().any(|bucket| bucket.bucket.has_forgotten()) {
+        if has_settled && now.buckets().any(|bucket| bucket.bucket.quorum().has_forgotten()) {
             self.compare_with_all();
         }
     }

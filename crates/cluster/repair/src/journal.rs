@@ -16,7 +16,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use slipring_model::bucket::EngineKind;
 use slipring_model::{BucketId, Dot, Error, record_name};
-use slipring_replica::{Bucket, Class, PIECE_RECORDS, View};
+use slipring_replica::{Class, PIECE_RECORDS, QuorumReplica, View};
 use slipring_requests::{LocalNode, Replaced, Requests, clear_ended, restore};
 use slipring_service::{Cell, Content, RenewedValue, Rules, Sibling};
 use slipring_tasks::{Boxed, coarse_sleep, lock, warn_limited};
@@ -97,8 +97,8 @@ impl Journal {
                 budget.run(Class::Asked, || lock(log).work(now_ms, view)).await?;
             }
         }
-        for bucket in view.buckets().map(|view| &view.bucket) {
-            let Some(taken) = bucket.conflicts.as_ref().map(|notes| notes.take()) else { continue };
+        for bucket in view.buckets().map(|view| view.bucket.quorum()) {
+            let Some(taken) = bucket.conflicts().map(|notes| notes.take()) else { continue };
             let Some(rules) =
                 requests.rules(bucket.spec.service()).ok().filter(|rules| !rules.reads_siblings())
             else {
@@ -134,7 +134,7 @@ impl Journal {
         Ok(())
     }
 
-    fn keep(&self, bucket: &Bucket, lost: &LostValue) -> Result<(), Error> {
+    fn keep(&self, bucket: &QuorumReplica, lost: &LostValue) -> Result<(), Error> {
         let [disk, memory] = &self.logs;
         let added = lock(if bucket.spec.engine() == EngineKind::Disk { disk } else { memory }).add(lost);
         let (is_new, dropped) = added.inspect_err(|_| _ = self.dropped.inc())?;
@@ -203,7 +203,7 @@ impl Journal {
                 ..lost
             };
             // The write is done, so its client must not get an error.
-            let kept = self.keep(&bucket, &old);
+            let kept = self.keep(bucket.quorum(), &old);
             Ok(kept
                 .inspect_err(|error| warn_limited!(%error, "a replaced value could not be kept"))
                 .is_ok()
@@ -236,7 +236,12 @@ fn judge(
 }
 
 /// The members of a collection that has lost against the type in a header.
-fn displaced(bucket: &Bucket, name: &Bytes, record: &[u8], now_ms: u64) -> Result<Vec<LostValue>, Error> {
+fn displaced(
+    bucket: &QuorumReplica,
+    name: &Bytes,
+    record: &[u8],
+    now_ms: u64,
+) -> Result<Vec<LostValue>, Error> {
     let header = Cell::decode(record).unwrap_or_default();
     let Some(defeat) = Defeat::by(&header, bucket.id, now_ms) else { return Ok(Vec::new()) };
     let cleared = header.cleared().unwrap_or_default();

@@ -113,8 +113,9 @@ impl Purge {
         let (bucket, due) = (&view.bucket, tombstones(view));
         let class = Class::Expiry(Backlog { due, kept: due + bucket.keys_roughly() });
         for (partition, _) in held(view).filter(|(_, place)| place.floors.epoch > 0) {
-            while bucket.is_purge_due(partition) {
-                let count = self.local.stores.budget.run(class, || bucket.purge_some(partition)).await?;
+            while bucket.quorum().is_purge_due(partition) {
+                let count =
+                    self.local.stores.budget.run(class, || bucket.quorum().purge_some(partition)).await?;
                 self.metrics.purged.inc_by(count as u64);
             }
         }
@@ -142,7 +143,7 @@ impl Purge {
                     stock.troubles = None;
                 }
                 for (partition, _) in held(view) {
-                    let (latest, wants_round) = view.bucket.stock(partition);
+                    let (latest, wants_round) = view.bucket.quorum().stock(partition);
                     stock.ahead.extend((latest > plausible).then_some(partition.0));
                     (stock.latest, stock.wants_round) =
                         (stock.latest.max(latest), stock.wants_round || wants_round);
@@ -176,7 +177,7 @@ impl Purge {
             for (partition, _) in held(bucket).filter(|(_, place)| place.alone().is_none()) {
                 // After a start, only the reading for the tree finds dead cells.
                 let range = partition.start(view.bits)..=partition.end(view.bits);
-                bucket.bucket.sum(&range, (&local.stores.budget, Class::Upkeep)).await?;
+                bucket.bucket.quorum().sum(&range, (&local.stores.budget, Class::Upkeep)).await?;
             }
             self.sweeper.sweep(&view, bucket, requests).await?;
             let mut complete = Vec::new();
@@ -208,5 +209,5 @@ pub(crate) fn held(bucket: &BucketView) -> impl Iterator<Item = (PartitionId, &P
 }
 
 fn tombstones(bucket: &BucketView) -> u64 {
-    held(bucket).map(|(partition, _)| bucket.bucket.tombstones(partition)).sum()
+    held(bucket).map(|(partition, _)| bucket.bucket.quorum().tombstones(partition)).sum()
 }

@@ -92,7 +92,7 @@ async fn fetch_bucket(
         let part =
             partition.start(view.bits).max(*range.start())..=partition.end(view.bits).min(*range.end());
         // The records of a closed partition are leftovers.
-        if !part.is_empty() && place.mine.is_some() && !bucket.bucket.is_closed(partition) {
+        if !part.is_empty() && place.mine.is_some() && !bucket.bucket.quorum().is_closed(partition) {
             fetch_range(local, (bucket, place), view.epoch(), part).await?;
         }
     }

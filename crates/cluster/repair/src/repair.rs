@@ -297,9 +297,14 @@ impl Repair {
         self.purge.refresh_metrics();
         self.global.refresh_metrics();
         self.metrics.hints_waiting.set(self.hints.total() as i64);
-        let evicted = self.local.view().buckets().map(|bucket| bucket.bucket.take_evicted()).sum();
+        let evicted = self.local.view().buckets().map(|bucket| bucket.bucket.quorum().take_evicted()).sum();
         self.local.evicted_keys.inc_by(evicted);
-        let lost = self.local.view().buckets().map(|bucket| bucket.bucket.take_eviction_events_lost()).sum();
+        let lost = self
+            .local
+            .view()
+            .buckets()
+            .map(|bucket| bucket.bucket.quorum().take_eviction_events_lost())
+            .sum();
         self.metrics.eviction_events_lost.inc_by(lost);
     }
 

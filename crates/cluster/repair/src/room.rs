@@ -57,16 +57,18 @@ pub(crate) async fn shrink_caches(local: LocalNode) {
     loop {
         let memory = local.stores.memory.space();
         let is_needed = memory.free < memory.limit / NEEDED_SHARE;
-        if !is_needed && !local.view().buckets().any(|bucket| bucket.bucket.is_resizing()) {
+        if !is_needed && !local.view().buckets().any(|bucket| bucket.bucket.quorum().is_resizing()) {
             coarse_sleep(INTERVAL).await;
             continue;
         }
         // A split replaces the buckets, so each round asks for them again.
         for bucket in local.view().buckets() {
             if is_needed {
-                bucket.bucket.shrink();
+                bucket.bucket.quorum().shrink();
             }
-            if let Err(error) = local.stores.budget.run(Class::Upkeep, || bucket.bucket.evict_some()).await {
+            if let Err(error) =
+                local.stores.budget.run(Class::Upkeep, || bucket.bucket.quorum().evict_some()).await
+            {
                 tracing::warn!(bucket = %bucket.bucket.name, %error, "a cache could not give memory to other buckets");
             }
         }

@@ -107,8 +107,9 @@ async fn store_on_self(
 ) -> Result<Vec<Ack>, Error> {
     let bucket = Arc::clone(&local.view().bucket(bucket).ok_or_else(unknown_bucket)?.bucket);
     let rows = rows.iter().map(|(name, cell)| (Position::of(name), (name, cell)));
-    let merged =
-        Writer::change_all(&bucket, rows, |writer, at, (name, cell)| writer.merge(at, name, cell, epoch));
+    let merged = Writer::change_all(bucket.quorum(), rows, |writer, at, (name, cell)| {
+        writer.merge(at, name, cell, epoch)
+    });
     local.stores.syncer.mark_dirty();
     local.stores.durable(&bucket).await?;
     let ack = |merged| match merged {

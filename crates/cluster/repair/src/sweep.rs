@@ -48,9 +48,9 @@ impl Sweeper {
         let _turn = self.turn.lock().await;
         let mut class = Class::Upkeep;
         for (partition, place) in (0..).map(PartitionId).zip(&bucket.places) {
-            if place.mine.is_some() && dead_cells::take_note(&bucket.bucket, partition) {
+            if place.mine.is_some() && dead_cells::take_note(bucket.bucket.quorum(), partition) {
                 let swept = self.sweep_partition(view, (bucket, partition), &mut class, requests).await;
-                swept.inspect_err(|_| dead_cells::note_again(&bucket.bucket, partition))?;
+                swept.inspect_err(|_| dead_cells::note_again(bucket.bucket.quorum(), partition))?;
             }
         }
         Ok(())
@@ -66,7 +66,7 @@ impl Sweeper {
         let (local, mut next) = (&self.local, Some(partition.start(view.bits)));
         while let Some(from) = next {
             let is_alone = || has_only_copy(local, view, bucket.bucket.id, partition);
-            let piece = || dead_cells::sweep_some(&bucket.bucket, from, is_alone);
+            let piece = || dead_cells::sweep_some(bucket.bucket.quorum(), from, is_alone);
             let swept = local.stores.budget.run(*class, piece).await?;
             // Positions are hashes, so each piece is a sample. The more of it was dead, the larger the share of the next one.
             if swept.found.kept > 0 {

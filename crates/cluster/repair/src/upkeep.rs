@@ -32,7 +32,7 @@ pub(crate) async fn scrub(local: LocalNode, interval: Duration) {
         let partition = PartitionId(next % view.layout.partition_count());
         next = next.wrapping_add(1);
         for bucket in view.buckets() {
-            if let Err(error) = bucket.bucket.scrub(partition, &local.stores.budget).await {
+            if let Err(error) = bucket.bucket.quorum().scrub(partition, &local.stores.budget).await {
                 warn_limited!(bucket = %bucket.bucket.name, %error, "a partition could not be scrubbed");
             }
         }
@@ -76,7 +76,8 @@ pub(crate) async fn drop_expired(
         coarse_sleep(interval).await;
         let view = local.view();
         for bucket in view.quorum_buckets() {
-            let evicted = bucket.bucket.take_evicted_names(view.layout.key_events().has(EventClass::Evicted));
+            let evicted =
+                bucket.bucket.quorum().take_evicted_names(view.layout.key_events().has(EventClass::Evicted));
             publish(local, &view, bucket, evicted, (EventClass::Evicted, "evicted")).await;
             // A value is alive in another cluster until its clocks have passed the deadline too.
             let delay_ms = if bucket.bucket.spec.is_global() { clock_lead_ms() } else { 0 };
@@ -107,7 +108,7 @@ async fn drop_expired_of(
     let is_mine = |partition: PartitionId| {
         bucket.places.get(partition.index()).is_some_and(|place| place.mine.is_some())
     };
-    let backlog = bucket.bucket.backlog(drop_times(local, delay_ms).drop_ms, is_mine);
+    let backlog = bucket.bucket.quorum().backlog(drop_times(local, delay_ms).drop_ms, is_mine);
     let is_alone =
         |partition| is_mine(partition).then(|| has_only_copy(local, view, bucket.bucket.id, partition));
     let wants_events = view.layout.key_events().has(EventClass::Expired);
@@ -118,7 +119,7 @@ async fn drop_expired_of(
             expired.extend(wants_events.then(|| (Bytes::copy_from_slice(name), end_ms)));
         };
         // Each piece uses the time of its turn, because a clock may have stepped.
-        let piece = || bucket.bucket.drop_some(from, drop_times(local, delay_ms), is_alone, note);
+        let piece = || bucket.bucket.quorum().drop_some(from, drop_times(local, delay_ms), is_alone, note);
         let piece = local.stores.budget.run(Class::Expiry(backlog), piece).await?;
         dropped.inc_by(piece.count as u64);
         next = piece.next;
@@ -170,7 +171,7 @@ async fn announce_expired(
         next = local
             .stores
             .budget
-            .run(Class::Asked, || bucket.bucket.announce_some(from, until_ms, note))
+            .run(Class::Asked, || bucket.bucket.quorum().announce_some(from, until_ms, note))
             .await?;
         let names = match doubts_clock {
             true => expired.into_iter().map(|(name, _)| name).collect(),

@@ -162,14 +162,14 @@ impl View {
     /// requests. `incarnation` is that of this node.
     pub fn raise_fences(&self, incarnation: u64) {
         for view @ BucketView { bucket, places, .. } in self.buckets() {
-            bucket.use_cell_level(self.layout.cell_level(bucket.id));
-            bucket.use_intents(self.layout.merges_by_intent(bucket.id));
-            if let Some(written) = &bucket.written {
+            bucket.quorum().use_cell_level(self.layout.cell_level(bucket.id));
+            bucket.quorum().use_intents(self.layout.merges_by_intent(bucket.id));
+            if let Some(written) = bucket.quorum().written() {
                 written.set_closed(self.layout.is_excluded_from_federation());
             }
             for (partition, place) in (0..).map(PartitionId).zip(places) {
                 let retired = self.retired(view, (partition, place), incarnation).unwrap_or_default();
-                bucket.raise(partition, place.mine.map(|_| place.since), (place.floors, retired));
+                bucket.quorum().raise(partition, place.mine.map(|_| place.since), (place.floors, retired));
             }
         }
     }

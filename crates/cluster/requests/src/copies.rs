@@ -77,13 +77,13 @@ impl Copies {
             CopyRequest::Overwrite(store) => self.store((from, id), &store, true),
             CopyRequest::Fetch(Fetch { bucket, epoch, key, more }) => {
                 let read = |bucket: &BucketView, at| {
-                    transaction::copy(&bucket.bucket, at, &key, &more).map(Reply::Cell)
+                    transaction::copy(bucket.bucket.quorum(), at, &key, &more).map(Reply::Cell)
                 };
                 self.read(bucket, epoch, &key, read).map(Some)
             }
             CopyRequest::Digest(Digest { bucket, epoch, key, more }) => {
                 let read = |bucket: &BucketView, at| {
-                    transaction::digest(&bucket.bucket, at, &key, &more).map(Reply::Digest)
+                    transaction::digest(bucket.bucket.quorum(), at, &key, &more).map(Reply::Digest)
                 };
                 self.read(bucket, epoch, &key, read).map(Some)
             }
@@ -123,7 +123,7 @@ impl Copies {
             return Err(Error::new(ErrorKind::Invalid, "the key is longer than 4096 bytes").into());
         }
         if !Mutant::AckBeforeStored.is_planted() {
-            let winning = bucket.bucket.merge_and_look(position, key, cell, *epoch);
+            let winning = bucket.bucket.quorum().merge_and_look(position, key, cell, *epoch);
             let winning = winning.inspect_err(|_| self.local.stores.note_refusal())?;
             self.local.stores.syncer.mark_dirty();
             if let Some(cell) = winning.filter(|_| is_overwrite && !Mutant::IgnoreOvertaken.is_planted()) {
@@ -155,7 +155,7 @@ pub(crate) fn held(view: &View, bucket: BucketId, position: Position) -> Result<
     if place.mine.is_none() {
         return Err(Refusal::Stale);
     }
-    if known.bucket.is_closed(position.partition(view.bits)) {
+    if known.bucket.quorum().is_closed(position.partition(view.bits)) {
         let message = "this node is still removing an earlier copy of the partition; try again";
         return Err(Error::unavailable(message).into());
     }

@@ -84,7 +84,7 @@ impl Requests {
     ) -> Applied {
         let arrival = Arrival::at(&self.local);
         let pack = |_: &[u8], _: &[u8]| false;
-        let executed = Writer::change_one(&target.bucket.bucket, |writer| {
+        let executed = Writer::change_one(target.bucket.bucket.quorum(), |writer| {
             self.execute_with(writer, target, &arrival, operation, demands, TimeSlice::Extensible, pack)
         });
         self.note(&executed);
@@ -103,7 +103,7 @@ impl Requests {
         output: &mut Output<S::Response>,
     ) -> Result<(), Refusal> {
         let view = target.view;
-        let bucket = &target.bucket.bucket;
+        let bucket = target.bucket.bucket.quorum();
         let mut context = LocalNode::context_at(arrival.agreed_ms(), &bucket.spec);
         if service.access(request) == Access::Read {
             let Some(assignment) = target.place.mine else { return Err(Refusal::Stale) };
@@ -141,7 +141,7 @@ impl Requests {
         pack: impl FnOnce(&[u8], &[u8]) -> bool,
     ) -> Applied {
         let view = target.view;
-        let bucket = &target.bucket.bucket;
+        let bucket = target.bucket.bucket.quorum();
         let key = operation.key().clone();
         let clock = self.stamp_clock(arrival, demands.deadline);
         let address = self.address(target, &key, &clock, demands)?;

@@ -1,7 +1,7 @@
 //! The buckets in the memory budget of the node.
 
 use slipring_model::{Error, ErrorKind};
-use slipring_replica::{Bucket, View};
+use slipring_replica::{Bucket, QuorumReplica, View};
 
 use crate::requests::Requests;
 
@@ -36,8 +36,8 @@ impl Requests {
 /// Keeps the summaries of all buckets within their common limit. Those of the bucket `in_use` go last.
 ///
 /// Returns whether they were over the limit.
-pub(crate) fn limit_summaries(view: &View, in_use: Option<&Bucket>) -> bool {
-    let all = view.buckets().map(|known| &*known.bucket);
+pub(crate) fn limit_summaries(view: &View, in_use: Option<&QuorumReplica>) -> bool {
+    let all = view.buckets().map(|known| known.bucket.quorum());
     let others = all.filter(|bucket| in_use.is_none_or(|in_use| in_use.id != bucket.id));
-    Bucket::share_room_for_summaries(others.chain(in_use))
+    QuorumReplica::share_room_for_summaries(others.chain(in_use))
 }

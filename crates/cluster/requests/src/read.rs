@@ -106,7 +106,10 @@ impl Requests {
             }
             digests::question(self, target, &mut batch, &mut own_digests)
         } else {
-            if !place.is_held_by(me) && !stands_in && bucket.bucket.is_closed(position.partition(view.bits)) {
+            if !place.is_held_by(me)
+                && !stands_in
+                && bucket.bucket.quorum().is_closed(position.partition(view.bits))
+            {
                 let reason = Error::unavailable("this node is still removing an earlier copy of the key");
                 return self.pass_on(batch, &reason);
             }
@@ -115,7 +118,7 @@ impl Requests {
             let copy = if stands_in {
                 StandInStore::cell(&bucket.bucket, &key)
             } else {
-                transaction::copy(&bucket.bucket, position, &key, &more)
+                transaction::copy(bucket.bucket.quorum(), position, &key, &more)
             };
             own = match copy.and_then(with_digest) {
                 Ok(own) => own,
@@ -286,7 +289,7 @@ impl Requests {
         self.metrics.read_repairs.inc();
         let view = self.local.view();
         let Some(bucket) = view.bucket(bucket) else { return Ok(()) };
-        let merged = bucket.bucket.merge(Position::of(&key), &key, &cell, epoch);
+        let merged = bucket.bucket.quorum().merge(Position::of(&key), &key, &cell, epoch);
         if let Err(Refusal::Failed(error)) = &merged {
             tracing::warn!(%error, "a read repair could not be stored here");
         }

@@ -123,7 +123,8 @@ impl Requests {
                     // Without other replicas, no node needs the cell now. But the partition may begin to move before the
                     // disk has the cell.
                     let cell = executed.cell.or_else(|| {
-                        let copy = transaction::copy(bucket, own.position(), &key, &own.only().scope());
+                        let copy =
+                            transaction::copy(bucket.quorum(), own.position(), &key, &own.only().scope());
                         Some(self.clients.budget.track(copy.ok()??))
                     });
                     let overwrite = executed.overwrite.and_then(first_run);
@@ -209,7 +210,7 @@ impl Requests {
         let demands =
             Demands { is_alone, is_blind, write_acks: params.write_acks, deadline: params.deadline };
         let mut has_postponed = false;
-        let results = Writer::change_all(bucket, items, |writer, position, index| {
+        let results = Writer::change_all(bucket.quorum(), items, |writer, position, index| {
             let Some(operation) = operations.get(index) else { return Ok(None) };
             // The only copy keeps the order of a pipeline, so no write overtakes a postponed one.
             if has_postponed {

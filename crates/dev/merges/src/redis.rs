@@ -87,7 +87,7 @@ pub(crate) fn counts_members(replica: &Replica, request: &str, key: &str) -> boo
         return false;
     }
     let mut uses = uses_of(&encode(request));
-    uses.widen(&replica.bucket, replica.context.now_ms);
+    uses.widen(replica.bucket.quorum(), replica.context.now_ms);
     uses.whole().any(|name| *name == tagged(key))
 }
 

@@ -42,8 +42,8 @@ fn open(case: &Case, engine: Arc<MemoryEngine>) -> Bucket {
     }
     let name = "default".parse().expect("a valid name");
     let bucket = Bucket::open(BucketId(0), name, policy.spec(), engine, BITS).expect("no damage");
-    bucket.use_cell_level(case.cell_level);
-    bucket.use_intents(case.uses_intents);
+    bucket.quorum().use_cell_level(case.cell_level);
+    bucket.quorum().use_intents(case.uses_intents);
     bucket
 }
 
@@ -53,7 +53,7 @@ impl Replica {
         let bucket = open(case, Arc::clone(&engine));
         // Packed and unpacked copies must merge alike.
         if number == 1 {
-            bucket.stop_packing();
+            bucket.quorum().stop_packing();
         }
         let default_ttl_ms = case.settings.default_ttl_ms;
         let context = Context { now_ms: 0, random: 0, default_ttl_ms, keeps_siblings: false };
@@ -84,14 +84,15 @@ impl Replica {
 
     /// Runs a request of a service on the header of a key.
     pub(crate) fn on_header<R>(&self, key: &Bytes, run: impl FnOnce(&Context, &mut Cells<'_>) -> R) -> R {
-        let executed = self.at(key, |address| self.bucket.execute(address, self.context, self.epoch, run));
+        let executed =
+            self.at(key, |address| self.bucket.quorum().execute(address, self.context, self.epoch, run));
         executed.expect("the replica admits the request").response
     }
 
     /// Runs a transaction of a service.
     pub(crate) fn on_cells(&self, key: &Bytes, steps: Vec<Step<'_>>) {
         let executed = self.at(key, |address| {
-            Writer::change_one(&self.bucket, |writer| {
+            Writer::change_one(self.bucket.quorum(), |writer| {
                 writer.execute_steps(address, self.context, self.epoch, steps, false)
             })
         });
@@ -104,13 +105,19 @@ impl Replica {
         mut uses: Uses,
         run: &mut dyn FnMut(&Keyspace<'_>) -> Result<(), Error>,
     ) {
-        uses.widen(&self.bucket, self.context.now_ms);
+        uses.widen(self.bucket.quorum(), self.context.now_ms);
         let runner = Runner { indexer: slipring_types::index, rules: &KV, check_time: &|| Ok(()) };
         for header in uses.whole() {
-            while self.bucket.digest_of_key(header, Some(runner.indexer)).expect("no damage").is_none() {}
+            while self
+                .bucket
+                .quorum()
+                .digest_of_key(header, Some(runner.indexer))
+                .expect("no damage")
+                .is_none()
+            {}
         }
         let executed = self.at(&uses.names().next().expect("a request has a key"), |address| {
-            Writer::change_one(&self.bucket, |writer| {
+            Writer::change_one(self.bucket.quorum(), |writer| {
                 writer.execute_on_demand(
                     address,
                     self.context,
@@ -133,18 +140,24 @@ impl Replica {
             Clearing { actor: self.actor, is_alone: false, others: Room::Ample, wall_ms, epoch: self.epoch };
         let mut next = Some(partition().start(BITS));
         while let Some(from) = next {
-            next = self.bucket.clear_some(from..=partition().end(BITS), &clearing).expect("no damage").next;
+            next = self
+                .bucket
+                .quorum()
+                .clear_some(from..=partition().end(BITS), &clearing)
+                .expect("no damage")
+                .next;
         }
     }
 
     pub(crate) fn merge(&self, name: &[u8], cell: &[u8]) {
-        self.bucket.merge(Position::of(name), name, cell, self.epoch).expect("the cell is valid");
+        self.bucket.quorum().merge(Position::of(name), name, cell, self.epoch).expect("the cell is valid");
     }
 
     /// Takes the values that wait for the conflict journal, each with the name of its record.
     pub(crate) fn take_losers(&self) -> Vec<(Bytes, Vec<u8>)> {
         let mut losers = Vec::new();
-        for (name, record) in self.bucket.conflicts.as_ref().expect("the bucket has a journal").take().notes {
+        for (name, record) in self.bucket.quorum().conflicts().expect("the bucket has a journal").take().notes
+        {
             if let Some(renewed) = RenewedValue::decode(&record) {
                 losers.push((name, renewed.bytes.to_vec()));
                 continue;
@@ -156,7 +169,7 @@ impl Replica {
                 continue;
             }
             let cleared = cell.cleared().unwrap_or_default();
-            for (name, record) in self.bucket.displaced_members(&name, &cell).expect("no damage") {
+            for (name, record) in self.bucket.quorum().displaced_members(&name, &cell).expect("no damage") {
                 let member = Cell::decode(&record).expect("the member is a cell").after(&cleared);
                 losers.extend(member.value(self.context.now_ms).map(|value| (name, value.bytes.to_vec())));
             }
@@ -174,7 +187,7 @@ impl Replica {
 
     /// Makes the header of a collection agree with its members.
     pub(crate) fn repair(&self, key: &Bytes) {
-        if !self.bucket.may_disagree(key, self.context.now_ms).expect("no damage") {
+        if !self.bucket.quorum().may_disagree(key, self.context.now_ms).expect("no damage") {
             return;
         }
         self.on_keyspace(Uses::to_reconcile(key.clone(), 0), &mut |_| Ok(()));
@@ -184,8 +197,12 @@ impl Replica {
         let times = DropTimes { now_ms: self.context.now_ms, drop_ms: self.context.now_ms };
         let mut next = Some(partition());
         while let Some(from) = next {
-            next =
-                self.bucket.drop_some(from, times, |_| Some(false), &mut |_, _| {}).expect("no damage").next;
+            next = self
+                .bucket
+                .quorum()
+                .drop_some(from, times, |_| Some(false), &mut |_, _| {})
+                .expect("no damage")
+                .next;
         }
     }
 
@@ -194,7 +211,7 @@ impl Replica {
         while self.bucket.count_some(partition()).expect("no damage") {}
         let mut next = Some(partition().start(BITS));
         while let Some(from) = next {
-            let swept = dead_cells::sweep_some(&self.bucket, from, || false).expect("no damage");
+            let swept = dead_cells::sweep_some(self.bucket.quorum(), from, || false).expect("no damage");
             for key in swept.ended {
                 let run = Box::new(|_: &Context, cells: &mut Cells<'_>| {
                     cells.follow(&KV);
@@ -214,9 +231,9 @@ impl Replica {
 
     pub(crate) fn purge(&mut self, floors: Floors) {
         self.epoch = floors.epoch;
-        self.bucket.raise(partition(), Some(floors.epoch), (floors, Retired::default()));
-        while self.bucket.is_purge_due(partition()) {
-            self.bucket.purge_some(partition()).expect("no damage");
+        self.bucket.quorum().raise(partition(), Some(floors.epoch), (floors, Retired::default()));
+        while self.bucket.quorum().is_purge_due(partition()) {
+            self.bucket.quorum().purge_some(partition()).expect("no damage");
         }
     }
 }

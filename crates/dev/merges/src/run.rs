@@ -248,7 +248,7 @@ impl Run<'_> {
     fn purge(&mut self) -> Verdict {
         self.exchange();
         self.delayed.clear();
-        let stamps = self.sites.iter().map(|site| site.replica.bucket.stock(partition()).0);
+        let stamps = self.sites.iter().map(|site| site.replica.bucket.quorum().stock(partition()).0);
         let floor = Floor { stamp: stamps.max().unwrap_or_default(), expired_ms: self.now_ms };
         self.floors = self.floors.advanced(self.floors.epoch + 1, floor);
         for site in &mut self.sites {

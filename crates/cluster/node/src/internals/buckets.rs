@@ -198,6 +198,7 @@ impl<'n> Internals<'n> {
         let sum = view
             .bucket(bucket)?
             .bucket
+            .quorum()
             .known_sum(&(partition.start(view.bits)..=partition.end(view.bits)))?;
         Some((sum.count, sum.hash))
     }

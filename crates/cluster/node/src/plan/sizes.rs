@@ -180,7 +180,7 @@ impl SizeEstimator<'_> {
             let deadline = tokio::time::Instant::now() + self.patience;
             for partition in partitions {
                 let range = partition.start(view.bits)..=partition.end(view.bits);
-                let sum = bucket.bucket.sum(&range, (&self.local.stores.budget, Class::Asked));
+                let sum = bucket.bucket.quorum().sum(&range, (&self.local.stores.budget, Class::Asked));
                 let Ok(Ok(sum)) = tokio::time::timeout_at(deadline, sum).await else { break };
                 records.push((*partition, sum.count));
             }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use slipring_model::{Moment, Position, Room};
 use slipring_raft::EntryId;
-use slipring_replica::{Bucket, Refusal, SplicedRecord, Uncommitted};
+use slipring_replica::{Refusal, ShardState, SplicedRecord, Uncommitted};
 use slipring_service::KeyEvent;
 use slipring_service::keyspace::PageCache;
 use slipring_storage::Write;
@@ -90,7 +90,7 @@ impl InFlight {
     }
 
     /// Stores the oldest entry, and `also` in the same batch.
-    pub(super) fn apply_first(&mut self, bucket: &Bucket, also: &[Write<'_>]) -> Result<Sequel, Refusal> {
+    pub(super) fn apply_first(&mut self, bucket: &ShardState, also: &[Write<'_>]) -> Result<Sequel, Refusal> {
         self.changes.apply_first(bucket, also)?;
         Ok(self.entries.pop_front().expect("both queues have the same entries").sequel)
     }

@@ -5,7 +5,7 @@
 
 use slipring_model::{Error, ErrorKind};
 use slipring_raft::Body;
-use slipring_replica::{Bucket, Fetching, is_damage, stored};
+use slipring_replica::{Fetching, ShardState, is_damage, stored};
 use slipring_storage::Engine;
 
 use super::{Replica, ReplicaContext};
@@ -89,7 +89,7 @@ impl Replica {
 ///
 /// # Errors
 /// Any error but damage. The log must then stay for another attempt.
-pub(crate) fn salvage_entries(store: Store, disk: &dyn Engine, bucket: &Bucket) -> Result<Gap, Error> {
+pub(crate) fn salvage_entries(store: Store, disk: &dyn Engine, bucket: &ShardState) -> Result<Gap, Error> {
     let stored = store.state(disk).ok();
     let mut revision = stored.as_ref().map_or(0, |(_, applied)| applied.totals.revision);
     match apply_unflushed(store, disk, bucket, &mut revision) {
@@ -104,7 +104,7 @@ pub(crate) fn salvage_entries(store: Store, disk: &dyn Engine, bucket: &Bucket) 
 fn apply_unflushed(
     store: Store,
     disk: &dyn Engine,
-    bucket: &Bucket,
+    bucket: &ShardState,
     revision: &mut u64,
 ) -> Result<(), Error> {
     let Some(mut index) = store.first_unapplied(disk)? else { return Ok(()) };

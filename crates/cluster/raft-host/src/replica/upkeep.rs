@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use slipring_model::{Error, Position, limits};
-use slipring_replica::{Bucket, Proposal, Proposed, changes};
+use slipring_replica::{Proposal, Proposed, ShardState, changes};
 
 const UNIT_BYTES: u64 = 1024;
 /// A record may need two changes to disappear: its expiry, and its sweep.
@@ -118,7 +118,7 @@ impl Upkeep {
     /// A record is damaged, or the disk is full. The proposal has the removals that were possible.
     pub(super) fn run(
         &mut self,
-        bucket: &Bucket,
+        bucket: &ShardState,
         shard: &RangeInclusive<Position>,
         proposal: &mut Proposal<'_>,
         expired_ms: u64,
@@ -136,7 +136,7 @@ impl Upkeep {
 
     fn expire(
         &mut self,
-        bucket: &Bucket,
+        bucket: &ShardState,
         shard: &RangeInclusive<Position>,
         proposal: &mut Proposal<'_>,
         expired_ms: u64,

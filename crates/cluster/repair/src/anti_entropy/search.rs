@@ -97,6 +97,7 @@ impl Search<'_> {
             match self
                 .bucket
                 .bucket
+                .quorum()
                 .sum(&probe.range, (&self.anti_entropy.local.stores.budget, self.class))
                 .await
             {
@@ -121,6 +122,7 @@ impl Search<'_> {
         if self
             .bucket
             .bucket
+            .quorum()
             .known_sum(&range)
             .is_none_or(|sum| sum.count <= (RUNS * self.anti_entropy.leaf_records) as u64)
         {
@@ -128,7 +130,7 @@ impl Search<'_> {
         }
         let length = self.anti_entropy.leaf_records.max(1);
         while let Some(from) = next {
-            let read = || self.bucket.bucket.page(from..=end, RUNS * length);
+            let read = || self.bucket.bucket.quorum().page(from..=end, RUNS * length);
             let page;
             (page, next) = self.anti_entropy.local.stores.budget.run(self.class, read).await?;
             self.anti_entropy.metrics.exchange_reads.inc_by(page.len() as u64);
@@ -193,12 +195,15 @@ impl AntiEntropy {
         let ((from, to), budget) = (range.clone().into_inner(), &self.local.stores.budget);
         let partition = from.partition(bucket.bits());
         let is_held = places.get(partition.index()).is_some_and(|place| place.mine.is_some());
-        if !is_held || bucket.is_closed(partition) || !(from..=partition.end(bucket.bits())).contains(&to) {
+        if !is_held
+            || bucket.quorum().is_closed(partition)
+            || !(from..=partition.end(bucket.bits())).contains(&to)
+        {
             return Ok(None);
         } else if from == from.slot().start() && to == to.slot().end() {
-            return bucket.sum(&range, (budget, Class::Asked)).await.map(Some);
+            return bucket.quorum().sum(&range, (budget, Class::Asked)).await.map(Some);
         }
-        let (page, next) = budget.run(Class::Asked, || bucket.page(range, 2 * LEAF_RECORDS)).await?;
+        let (page, next) = budget.run(Class::Asked, || bucket.quorum().page(range, 2 * LEAF_RECORDS)).await?;
         Ok(next.is_none().then(|| sum_of(&page)))
     }
 }

@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use slipring_model::bucket::{EngineKind, OnFull};
 use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position, Room, limits, record_name};
 use slipring_raft_host::Shards;
-use slipring_replica::{Bucket, BucketView, CellAddress, View};
+use slipring_replica::{BucketView, CellAddress, RecordStore, View};
 use slipring_requests::{LocalNode, Requests};
 use slipring_ring::{Conversion, NodeState};
 use slipring_service::keyspace::KeyCopy;
@@ -258,7 +258,8 @@ impl Converter {
                 let wall_ms = &|| Some(time.wall_ms());
                 let address =
                     CellAddress { position, key: &[], actor, is_alone: false, others: Room::Ample, wall_ms };
-                let written = target.bucket.overwrite(piece, &address, time.agreed_ms(), view.epoch());
+                let written =
+                    target.bucket.quorum().overwrite(piece, &address, time.agreed_ms(), view.epoch());
                 written.map_err(|refusal| name_largest_key(refusal.into(), piece))?
             });
             self.local.stores.syncer.mark_dirty();
@@ -314,7 +315,7 @@ struct PageReader {
 
 impl PageReader {
     /// Reads the first records of a selector, and puts its rest back. Returns the work, in records.
-    fn read(&mut self, bucket: &Bucket, selector: Selector) -> Result<usize, Error> {
+    fn read(&mut self, bucket: &RecordStore, selector: Selector) -> Result<usize, Error> {
         let position = selector.start();
         let records = match selector {
             Selector::Name(_, name) => {

@@ -195,7 +195,7 @@ impl Global {
         let is_whole = |range: &RangeInclusive<Position>| {
             let place = view.place(bucket.bucket.id, *range.start());
             place.is_some_and(|(_, place)| place.is_held_by(self.local.me))
-                && !bucket.bucket.is_closed(range.start().partition(view.bits))
+                && !bucket.bucket.quorum().is_closed(range.start().partition(view.bits))
                 && range.start().partition(bits) == range.end().partition(bits)
         };
         if !ranges.iter().all(is_whole) {
@@ -247,7 +247,7 @@ impl Cluster<'_> {
         let Self { global, neighbour, view, bucket, named } = self;
         let ((mut from, end), mut received, mut failed) = (range.into_inner(), Received::default(), 0);
         loop {
-            let read = || bucket.bucket.page(from..=end, PAGE_KEYS);
+            let read = || bucket.bucket.quorum().page(from..=end, PAGE_KEYS);
             let (page, next) = global.local.stores.budget.run(Class::Asked, read).await?;
             let to = next.map_or(end, |next| Position(next.0 - 1));
             let entries = received.beside(page.into_iter().map(|entry| (entry.key, entry.digest)).collect());
@@ -276,7 +276,7 @@ impl Cluster<'_> {
             let (mut records, mut bytes) = (Records::new(), 0);
             while let Some(name) = names.next_if(|_| bytes < BATCH_BYTES) {
                 let Some(cell) = self.bucket.bucket.cell(Position::of(&name), &name)? else { continue };
-                if cell.len() > self.bucket.bucket.sent_cell_bytes_max() {
+                if cell.len() > self.bucket.bucket.quorum().sent_cell_bytes_max() {
                     failed += self.send_in_parts(&name, &cell).await?;
                     continue;
                 }
@@ -294,7 +294,7 @@ impl Cluster<'_> {
         for part in Cell::decode(cell).iter().flat_map(Cell::parts) {
             let mut bytes = Vec::new();
             part.encode(&mut bytes);
-            failed += match bytes.len() <= self.bucket.bucket.sent_cell_bytes_max() {
+            failed += match bytes.len() <= self.bucket.bucket.quorum().sent_cell_bytes_max() {
                 true => {
                     self.global
                         .store_there(self.neighbour, self.named.clone(), vec![(name.clone(), bytes.into())])

@@ -71,7 +71,7 @@ impl Global {
             let is_held = view.place(bucket, position).is_some_and(|(_, place)| place.mine.is_some());
             match is_held.then(|| known.bucket.cell(position, &name)) {
                 Some(Ok(Some(cell))) if read > 0 && batch.bytes + cell.len() > BATCH_BYTES => break,
-                Some(Ok(Some(cell))) if cell.len() <= known.bucket.sent_cell_bytes_max() => {
+                Some(Ok(Some(cell))) if cell.len() <= known.bucket.quorum().sent_cell_bytes_max() => {
                     batch.bytes += name.len() + cell.len();
                     batch.records.push((name, cell));
                 }

@@ -29,7 +29,7 @@ impl Moves {
         if to > from.partition(view.bits).end(view.bits) {
             return Err(Error::new(ErrorKind::Invalid, "a page must be within one partition"));
         }
-        if bucket.bucket.is_closed(from.partition(view.bits)) {
+        if bucket.bucket.quorum().is_closed(from.partition(view.bits)) {
             return Err(Error::unavailable(
                 "this node is still removing an earlier copy of the partition; try again",
             ));

@@ -78,7 +78,7 @@ impl Moves {
         let class = class_of(view, holders);
         let is_current = || is_under_way(&self.local.routing.load(), view, id);
         for bucket in of_table(view, id.table) {
-            if bucket.bucket.is_closed(PartitionId(id.partition)) {
+            if bucket.bucket.quorum().is_closed(PartitionId(id.partition)) {
                 return Err(Error::unavailable(
                     "this node is still removing leftovers of an earlier assignment",
                 ));
@@ -137,8 +137,12 @@ impl Moves {
         let (mut from, end) = (partition.start(view.bits), partition.end(view.bits));
         let mut received = Received::default();
         loop {
-            let (page, next) =
-                self.local.stores.budget.run(class, || bucket.bucket.page(from..=end, PAGE_KEYS)).await?;
+            let (page, next) = self
+                .local
+                .stores
+                .budget
+                .run(class, || bucket.bucket.quorum().page(from..=end, PAGE_KEYS))
+                .await?;
             let to = next.map_or(end, |next| Position(next.0 - 1));
             let entries = received.beside(page.into_iter().map(|entry| (entry.key, entry.digest)).collect());
             let pull = Pull { bucket: bucket.bucket.id, epoch: view.epoch(), from, to, entries };
@@ -172,9 +176,10 @@ impl Moves {
             self.metrics.moved_bytes.inc_by(bytes as u64);
             let merge = || {
                 let cells = some.iter().map(|(key, cell)| (Position::of(key), (key, cell)));
-                let merged = Writer::change_all(&bucket.bucket, cells, |writer, position, (key, cell)| {
-                    writer.merge(position, key, cell, view.epoch())
-                });
+                let merged =
+                    Writer::change_all(bucket.bucket.quorum(), cells, |writer, position, (key, cell)| {
+                        writer.merge(position, key, cell, view.epoch())
+                    });
                 merged.into_iter().try_for_each(|merged| merged.map(drop))
             };
             match self.local.stores.budget.run(class, merge).await {

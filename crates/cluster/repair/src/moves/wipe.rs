@@ -62,7 +62,8 @@ impl Moves {
         let settled: Vec<Leftover> = gone.into_iter().filter(|leftover| still.contains(leftover)).collect();
         self.held.settle(&self.local.stores.meta, &settled).map_err(stored)?;
         for leftover in settled {
-            of_table(&now, leftover.table).for_each(|bucket| bucket.bucket.close(leftover.partition, false));
+            of_table(&now, leftover.table)
+                .for_each(|bucket| bucket.bucket.quorum().close(leftover.partition, false));
         }
         Ok(())
     }
@@ -78,7 +79,7 @@ impl Moves {
             };
             let mut from = leftover.partition.start(view.bits);
             loop {
-                let wipe = || bucket.bucket.wipe_some(leftover.partition, from, is_left);
+                let wipe = || bucket.bucket.quorum().wipe_some(leftover.partition, from, is_left);
                 match self.local.stores.budget.run(Class::Upkeep, wipe).await? {
                     Wiped::Until(next) => from = next,
                     Wiped::All => break,
@@ -93,7 +94,8 @@ impl Moves {
 /// Closes the partitions that this node will hold again, so that they refuse requests until their leftovers are gone.
 pub(super) fn close(view: &View, left: &[Leftover]) {
     for leftover in left.iter().filter(|leftover| leftover.now.is_some()) {
-        of_table(view, leftover.table).for_each(|bucket| bucket.bucket.close(leftover.partition, true));
+        of_table(view, leftover.table)
+            .for_each(|bucket| bucket.bucket.quorum().close(leftover.partition, true));
     }
 }
 
@@ -121,7 +123,7 @@ mod tests {
             now,
         };
         close(&view, &[left(0, Some(2)), left(1, None)]);
-        let closed = |bucket: &BucketView| [0, 1].map(|at| bucket.bucket.is_closed(PartitionId(at)));
+        let closed = |bucket: &BucketView| [0, 1].map(|at| bucket.bucket.quorum().is_closed(PartitionId(at)));
         assert_eq!(view.buckets().map(closed).collect::<Vec<_>>(), [[true, false], [false, false]]);
         assert_eq!(of_table(&view, TableId(2)).count(), 1);
     }

@@ -1,4 +1,6 @@
-//! The records of a bucket of either kind.
+//! The records of a bucket of either kind: its engine, and for each partition the lock under which cells change.
+//!
+//! Requests on one partition run one at a time under a short lock. No task holds this lock while it waits.
 
 pub(super) mod capture;
 pub(super) mod count;
@@ -20,19 +22,100 @@ pub(super) mod split;
 pub(super) mod store;
 pub(super) mod verdicts;
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use slipring_model::{Error, ErrorKind, PartitionId, Position};
+use slipring_clients::ClientMemory;
+use slipring_model::{BucketId, BucketName, BucketSpec, Error, ErrorKind, PartitionId, Position};
 use slipring_storage::{Engine, RecordKey, hint_all};
 use slipring_tasks::{lock, lock_unless_crowded};
 
-use super::{Bucket, Partition};
+use super::Partition;
+use super::name::CurrentName;
+use super::quorum::hooks::QuorumHooks;
+use super::quorum::partition::QuorumPartition;
 use crate::failure::stored;
+use capture::Capture;
+use expiries::Expiries;
+use indexes::Usage;
+use large::LargeRecords;
+use live::Live;
 
-impl Bucket {
+/// The records of one bucket on this node, with their counts, expiry times and damage.
+pub struct RecordStore {
+    /// The id of its bucket.
+    pub id: BucketId,
+    /// The name of its bucket.
+    pub name: CurrentName,
+    /// The settings at the time when the bucket was opened. The layout has the current number of copies and memory.
+    pub spec: BucketSpec,
+    /// The engine that stores its records.
+    pub engine: Arc<dyn Engine>,
+    /// Its changes and its fence, while it is being converted.
+    pub capture: Arc<Capture>,
+    pub(crate) bits: u8,
+    pub(crate) partitions: Box<[Mutex<Partition>]>,
+    /// The numbers of keys with a value. Expired values count until the node removes them.
+    pub(crate) live: Live,
+    /// Whether `live` includes the keys that existed when the bucket was opened.
+    is_counted: Arc<AtomicBool>,
+    /// Keys with a damaged record.
+    pub(crate) damaged: Arc<Mutex<BTreeSet<(Position, Bytes)>>>,
+    /// Counts damage, failed writes and doubts.
+    troubles: Arc<AtomicU64>,
+    pub(crate) orders: Arc<Usage>,
+    /// The pool in which its running requests count. Absent until a node serves the bucket.
+    execution: OnceLock<ClientMemory>,
+    large: Arc<LargeRecords>,
+    pub(super) hooks: QuorumHooks,
+}
+
+impl RecordStore {
+    /// Opens the records on `engine`. Keys that the engine already stores are counted later.
+    pub(super) fn open(
+        id: BucketId,
+        name: BucketName,
+        spec: BucketSpec,
+        engine: Arc<dyn Engine>,
+        bits: u8,
+    ) -> Result<Self, Error> {
+        let partition =
+            |quorum| Mutex::new(Partition { expiries: Expiries::new(bits), quorum, ..Partition::default() });
+        let partitions = QuorumPartition::all(&spec, bits).map(partition).collect();
+        let (live, damaged, is_counted) = (Live::new(), Arc::default(), Arc::new(AtomicBool::new(true)));
+        let large = Arc::new(LargeRecords::new());
+        let hooks = QuorumHooks::new(id, &spec, &engine);
+        let engine = hooks.packed.clone().map_or(engine, |packed| packed as Arc<dyn Engine>);
+        let bucket = Self {
+            id,
+            name: CurrentName::new(name),
+            spec,
+            engine,
+            capture: Arc::default(),
+            bits,
+            partitions,
+            live,
+            is_counted,
+            damaged,
+            troubles: Arc::default(),
+            orders: Arc::default(),
+            execution: OnceLock::new(),
+            large,
+            hooks,
+        };
+        if bucket.holds_any()? {
+            bucket.recount();
+        } else {
+            bucket.finish_counting();
+        }
+        Ok(bucket)
+    }
+
     /// The number of bits of a position that name its partition in this bucket.
     pub fn bits(&self) -> u8 {
         self.bits
@@ -59,7 +142,7 @@ impl Bucket {
 
     #[inline(always)]
     pub(crate) fn note_use(&self, position: Position) {
-        if let Some(evictor) = &self.evictor {
+        if let Some(evictor) = &self.hooks.evictor {
             evictor.note_use(position);
         }
     }
@@ -90,9 +173,9 @@ impl Bucket {
         self.prefetch_reads(positions);
     }
 
-    /// As [`Bucket::prefetch`], for reads alone. They lock no partition.
+    /// As [`RecordStore::prefetch`], for reads alone. They lock no partition.
     pub fn prefetch_reads(&self, positions: &[Position]) {
-        self.evictor.iter().for_each(|evictor| evictor.prefetch(positions));
+        self.hooks.evictor.iter().for_each(|evictor| evictor.prefetch(positions));
         self.engine.prefetch(self.id, positions);
     }
 

@@ -7,7 +7,8 @@ pub(super) mod splices;
 pub(super) mod torn;
 pub(super) mod uncommitted;
 
-use std::ops::RangeInclusive;
+use std::ops::{Deref, RangeInclusive};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use slipring_model::{Error, PartitionId, Position, limits};
@@ -17,10 +18,30 @@ use super::records::live::Counts;
 use super::records::scan::ShardPage;
 use super::records::store::{Logging, Sorted};
 use super::write_set::Effect;
-use super::{Bucket, Refusal, SplicedRecord, changes};
+use super::{RecordStore, Refusal, SplicedRecord, changes};
 use crate::failure::stored;
 
-impl Bucket {
+/// This node's copies of the shards of a strong bucket. It dereferences to its record store.
+///
+/// The state of a leader, such as its entries in flight, belongs to the replica of each shard.
+pub struct ShardState {
+    records: Arc<RecordStore>,
+}
+
+impl Deref for ShardState {
+    type Target = RecordStore;
+
+    #[inline(always)]
+    fn deref(&self) -> &RecordStore {
+        &self.records
+    }
+}
+
+impl ShardState {
+    pub(super) fn new(records: Arc<RecordStore>) -> Self {
+        Self { records }
+    }
+
     /// Stores the changes of an entry, and `also` in the same unlogged batch. `spliced` contains the result of each splice.
     ///
     /// # Errors
@@ -57,10 +78,10 @@ impl Bucket {
         self.short_page(range, limits::PAGE_RECORDS_MAX)
     }
 
-    /// As [`Bucket::shard_page`], for work that requests wait for. The page also ends among many records that were removed lately.
+    /// As [`ShardState::shard_page`], for work that requests wait for. The page also ends among many records that were removed lately.
     ///
     /// # Errors
-    /// As [`Bucket::shard_page`].
+    /// As [`ShardState::shard_page`].
     pub fn brief_page(&self, range: RangeInclusive<Position>) -> Result<ShardPage, Error> {
         self.read_page(limits::PAGE_RECORDS_MAX, |visit| self.engine.scan_briefly(self.id, range, visit))
     }
@@ -69,7 +90,7 @@ impl Bucket {
     /// batch. Returns the position of the rest. The caller must count the keys again.
     ///
     /// # Errors
-    /// As [`Bucket::apply`], or the range cannot be read.
+    /// As [`ShardState::apply`], or the range cannot be read.
     pub fn replace_range(
         &self,
         range: RangeInclusive<Position>,
@@ -102,13 +123,6 @@ impl Bucket {
         self.store_uncounted(writes, also)?;
         self.damaged.lock().retain(|(position, _)| !done.contains(position));
         Ok(next)
-    }
-
-    /// Forgets the orders of a range, because they have followed a proposal that may never be applied.
-    pub fn forget_orders(&self, range: &RangeInclusive<Position>) {
-        for partition in self.partitions_of(range) {
-            self.partition(partition.start(self.bits)).orders.clear();
-        }
     }
 
     /// The names of some records of a range that have expired at `now_ms`.

@@ -10,15 +10,15 @@ use slipring_service::{Cell, Change, Context, Rules};
 use slipring_storage::MemoryEngine;
 use slipring_tasks::BLOCKED_MAX;
 
-use super::{Bucket, CellAddress, Refusal};
+use super::{CellAddress, QuorumReplica, Refusal};
 
 const AT: Position = Position(7);
 const HERE: Actor = Actor { assignment: 1, incarnation: 1 };
 const THERE: Actor = Actor { assignment: 2, incarnation: 1 };
 
-fn bucket() -> Bucket {
+fn bucket() -> QuorumReplica {
     let name = "default".parse().expect("a name");
-    Bucket::open(BucketId(0), name, BucketSpec::durable(), Arc::new(MemoryEngine::new()), 1)
+    QuorumReplica::open(BucketId(0), name, BucketSpec::durable(), Arc::new(MemoryEngine::new()), 1)
         .expect("a bucket")
 }
 
@@ -31,7 +31,7 @@ fn theirs(counter: u64, stamp: Timestamp) -> Vec<u8> {
 }
 
 /// Writes a key on this node while the clock shows 5 ms. Returns the timestamp.
-fn write(bucket: &Bucket, key: &[u8]) -> Timestamp {
+fn write(bucket: &QuorumReplica, key: &[u8]) -> Timestamp {
     let address = CellAddress {
         position: AT,
         key,
@@ -126,7 +126,7 @@ fn only_a_cache_evicts_a_key_with_overlooked_writes() {
     let is_kept = |spec, cells: [&Cell<'_>; 2]| {
         let name = "bucket".parse().expect("a name");
         let bucket =
-            Bucket::open(BucketId(1), name, spec, Arc::new(MemoryEngine::new()), 1).expect("a bucket");
+            QuorumReplica::open(BucketId(1), name, spec, Arc::new(MemoryEngine::new()), 1).expect("a bucket");
         for cell in cells {
             let mut bytes = Vec::new();
             cell.encode(&mut bytes);

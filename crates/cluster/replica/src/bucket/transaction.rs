@@ -24,7 +24,7 @@ use super::records::live::Difference;
 use super::records::room::{Demand, Purpose};
 use super::shard::uncommitted::Base;
 use super::write_set::{Mark, WriteSet};
-use super::{Bucket, CellAddress, Executed, Partition, Refusal};
+use super::{CellAddress, Executed, Partition, RecordStore, Refusal};
 use crate::failure::{damaged, too_late};
 pub use copies::{copy, copy_again, digest};
 pub use declared::Runner;
@@ -35,7 +35,7 @@ pub use uses::Uses;
 pub type Ran = Result<Executed<Result<(), Error>>, Refusal>;
 
 pub(super) struct Transaction<'t> {
-    bucket: &'t Bucket,
+    bucket: &'t RecordStore,
     pub(super) base: Base<'t>,
     pub(super) partition: &'t mut Partition,
     pub(super) writes: &'t mut WriteSet,
@@ -125,7 +125,7 @@ impl<'t> Transaction<'t> {
         Ok(())
     }
 
-    /// Leaves the changes in the write set, if there is room for them. `others` is as for [`Bucket::admit`].
+    /// Leaves the changes in the write set, if there is room for them. `others` is as for [`RecordStore::admit`].
     pub(super) fn commit(&mut self, purpose: Purpose, others: Option<Room>) -> Result<(), Error> {
         if others.is_some() {
             self.check_written()?;

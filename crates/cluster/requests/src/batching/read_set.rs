@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_model::{Mutant, Position, limits};
-use slipring_replica::{Bucket, Compared, transaction};
+use slipring_replica::{Compared, QuorumReplica, transaction};
 use slipring_service::Scope;
 
 use crate::on_demand::compare::WholeKeys;
@@ -25,7 +25,11 @@ pub(crate) struct ReadSet {
 
 impl ReadSet {
     /// Returns `None` if the row would be large, or if this node has not summarized a key yet.
-    pub(crate) fn of(transaction: &mut QuorumTransaction, bucket: &Bucket, now_ms: u64) -> Option<Self> {
+    pub(crate) fn of(
+        transaction: &mut QuorumTransaction,
+        bucket: &QuorumReplica,
+        now_ms: u64,
+    ) -> Option<Self> {
         let keys = WholeKeys::of(transaction, bucket, now_ms);
         let scope = transaction.scope();
         if scope.weight() > limits::BATCH_ITEM_BYTES_MAX {
@@ -43,13 +47,13 @@ impl ReadSet {
     }
 
     /// The digest of the named records. Returns `None` if they cannot be read.
-    pub(crate) fn digest(&self, bucket: &Bucket, position: Position) -> Option<u64> {
+    pub(crate) fn digest(&self, bucket: &QuorumReplica, position: Position) -> Option<u64> {
         let Some(named) = &self.named else { return Some(0) };
         Some(transaction::digest(bucket, position, &self.key, named).ok()?.unwrap_or(0))
     }
 
     /// Whether this replica has the same whole keys as the coordinator.
-    pub(crate) fn has_equal_keys(&self, bucket: &Bucket, position: Position) -> bool {
+    pub(crate) fn has_equal_keys(&self, bucket: &QuorumReplica, position: Position) -> bool {
         // The caller checks the fence of only one slot.
         let is_equal = |(header, digest): &(Bytes, u64)| {
             Position::of(header).slot() == position.slot()

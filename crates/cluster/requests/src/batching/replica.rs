@@ -77,7 +77,7 @@ impl Copies {
             if slice.is_over() {
                 return Ok(None);
             }
-            digests.push(transaction::digest(&known.bucket, *at, key, &header)?);
+            digests.push(transaction::digest(known.bucket.quorum(), *at, key, &header)?);
         }
         let now = self.local.routing.load();
         positions.iter().try_for_each(|at| check_fence(&now, *bucket, *at, *epoch))?;
@@ -93,8 +93,8 @@ impl Copies {
             let set: ReadSet = postcard::from_bytes(row).map_err(|_| malformed())?;
             let position = Position::of(&set.key);
             let copy = &held(&view, *bucket, position)?.bucket;
-            if set.has_equal_keys(copy, position) {
-                *digest = set.digest(copy, position);
+            if set.has_equal_keys(copy.quorum(), position) {
+                *digest = set.digest(copy.quorum(), position);
             }
             check_fence(&self.local.routing.load(), *bucket, position, *epoch)?;
         }
@@ -118,7 +118,7 @@ impl Copies {
         let positions = positions(&rows);
         known.bucket.prefetch(&positions);
         let (rows, mut bytes) = (positions.into_iter().zip(rows), 0);
-        let results = Writer::change_all(&known.bucket, rows, |writer, position, [key, cell]| {
+        let results = Writer::change_all(known.bucket.quorum(), rows, |writer, position, [key, cell]| {
             view.place(*bucket, position).and_then(|(_, place)| place.mine).ok_or(Refusal::Stale)?;
             let winning = writer.merge(position, key, cell, *epoch)?;
             let Some(winning) = winning.filter(|_| *is_overwrite && !Mutant::IgnoreOvertaken.is_planted())

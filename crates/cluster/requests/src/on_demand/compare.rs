@@ -12,7 +12,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use slipring_model::{BucketId, Error, Mutant, NodeId, Position, record_name};
 use slipring_peering::Peering;
-use slipring_replica::{Bucket, Compared, first_of, is_damage};
+use slipring_replica::{Compared, QuorumReplica, first_of, is_damage};
 use slipring_service::keyspace::{HEADER_SLICE, Indexer, Slice, slice_name};
 use slipring_service::{Access, Rules, Scope, Search};
 use slipring_tasks::Boxed;
@@ -51,7 +51,11 @@ pub(crate) struct WholeKeys {
 }
 
 impl WholeKeys {
-    pub(crate) fn of(transaction: &mut QuorumTransaction, bucket: &Bucket, now_ms: u64) -> Option<Self> {
+    pub(crate) fn of(
+        transaction: &mut QuorumTransaction,
+        bucket: &QuorumReplica,
+        now_ms: u64,
+    ) -> Option<Self> {
         let first = transaction.steps.first()?;
         if let Some((_, rules)) = first.query().filter(|_| first.found().is_some()) {
             let has_others = transaction.scope().names.iter().any(|name| !record_name::is_cell(name));
@@ -75,8 +79,10 @@ impl Requests {
     /// Starts the comparison of the whole keys of a request. Returns the request if it has none.
     pub(crate) fn compare_first(self: &Arc<Self>, target: Target<'_>, mut batch: Batch) -> Option<Batch> {
         let now_ms = || self.local.context(&target.bucket.bucket.spec).now_ms;
-        let Some(keys) =
-            batch.only().as_transaction().and_then(|all| WholeKeys::of(all, &target.bucket.bucket, now_ms()))
+        let Some(keys) = batch
+            .only()
+            .as_transaction()
+            .and_then(|all| WholeKeys::of(all, target.bucket.bucket.quorum(), now_ms()))
         else {
             return Some(batch);
         };
@@ -139,7 +145,7 @@ impl Requests {
         }
         // A repair of the header may have dropped a summary.
         for key in &keys.headers {
-            let is_ready = |bucket: &Bucket| match keys.rules {
+            let is_ready = |bucket: &QuorumReplica| match keys.rules {
                 Some(rules) => Ok(first_of(bucket, key, &Search::default(), rules)?.map(drop)),
                 None => Ok(bucket.digest_of_key(key, indexer)?.map(drop)),
             };
@@ -152,7 +158,7 @@ impl Requests {
     async fn summarized<R>(
         &self,
         (bucket, key): (BucketId, &Bytes),
-        look: impl Fn(&Bucket) -> Result<Option<R>, Error>,
+        look: impl Fn(&QuorumReplica) -> Result<Option<R>, Error>,
     ) -> Result<R, Error> {
         let (position, end) =
             (Position::of(key), self.local.now().after(self.local.timeouts.request * SUMMARY_TIMEOUTS));
@@ -161,11 +167,11 @@ impl Requests {
         while self.local.now() < end {
             let view = self.local.view();
             let bucket = held(&view, bucket, position).map_err(|_| moving())?;
-            if let Some(found) = look(&bucket.bucket)? {
+            if let Some(found) = look(bucket.bucket.quorum())? {
                 return Ok(found);
             }
             // Keys that do not fit together would displace each other before any is whole, so they are read one after another.
-            keeps_lock |= lock.is_some() && limit_summaries(&view, Some(&bucket.bucket));
+            keeps_lock |= lock.is_some() && limit_summaries(&view, Some(bucket.bucket.quorum()));
             tokio::task::yield_now().await;
             if !keeps_lock {
                 drop(lock.take());
@@ -268,7 +274,7 @@ pub fn compare_here<'a>(
         requests.local.peering.check_may_serve()?;
         for (index, (key, digest)) in (0..).zip(&compare.keys) {
             wait_for_copy(&requests.local, compare.bucket, compare.epoch, Position::of(key)).await?;
-            let look = |bucket: &Bucket| bucket.compare_key(key, Some(*digest), None);
+            let look = |bucket: &QuorumReplica| bucket.compare_key(key, Some(*digest), None);
             let compared = requests.summarized((compare.bucket, key), look).await?;
             if !requests.still_holds(compare.epoch, (compare.bucket, Position::of(key))) {
                 return Err(moving());

@@ -192,7 +192,7 @@ impl Ranges {
                 wall_ms: &wall_ms,
                 epoch: view.epoch(),
             };
-            let page = bucket.bucket.clear_some(from..=end, &clearing())?;
+            let page = bucket.bucket.quorum().clear_some(from..=end, &clearing())?;
             self.local.stores.syncer.mark_dirty();
             let range = from..=page.next.map_or(end, |next| Position(next.0 - 1));
             let next = page.next.or(behind);
@@ -206,7 +206,7 @@ impl Ranges {
             if told.keys.is_empty() || Mutant::ClearOneReplica.is_planted() {
                 return Ok(Cleared { count: page.count, next: told.next.or(next) });
             }
-            let more = bucket.bucket.clear_told(from, &told.keys, &clearing())?;
+            let more = bucket.bucket.quorum().clear_told(from, &told.keys, &clearing())?;
             self.local.stores.syncer.mark_dirty();
             round.cells.extend(more.cells.into_iter().map(|(key, cell)| ((Position::of(&key), key), cell)));
             self.send_round(&round).await?;
@@ -293,7 +293,7 @@ impl Ranges {
                 if place.mine.is_none() || to > from.partition(view.bits).end(view.bits) {
                     return Err(Refusal::Stale);
                 }
-                Ok((bucket, bucket.bucket.merge_cleared(from..=to, &cells, epoch)?))
+                Ok((bucket, bucket.bucket.quorum().merge_cleared(from..=to, &cells, epoch)?))
             });
             let (bucket, page) = match merged {
                 Ok(merged) => merged,

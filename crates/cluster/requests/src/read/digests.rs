@@ -25,7 +25,7 @@ pub(super) fn widen(requests: &Requests, target: Target<'_>, batch: &mut Batch) 
     for index in 0..batch.len() {
         let transaction = batch.operations.get(index).and_then(|operation| operation.as_transaction());
         if let Some(on_demand) = transaction.and_then(|transaction| transaction.on_demand.as_mut()) {
-            on_demand.uses.widen(bucket, now_ms);
+            on_demand.uses.widen(bucket.quorum(), now_ms);
         }
     }
 }
@@ -50,18 +50,18 @@ pub(super) fn question(
         if batch.params.is_transaction {
             let now_ms = *now_ms.get_or_insert_with(|| requests.local.peering.time.agreed_ms());
             let transaction = batch.operations.get(index).and_then(|operation| operation.as_transaction());
-            let set = transaction.and_then(|transaction| ReadSet::of(transaction, bucket, now_ms));
+            let set = transaction.and_then(|transaction| ReadSet::of(transaction, bucket.quorum(), now_ms));
             rows.push_with(|row| {
                 if let Some(set) = &set {
                     postcard::to_io(set, row).expect("a read set is plain data");
                 }
             });
-            own.push(set.and_then(|set| set.digest(bucket, *position)).map(Some));
+            own.push(set.and_then(|set| set.digest(bucket.quorum(), *position)).map(Some));
         } else {
             let key = batch.operations.key(index).expect("no request leaves a batch before its start");
             rows.push(key);
             if needs_own {
-                own.push(transaction::digest(bucket, *position, key, &Scope::default()).ok());
+                own.push(transaction::digest(bucket.quorum(), *position, key, &Scope::default()).ok());
             }
         }
     }

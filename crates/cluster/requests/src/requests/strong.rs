@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use slipring_clients::{Held, REQUEST_BYTES, Waiting};
 use slipring_model::{Error, ErrorKind, Position, check_message_size, limits};
 use slipring_peering::traces::Trace;
-use slipring_replica::{Bucket, Proposal, Purpose, View};
+use slipring_replica::{Proposal, Purpose, ShardState, View};
 use slipring_service::{Cells, Context};
 
 use crate::call::CallOptions;
@@ -299,7 +299,7 @@ impl ShardRequest {
     /// The request has had no effect.
     pub fn run(
         &mut self,
-        on: (&Requests, &View, &Bucket),
+        on: (&Requests, &View, &ShardState),
         proposal: &mut Proposal<'_>,
         check_time: &dyn Fn() -> Result<(), Error>,
     ) -> Result<Progress, Error> {
@@ -324,7 +324,7 @@ impl ShardRequest {
 
     fn run_on_demand(
         &mut self,
-        (requests, view, bucket): (&Requests, &View, &Bucket),
+        (requests, view, bucket): (&Requests, &View, &ShardState),
         proposal: &mut Proposal<'_>,
         check_time: &dyn Fn() -> Result<(), Error>,
     ) -> Result<Progress, Error> {
@@ -341,7 +341,7 @@ impl ShardRequest {
 
     fn run_on_cells(
         &mut self,
-        (requests, view, bucket): (&Requests, &View, &Bucket),
+        (requests, view, bucket): (&Requests, &View, &ShardState),
         proposal: &mut Proposal<'_>,
     ) -> Result<Progress, Error> {
         let position = self.position();

@@ -10,7 +10,7 @@
 //! timestamp is clearly ahead of the clock. Otherwise its outcome is unknown.
 //!
 //! A missed write can also count without winning: increments add to the new value, for example. The replica reports it
-//! in the same way (`Bucket::keeps_missed_write`), and the second run replaces it.
+//! in the same way (`QuorumReplica::keeps_missed_write`), and the second run replaces it.
 //!
 //! A write that first read a quorum has seen every value acknowledged before it began. A value that wins over it is
 //! concurrent, so either order is correct. Such a write never runs again, because its response would no longer be
@@ -38,7 +38,7 @@ impl Requests {
     pub(crate) fn share_rules(&self, view: &View) {
         for known in view.quorum_buckets() {
             if let Ok(rules) = self.rules(known.bucket.spec.service()) {
-                known.bucket.merge_values_by(rules);
+                known.bucket.quorum().merge_values_by(rules);
             }
         }
     }
@@ -62,7 +62,7 @@ impl Requests {
         };
         let view = self.local.view();
         let bucket = view.bucket(bucket);
-        let merged = bucket.map(|bucket| bucket.bucket.merge(Position::of(&key), &key, cell, epoch));
+        let merged = bucket.map(|bucket| bucket.bucket.quorum().merge(Position::of(&key), &key, cell, epoch));
         self.local.stores.syncer.mark_dirty();
         let input = match merged {
             // If the layout has changed, the write runs again as soon as this node uses the new layout.
@@ -139,7 +139,7 @@ impl Requests {
         let is_missed = |other: Dot| other.actor != dot.actor && !sent.context.covers(other);
         // If a later write has replaced this one, the missed writes are the concern of that write.
         let keeps_missed_write =
-            cell.winner() == Some(dot) && target.bucket.bucket.keeps_missed_write(&cell, is_missed);
+            cell.winner() == Some(dot) && target.bucket.bucket.quorum().keeps_missed_write(&cell, is_missed);
         if cell.is_after(dot) && !keeps_missed_write {
             return Ok((own, dot));
         }

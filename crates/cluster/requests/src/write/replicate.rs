@@ -241,7 +241,7 @@ impl Requests {
             self.with_write(id, |entry, _| Some((entry.bucket, outdated(view, entry)?.clone())))??;
         let (bucket, _) =
             view.place(bucket, Position::of(&sent.key)).filter(|(_, place)| place.mine.is_some())?;
-        transaction::copy_again(&bucket.bucket, &sent.key, &sent.cell)
+        transaction::copy_again(bucket.bucket.quorum(), &sent.key, &sent.cell)
     }
 }
 

@@ -53,10 +53,11 @@ impl Leader {
             self.now_ms += 1;
             let context =
                 Context { now_ms: self.now_ms, random: 0, default_ttl_ms: None, keeps_siblings: false };
-            let mut proposal = Proposal::new(&self.bucket, self.revision, context).writing(Room::Ample);
+            let mut proposal =
+                Proposal::new(self.bucket.shard(), self.revision, context).writing(Room::Ample);
             if self.upkeep.is_due() {
                 self.upkeep
-                    .run(&self.bucket, &ALL, &mut proposal, self.now_ms)
+                    .run(self.bucket.shard(), &ALL, &mut proposal, self.now_ms)
                     .expect("the records are sound");
             }
             proposal.track_uses();
@@ -72,7 +73,7 @@ impl Leader {
             self.evictor.note(&proposed, &mut self.upkeep, self.now_ms);
             self.upkeep.note(&proposed);
             self.upkeep.plan_sweeps(&proposed.cleared);
-            self.bucket.apply(&proposed.changes, &proposed.spliced, &[]).expect("it is stored");
+            self.bucket.shard().apply(&proposed.changes, &proposed.spliced, &[]).expect("it is stored");
             self.revision = proposed.revision;
             self.bytes = self.bytes.saturating_add_signed(proposed.growth);
             self.evicted.extend(proposed.evicted);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use slipring_model::{BucketId, BucketSpec, Position, Room};
 use slipring_raft::{Entry, EntryId, Totals};
-use slipring_replica::Proposal;
+use slipring_replica::{Bucket, Proposal};
 use slipring_service::Context;
 use slipring_service::keyspace::Keyspace;
 use slipring_storage::faults::FaultyEngine;
@@ -48,7 +48,8 @@ impl Crashed {
     /// Returns the next revision.
     fn commit(&self, index: u64, revision: u64) -> u64 {
         let context = Context { now_ms: 1, random: 0, default_ttl_ms: None, keeps_siblings: false };
-        let mut proposal = Proposal::new(&self.bucket, revision, context).writing(Room::Ample).splicing(0, 0);
+        let mut proposal =
+            Proposal::new(self.bucket.shard(), revision, context).writing(Room::Ample).splicing(0, 0);
         let parts = [(index as usize * 700, vec![index as u8].into())];
         let write = |keys: &Keyspace<'_>| keys.write_string(&KEY, 8_000, &parts, None);
         let mut outcome = proposal.run_on_demand(STORE.0.range(), false, &|| Ok(()), write).expect("it runs");
@@ -62,7 +63,10 @@ impl Crashed {
         logged.apply(&*self.disk).expect("the disk works");
         let mut unlogged = STORE.batch();
         unlogged.applied(&Applied { id, totals, kept_from: 0 });
-        self.bucket.apply(&proposed.changes, &proposed.spliced, &unlogged.writes()).expect("the disk works");
+        self.bucket
+            .shard()
+            .apply(&proposed.changes, &proposed.spliced, &unlogged.writes())
+            .expect("the disk works");
         proposed.revision
     }
 
@@ -72,12 +76,12 @@ impl Crashed {
     }
 
     fn salvage(&self) -> Result<(), Error> {
-        salvage_entries(STORE, &*self.disk, &self.bucket).map(drop)
+        salvage_entries(STORE, &*self.disk, self.bucket.shard()).map(drop)
     }
 
     #[track_caller]
     fn assert_entries_up_to(&self, last: u64) {
-        let mut string = self.bucket.whole_string(&KEY).expect("it is whole").expect("it exists");
+        let mut string = self.bucket.shard().whole_string(&KEY).expect("it is whole").expect("it exists");
         string.retain(|byte| *byte != 0);
         assert_eq!(string, Vec::from_iter(1..=last as u8));
     }

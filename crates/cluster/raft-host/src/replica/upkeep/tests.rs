@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use slipring_model::{BucketId, BucketSpec, Room};
+use slipring_replica::Bucket;
 use slipring_service::keyspace::{Header, Keyspace};
 use slipring_service::{Context, Kind};
 use slipring_storage::MemoryEngine;
@@ -40,8 +41,11 @@ impl Leader {
             self.now_ms += 1;
             let context =
                 Context { now_ms: self.now_ms, random: 0, default_ttl_ms: None, keeps_siblings: false };
-            let mut proposal = Proposal::new(&self.bucket, self.revision, context).writing(Room::Ample);
-            self.upkeep.run(&self.bucket, &ALL, &mut proposal, self.now_ms).expect("the records are sound");
+            let mut proposal =
+                Proposal::new(self.bucket.shard(), self.revision, context).writing(Room::Ample);
+            self.upkeep
+                .run(self.bucket.shard(), &ALL, &mut proposal, self.now_ms)
+                .expect("the records are sound");
             let is_held = self.upkeep.holds_writes();
             if !is_held {
                 let mut outcome = proposal.run_on_demand(ALL, false, &|| Ok(()), &request).expect("it runs");
@@ -50,7 +54,7 @@ impl Leader {
             let proposed = proposal.finish();
             self.upkeep.note(&proposed);
             self.upkeep.plan_sweeps(&proposed.cleared);
-            self.bucket.apply(&proposed.changes, &proposed.spliced, &[]).expect("it is stored");
+            self.bucket.shard().apply(&proposed.changes, &proposed.spliced, &[]).expect("it is stored");
             self.revision = proposed.revision;
             self.bytes += proposed.growth;
             if !is_held {
@@ -118,7 +122,7 @@ fn sweep_of_a_huge_key_holds_no_small_write_and_spares_its_new_pages() {
     }
     leader.rest();
     leader.write(|keys| keys.page(&key(0), 1).map(drop));
-    assert_eq!(leader.bucket.shard_page(ALL).expect("a page").records.len(), 2);
+    assert_eq!(leader.bucket.shard().shard_page(ALL).expect("a page").records.len(), 2);
 }
 
 #[test]

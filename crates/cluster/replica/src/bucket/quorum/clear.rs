@@ -16,7 +16,7 @@ use crate::bucket::records::partition::Edit;
 use crate::bucket::records::room::{Demand, Purpose};
 use crate::bucket::records::scan::PieceSize;
 use crate::bucket::write_set::WriteSet;
-use crate::bucket::{Bucket, Partition, Refusal, StampClock, decode, not_a_cell};
+use crate::bucket::{Partition, QuorumReplica, Refusal, StampClock, decode, not_a_cell};
 use crate::failure::too_late;
 
 /// The number of keys that one page deletes. Keys on one position stay on one page.
@@ -54,7 +54,7 @@ pub struct Page {
     pub next: Option<Position>,
 }
 
-impl Bucket {
+impl QuorumReplica {
     /// Deletes one page of keys in a range within one partition.
     pub fn clear_some(
         &self,
@@ -264,10 +264,10 @@ mod tests {
         Clearing { actor: actor(1), is_alone, others: Room::Ample, wall_ms: &|| Some(5), epoch: 1 }
     }
 
-    fn bucket() -> (Bucket, Arc<dyn Engine>) {
+    fn bucket() -> (QuorumReplica, Arc<dyn Engine>) {
         let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
         let (name, spec) = ("default".parse().expect("a name"), BucketSpec::durable());
-        let bucket = Bucket::open(BucketId(0), name, spec, Arc::clone(&engine), 1).expect("a bucket");
+        let bucket = QuorumReplica::open(BucketId(0), name, spec, Arc::clone(&engine), 1).expect("a bucket");
         (bucket, engine)
     }
 
@@ -279,7 +279,7 @@ mod tests {
         keys
     }
 
-    fn run(bucket: &Bucket, key: &Bytes, by: u64, change: impl FnOnce(&mut Cells<'_>)) -> Bytes {
+    fn run(bucket: &QuorumReplica, key: &Bytes, by: u64, change: impl FnOnce(&mut Cells<'_>)) -> Bytes {
         let (position, actor) = (Position::of(key), actor(by));
         let address =
             CellAddress { position, key, actor, is_alone: false, others: Room::Ample, wall_ms: &|| Some(5) };
@@ -288,13 +288,13 @@ mod tests {
         executed.cell.expect("it changed")
     }
 
-    fn has_value(bucket: &Bucket, key: &Bytes) -> bool {
+    fn has_value(bucket: &QuorumReplica, key: &Bytes) -> bool {
         let cell = bucket.cell(Position::of(key), key).expect("read").unwrap_or_default();
         !cell.is_empty() && Cell::decode(&cell).expect("a cell").has_value()
     }
 
     /// Clears the whole range in pages. Returns the number of deleted keys for each page.
-    fn clear_all(bucket: &Bucket, is_alone: bool) -> Vec<u64> {
+    fn clear_all(bucket: &QuorumReplica, is_alone: bool) -> Vec<u64> {
         let (mut counts, mut next) = (Vec::new(), Some(*ALL.start()));
         while let Some(from) = next {
             let page = bucket.clear_some(from..=*ALL.end(), &clearing(is_alone)).expect("nothing fails");

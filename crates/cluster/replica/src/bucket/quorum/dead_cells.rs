@@ -15,7 +15,7 @@ use crate::bucket::records::live::Difference;
 use crate::bucket::records::scan::PieceSize;
 use crate::bucket::records::verdicts::{Found, Headers, Verdicts, dead_among};
 use crate::bucket::write_set::WriteSet;
-use crate::bucket::{Bucket, decode};
+use crate::bucket::{QuorumReplica, decode};
 use crate::budget::Backlog;
 
 /// The result of one piece of removal.
@@ -31,11 +31,11 @@ pub struct Swept {
 
 /// Takes the dead cells out of a page. `cells` are all cells of the page, in its order.
 pub(crate) fn take_out(
-    bucket: &Bucket,
+    bucket: &QuorumReplica,
     page: &mut Vec<PageEntry<Bytes>>,
     cells: Vec<Found>,
 ) -> Result<(), Error> {
-    let Verdicts { dead, half_dead, ended } = dead_among(bucket, cells)?;
+    let Verdicts { dead, half_dead, ended } = dead_among(bucket, cells, |name| bucket.doubt_key(name))?;
     if let Some(name) = dead.first().or(half_dead.first()).map(|cell| &cell.name).or(ended.first()) {
         bucket.partition(Position::of(name)).has_dead_cells = true;
     }
@@ -45,12 +45,12 @@ pub(crate) fn take_out(
 }
 
 /// Whether cells of a partition may have died since the last call.
-pub fn take_note(bucket: &Bucket, partition: PartitionId) -> bool {
+pub fn take_note(bucket: &QuorumReplica, partition: PartitionId) -> bool {
     std::mem::take(&mut bucket.partition(partition.start(bucket.bits)).has_dead_cells)
 }
 
 /// Notes that a sweep of a partition has not come to its end.
-pub fn note_again(bucket: &Bucket, partition: PartitionId) {
+pub fn note_again(bucket: &QuorumReplica, partition: PartitionId) {
     bucket.partition(partition.start(bucket.bits)).has_dead_cells = true;
 }
 
@@ -58,7 +58,11 @@ pub fn note_again(bucket: &Bucket, partition: PartitionId) {
 ///
 /// `is_alone` returns whether this node has the only copy. Then the header of a key without a value and without cells is
 /// removed as well.
-pub fn sweep_some(bucket: &Bucket, from: Position, is_alone: impl Fn() -> bool) -> Result<Swept, Error> {
+pub fn sweep_some(
+    bucket: &QuorumReplica,
+    from: Position,
+    is_alone: impl Fn() -> bool,
+) -> Result<Swept, Error> {
     let mut partition = bucket.partition(from);
     if partition.is_over {
         return Ok(Swept::default());
@@ -80,7 +84,7 @@ pub fn sweep_some(bucket: &Bucket, from: Position, is_alone: impl Fn() -> bool) 
         true
     })?;
     let (mut batch, mut bare) = (WriteSet::default(), WriteSet::default());
-    let Verdicts { dead, half_dead, mut ended } = dead_among(bucket, cells)?;
+    let Verdicts { dead, half_dead, mut ended } = dead_among(bucket, cells, |name| bucket.doubt_key(name))?;
     expired.retain(|name| !ended.contains(name));
     ended.extend(expired);
     let merges = partition.merges(is_alone);
@@ -110,7 +114,12 @@ pub fn sweep_some(bucket: &Bucket, from: Position, is_alone: impl Fn() -> bool) 
     Ok(Swept { ended, found, next })
 }
 
-fn bury(bucket: &Bucket, headers: &mut Headers, cell: &Found, batch: &mut WriteSet) -> Result<(), Error> {
+fn bury(
+    bucket: &QuorumReplica,
+    headers: &mut Headers,
+    cell: &Found,
+    batch: &mut WriteSet,
+) -> Result<(), Error> {
     let header = decode(headers.of_member(bucket, &cell.name)?)?;
     let stored = bucket.cell(cell.position, &cell.name)?;
     let buried = decode(stored.as_deref())?.buried(&header);
@@ -129,7 +138,7 @@ pub(super) fn is_unended(header: &Cell<'_>) -> bool {
 }
 
 /// Whether there are any cells of the key with this header.
-pub(super) fn has_cells(bucket: &Bucket, header: &Found) -> Result<bool, Error> {
+pub(super) fn has_cells(bucket: &QuorumReplica, header: &Found) -> Result<bool, Error> {
     let mut has_cells = false;
     bucket.scan_members(&header.name, header.position.of_cells(), |_, _| {
         has_cells = true;
@@ -154,14 +163,14 @@ mod tests {
     const KEY: &[u8] = b"k";
     const FIELDS: usize = 3 * SCAN_PIECE_RECORDS;
 
-    fn bucket() -> Bucket {
+    fn bucket() -> QuorumReplica {
         let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
         let name = "default".parse().expect("a name");
-        Bucket::open(BucketId(0), name, BucketSpec::durable(), engine, 1).expect("a bucket")
+        QuorumReplica::open(BucketId(0), name, BucketSpec::durable(), engine, 1).expect("a bucket")
     }
 
     /// Runs a request on the key and all its cells.
-    fn run(bucket: &Bucket, is_alone: bool, change: impl Fn(&mut Cells<'_>)) -> Option<Bytes> {
+    fn run(bucket: &QuorumReplica, is_alone: bool, change: impl Fn(&mut Cells<'_>)) -> Option<Bytes> {
         let actor = Actor { assignment: 1, incarnation: 1 };
         let position = Position::of(KEY);
         let address =
@@ -177,7 +186,7 @@ mod tests {
         transaction::execute(bucket, &address, context, 1, (steps, false)).expect("it ran").cell
     }
 
-    fn put_fields(bucket: &Bucket, is_alone: bool) -> Option<Bytes> {
+    fn put_fields(bucket: &QuorumReplica, is_alone: bool) -> Option<Bytes> {
         run(bucket, is_alone, |cells| {
             (0..FIELDS).for_each(|field| cells.put_at(field.to_string(), "v", None));
         })
@@ -188,7 +197,7 @@ mod tests {
     }
 
     /// Removes all dead cells. Returns the number of pieces, and the headers of keys that have ended.
-    fn sweep(bucket: &Bucket, is_alone: bool) -> (usize, Vec<Bytes>) {
+    fn sweep(bucket: &QuorumReplica, is_alone: bool) -> (usize, Vec<Bytes>) {
         let (mut next, mut pieces, mut all) = (Some(partition().start(1)), 0, Vec::new());
         while let Some(from) = next {
             let swept = sweep_some(bucket, from, || is_alone).expect("nothing fails");
@@ -199,7 +208,7 @@ mod tests {
         (pieces, all)
     }
 
-    fn stored(bucket: &Bucket) -> usize {
+    fn stored(bucket: &QuorumReplica) -> usize {
         let mut count = 0;
         let visit = &mut |_, _: &[u8], _: Option<&[u8]>| {
             count += 1;
@@ -209,7 +218,7 @@ mod tests {
         count
     }
 
-    fn compared(bucket: &Bucket) -> usize {
+    fn compared(bucket: &QuorumReplica) -> usize {
         bucket.page(partition().start(1)..=partition().end(1), usize::MAX).expect("a page").0.len()
     }
 

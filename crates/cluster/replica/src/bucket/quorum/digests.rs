@@ -8,9 +8,9 @@ use slipring_replication::PageEntry;
 
 use crate::bucket::records::scan::PieceSize;
 use crate::bucket::records::verdicts::Found;
-use crate::bucket::{Bucket, dead_cells};
+use crate::bucket::{QuorumReplica, dead_cells};
 
-impl Bucket {
+impl QuorumReplica {
     /// Returns a page of the keys and digests in `range`, and the position of the next page, if keys are left.
     ///
     /// Dead cells are left out, and so are tombstones that wait only for their removal.
@@ -25,7 +25,7 @@ impl Bucket {
         let next = self.scan_piece(range, PieceSize::of_records(limit), |position, name, record| {
             if let Some(cell) = self.decode(position, name, record).filter(|cell| !cell.is_under(swept)) {
                 // The note of a deleted key that must get rid of its losers may have been lost.
-                if let Some((conflicts, record)) = self.conflicts.as_ref().zip(record)
+                if let Some((conflicts, record)) = self.hooks.conflicts.as_ref().zip(record)
                     && cell.has_only_losers(None)
                     && self.spec.service() == "kv"
                 {

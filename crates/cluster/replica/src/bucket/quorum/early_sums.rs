@@ -9,7 +9,7 @@ use bytes::Bytes;
 use slipring_model::{Error, Position, VersionVector, limits, record_name};
 use slipring_service::{Cell, Content, Kind};
 
-use crate::bucket::{Bucket, Partition, decode};
+use crate::bucket::{Partition, QuorumReplica, decode};
 use crate::failure::stored;
 
 /// The most keys of one partition. A header usually follows its members within a batch.
@@ -27,7 +27,7 @@ struct Keys {
     searched: BTreeSet<Bytes>,
 }
 
-impl Bucket {
+impl QuorumReplica {
     /// Finds the early sums of a key that may be cleared next, unless the count has found all.
     #[inline]
     pub(crate) fn find_early_sums(
@@ -45,7 +45,7 @@ impl Bucket {
 
 impl EarlySums {
     #[cold]
-    fn search(&mut self, bucket: &Bucket, key: &[u8]) -> Result<(), Error> {
+    fn search(&mut self, bucket: &QuorumReplica, key: &[u8]) -> Result<(), Error> {
         let position = Position::of(key);
         let Some(record) = bucket.cell(position, key)? else { return Ok(()) };
         let Ok(header) = Cell::decode(&record) else { return Ok(()) };

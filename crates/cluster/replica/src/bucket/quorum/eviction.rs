@@ -22,7 +22,7 @@ use smallvec::SmallVec;
 
 use crate::bucket::records::live::Counts;
 use crate::bucket::write_set::{NO_PACKS, WriteSet};
-use crate::bucket::{Bucket, Partition};
+use crate::bucket::{Partition, RecordStore};
 use crate::failure::stored;
 use index::Index;
 
@@ -256,8 +256,8 @@ impl Evictor {
     }
 }
 
-fn packed(bucket: &Bucket) -> &PackedEngine {
-    bucket.packed.as_ref().expect("a cache is no strong bucket")
+fn packed(bucket: &RecordStore) -> &PackedEngine {
+    bucket.hooks.packed.as_ref().expect("a cache is no strong bucket")
 }
 
 /// The first position that a record of the same key can have.
@@ -344,7 +344,7 @@ impl Evictor {
     #[inline(always)]
     pub(crate) fn write(
         &self,
-        bucket: &Bucket,
+        bucket: &RecordStore,
         writes: &[Write<'_>],
         replaced_bytes: Option<usize>,
     ) -> Result<(), Error> {
@@ -381,7 +381,7 @@ impl Evictor {
     }
 
     /// Removes some of the records that were given up. The caller holds no partition.
-    pub(crate) fn evict_some(&self, bucket: &Bucket) -> Result<(), Error> {
+    pub(crate) fn evict_some(&self, bucket: &RecordStore) -> Result<(), Error> {
         for position in self.take_chosen() {
             let mut partition = bucket.partition(position);
             if partition.is_over {
@@ -399,7 +399,7 @@ impl Evictor {
     }
 
     /// Notes the size of all records of a key.
-    fn measure(&self, bucket: &Bucket, position: Position) -> Result<(), Error> {
+    fn measure(&self, bucket: &RecordStore, position: Position) -> Result<(), Error> {
         let mut bytes = 0;
         let visit = &mut |_, name: &[u8], record: Option<&[u8]>| {
             bytes += size_of(name, record);
@@ -413,7 +413,7 @@ impl Evictor {
     /// Removes the records of a key, or its header and the next of its cells.
     pub(super) fn evict(
         &self,
-        bucket: &Bucket,
+        bucket: &RecordStore,
         partition: &mut Partition,
         position: Position,
     ) -> Result<(), Error> {
@@ -430,7 +430,7 @@ impl Evictor {
     /// Returns whether the key may have more records.
     fn evict_batch(
         &self,
-        bucket: &Bucket,
+        bucket: &RecordStore,
         partition: &mut Partition,
         position: Position,
     ) -> Result<bool, Error> {
@@ -460,7 +460,7 @@ impl Evictor {
                 }
             }
         }
-        bucket.note_forgetting();
+        bucket.hooks.note_forgetting();
         if has_more || self.has_leaving.load(Ordering::Relaxed) {
             self.note_leaving(position, has_more);
         }

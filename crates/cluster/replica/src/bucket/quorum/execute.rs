@@ -8,10 +8,10 @@ use slipring_tasks::DiskSeries;
 
 use crate::bucket::records::execution::is_overwrite;
 use crate::bucket::records::partition::Edit;
-use crate::bucket::{Bucket, CellAddress, Executed, Locked, Refusal};
+use crate::bucket::{CellAddress, Executed, Locked, QuorumReplica, Refusal};
 use crate::failure::{damaged, too_late};
 
-impl Bucket {
+impl QuorumReplica {
     /// Runs a service's function on the cell of a key, and stores the change that it makes.
     ///
     /// `epoch` is that of the layout under which the request was made.

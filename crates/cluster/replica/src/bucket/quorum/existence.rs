@@ -13,10 +13,10 @@ use slipring_model::{Error, Feature, Position, limits, record_name};
 use slipring_service::{Cell, Kind};
 
 use crate::bucket::transaction::records::cells_of;
-use crate::bucket::{Bucket, Merged, Partition, decode};
+use crate::bucket::{Merged, Partition, QuorumReplica, decode};
 use crate::failure::stored;
 
-impl Bucket {
+impl QuorumReplica {
     /// Lets writes store their intents from now on. Every node that may receive them must read them.
     pub fn use_intents(&self, is_allowed: bool) {
         for partition in &self.partitions {
@@ -55,7 +55,7 @@ impl Bucket {
         merged: &Merged,
         partition: &mut Partition,
     ) {
-        if let Some(conflicts) = self.conflicts.as_ref().filter(|_| merged.has_new_loser) {
+        if let Some(conflicts) = self.hooks.conflicts.as_ref().filter(|_| merged.has_new_loser) {
             conflicts.add(name, &partition.scratch);
         }
         let Some(difference) = &merged.difference else { return };
@@ -81,7 +81,7 @@ impl Bucket {
         }
         if !is_live || header.is_emptied() {
             self.doubt_key(name);
-        } else if let Some(conflicts) = &self.conflicts
+        } else if let Some(conflicts) = &self.hooks.conflicts
             && !is_of_kind(subkey, header.kind())
             && header.has_value()
             && self.spec.service() == "kv"

@@ -14,19 +14,14 @@ use slipring_service::{Cell, Content, PlainCell};
 use super::eviction::Evictor;
 use crate::bucket::records::live::Counts;
 use crate::bucket::write_set::WriteSet;
-use crate::bucket::{Bucket, CellAddress, Locked, Partition, Refusal};
+use crate::bucket::{CellAddress, Locked, Partition, QuorumReplica, Refusal};
 use crate::failure::stored;
 
-impl Bucket {
+impl QuorumReplica {
     /// Whether this cache has removed a record that it had accepted. A deletion is such a record too.
     #[inline]
     pub fn has_forgotten(&self) -> bool {
-        self.has_forgotten.load(Ordering::Acquire)
-    }
-
-    /// Must come before the removal, so that a task that misses the record also sees this.
-    pub(super) fn note_forgetting(&self) {
-        self.has_forgotten.store(true, Ordering::Release);
+        self.hooks.has_forgotten.load(Ordering::Acquire)
     }
 
     /// Merges a cell that repair has found on another replica. Returns `false` if this cache may have evicted a newer one.
@@ -49,7 +44,7 @@ impl Bucket {
     #[inline]
     pub(crate) fn is_overlooked(&self, name: &[u8], record: Option<&[u8]>, arrived: &[u8]) -> bool {
         // Of two strings, the later one wins anyway.
-        let record = record.filter(|record| self.evictor.is_some() && PlainCell::of(record).is_none());
+        let record = record.filter(|record| self.hooks.evictor.is_some() && PlainCell::of(record).is_none());
         record.is_some_and(|record| !record_name::is_cell(name) && overlooks(arrived, record))
     }
 
@@ -60,12 +55,12 @@ impl Bucket {
         position: Position,
     ) -> Result<(), Error> {
         let evict = |evictor: &Evictor| evictor.evict(self, partition, *position.of_cells().start());
-        self.evictor.as_deref().map_or(Ok(()), evict)
+        self.hooks.evictor.as_deref().map_or(Ok(()), evict)
     }
 
     /// Removes all records of a key from a cache. Returns whether there were any. Other buckets keep theirs.
     pub fn invalidate(&self, position: Position) -> Result<bool, Error> {
-        if self.evictor.is_none() {
+        if self.hooks.evictor.is_none() {
             return Ok(false);
         }
         let (mut partition, mut batch) = (self.enter(position)?, WriteSet::default());
@@ -79,7 +74,7 @@ impl Bucket {
         };
         self.engine.scan(self.id, position.of_cells(), None, visit).map_err(stored)?;
         if !batch.is_empty() {
-            self.note_forgetting();
+            self.hooks.note_forgetting();
         }
         self.store_all(&mut *partition, &batch).map(|()| !batch.is_empty())
     }

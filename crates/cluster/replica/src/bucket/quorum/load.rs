@@ -7,10 +7,10 @@ use slipring_service::{Bundle, Cell, SavedRecord};
 
 use crate::bucket::records::load::{Author, Loaded};
 use crate::bucket::write_set::WriteSet;
-use crate::bucket::{Bucket, CellAddress, Partition, Refusal};
+use crate::bucket::{CellAddress, Partition, QuorumReplica, Refusal};
 use crate::failure::too_late;
 
-impl Bucket {
+impl QuorumReplica {
     /// Writes some keys of one partition. Returns their cells, also those that it had already: other replicas may still lack them.
     ///
     /// # Errors
@@ -57,7 +57,7 @@ impl Bucket {
     /// unless it continues a key that is gone.
     ///
     /// # Errors
-    /// As [`Bucket::load`].
+    /// As [`QuorumReplica::load`].
     pub fn overwrite(
         &self,
         keys: &[KeyCopy],

@@ -8,7 +8,7 @@ use crate::bucket::records::live::{Counts, Difference, Digest};
 use crate::bucket::records::room::Demand;
 use crate::bucket::records::verdicts::Headers;
 use crate::bucket::write_set::WriteSet;
-use crate::bucket::{Bucket, Locked, Partition, Refusal, Writer, decode, not_a_cell};
+use crate::bucket::{Locked, Partition, QuorumReplica, Refusal, Writer, decode, not_a_cell};
 
 /// The result of merging a cell.
 pub(crate) struct Merged {
@@ -34,13 +34,13 @@ impl Merged {
     };
 }
 
-impl Bucket {
+impl QuorumReplica {
     /// Merges a cell that another replica sent under the layout `epoch`, or a bundle of cells of the same partition.
     pub fn merge(&self, position: Position, key: &[u8], cell: &[u8], epoch: u64) -> Result<(), Refusal> {
         self.merge_and_look(position, key, cell, epoch).map(drop)
     }
 
-    /// Merges a cell as [`Bucket::merge`] does. Returns the merged cell if a write that the other replica has not seen
+    /// Merges a cell as [`QuorumReplica::merge`] does. Returns the merged cell if a write that the other replica has not seen
     /// still counts in it.
     pub fn merge_and_look(
         &self,

@@ -6,9 +6,9 @@
 use slipring_model::{Bug, Dot};
 use slipring_service::{Cell, Content, Rules, Sibling};
 
-use crate::bucket::Bucket;
+use crate::bucket::QuorumReplica;
 
-impl Bucket {
+impl QuorumReplica {
     /// Sets the rules of the bucket's service, which say whether concurrent values merge.
     pub fn merge_values_by(&self, rules: &'static dyn Rules) {
         self.rules.get_or_init(|| rules);

@@ -7,7 +7,7 @@ use slipring_model::{Error, Mutant, PartitionId, Position};
 use super::tombstones::Tombstones;
 use crate::bucket::records::live::Counts;
 use crate::bucket::write_set::WriteSet;
-use crate::bucket::{Bucket, Partition, Refusal};
+use crate::bucket::{Partition, QuorumReplica, Refusal};
 use crate::budget::PIECE_RECORDS;
 use crate::failure::stored;
 
@@ -25,7 +25,7 @@ pub enum Wiped {
     Nothing,
 }
 
-impl Bucket {
+impl QuorumReplica {
     /// Starts or stops refusing every request on a partition.
     pub fn close(&self, partition: PartitionId, is_closed: bool) {
         let mut partition = self.partition(partition.start(self.bits));
@@ -112,12 +112,13 @@ mod tests {
     const LOW: Position = Position(7);
     const HIGH: Position = Position(u64::MAX);
 
-    fn open(engine: &Arc<dyn Engine>) -> Bucket {
+    fn open(engine: &Arc<dyn Engine>) -> QuorumReplica {
         let name = "default".parse().expect("a name");
-        Bucket::open(BucketId(0), name, BucketSpec::durable(), Arc::clone(engine), 1).expect("a bucket")
+        QuorumReplica::open(BucketId(0), name, BucketSpec::durable(), Arc::clone(engine), 1)
+            .expect("a bucket")
     }
 
-    fn bucket() -> Bucket {
+    fn bucket() -> QuorumReplica {
         let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
         open(&engine)
     }

@@ -13,7 +13,7 @@ use crate::bucket::records::live::Counts;
 use crate::bucket::records::scan::PieceSize;
 use crate::bucket::records::verdicts::Found;
 use crate::bucket::write_set::WriteSet;
-use crate::bucket::{Bucket, Partition};
+use crate::bucket::{Partition, QuorumReplica};
 use crate::budget::PIECE_RECORDS;
 
 /// The records that one piece of a pass has found.
@@ -26,7 +26,7 @@ struct Piece {
     needs_sweep: bool,
 }
 
-impl Bucket {
+impl QuorumReplica {
     /// Sets the floors of a partition. It then refuses requests that were made under a layout older than `since`, or all requests if
     /// `since` is `None`.
     ///
@@ -60,7 +60,7 @@ impl Bucket {
         (partition.quorum.last_stamp.max(partition.quorum.tombstones.latest), wants_round)
     }
 
-    /// Whether [`Bucket::purge_some`] has work.
+    /// Whether [`QuorumReplica::purge_some`] has work.
     pub fn is_purge_due(&self, id: PartitionId) -> bool {
         let partition = self.partition(id.start(self.bits));
         !partition.is_over

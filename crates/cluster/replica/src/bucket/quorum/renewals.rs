@@ -5,12 +5,12 @@
 use slipring_model::{Position, limits, record_name};
 use slipring_service::LostRenewal;
 
-use crate::bucket::{Bucket, decode};
+use crate::bucket::{QuorumReplica, decode};
 
-impl Bucket {
+impl QuorumReplica {
     #[cold]
     pub(super) fn note_lost_renewal(&self, name: &[u8], lost: &LostRenewal) {
-        let Some(conflicts) = &self.conflicts else { return };
+        let Some(conflicts) = &self.hooks.conflicts else { return };
         let members = match lost {
             LostRenewal::Value(value) => return conflicts.add(name, &value.encode()),
             LostRenewal::Members(members) => members,

@@ -1,4 +1,4 @@
-//! Damaged records, and their replacement by the cells of other replicas.
+//! Replaces damaged records by the cells of other replicas.
 
 use bytes::Bytes;
 use slipring_model::{Error, Floor, Position, record_name};
@@ -7,10 +7,10 @@ use slipring_service::Cell;
 use crate::bucket::records::live::{Counts, Difference};
 use crate::bucket::records::partition::{decode, not_a_cell};
 use crate::bucket::write_set::WriteSet;
-use crate::bucket::{Bucket, Locked, Partition, Refusal};
+use crate::bucket::{Locked, Partition, QuorumReplica, Refusal};
 use crate::failure::{is_damage, stored};
 
-impl Bucket {
+impl QuorumReplica {
     /// Replaces a damaged record with the merge of `cells`. Removes the record if there are no cells.
     pub fn restore<'c>(
         &self,
@@ -55,15 +55,15 @@ impl Bucket {
 
     /// Whether the key with this header is one packed record, which is damaged. The names of its members are then unknown.
     pub fn has_damaged_pack(&self, header: &[u8]) -> bool {
-        self.packed.as_ref().is_some_and(|packed| packed.damaged_pack(header).is_some())
+        self.hooks.packed.as_ref().is_some_and(|packed| packed.damaged_pack(header).is_some())
     }
 
-    /// Removes the damaged pack of a key, after [`Bucket::rewrite`] has stored all its records. They become readable at once.
+    /// Removes the damaged pack of a key, after [`QuorumReplica::rewrite`] has stored all its records. They become readable at once.
     pub fn remove_damaged_pack(&self, header: &[u8], epoch: u64) -> Result<(), Refusal> {
         let position = Position::of(header);
         let partition = &mut *self.enter(position)?;
         partition.admit(epoch)?;
-        if let Some(pack) = self.packed.as_ref().and_then(|packed| packed.damaged_pack(header)) {
+        if let Some(pack) = self.hooks.packed.as_ref().and_then(|packed| packed.damaged_pack(header)) {
             let mut batch = WriteSet::default();
             batch.remove(pack.position, header, Counts::default());
             // These may include members that only the pack had.

@@ -8,10 +8,10 @@ use slipring_model::{Error, ErrorKind, Position, record_name};
 use slipring_service::{Cell, SavedRecord};
 
 use crate::bucket::records::verdicts::Headers;
-use crate::bucket::{Bucket, decode};
+use crate::bucket::{QuorumReplica, decode};
 use crate::failure::stored;
 
-impl Bucket {
+impl QuorumReplica {
     /// The first records of a range that have a value, and the position of the rest. A large record comes alone.
     ///
     /// # Errors

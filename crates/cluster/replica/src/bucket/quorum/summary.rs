@@ -12,7 +12,7 @@ use slipring_service::{Cell, Content};
 use slipring_storage::{Write, memory_of_process};
 
 use crate::bucket::records::indexes::{Indexes, KeyIndex};
-use crate::bucket::{Bucket, Partition, decode};
+use crate::bucket::{Partition, QuorumReplica, RecordStore, decode};
 use crate::failure::stored;
 
 /// The summaries of all buckets have at most this share of the node's memory, and at most so many bytes.
@@ -58,7 +58,7 @@ impl KeyIndex for KeySummary {
         Ok(())
     }
 
-    fn change(&mut self, bucket: &Bucket, subkey: &[u8], write: &Write<'_>) -> Result<(), Error> {
+    fn change(&mut self, bucket: &RecordStore, subkey: &[u8], write: &Write<'_>) -> Result<(), Error> {
         let length = |record: Option<&[u8]>| record.map_or(0, <[u8]>::len);
         let mut note = |before: Option<&[u8]>| {
             let cells = [(decode(before)?, length(before)), (decode(write.record)?, length(write.record))];
@@ -102,7 +102,7 @@ impl Indexes<KeySummary> {
     }
 }
 
-impl Bucket {
+impl QuorumReplica {
     /// Reads the next piece of a key into its summary. Returns whether the summary has all cells.
     pub(in crate::bucket) fn summarize(
         &self,
@@ -115,7 +115,7 @@ impl Bucket {
         {
             summaries.0.remove(header);
         }
-        summaries.advance(self, &self.summaries, header, |cell| KeySummary {
+        summaries.advance(self, &self.hooks.summaries, header, |cell| KeySummary {
             summary: Summary::new(cell, indexer),
             cells_read: 0,
             has_no_cells: has_no_cells(cell),
@@ -136,10 +136,10 @@ impl Bucket {
         Ok(Some(summary.digest(&decode(self.cell(Position::of(header), header)?.as_deref())?)))
     }
 
-    /// Compares this copy of a key with one that has a digest. Otherwise as [`Bucket::digest_of_key`].
+    /// Compares this copy of a key with one that has a digest. Otherwise as [`QuorumReplica::digest_of_key`].
     ///
     /// # Errors
-    /// As [`Bucket::digest_of_key`].
+    /// As [`QuorumReplica::digest_of_key`].
     pub fn compare_key(
         &self,
         header: &Bytes,
@@ -162,7 +162,7 @@ impl Bucket {
 
     /// Drops summaries that were not used lately, except in locked partitions.
     pub(in crate::bucket) fn make_room_for_summaries(&self) {
-        if !self.summaries.is_empty() {
+        if !self.hooks.summaries.is_empty() {
             self.shrink_summaries(bytes_max());
         }
     }
@@ -171,7 +171,7 @@ impl Bucket {
     ///
     /// Returns whether they were over the limit.
     pub fn share_room_for_summaries<'b>(buckets: impl Iterator<Item = &'b Self> + Clone) -> bool {
-        let bytes = |bucket: &Self| bucket.summaries.weight();
+        let bytes = |bucket: &Self| bucket.hooks.summaries.weight();
         let mut excess = buckets.clone().map(bytes).sum::<usize>().saturating_sub(bytes_max());
         let was_over = excess > 0;
         for bucket in buckets {
@@ -186,8 +186,8 @@ impl Bucket {
     }
 
     fn shrink_summaries(&self, limit: usize) {
-        let is_full = || self.summaries.weight() > limit;
-        self.summaries.sweep(self, &is_full, &mut |partition| {
+        let is_full = || self.hooks.summaries.weight() > limit;
+        self.hooks.summaries.sweep(self, &is_full, &mut |partition| {
             if let Some(mut partition) = partition.try_lock() {
                 partition.quorum.summaries.evict(|_| true);
             }

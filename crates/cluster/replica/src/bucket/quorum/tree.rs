@@ -11,7 +11,7 @@ use slipring_model::{Error, Mutant, PartitionId, Position, record_name};
 use slipring_replication::Sum;
 use slipring_service::digest_of;
 
-use crate::bucket::Bucket;
+use crate::bucket::QuorumReplica;
 use crate::bucket::records::live::Digest;
 use crate::bucket::records::scan::PieceSize;
 use crate::budget::{Budget, Class, PIECE_RECORDS};
@@ -69,7 +69,7 @@ impl Tree {
     }
 }
 
-impl Bucket {
+impl QuorumReplica {
     /// The sum of some whole slots of one partition. Replicas with the same records have the same sum.
     ///
     /// # Errors
@@ -87,7 +87,7 @@ impl Bucket {
         }
     }
 
-    /// As [`Bucket::sum`], if it needs no read.
+    /// As [`QuorumReplica::sum`], if it needs no read.
     pub fn known_sum(&self, range: &RangeInclusive<Position>) -> Option<Sum> {
         let partition = self.partition(*range.start());
         partition.quorum.tree.as_ref().filter(|_| !partition.is_over)?.sum(range)
@@ -133,12 +133,13 @@ mod tests {
 
     const HALVES: [PartitionId; 2] = [PartitionId(0), PartitionId(1)];
 
-    fn open(engine: &Arc<dyn Engine>) -> Bucket {
+    fn open(engine: &Arc<dyn Engine>) -> QuorumReplica {
         let name = "default".parse().expect("a name");
-        Bucket::open(BucketId(0), name, BucketSpec::durable(), Arc::clone(engine), 1).expect("a bucket")
+        QuorumReplica::open(BucketId(0), name, BucketSpec::durable(), Arc::clone(engine), 1)
+            .expect("a bucket")
     }
 
-    fn sums(bucket: &Bucket) -> [Sum; 2] {
+    fn sums(bucket: &QuorumReplica) -> [Sum; 2] {
         HALVES.map(|half| {
             loop {
                 match bucket.known_sum(&(half.start(1)..=half.end(1))) {
@@ -151,7 +152,7 @@ mod tests {
 
     /// Runs one of several requests on a key. Returns the cells for other replicas.
     fn write(
-        bucket: &Bucket,
+        bucket: &QuorumReplica,
         (key, kind): (&Bytes, u8),
         (assignment, is_alone): (u64, bool),
     ) -> Option<Bytes> {

@@ -7,7 +7,7 @@ use slipring_tasks::lock;
 
 use crate::bucket::records::live::Counts;
 use crate::bucket::write_set::{Effect, WriteSet};
-use crate::bucket::{Bucket, Partition};
+use crate::bucket::{Partition, QuorumReplica};
 use crate::budget::{Backlog, Budget, Class, PIECE_RECORDS};
 use crate::failure::stored;
 
@@ -34,8 +34,8 @@ pub struct Dropped {
     pub next: Option<PartitionId>,
 }
 
-impl Bucket {
-    /// Reads every record of a partition. Notes damage for repair.
+impl QuorumReplica {
+    /// Reads every record of a partition. Notes damage for repair. It serves strong buckets too.
     pub async fn scrub(&self, partition: PartitionId, budget: &Budget) -> Result<(), Error> {
         let (mut next, end) = (Some(partition.start(self.bits)), partition.end(self.bits));
         while let Some(from) = next {
@@ -216,12 +216,13 @@ mod tests {
     const ENDS_MS: u64 = 100;
     const KEYS: u64 = 3 * PIECE_RECORDS as u64;
 
-    fn open(engine: &Arc<dyn Engine>) -> Bucket {
+    fn open(engine: &Arc<dyn Engine>) -> QuorumReplica {
         let name = "default".parse().expect("a name");
-        Bucket::open(BucketId(0), name, BucketSpec::durable(), Arc::clone(engine), BITS).expect("a bucket")
+        QuorumReplica::open(BucketId(0), name, BucketSpec::durable(), Arc::clone(engine), BITS)
+            .expect("a bucket")
     }
 
-    fn run(bucket: &Bucket, (at, key): (u64, &[u8]), change: impl FnOnce(&mut Cells<'_>)) {
+    fn run(bucket: &QuorumReplica, (at, key): (u64, &[u8]), change: impl FnOnce(&mut Cells<'_>)) {
         let actor = Actor { assignment: 1, incarnation: 1 };
         let address = CellAddress {
             position: Position(at),
@@ -236,19 +237,19 @@ mod tests {
     }
 
     /// Writes a key with an expiry time, or without one.
-    fn put(bucket: &Bucket, at: u64, end: Option<u64>) {
+    fn put(bucket: &QuorumReplica, at: u64, end: Option<u64>) {
         run(bucket, (at, b"k"), |cells| cells.put("v", end));
     }
 
     /// The number of keys of both halves at this time, and the number of those that expire.
-    fn count(bucket: &Bucket, now_ms: u64) -> (u64, u64) {
+    fn count(bucket: &QuorumReplica, now_ms: u64) -> (u64, u64) {
         let both = [PartitionId(0), PartitionId(1)];
         let sum = |count: &dyn Fn(PartitionId) -> u64| both.map(count).iter().sum();
         (sum(&|at| bucket.live(at, BITS, now_ms)), sum(&|at| bucket.ending(at, BITS, now_ms)))
     }
 
     /// Removes all expired values of the first half. Returns the number of pieces and the number of values.
-    fn drop_all(bucket: &Bucket, drop_ms: u64, is_alone: bool) -> (usize, usize) {
+    fn drop_all(bucket: &QuorumReplica, drop_ms: u64, is_alone: bool) -> (usize, usize) {
         let (mut next, mut pieces, mut count, mut noted) = (Some(PartitionId(0)), 0, 0, 0);
         while let Some(from) = next {
             let times = DropTimes { now_ms: drop_ms.max(ENDS_MS), drop_ms };
@@ -262,7 +263,7 @@ mod tests {
         (pieces, count)
     }
 
-    fn count_all(bucket: &Bucket) {
+    fn count_all(bucket: &QuorumReplica) {
         for partition in [PartitionId(0), PartitionId(1)] {
             while bucket.count_some(partition).expect("read") {}
         }

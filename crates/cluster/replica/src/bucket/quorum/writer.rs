@@ -20,7 +20,7 @@ use crate::bucket::transaction::records::run_for_records;
 use crate::bucket::transaction::steps::Mode;
 use crate::bucket::transaction::{Ran, Runner, Step, Transaction, Uses};
 use crate::bucket::write_set::{Mark, WriteSet};
-use crate::bucket::{Bucket, CellAddress, Executed, Locked, Refusal};
+use crate::bucket::{CellAddress, Executed, Locked, QuorumReplica, Refusal};
 
 /// The most items in a batch. Other requests on their partitions wait for all of them.
 const BATCH_ITEMS_MAX: usize = 32;
@@ -32,7 +32,7 @@ const USUAL_TRANSACTION_CHANGES: usize = 4;
 
 /// Runs writes on this node's copy of a quorum bucket.
 pub struct Writer<'b> {
-    bucket: &'b Bucket,
+    bucket: &'b QuorumReplica,
     locked: Guards<'b>,
     /// The expected number of items in a batch.
     size: usize,
@@ -60,7 +60,7 @@ impl<'b> Writer<'b> {
     ///
     /// Returns the results once the changes are stored. If the engine refuses a batch, all its items have that error.
     pub fn change_all<I, R>(
-        bucket: &'b Bucket,
+        bucket: &'b QuorumReplica,
         items: impl ExactSizeIterator<Item = (Position, I)>,
         mut change: impl FnMut(&mut Self, Position, I) -> Result<R, Refusal>,
     ) -> Vec<Result<R, Refusal>> {
@@ -83,7 +83,7 @@ impl<'b> Writer<'b> {
 
     /// As [`Writer::change_all`], for one item.
     pub fn change_one<R>(
-        bucket: &'b Bucket,
+        bucket: &'b QuorumReplica,
         change: impl FnOnce(&mut Self) -> Result<R, Refusal>,
     ) -> Result<R, Refusal> {
         let mut writer = Self::new(bucket, 1);
@@ -92,7 +92,7 @@ impl<'b> Writer<'b> {
         writer.failures.pop().map_or(Ok(result), |(_, error)| Err(error.into()))
     }
 
-    /// As [`Bucket::execute`]. If other replicas need the changed cell, `keep` gets it, and returns the cell of the result.
+    /// As [`QuorumReplica::execute`]. If other replicas need the changed cell, `keep` gets it, and returns the cell of the result.
     pub fn execute<R>(
         &mut self,
         address: &CellAddress<'_>,
@@ -116,7 +116,9 @@ impl<'b> Writer<'b> {
         is_all_or_none: bool,
     ) -> Ran {
         let mode = if is_all_or_none { Mode::AllOrNone } else { Mode::Plain };
-        self.begin(address.position, Reach::Partition, epoch)?.execute_steps(address, context, steps, mode)
+        let bucket = self.bucket;
+        self.begin(address.position, Reach::Partition, epoch)?
+            .execute_steps(bucket, address, context, steps, mode)
     }
 
     /// As [`Writer::execute_steps`], for one request with a query. `step` makes the request from answers of the same instant.
@@ -137,7 +139,7 @@ impl<'b> Writer<'b> {
         transaction.partition.quorum.summaries.release(address.key);
         let order = bucket.order(transaction.partition, address.key, rules)?.ok_or(Refusal::Stale)?;
         let steps = vec![step(order.answer(query))];
-        transaction.execute_steps(address, context, steps, Mode::Query)
+        transaction.execute_steps(bucket, address, context, steps, Mode::Query)
     }
 
     /// Runs commands or scripts on the keys that they declare. The partitions of the whole batch stay locked meanwhile.
@@ -153,15 +155,16 @@ impl<'b> Writer<'b> {
         runner: Runner<'_>,
         mut run: impl FnMut(&dyn Source, Context) -> Result<Outcome, Error>,
     ) -> Ran {
-        self.bucket.make_room_for_summaries();
+        let bucket = self.bucket;
+        bucket.make_room_for_summaries();
         let reach = if uses.has_one_key() { Reach::Slot } else { Reach::Partition };
         let transaction = self.begin(address.position, reach, epoch)?;
         run_for_records(uses.record_count(), || {
-            transaction.execute_declared(address, context, uses, runner, &mut run)
+            transaction.execute_declared(bucket, address, context, uses, runner, &mut run)
         })
     }
 
-    /// As [`Bucket::merge_and_look`].
+    /// As [`QuorumReplica::merge_and_look`].
     pub fn merge(
         &mut self,
         position: Position,
@@ -170,13 +173,14 @@ impl<'b> Writer<'b> {
         epoch: u64,
     ) -> Result<Option<Bytes>, Refusal> {
         if Bundle::is(cell) {
-            self.begin(position, Reach::Partition, epoch)?.merge(position, cell)?;
+            let bucket = self.bucket;
+            self.begin(position, Reach::Partition, epoch)?.merge(bucket, position, cell)?;
             return Ok(None);
         }
         self.bucket.merge_in(self.admit(position, epoch)?, position, key, cell)
     }
 
-    fn new(bucket: &'b Bucket, items: usize) -> Self {
+    fn new(bucket: &'b QuorumReplica, items: usize) -> Self {
         // In memory a batch saves nothing.
         let is_batching = items > 1 && bucket.spec.engine() == EngineKind::Disk;
         let size = if is_batching { items.min(BATCH_ITEMS_MAX) } else { 1 };
@@ -270,7 +274,7 @@ impl<'b> Writer<'b> {
 mod tests {
     use std::sync::Arc;
 
-    use slipring_model::{Actor, BucketId, BucketSpec, PartitionId, Room};
+    use slipring_model::{Actor, BucketId, BucketSpec, PartitionId, Room, limits};
     use slipring_service::keyspace::{Header, KeyUse, Keyspace, MemberChange, Members, Subkey};
     use slipring_service::{Kind, Scope};
     use slipring_storage::Engine;
@@ -278,13 +282,13 @@ mod tests {
 
     use super::*;
 
-    fn bucket(engine: impl Engine) -> Bucket {
+    fn bucket(engine: impl Engine) -> QuorumReplica {
         let name = "default".parse().expect("a name");
-        Bucket::open(BucketId(0), name, BucketSpec::durable(), Arc::new(engine), 4).expect("a bucket")
+        QuorumReplica::open(BucketId(0), name, BucketSpec::durable(), Arc::new(engine), 4).expect("a bucket")
     }
 
     /// Adds one to each key. Returns the numbers before, or `None` for a failure.
-    fn increase(bucket: &Bucket, keys: &[u8]) -> Vec<Option<i64>> {
+    fn increase(bucket: &QuorumReplica, keys: &[u8]) -> Vec<Option<i64>> {
         let keys = keys.iter().map(|key| (Position::of(&[*key]), [*key]));
         let results = Writer::change_all(bucket, keys, |writer, position, key| {
             let (actor, others) = (Actor::default(), Room::Ample);
@@ -387,7 +391,9 @@ mod tests {
             writer.merge(position, key, cell.as_ref().expect("it has changed"), 1)
         });
         assert!(merged.iter().all(Result::is_ok));
-        let records = |bucket: &Bucket| bucket.shard_page(Position(0)..=Position(u64::MAX)).expect("read");
+        let records = |bucket: &QuorumReplica| {
+            bucket.short_page(Position(0)..=Position(u64::MAX), limits::PAGE_RECORDS_MAX).expect("read")
+        };
         assert_eq!(records(&batched), records(&alone));
         assert_eq!(records(&replica), records(&alone));
     }

@@ -16,7 +16,7 @@ use slipring_tasks::lock;
 use super::live::{Counts, Live};
 use super::scan::PieceSize;
 use super::verdicts::Headers;
-use crate::bucket::{Bucket, Partition};
+use crate::bucket::{Partition, RecordStore};
 use crate::budget::PIECE_RECORDS;
 use crate::failure::{is_damage, stored};
 
@@ -26,7 +26,7 @@ const PIECE_BYTES: usize = 256 * 1024;
 /// Marks a saved count if cells with subkeys may expire. The number of bits is lower.
 const CELLS_END: u8 = 0x80;
 
-impl Bucket {
+impl RecordStore {
     /// Whether all keys that existed at the opening of the bucket are counted.
     pub fn is_counted(&self) -> bool {
         self.is_counted.load(Ordering::Acquire)
@@ -91,7 +91,7 @@ impl Bucket {
         let bits = self.bits | if self.live.have_cells_ends() { CELLS_END } else { 0 };
         let mut bytes = [batches.to_le_bytes().as_slice(), &[bits]].concat();
         bytes.extend(self.live.numbers().flat_map(u32::to_le_bytes));
-        if let Some(packed) = &self.packed {
+        if let Some(packed) = &self.hooks.packed {
             packed.save_filter(&mut bytes);
         }
         Some(bytes)
@@ -107,7 +107,7 @@ impl Bucket {
         let is_of_this =
             Some(u64::from_le_bytes(*batches)) == self.engine.batches() && *bits & !CELLS_END == self.bits;
         if !is_of_this
-            || !self.packed.as_ref().map_or(filter.is_empty(), |packed| packed.restore_filter(filter))
+            || !self.hooks.packed.as_ref().map_or(filter.is_empty(), |packed| packed.restore_filter(filter))
         {
             return false;
         }
@@ -132,7 +132,7 @@ impl Bucket {
     /// Updates and returns whether every partition is counted.
     pub fn finish_counting(&self) -> bool {
         let is_counted = self.partitions.iter().all(|part| lock(part).uncounted.is_none());
-        if is_counted && let Some(packed) = &self.packed {
+        if is_counted && let Some(packed) = &self.hooks.packed {
             packed.note_all_scanned();
         }
         self.is_counted.store(is_counted, Ordering::Release);
@@ -176,7 +176,7 @@ impl Bucket {
         self.live.keys(partition, bits).saturating_sub(self.expired(partition, bits, now_ms))
     }
 
-    /// The number of keys as in [`Bucket::live`] that will expire.
+    /// The number of keys as in [`RecordStore::live`] that will expire.
     pub fn ending(&self, partition: PartitionId, bits: u8, now_ms: u64) -> u64 {
         self.live.ending(partition, bits).saturating_sub(self.expired(partition, bits, now_ms))
     }
@@ -233,17 +233,18 @@ mod tests {
     use slipring_storage::{Engine, Error, MemoryEngine, Write};
 
     use super::*;
-    use crate::bucket::CellAddress;
+    use crate::bucket::{CellAddress, QuorumReplica};
 
     const KEYS: u64 = 3 * PIECE_RECORDS as u64;
     const BITS: u8 = 2;
 
-    fn open(engine: &Arc<dyn Engine>) -> Bucket {
+    fn open(engine: &Arc<dyn Engine>) -> QuorumReplica {
         let name = "default".parse().expect("a name");
-        Bucket::open(BucketId(0), name, BucketSpec::durable(), Arc::clone(engine), BITS).expect("a bucket")
+        QuorumReplica::open(BucketId(0), name, BucketSpec::durable(), Arc::clone(engine), BITS)
+            .expect("a bucket")
     }
 
-    fn run(bucket: &Bucket, number: u64, change: impl FnOnce(&mut Cells<'_>)) {
+    fn run(bucket: &QuorumReplica, number: u64, change: impl FnOnce(&mut Cells<'_>)) {
         let actor = Actor { assignment: 1, incarnation: 1 };
         let position = Position(number << 54);
         let address = CellAddress {
@@ -258,7 +259,7 @@ mod tests {
         bucket.execute(&address, context, 1, |_, cells| change(cells)).expect("there is room");
     }
 
-    fn put(bucket: &Bucket, number: u64) {
+    fn put(bucket: &QuorumReplica, number: u64) {
         run(bucket, number, |cells| cells.put("v", None));
     }
 
@@ -270,11 +271,11 @@ mod tests {
         engine
     }
 
-    fn live(bucket: &Bucket) -> u64 {
+    fn live(bucket: &QuorumReplica) -> u64 {
         (0..1 << BITS).map(|partition| bucket.live(PartitionId(partition), BITS, 0)).sum()
     }
 
-    fn count_all(bucket: &Bucket) {
+    fn count_all(bucket: &QuorumReplica) {
         for partition in (0..1 << bucket.bits()).map(PartitionId) {
             while bucket.count_some(partition).expect("read") {}
         }

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use slipring_model::{Error, Position};
 use slipring_service::Cell;
 
-use crate::bucket::Bucket;
+use crate::bucket::RecordStore;
 use crate::failure::{damaged, is_damage};
 
 /// The number of damaged keys that a bucket remembers. The scrub finds the rest again.
 const DAMAGED_KEYS_MAX: usize = 100_000;
 
-impl Bucket {
+impl RecordStore {
     /// Returns `result` unchanged. Notes damage for repair.
     #[inline(always)]
     pub(crate) fn noting<R>(

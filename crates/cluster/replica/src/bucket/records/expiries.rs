@@ -16,7 +16,7 @@ use slipring_storage::memory_of_process;
 use slipring_tasks::lock;
 
 use super::scan::PieceSize;
-use crate::bucket::{Bucket, Partition};
+use crate::bucket::{Partition, RecordStore};
 use crate::budget::PIECE_RECORDS;
 
 /// A bucket remembers one expiry time for so many bytes of the process's memory.
@@ -182,7 +182,7 @@ impl Expiries {
     }
 }
 
-impl Bucket {
+impl RecordStore {
     /// No value of a range expires before this Unix millisecond, unless the range changes.
     pub fn next_expiry_ms(&self, range: &std::ops::RangeInclusive<Position>) -> u64 {
         if !self.is_counted() {

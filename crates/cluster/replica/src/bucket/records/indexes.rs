@@ -20,7 +20,7 @@ use slipring_model::{Error, Position, record_name};
 use slipring_service::Cell;
 use slipring_storage::{PackCache, Write};
 
-use crate::bucket::{Bucket, Partition, decode};
+use crate::bucket::{Partition, RecordStore, decode};
 use crate::failure::stored;
 pub(crate) use order::Order;
 pub use order::first_of;
@@ -45,7 +45,7 @@ pub(crate) trait KeyIndex {
     ) -> Result<(), Error>;
 
     /// Applies a write that the engine does not have yet.
-    fn change(&mut self, bucket: &Bucket, subkey: &[u8], write: &Write<'_>) -> Result<(), Error>;
+    fn change(&mut self, bucket: &RecordStore, subkey: &[u8], write: &Write<'_>) -> Result<(), Error>;
 
     /// Completes some changes. Returns the weight of the index in the unit of its limit, or fails if it exceeds that limit alone.
     fn settle(&mut self, header: &[u8]) -> Result<usize, Error>;
@@ -86,7 +86,7 @@ impl Usage {
     /// Shows `evict` the partitions in turn while the indexes are too large, by the CLOCK algorithm.
     pub(crate) fn sweep(
         &self,
-        bucket: &Bucket,
+        bucket: &RecordStore,
         is_full: &dyn Fn() -> bool,
         evict: &mut dyn FnMut(&Mutex<Partition>),
     ) {
@@ -119,7 +119,7 @@ impl<I: KeyIndex> Indexes<I> {
     /// Reads the next piece of a key into its index, which `new` creates from the header. Returns whether it has all cells.
     pub(crate) fn advance(
         &mut self,
-        bucket: &Bucket,
+        bucket: &RecordStore,
         usage: &Arc<Usage>,
         header: &[u8],
         new: impl FnOnce(&Cell<'_>) -> I,
@@ -139,7 +139,7 @@ impl<I: KeyIndex> Indexes<I> {
     }
 
     /// Brings a write into the index of its key, or drops the index.
-    fn note(&mut self, bucket: &Bucket, write: &Write<'_>) {
+    fn note(&mut self, bucket: &RecordStore, write: &Write<'_>) {
         let (header, subkey) = record_name::split(write.at.key);
         let Some(cached) = self.0.get_mut(header) else { return };
         let is_behind_cursor =
@@ -163,7 +163,7 @@ impl<I: KeyIndex> Indexes<I> {
 }
 
 impl<I: KeyIndex> Cached<I> {
-    fn read_piece(&mut self, bucket: &Bucket, header: &[u8]) -> Result<(), Error> {
+    fn read_piece(&mut self, bucket: &RecordStore, header: &[u8]) -> Result<(), Error> {
         let Some((position, name)) = self.cursor.take() else { return Ok(()) };
         if name.is_empty()
             && position == *position.of_cells().start()
@@ -195,8 +195,8 @@ impl<I: KeyIndex> Cached<I> {
     }
 
     /// Reads a small key by one lookup, because a scan must ask every table on the disk. Returns whether that was possible.
-    fn read_pack(&mut self, bucket: &Bucket, position: Position, header: &[u8]) -> Result<bool, Error> {
-        let Some(packed) = &bucket.packed else { return Ok(false) };
+    fn read_pack(&mut self, bucket: &RecordStore, position: Position, header: &[u8]) -> Result<bool, Error> {
+        let Some(packed) = &bucket.hooks.packed else { return Ok(false) };
         let mut packs = PackCache::default();
         packs.load(packed, bucket.at(Position::of(header), header)).map_err(stored)?;
         let Some(members) = packs.all_members() else { return Ok(false) };
@@ -233,7 +233,7 @@ impl Partition {
     }
 }
 
-impl Bucket {
+impl RecordStore {
     /// Brings a write into the indexes of its key. This comes before the write, because a summary needs the old record.
     #[inline]
     pub(super) fn note_in_indexes(&self, partition: &mut Partition, write: &Write<'_>) {

@@ -6,7 +6,7 @@ use slipring_model::{Dot, Error, Position};
 use slipring_service::keyspace::PagedString;
 use slipring_service::{Cell, Content, Kind};
 
-use crate::bucket::{Bucket, decode};
+use crate::bucket::{RecordStore, decode};
 
 /// The most cells of a key that are counted.
 const CELLS_MAX: u64 = 10_000;
@@ -26,7 +26,7 @@ pub struct Outline {
     pub has_more: bool,
 }
 
-impl Bucket {
+impl RecordStore {
     /// The outline of the key with this header. Changes nothing.
     ///
     /// # Errors
@@ -35,7 +35,7 @@ impl Bucket {
         self.outline_of(header, self.cell(Position::of(header), header)?.as_deref(), now_ms)
     }
 
-    /// As [`Bucket::outline`], with the record of the header.
+    /// As [`RecordStore::outline`], with the record of the header.
     ///
     /// # Errors
     /// The same.

@@ -52,7 +52,7 @@ mod tests {
     use tokio::task::yield_now;
 
     use super::*;
-    use crate::bucket::Bucket;
+    use crate::bucket::QuorumReplica;
 
     /// An engine that reads and writes large records only once another task has run.
     struct Waiting {
@@ -103,7 +103,8 @@ mod tests {
         let (other, another) = sync_channel(0);
         let engine = Arc::new(Waiting { engine: MemoryEngine::new(), another: Mutex::new(another) });
         let name = "default".parse().expect("a name");
-        let bucket = Bucket::open(BucketId(0), name, BucketSpec::durable(), engine, 1).expect("a bucket");
+        let bucket =
+            QuorumReplica::open(BucketId(0), name, BucketSpec::durable(), engine, 1).expect("a bucket");
         let value = Change::Put { value: vec![0; LARGE_BYTES].into(), expires_at: None, seen: None };
         let mut cell = Vec::new();
         Cell::default()

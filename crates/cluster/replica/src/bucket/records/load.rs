@@ -1,4 +1,4 @@
-//! Writes the records of a backup or a conversion as new writes, in both kinds of bucket.
+//! Turns the records of a backup or a conversion into new writes, for both kinds of bucket.
 //!
 //! Invariant: in a restore, a key that has a value keeps it. So a restore may repeat any records, and loses no write of a client.
 
@@ -10,7 +10,7 @@ use slipring_service::{Cell, Change, Kind, SavedRecord};
 use super::execution::CellAddress;
 use super::live::Difference;
 use super::partition::{Edit, Partition};
-use crate::bucket::{Bucket, decode};
+use crate::bucket::{RecordStore, decode};
 
 const CLEARING: Change = Change::Clear { value: None, expires_at: None };
 
@@ -54,7 +54,7 @@ pub fn keys_of(records: &[SavedRecord], bytes_max: usize) -> Result<Vec<&[SavedR
     }
 }
 
-impl Bucket {
+impl RecordStore {
     /// Lets the dots of a converted bucket exceed those of its source, so that no old ETag covers a new write.
     pub fn pass_counter(&self, floor: u64) {
         for partition in &self.partitions {

@@ -1,10 +1,10 @@
-//! The part of a bucket in the memory budget of its node.
+//! The running requests of a bucket in the memory budget of its node.
 
 use slipring_clients::{ClientMemory, Reservation};
 
-use crate::bucket::Bucket;
+use crate::bucket::RecordStore;
 
-impl Bucket {
+impl RecordStore {
     /// From now on, counts the running requests of this bucket in a pool.
     pub fn count_requests_in(&self, execution: &ClientMemory) {
         self.execution.get_or_init(|| execution.clone());

@@ -11,7 +11,7 @@ use slipring_model::{Error, ErrorKind, Room, limits};
 use slipring_tasks::warn_limited;
 
 use super::live::Difference;
-use crate::bucket::Bucket;
+use crate::bucket::RecordStore;
 use crate::bucket::quorum::eviction::size;
 
 /// The approximate bytes that a new record takes in addition to its key and value.
@@ -86,11 +86,11 @@ fn too_many_siblings() -> Error {
     Error::new(ErrorKind::Invalid, message)
 }
 
-impl Bucket {
+impl RecordStore {
     /// Evicts some keys that a cache has given up.
     #[inline(always)]
-    pub fn evict_some(&self) -> Result<(), Error> {
-        match &self.evictor {
+    pub(crate) fn evict_some(&self) -> Result<(), Error> {
+        match &self.hooks.evictor {
             Some(evictor) if evictor.has_chosen() => evictor.evict_some(self),
             _ => Ok(()),
         }
@@ -102,7 +102,7 @@ impl Bucket {
         if !self.spec.is_strong() {
             self.capture.check_unsealed()?;
         }
-        if self.written.as_ref().is_some_and(|written| written.is_closed()) {
+        if self.hooks.written.as_ref().is_some_and(|written| written.is_closed()) {
             return Err(Error::unavailable(format!(
                 "this cluster was removed from its federation or has lost its votes, so no other cluster would get the write; \
                  nothing was done: use another cluster; here, run `slipring export --unsent --bucket {}`, and then \
@@ -113,7 +113,7 @@ impl Bucket {
         Ok(())
     }
 
-    /// As [`Bucket::admit`], for a request that changes one record.
+    /// As [`RecordStore::admit`], for a request that changes one record.
     #[inline(always)]
     pub(crate) fn check_room(
         &self,
@@ -145,7 +145,7 @@ impl Bucket {
             Difference { before: 0, .. } => key.len() + after + RECORD_BYTES,
             Difference { before, .. } => after.saturating_sub(*before),
         };
-        if let Some(evictor) = &self.evictor {
+        if let Some(evictor) = &self.hooks.evictor {
             if evictor.is_leaving(key) {
                 return Err(no_room("the key is large, and this node is evicting it: try again"));
             }
@@ -178,7 +178,7 @@ impl Bucket {
         if demand.has_changes && others.is_some() {
             self.check_deliverable()?;
         }
-        if !demand.has_changes || self.evictor.is_some() {
+        if !demand.has_changes || self.hooks.evictor.is_some() {
             return Ok(());
         }
         let (room, others) = match others {
@@ -244,15 +244,16 @@ mod tests {
     use slipring_storage::{Engine, MemoryEngine};
 
     use super::*;
-    use crate::bucket::{CellAddress, Refusal};
+    use crate::bucket::{CellAddress, QuorumReplica, Refusal};
 
-    fn open(engine: Arc<dyn Engine>, spec: BucketSpec) -> Bucket {
-        Bucket::open(BucketId(0), "default".parse().expect("a name"), spec, engine, 1).expect("a bucket")
+    fn open(engine: Arc<dyn Engine>, spec: BucketSpec) -> QuorumReplica {
+        QuorumReplica::open(BucketId(0), "default".parse().expect("a name"), spec, engine, 1)
+            .expect("a bucket")
     }
 
     /// Runs a change as an actor. Returns the new cell, or the error kind if the change is refused.
     fn run(
-        bucket: &Bucket,
+        bucket: &QuorumReplica,
         key: &[u8],
         others: Room,
         change: impl FnOnce(&mut Cells<'_>),

@@ -9,7 +9,7 @@ use slipring_model::limits::{SCAN_PIECE_BYTES, SCAN_PIECE_RECORDS};
 use slipring_model::{Error, ErrorKind, Position, record_name};
 use slipring_service::Cell;
 
-use crate::bucket::Bucket;
+use crate::bucket::RecordStore;
 use crate::failure::stored;
 
 /// A page ends once it has so many bytes.
@@ -41,7 +41,7 @@ impl PieceSize {
     }
 }
 
-impl Bucket {
+impl RecordStore {
     /// Visits the first records of a range, until the piece is full or `visit` returns `false`. Returns the start of the next piece.
     ///
     /// That start is only a position, so a piece always includes the remaining records at its last position.
@@ -138,10 +138,10 @@ impl Bucket {
         Ok((has_member || !has_damage && visited < records_max).then_some(has_member))
     }
 
-    /// As [`Bucket::shard_page`], but the page ends after about so many records.
+    /// The first records of a range, about so many. Records on one position stay on one page.
     ///
     /// # Errors
-    /// As [`Bucket::shard_page`].
+    /// `Corrupt`: one of them is damaged.
     pub fn short_page(&self, range: RangeInclusive<Position>, records: usize) -> Result<ShardPage, Error> {
         self.read_page(records, |visit| self.engine.scan(self.id, range, None, visit).map(|()| None))
     }

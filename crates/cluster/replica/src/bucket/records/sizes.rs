@@ -3,9 +3,9 @@
 use slipring_model::{Error, Position};
 
 use super::scan::PieceSize;
-use crate::bucket::Bucket;
+use crate::bucket::RecordStore;
 
-impl Bucket {
+impl RecordStore {
     /// Visits one piece of the records from `from` to `end`: the position, the name, the bytes with the name, and whether the
     /// record has a value at `now_ms`. Returns the position of the next piece, if records are left.
     ///

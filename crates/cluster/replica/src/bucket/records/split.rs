@@ -10,13 +10,11 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use slipring_model::{Mutant, PartitionId};
 
-use crate::bucket::{Bucket, Partition};
+use crate::bucket::{Partition, RecordStore};
 
-impl Bucket {
-    /// Returns the same bucket with `1 << bits` partitions, at least as many as now.
-    ///
-    /// The old bucket changes no record any more. It refuses requests under an older layout as stale.
-    pub fn split(&self, bits: u8) -> Self {
+impl RecordStore {
+    /// The same records in `1 << bits` partitions. The old partitions close.
+    pub(crate) fn successor(&self, bits: u8) -> Self {
         let parts = 1_usize << bits.saturating_sub(self.bits);
         let partitions = self.partitions.iter().enumerate().flat_map(|(index, partition)| {
             let mut partition = partition.lock();
@@ -25,34 +23,22 @@ impl Bucket {
             ids.map(|id| Mutex::new(partition.successor(id, bits))).collect::<Vec<_>>()
         });
         let partitions: Box<[_]> = partitions.collect();
-        let closed_partitions =
-            partitions.iter().filter(|partition| partition.lock().quorum.is_closed).count();
         Self {
             id: self.id,
             name: self.name.clone(),
             spec: self.spec.clone(),
             engine: self.engine.clone(),
-            written: self.written.clone(),
-            doubted: self.doubted.clone(),
-            expiring: self.expiring.clone(),
             capture: self.capture.clone(),
-            conflicts: self.conflicts.clone(),
-            packed: self.packed.clone(),
             bits,
             partitions,
-            closed_partitions: closed_partitions.into(),
             live: self.live.clone(),
             is_counted: self.is_counted.clone(),
             damaged: self.damaged.clone(),
             troubles: self.troubles.clone(),
             orders: Arc::default(),
-            summaries: Arc::default(),
             execution: self.execution.clone(),
-            rules: self.rules.clone(),
             large: self.large.clone(),
-            evictor: self.evictor.clone(),
-            has_forgotten: self.has_forgotten.clone(),
-            cell_level: self.cell_level.clone(),
+            hooks: self.hooks.successor(),
         }
     }
 }
@@ -83,20 +69,20 @@ mod tests {
     use slipring_storage::MemoryEngine;
 
     use super::*;
-    use crate::bucket::{Bucket, CellAddress, DropTimes, Refusal, Wiped};
+    use crate::bucket::{CellAddress, DropTimes, QuorumReplica, Refusal, Wiped};
     use crate::budget::{Budget, Class};
 
     const ACTOR: Actor = Actor { assignment: 1, incarnation: 1 };
     const QUARTERS: [u64; 4] = [0, 1 << 62, 2 << 62, 3 << 62];
 
-    fn bucket() -> Bucket {
+    fn bucket() -> QuorumReplica {
         let name = "default".parse().expect("a name");
         let engine = Arc::new(MemoryEngine::new());
-        Bucket::open(BucketId(0), name, BucketSpec::durable(), engine, 1).expect("a bucket")
+        QuorumReplica::open(BucketId(0), name, BucketSpec::durable(), engine, 1).expect("a bucket")
     }
 
     /// Writes a key that expires at once. Returns its dot.
-    fn write(bucket: &Bucket, at: u64) -> Result<Dot, Refusal> {
+    fn write(bucket: &QuorumReplica, at: u64) -> Result<Dot, Refusal> {
         let address = CellAddress {
             position: Position(at),
             key: b"k",
@@ -117,19 +103,19 @@ mod tests {
         tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime").block_on(work)
     }
 
-    fn root(bucket: &Bucket) -> Result<slipring_replication::Sum, Error> {
+    fn root(bucket: &QuorumReplica) -> Result<slipring_replication::Sum, Error> {
         let range = Position(0)..=PartitionId(0).end(bucket.bits());
         block_on(bucket.sum(&range, (&Budget::of_this_machine(100), Class::Upkeep)))
     }
 
     /// Removes the expired values of a partition.
-    fn sweep(bucket: &Bucket, partition: u16, is_alone: bool) -> Result<usize, Error> {
+    fn sweep(bucket: &QuorumReplica, partition: u16, is_alone: bool) -> Result<usize, Error> {
         let is_alone = |at: PartitionId| (at.0 == partition).then_some(is_alone);
         let times = DropTimes { now_ms: 99, drop_ms: 99 };
         bucket.drop_some(PartitionId(0), times, is_alone, &mut |_, _| {}).map(|dropped| dropped.count)
     }
 
-    fn count(bucket: &Bucket, bits: u8) -> Vec<u64> {
+    fn count(bucket: &QuorumReplica, bits: u8) -> Vec<u64> {
         (0..1 << bits).map(|partition| bucket.live(PartitionId(partition), bits, 0)).collect()
     }
 
@@ -208,7 +194,7 @@ mod tests {
     #[test]
     fn writers_continue_after_a_split_without_reusing_dots() {
         let whole = Arc::new(bucket());
-        let (go, cut) = (std::sync::Barrier::new(3), parking_lot::Mutex::new(None::<Arc<Bucket>>));
+        let (go, cut) = (std::sync::Barrier::new(3), parking_lot::Mutex::new(None::<Arc<QuorumReplica>>));
         let written = std::thread::scope(|scope| {
             let writer = |at: u64| {
                 let (whole, go, cut) = (Arc::clone(&whole), &go, &cut);

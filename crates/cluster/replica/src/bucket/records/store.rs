@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 
 use super::live::Difference;
 use crate::bucket::write_set::{Effect, NO_PACKS, WriteSet};
-use crate::bucket::{Bucket, Notes, Partition, decode};
+use crate::bucket::{Notes, Partition, RecordStore, decode};
 use crate::failure::stored;
 
 /// Whether a batch goes to the WAL.
@@ -64,7 +64,7 @@ impl Held for Sorted<'_> {
     }
 }
 
-impl Bucket {
+impl RecordStore {
     /// Stores the record in `partition.scratch` if there is room for it, or adds it to the batch.
     #[inline]
     pub(crate) fn store_one(
@@ -124,16 +124,16 @@ impl Bucket {
     ) -> Result<(), Error> {
         let size = |write: &Write<'_>| write.record.map_or(0, <[u8]>::len);
         // An index is counted under the lock of its partition, so these counts include those of all held partitions.
-        if !self.summaries.is_empty() || !self.orders.is_empty() {
+        if !self.hooks.summaries.is_empty() || !self.orders.is_empty() {
             for write in writes.iter().take(effects.len()) {
                 self.note_in_indexes(held.partition(write.at.position.partition(self.bits)), write);
             }
         }
-        let result = run_for(writes.iter().map(size).sum(), || match &self.evictor {
+        let result = run_for(writes.iter().map(size).sum(), || match &self.hooks.evictor {
             // An eviction may have changed a pack since the batch has read it.
             Some(evictor) => evictor.write(self, writes, replaced_bytes),
             None if logging == Logging::Unlogged => self.engine.apply_unlogged(writes).map_err(stored),
-            None => match &self.packed {
+            None => match &self.hooks.packed {
                 Some(packed) => packed.apply_with(writes, packs, |writes| packed.inner().apply(writes)),
                 None => self.engine.apply(writes),
             }
@@ -153,7 +153,7 @@ impl Bucket {
                     && let Ok(cell) = decode(*record)
                 {
                     partition.note_tombstone(at.position, &cell);
-                } else if let Some((conflicts, record)) = self.conflicts.as_ref().zip(*record)
+                } else if let Some((conflicts, record)) = self.hooks.conflicts.as_ref().zip(*record)
                     && !effect.is.is_live
                 {
                     // The winner has expired, and a loser keeps the cell from the purge.
@@ -164,7 +164,7 @@ impl Bucket {
             }
         }
         self.capture.note(writes, effects.len());
-        if let Some(written) = &self.written {
+        if let Some(written) = &self.hooks.written {
             self.note_written(written, held, writes);
         }
         result.inspect_err(|_| {

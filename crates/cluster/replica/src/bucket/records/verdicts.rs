@@ -5,7 +5,7 @@ use slipring_model::{Dot, Error, Mutant, Position, record_name};
 use slipring_service::{Cell, Content};
 
 use super::live::Counts;
-use crate::bucket::{Bucket, decode};
+use crate::bucket::{RecordStore, decode};
 
 /// A record that a scan has found.
 pub(crate) struct Found {
@@ -53,7 +53,11 @@ pub(crate) struct Headers(Option<(Bytes, Option<Bytes>)>);
 
 impl Headers {
     /// The name and the record of the header of a cell.
-    pub(crate) fn of(&mut self, bucket: &Bucket, name: &[u8]) -> Result<Option<(&Bytes, &Bytes)>, Error> {
+    pub(crate) fn of(
+        &mut self,
+        bucket: &RecordStore,
+        name: &[u8],
+    ) -> Result<Option<(&Bytes, &Bytes)>, Error> {
         let (of, _) = record_name::split(name);
         // The cells of a key follow each other.
         if self.0.as_ref().is_none_or(|(name, _)| name != of) {
@@ -64,7 +68,7 @@ impl Headers {
 
     /// The record of the header, if `name` is that of a cell.
     #[inline]
-    pub(crate) fn of_member(&mut self, bucket: &Bucket, name: &[u8]) -> Result<Option<&[u8]>, Error> {
+    pub(crate) fn of_member(&mut self, bucket: &RecordStore, name: &[u8]) -> Result<Option<&[u8]>, Error> {
         if !record_name::is_cell(name) {
             return Ok(None);
         }
@@ -77,7 +81,7 @@ impl Headers {
     }
 
     /// Whether a cell that arrives is dead. Once stored, it could outlive the purge of its header.
-    pub(crate) fn is_dead(&mut self, bucket: &Bucket, name: &[u8], cell: &[u8]) -> Result<bool, Error> {
+    pub(crate) fn is_dead(&mut self, bucket: &RecordStore, name: &[u8], cell: &[u8]) -> Result<bool, Error> {
         let header = if record_name::is_cell(name) { self.of(bucket, name)? } else { None };
         let (Some((_, header)), Ok(cell)) = (header, Cell::decode(cell)) else { return Ok(false) };
         let writes: Vec<Dot> = cell.siblings.iter().map(|sibling| sibling.dot).collect();
@@ -85,8 +89,12 @@ impl Headers {
     }
 }
 
-/// Judges some cells by their headers.
-pub(crate) fn dead_among(bucket: &Bucket, cells: Vec<Found>) -> Result<Verdicts, Error> {
+/// Judges some cells by their headers. `doubt` gets each emptied header that has a living cell.
+pub(crate) fn dead_among(
+    bucket: &RecordStore,
+    cells: Vec<Found>,
+    doubt: impl Fn(&[u8]),
+) -> Result<Verdicts, Error> {
     let mut verdicts = Verdicts::default();
     let mut headers = Headers::default();
     for cell in cells.into_iter().filter(|cell| !cell.is_buried) {
@@ -100,7 +108,7 @@ pub(crate) fn dead_among(bucket: &Bucket, cells: Vec<Found>) -> Result<Verdicts,
         }
         if header.is_emptied() {
             if cell.counts.is_live {
-                bucket.doubt_key(name);
+                doubt(name);
             }
         } else if header.is_bare() && is_announced(&cell, &header) && verdicts.ended.last() != Some(name) {
             verdicts.ended.push(name.clone());

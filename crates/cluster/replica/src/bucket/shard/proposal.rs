@@ -35,7 +35,7 @@ use crate::bucket::transaction::records::{Records, Touched, cells_of};
 use crate::bucket::transaction::steps::StepState;
 use crate::bucket::transaction::{CellVisitor, Step, Transaction, visit_cell};
 use crate::bucket::write_set::WriteSet;
-use crate::bucket::{Bucket, CellAddress, Partition, SplicedRecord, changes, decode};
+use crate::bucket::{CellAddress, Partition, ShardState, SplicedRecord, changes, decode};
 pub use evict::{Allowance, EvictableKey, KeySample};
 use open_keys::OpenKeys;
 
@@ -51,7 +51,7 @@ const USUAL_RECORD_BYTES: usize = 1024;
 
 /// The changes of one entry so far.
 pub struct Proposal<'b> {
-    bucket: &'b Bucket,
+    bucket: &'b ShardState,
     base: Base<'b>,
     /// The revision before its first change.
     base_revision: u64,
@@ -154,7 +154,7 @@ impl Proposed {
 impl<'b> Proposal<'b> {
     /// A proposal for reads alone, on the state with this revision. `context.random` is the seed of the requests' numbers.
     #[must_use]
-    pub fn new(bucket: &'b Bucket, revision: u64, context: Context) -> Self {
+    pub fn new(bucket: &'b ShardState, revision: u64, context: Context) -> Self {
         let mut pages = PageCache::default();
         pages.limit(PAGE_CACHE_BYTES_MIN);
         Self {

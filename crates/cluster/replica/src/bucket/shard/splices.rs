@@ -13,7 +13,7 @@ use slipring_service::keyspace::ShardRecord;
 use slipring_service::keyspace::splice::Splice;
 
 use crate::bucket::changes::{self, SpliceNames};
-use crate::bucket::{Bucket, decode};
+use crate::bucket::{ShardState, decode};
 use crate::failure::is_damage;
 
 /// These bytes are no cell, so every reader treats them as damage.
@@ -60,7 +60,7 @@ impl SplicedRecord {
     }
 }
 
-impl Bucket {
+impl ShardState {
     /// The result of each splice in the next entry.
     ///
     /// # Errors

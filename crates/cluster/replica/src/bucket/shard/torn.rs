@@ -14,7 +14,7 @@ use slipring_service::keyspace::{OWN_RECORD_KEY, PagedString, ShardRecord, page_
 use slipring_service::{Kind, is_queue};
 
 use crate::bucket::records::scan::PieceSize;
-use crate::bucket::{Bucket, Refusal};
+use crate::bucket::{Refusal, ShardState};
 use crate::failure::is_damage;
 
 /// Takes the value of a collection's header, and a reader of its pages. Returns whether the reader has all of them.
@@ -50,12 +50,12 @@ impl UnfinishedFetch {
     }
 }
 
-impl Bucket {
+impl ShardState {
     /// Removes the keys whose pages may not match their header, and the cells without a header. `removed` gets the name of each
     /// key. The caller must count the keys again.
     ///
     /// # Errors
-    /// As [`Bucket::apply`]. A damaged table is no error, and stays for the readers to report.
+    /// As [`ShardState::apply`]. A damaged table is no error, and stays for the readers to report.
     pub fn remove_torn_keys(
         &self,
         range: &RangeInclusive<Position>,

@@ -11,7 +11,7 @@ use slipring_model::{Error, Position, record_name};
 use slipring_service::Cell;
 use slipring_storage::Write;
 
-use crate::bucket::{Bucket, Refusal, SplicedRecord, changes};
+use crate::bucket::{RecordStore, Refusal, ShardState, SplicedRecord, changes};
 
 /// The memory of one record in the index.
 const INDEXED_BYTES: usize = 128;
@@ -43,7 +43,7 @@ struct Version {
 /// The records before a proposal or a transaction: the stored ones, under those of the entries in flight.
 #[derive(Clone, Copy)]
 pub(crate) struct Base<'b> {
-    pub(crate) bucket: &'b Bucket,
+    pub(crate) bucket: &'b RecordStore,
     /// Absent if no entry is in flight.
     uncommitted: Option<&'b Uncommitted>,
 }
@@ -69,14 +69,14 @@ impl Uncommitted {
         self.entries.push_back(Changes { encoded: changes, spliced });
     }
 
-    /// Stores the oldest entry, which must be committed, as [`Bucket::apply`] does.
+    /// Stores the oldest entry, which must be committed, as [`ShardState::apply`] does.
     ///
     /// # Errors
-    /// Those of [`Bucket::apply`]. The entry stays.
+    /// Those of [`ShardState::apply`]. The entry stays.
     ///
     /// # Panics
     /// No entry is in flight.
-    pub fn apply_first(&mut self, bucket: &Bucket, also: &[Write<'_>]) -> Result<(), Refusal> {
+    pub fn apply_first(&mut self, bucket: &ShardState, also: &[Write<'_>]) -> Result<(), Refusal> {
         let first = self.entries.front().expect("an entry is in flight");
         bucket.apply(&first.encoded, &first.spliced, also)?;
         // The store has just taken the orders back to this entry, but they must follow the latest proposal.
@@ -133,11 +133,11 @@ impl Uncommitted {
 
 impl<'b> Base<'b> {
     #[inline(always)]
-    pub(crate) fn stored(bucket: &'b Bucket) -> Self {
+    pub(crate) fn stored(bucket: &'b RecordStore) -> Self {
         Self { bucket, uncommitted: None }
     }
 
-    pub(super) fn after(bucket: &'b Bucket, uncommitted: &'b mut Uncommitted) -> Self {
+    pub(super) fn after(bucket: &'b RecordStore, uncommitted: &'b mut Uncommitted) -> Self {
         uncommitted.index();
         uncommitted.is_seen.set(false);
         Self { bucket, uncommitted: (!uncommitted.entries.is_empty()).then_some(uncommitted) }
@@ -169,7 +169,7 @@ impl<'b> Base<'b> {
         self.uncommitted.into_iter().flat_map(|uncommitted| uncommitted.latest.keys())
     }
 
-    /// As [`Bucket::read`].
+    /// As [`RecordStore::read`].
     #[inline(always)]
     pub(crate) fn read(
         self,
@@ -182,7 +182,7 @@ impl<'b> Base<'b> {
         Ok(())
     }
 
-    /// As [`Bucket::cell`].
+    /// As [`RecordStore::cell`].
     #[inline]
     pub(super) fn record(self, position: Position, name: &[u8]) -> Result<Option<Bytes>, Error> {
         match self.changed(name) {

@@ -12,11 +12,16 @@ use slipring_storage::PackCache;
 use super::Transaction;
 use super::records::{Records, check_size, counted_bytes, record_beside, run_for_records, touch};
 use crate::bucket::records::verdicts::Headers;
-use crate::bucket::{Bucket, Partition, Purpose, not_a_cell};
+use crate::bucket::{Partition, Purpose, QuorumReplica, not_a_cell};
 use crate::failure::damaged;
 
 /// The copy of the header of a key, or the bundle of several records at one instant.
-pub fn copy(bucket: &Bucket, position: Position, key: &Bytes, more: &Scope) -> Result<Option<Bytes>, Error> {
+pub fn copy(
+    bucket: &QuorumReplica,
+    position: Position,
+    key: &Bytes,
+    more: &Scope,
+) -> Result<Option<Bytes>, Error> {
     if more.is_empty() {
         return bucket.cell(position, key);
     }
@@ -31,7 +36,7 @@ pub fn copy(bucket: &Bucket, position: Position, key: &Bytes, more: &Scope) -> R
 }
 
 /// The current copy of the records in an earlier one. `None` unless each of them has seen all that it had then.
-pub fn copy_again(bucket: &Bucket, key: &Bytes, earlier: &Bytes) -> Option<Bytes> {
+pub fn copy_again(bucket: &QuorumReplica, key: &Bytes, earlier: &Bytes) -> Option<Bytes> {
     let _unchanged = bucket.partition(Position::of(key));
     let again = |name: &Bytes, earlier: &Bytes| {
         let now = bucket.cell(Position::of(name), name).ok()??;
@@ -46,7 +51,12 @@ pub fn copy_again(bucket: &Bucket, key: &Bytes, earlier: &Bytes) -> Option<Bytes
 }
 
 /// The digest of the same copy as [`copy`] returns.
-pub fn digest(bucket: &Bucket, position: Position, key: &[u8], more: &Scope) -> Result<Option<u64>, Error> {
+pub fn digest(
+    bucket: &QuorumReplica,
+    position: Position,
+    key: &[u8],
+    more: &Scope,
+) -> Result<Option<u64>, Error> {
     if !more.is_empty() {
         let copy = copy(bucket, position, &Bytes::copy_from_slice(key), more)?;
         return copy.as_deref().map(digest_of).transpose().map_err(damaged);
@@ -58,14 +68,18 @@ pub fn digest(bucket: &Bucket, position: Position, key: &[u8], more: &Scope) -> 
 
 impl Transaction<'_> {
     /// Merges all cells of a bundle, or none.
-    pub(in crate::bucket) fn merge(mut self, position: Position, bundle: &[u8]) -> Result<(), Error> {
+    pub(in crate::bucket) fn merge(
+        mut self,
+        bucket: &QuorumReplica,
+        position: Position,
+        bundle: &[u8],
+    ) -> Result<(), Error> {
         let mut cells = Bundle::decode(bundle).map_err(|_| not_a_cell())?.0;
         if Mutant::SplitTransaction.is_planted() {
             cells.pop_last();
         }
-        let bucket = self.bucket;
         let partition = &mut *self.partition;
-        if bucket.evictor.is_some() {
+        if bucket.hooks.evictor.is_some() {
             drop_evicted(bucket, partition, position, &mut cells)?;
         }
         let mut headers = Headers::default();
@@ -96,7 +110,7 @@ impl Transaction<'_> {
 
 /// Drops the changes of collections that this cache has evicted. It would otherwise have only some of their members.
 fn drop_evicted(
-    bucket: &Bucket,
+    bucket: &QuorumReplica,
     partition: &mut Partition,
     position: Position,
     cells: &mut BTreeMap<Bytes, Bytes>,

@@ -10,7 +10,7 @@ use slipring_service::keyspace::{Header, Indexer, Member, NamedMembers, Outcome,
 use slipring_service::{Cell, Cells, Context, Kind, Rules, value_of};
 use smallvec::SmallVec;
 
-use super::super::{Bucket, CellAddress, Partition, Purpose, Refusal};
+use super::super::{CellAddress, Partition, Purpose, QuorumReplica, Refusal};
 use super::members::{DeclaredKey, MemberWriter};
 use super::read_set::{ReadSet, Stored};
 use super::records::{check_size, position_beside};
@@ -32,7 +32,7 @@ pub struct Runner<'r> {
 struct Snapshot<'s> {
     /// In the order of their names.
     keys: &'s [DeclaredKey<'s>],
-    bucket: &'s Bucket,
+    bucket: &'s QuorumReplica,
     partition: &'s Partition,
     memory: &'s Reservation<'s>,
     runner: Runner<'s>,
@@ -43,16 +43,16 @@ impl Transaction<'_> {
     /// Runs commands or scripts, and commits their changes.
     pub(in crate::bucket) fn execute_declared(
         mut self,
+        bucket: &QuorumReplica,
         address: &CellAddress<'_>,
         mut context: Context,
         uses: &Uses,
         runner: Runner<'_>,
         run: &mut dyn FnMut(&dyn Source, Context) -> Result<Outcome, Error>,
     ) -> Ran {
-        let bucket = self.bucket;
         let now_ms = context.now_ms;
         let read_memory = bucket.reservation();
-        let reads = self.read_declared(address, uses, &read_memory)?;
+        let reads = self.read_declared(bucket, address, uses, &read_memory)?;
         let records = reads.decode(bucket)?;
         let mut records = records.as_slice();
         let mut keys = SmallVec::<[_; 1]>::new();
@@ -60,7 +60,13 @@ impl Transaction<'_> {
             let header = records.split_off_first().expect("each header was read");
             let members = records.split_off(..used.subkeys.len()).expect("each member was read");
             let mut key = DeclaredKey { header, used, members, witness: None, is_whole: used.is_whole };
-            self.prepare(&mut key, address, Some(runner.indexer).filter(|_| !uses.reconciles), now_ms)?;
+            self.prepare(
+                bucket,
+                &mut key,
+                address,
+                Some(runner.indexer).filter(|_| !uses.reconciles),
+                now_ms,
+            )?;
             keys.push(key);
         }
 
@@ -71,6 +77,7 @@ impl Transaction<'_> {
         let outcome = run(&snapshot, context);
         let purpose = Purpose::consume_if(outcome.as_ref().is_ok_and(|outcome| !outcome.produces));
         let mut writer = MemberWriter {
+            bucket,
             transaction: &mut self,
             keys: &keys,
             address,
@@ -93,7 +100,7 @@ impl Transaction<'_> {
         // A partition may begin to move while its only copy waits for the disk. The changed members are known only here.
         let needs_bundle = !address.is_alone || bucket.spec.durability() == Durability::Fsync;
         let executed = self.commit_for_quorum(purpose, address, needs_bundle)?;
-        if let Some(journal) = &bucket.conflicts {
+        if let Some(journal) = &bucket.hooks.conflicts {
             for (name, record) in &conflicts {
                 journal.add(name, record);
             }
@@ -104,11 +111,11 @@ impl Transaction<'_> {
     /// Reads each header, and then its named members.
     fn read_declared(
         &mut self,
+        bucket: &QuorumReplica,
         address: &CellAddress<'_>,
         uses: &Uses,
         memory: &Reservation<'_>,
     ) -> Result<ReadSet, Error> {
-        let bucket = self.bucket;
         let packs = &mut self.writes.packs;
         // A decoded record takes far more than its name, even if it is absent.
         let decoded_bytes =
@@ -138,6 +145,7 @@ impl Transaction<'_> {
     /// Finds what the request needs of a key besides its named members.
     fn prepare(
         &mut self,
+        bucket: &QuorumReplica,
         key: &mut DeclaredKey<'_>,
         address: &CellAddress<'_>,
         indexer: Option<Indexer>,
@@ -147,7 +155,7 @@ impl Transaction<'_> {
         let is_shrinking = key.used.is_shrinking;
         // A member may have arrived after its key was emptied. The key exists then, and keeps its TTL.
         if !key.is_whole && (is_shrinking || self.partition.merges(address.is_alone) && cell.is_emptied()) {
-            match other_member(self.bucket, key.used, now_ms)? {
+            match other_member(bucket, key.used, now_ms)? {
                 Other::Member(witness) => key.witness = Some(witness),
                 Other::NoneFound if is_shrinking && address.is_alone => key.is_whole = true,
                 // Only the copies of a quorum can tell that the key becomes empty.
@@ -155,7 +163,7 @@ impl Transaction<'_> {
                 Other::NoneFound | Other::NoCollection => {}
             }
         }
-        if key.is_whole && may_have_members(cell) && !self.bucket.summarize(self.partition, name, indexer)? {
+        if key.is_whole && may_have_members(cell) && !bucket.summarize(self.partition, name, indexer)? {
             return Err(Refusal::Stale);
         }
         Ok(())

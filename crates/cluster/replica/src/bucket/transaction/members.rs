@@ -11,7 +11,7 @@ use slipring_service::keyspace::{KeyChange, Removal, Write, revival, undeclared}
 use slipring_service::{Cell, Cells, Change, Kind, Rules};
 use smallvec::SmallVec;
 
-use super::super::{CellAddress, decode};
+use super::super::{CellAddress, QuorumReplica, decode};
 use super::Transaction;
 use super::read_set::{ReadSet, Stored};
 use super::removal::{HeldMembers, room_beside};
@@ -49,6 +49,7 @@ impl<'r> DeclaredKey<'r> {
 
 /// Writes the changed keys of one transaction.
 pub(super) struct MemberWriter<'w, 't> {
+    pub(super) bucket: &'w QuorumReplica,
     pub(super) transaction: &'w mut Transaction<'t>,
     pub(super) keys: &'w [DeclaredKey<'w>],
     pub(super) address: &'w CellAddress<'w>,
@@ -63,7 +64,7 @@ impl<'w> MemberWriter<'w, '_> {
         if keys.is_empty() {
             return Ok(());
         }
-        let bucket = self.transaction.bucket;
+        let bucket = self.bucket;
         let mut room = if keys.iter().any(|key| key.is_cleared) { room_beside(&keys) } else { 0 };
         let mut removals = SmallVec::<[_; 1]>::new();
         // The timestamp must follow that of every replaced write, so all reads come first.
@@ -128,7 +129,7 @@ impl<'w> MemberWriter<'w, '_> {
     fn held_members(&self, key: &DeclaredKey<'w>) -> Option<HeldMembers<'_>> {
         let Stored { name, cell, .. } = key.header;
         let summary = self.transaction.partition.quorum.summaries.whole(name).filter(|_| key.is_whole)?;
-        Some(HeldMembers { bucket: self.transaction.bucket, name, header: cell, summary, rules: self.rules })
+        Some(HeldMembers { bucket: self.bucket, name, header: cell, summary, rules: self.rules })
     }
 
     /// Decides how a key loses its old members, and adds their removals to its changes.
@@ -167,7 +168,7 @@ impl<'w> MemberWriter<'w, '_> {
             declared.member(subkey, rank).or_else(|| unnamed.next()).expect("each member was read")
         };
         let mut header = Cow::Borrowed(&declared.header.cell);
-        let may_lack_keys = self.transaction.bucket.may_lack_keys(self.address);
+        let may_lack_keys = self.bucket.may_lack_keys(self.address);
         let mut cells = Cells::new(&header, self.now_ms);
         cells.follow(self.rules);
         cells.expect_late_writes(self.merges());
@@ -202,13 +203,13 @@ impl<'w> MemberWriter<'w, '_> {
                 header.to_mut().context.add(Dot { actor: self.address.actor, counter: partition.counter });
             }
             cleared.to_mut().join(&header.context);
-            self.transaction.bucket.find_early_sums(partition, &key.name, self.address.is_alone)?;
+            self.bucket.find_early_sums(partition, &key.name, self.address.is_alone)?;
             if let Some(sums) = partition.quorum.early_sums.under(&key.name, &header) {
                 cleared.to_mut().join(sums);
             }
         }
         let mark = self.transaction.writes.mark();
-        let keeps_extremes = self.merges() && self.transaction.bucket.uses(Feature::ExtremeScores);
+        let keeps_extremes = self.merges() && self.bucket.uses(Feature::ExtremeScores);
         for (rank, (subkey, mut member)) in key.members.drain(..).enumerate() {
             if !keeps_extremes {
                 member.intent.drop_extreme();

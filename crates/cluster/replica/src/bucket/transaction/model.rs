@@ -11,7 +11,7 @@ use slipring_model::{Actor, BucketId, BucketSpec, Dot, Room, record_name};
 use slipring_service::{Cells, Context, Scope, Value};
 use slipring_storage::MemoryEngine;
 
-use super::super::{DropTimes, Proposal, dead_cells};
+use super::super::{DropTimes, Proposal, QuorumReplica, ShardState, dead_cells};
 use super::steps::Run;
 use super::*;
 
@@ -113,13 +113,13 @@ fn seen(cells: &Cells<'_>) -> Option<Key> {
 }
 
 /// Replicas that receive each change at once.
-struct Replicas(Vec<Bucket>);
+struct Replicas(Vec<QuorumReplica>);
 
 impl Replicas {
     fn new(count: usize) -> Self {
         let open = |_| {
             let (name, engine) = ("default".parse().expect("a name"), Arc::new(MemoryEngine::new()));
-            Bucket::open(BucketId(0), name, BucketSpec::durable(), engine, 1).expect("a bucket")
+            QuorumReplica::open(BucketId(0), name, BucketSpec::durable(), engine, 1).expect("a bucket")
         };
         Self((0..count).map(open).collect())
     }
@@ -189,7 +189,8 @@ fn check(count: usize, requests: &[Request]) {
 /// Runs the requests on a strong bucket. The first replica of a request says whether it begins a new entry.
 fn check_proposals(requests: &[Request]) {
     let (Replicas(buckets), all) = (Replicas::new(1), Position(0)..=Position(u64::MAX));
-    let (bucket, mut key, mut revision, mut bytes) = (&buckets[0], None, 0, 0);
+    let shard = ShardState::new(Arc::clone(&buckets[0].records));
+    let (bucket, mut key, mut revision, mut bytes) = (&shard, None, 0, 0);
     let read = Request { calls: Vec::new(), footprint: Footprint::Whole, at: 0, tidies: true };
     let removal = Request { calls: vec![Call::Remove], ..read.clone() };
     let requests = [requests, &[removal, read.clone(), read.clone(), read]].concat();

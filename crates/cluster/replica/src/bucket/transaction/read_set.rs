@@ -7,7 +7,7 @@ use slipring_model::{Error, Position, VersionVector, record_name};
 use slipring_service::Cell;
 use slipring_storage::{PackCache, RecordKey};
 
-use super::super::Bucket;
+use super::super::QuorumReplica;
 use super::super::write_set::append;
 use super::records::counted_bytes;
 
@@ -65,7 +65,7 @@ impl ReadSet {
     /// Reads the header or a member of the key that the bucket has opened last.
     pub(super) fn load(
         &mut self,
-        bucket: &Bucket,
+        bucket: &QuorumReplica,
         header: RecordKey<'_>,
         subkey: Option<&[u8]>,
         packs: &mut PackCache,
@@ -91,7 +91,7 @@ impl ReadSet {
     }
 
     /// Decodes the records in the order in which they were loaded.
-    pub(super) fn decode(&self, bucket: &Bucket) -> Result<Vec<Stored<'_>>, Error> {
+    pub(super) fn decode(&self, bucket: &QuorumReplica) -> Result<Vec<Stored<'_>>, Error> {
         let bytes = |range: &Range<usize>| self.bytes.get(range.clone()).unwrap_or_default();
         let mut all = Vec::with_capacity(self.entries.len());
         for entry in &self.entries {

@@ -10,7 +10,7 @@ use slipring_service::keyspace::slice_of_name;
 use slipring_service::{Cell, Scope};
 use slipring_storage::PackCache;
 
-use super::super::{Bucket, decode};
+use super::super::{QuorumReplica, RecordStore, decode};
 use crate::bucket::records::live::Difference;
 use crate::failure::stored;
 
@@ -35,7 +35,7 @@ pub(in crate::bucket) fn run_for_records<R>(count: usize, work: impl FnOnce() ->
 
 /// Reads the records of a key that a request uses. `at` is in the partition that must have them.
 pub(super) fn touch(
-    bucket: &Bucket,
+    bucket: &QuorumReplica,
     records: &mut Records,
     bytes: &mut usize,
     at: Position,
@@ -63,7 +63,7 @@ pub(super) fn touch(
 
 /// Reads a record of the locked partition, which contains `at`.
 pub(super) fn record_beside(
-    bucket: &Bucket,
+    bucket: &QuorumReplica,
     at: Position,
     name: &[u8],
     pack: &mut PackCache,
@@ -77,7 +77,7 @@ pub(super) fn record_beside(
 }
 
 /// The position of a record that must be in the same partition as `at`.
-pub(super) fn position_beside(bucket: &Bucket, at: Position, name: &[u8]) -> Result<Position, Error> {
+pub(super) fn position_beside(bucket: &QuorumReplica, at: Position, name: &[u8]) -> Result<Position, Error> {
     let position = Position::of(name);
     if position.partition(bucket.bits) != at.partition(bucket.bits) {
         let message = "the keys of a transaction must have the same hash tag, such as {user}; nothing was done: rename them, or \
@@ -89,7 +89,7 @@ pub(super) fn position_beside(bucket: &Bucket, at: Position, name: &[u8]) -> Res
 
 /// Reads all living cells of a key, or of a slice of it. Adds their size to `bytes`.
 pub(in crate::bucket) fn cells_of(
-    bucket: &Bucket,
+    bucket: &RecordStore,
     name: &Bytes,
     bytes: &mut usize,
 ) -> Result<Vec<(Bytes, Vec<u8>)>, Error> {

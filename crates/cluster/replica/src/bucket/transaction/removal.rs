@@ -5,7 +5,7 @@ use slipring_model::{Error, Position, limits};
 use slipring_service::keyspace::{KeyChange, MemberChange, Removal, Subkey, Summary};
 use slipring_service::{Cell, Kind, Rules, value_of};
 
-use super::super::{Bucket, decode};
+use super::super::{QuorumReplica, decode};
 use crate::bucket::quorum::existence::{is_announced, is_of_kind};
 
 /// The most members that one request removes singly. Their partition is locked meanwhile.
@@ -15,7 +15,7 @@ const CELL_BYTES: usize = 128;
 
 /// All members that a replica holds of one key.
 pub(super) struct HeldMembers<'m> {
-    pub(super) bucket: &'m Bucket,
+    pub(super) bucket: &'m QuorumReplica,
     pub(super) name: &'m [u8],
     pub(super) header: &'m Cell<'m>,
     pub(super) summary: &'m Summary,

@@ -11,7 +11,7 @@ use slipring_service::keyspace::Write;
 use slipring_service::{Cell, Cells, Change, Context, Kind, Scope, Subcells};
 use slipring_tasks::run_for;
 
-use super::super::{Bucket, CellAddress, Partition, Purpose, decode};
+use super::super::{CellAddress, Partition, Purpose, QuorumReplica, decode};
 use super::records::{Records, Touched, cells_of, check_size, touch};
 use super::{Ran, Transaction, unchanged};
 use crate::bucket::records::live::Difference;
@@ -63,12 +63,12 @@ impl Transaction<'_> {
     /// Runs requests in a quorum bucket, and commits their changes.
     pub(in crate::bucket) fn execute_steps(
         mut self,
+        bucket: &QuorumReplica,
         address: &CellAddress<'_>,
         context: Context,
         mut steps: Vec<Step<'_>>,
         mode: Mode,
     ) -> Ran {
-        let bucket = self.bucket;
         let mut records = Records::new();
         let mut bytes = 0;
         let memory = bucket.reservation();
@@ -98,7 +98,7 @@ impl Transaction<'_> {
             for step in &mut steps {
                 step.scope.whole.push(step.key.clone());
             }
-            return self.execute_steps(address, context, steps, Mode::Plain);
+            return self.execute_steps(bucket, address, context, steps, Mode::Plain);
         }
         if mode == Mode::AllOrNone && !is_complete {
             return unchanged(Ok(()));
@@ -196,7 +196,11 @@ impl Transaction<'_> {
 
 /// Whether a request with a query has cleared its key, perhaps because it has counted no other cell. It then runs again with all cells,
 /// if they fit, so that it removes none that is still on its way.
-fn must_remove_singly(bucket: &Bucket, address: &CellAddress<'_>, records: &Records) -> Result<bool, Error> {
+fn must_remove_singly(
+    bucket: &QuorumReplica,
+    address: &CellAddress<'_>,
+    records: &Records,
+) -> Result<bool, Error> {
     let Some((name, Touched { record, difference: Some(_) })) = records.get_key_value(address.key) else {
         return Ok(false);
     };

@@ -7,20 +7,20 @@ use slipring_model::{Actor, BucketId, BucketSpec, ErrorKind, Room, limits, recor
 use slipring_service::{Cell, Cells, Context, Queried, Query, Rules, Scope};
 use slipring_storage::{Engine, MemoryEngine};
 
-use super::super::Writer;
+use super::super::{QuorumReplica, Writer};
 use super::*;
 
 const KEYS: [&[u8]; 3] = [b"{t}a", b"{t}b", b"{t}c"];
 
-fn bucket() -> Bucket {
+fn bucket() -> QuorumReplica {
     let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
     let name = "default".parse().expect("a name");
-    Bucket::open(BucketId(0), name, BucketSpec::durable(), engine, 1).expect("a bucket")
+    QuorumReplica::open(BucketId(0), name, BucketSpec::durable(), engine, 1).expect("a bucket")
 }
 
 /// Runs a transaction as a batch of one.
 pub(in crate::bucket) fn execute(
-    bucket: &Bucket,
+    bucket: &QuorumReplica,
     address: &CellAddress<'_>,
     context: Context,
     epoch: u64,
@@ -30,7 +30,7 @@ pub(in crate::bucket) fn execute(
 }
 
 fn run(
-    bucket: &Bucket,
+    bucket: &QuorumReplica,
     by: u64,
     wall_ms: u64,
     (steps, is_all_or_none): (Vec<Step<'_>>, bool),
@@ -60,7 +60,7 @@ fn put(key: &'static [u8], value: &'static str) -> Step<'static> {
     step(key, put)
 }
 
-fn values(bucket: &Bucket) -> [Option<Vec<u8>>; 3] {
+fn values(bucket: &QuorumReplica) -> [Option<Vec<u8>>; 3] {
     KEYS.map(|key| {
         let record = bucket.cell(Position::of(key), key).expect("read")?;
         let cell = Cell::decode(&record).expect("a cell");
@@ -174,7 +174,7 @@ fn one_of_two_concurrent_transactions_wins_for_every_key() {
         assert_eq!(values(&replicas[0]), found);
         let names = vec![Bytes::from_static(KEYS[1]), Bytes::from_static(KEYS[2])];
         let more = Scope { names, whole: Vec::new() };
-        let bundle = |bucket: &Bucket| {
+        let bundle = |bucket: &QuorumReplica| {
             copy(bucket, Position::of(KEYS[0]), &Bytes::from_static(KEYS[0]), &more).expect("read")
         };
         assert_eq!(
@@ -185,7 +185,7 @@ fn one_of_two_concurrent_transactions_wins_for_every_key() {
 }
 
 /// Runs a request on the cells `a` and `b` of a key. Returns the bundle for the other replica.
-fn run_cells(bucket: &Bucket, by: u64, change: impl FnMut(&mut Cells<'_>) + 'static) -> Bytes {
+fn run_cells(bucket: &QuorumReplica, by: u64, change: impl FnMut(&mut Cells<'_>) + 'static) -> Bytes {
     let key = Bytes::from_static(KEYS[0]);
     let names = ["a", "b"].map(|subkey| record_name::of_cell(&key, subkey.as_bytes()).into());
     let scope = Scope { names: names.into(), whole: Vec::new() };
@@ -198,7 +198,7 @@ fn run_cells(bucket: &Bucket, by: u64, change: impl FnMut(&mut Cells<'_>) + 'sta
     run(bucket, by, 5, (steps, false)).expect("it ran").cell.expect("it changed")
 }
 
-fn fields(bucket: &Bucket) -> Vec<String> {
+fn fields(bucket: &QuorumReplica) -> Vec<String> {
     let (key, found) = (Bytes::from_static(KEYS[0]), Arc::new(parking_lot::Mutex::new(Vec::new())));
     let scope = Scope { names: Vec::new(), whole: vec![key.clone()] };
     let seen = Arc::clone(&found);
@@ -215,7 +215,7 @@ fn fields(bucket: &Bucket) -> Vec<String> {
     found.lock().clone()
 }
 
-fn merge_into(bucket: &Bucket, cells: &Bytes) {
+fn merge_into(bucket: &QuorumReplica, cells: &Bytes) {
     bucket.merge(Position::of(KEYS[0]), KEYS[0], cells, 1).expect("merged");
 }
 

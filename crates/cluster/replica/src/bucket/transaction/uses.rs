@@ -6,7 +6,7 @@ use slipring_service::keyspace::{KeyUse, Member, Members, Subkey};
 use slipring_service::{Cell, Cells, Kind};
 use smallvec::SmallVec;
 
-use super::super::{Bucket, decode};
+use super::super::{QuorumReplica, decode};
 use super::removal::SINGLE_REMOVALS_MAX;
 use crate::failure::stored;
 
@@ -120,7 +120,7 @@ impl Uses {
     }
 
     /// Asks for all members of the keys that may end, judging by this node's copy.
-    pub fn widen(&mut self, bucket: &Bucket, now_ms: u64) {
+    pub fn widen(&mut self, bucket: &QuorumReplica, now_ms: u64) {
         for key in self.keys.iter_mut().filter(|key| !key.is_whole) {
             let may_end =
                 key.is_shrinking && !matches!(other_member(bucket, key, now_ms), Ok(Other::Member(_)));
@@ -140,7 +140,7 @@ pub(super) enum Other {
 }
 
 /// Looks among the first cells of a key for a member that the transaction does not name.
-pub(super) fn other_member(bucket: &Bucket, key: &UsedKey, now_ms: u64) -> Result<Other, Error> {
+pub(super) fn other_member(bucket: &QuorumReplica, key: &UsedKey, now_ms: u64) -> Result<Other, Error> {
     let header = &key.name;
     let position = Position::of(header);
     let record = bucket.cell(position, header)?;

@@ -7,19 +7,19 @@ use slipring_service::{Cells, Context, Scope};
 use slipring_storage::MemoryEngine;
 
 use super::*;
-use crate::bucket::CellAddress;
 use crate::bucket::transaction::{self, Step};
+use crate::bucket::{CellAddress, QuorumReplica};
 
 const VALUE: &str = "a value of forty bytes, as in many caches";
 
-fn cache(max_bytes: Option<u64>, engine: &Arc<MemoryEngine>) -> Bucket {
+fn cache(max_bytes: Option<u64>, engine: &Arc<MemoryEngine>) -> QuorumReplica {
     let spec = BucketSpec::cache().with_max_bytes(max_bytes.and_then(NonZeroU64::new));
     let name = "cache".parse().expect("a name");
-    Bucket::open(BucketId(1), name, spec, Arc::clone(engine) as Arc<dyn Engine>, 1).expect("a bucket")
+    QuorumReplica::open(BucketId(1), name, spec, Arc::clone(engine) as Arc<dyn Engine>, 1).expect("a bucket")
 }
 
 /// Runs a request on the key with this number.
-fn run<R>(bucket: &Bucket, number: u64, run: impl FnOnce(&mut Cells<'_>) -> R) -> Result<R, Error> {
+fn run<R>(bucket: &QuorumReplica, number: u64, run: impl FnOnce(&mut Cells<'_>) -> R) -> Result<R, Error> {
     let address = CellAddress {
         position: Position(number << 32),
         key: b"key",
@@ -36,11 +36,11 @@ fn run<R>(bucket: &Bucket, number: u64, run: impl FnOnce(&mut Cells<'_>) -> R) -
     })
 }
 
-fn put(bucket: &Bucket, number: u64) {
+fn put(bucket: &QuorumReplica, number: u64) {
     run(bucket, number, |cells| cells.put(VALUE, None)).expect("there is room");
 }
 
-fn has(bucket: &Bucket, number: u64) -> bool {
+fn has(bucket: &QuorumReplica, number: u64) -> bool {
     run(bucket, number, |cells| cells.value().is_some()).expect("read")
 }
 

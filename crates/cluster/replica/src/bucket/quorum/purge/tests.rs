@@ -17,7 +17,7 @@ const ACTOR: Actor = Actor { assignment: 1, incarnation: 1 };
 
 /// A replica, and the floors that it has reached.
 struct Replica {
-    bucket: Bucket,
+    bucket: QuorumReplica,
     floors: Floors,
     actor: Actor,
 }
@@ -25,7 +25,8 @@ struct Replica {
 impl Replica {
     fn on(engine: Arc<dyn Engine>) -> Self {
         let name = "default".parse().expect("a name");
-        let bucket = Bucket::open(BucketId(0), name, BucketSpec::durable(), engine, 1).expect("a bucket");
+        let bucket =
+            QuorumReplica::open(BucketId(0), name, BucketSpec::durable(), engine, 1).expect("a bucket");
         Self { bucket, floors: Floors::default(), actor: ACTOR }
     }
 

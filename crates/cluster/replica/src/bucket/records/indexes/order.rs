@@ -1,6 +1,7 @@
 //! The cells of a key in the order of their service.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -9,7 +10,7 @@ use slipring_service::{Cell, Cursor, Place, Queried, Query, Rules, Search, value
 use slipring_storage::Write;
 
 use super::places::Places;
-use super::{Bucket, KeyIndex, Partition, decode};
+use super::{KeyIndex, Partition, RecordStore, decode};
 
 /// The most keys, and the most cells, that a bucket keeps in order.
 const KEYS_MAX: usize = 1024;
@@ -40,7 +41,7 @@ impl KeyIndex for Order {
         Ok(())
     }
 
-    fn change(&mut self, _: &Bucket, subkey: &[u8], write: &Write<'_>) -> Result<(), Error> {
+    fn change(&mut self, _: &RecordStore, subkey: &[u8], write: &Write<'_>) -> Result<(), Error> {
         decode(write.record).map(|cell| self.set(subkey, cell))
     }
 
@@ -106,7 +107,7 @@ impl Order {
 /// # Errors
 /// `Invalid`: the key has too many cells.
 pub fn first_of(
-    bucket: &Bucket,
+    bucket: &RecordStore,
     header: &Bytes,
     search: &Search,
     rules: &'static dyn Rules,
@@ -115,7 +116,7 @@ pub fn first_of(
     Ok(bucket.order(&mut partition, header, rules)?.map(|order| order.first(search)))
 }
 
-impl Bucket {
+impl RecordStore {
     /// Reads the next piece of a key. Returns its order if that then has all cells.
     pub(in crate::bucket) fn order<'p>(
         &self,
@@ -137,6 +138,13 @@ impl Bucket {
         if !Mutant::ForgetOrder.is_planted() {
             partition.orders.note(self, write);
             self.make_room_for_order(partition, record_name::split(write.at.key).0);
+        }
+    }
+
+    /// Forgets the orders of a range, because they have followed a proposal that may never be applied.
+    pub fn forget_orders(&self, range: &RangeInclusive<Position>) {
+        for partition in self.partitions_of(range) {
+            self.partition(partition.start(self.bits)).orders.clear();
         }
     }
 
@@ -171,8 +179,8 @@ mod tests {
     use slipring_storage::{Engine, MemoryEngine};
 
     use super::*;
-    use crate::bucket::CellAddress;
     use crate::bucket::transaction::{self, Step};
+    use crate::bucket::{CellAddress, QuorumReplica};
 
     const KEY: &[u8] = b"k";
     const FIELDS: usize = 3 * SCAN_PIECE_RECORDS;
@@ -190,13 +198,13 @@ mod tests {
         }
     }
 
-    fn bucket() -> Bucket {
+    fn bucket() -> QuorumReplica {
         let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
         let name = "default".parse().expect("a name");
-        Bucket::open(BucketId(0), name, BucketSpec::durable(), engine, 1).expect("a bucket")
+        QuorumReplica::open(BucketId(0), name, BucketSpec::durable(), engine, 1).expect("a bucket")
     }
 
-    fn run(bucket: &Bucket, change: impl Fn(&mut Cells<'_>)) {
+    fn run(bucket: &QuorumReplica, change: impl Fn(&mut Cells<'_>)) {
         let actor = Actor { assignment: 1, incarnation: 1 };
         let position = Position::of(KEY);
         let address = CellAddress {
@@ -219,14 +227,14 @@ mod tests {
     }
 
     /// Writes as many fields as three pieces have. Their order is that of their numbers.
-    fn put_fields(bucket: &Bucket, plus: usize) {
+    fn put_fields(bucket: &QuorumReplica, plus: usize) {
         run(bucket, |cells| {
             (0..FIELDS).for_each(|at| cells.put_at(at.to_string(), format!("{:05}", at + plus), None));
         });
     }
 
     /// The first two subkeys from a value on, and the number of calls that this took.
-    fn first(bucket: &Bucket, from: &'static str) -> (Vec<String>, usize) {
+    fn first(bucket: &QuorumReplica, from: &'static str) -> (Vec<String>, usize) {
         let search = Search { from: Bytes::from_static(from.as_bytes()), limit: 2 };
         let mut calls = 0;
         loop {

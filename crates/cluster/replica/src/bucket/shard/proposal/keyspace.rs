@@ -17,7 +17,7 @@ use super::open_keys::{KeyNumber, OpenKeys, Rewrite, StoredHeader, Subject};
 use super::{ADDRESS, Proposal, Purpose, Transaction};
 use crate::bucket::changes::KeyEdits;
 use crate::bucket::records::live::{Counts, Difference};
-use crate::bucket::{Bucket, decode};
+use crate::bucket::{ShardState, decode};
 
 struct Reader<'r, 'b> {
     proposal: RefCell<&'r mut Proposal<'b>>,
@@ -29,7 +29,7 @@ struct Reader<'r, 'b> {
 
 /// Adds the changes of one outcome to a transaction.
 struct OutcomeWriter<'w> {
-    bucket: &'w Bucket,
+    bucket: &'w ShardState,
     open: &'w mut OpenKeys,
     cache: &'w mut PageCache,
     stamp: Timestamp,
@@ -55,7 +55,7 @@ struct OldHeader {
 }
 
 impl OldHeader {
-    fn of(bucket: &Bucket, name: &[u8], record: Option<&[u8]>) -> Result<Self, Error> {
+    fn of(bucket: &ShardState, name: &[u8], record: Option<&[u8]>) -> Result<Self, Error> {
         let Some(record) = record else { return Ok(Self::default()) };
         if let Some(ShardRecord { revision, kind, cleared, expires_at, .. }) = ShardRecord::decode(record) {
             return Ok(Self { revision, kind, cleared, counts: Counts::of_value(expires_at) });

@@ -15,7 +15,7 @@ use slipring_tasks::run_for;
 use super::super::uncommitted::Base;
 use super::Proposal;
 use crate::bucket::write_set::Mark;
-use crate::bucket::{Bucket, changes, decode};
+use crate::bucket::{ShardState, changes, decode};
 
 /// Before-images share an entry up to so many bytes.
 const IMAGE_ENTRY_BYTES: usize = 1024 * 1024;
@@ -36,7 +36,7 @@ struct StringChanges {
     is_replaced: bool,
 }
 
-impl Bucket {
+impl ShardState {
     /// The stored value of a key in a strong bucket, with its pages if it is a string. The caller must hold the lock of the replica.
     ///
     /// # Errors

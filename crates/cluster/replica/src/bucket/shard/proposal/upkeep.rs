@@ -90,7 +90,7 @@ impl Proposal<'_> {
                 bare_headers.push((name, record));
             }
         }
-        let mut dead = verdicts::dead_among(self.bucket, cells)?.dead.into_iter().peekable();
+        let mut dead = verdicts::dead_among(self.bucket, cells, |_| {})?.dead.into_iter().peekable();
         for (name, record) in &page.records {
             if dead.next_if(|cell| cell.name == name).is_some() {
                 self.discard(name, record)?;

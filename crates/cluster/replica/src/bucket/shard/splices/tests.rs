@@ -11,7 +11,7 @@ use slipring_storage::MemoryEngine;
 
 use super::*;
 use crate::bucket::transaction::Step;
-use crate::{Proposal, UnfinishedFetch};
+use crate::{Bucket, Proposal, UnfinishedFetch};
 
 const ALL: RangeInclusive<Position> = Position(0)..=Position(u64::MAX);
 const KEYS: [&str; 3] = ["", "one", "another"];
@@ -22,7 +22,7 @@ type Records = Vec<(Bytes, Bytes)>;
 type Strings = BTreeMap<Bytes, Vec<u8>>;
 
 struct Leader {
-    bucket: Bucket,
+    bucket: ShardState,
     revision: u64,
     bytes: i64,
     entries: Vec<Vec<u8>>,
@@ -30,17 +30,18 @@ struct Leader {
     states: Vec<Records>,
 }
 
-fn bucket() -> Bucket {
+fn bucket() -> ShardState {
     let name = "strong".parse().expect("a name");
     Bucket::open(BucketId(0), name, BucketSpec::durable(), Arc::new(MemoryEngine::new()), 1)
         .expect("a bucket")
+        .shard
 }
 
-fn records(bucket: &Bucket) -> Result<Records, Error> {
+fn records(bucket: &ShardState) -> Result<Records, Error> {
     bucket.shard_page(ALL).map(|page| page.records)
 }
 
-fn follow(replica: &Bucket, entry: &[u8], fetching: &Fetching) {
+fn follow(replica: &ShardState, entry: &[u8], fetching: &Fetching) {
     let spliced = replica.resolve_splices(entry, fetching).expect("memory is readable");
     replica.apply(entry, &spliced, &[]).expect("it is stored");
 }

@@ -1,6 +1,6 @@
 //! Requests that find their keys while they run. They read from the proposal, and their changes join it at their end.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
@@ -25,6 +25,8 @@ struct Reader<'r, 'b> {
     pages: RefCell<PageCache>,
     shard: RangeInclusive<Position>,
     check_time: &'r dyn Fn() -> Result<(), Error>,
+    /// The first failure of that check.
+    late: OnceCell<Error>,
 }
 
 /// Adds the changes of one outcome to a transaction.
@@ -75,7 +77,7 @@ impl Proposal<'_> {
     /// Runs requests on any keys of a shard. Only [`Proposal::take`] adds their changes.
     ///
     /// # Errors
-    /// That of `run`.
+    /// That of `run`, or of `check_time` even if `run` has ignored it. So the caller can always run late requests again.
     pub fn run_on_demand(
         &mut self,
         shard: RangeInclusive<Position>,
@@ -89,11 +91,13 @@ impl Proposal<'_> {
         // An earlier request may have failed, or its outcome was not taken.
         self.pages.roll_back();
         let pages = RefCell::new(std::mem::take(&mut self.pages));
-        let reader = Reader { proposal: RefCell::new(&mut *self), pages, shard, check_time };
+        let reader =
+            Reader { proposal: RefCell::new(&mut *self), pages, shard, check_time, late: OnceCell::new() };
         let keyspace = Keyspace::new(&reader, context, wants_events);
         let outcome = run(&keyspace).map(move |()| keyspace.finish());
-        self.pages = reader.pages.into_inner();
-        outcome
+        let Reader { pages, late, .. } = reader;
+        self.pages = pages.into_inner();
+        outcome.and_then(|outcome| late.into_inner().map_or(Ok(outcome), Err))
     }
 
     /// Adds all changes of an outcome, or none. Returns `false` if they need a proposal that takes changes.
@@ -379,6 +383,6 @@ impl Source for Reader<'_, '_> {
     }
 
     fn check_time(&self) -> Result<(), Error> {
-        (self.check_time)()
+        (self.check_time)().inspect_err(|error| _ = self.late.set(error.clone()))
     }
 }

@@ -383,3 +383,17 @@ fn blanks_keep_the_revisions_and_the_counts() {
     assert_eq!(values, [Some(&b"1"[..]), None, None, Some(b"4")]);
     assert!(all().all(|change| change.is_blank() != change.is_visible()));
 }
+
+#[test]
+fn request_that_ignores_its_time_limit_leaves_no_change() {
+    let mut leader = Leader::new();
+    leader.propose(true, |proposal| {
+        let ran = proposal.run_on_demand(ALL, false, &|| Err(crate::too_late()), |keys| {
+            keys.put(&Bytes::from("key"), Header::default())?;
+            assert!(keys.check_time().is_err());
+            Ok(())
+        });
+        assert_eq!(ran.err(), Some(crate::too_late()));
+    });
+    assert_eq!(leader.revision, 0);
+}

@@ -4,6 +4,7 @@
 
 use std::collections::VecDeque;
 use std::mem::take;
+use std::pin::Pin;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
@@ -16,7 +17,6 @@ use tokio::time::Instant;
 
 use super::batches::{BatchId, Batches};
 use super::fan_out::FanOut;
-use super::publication::{Count, Uncounted};
 use super::request_memory::RequestMemory;
 use super::route::InFlight;
 use super::{SMALL_BYTES, Session};
@@ -25,10 +25,12 @@ use crate::executor::words::Words;
 use crate::reader::{Parsed, WINDOW_COMMANDS_MAX};
 use crate::reply;
 use crate::spec::Spec;
-use crate::spec::flags::WRITE;
+use crate::spec::flags::{READONLY, WRITE};
 
 /// An idle connection frees its queue if that has room for more replies.
 const REPLIES_KEPT: usize = 32;
+/// A pipeline with more reads starts without further input. Each reply may be large, and the client may never take it.
+const READS_AHEAD_MAX: usize = 32;
 
 pub(super) struct Pipeline {
     /// Collects the requests that have not started. It runs before each wait for a reply.
@@ -127,6 +129,16 @@ pub(super) enum Source {
         count: Count,
         bytes: usize,
     },
+}
+
+/// The number of a message's receivers.
+pub(super) type Count = Pin<Box<dyn Future<Output = u64> + Send + Sync>>;
+
+/// A gap among the written replies, for a number of receivers that other nodes still count.
+pub(super) struct Uncounted {
+    pub(super) offset: usize,
+    pub(super) count: Count,
+    pub(super) message_bytes: usize,
 }
 
 impl PendingReply {
@@ -266,6 +278,7 @@ impl Session {
             && pipeline.in_flight.is_ordered()
             && !pipeline.in_flight.is_sealed
             && !pipeline.is_full()
+            && pipeline.replies.iter().filter(|reply| reply.spec.has(READONLY)).count() <= READS_AHEAD_MAX
     }
 
     pub(crate) fn has_pending_replies(&self) -> bool {

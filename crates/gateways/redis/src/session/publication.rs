@@ -3,24 +3,13 @@
 //!
 //! Invariant: the messages of a connection, also those of its scripts, leave in the order of their commands.
 
-use std::pin::Pin;
-
 use bytes::Bytes;
 use slipring_formats::resp::Sink;
 use slipring_node::{Receivers, Topic};
 
 use super::Session;
-use super::pipeline::Source;
+use super::pipeline::{Source, Uncounted};
 use crate::reply::error_text;
-
-pub(super) type Count = Pin<Box<dyn Future<Output = u64> + Send + Sync>>;
-
-/// A gap among the written replies, for a number of receivers that other nodes still count.
-pub(super) struct Uncounted {
-    offset: usize,
-    count: Count,
-    message_bytes: usize,
-}
 
 impl Session {
     /// Runs `PUBLISH`.

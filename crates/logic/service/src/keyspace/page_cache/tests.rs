@@ -1,3 +1,5 @@
+//! Random edits, saves and rollbacks leave the pages of a plain model, and each splice leads to its page.
+
 use std::collections::BTreeMap;
 
 use super::super::splice::Splice;

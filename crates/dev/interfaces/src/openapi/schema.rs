@@ -264,11 +264,15 @@ impl SerdeAttributes {
             let begins_word = letter.is_ascii_uppercase() && !name.is_empty();
             match rule {
                 "snake_case" if begins_word => name.extend(['_', letter.to_ascii_lowercase()]),
+                "kebab-case" if begins_word => name.extend(['-', letter.to_ascii_lowercase()]),
+                "kebab-case" if letter == '_' => name.push('-'),
                 "camelCase" if begins_word => name.push(letter),
                 "camelCase" if letter == '_' => {
                     name.extend(letters.next().map(|next| next.to_ascii_uppercase()))
                 }
-                "lowercase" | "snake_case" | "camelCase" => name.push(letter.to_ascii_lowercase()),
+                "lowercase" | "snake_case" | "kebab-case" | "camelCase" => {
+                    name.push(letter.to_ascii_lowercase())
+                }
                 _ => bail!("the rule {rule} is unknown; add it to openapi/schema.rs"),
             }
         }

@@ -85,8 +85,8 @@ impl RecordStore {
         bits: u8,
     ) -> Result<Self, Error> {
         let partition =
-            |quorum| Mutex::new(Partition { expiries: Expiries::new(bits), quorum, ..Partition::default() });
-        let partitions = QuorumPartition::all(&spec, bits).map(partition).collect();
+            |(quorum, expiries)| Mutex::new(Partition { expiries, quorum, ..Partition::default() });
+        let partitions = QuorumPartition::all(&spec, bits).zip(Expiries::all(bits)).map(partition).collect();
         let (live, damaged, is_counted) = (Live::new(), Arc::default(), Arc::new(AtomicBool::new(true)));
         let large = Arc::new(LargeRecords::new());
         let hooks = QuorumHooks::new(id, &spec, &engine);

@@ -3,13 +3,16 @@
 //!
 //! Each entry takes about 37 bytes. A bucket remembers at most a million entries, those with the earliest times. When
 //! the time of a forgotten entry may have come, the node reads the whole partition once. It then remembers the earliest
-//! entries again.
+//! entries again. Half of that room belongs to the partitions, and they borrow the rest, because keys with one hash tag share a partition.
 //!
 //! Invariant: `soonest` contains every expiry time before `known_before`. Exceptions are records that the node has not
 //! read yet while `reading` is set or while it counts the partition.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 use slipring_model::{Error, PartitionId, Position, record_name};
 use slipring_storage::memory_of_process;
@@ -23,6 +26,8 @@ use crate::budget::PIECE_RECORDS;
 const BYTES_PER_END: u64 = 2048;
 /// The most expiry times that a bucket remembers.
 const ENDS_MAX: usize = 1 << 20;
+/// A partition borrows and returns the room for so many entries at once.
+const LOAN_ENDS: usize = 64;
 
 /// The number of entries that a bucket remembers in this process.
 pub(crate) fn most_remembered() -> usize {
@@ -37,10 +42,42 @@ pub(crate) struct Expiries {
     known_before: u64,
     /// The position from which the partition is still to be read.
     reading: Option<Position>,
-    /// The number of entries that this partition remembers at most.
+    /// The number of entries that this partition remembers at most, without its loan.
     max: usize,
+    loan: Loan,
     /// The last entry that was reported before its removal.
     announced: (u64, u64),
+}
+
+/// The room for entries that a partition has borrowed from its bucket.
+#[derive(Default)]
+struct Loan {
+    ends: usize,
+    /// The room that no partition has borrowed.
+    free: Option<Arc<AtomicUsize>>,
+}
+
+impl Loan {
+    /// Returns whether there was room.
+    fn extend(&mut self) -> bool {
+        let take =
+            |free: &Arc<AtomicUsize>| free.fetch_update(Relaxed, Relaxed, |free| free.checked_sub(LOAN_ENDS));
+        let is_granted = self.free.as_ref().is_some_and(|free| take(free).is_ok());
+        self.ends += if is_granted { LOAN_ENDS } else { 0 };
+        is_granted
+    }
+
+    fn reduce_to(&mut self, ends: usize) {
+        if let Some(free) = self.free.as_ref().filter(|_| ends < self.ends) {
+            free.fetch_add(std::mem::replace(&mut self.ends, ends) - ends, Relaxed);
+        }
+    }
+}
+
+impl Drop for Loan {
+    fn drop(&mut self) {
+        self.reduce_to(0);
+    }
 }
 
 impl Default for Expiries {
@@ -50,13 +87,24 @@ impl Default for Expiries {
 }
 
 impl Expiries {
-    /// Creates an empty set for a partition that is one of `1 << bits`.
-    pub(crate) fn new(bits: u8) -> Self {
+    /// The empty sets of all `1 << bits` partitions of a bucket.
+    pub(crate) fn all(bits: u8) -> impl Iterator<Item = Self> {
+        let free = Arc::new(AtomicUsize::new(most_remembered() / 2));
+        (0..1_u32 << bits).map(move |_| Self::borrowing(bits, Some(Arc::clone(&free))))
+    }
+
+    fn borrowing(bits: u8, free: Option<Arc<AtomicUsize>>) -> Self {
+        Self { loan: Loan { ends: 0, free }, ..Self::new(bits + 1) }
+    }
+
+    /// An empty set with the room of a bucket divided by `1 << bits`.
+    fn new(bits: u8) -> Self {
         Self {
             soonest: BTreeMap::new(),
             known_before: u64::MAX,
             reading: None,
             max: most_remembered() >> bits,
+            loan: Loan::default(),
             announced: (0, 0),
         }
     }
@@ -68,6 +116,7 @@ impl Expiries {
         }
         if let Some(end) = before {
             self.soonest.remove(&(end, at.0));
+            self.repay();
         }
         if let Some(end) = after {
             self.add(end, at, name);
@@ -84,9 +133,15 @@ impl Expiries {
             return;
         }
         self.soonest.insert((end, at.0), is_header);
-        while self.soonest.len() > self.max {
+        while self.soonest.len() > self.max + self.loan.ends && !self.loan.extend() {
             self.known_before = self.soonest.pop_last().map_or(0, |((end, _), _)| end);
         }
+    }
+
+    /// Returns the borrowed room that the entries no longer need.
+    fn repay(&mut self) {
+        let needed = self.soonest.len().saturating_sub(self.max);
+        self.loan.reduce_to(needed.next_multiple_of(LOAN_ENDS));
     }
 
     /// The number of keys that have expired at `now_ms`, within a range of positions. Members do not count.
@@ -111,6 +166,7 @@ impl Expiries {
         while taken.len() < limit && self.soonest.keys().next().is_some_and(|(end, _)| *end <= now_ms) {
             taken.extend(self.soonest.pop_first().map(|((_, at), _)| Position(at)));
         }
+        self.repay();
         taken
     }
 
@@ -165,12 +221,14 @@ impl Expiries {
     pub(crate) fn clear(&mut self) {
         (self.reading, self.known_before) = (None, u64::MAX);
         self.soonest.clear();
+        self.repay();
     }
 
     /// The expiry times of a part of this partition, one of `1 << bits`.
     pub(super) fn within(&self, from: Position, to: Position, bits: u8) -> Self {
         let known_before = if self.reading.is_some() { 0 } else { self.known_before };
-        let mut part = Self { known_before, announced: self.announced, ..Self::new(bits) };
+        let empty = Self::borrowing(bits, self.loan.free.clone());
+        let mut part = Self { known_before, announced: self.announced, ..empty };
         let inside = self.soonest.iter().filter(|((_, at), _)| (from.0..=to.0).contains(at));
         inside.for_each(|((end, at), is_header)| part.insert(*end, Position(*at), *is_header));
         part
@@ -236,6 +294,24 @@ mod tests {
         let mut found = Expiries::new(BITS);
         ends.for_each(|end| found.add(end, Position(end), b"key"));
         found
+    }
+
+    #[test]
+    fn crowded_partition_borrows_the_room_that_others_leave() {
+        let free = Arc::new(AtomicUsize::new(4 * LOAN_ENDS));
+        let fill = |count: usize| {
+            let mut ends = Expiries::borrowing(BITS - 1, Some(Arc::clone(&free)));
+            (1..=count as u64).for_each(|end| ends.add(end, Position(end), b"key"));
+            ends
+        };
+        let remembered = |ends: &Expiries| ends.passed_up_to(usize::MAX, u64::MAX);
+        let mut first = fill(3 * LOAN_ENDS);
+        let second = fill(3 * LOAN_ENDS);
+        assert_eq!([&first, &second].map(remembered), [3 * LOAN_ENDS, MAX as usize + LOAN_ENDS]);
+        assert!(second.known_before < u64::MAX && first.known_before == u64::MAX);
+        first.take_passed(usize::MAX, u64::MAX);
+        drop(second);
+        assert_eq!(free.load(Relaxed), 4 * LOAN_ENDS);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 """With NOLOOP, a client hears of no change of its own, and of each change of another client, on leaders and followers alike."""
 
 import itertools
+import time
 from contextlib import closing
 
 import pytest
@@ -121,3 +122,17 @@ def test_failed_attempts_wake_no_other_client(cluster, buckets):
         assert holder.heard == []
         holder.run(("DEL", "contended"))
         waiter.hears("contended")
+
+
+def test_sweep_of_a_deleted_key_invalidates_nothing(cluster, buckets):
+    node, bucket = cluster.nodes[0], buckets["strong"]
+    with closing(Wire(node.redis_port, bucket)) as other:
+        assert other.ask("HSET", "swept", *range(4000)) == 2000
+        with closing(Caching(node, bucket, "BCAST")) as client:
+            catch_up(client, other)
+            client.heard.clear()
+            assert other.ask("DEL", "swept") == 1
+            # The sweep begins within a tick, and may need a second one for the header.
+            time.sleep(0.5)
+            catch_up(client, other)
+            assert client.heard.count(b"swept") == 1

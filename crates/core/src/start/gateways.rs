@@ -123,4 +123,12 @@ impl Observer for ChangeReporter {
     fn looks_same(&self, before: &KeyRecords, after: &KeyRecords) -> bool {
         Changes::is_unmodified(before, after)
     }
+
+    fn tracks(&self, at: RecordKey<'_>) -> bool {
+        self.0.is_tracked(at.bucket, at.key)
+    }
+
+    fn is_garbage(&self, at: RecordKey<'_>, record: &[u8]) -> bool {
+        Changes::is_garbage(at.key, record)
+    }
 }

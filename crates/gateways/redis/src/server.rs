@@ -109,8 +109,25 @@ impl Changes {
     pub fn may_be_unmodified(&self, bucket: BucketId, name: &[u8], header: &[u8]) -> bool {
         // An own write that goes unreported would excuse the next change of another client.
         slipring_types::may_be_unmodified(header)
-            && self.0.is_tracked(bucket, &record_name::key_of(name))
+            && self.is_tracked(bucket, name)
             && !self.needs_header(bucket, name)
+    }
+
+    /// Whether a client tracks the key of this record.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_tracked(&self, bucket: BucketId, name: &[u8]) -> bool {
+        self.0.is_tracked(bucket, &record_name::key_of(name))
+    }
+
+    /// Whether a shard can remove this record without a report. A request that removes a cell also changes its header, so a cell
+    /// disappears alone only if it expires or is dead.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_garbage(name: &[u8], record: &[u8]) -> bool {
+        slipring_service::Cell::decode(record).is_ok_and(|cell| {
+            if record_name::is_cell(name) { cell.first_end().is_none() } else { cell.is_bare() }
+        })
     }
 
     /// Whether a key needs no report after a change of these records, which are listed by their subkeys.

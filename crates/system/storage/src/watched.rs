@@ -1,6 +1,7 @@
 //! An engine that notifies an observer of every changed record.
 //!
-//! Invariant: a write goes unreported only if it has succeeded, and the observer has compared all records of its key in the batch.
+//! Invariant: a write goes unreported only if it has succeeded, and the observer has compared all records of its key in the batch,
+//! or has found the removed record to be garbage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -48,6 +49,16 @@ pub trait Observer: Send + Sync + 'static {
     fn looks_same(&self, _before: &KeyRecords, _after: &KeyRecords) -> bool {
         false
     }
+
+    /// Whether the key of a record that a shard removes is worth a read for [`Self::is_garbage`].
+    fn tracks(&self, _at: RecordKey<'_>) -> bool {
+        false
+    }
+
+    /// Whether the removal of this record from a shard needs no notification.
+    fn is_garbage(&self, _at: RecordKey<'_>, _record: &[u8]) -> bool {
+        false
+    }
 }
 
 /// Forwards all calls to another engine, and notifies an observer of changes once they are applied.
@@ -64,7 +75,12 @@ impl WatchedEngine {
     }
 
     #[inline]
-    fn observe(&self, writes: &[Write<'_>], apply: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
+    fn observe(
+        &self,
+        writes: &[Write<'_>],
+        garbage: &BTreeSet<RecordKey<'_>>,
+        apply: impl FnOnce() -> Result<(), Error>,
+    ) -> Result<(), Error> {
         // The writer has locked its keys, so their records stay as they were read.
         let same = if self.observer.is_listening() { self.same_keys(writes).ok() } else { None };
         let applied = apply();
@@ -73,7 +89,8 @@ impl WatchedEngine {
             // Failed writes may be present nevertheless.
             let same = same.filter(|_| applied.is_ok()).unwrap_or_default();
             let mut with_headers = BTreeSet::new();
-            for write in writes.iter().filter(|write| !same.contains(&key_of(write.at))) {
+            let is_swept = |write: &Write<'_>| write.record.is_none() && garbage.contains(&write.at);
+            for write in writes.iter().filter(|write| !same.contains(&key_of(write.at)) && !is_swept(write)) {
                 if applied.is_ok() && self.observer.needs_header(write.at) {
                     with_headers.insert(key_of(write.at));
                 } else {
@@ -123,6 +140,24 @@ impl WatchedEngine {
         for write in of_keys().filter(|write| !reported.contains(&key_of(write.at))) {
             self.observer.changed(write.at);
         }
+    }
+
+    /// The garbage among the records that a batch removes. An unreadable record is none.
+    #[cold]
+    fn garbage<'w>(&self, writes: &[Write<'w>]) -> BTreeSet<RecordKey<'w>> {
+        let is_garbage = |at: &RecordKey<'_>| {
+            let mut is_garbage = false;
+            let judge = &mut |stored: Option<&[u8]>| {
+                is_garbage = stored.is_some_and(|record| self.observer.is_garbage(*at, record));
+            };
+            self.observer.tracks(*at) && self.engine.read(*at, judge).is_ok() && is_garbage
+        };
+        writes
+            .iter()
+            .filter(|write| write.record.is_none())
+            .map(|write| write.at)
+            .filter(is_garbage)
+            .collect()
     }
 
     /// The keys that will look the same to the observer after a batch.
@@ -175,11 +210,13 @@ impl Engine for WatchedEngine {
     }
 
     fn apply(&self, writes: &[Write<'_>]) -> Result<(), Error> {
-        self.observe(writes, || self.engine.apply(writes))
+        self.observe(writes, &BTreeSet::new(), || self.engine.apply(writes))
     }
 
     fn apply_unlogged(&self, writes: &[Write<'_>]) -> Result<(), Error> {
-        self.observe(writes, || self.engine.apply_unlogged(writes))
+        // Only shards write without the log.
+        let garbage = if self.observer.is_listening() { self.garbage(writes) } else { BTreeSet::new() };
+        self.observe(writes, &garbage, || self.engine.apply_unlogged(writes))
     }
 
     fn scan(

@@ -114,9 +114,10 @@ pub use slipring_repair::Wholeness;
 pub use slipring_repair::{Membership, OtherClusters, UnsentKeys};
 pub use slipring_replica::DiskWaits;
 pub use slipring_requests::{
-    Address, Arrival, Call, CallOptions, DURATION_BUCKETS, Delivery as RequestDelivery, Durations, Gateway,
-    Mailbox, Pending, Region, RequestGroup, ScanPage, Ticket, Transaction, Turn, add_transaction,
-    begin_sequence, commit_in_batch, duration_bucket, prefetch_window, submit_to_batch,
+    Address, Arrival, BatchAnswer, Call, CallOptions, DURATION_BUCKETS, Delivery as RequestDelivery,
+    Durations, Gateway, HeldBack, Mailbox, Pending, Region, RequestGroup, ScanPage, Ticket, Transaction,
+    Turn, add_transaction, begin_sequence, commit_in_batch, duration_bucket, prefetch_window,
+    release as release_held_back, submit_to_batch,
 };
 #[doc(hidden)]
 pub use slipring_requests::{note_resolved, resolved_under};

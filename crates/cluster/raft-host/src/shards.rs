@@ -481,7 +481,7 @@ impl Shards {
     fn route(
         &self,
         to: ShardAddress,
-        mut pipeline: Pipeline,
+        pipeline: Pipeline,
         read_here: impl Fn(&Shard, &mut ShardRequest) -> Option<Result<(), Error>>,
     ) {
         let buckets = self.buckets.load();
@@ -491,8 +491,8 @@ impl Shards {
                 Ok(shard) => shard,
                 Err(error) => return pipeline.answer(self.host.requests(), to, Err(error)),
             };
-        pipeline.answer_first(self.host.requests(), |request| read_here(shard, request));
-        if !pipeline.is_empty() {
+        let rest = pipeline.answer_first(self.host.requests(), to, |request| read_here(shard, request));
+        if let Some(pipeline) = rest {
             let (deadline, epoch) = (pipeline.deadline(), pipeline.epoch());
             shard.submit(Task::Pipeline(pipeline), deadline, epoch);
         }

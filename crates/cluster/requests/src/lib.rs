@@ -68,6 +68,7 @@ pub use operation::services::Services;
 pub use own_writes::{Replaced, clear_ended, end_if_hollow, reconcile, restore};
 pub use protocol::needs_strong;
 pub use ranges::{Counted, Ranges, Region, ScanPage, ShardLeaders};
+pub use requests::held_back::{BatchAnswer, HeldBack};
 pub use requests::pipeline::{EncodedOutcomes, Encoding, Pipeline, ShardAddress, ShardRouter};
 pub use requests::strong::{Progress, ShardRequest};
 pub use requests::{HintSink, Requests};
@@ -78,6 +79,6 @@ pub use stand_ins::{check_handed_off, count_held, held_by, silent_stand_ins};
 pub use transaction::Transaction;
 pub use turn::{
     Turn, add_transaction, begin_sequence, call_in_batch, call_shared, commit_in_batch, measured_batch,
-    prefetch_window, submit_to_batch,
+    prefetch_window, release, submit_to_batch,
 };
 pub use write::replicate::regroup;

@@ -45,15 +45,27 @@ pub(crate) fn run_steps(
     keys: &Keyspace<'_>,
     memory: &ClientMemory,
 ) -> Result<(), Error> {
+    with_restarts(keys, || {
+        let ran = run_once(steps, keys, memory);
+        if ran.is_err() {
+            for step in steps.iter_mut() {
+                step.drop_response();
+            }
+        }
+        ran
+    })
+}
+
+/// Calls `run` again while a script in it fails for lack of memory that it could get.
+pub(crate) fn with_restarts<R>(
+    keys: &Keyspace<'_>,
+    mut run: impl FnMut() -> Result<R, Error>,
+) -> Result<R, Error> {
     loop {
-        let Err(error) = run_once(steps, keys, memory) else { return Ok(()) };
-        for step in steps.iter_mut() {
-            step.drop_response();
+        match run() {
+            Err(_) if keys.restart() => keys.check_time()?,
+            result => return result,
         }
-        if !keys.restart() {
-            return Err(error);
-        }
-        keys.check_time()?;
     }
 }
 

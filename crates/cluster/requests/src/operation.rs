@@ -13,12 +13,14 @@ use bytes::Bytes;
 use slipring_model::record_name::{of_cell, of_key};
 use slipring_model::{Error, ErrorKind};
 use slipring_peering::Peering;
-use slipring_service::keyspace::{Indexer, KeyUse, Keyspace};
+use slipring_service::keyspace::{BatchLimits, Indexer, KeyUse, Keyspace};
 use slipring_service::{
     Access, Cells, Context, Footprint, Found, Queried, Query, Rules, Scope, Search, Service,
 };
 use tokio::sync::oneshot;
 
+use crate::requests::held_back::HeldBack;
+use crate::requests::transactor::ShardTransactor;
 use events::Events;
 use forwarder::Forwarder;
 use run::{CellRunner, Counting, Output, contain};
@@ -46,6 +48,14 @@ pub(crate) type Answer<R> = (Result<R, Error>, Option<Held>);
 pub(crate) trait Recipient<R>: Send + Sync + 'static {
     /// Takes the answer. The caller may be the task of another client or of a peer, so this must be short.
     fn receive(self, answer: Answer<R>);
+
+    /// Takes the requests that follow its unfinished batch, just before the answer.
+    fn hold_back(&mut self, later: HeldBack)
+    where
+        Self: Sized,
+    {
+        assert!(later.pipeline.is_empty(), "a batch with this kind of client travels alone");
+    }
 }
 
 /// The recipient of a request that has a future of its own.
@@ -134,6 +144,24 @@ pub(crate) trait Operation: Send + Sync {
     fn run_on_demand(&mut self, _keys: &Keyspace<'_>) -> Result<usize, Error> {
         Ok(0)
     }
+
+    /// See [`Service::batch_length`].
+    fn batch_length(&self) -> usize {
+        1
+    }
+
+    /// See [`Service::execute_batch`]. Returns whether it has a response.
+    fn run_batch(&mut self, _limits: BatchLimits<'_>, _shard: &mut ShardTransactor<'_, '_>) -> bool {
+        false
+    }
+
+    /// Whether the stored response leaves some commands of its batch unanswered.
+    fn is_unfinished(&self) -> bool {
+        false
+    }
+
+    /// See [`Recipient::hold_back`].
+    fn hold_back(&mut self, _later: HeldBack) {}
 
     /// Makes its response count from the first byte, because it is one of very many.
     fn count_small_response(&mut self) {}
@@ -381,6 +409,28 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
     fn run_on_demand(&mut self, keys: &Keyspace<'_>) -> Result<usize, Error> {
         let response = self.service.execute_on_demand(&self.request, keys)?;
         Ok(self.service.response_bytes(self.output.response.insert(response)))
+    }
+
+    fn batch_length(&self) -> usize {
+        self.service.batch_length(&self.request)
+    }
+
+    fn run_batch(&mut self, limits: BatchLimits<'_>, shard: &mut ShardTransactor<'_, '_>) -> bool {
+        self.drop_response();
+        self.output.response = self.service.execute_batch(&self.request, limits, shard);
+        self.output.held = shard.held.take().filter(|_| self.output.response.is_some());
+        self.output.response.is_some()
+    }
+
+    fn is_unfinished(&self) -> bool {
+        let is_short = |response| self.service.answered(response) < self.batch_length();
+        self.output.response.as_ref().is_some_and(is_short)
+    }
+
+    fn hold_back(&mut self, later: HeldBack) {
+        if let Some(Client::Here(client)) = &mut self.client {
+            client.hold_back(later);
+        }
     }
 
     fn count_small_response(&mut self) {

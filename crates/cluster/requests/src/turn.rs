@@ -17,6 +17,7 @@ use crate::commit::Committers;
 use crate::entrance::{Address, ToMailbox, call_after_fence, enter, enter_with_future};
 use crate::local_node::arrival::Arrival;
 use crate::requests::Requests;
+use crate::requests::held_back::{BatchAnswer, HeldBack, ToBatch};
 use crate::transaction::Transaction;
 
 /// A request batch: requests of one connection that start together. The owner must run it before it waits for their answers.
@@ -148,20 +149,26 @@ where
     enter(requests, committers, service, address, request, ttl_start_ms, reply)
 }
 
-/// As [`Turn::call`], without a clone of the request. The answer goes to `mailbox`.
-pub fn submit_to_batch<S: Service, T, U: Send + 'static, F>(
+/// As [`Turn::call`], for a batch of commands. The answer goes to `mailbox`.
+pub fn submit_to_batch<S: Service, T>(
     turn: &mut Turn<T>,
-    mailbox: &Mailbox<U>,
+    mailbox: &Mailbox<BatchAnswer<S::Response>>,
     service: &'static S,
     address: Address<'_>,
     request: S::Request,
-    convert: F,
-) -> Delivery<U>
-where
-    F: FnOnce(S::Response) -> Result<U, Error> + Send + Sync + 'static,
-{
+) -> Delivery<BatchAnswer<S::Response>> {
     let RequestBatch { requests, committers } = &mut turn.batch;
-    enter(requests, committers, service, address, Cow::Owned(request), None, ToMailbox { mailbox, convert })
+    enter(requests, committers, service, address, Cow::Owned(request), None, ToBatch(mailbox))
+}
+
+/// Lets the requests behind a batch run, once all its commands are answered. With an error, it rejects them instead.
+pub fn release<T>(turn: &Turn<T>, HeldBack { shard, pipeline }: HeldBack, may_run: Result<(), Error>) {
+    let requests = &turn.batch.requests;
+    match may_run {
+        _ if pipeline.is_empty() => {}
+        Ok(()) => pipeline.resume(requests, shard, true),
+        Err(error) => pipeline.answer(requests, shard, Err(error)),
+    }
 }
 
 /// Announces writes that may each run for long, such as scripts. Until the turn runs, those on the only copy share their batches with

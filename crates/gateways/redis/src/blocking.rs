@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
 use crate::executor::RETRY_INTERVAL;
-use crate::executor::message::Response;
+use crate::executor::replies::Response;
 use crate::input::Input;
 use crate::session::{Blocked, Session, login};
 use crate::spec::keys;
@@ -113,7 +113,7 @@ impl Wait {
                 || has_leader()
                 || Internals::of(&session.node).is_waking()
                 || session.staleness.has_new_pause(&session.node));
-        if is_interrupted || matches!(result, Ok(Response { blocked: Some(_), .. })) {
+        if is_interrupted || result.as_ref().is_ok_and(Response::is_blocked) {
             return true;
         }
         session.end_block(&self.blocked, result);

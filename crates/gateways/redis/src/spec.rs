@@ -9,7 +9,7 @@ use std::slice::ChunksExact;
 use bytes::Bytes;
 use slipring_kv::{Condition, MultiSet};
 use slipring_node::{RequestGroup, ServiceCommand};
-use slipring_types::{Find, Group, KeySpec};
+use slipring_types::{Find, Group, Handler, KeySpec};
 
 use flags::{
     ALL_OR_NONE, BLOCKING, FAST, Flags, INSERTS_OTHER, MULTI_SHARD, PUBSUB, READONLY, READS_OTHERS,
@@ -113,6 +113,9 @@ pub(crate) struct Facts {
     pub(crate) uses_string_part: bool,
     /// Whether it only counts those of its keys that exist.
     pub(crate) counts_keys: bool,
+    /// Its function on a keyspace.
+    pub(crate) handler: Option<Handler>,
+    consumes: bool,
     needs_executor: bool,
     needs_order: bool,
     has_movable_keys: bool,
@@ -156,6 +159,16 @@ impl Spec {
                         | "substr"
                 ),
             is_of_any_kind: is_of_strings && (is_generic || self.name == "memory|usage"),
+            handler: match self.name.as_str() {
+                _ if self.service.is_some() && !is_of_strings => None,
+                // The node of a script's client clears the other buckets after the commit.
+                "flushall" => Handler::named("flushdb"),
+                name => Handler::named(name),
+            },
+            consumes: !self.has(flags::DENYOOM)
+                || self.has(flags::DELETE)
+                || self.name.starts_with("xgroup|")
+                || matches!(self.name.as_str(), "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat"),
             needs_executor,
             needs_order: self.is_of_lists() || self.has(BLOCKING) || self.name.starts_with("fcall"),
             has_movable_keys,
@@ -203,11 +216,9 @@ impl Spec {
     }
 
     /// Whether the command may run on a full disk: Redis runs it without free memory, or it takes jobs or lets data expire.
+    #[inline]
     pub(crate) fn consumes(&self) -> bool {
-        !self.has(flags::DENYOOM)
-            || self.has(flags::DELETE)
-            || self.name.starts_with("xgroup|")
-            || matches!(self.name.as_str(), "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat")
+        self.facts.consumes
     }
 
     /// Whether one request has all keys.

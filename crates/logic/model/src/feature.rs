@@ -46,6 +46,8 @@ pub enum Feature {
     SharedLibraries,
     /// A strong bucket has a size limit, and its leaders report the sizes of their shards.
     Eviction,
+    /// The leader of a shard runs no request of a pipeline after a batch that it has left unfinished.
+    ResumedBatches,
 }
 
 impl Feature {
@@ -70,6 +72,7 @@ impl Feature {
             | Self::ServerInLibraries
             | Self::SharedLibraries
             | Self::Eviction
+            | Self::ResumedBatches
             | Self::SloppyDeletions
             | Self::SearchesInTransactions
             | Self::Reconciler => 14,

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use slipring_model::limits::SUBKEY_BYTES_MAX;
 use slipring_model::{BucketPolicy, Error, ErrorKind};
 
-use crate::keyspace::{Indexer, KeyUse, Keyspace};
+use crate::keyspace::{BatchLimits, Indexer, KeyUse, Keyspace, Transactor};
 use crate::order::{Rules, Search};
 use crate::{Cells, KeyEvent, Lookup, Query, RedisCommand, codec};
 
@@ -184,6 +184,32 @@ pub trait Service: Send + Sync + 'static {
     ) -> Result<Self::Response, Error> {
         let _ = (request, keys);
         Err(Error::new(ErrorKind::Internal, "the service has no requests that find their own keys"))
+    }
+
+    /// The number of commands in such a request. With more than one, a shard calls `execute_batch`.
+    #[doc(hidden)]
+    fn batch_length(&self, request: &Self::Request) -> usize {
+        let _ = request;
+        1
+    }
+
+    /// The number of commands that a response answers. They are the first ones of their batch.
+    #[doc(hidden)]
+    fn answered(&self, response: &Self::Response) -> usize {
+        let _ = response;
+        1
+    }
+
+    /// Runs the first commands of a batch, each with its own outcome. Returns `None` if the very first one was deferred.
+    #[doc(hidden)]
+    fn execute_batch(
+        &self,
+        request: &Self::Request,
+        limits: BatchLimits<'_>,
+        shard: &mut dyn Transactor,
+    ) -> Option<Self::Response> {
+        let _ = (request, limits, shard);
+        None
     }
 
     /// The keys that such a request may use in a quorum bucket.

@@ -8,6 +8,7 @@
 //!
 //! Invariant: the header of a key changes whenever one of its pages does.
 
+mod batch;
 mod changes;
 mod edits;
 mod entries;
@@ -31,6 +32,7 @@ use slipring_model::{Error, ErrorKind, EventClass, NodeId, Position, limits, rec
 
 pub use crate::cell::{Extreme, Intent, Write, score_of, sortable_score};
 pub use crate::cell::{ShardRecord, put_sized, take_sized};
+pub use batch::{BatchLimits, Setback, Transactor, Work};
 pub use changes::{KeyChange, Outcome};
 pub use edits::{Edit, Operand};
 pub use index::{Index, Indexer, Member};
@@ -49,6 +51,11 @@ const ENTRY_BYTES: usize = 64;
 const HELD_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// The time is checked once in so many steps.
 const STEPS_PER_CHECK: u64 = 32;
+/// A later command of a shard's batch makes so many steps before its first check. A failed check takes back the commands before it too.
+const UNCHECKED_STEPS: u64 = 256;
+/// A batch ends after the command with which its transaction has changed or loaded so many bytes.
+const BATCH_CHANGED_BYTES: usize = 1024 * 1024;
+const BATCH_HELD_BYTES: usize = 4 * 1024 * 1024;
 
 /// A key in the shard that has the bucket's own record.
 pub const OWN_RECORD_KEY: &[u8] = &[0xff, 0, 1, 2];
@@ -72,6 +79,18 @@ pub trait Source {
             written_at_ms: cell.last_stamp().unix_ms(),
         }))
     }
+
+    /// As [`Source::header`], with the facts that a shard needs to replace the record.
+    fn header_with_record(
+        &self,
+        name: &Bytes,
+        now_ms: u64,
+    ) -> Result<(Option<Header>, Option<HeaderRecord>), Error> {
+        Ok((self.header(name, now_ms)?, None))
+    }
+
+    /// Announces keys that are about to be read, so that the CPU loads their records side by side.
+    fn prefetch(&self, _positions: &[Position]) {}
 
     /// A page of the key with this header. A transaction may ask for it many times.
     fn page(&self, header: &Bytes, number: u64) -> Result<Option<Bytes>, Error> {
@@ -153,6 +172,23 @@ pub struct Header {
     pub written_at_ms: u64,
 }
 
+/// What the next change of a header must know about its record in a shard. It spares that change a second read.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct HeaderRecord {
+    /// The position of its key.
+    pub position: Position,
+    /// The length of the record; 0 without one.
+    pub bytes: usize,
+    /// As in [`ShardRecord`].
+    pub revision: u64,
+    /// The same.
+    pub kind: Kind,
+    /// The same.
+    pub cleared: Option<u64>,
+    /// The same.
+    pub expires_at: Option<u64>,
+}
+
 /// The expiry of the key in the header of a hash in a strong bucket. The header itself may expire earlier, with the last field.
 ///
 /// The header ends with a flag of one byte, and then this time or 0 in LEB128. So it can be read from the end.
@@ -202,6 +238,8 @@ pub struct Keyspace<'s> {
     /// Used if the source has no cache.
     own_pages: RefCell<PageCache>,
     steps: Shared<u64>,
+    /// The step at which the time is checked next.
+    next_check: Shared<u64>,
     random: Shared<u64>,
     memory: memory::Usage,
 }
@@ -225,6 +263,8 @@ struct State {
 #[derive(Default)]
 struct Entry {
     header: Option<Header>,
+    /// Its record before the transaction.
+    record: Option<HeaderRecord>,
     is_changed: bool,
     /// Whether the stored pages are gone.
     is_cleared: bool,
@@ -268,6 +308,7 @@ impl<'s> Keyspace<'s> {
             source_pages: source.page_cache(),
             own_pages: RefCell::default(),
             steps,
+            next_check: Shared::new(STEPS_PER_CHECK),
             random,
             memory: memory::Usage::default(),
         }
@@ -339,6 +380,7 @@ impl<'s> Keyspace<'s> {
             std::mem::replace(
                 entry,
                 Entry {
+                    record: entry.record,
                     is_cleared: true,
                     is_deleted,
                     edits,
@@ -449,7 +491,22 @@ impl<'s> Keyspace<'s> {
     /// Counts a step of about a microsecond. Every loop that the arguments do not bound must call this.
     pub fn step(&self) -> Result<(), Error> {
         self.steps.set(self.steps.get() + 1);
-        if self.steps.get().is_multiple_of(STEPS_PER_CHECK) { self.source.check_time() } else { Ok(()) }
+        if self.steps.get() < self.next_check.get() {
+            return Ok(());
+        }
+        self.next_check.set(self.steps.get() + STEPS_PER_CHECK);
+        self.source.check_time()
+    }
+
+    /// Whether it has changed or loaded so much that no further command of a batch should join it.
+    pub fn is_full(&self) -> bool {
+        let state = self.state.borrow();
+        state.changed_bytes >= BATCH_CHANGED_BYTES || state.held_bytes >= BATCH_HELD_BYTES
+    }
+
+    /// See [`Source::prefetch`].
+    pub fn prefetch(&self, positions: &[Position]) {
+        self.source.prefetch(positions);
     }
 
     #[inline]
@@ -471,14 +528,14 @@ impl<'s> Keyspace<'s> {
             return Err(Error::new(ErrorKind::Invalid, "the key is longer than 4096 bytes"));
         }
         let name = name_of(key);
-        let header = self.load(&name)?;
+        let (header, record) = self.source.header_with_record(&name, self.context.now_ms)?;
         let is_partial =
             header.as_ref().is_some_and(|header| header.kind != Kind::String && header.value.is_empty());
         let named = if is_partial { self.source.named_members(&name) } else { NamedMembers::default() };
         state.held_bytes +=
             key.len() + 4 * ENTRY_BYTES + header.as_ref().map_or(0, |header| header.value.len());
         self.cover(state)?;
-        Ok(state.keys.add(key, Entry { header, named, ..Entry::default() }))
+        Ok(state.keys.add(key, Entry { header, record, named, ..Entry::default() }))
     }
 
     /// Changes a header, and counts its bytes.

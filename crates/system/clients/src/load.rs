@@ -23,8 +23,8 @@ const ADMITTED_MAX: usize = REQUESTS_UNSLOWED_MAX / 4 * 3;
 /// The waiting requests, and the queue of pipelines.
 #[derive(Default)]
 pub struct Load {
-    /// Each request has a clone, so the number of references counts them.
-    requests: Arc<()>,
+    /// Each request has a clone, so the number of references counts them. The value counts the further commands of batches.
+    requests: Arc<AtomicUsize>,
     /// The requests of pipelines that have left the queue, and have not started yet.
     promised: Arc<AtomicUsize>,
     queue: Mutex<VecDeque<Pipeline>>,
@@ -36,7 +36,25 @@ pub struct Load {
 
 /// A request that waits for its answer.
 pub struct Waiting {
-    _reference: Arc<()>,
+    requests: Arc<AtomicUsize>,
+    further_commands: usize,
+}
+
+impl Waiting {
+    /// Counts the other commands of its batch too.
+    pub fn add_commands(&mut self, count: usize) {
+        self.requests.fetch_add(count, Relaxed);
+        self.further_commands += count;
+    }
+}
+
+impl Drop for Waiting {
+    #[inline]
+    fn drop(&mut self) {
+        if self.further_commands > 0 {
+            self.requests.fetch_sub(self.further_commands, Relaxed);
+        }
+    }
 }
 
 /// Room for the requests of a pipeline, until it is dropped.
@@ -55,13 +73,18 @@ impl Load {
     /// Counts a request until the returned value is dropped.
     #[inline]
     pub fn add(&self) -> Waiting {
-        Waiting { _reference: Arc::clone(&self.requests) }
+        Waiting { requests: Arc::clone(&self.requests), further_commands: 0 }
+    }
+
+    #[inline]
+    fn count(&self) -> usize {
+        Arc::strong_count(&self.requests) + self.requests.load(Relaxed)
     }
 
     /// Whether a client that waits for answers should send no more requests until it has them.
     #[inline]
     pub fn is_high(&self) -> bool {
-        Arc::strong_count(&self.requests) > REQUESTS_UNSLOWED_MAX
+        self.count() > REQUESTS_UNSLOWED_MAX
     }
 
     /// Whether a pipeline must wait in the queue.
@@ -101,7 +124,7 @@ impl Load {
 
     #[inline]
     fn has_room(&self) -> bool {
-        Arc::strong_count(&self.requests) + self.promised.load(Relaxed) <= ADMITTED_MAX
+        self.count() + self.promised.load(Relaxed) <= ADMITTED_MAX
     }
 
     fn start_some(&self, queue: &mut VecDeque<Pipeline>) {

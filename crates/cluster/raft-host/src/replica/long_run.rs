@@ -100,7 +100,8 @@ pub(super) fn run_long<'b>(
     let began = local.now();
     let is_long = Cell::new(false);
     let first = run(proposal, &|| check_moment(local, began).inspect_err(|_| is_long.set(true)));
-    if !is_long.get() {
+    // A batch keeps the commands before the one that was late.
+    if !is_long.get() || first.is_ok() {
         return first;
     }
     // The replies to the entries in flight must not wait for a long run.

@@ -455,6 +455,9 @@ impl Replica {
                     outcomes.note_change();
                 }
             }
+            if request.leaves_commands() {
+                break;
+            }
         }
         pipeline.note_ran(count);
         batch.requests += count;

@@ -52,6 +52,8 @@ struct Slots<T> {
     awaited: Option<(Range<u64>, Waker)>,
     /// The memory of an answer, if it can be far less than that of its response.
     bytes_of: Option<fn(&T) -> usize>,
+    /// Whether the owner is gone.
+    is_closed: bool,
 }
 
 enum Slot<T> {
@@ -62,7 +64,21 @@ enum Slot<T> {
 
 impl<T> Default for Mailbox<T> {
     fn default() -> Self {
-        Self(Arc::new(Mutex::new(Slots { slots: VecDeque::new(), first: 0, awaited: None, bytes_of: None })))
+        let slots =
+            Slots { slots: VecDeque::new(), first: 0, awaited: None, bytes_of: None, is_closed: false };
+        Self(Arc::new(Mutex::new(slots)))
+    }
+}
+
+/// An answer may contain requests with letters for this mailbox. They would keep each other in memory.
+impl<T> Drop for Mailbox<T> {
+    fn drop(&mut self) {
+        let mut slots = self.0.lock();
+        slots.is_closed = true;
+        let answers = std::mem::take(&mut slots.slots);
+        // Such a letter takes the lock when it is dropped.
+        drop(slots);
+        drop(answers);
     }
 }
 
@@ -191,6 +207,10 @@ impl<T, F> Letter<T, F> {
     #[inline(always)]
     fn deliver(&self, mut answer: Answer<T>) {
         let mut slots = self.slots.lock();
+        if slots.is_closed {
+            drop(slots);
+            return drop(answer);
+        }
         if let (Ok(converted), Some(held)) = &mut answer
             && let Some(bytes_of) = slots.bytes_of
         {
@@ -248,6 +268,18 @@ mod tests {
         assert_eq!(waiting.now_or_never(), Some(Ok(11)));
         assert_eq!(mailbox.take(second.1).now_or_never(), Some(Err(dropped())));
         assert!(mailbox.0.lock().slots.is_empty());
+    }
+
+    #[test]
+    fn answers_that_contain_letters_are_freed_with_the_mailbox() {
+        type Anything = Box<dyn Send + Sync>;
+        let mailbox = Mailbox::<Anything>::default();
+        let slots = Arc::downgrade(&mailbox.0);
+        let [early, first, late, second] = [(); 4].map(|()| mailbox.expect(Ok::<Anything, Error>).0);
+        early.receive((Ok(Box::new(first)), None));
+        drop(mailbox);
+        late.receive((Ok(Box::new(second)), None));
+        assert!(slots.upgrade().is_none());
     }
 
     #[test]

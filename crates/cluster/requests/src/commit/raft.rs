@@ -1,6 +1,6 @@
 //! Commits through Raft: the requests of one caller form one pipeline for each shard.
 
-use slipring_model::limits;
+use slipring_model::{Feature, limits};
 use slipring_service::{Access, Found};
 use smallvec::SmallVec;
 
@@ -56,11 +56,19 @@ impl Committer for RaftCommitter {
         lookup: Lookup,
         ttl_start_ms: Option<u64>,
     ) {
-        let waiting = admitted.requests.accept(false);
+        let mut waiting = admitted.requests.accept(false);
         match lookup {
             Lookup::Header | Lookup::OnDemand if ttl_start_ms.is_none() => {
+                let further_commands = operation.batch_length() - 1;
+                if further_commands > 0 {
+                    admitted.requests.metrics.coordinated.inc_by(further_commands as u64);
+                    waiting.add_commands(further_commands);
+                }
                 operation.count_in_load(waiting);
-                return self.push(admitted, ShardRequest::of(operation));
+                let mut request = ShardRequest::of(operation);
+                request.ends_job =
+                    further_commands > 0 && !admitted.target.view.layout.uses(Feature::ResumedBatches);
+                return self.push(admitted, request);
             }
             // The leader finds the cells.
             Lookup::Search | Lookup::Query => operation.set_found(Found::default()),

@@ -1,7 +1,7 @@
 //! The requests of one connection for one shard. They take effect in their order, and each has its own outcome.
 //!
 //! A pipeline travels as one job. The leader runs its first requests, as many as fit into one proposal. The client's node answers
-//! them, and only then submits the rest as a new job.
+//! them, and only then submits the rest as a new job. After an unfinished batch, the rest [waits for its client](super::held_back).
 //!
 //! Invariant: a pipeline has one job at a time. So no queue, lost message or election can reorder its requests.
 
@@ -13,12 +13,13 @@ use bytes::{Buf, Bytes};
 use slipring_model::{BucketId, Bug, Error, ErrorKind, Moment, limits};
 
 use crate::requests::Requests;
+use crate::requests::held_back::HeldBack;
 use crate::requests::strong::{ShardRequest, invalid_request, put_part, take_part};
 
 /// The bytes of the requests, or of the responses, after which a forwarded job ends.
-const JOB_BYTES: usize = 1024 * 1024;
+pub(super) const JOB_BYTES: usize = 1024 * 1024;
 /// No write follows so many bytes of responses in a forwarded job, because the write's receipt must contain them.
-const RECEIPT_BYTES: usize = 64 * 1024;
+pub(super) const RECEIPT_BYTES: usize = 64 * 1024;
 /// The first byte of an outcome in a list.
 const SUCCEEDED: u8 = 0;
 const FAILED: u8 = 1;
@@ -165,44 +166,63 @@ impl Pipeline {
         self.attempted = Some(count);
     }
 
-    /// Answers the first requests, until `run` returns no outcome.
+    /// Answers the first requests, until `run` returns no outcome. Returns the rest, if it may run now.
     pub fn answer_first(
-        &mut self,
+        mut self,
         requests: &Requests,
+        shard: ShardAddress,
         mut run: impl FnMut(&mut ShardRequest) -> Option<Result<(), Error>>,
-    ) {
-        while let Some(outcome) = self.requests.front_mut().and_then(&mut run)
-            && let Some(mut request) = self.requests.pop_front()
-        {
-            request.answer(requests, outcome);
+    ) -> Option<Self> {
+        while let Some(outcome) = run(self.requests.front_mut()?) {
+            let mut request = self.requests.pop_front()?;
+            request.set_outcome(outcome);
+            if request.leaves_commands() {
+                self.hold_back(request, requests, shard);
+                return None;
+            }
+            request.answer(requests);
         }
+        Some(self)
     }
 
     /// Answers the requests of the last attempt, and submits the rest. An error of the job replaces their own outcomes.
     pub fn answer(mut self, requests: &Requests, shard: ShardAddress, result: Result<(), Error>) {
-        let attempted = self.attempted();
-        for request in self.requests.iter_mut().take(attempted) {
-            let outcome = match &result {
-                Ok(()) => request.failure.take().map_or(Ok(()), Err),
+        for left in (0..self.attempted()).rev() {
+            let mut request = self.requests.pop_front().expect("an attempted request stays until its answer");
+            match &result {
+                Ok(()) => {}
                 Err(error) if error.kind == ErrorKind::OutcomeUnknown && request.is_read() => {
-                    Err(Error::unavailable("the shard did not confirm the read in time; try again"))
+                    request.failure =
+                        Some(Error::unavailable("the shard did not confirm the read in time; try again"));
                 }
-                Err(error) => Err(error.clone()),
-            };
-            request.answer(requests, outcome);
+                Err(error) => request.failure = Some(error.clone()),
+            }
+            if left == 0 && request.leaves_commands() {
+                return self.hold_back(request, requests, shard);
+            }
+            request.answer(requests);
         }
-        if attempted == self.len() {
-            return;
+        // A long pipeline must not time out while it makes progress. After a pause beyond the deadline, its client may have
+        // written newer values elsewhere, so the rest stays late.
+        if !self.is_empty() {
+            let is_in_time = result.is_ok() && requests.local.now() < self.deadline;
+            self.resume(requests, shard, is_in_time);
         }
-        self.requests.drain(..attempted);
+    }
+
+    fn hold_back(mut self, mut batch: ShardRequest, requests: &Requests, shard: ShardAddress) {
+        self.attempted = None;
+        batch.hold_back(HeldBack { shard, pipeline: self });
+        batch.answer(requests);
+    }
+
+    /// Submits the unanswered requests as a new job.
+    pub(crate) fn resume(mut self, requests: &Requests, shard: ShardAddress, renews_deadline: bool) {
         self.attempted = None;
         self.encoding = None;
         self.is_read = self.requests.iter().all(ShardRequest::is_read);
-        // A long pipeline must not time out while it makes progress. After a pause beyond the deadline, its client may have
-        // written newer values elsewhere, so the rest stays late.
-        let now = requests.local.now();
-        if result.is_ok() && now < self.deadline {
-            self.deadline = now.after(self.timeout);
+        if renews_deadline {
+            self.deadline = requests.local.now().after(self.timeout);
         }
         match requests.shards.get().and_then(Weak::upgrade) {
             Some(router) => router.resume(shard, self),
@@ -243,10 +263,12 @@ impl Pipeline {
             return Ok((encoding, bytes.into()));
         }
         put_part(&mut bytes, |bytes| first.encode(bytes))?;
+        let mut has_ended = first.ends_job;
         for request in requests {
             let end = bytes.len();
             // Such a request is the first one of the next job, which reports its error.
-            if end > JOB_BYTES
+            if std::mem::replace(&mut has_ended, request.ends_job)
+                || end > JOB_BYTES
                 || put_part(&mut bytes, |bytes| request.encode(bytes)).is_err()
                 || bytes.len() > JOB_BYTES
             {

@@ -12,17 +12,20 @@ use slipring_clients::{Held, REQUEST_BYTES, Waiting};
 use slipring_model::{Error, ErrorKind, Position, check_message_size, limits};
 use slipring_peering::traces::Trace;
 use slipring_replica::{Proposal, Purpose, ShardState, View};
+use slipring_service::keyspace::BatchLimits;
 use slipring_service::{Cells, Context};
 
 use crate::call::CallOptions;
 use crate::execution::step_of;
 use crate::failure::with_service;
-use crate::on_demand::run_steps;
+use crate::on_demand::{MOMENT, run_steps};
 use crate::operation::events::Events;
 use crate::operation::run::{ChangeMemory, contain};
 use crate::operation::{Channel, Operation, Recipient, Steps, after_run};
 use crate::requests::Requests;
-use crate::requests::pipeline::ShardRouter;
+use crate::requests::held_back::HeldBack;
+use crate::requests::pipeline::{JOB_BYTES, RECEIPT_BYTES, ShardRouter};
+use crate::requests::transactor::ShardTransactor;
 
 /// So many steps take some milliseconds.
 const MANY_STEPS: usize = 1000;
@@ -41,6 +44,9 @@ pub struct ShardRequest {
     pub(crate) failure: Option<Error>,
     /// Whether its client accepts a read of any replica.
     accepts_stale: bool,
+    is_forwarded: bool,
+    /// Whether later requests must not share its message. A leader of release 0.1.3 would run them after an unfinished batch.
+    pub(crate) ends_job: bool,
     _trace: Option<Box<Trace>>,
     /// The memory of a large request of a peer. The ports count the requests of this node.
     _held: Option<Held>,
@@ -147,6 +153,24 @@ impl ShardRequest {
         self.failure = outcome.err();
     }
 
+    /// Whether it is a batch with commands that its client may send again. No later request may run before them.
+    #[must_use]
+    pub fn leaves_commands(&self) -> bool {
+        let ([step], None) = (self.steps.as_slice(), &self.transaction) else { return false };
+        match &self.failure {
+            None => step.is_unfinished(),
+            Some(error) => {
+                !matches!(error.kind, ErrorKind::OutcomeUnknown | ErrorKind::Unavailable)
+                    && step.batch_length() > 1
+            }
+        }
+    }
+
+    /// Gives the requests that follow to the client of a batch that [leaves commands](Self::leaves_commands).
+    pub(crate) fn hold_back(&mut self, later: HeldBack) {
+        self.steps.first_mut().expect("a batch is a step").hold_back(later);
+    }
+
     /// Decodes a request that a peer has forwarded.
     ///
     /// # Errors
@@ -179,7 +203,7 @@ impl ShardRequest {
         let size = length + steps.len() * REQUEST_BYTES;
         let is_large = size > limits::BATCH_ITEM_BYTES_MAX;
         let _held = is_large.then(|| requests.clients.budget.execution().hold(size)).transpose()?;
-        Ok(Self { steps, transaction, _held, ..Self::default() })
+        Ok(Self { steps, transaction, is_forwarded: true, _held, ..Self::default() })
     }
 
     /// Encodes the request for its leader.
@@ -330,13 +354,36 @@ impl ShardRequest {
     ) -> Result<Progress, Error> {
         let shards = bucket.spec.shards().unwrap_or(1);
         let shard = self.position().shard(shards);
-        let (range, wants_events) = (Position::of_shard(shard, shards), view.layout.key_events().are_on());
-        let mut outcome = proposal.run_on_demand(range, wants_events, check_time, |keys| {
-            run_steps(&mut self.steps, keys, &requests.clients.memory)
-        })?;
-        let is_taken = proposal.take(&mut outcome)?;
-        self.events = outcome.events.into_iter().map(|event| (bucket.id, event)).collect();
-        Ok(if is_taken { Progress::Done } else { Progress::Later })
+        let mut transactor = ShardTransactor {
+            requests,
+            proposal,
+            bucket: bucket.id,
+            shard: Position::of_shard(shard, shards),
+            service: self.steps.first().map_or("", |step| step.service()),
+            wants_events: view.layout.key_events().are_on(),
+            check_time,
+            events: Events::new(),
+            held: None,
+            deferral: None,
+        };
+        let progress = match self.steps.as_mut_slice() {
+            [batch] if self.transaction.is_none() && batch.batch_length() > 1 => {
+                let began = requests.local.now();
+                let needs_receipt = self.is_forwarded && !batch.is_read();
+                let limits = BatchLimits {
+                    reply_bytes: if needs_receipt { RECEIPT_BYTES } else { JOB_BYTES },
+                    is_time_over: &|| requests.local.now().since(began) >= MOMENT,
+                };
+                if batch.run_batch(limits, &mut transactor) {
+                    Ok(Progress::Done)
+                } else {
+                    transactor.deferral.take().map_or(Ok(Progress::Later), Err)
+                }
+            }
+            steps => transactor.run(|keys| run_steps(steps, keys, &requests.clients.memory)),
+        };
+        self.events = transactor.events;
+        progress
     }
 
     fn run_on_cells(
@@ -407,7 +454,8 @@ impl ShardRequest {
     }
 
     /// Publishes the events of a request that has succeeded, and answers its clients on this node.
-    pub(crate) fn answer(&mut self, requests: &Requests, result: Result<(), Error>) {
+    pub(crate) fn answer(&mut self, requests: &Requests) {
+        let result = self.failure.take().map_or(Ok(()), Err);
         match &result {
             Ok(()) => self.publish_events(requests),
             Err(error) => requests.metrics.count_error(error),

@@ -15,7 +15,9 @@ use slipring_tasks::run_for;
 use super::row::{Row, row};
 use super::{NOT_INTEGER, SYNTAX, acl, argument};
 use crate::executor::EXECUTOR;
-use crate::executor::message::{Request, Response, Step, Task};
+use crate::executor::batch::{Batch, CallKind};
+use crate::executor::message::{Lookups, Step, Task};
+use crate::executor::replies::Response;
 use crate::executor::transfer::{ABSENT, CopyOptions, REMOVED, fingerprint};
 use crate::reply::error_text;
 use crate::session::Handler::Wait;
@@ -195,7 +197,7 @@ impl Dump {
     /// Reads a key of the selected database, and counts its memory.
     async fn read(session: &mut Session, key: &Bytes) -> Result<Option<Self>, String> {
         let bucket = session.bucket;
-        let Response { reply, expires_at, .. } =
+        let Response { reply, lookups: Lookups { expires_at, .. }, .. } =
             run(session, bucket, Step::Read, vec![key.clone()]).await.map_err(|error| error_text(&error))?;
         check_reply(&reply)?;
         let Some(Element::Bulk(payload)) = Elements::of(&reply).next() else { return Ok(None) };
@@ -254,10 +256,8 @@ async fn run(
 ) -> Result<Response, Error> {
     let key = argument(&words, 0);
     let is_read = matches!(step, Step::Read);
-    let request =
-        Request { task: Task::Transfer(step), words: words.into_iter().collect(), is_resp3: false, is_read };
-    let responses =
-        session.node.call(&EXECUTOR, bucket, key.clone(), vec![request], session.choices.options).await;
+    let batch = Batch::of(CallKind::of(Task::Transfer(step), is_read), &words);
+    let responses = session.node.call(&EXECUTOR, bucket, key.clone(), batch, session.choices.options).await;
     // The session reports only the keys of the selected bucket.
     if bucket != session.bucket {
         session.server.tracking.written(bucket, &key, None);

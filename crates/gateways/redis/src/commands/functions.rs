@@ -18,7 +18,9 @@ use super::row::{Row, family, row};
 use super::scripts::{self, KILLS, READ, RUNS, WRITTEN};
 use super::{argument, function_sharing, help_row, shown, too_many, word};
 use crate::executor::EXECUTOR;
-use crate::executor::message::{Request, Response, Script, Task};
+use crate::executor::batch::{Batch, CallKind};
+use crate::executor::message::{Details, Script, Task};
+use crate::executor::replies::Response;
 use crate::lua::{COMPILED_GROWTH, Flags as ScriptFlags, Function, Library, MEMORY_BYTES_MAX};
 use crate::reply::error_text;
 use crate::server::scripts::Functions;
@@ -114,7 +116,7 @@ async fn call(session: &mut Session, command: &Command) {
         let keys = scripts::count_keys(command, "ERR Bad number of keys provided")?;
         Ok((Script { keys, ..script }, Some(flags)))
     });
-    scripts::run(session, session.server.catalogue.find(command), &command.iter().cloned().collect(), found);
+    scripts::run(session, session.server.catalogue.find(command), &mut command.clone(), found);
 }
 
 /// The function that a command calls: that of the selected bucket, or else that of the first database that shares one.
@@ -299,14 +301,10 @@ fn load_libraries(session: &Session, codes: Vec<Bytes>) -> Result<Vec<Library>, 
 }
 
 async fn ask(session: &mut Session, bucket: BucketId, task: Task) -> Result<Response, String> {
-    let request = Request {
-        is_read: matches!(task, Task::ReadFunctions { .. }),
-        task,
-        words: [].into(),
-        is_resp3: false,
-    };
+    let is_read = matches!(task, Task::ReadFunctions { .. });
+    let batch = Batch::of(CallKind::of(task, is_read), &[]);
     let key = Bytes::from_static(OWN_RECORD_KEY);
-    let call = session.node.call(&EXECUTOR, bucket, key, vec![request], session.choices.options);
+    let call = session.node.call(&EXECUTOR, bucket, key, batch, session.choices.options);
     Response::only(call.await).map_err(|error| error_text(&error))
 }
 
@@ -317,7 +315,7 @@ pub(super) async fn current(session: &mut Session) -> Result<Arc<Functions>, Str
 
 async fn of_bucket(session: &mut Session, bucket: BucketId) -> Result<Arc<Functions>, String> {
     let known = session.server.scripts.functions.lock().get(&bucket).cloned().unwrap_or_default();
-    let Response { version, reply, .. } =
+    let Response { details: Details { version, .. }, reply, .. } =
         ask(session, bucket, Task::ReadFunctions { unless: known.version }).await?;
     if version == known.version {
         return Ok(known);
@@ -370,6 +368,7 @@ async fn change(
             Task::WriteFunctions { instead_of: before.version, payload: payload.into() },
         )
         .await?
+        .details
         .version
             == before.version
         {

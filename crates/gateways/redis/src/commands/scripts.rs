@@ -10,9 +10,9 @@ use slipring_types::{Find, KeySpec};
 
 use super::row::{Row, family, row};
 use super::{NOT_INTEGER, argument, help_row, word};
+use crate::executor::batch::CallKind;
 use crate::executor::keyless::Context;
-use crate::executor::message::{Request, Script, ScriptNode, Task};
-use crate::executor::words::Words;
+use crate::executor::message::{Script, ScriptNode, Task};
 use crate::lua::Flags as ScriptFlags;
 use crate::server::peers::{self, Question};
 use crate::server::running::Kill;
@@ -130,8 +130,8 @@ pub(super) fn count_keys(command: &[Bytes], not_integer: &'static str) -> Result
 /// Runs a script or a function, or replies with the error that it was found with.
 pub(super) fn run(
     session: &mut Session,
-    spec: &Spec,
-    command: &Words,
+    spec: &'static Spec,
+    command: &mut Command,
     found: Result<(Script, Option<ScriptFlags>), String>,
 ) {
     let found = found.and_then(|(script, flags)| match flags {
@@ -156,13 +156,13 @@ pub(super) fn run(
         permissions,
         ..script
     };
-    let request = Request {
-        task: Task::Script(script),
-        words: command.after(3),
+    let call = CallKind {
+        // The name, the script and the number of keys.
+        skipped_words: 3,
         is_resp3: session.writer.is_resp3,
-        is_read,
+        ..CallKind::of(Task::Script(script), is_read)
     };
-    session.submit(spec, command, request);
+    session.submit(spec, command, call);
 }
 
 async fn kill(session: &mut Session, command: &Command) {
@@ -188,7 +188,7 @@ async fn kill(session: &mut Session, command: &Command) {
     }
 }
 
-fn eval(session: &mut Session, spec: &Spec, command: &Words) {
+fn eval(session: &mut Session, spec: &'static Spec, command: &mut Command) {
     let found = find(session, spec, command);
     run(session, spec, command, found);
 }
@@ -196,7 +196,7 @@ fn eval(session: &mut Session, spec: &Spec, command: &Words) {
 fn find(
     session: &mut Session,
     spec: &Spec,
-    command: &Words,
+    command: &Command,
 ) -> Result<(Script, Option<ScriptFlags>), String> {
     const UNKNOWN: &str = "NOSCRIPT No matching script. Please use EVAL.";
     let text = argument(command, 1);
@@ -232,7 +232,7 @@ pub(super) fn must_fetch(session: &Session, spec: &Spec, words: &[Bytes]) -> boo
 
 async fn fetch_and_eval(session: &mut Session, command: &Command) {
     fetch(session, argument(command, 1)).await;
-    eval(session, session.server.catalogue.find(command), &command.iter().cloned().collect());
+    eval(session, session.server.catalogue.find(command), &mut command.clone());
 }
 
 async fn show(session: &mut Session, command: &Command) {

@@ -15,8 +15,10 @@ use slipring_node::{CallOptions, Internals, Node, Region};
 use super::row::{Row, row};
 use super::{SYNTAX, functions, word};
 use crate::executor::EXECUTOR;
+use crate::executor::batch::{Batch, CallKind};
 use crate::executor::local::values;
-use crate::executor::message::{Request, Response, Step, Task};
+use crate::executor::message::{Step, Task};
+use crate::executor::replies::Response;
 use crate::reply::error_text;
 use crate::session::Handler::Now;
 use crate::session::replication::Snapshot;
@@ -195,15 +197,9 @@ async fn dump(node: &Node, bucket: BucketId, key: &Bytes) -> Result<Option<(Byte
         Error::new(ErrorKind::Invalid, format!("the bucket cannot be dumped, because {problem}"))
     })?;
     // One transaction reads both, or the file could pair the value of one write with the expiry of another.
-    let request = Request {
-        task: Task::Transfer(Step::Read),
-        words: [key.clone()].into(),
-        is_resp3: false,
-        is_read: true,
-    };
-    let response = Response::only(
-        node.call(&EXECUTOR, bucket, key.clone(), vec![request], CallOptions::default()).await,
-    )?;
+    let batch = Batch::of(CallKind::of(Task::Transfer(Step::Read), true), std::slice::from_ref(key));
+    let response =
+        Response::only(node.call(&EXECUTOR, bucket, key.clone(), batch, CallOptions::default()).await)?;
     let mut values = values(&response.reply).map_err(|text| Error::new(ErrorKind::Invalid, text))?;
-    Ok(values.pop().flatten().map(|payload| (payload, response.expires_at)))
+    Ok(values.pop().flatten().map(|payload| (payload, response.lookups.expires_at)))
 }

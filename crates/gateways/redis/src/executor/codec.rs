@@ -1,129 +1,208 @@
-//! The encoding of batches between nodes.
+//! The encoding of batches and their replies between nodes. A command travels with its name, which all releases know.
 //!
-//! A batch has the default encoding of services, and then a trailer with the fields that release 0.1.2 lacks. That release reads no
-//! further than its last field, and sends no trailer. A second trailer has the fields that release 0.1.3 lacks, in the same way.
+//! A batch has the fields of release 0.1.2 first, and then a trailer with those that it lacks. That release reads no further than its
+//! last field, and sends no trailer. A second trailer has the fields that release 0.1.3 lacks, in the same way.
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-use slipring_model::{Error, ErrorKind};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use slipring_model::{Error, ErrorKind, Position, record_name};
 
-use super::message::{Request, Response, ScriptNode, Task};
+use super::batch::{Batch, CallKind, OpenBatch};
+use super::message::{Details, ScriptNode, Task};
+use super::replies::Replies;
 
 const VERSION: u8 = 1;
-/// A peer's count reserves room for at most so many requests.
-const USUAL_REQUESTS: usize = 256;
+/// A peer's count reserves room for at most so many replies.
+const USUAL_REPLIES: usize = 1024;
+/// A longer word is rarely a key.
+const PREFETCHED_BYTES_MAX: usize = 256;
 
-pub(super) fn encode_requests(requests: &[Request], out: &mut Vec<u8>) {
+pub(super) fn encode_batch(batch: &Batch, out: &mut Vec<u8>) {
     out.push(VERSION);
-    put(&requests, out);
-    for request in requests {
-        if let Task::Script(script) = &request.task {
+    put(&batch.len(), out);
+    for request in batch.requests() {
+        put(&(request.task, request.words, request.call.is_resp3, request.call.is_read), out);
+    }
+    let tasks = batch.requests().map(|request| request.task);
+    for task in tasks.clone() {
+        if let Task::Script(script) = task {
             put(&script.is_observed, out);
             put(&script.may_flush, out);
             put(&script.write_acks, out);
             put(&script.database, out);
             put(&script.is_cluster, out);
-        } else if let Task::Command { is_reported, redelivers, .. } = &request.task {
-            put(is_reported, out);
-            put(redelivers, out);
+        } else if let Task::Command { is_reported, redelivers, .. } = task {
+            put(&(is_reported, redelivers), out);
         }
     }
-    if !requests.iter().any(needs_second_trailer) {
+    if !tasks.clone().any(needs_second_trailer) {
         return;
     }
-    for request in requests {
-        if let Task::Script(script) = &request.task {
+    for task in tasks {
+        if let Task::Script(script) = task {
             put(&script.reports_effects, out);
-        } else if let Task::Command { reports_effects, exempt_lists, .. } = &request.task {
-            put(reports_effects, out);
-            put(exempt_lists, out);
+        } else if let Task::Command { reports_effects, exempt_lists, .. } = task {
+            put(&(reports_effects, exempt_lists), out);
         }
     }
 }
 
-fn needs_second_trailer(request: &Request) -> bool {
-    match &request.task {
+fn needs_second_trailer(task: &Task) -> bool {
+    match task {
         Task::Script(script) => script.reports_effects,
         Task::Command { reports_effects, exempt_lists, .. } => *reports_effects || !exempt_lists.is_empty(),
         _ => false,
     }
 }
 
-/// `node` will run the requests.
-pub(super) fn decode_requests(bytes: &Bytes, node: Option<&ScriptNode>) -> Result<Vec<Request>, Error> {
+/// `node` will run the batch.
+pub(super) fn decode_batch(bytes: &Bytes, node: Option<&ScriptNode>) -> Result<Batch, Error> {
     let mut rest = bytes.strip_prefix(&[VERSION]).ok_or_else(malformed)?;
     let count: usize = take(&mut rest)?;
-    let mut requests = Vec::with_capacity(count.min(USUAL_REQUESTS));
+    let mut batch = OpenBatch::default();
+    let mut words = Vec::new();
     for _ in 0..count {
-        let task = take(&mut rest)?;
-        let words: Vec<&[u8]> = take(&mut rest)?;
-        let words = words.into_iter().map(|word| bytes.slice_ref(word)).collect();
-        requests.push(Request { task, words, is_resp3: take(&mut rest)?, is_read: take(&mut rest)? });
+        let task: Task = take(&mut rest)?;
+        for _ in 0..take::<usize>(&mut rest)? {
+            words.push(bytes.slice_ref(take(&mut rest)?));
+        }
+        let (is_resp3, is_read) = take(&mut rest)?;
+        // It only serves the prefetch, so it may be that of another word than a key.
+        let key = words
+            .get(1)
+            .filter(|key| count > 1 && key.len() <= PREFETCHED_BYTES_MAX && record_name::is_plain(key));
+        let position = key.map(|key| Position::of(key));
+        let is_plain = matches!(task, Task::Command { waiter: None, is_retry: false, is_limited: false, .. });
+        let task = (!is_plain).then(|| Box::new(task));
+        batch.push(CallKind { task, position, is_resp3, is_read, ..CallKind::default() }, words.drain(..));
     }
-    for request in &mut requests {
-        if let Task::Script(script) = &mut request.task {
-            script.node = node.cloned().unwrap_or_default();
-            if !rest.is_empty() {
-                script.is_observed = take(&mut rest)?;
-                script.may_flush = take(&mut rest)?;
-                script.write_acks = take(&mut rest)?;
-                script.database = take(&mut rest)?;
-                script.is_cluster = take(&mut rest)?;
+    if count == 0 {
+        return Err(malformed());
+    }
+    for call in batch.calls_mut() {
+        match call.task.as_deref_mut() {
+            Some(Task::Script(script)) => {
+                script.node = node.cloned().unwrap_or_default();
+                if !rest.is_empty() {
+                    script.is_observed = take(&mut rest)?;
+                    script.may_flush = take(&mut rest)?;
+                    script.write_acks = take(&mut rest)?;
+                    script.database = take(&mut rest)?;
+                    script.is_cluster = take(&mut rest)?;
+                }
             }
-        } else if let Task::Command { is_reported, redelivers, .. } = &mut request.task {
-            *is_reported = !rest.is_empty() && take(&mut rest)?;
-            *redelivers = !rest.is_empty() && take(&mut rest)?;
+            None | Some(Task::Command { .. }) if !rest.is_empty() => {
+                let sent: (bool, bool) = take(&mut rest)?;
+                if sent != (false, false)
+                    && let Task::Command { is_reported, redelivers, .. } = own_task(call)
+                {
+                    (*is_reported, *redelivers) = sent;
+                }
+            }
+            _ => {}
         }
     }
-    for request in &mut requests {
+    for call in batch.calls_mut() {
         if rest.is_empty() {
             break;
         }
-        if let Task::Script(script) = &mut request.task {
-            script.reports_effects = take(&mut rest)?;
-        } else if let Task::Command { reports_effects, exempt_lists, .. } = &mut request.task {
-            *reports_effects = take(&mut rest)?;
-            *exempt_lists = take(&mut rest)?;
+        match own_task(call) {
+            Task::Script(script) => script.reports_effects = take(&mut rest)?,
+            Task::Command { reports_effects, exempt_lists, .. } => {
+                (*reports_effects, *exempt_lists) = take(&mut rest)?;
+            }
+            _ => {}
         }
     }
-    Ok(requests)
+    Ok(batch.close())
 }
 
-pub(super) fn encode_responses(responses: &[Response], out: &mut Vec<u8>) {
+fn own_task(call: &mut CallKind) -> &mut Task {
+    call.task.get_or_insert_with(|| Box::new(Task::PLAIN_COMMAND))
+}
+
+pub(super) fn encode_replies(replies: &Replies, out: &mut Vec<u8>) {
+    out.reserve(replies.bytes());
     out.push(VERSION);
-    put(&responses, out);
-    let has_effects = responses.iter().any(|response| !response.effects.is_empty());
-    if has_effects || responses.iter().any(|response| !response.calls.is_empty() || response.unsent.is_some())
-    {
-        for response in responses {
-            put(&response.calls, out);
-            put(&response.trace, out);
-            put(&response.unsent, out);
+    put(&replies.len(), out);
+    let none = Details::default();
+    for reply in replies.iter() {
+        put(&reply.bytes.len(), out);
+        out.extend_from_slice(reply.bytes);
+        let Details { blocked, messages, denied, version, .. } = reply.details.unwrap_or(&none);
+        put(&(reply.lookups, blocked, messages, denied, version), out);
+    }
+    let all = replies.iter().map(|reply| reply.details.unwrap_or(&none));
+    let has_effects = all.clone().any(|details| !details.effects.is_empty());
+    if has_effects || all.clone().any(|details| !details.calls.is_empty() || details.unsent.is_some()) {
+        for Details { calls, trace, unsent, .. } in all.clone() {
+            put(&(calls, trace, unsent), out);
         }
     }
     if has_effects {
-        for response in responses {
-            put(&response.effects, out);
+        for details in all {
+            put(&details.effects, out);
         }
     }
 }
 
-pub(super) fn decode_responses(bytes: &Bytes) -> Result<Vec<Response>, Error> {
+pub(super) fn decode_replies(bytes: &[u8]) -> Result<Replies, Error> {
     let mut rest = bytes.strip_prefix(&[VERSION]).ok_or_else(malformed)?;
-    let mut responses: Vec<Response> = take(&mut rest)?;
-    if !rest.is_empty() {
-        for response in &mut responses {
-            response.calls = take(&mut rest)?;
-            response.trace = take(&mut rest)?;
-            response.unsent = take(&mut rest)?;
-        }
+    let count: usize = take(&mut rest)?;
+    let mut replies = Replies::with_capacity(count.min(USUAL_REPLIES));
+    for _ in 0..count {
+        replies.buffer.extend_from_slice(take(&mut rest)?);
+        let lookups = take(&mut rest)?;
+        let (blocked, messages, denied, version): (Option<_>, Vec<_>, Option<_>, u64) = take(&mut rest)?;
+        let has_details = blocked.is_some() || !messages.is_empty() || denied.is_some() || version > 0;
+        let details = has_details
+            .then(|| Box::new(Details { blocked, messages, denied, version, ..Details::default() }));
+        replies.end_reply(lookups, details);
+    }
+    if rest.is_empty() {
+        return Ok(replies);
+    }
+    for details in replies.details_mut() {
+        let details = details.get_or_insert_default();
+        (details.calls, details.trace, details.unsent) = take(&mut rest)?;
     }
     if !rest.is_empty() {
-        for response in &mut responses {
-            response.effects = take(&mut rest)?;
+        for details in replies.details_mut() {
+            details.get_or_insert_default().effects = take(&mut rest)?;
         }
     }
-    Ok(responses)
+    replies.recount();
+    Ok(replies)
+}
+
+// Each service's messages need these traits, although nodes call the functions above.
+
+impl Serialize for Batch {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut bytes = Vec::new();
+        encode_batch(self, &mut bytes);
+        serializer.serialize_bytes(&bytes)
+    }
+}
+
+impl<'d> Deserialize<'d> for Batch {
+    fn deserialize<D: Deserializer<'d>>(deserializer: D) -> Result<Self, D::Error> {
+        decode_batch(&Bytes::deserialize(deserializer)?, None).map_err(serde::de::Error::custom)
+    }
+}
+
+impl Serialize for Replies {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut bytes = Vec::new();
+        encode_replies(self, &mut bytes);
+        serializer.serialize_bytes(&bytes)
+    }
+}
+
+impl<'d> Deserialize<'d> for Replies {
+    fn deserialize<D: Deserializer<'d>>(deserializer: D) -> Result<Self, D::Error> {
+        decode_replies(&Bytes::deserialize(deserializer)?).map_err(serde::de::Error::custom)
+    }
 }
 
 fn put(value: &impl Serialize, out: &mut Vec<u8>) {
@@ -142,35 +221,46 @@ fn malformed() -> Error {
 
 #[cfg(test)]
 mod tests {
-    use slipring_service::decode_message;
-
-    use super::super::message::ScriptCall;
+    use super::super::message::{Lookups, ScriptCall};
     use super::*;
 
+    /// `SET "" v` in RESP3, and `GET k`, as release 0.1.3 sends them.
+    const TWO_COMMANDS: &[u8] =
+        b"\x01\x02\0\0\0\0\x03\x03set\0\x01v\x01\0\0\0\0\0\x02\x03get\x01k\0\x01\0\0\0\0";
+    /// `+OK` with seven hits, as every release sends it.
+    const ONE_REPLY: &[u8] = b"\x01\x01\x05+OK\r\n\x07\0\0\0\0\0\0";
+
     #[test]
-    fn decoded_words_point_into_the_message() {
-        let words = ["set".into(), "".into(), "value".into()].into();
-        let request = Request { task: Task::PLAIN_COMMAND, words, is_resp3: true, is_read: false };
-        let mut message = Vec::new();
-        encode_requests(&[request.clone(), request.clone()], &mut message);
-        let message = Bytes::from(message);
-        let decoded = decode_requests(&message, None).unwrap().remove(1);
-        assert_eq!((&*decoded.words, decoded.is_resp3, decoded.is_read), (&*request.words, true, false));
-        assert!(message.as_ptr_range().contains(&decoded.words[2].as_ptr()));
-        assert!(decode_requests(&message.slice(..12), None).is_err());
+    fn batch_has_the_encoding_of_the_last_release_and_points_into_its_message() {
+        let message = Bytes::from_static(TWO_COMMANDS);
+        let batch = decode_batch(&message, None).unwrap();
+        let set = batch.requests().next().unwrap();
+        assert_eq!(
+            (set.words, set.call.is_resp3, set.call.is_read),
+            (&["set", "", "v"].map(Bytes::from)[..], true, false)
+        );
+        assert!(message.as_ptr_range().contains(&set.words[2].as_ptr()));
+        assert!(!batch.is_read() && batch.part(1..2).is_read());
+        let mut again = Vec::new();
+        encode_batch(&batch, &mut again);
+        assert_eq!(again, TWO_COMMANDS);
+        assert!(decode_batch(&message.slice(..12), None).is_err());
     }
 
     #[test]
-    fn trailer_is_optional_for_sender_and_receiver() {
+    fn trailer_of_replies_is_optional_for_sender_and_receiver() {
+        let mut replies = decode_replies(ONE_REPLY).unwrap();
+        let reply = replies.get(0).unwrap();
+        assert_eq!((reply.bytes, reply.lookups.hits, reply.details.is_none()), (&b"+OK\r\n"[..], 7, true));
+
         let calls = vec![ScriptCall { name: "get".into(), count: 2, failed: 1, rejected: 0 }];
-        let responses =
-            vec![Response::default(), Response { hits: 7, calls: calls.clone(), ..Response::default() }];
-        let mut new = Vec::new();
-        encode_responses(&responses, &mut new);
-        assert_eq!(decode_message::<Vec<Response>>("", &new).unwrap()[1].hits, 7);
-        assert_eq!(decode_responses(&new.into()).unwrap()[1].calls, calls);
-        let mut old = vec![VERSION];
-        put(&responses, &mut old);
-        assert_eq!(decode_responses(&old.into()).unwrap()[1].hits, 7);
+        replies.truncate(0);
+        replies.buffer.extend(b"+OK\r\n");
+        let details = Details { calls: calls.clone(), ..Details::default() };
+        replies.end_reply(Lookups { hits: 7, ..Lookups::default() }, Some(Box::new(details)));
+        let mut message = Vec::new();
+        encode_replies(&replies, &mut message);
+        assert!(message.starts_with(ONE_REPLY));
+        assert_eq!(decode_replies(&message).unwrap().take(0).unwrap().details.calls, calls);
     }
 }

@@ -10,8 +10,9 @@ use slipring_tasks::warn_limited;
 use slipring_types::{Client, Effects};
 use tokio::time::Instant;
 
+use super::batch::Request;
 use super::keyless;
-use super::message::{Request, Response, Script, ScriptCall, traced_bytes};
+use super::message::{Details, Script, ScriptCall, traced_bytes};
 use super::table::{Body, Table};
 use super::transfer::CopyOptions;
 use crate::admit::{self, Rejection};
@@ -40,7 +41,7 @@ struct Host<'h> {
     declared: &'h [Bytes],
     caller: Option<Caller>,
     is_read: bool,
-    response: &'h mut Response,
+    details: &'h mut Details,
     effects: Effects,
     message_bytes: usize,
     trace_bytes: usize,
@@ -49,8 +50,8 @@ struct Host<'h> {
     /// The memory that the script may use.
     granted_bytes: usize,
     running: Running,
-    /// Whether other commands of its pipeline are in the same request.
-    shares_batch: bool,
+    /// Whether other commands of its pipeline are in the same transaction.
+    shares_transaction: bool,
     /// The reason for an interruption.
     failure: Option<Error>,
 }
@@ -58,10 +59,10 @@ struct Host<'h> {
 pub(super) fn run_script(
     table: &'static Table,
     keys: &Keyspace<'_>,
-    request: &Request,
+    request: Request<'_>,
     script: &Script,
-    batch_length: usize,
-    response: &mut Response,
+    shares_transaction: bool,
+    details: &mut Details,
     reply: &mut Vec<u8>,
 ) -> Result<Effects, Error> {
     let refused = |problem: &str| {
@@ -74,7 +75,7 @@ pub(super) fn run_script(
     let invocation = Invocation {
         keys: named,
         arguments,
-        is_resp3: request.is_resp3,
+        is_resp3: request.call.is_resp3,
         seed: keys.draw(),
         reply_bytes_max: limits::RESPONSE_BYTES_MAX,
     };
@@ -85,15 +86,15 @@ pub(super) fn run_script(
         keys,
         declared: named,
         caller,
-        is_read: request.is_read,
-        response,
+        is_read: request.call.is_read,
+        details,
         effects: Effects::default(),
         message_bytes: 0,
         trace_bytes: 0,
         clock_start: None,
         granted_bytes: 0,
         running: Running::default(),
-        shares_batch: batch_length > 1,
+        shares_transaction,
         failure: None,
     };
     let ran = lua::run(script, &invocation, &mut host, reply)?;
@@ -160,7 +161,7 @@ impl Host<'_> {
             Ok(Body::Publish(kind)) => self.publish(words, *kind, sink)?,
             Err(rejection) => {
                 if matches!(rejection, Rejection::Denied(_)) {
-                    self.response.denied.get_or_insert_with(|| words.to_vec());
+                    self.details.denied.get_or_insert_with(|| words.to_vec());
                 }
                 if spec.facts.is_listed {
                     let calls = self.calls_of(spec);
@@ -205,7 +206,7 @@ impl Host<'_> {
 
     fn calls_of(&mut self, spec: &'static Spec) -> &mut ScriptCall {
         let name = spec.name.as_bytes();
-        let calls = &mut self.response.calls;
+        let calls = &mut self.details.calls;
         // Each name is that of a row of the table, so equal names have one address.
         let at = calls.iter().position(|call| std::ptr::eq(&*call.name, name)).unwrap_or(calls.len());
         if at == calls.len() {
@@ -227,7 +228,7 @@ impl Host<'_> {
         self.trace_bytes += bytes;
         if self.trace_bytes <= TRACE_BYTES_MAX {
             self.keys.hold(bytes)?;
-            self.response.trace.push(traced);
+            self.details.trace.push(traced);
         }
         Ok(())
     }
@@ -245,7 +246,7 @@ impl Host<'_> {
         let bytes = topic.name.len() + message.len() + MESSAGE_BYTES;
         self.keys.hold(bytes)?;
         self.message_bytes += bytes;
-        self.response.messages.push((topic, message));
+        self.details.messages.push((topic, message));
         match self.message_bytes > limits::RESPONSE_BYTES_MAX {
             true => Err(Error::new(
                 ErrorKind::Invalid,
@@ -285,8 +286,9 @@ impl lua::Host for Host<'_> {
             permissions: self.script.permissions.clone(),
             database: self.script.database,
         });
-        // The commands of a failed batch run again one by one. That must happen now, and not after a kill or the whole time limit.
-        if self.shares_batch && self.running.is_long() {
+        // After a failure, the other commands run again without the script. That must happen now, and not after a kill or the whole
+        // time limit.
+        if self.shares_transaction && self.running.is_long() {
             ticked = Err(Error::new(ErrorKind::Invalid, "a long script must run alone; nothing was done"));
         }
         self.interrupt(ticked)

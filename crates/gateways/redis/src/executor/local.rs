@@ -9,8 +9,9 @@ use slipring_node::accounts::{current_caller, with_all_rights};
 use slipring_node::{CallOptions, Internals, Node};
 use tokio::time::{Instant, timeout};
 
-use super::message::{Request, Response, Task};
-use super::words::Words;
+use super::batch::{Batch, CallKind};
+use super::message::Task;
+use super::replies::Response;
 use super::{EXECUTOR, RETRY_INTERVAL, TABLE};
 use crate::spec::flags::{BLOCKING, READONLY};
 
@@ -34,7 +35,6 @@ pub async fn run_command(
 ) -> Result<Bytes, Error> {
     let invalid = |message: String| Error::new(ErrorKind::Invalid, message);
     let table = TABLE.get().ok_or_else(|| invalid("the node has no Redis commands".to_owned()))?;
-    let words = Words::from_iter(words);
     let spec = table.catalogue.find(&words);
     if !COMMANDS.split(' ').any(|offered| offered == spec.name) {
         return Err(invalid(format!("the command must be one of: {COMMANDS}; nothing was done")));
@@ -70,11 +70,11 @@ pub async fn run_command(
             is_limited: false,
             is_reported: false,
         };
-        let request = Request { task, words: words.clone(), is_resp3: false, is_read: spec.has(READONLY) };
+        let batch = Batch::of(CallKind::of(task, spec.has(READONLY)), &words);
         // The node would also demand the permissions of `GET` or `SET`.
-        let call = with_all_rights(|| node.call(&EXECUTOR, bucket, key.clone(), vec![request], options));
+        let call = with_all_rights(|| node.call(&EXECUTOR, bucket, key.clone(), batch, options));
         let response = Response::only(call.await)?;
-        let left = response.blocked.and_then(|(limit_ms, _)| {
+        let left = response.details.blocked.and_then(|(limit_ms, _)| {
             Duration::from_millis(limit_ms).min(wait_max).checked_sub(began.elapsed())
         });
         let (Some(left), Some(wake_up)) = (left, &wake_up) else {

@@ -1,24 +1,14 @@
-//! The requests and responses of the executor. Nodes exchange them, so new variants must come at the end, and new fields
+//! The tasks of the executor, and what it reports besides a reply. Nodes exchange them, so new variants must come at the end, and new fields
 //! travel in the trailer of `codec`.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use slipring_model::{Error, ErrorKind, NodeId};
+use slipring_model::NodeId;
 use slipring_node::{Node, SubscriberCounter, Topic, WeakNode};
 use slipring_service::keyspace::Waiter;
 
 use super::effects::Effect;
-use super::words::Words;
 use crate::spec::catalogue::Catalogue;
-
-#[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Request {
-    pub(crate) task: Task,
-    /// The command, or the keys and the arguments of a script.
-    pub(crate) words: Words,
-    pub(crate) is_resp3: bool,
-    pub(crate) is_read: bool,
-}
 
 /// A step of `MOVE` or `COPY` between databases.
 #[derive(Clone, Serialize, Deserialize)]
@@ -119,12 +109,18 @@ impl ScriptNode {
     }
 }
 
-#[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Response {
-    pub(crate) reply: Bytes,
+/// The reads of a command, for the statistics and for client-side caching.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct Lookups {
     pub(crate) hits: u64,
     pub(crate) misses: u64,
+    /// The earliest expiry of the keys that were found.
     pub(crate) expires_at: Option<u64>,
+}
+
+/// The results of a command that most commands lack.
+#[derive(Default)]
+pub(crate) struct Details {
     /// If the command has found nothing: its time limit in milliseconds, and the command for its next attempts if that differs.
     pub(crate) blocked: Option<(u64, Option<Vec<Bytes>>)>,
     /// The messages that a script has published. They leave after the commit, from the client's node.
@@ -134,15 +130,11 @@ pub(crate) struct Response {
     /// The version of the libraries before the request.
     pub(crate) version: u64,
     /// The commands that a script has called, for the statistics.
-    #[serde(skip)]
     pub(crate) calls: Vec<ScriptCall>,
     /// The words of each call of an observed script, for `MONITOR` and client-side caching.
-    #[serde(skip)]
     pub(crate) trace: Vec<Vec<Bytes>>,
-    #[serde(skip)]
     pub(crate) unsent: Option<Box<Unsent>>,
     /// The effects on the named keys, as far as they were wanted and are known.
-    #[serde(skip)]
     pub(crate) effects: Vec<(Bytes, Effect)>,
 }
 
@@ -187,34 +179,15 @@ impl Task {
     };
 }
 
-impl Request {
-    /// The bytes of its words and its script.
-    pub(crate) fn bytes(&self) -> usize {
-        let code = if let Task::Script(script) = &self.task { script.code.len() } else { 0 };
-        code + self.words.iter().map(Bytes::len).sum::<usize>()
-    }
-}
-
-impl Response {
-    /// The response to a batch of one request.
-    pub(crate) fn only(responses: Result<Vec<Self>, Error>) -> Result<Self, Error> {
-        responses?.pop().ok_or_else(Self::missing)
-    }
-
-    /// The error for a batch with a wrong number of responses.
-    pub(crate) fn missing() -> Error {
-        Error::new(ErrorKind::OutcomeUnknown, "a peer ran the command, but sent an invalid response")
-    }
-
+impl Details {
     /// Whether its script has run `FLUSHALL`, which has so far cleared only the script's own bucket.
     pub(crate) fn flushes_all(&self) -> bool {
         self.calls.iter().any(|call| call.name == "flushall" && call.count > call.failed)
     }
 
-    /// The bytes of its reply, its messages and its trace.
+    /// The bytes of its effects, its trace and its messages.
     pub(crate) fn bytes(&self) -> usize {
-        self.reply.len()
-            + self.effects.iter().map(|(key, _)| key.len() + size_of::<Effect>()).sum::<usize>()
+        self.effects.iter().map(|(key, _)| key.len() + size_of::<Effect>()).sum::<usize>()
             + self.trace.iter().map(|words| traced_bytes(words)).sum::<usize>()
             + self.messages.iter().map(|(topic, message)| topic.name.len() + message.len()).sum::<usize>()
     }

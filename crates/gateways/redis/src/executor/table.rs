@@ -24,10 +24,10 @@ pub(super) enum Body {
 }
 
 /// A command that runs on a keyspace.
-#[derive(Clone)]
+#[derive(Clone, Copy)]
 pub(super) struct OnKeys {
     spec: &'static Spec,
-    pub(super) handler: Handler,
+    pub(super) handler: &'static Handler,
 }
 
 impl Table {
@@ -36,14 +36,11 @@ impl Table {
         for spec in catalogue.all().iter().flat_map(Spec::with_subcommands) {
             bodies.resize(bodies.len().max(spec.id + 1), None);
             let keyless = keyless_of(spec);
-            let on_keys = |handler| Body::OnKeys(OnKeys { spec, handler });
             *bodies.get_mut(spec.id).expect("the table has grown") = match spec.name.as_str() {
                 _ if keyless.is_some() => keyless.map(Body::Keyless),
                 "publish" => Some(Body::Publish(TopicKind::Channel)),
                 "spublish" => Some(Body::Publish(TopicKind::Sharded)),
-                // The node of the script's client clears the other buckets after the commit.
-                "flushall" => Handler::named("flushdb").map(on_keys),
-                name => Handler::named(name).map(on_keys),
+                _ => OnKeys::of(spec).map(Body::OnKeys),
             };
         }
         Self { catalogue, bodies }
@@ -54,15 +51,17 @@ impl Table {
         self.bodies.get(spec.id)?.as_ref()
     }
 
-    pub(super) fn on_keys(&self, words: &[Bytes]) -> Option<&OnKeys> {
-        match self.body(self.catalogue.find(words))? {
-            Body::OnKeys(command) => Some(command),
-            Body::Keyless(_) | Body::Publish(_) => None,
-        }
+    pub(super) fn on_keys(&self, words: &[Bytes]) -> Option<OnKeys> {
+        OnKeys::of(self.catalogue.find(words))
     }
 }
 
 impl OnKeys {
+    #[inline]
+    pub(super) fn of(spec: &'static Spec) -> Option<Self> {
+        Some(Self { spec, handler: spec.facts.handler.as_ref()? })
+    }
+
     /// Runs the command for a client, a transaction, a script or the library, and appends its reply.
     #[inline]
     pub(super) fn run(

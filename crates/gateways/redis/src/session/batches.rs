@@ -1,35 +1,32 @@
-//! Batches: commands of a pipeline that go to the executor as one request. A single command is a batch of one.
+//! The batches of a pipeline: commands that go to the executor as one request, and whose replies return in one buffer.
 //!
-//! The commands of a batch have one shard or one hash tag, and run in order. So they share a round trip, and the pages that they change.
+//! The commands of a batch have one shard or one hash tag, and run in order. The executor may answer only the first ones. The connection
+//! sends the others once it has taken those replies, and the later requests for their shard are held back until then.
 //!
-//! The executor may answer only the first commands of a batch, and the rest then needs a second request. So if another request for
-//! the shard must follow at once, the commands are submitted one by one. They still share its proposal.
-//!
-//! Invariant: each command runs at most once. If a batch has had no effect, its commands run again one by one, so that the error of one
-//! is not that of the others.
+//! Invariant: each command runs at most once. If a batch fails as a whole without effect, its commands run again one by one, so that the
+//! error of one is not that of the others. A shard does that by itself, unless it lacks a record or runs release 0.1.3.
 
-use std::collections::VecDeque;
 use std::mem::take;
 
 use bytes::Bytes;
 use slipring_model::{Error, ErrorKind, limits};
 use slipring_node::{
-    Address, Internals, Mailbox, RequestDelivery as Delivery, begin_sequence, submit_to_batch,
+    Address, BatchAnswer, CallOptions, HeldBack, Internals, Mailbox, RequestDelivery as Delivery,
+    begin_sequence, release_held_back, submit_to_batch,
 };
 
-use super::Session;
 use super::rules::KeyGroup;
+use super::{SMALL_BYTES, Session};
 use crate::executor::EXECUTOR;
-use crate::executor::message::{Request, Response, Task};
+use crate::executor::batch::{Batch, CallKind, OpenBatch};
+use crate::executor::replies::{Replies, Response};
 
 /// The most commands of a batch in a quorum bucket.
 const QUORUM_COMMANDS_MAX: usize = 64;
 /// A batch takes no more commands once it has so many bytes.
 const BYTES_MAX: usize = 256 * 1024;
-/// A batch with a second command gets room for so many more.
-const USUAL_COMMANDS: usize = 15;
 /// An idle connection keeps the memory for so many batches.
-const BATCHES_KEPT: usize = 32;
+const BATCHES_KEPT: usize = 8;
 
 /// The index of a batch in its pipeline.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -42,81 +39,100 @@ enum Next {
     Other,
 }
 
+/// The state of the oldest reply of a batch.
+pub(super) enum NextReply {
+    Missing,
+    Written,
+    /// It is large, or needs more than a copy.
+    Taken(Box<Result<Response, Error>>),
+}
+
 /// The batches of one pipeline.
 #[derive(Default)]
 pub(super) struct Batches {
-    all: Vec<Batch>,
+    all: Vec<PendingBatch>,
     /// The batches that take more commands: one for each shard, or a single one in a quorum bucket.
     open: Vec<BatchId>,
-    mailbox: Mailbox<Vec<Response>>,
+    mailbox: Mailbox<BatchAnswer<Replies>>,
 }
 
-pub(super) struct Batch {
+pub(super) struct PendingBatch {
     pub(super) id: BatchId,
     /// Whether it takes the string commands on a hot key, and stays open beside those on other keys.
     pub(super) is_hot: bool,
     is_for_shard: bool,
+    has_read: bool,
     /// The first key of its first command.
     key: Bytes,
     group: KeyGroup,
-    bytes: usize,
-    /// The commands that may have to be sent, or sent again.
-    requests: Vec<Request>,
+    /// Its commands until it is submitted, and afterwards.
+    open: OpenBatch,
+    closed: Option<Batch>,
+    /// The number of commands that have a reply or an error.
+    answered: usize,
     /// The number of commands in the last attempt.
     sent: usize,
-    answer: Option<Delivery<Vec<Response>>>,
-    /// The answers after that one, if the commands were submitted one by one.
-    later_answers: VecDeque<Delivery<Vec<Response>>>,
-    responses: std::vec::IntoIter<Response>,
+    answer: Option<Delivery<BatchAnswer<Replies>>>,
+    /// The replies of the last attempt. The first ones, up to `written`, have left.
+    replies: Replies,
+    written: usize,
+    /// The memory that these replies take in the pipeline.
+    counted_bytes: usize,
     /// The failure of the last attempt.
     failure: Option<Error>,
     /// Whether the commands must run one by one.
     is_divided: bool,
+    held_back: Option<Box<HeldBack>>,
 }
 
-impl Batch {
+impl PendingBatch {
     pub(super) fn has_room(&self) -> bool {
         let commands_max =
             if self.is_for_shard { limits::PIPELINE_IN_FLIGHT_MAX } else { QUORUM_COMMANDS_MAX };
-        self.requests.len() < commands_max && self.bytes < BYTES_MAX
+        self.open.len() < commands_max && self.open.bytes() < BYTES_MAX
     }
 
-    /// Whether some commands may need a second request: the executor stops after a while, and a failed batch is divided.
-    /// A later request for the same shard would overtake these commands.
-    pub(super) fn may_run_in_parts(&self) -> bool {
-        self.requests.len() > 1
+    fn commands(&self) -> &Batch {
+        self.closed.as_ref().expect("a batch is submitted before its first reply")
     }
 
     /// The commands of the next attempt.
-    fn next_attempt(&mut self) -> Vec<Request> {
-        self.sent = if self.is_divided { 1 } else { self.requests.len() };
-        if self.may_run_in_parts() {
-            self.requests.split_at(self.sent).0.to_vec()
-        } else {
-            take(&mut self.requests)
+    fn next_attempt(&mut self) -> Batch {
+        self.sent = if self.is_divided { 1 } else { self.commands().len() - self.answered };
+        self.commands().part(self.answered..self.answered + self.sent)
+    }
+
+    fn receive(&mut self, answer: Result<BatchAnswer<Replies>, Error>) {
+        let BatchAnswer { result, held_back } = answer.unwrap_or_else(|error| Err(error).into());
+        self.held_back = self.held_back.take().or(held_back);
+        // Otherwise, later requests for the shard may have run already.
+        let keeps_order = !self.is_for_shard || self.held_back.is_some();
+        match result {
+            Ok(replies)
+                if replies.len() == self.sent || keeps_order && (1..self.sent).contains(&replies.len()) =>
+            {
+                self.answered += replies.len();
+                self.counted_bytes = replies.bytes();
+                self.replies = replies;
+                self.written = 0;
+            }
+            Err(error) if self.sent > 1 && keeps_order && !is_shared(&error) => self.is_divided = true,
+            failed => {
+                self.answered += self.sent;
+                self.failure = Some(failed.err().unwrap_or_else(Response::missing));
+            }
         }
     }
 
-    /// Takes the result of the last attempt. Returns the bytes of its responses.
-    fn receive(&mut self, result: Result<Vec<Response>, Error>) -> usize {
-        let answered = match result {
-            Ok(responses) if (1..=self.sent).contains(&responses.len()) => {
-                self.responses = responses.into_iter();
-                self.responses.len()
-            }
-            Err(error) if self.sent > 1 && !is_shared(&error) => {
-                self.is_divided = true;
-                0
-            }
-            failed => {
-                self.failure = Some(failed.err().unwrap_or_else(Response::missing));
-                self.sent
-            }
-        };
-        if !self.requests.is_empty() {
-            self.requests.drain(..answered);
+    /// Moves past a reply. Returns the memory that is free now.
+    #[inline]
+    fn advance(&mut self) -> usize {
+        self.written += 1;
+        if self.written < self.replies.len() {
+            return 0;
         }
-        self.responses.as_slice().iter().map(Response::bytes).sum()
+        self.replies = Replies::default();
+        take(&mut self.counted_bytes)
     }
 }
 
@@ -126,8 +142,19 @@ impl Batches {
         !self.open.is_empty()
     }
 
-    pub(super) fn open_for(&self, group: KeyGroup) -> Option<&Batch> {
+    /// The number of batches with a command that only reads.
+    pub(super) fn reading(&self) -> usize {
+        self.all.iter().filter(|batch| batch.has_read).count()
+    }
+
+    #[inline]
+    pub(super) fn open_for(&self, group: KeyGroup) -> Option<&PendingBatch> {
         self.open.iter().filter_map(|id| self.all.get(id.0 as usize)).find(|batch| batch.group == group)
+    }
+
+    /// The commands of a batch that was submitted.
+    pub(super) fn commands(&mut self, id: BatchId) -> Batch {
+        self.get(id).commands().clone()
     }
 
     /// Marks the newest batch as that of a hot key.
@@ -137,7 +164,7 @@ impl Batches {
         }
     }
 
-    /// Forgets the batches, which must have given all their responses.
+    /// Forgets the batches, which must have given all their replies.
     #[inline]
     pub(super) fn clear(&mut self) {
         assert!(self.open.is_empty(), "an open batch has a pending reply");
@@ -147,48 +174,71 @@ impl Batches {
         }
     }
 
-    fn get(&mut self, id: BatchId) -> &mut Batch {
+    /// Adds a command to an open batch, and returns its index there.
+    #[inline]
+    pub(super) fn push(
+        &mut self,
+        id: BatchId,
+        call: CallKind,
+        words: impl ExactSizeIterator<Item = Bytes>,
+    ) -> usize {
+        let batch = self.get(id);
+        batch.has_read |= call.is_read;
+        batch.open.push(call, words);
+        batch.open.len() - 1
+    }
+
+    #[inline]
+    fn get(&mut self, id: BatchId) -> &mut PendingBatch {
         self.all.get_mut(id.0 as usize).expect("a batch stays until its pipeline is empty")
     }
 }
 
 impl Session {
-    /// Adds a command to the open batch of its keys, or to a new one.
-    pub(super) fn add_to_batch(&mut self, group: KeyGroup, key: Option<&Bytes>, request: Request) -> BatchId {
-        let open = self.pipeline.batches.open_for(group).filter(|batch| batch.has_room());
-        if let Some(id) = open.map(|batch| batch.id) {
-            let batch = self.pipeline.batches.get(id);
+    /// The batch that takes the next command: the open one of its keys, or a new one.
+    #[inline]
+    pub(super) fn batch_for(&mut self, group: KeyGroup, key: Option<&Bytes>, call: &CallKind) -> BatchId {
+        // A shard checks the client's own choices once for each batch, and any replica may answer a batch of stale reads.
+        let may_mix = |batch: &PendingBatch| {
+            !batch.is_for_shard
+                || batch.open.is_read() == call.is_read
+                || self.choices.options == CallOptions::default()
+        };
+        if let Some(batch) =
+            self.pipeline.batches.open_for(group).filter(|batch| batch.has_room() && may_mix(batch))
+        {
             if let Some(key) = key {
                 // The batch itself counts as its first write, or else as its first read.
-                let is_read = request.is_read || batch.requests.iter().all(|earlier| earlier.is_read);
-                Internals::of(&self.node).note_shared_use(self.bucket, key, is_read);
+                Internals::of(&self.node).note_shared_use(
+                    self.bucket,
+                    key,
+                    call.is_read || batch.open.is_read(),
+                );
             }
-            batch.bytes += request.bytes();
-            if batch.requests.len() == 1 {
-                batch.requests.reserve(USUAL_COMMANDS);
-            }
-            batch.requests.push(request);
-            return id;
+            return batch.id;
         }
-        let next = if is_script(&request) && !request.is_read { Next::WritingScript } else { Next::Other };
+        let next = if call.is_script() && !call.is_read { Next::WritingScript } else { Next::Other };
         self.submit_open(next, |batch| !batch.is_for_shard || batch.group == group);
         let id = BatchId(self.pipeline.batches.all.len() as u32);
-        let is_for_shard = self.rules.grouping.keeps_order();
         self.pipeline.batches.open.push(id);
-        self.pipeline.batches.all.push(Batch {
+        self.pipeline.batches.all.push(PendingBatch {
             id,
             is_hot: false,
-            is_for_shard,
+            is_for_shard: self.rules.grouping.keeps_order(),
+            has_read: false,
             key: key.cloned().unwrap_or_default(),
             group,
-            bytes: request.bytes(),
-            requests: vec![request],
+            open: OpenBatch::default(),
+            closed: None,
+            answered: 0,
             sent: 0,
             answer: None,
-            later_answers: VecDeque::new(),
-            responses: Vec::new().into_iter(),
+            replies: Replies::default(),
+            written: 0,
+            counted_bytes: 0,
             failure: None,
             is_divided: false,
+            held_back: None,
         });
         id
     }
@@ -202,30 +252,11 @@ impl Session {
     #[inline(always)]
     pub(super) fn submit_earlier_batches(&mut self) {
         if self.pipeline.batches.has_open() {
-            self.submit_open(Next::Other, |batch| {
-                if batch.is_for_shard { !batch.may_run_in_parts() } else { !batch.is_hot }
-            });
+            self.submit_open(Next::Other, |batch| batch.is_for_shard || !batch.is_hot);
         }
     }
 
-    /// Submits the open batches for one shard, or else for all, so that a further request can follow them in the same proposal.
-    pub(super) fn submit_one_by_one(&mut self, shard: Option<KeyGroup>) {
-        let Batches { all, open, .. } = &mut self.pipeline.batches;
-        let is_due = |batch: &Batch| shard.is_none_or(|shard| batch.group == shard);
-        let due: Vec<_> = open.extract_if(.., |id| all.get(id.0 as usize).is_some_and(is_due)).collect();
-        for id in due {
-            self.pipeline.in_flight.has_submitted = true;
-            let requests = take(&mut self.pipeline.batches.get(id).requests);
-            let answers =
-                requests.into_iter().map(|request| self.submit_requests(id, vec![request])).collect();
-            let batch = self.pipeline.batches.get(id);
-            batch.later_answers = answers;
-            batch.sent = 1;
-            batch.is_divided = true;
-        }
-    }
-
-    fn submit_open(&mut self, next: Next, is_due: impl Fn(&Batch) -> bool) {
+    fn submit_open(&mut self, next: Next, is_due: impl Fn(&PendingBatch) -> bool) {
         let mut at = 0;
         while let Some(&id) = self.pipeline.batches.open.get(at) {
             if is_due(self.pipeline.batches.get(id)) {
@@ -239,81 +270,98 @@ impl Session {
 
     fn submit_batch(&mut self, id: BatchId, next: Next) {
         let pipeline = &mut self.pipeline;
-        let batch = pipeline.batches.all.get_mut(id.0 as usize).expect("the batch was open");
+        let Batches { all, mailbox, .. } = &mut pipeline.batches;
+        let batch = all.get_mut(id.0 as usize).expect("the batch was open");
         pipeline.in_flight.has_submitted = true;
-        pipeline.in_flight.is_sealed |= batch.is_for_shard && batch.may_run_in_parts();
-        let requests = batch.next_attempt();
+        let commands = take(&mut batch.open).close();
+        batch.sent = commands.len();
+        batch.closed = Some(commands.clone());
+        if let Err(error) = self.staleness.check_batch(&self.node, &commands) {
+            batch.answer = Some(Delivery::Ready(Err(error)));
+            return;
+        }
         // The only copy runs its requests one after another, so its scripts would use up the timeouts of other requests.
         let delays_others = !batch.is_for_shard
-            && requests.iter().any(is_script)
+            && commands.has_script()
             && !Internals::of(&self.node).gains_from_batch(self.bucket, &batch.key);
         if delays_others && next == Next::WritingScript {
             begin_sequence(&mut pipeline.requests);
         }
-        let answer = self.submit_requests(id, requests);
-        self.pipeline.batches.get(id).answer = Some(answer);
-        if delays_others && next == Next::Other {
-            self.pipeline.requests.run();
-        }
-    }
-
-    fn submit_requests(&mut self, id: BatchId, requests: Vec<Request>) -> Delivery<Vec<Response>> {
-        if let Err(error) = self.staleness.check_requests(&self.node, &requests) {
-            return Delivery::Ready(Err(error));
-        }
-        let pipeline = &mut self.pipeline;
-        let key = &pipeline.batches.all.get(id.0 as usize).expect("the batch was open").key;
         let arrival = &pipeline.requests.arrival();
-        let address =
-            Address { arrival, bucket: self.bucket, key, position: None, options: &self.choices.options };
-        submit_to_batch(&mut pipeline.requests, &pipeline.batches.mailbox, &EXECUTOR, address, requests, Ok)
+        let position = commands.requests().next().and_then(|first| first.call.position);
+        let address = Address {
+            arrival,
+            bucket: self.bucket,
+            key: &batch.key,
+            position,
+            options: &self.choices.options,
+        };
+        batch.answer = Some(submit_to_batch(&mut pipeline.requests, mailbox, &EXECUTOR, address, commands));
+        if delays_others && next == Next::Other {
+            pipeline.requests.run();
+        }
     }
 
-    /// The response to the oldest command of a batch, if it has arrived.
-    pub(super) fn try_next_of_batch(&mut self, id: BatchId) -> Option<Result<Response, Error>> {
+    /// Writes or takes the reply to the oldest command of a batch, if it has arrived.
+    #[inline]
+    pub(super) fn try_next_of_batch(&mut self, id: BatchId) -> NextReply {
         let Batches { all, mailbox, .. } = &mut self.pipeline.batches;
-        let batch = all.get_mut(id.0 as usize)?;
-        if batch.answer.is_none() && batch.responses.len() == 0 && batch.failure.is_none() {
-            batch.answer = batch.later_answers.pop_front();
+        if let Some(PendingBatch { answer: Some(Delivery::Posted(ticket)), .. }) = all.get_mut(id.0 as usize)
+        {
+            let Some(answer) = mailbox.try_take(ticket) else { return NextReply::Missing };
+            self.receive(id, answer);
         }
-        if let Some(Delivery::Posted(ticket)) = &mut batch.answer {
-            let result = mailbox.try_take(ticket)?;
-            batch.answer = None;
-            self.pipeline.value_bytes += batch.receive(result);
-        }
-        if let Some(response) = batch.responses.next() {
-            self.pipeline.release(response.bytes());
-            return Some(Ok(response));
-        }
-        if batch.is_divided { batch.failure.take() } else { batch.failure.clone() }.map(Err)
-    }
-
-    /// Waits for the response to the oldest command of a batch.
-    pub(super) async fn next_of_batch(&mut self, id: BatchId) -> Result<Response, Error> {
-        loop {
-            let batch = self.pipeline.batches.get(id);
-            let result = match batch.answer.take() {
-                Some(answer) => answer.wait(&self.pipeline.batches.mailbox).await,
-                // The request batch takes no request while it has unanswered ones, so a further attempt goes alone.
-                None => {
-                    let requests = batch.next_attempt();
-                    let key = batch.key.clone();
-                    match self.staleness.check_requests(&self.node, &requests) {
-                        Ok(()) => self.send(key, requests).await,
-                        Err(error) => Err(error),
-                    }
-                }
-            };
-            self.pipeline.value_bytes += self.pipeline.batches.get(id).receive(result);
-            if let Some(result) = self.try_next_of_batch(id) {
-                return result;
+        let batch = self.pipeline.batches.get(id);
+        let next = match batch.replies.get(batch.written) {
+            Some(reply) if reply.details.is_none() && reply.bytes.len() <= SMALL_BYTES => {
+                self.writer.counts.add_reply(reply.bytes, reply.lookups);
+                self.writer.out.extend_from_slice(reply.bytes);
+                NextReply::Written
             }
+            Some(_) => {
+                NextReply::Taken(Box::new(batch.replies.take(batch.written).ok_or_else(Response::missing)))
+            }
+            None => {
+                let failure = if batch.is_divided { batch.failure.take() } else { batch.failure.clone() };
+                return failure.map_or(NextReply::Missing, |error| NextReply::Taken(Box::new(Err(error))));
+            }
+        };
+        let freed = batch.advance();
+        self.pipeline.release(freed);
+        next
+    }
+
+    /// Waits for the answer to the last attempt of a batch, or makes another attempt.
+    pub(super) async fn wait_for_batch(&mut self, id: BatchId) {
+        let batch = self.pipeline.batches.get(id);
+        let answer = match batch.answer.take() {
+            Some(answer) => answer.wait(&self.pipeline.batches.mailbox).await,
+            None => Box::pin(self.attempt_again(id)).await,
+        };
+        self.receive(id, answer);
+    }
+
+    /// The request batch takes no request while it has unanswered ones, so a further attempt goes alone.
+    async fn attempt_again(&mut self, id: BatchId) -> Result<BatchAnswer<Replies>, Error> {
+        let batch = self.pipeline.batches.get(id);
+        let commands = batch.next_attempt();
+        let key = batch.key.clone();
+        self.staleness.check_batch(&self.node, &commands)?;
+        Ok(self.send(key, commands).await.into())
+    }
+
+    fn receive(&mut self, id: BatchId, answer: Result<BatchAnswer<Replies>, Error>) {
+        let batch = self.pipeline.batches.get(id);
+        batch.answer = None;
+        batch.receive(answer);
+        let is_finished = batch.answered == batch.commands().len();
+        let held_back = batch.held_back.take_if(|_| is_finished);
+        let bytes = batch.counted_bytes;
+        self.pipeline.value_bytes += bytes;
+        if let Some(held_back) = held_back {
+            release_held_back(&self.pipeline.requests, *held_back, self.staleness.check_write(&self.node));
         }
     }
-}
-
-fn is_script(request: &Request) -> bool {
-    matches!(request.task, Task::Script(_))
 }
 
 /// Whether the failure of a batch holds for each of its commands: they may have run, or the bucket does not answer.

@@ -101,7 +101,7 @@ impl Session {
     }
 
     async fn exec_in_pipeline(&mut self, mut commands: Vec<Parsed>) {
-        self.submit_one_by_one(None);
+        self.submit_batches();
         let first_reply = self.pipeline.len();
         let is_hidden = self.choices.reply_mode.is_silent();
         let began = self.meter.last;

@@ -1,9 +1,10 @@
-//! Commands that the executor runs: those for collections, and scripts.
+//! Commands that the executor runs: scripts, those for collections, and in a strong bucket most of those for strings.
 
 use bytes::Bytes;
 use slipring_formats::resp::{Command, Sink};
-use slipring_model::{Error, Parts};
+use slipring_model::{Error, Parts, limits};
 use slipring_node::{Call, Internals, WakeUp};
+use slipring_tasks::run_for;
 use smallvec::SmallVec;
 
 use super::pipeline::Source;
@@ -11,8 +12,9 @@ use super::pushes::ScriptTrace;
 use super::{Session, copy, login};
 use crate::commands::keyspace::clear_buckets;
 use crate::executor::EXECUTOR;
-use crate::executor::message::{Request, Response, Task};
-use crate::executor::words::Words;
+use crate::executor::batch::{Batch, CallKind};
+use crate::executor::message::Task;
+use crate::executor::replies::{Replies, Response};
 use crate::reader::Parsed;
 use crate::reply::error_text;
 use crate::spec::flags::{BLOCKING, READONLY};
@@ -75,44 +77,32 @@ impl Session {
     }
 
     /// Starts a command that does not block.
-    pub(super) fn execute(&mut self, spec: &Spec, words: &Words) {
-        self.submit(spec, words, self.request_for(spec, words.clone(), None));
-    }
-
-    /// Calls a handler that makes a request of the words of a command. The pending reply gets them afterwards.
-    pub(super) fn share_words(&mut self, command: &mut Parsed, start: fn(&mut Self, &Spec, &Words)) {
-        let words = Words::take(&mut command.words);
-        start(self, command.spec, &words);
+    #[inline]
+    pub(super) fn execute(&mut self, command: &mut Parsed) {
+        let call =
+            CallKind { position: command.position, ..self.call_for(command.spec, &command.words, None) };
+        self.submit(command.spec, &mut command.words, call);
         if command.is_hot {
             self.pipeline.batches.mark_hot();
         }
-        if self.pipeline.deferred.is_some() {
-            self.pipeline.shared_words = Some(words);
-        } else {
-            command.words.extend(words.iter().cloned());
-        }
     }
 
-    /// Adds the request for a command to a batch, or to the collected transaction, and defers the reply.
-    pub(crate) fn submit(&mut self, spec: &Spec, words: &[Bytes], request: Request) {
-        let listed: SmallVec<[&Bytes; 4]>;
-        let first_argument = words.get(1);
-        let named = if spec.facts.has_one_key {
-            first_argument.as_slice()
-        } else {
-            listed = keys(spec, words).collect();
-            &listed
+    /// Adds a command to the collected transaction, or moves its words into a batch. Defers the reply.
+    pub(crate) fn submit(&mut self, spec: &Spec, words: &mut Command, call: CallKind) {
+        let named: SmallVec<[&Bytes; 4]> = match words.get(1) {
+            Some(key) if spec.facts.has_one_key => SmallVec::from_buf_and_len([key; 4], 1),
+            _ => keys(spec, words).collect(),
         };
         let group = match self.rules.grouping.group_of(named.iter().copied()) {
             Ok(group) => group,
             Err(refusal) => return self.writer.error(refusal),
         };
         let first_key = named.first().copied();
-        let is_write = !request.is_read;
+        let is_write = !call.is_read;
         if let Some(transaction) = &mut self.transaction.collected {
-            let requests = vec![request];
-            let call = match self.staleness.check_requests(&self.node, &requests) {
-                Ok(()) => transaction.add(&EXECUTOR, first_key.cloned().unwrap_or_default(), requests),
+            let batch = Batch::of(call, words);
+            let call = match self.staleness.check_batch(&self.node, &batch) {
+                Ok(()) => transaction.add(&EXECUTOR, first_key.cloned().unwrap_or_default(), batch),
                 Err(error) => {
                     transaction.refuse(error.clone());
                     Call::Ready(Err(error))
@@ -120,10 +110,14 @@ impl Session {
             };
             return self.pipeline.defer(Source::Step { call, is_write });
         }
-        let id = self.add_to_batch(group, first_key, request);
+        // A batch travels under its first key, so all its commands would get this error.
+        if first_key.is_some_and(|key| key.len() > limits::KEY_BYTES_MAX) {
+            return self.writer.error("ERR the key is longer than 4096 bytes");
+        }
+        let id = self.batch_for(group, first_key, &call);
         let destination = self.destination(spec);
         let in_flight = &mut self.pipeline.in_flight;
-        for key in named {
+        for key in &named {
             in_flight.add(destination, key, Some(id));
         }
         if named.is_empty() {
@@ -131,16 +125,18 @@ impl Session {
             in_flight.add(destination, &[], Some(id));
         }
         in_flight.is_sealed |= spec.has_hidden_keys() && !destination.is_ordered;
-        self.pipeline.defer(Source::Batch { id, is_write });
+        drop(named);
+        let index = self.pipeline.batches.push(id, call, words.drain(..));
+        self.pipeline.defer(Source::Batch { id, index, is_write });
     }
 
-    /// Sends requests to the executor at once, in no order with those of the pipeline.
-    pub(crate) fn send(&self, key: Bytes, requests: Vec<Request>) -> Call<Vec<Response>> {
-        self.node.call(&EXECUTOR, self.bucket, key, requests, self.choices.options)
+    /// Sends a batch to the executor at once, in no order with the requests of the pipeline.
+    pub(crate) fn send(&self, key: Bytes, batch: Batch) -> Call<Replies> {
+        self.node.call(&EXECUTOR, self.bucket, key, batch, self.choices.options)
     }
 
     /// Runs a command that has met a collection, and writes its reply.
-    pub(super) async fn execute_alone(&mut self, spec: &Spec, words: &[Bytes]) {
+    pub(super) async fn execute_alone(&mut self, spec: &'static Spec, words: &[Bytes]) {
         let result = self.attempt(spec, words, None).await;
         self.write_response(Response::only(result), !spec.has(READONLY));
     }
@@ -150,7 +146,7 @@ impl Session {
         let waiting = Waiting { wake_up: &blocked.wake_up, is_retry: true };
         self.begin_own_write(blocked.spec, &blocked.command);
         let result = Response::only(self.attempt(blocked.spec, &blocked.command, Some(waiting)).await);
-        if !result.as_ref().is_ok_and(|response| response.blocked.is_none()) {
+        if !result.as_ref().is_ok_and(|response| !response.is_blocked()) {
             self.end_own_writes();
         }
         result
@@ -163,14 +159,12 @@ impl Session {
             return Ok(());
         }
         let wanted = format!("+{kind}\r\n");
-        for some in std::mem::take(keys).chunks(slipring_model::limits::PAGE_RECORDS_MAX) {
-            let request = |key: &Bytes| Request {
-                task: Task::PLAIN_COMMAND,
-                words: ["type".into(), key.clone()].into(),
-                is_resp3: false,
-                is_read: true,
+        for some in std::mem::take(keys).chunks(limits::PAGE_RECORDS_MAX) {
+            let ask = |key: &Bytes| {
+                let call = CallKind { is_read: true, ..CallKind::default() };
+                self.send(key.clone(), Batch::of(call, &["type".into(), key.clone()]))
             };
-            let calls: Vec<_> = some.iter().map(|key| self.send(key.clone(), vec![request(key)])).collect();
+            let calls: Vec<_> = some.iter().map(ask).collect();
             for (key, call) in some.iter().zip(calls) {
                 keys.extend((Response::only(call.await)?.reply == wanted).then(|| key.clone()));
             }
@@ -181,7 +175,7 @@ impl Session {
     /// Clears the other buckets if a script has run `FLUSHALL`, and then writes the reply.
     pub(super) async fn finish_response(&mut self, mut result: Result<Response, Error>, is_write: bool) {
         if let Ok(response) = &mut result
-            && response.flushes_all()
+            && response.details.flushes_all()
         {
             let mut others = self.buckets();
             others.retain(|bucket| {
@@ -200,22 +194,22 @@ impl Session {
 
     /// Writes the reply of the executor, and publishes the messages of its script.
     pub(crate) fn write_response(&mut self, result: Result<Response, Error>, is_write: bool) {
-        let response = match result {
+        let Response { reply, lookups, details } = match result {
             Ok(response) => response,
             Err(error) => return self.writer.error(error_text(&error)),
         };
-        if !response.effects.is_empty() {
-            self.note_effects(response.effects);
+        if !details.effects.is_empty() {
+            self.note_effects(details.effects);
         }
-        for (topic, message) in response.messages {
+        for (topic, message) in details.messages {
             // The channels count and log a refusal, and the script has its reply already.
             drop(self.node.channels().publish(topic, message));
         }
-        if let Some(words) = &response.denied {
+        if let Some(words) = &details.denied {
             login::denial(self, self.server.catalogue.find(words), words);
         }
         let mut script_calls = 0;
-        for call in &response.calls {
+        for call in &details.calls {
             script_calls += call.count as usize;
             if let Some(spec) = self.server.catalogue.named(&call.name) {
                 self.server.stats.add_from_script(spec.id, call.count, call.failed, call.rejected);
@@ -225,19 +219,13 @@ impl Session {
             }
         }
         if script_calls > 0 && self.observes_scripts() {
-            let is_whole = response.trace.len() >= script_calls;
-            self.pushes.script_trace = Some(ScriptTrace { calls: response.trace, is_whole });
+            let is_whole = details.trace.len() >= script_calls;
+            self.pushes.script_trace = Some(ScriptTrace { calls: details.trace, is_whole });
         }
-        let counts = &mut self.writer.counts;
-        counts.hits += response.hits;
-        counts.misses += response.misses;
-        counts.note_expiry(response.expires_at);
-        if let Some(text) = response.reply.strip_prefix(b"-") {
-            counts.add_error(text.trim_ascii_end());
-        }
-        if self.has_room_to_copy(response.reply.len(), is_write) {
-            self.writer.out.extend_from_slice(&response.reply);
-            if let Some(unsent) = response.unsent {
+        self.writer.counts.add_reply(&reply, lookups);
+        if self.has_room_to_copy(reply.len(), is_write) {
+            run_for(reply.len(), || self.writer.out.extend_from_slice(&reply));
+            if let Some(unsent) = details.unsent {
                 self.unsent.push((self.bucket, *unsent));
             }
         } else {
@@ -265,8 +253,8 @@ impl Session {
         let wake_up = Internals::of(&self.node).waiter();
         let waiting = Waiting { wake_up: &wake_up, is_retry: false };
         match Response::only(self.attempt(spec, command, Some(waiting)).await) {
-            Ok(mut nothing @ Response { blocked: Some(_), .. }) => {
-                let (timeout_ms, again) = nothing.blocked.take().unwrap_or_default();
+            Ok(mut nothing) if nothing.is_blocked() => {
+                let (timeout_ms, again) = nothing.details.blocked.take().unwrap_or_default();
                 // The changes during the wait are those of other clients.
                 self.end_own_writes();
                 // A copy, because the arguments would keep the whole input buffer in memory.
@@ -277,31 +265,37 @@ impl Session {
         }
     }
 
-    fn attempt(&self, spec: &Spec, words: &[Bytes], waiting: Option<Waiting<'_>>) -> Call<Vec<Response>> {
+    fn attempt(&self, spec: &'static Spec, words: &[Bytes], waiting: Option<Waiting<'_>>) -> Call<Replies> {
         let key = keys(spec, words).next().cloned().unwrap_or_default();
-        self.send(key, vec![self.request_for(spec, words.iter().cloned().collect(), waiting)])
+        self.send(key, Batch::of(self.call_for(spec, words, waiting), words))
     }
 
-    fn request_for(&self, spec: &Spec, words: Words, waiting: Option<Waiting<'_>>) -> Request {
+    #[inline]
+    fn call_for(&self, spec: &'static Spec, words: &[Bytes], waiting: Option<Waiting<'_>>) -> CallKind {
         let is_limited = spec.has_hidden_keys()
             && self.choices.login.limited().is_some_and(|caller| !caller.reads_all(self.bucket));
-        let waiter = waiting.map(|waiting| waiting.wake_up.waiter);
-        let is_retry = waiting.is_some_and(|waiting| waiting.is_retry);
-        let exempt_lists = waiter.and_then(|_| self.exempt_lists(spec, &words));
-        Request {
-            task: Task::Command {
-                waiter,
-                is_retry,
+        let is_reported = self.transaction.reports_each_value;
+        let reports_effects = self.is_own_write(spec, words);
+        let is_plain = waiting.is_none() && !is_limited && !is_reported && !reports_effects;
+        let task = (!is_plain).then(|| {
+            let exempt_lists = waiting.and_then(|_| self.exempt_lists(spec, words));
+            Box::new(Task::Command {
+                waiter: waiting.map(|waiting| waiting.wake_up.waiter),
+                is_retry: waiting.is_some_and(|waiting| waiting.is_retry),
                 is_limited,
-                is_reported: self.transaction.reports_each_value,
+                is_reported,
                 redelivers: exempt_lists.is_some(),
                 exempt_lists: exempt_lists.unwrap_or_default(),
-                reports_effects: self.is_own_write(spec, &words),
-            },
-            words,
+                reports_effects,
+            })
+        });
+        CallKind {
+            task,
+            spec: Some(spec),
             is_resp3: self.writer.is_resp3,
             // A waiter must run in the order of the writes, or it could miss the wake-up of one that is not committed yet.
-            is_read: spec.has(READONLY) && waiter.is_none(),
+            is_read: spec.has(READONLY) && waiting.is_none(),
+            ..CallKind::default()
         }
     }
 }

@@ -6,7 +6,6 @@ use slipring_node::ServiceCommand;
 
 use super::Session;
 use crate::executor::keyless::{NowFunction, WaitFunction};
-use crate::executor::words::Words;
 use crate::spec::Spec;
 
 #[derive(Clone, Copy)]
@@ -21,7 +20,7 @@ pub(crate) enum Handler {
     /// Sends the command to the executor of its shard.
     Executor,
     /// Finds a script, and sends it to the executor.
-    Script(fn(&mut Session, &Spec, &Words)),
+    Script(fn(&mut Session, &'static Spec, &mut Command)),
     /// Waits for other nodes before it replies.
     Wait(for<'s> fn(&'s mut Session, &'s Command) -> BoxFuture<'s, ()>),
 }

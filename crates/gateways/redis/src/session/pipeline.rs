@@ -15,13 +15,13 @@ use slipring_service::{Lookup, RedisReply};
 use slipring_tasks::{Company, let_others_run};
 use tokio::time::Instant;
 
-use super::batches::{BatchId, Batches};
+use super::batches::{BatchId, Batches, NextReply};
 use super::fan_out::FanOut;
 use super::request_memory::RequestMemory;
 use super::route::InFlight;
 use super::{SMALL_BYTES, Session};
-use crate::executor::message::Response;
-use crate::executor::words::Words;
+use crate::executor::batch::Batch;
+use crate::executor::replies::{Replies, Response};
 use crate::reader::{Parsed, WINDOW_COMMANDS_MAX};
 use crate::reply;
 use crate::spec::Spec;
@@ -29,7 +29,7 @@ use crate::spec::flags::{READONLY, WRITE};
 
 /// An idle connection frees its queue if that has room for more replies.
 const REPLIES_KEPT: usize = 32;
-/// A pipeline with more reads starts without further input. Each reply may be large, and the client may never take it.
+/// A pipeline with more requests that read starts without further input. Each may have a large reply that the client never takes.
 const READS_AHEAD_MAX: usize = 32;
 
 pub(super) struct Pipeline {
@@ -40,8 +40,6 @@ pub(super) struct Pipeline {
     usual_replies: usize,
     /// The source of the reply to the running command, if its handler has not written one.
     pub(super) deferred: Option<Source>,
-    /// The words of that command, if its request has taken them.
-    pub(super) shared_words: Option<Words>,
     pub(super) in_flight: InFlight,
     pub(super) batches: Batches,
     pub(super) request_memory: RequestMemory,
@@ -56,7 +54,8 @@ pub(super) struct Pipeline {
 pub(crate) struct PendingReply {
     source: Source,
     spec: &'static Spec,
-    words: KeptWords,
+    /// For `MONITOR`, tracking and the slow log. Empty if a batch has them.
+    words: Command,
     began: Instant,
     span: Option<Box<OpenSpan>>,
     fate: Fate,
@@ -64,22 +63,6 @@ pub(crate) struct PendingReply {
     is_hidden: bool,
     /// Whether the client caches the keys that the command reads.
     is_tracked: bool,
-}
-
-/// The words of a pending command, for `MONITOR`, tracking and the slow log.
-enum KeptWords {
-    Own(Command),
-    Shared(Words),
-}
-
-impl KeptWords {
-    #[inline]
-    fn as_slice(&self) -> &[Bytes] {
-        match self {
-            Self::Own(words) => words,
-            Self::Shared(words) => words,
-        }
-    }
 }
 
 /// What has become of a command.
@@ -103,14 +86,20 @@ pub(super) enum Source {
     FanOut(FanOut),
     /// The rest of a large array.
     Elements(std::vec::IntoIter<RedisOutcome>),
-    /// The next response of a batch for the executor.
+    /// The next reply of a batch for the executor. `index` is that of its command.
     Batch {
         id: BatchId,
+        index: usize,
+        is_write: bool,
+    },
+    /// A reply that has left its batch, and may need a wait before it is written.
+    Taken {
+        result: Box<Result<Response, Error>>,
         is_write: bool,
     },
     /// The executor, as a step of a transaction.
     Step {
-        call: Call<Vec<Response>>,
+        call: Call<Replies>,
         is_write: bool,
     },
     /// The start of the reply to EXEC. So many replies follow it if it succeeds. Until then, the `bytes` of its queue count.
@@ -156,7 +145,6 @@ impl Pipeline {
             replies: VecDeque::new(),
             usual_replies: 0,
             deferred: None,
-            shared_words: None,
             in_flight: InFlight::default(),
             batches: Batches::default(),
             request_memory: RequestMemory::default(),
@@ -234,10 +222,7 @@ impl Session {
         self.pipeline.replies.push_back(PendingReply {
             source: self.pipeline.deferred.take().expect("the command has deferred its reply"),
             spec: command.spec,
-            words: match self.pipeline.shared_words.take() {
-                Some(words) => KeptWords::Shared(words),
-                None => KeptWords::Own(take(&mut command.words)),
-            },
+            words: take(&mut command.words),
             began: self.meter.last,
             span,
             fate,
@@ -257,7 +242,7 @@ impl Session {
     pub(super) fn insert_exec(&mut self, at: usize, source: Source, began: Instant, is_hidden: bool) {
         let spec = self.server.catalogue.command(b"EXEC").expect("EXEC has begun the transaction");
         self.meter.command = Some(spec);
-        let words = KeptWords::Own(Command::new());
+        let words = Command::new();
         let reply = PendingReply {
             source,
             spec,
@@ -274,11 +259,14 @@ impl Session {
     /// Whether further commands could share the commit of the pending ones.
     pub(crate) fn gains_from_more_commands(&self) -> bool {
         let pipeline = &self.pipeline;
+        let is_own_read =
+            |reply: &&PendingReply| reply.spec.has(READONLY) && !matches!(reply.source, Source::Batch { .. });
         !pipeline.is_empty()
             && pipeline.in_flight.is_ordered()
             && !pipeline.in_flight.is_sealed
             && !pipeline.is_full()
-            && pipeline.replies.iter().filter(|reply| reply.spec.has(READONLY)).count() <= READS_AHEAD_MAX
+            && pipeline.replies.iter().filter(is_own_read).count() + pipeline.batches.reading()
+                <= READS_AHEAD_MAX
     }
 
     pub(crate) fn has_pending_replies(&self) -> bool {
@@ -324,22 +312,29 @@ impl Session {
     pub(crate) async fn settle_some(&mut self) {
         let output_max = self.writer.out.len() + SMALL_BYTES;
         let mut cohort = None;
+        let mut batch: Option<(BatchId, Batch)> = None;
         for _ in 0..WINDOW_COMMANDS_MAX {
             let Some(mut reply) = self.pipeline.replies.pop_front() else { break };
             let before = self.mark();
             let mut has_failed = matches!(reply.source, Source::Written { has_failed: true, .. });
             let kept_counts =
                 (reply.fate == Fate::Discarded).then(|| Box::new(take(&mut self.writer.counts)));
+            let words = match reply.source {
+                Source::Batch { id, index, .. } => {
+                    batch.take_if(|(last, _)| *last != id);
+                    batch.get_or_insert_with(|| (id, self.pipeline.batches.commands(id))).1.words(index)
+                }
+                _ => reply.words.as_slice(),
+            };
             let mut rest = None;
-            if !self.try_write(&mut reply) {
+            if !self.try_write(&mut reply.source, reply.spec, reply.fate, reply.is_hidden) {
                 let is_exec = matches!(reply.source, Source::Exec { .. });
-                rest = self.wait_and_write(reply.source, reply.spec, reply.words.as_slice()).await;
+                rest = self.wait_and_write(reply.source, reply.spec, words).await;
                 if is_exec {
                     self.measure_pending_exec(reply.spec, reply.began);
                 }
                 self.end_cohort(&mut cohort);
             }
-            let words = reply.words.as_slice();
             has_failed |= self.writer.counts.error_count > before.errors;
             if let Some(counts) = kept_counts {
                 self.writer.counts = *counts;
@@ -359,7 +354,7 @@ impl Session {
             if let Some(source) = rest {
                 self.pipeline.replies.push_front(PendingReply {
                     source,
-                    words: KeptWords::Own(Command::new()),
+                    words: Command::new(),
                     fate: Fate::NotRun,
                     ..reply
                 });
@@ -377,29 +372,30 @@ impl Session {
 
     /// Writes a reply of the usual kinds if it has arrived. Returns whether it did.
     #[inline]
-    fn try_write(&mut self, reply: &mut PendingReply) -> bool {
-        match &mut reply.source {
+    fn try_write(&mut self, source: &mut Source, spec: &Spec, fate: Fate, is_hidden: bool) -> bool {
+        match source {
             Source::Service(RedisAnswer::Posted(ticket)) => {
                 let Some(result) = self.pipeline.requests.mailbox().try_take(ticket) else { return false };
-                if has_met_collection(reply.spec, &result) {
-                    reply.source = Source::Service(RedisAnswer::Ready(result));
+                if has_met_collection(spec, &result) {
+                    *source = Source::Service(RedisAnswer::Ready(result));
                     return false;
                 }
-                self.write_outcome(result, reply.spec.has(WRITE));
+                self.write_outcome(result, spec.has(WRITE));
             }
-            Source::Batch { id, is_write } => {
-                let Some(result) = self.try_next_of_batch(*id) else { return false };
-                if result.as_ref().is_ok_and(Response::flushes_all) {
-                    let call = Call::Ready(result.map(|response| vec![response]));
-                    reply.source = Source::Step { call, is_write: *is_write };
+            &mut Source::Batch { id, is_write, .. } => match self.try_next_of_batch(id) {
+                NextReply::Written => {}
+                NextReply::Missing => return false,
+                NextReply::Taken(result) if matches!(&*result, Ok(response) if response.details.flushes_all()) =>
+                {
+                    *source = Source::Taken { result, is_write };
                     return false;
                 }
-                self.write_response(result, *is_write);
-            }
+                NextReply::Taken(result) => self.write_response(*result, is_write),
+            },
             Source::Publication { topic, message } => {
                 self.pipeline.release(message.len());
-                if reply.fate != Fate::Discarded {
-                    self.publish_in_turn(topic.clone(), take(message), reply.is_hidden);
+                if fate != Fate::Discarded {
+                    self.publish_in_turn(topic.clone(), take(message), is_hidden);
                 }
             }
             Source::Written { reply, .. } => {
@@ -412,7 +408,12 @@ impl Session {
     }
 
     /// Waits for a reply and writes it. Returns the rest of a reply that is written in parts.
-    async fn wait_and_write(&mut self, source: Source, spec: &Spec, words: &[Bytes]) -> Option<Source> {
+    async fn wait_and_write(
+        &mut self,
+        source: Source,
+        spec: &'static Spec,
+        words: &[Bytes],
+    ) -> Option<Source> {
         match source {
             Source::Written { .. } | Source::Publication { .. } => unreachable!("this reply needs no wait"),
             Source::Exec { outcome, replies, bytes } => {
@@ -443,10 +444,15 @@ impl Session {
                 reply::write(Ok(outcome), &mut self.writer);
                 return Some(Source::Elements(rest));
             }
-            Source::Batch { id, is_write } => {
-                let result = self.next_of_batch(id).await;
-                self.finish_response(result, is_write).await;
-            }
+            Source::Batch { id, is_write, .. } => loop {
+                self.wait_for_batch(id).await;
+                match self.try_next_of_batch(id) {
+                    NextReply::Written => break,
+                    NextReply::Missing => {}
+                    NextReply::Taken(result) => break self.finish_response(*result, is_write).await,
+                }
+            },
+            Source::Taken { result, is_write } => self.finish_response(*result, is_write).await,
             Source::Step { call, is_write } => {
                 self.finish_response(Response::only(call.await), is_write).await
             }

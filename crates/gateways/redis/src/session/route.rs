@@ -19,7 +19,7 @@ use super::{Handler, Session};
 use crate::commands;
 use crate::executor::transfer::CopyOptions;
 use crate::reader::Parsed;
-use crate::spec::flags::{PUBLISHES, WRITE};
+use crate::spec::flags::PUBLISHES;
 use crate::spec::{Spec, keys};
 
 /// A key is hot if so many later commands of the window use it. Fewer would not repay the cost of a batch.
@@ -184,6 +184,7 @@ impl Session {
             };
         };
         let prefers_executor = command.is_hot
+            || self.joins_shard_batch(command)
             || self.transaction.uses_executor && spec.is_of_strings()
             || spec.is_of_any_kind() && self.expects_collection(spec)
             || spec.has_executor_form(&command.words)
@@ -191,6 +192,19 @@ impl Session {
             || self.rules.spares_values(spec, &command.words) && self.transaction.collected.is_none()
             || self.has_noloop() && self.needs_effects(command);
         if prefers_executor { Handler::Executor } else { Handler::Service(service) }
+    }
+
+    /// Whether a string command travels in the batch for its shard. A large value needs less memory as a request to the key-value
+    /// service, and only that service has no limit for the reply to `MGET`, and keeps the order of the keys of an `MSET`.
+    #[inline(always)]
+    fn joins_shard_batch(&self, command: &Parsed) -> bool {
+        let spec = command.spec;
+        self.rules.has_pages
+            && spec.is_of_strings()
+            && command.is_small
+            && (spec.facts.has_one_key || command.words.len() == 2)
+            && spec.facts.handler.is_some()
+            && self.transaction.collected.is_none()
     }
 
     /// Whether a command for keys of any type goes straight to the executor.
@@ -227,41 +241,21 @@ impl Session {
         if !self.pipeline.in_flight.may_add(destination) {
             return None;
         }
-        let is_independent = match command.words.get(1) {
-            Some(key) if spec.facts.has_one_key && !self.pipeline.batches.has_open() => {
-                destination.is_ordered || !self.pipeline.in_flight.is_busy(key)
+        if destination.is_ordered {
+            let shard = self.rules.shard_of(spec, &command.words);
+            let is_selected = destination.bucket == Some(self.bucket);
+            // A command with the keys of several shards may wait for its first requests, which an unfinished batch would hold back.
+            if !spec.facts.has_one_key && (shard.is_err() || !is_selected) {
+                return None;
             }
-            _ => false,
-        };
-        if is_independent {
-            self.unless_overloaded(handler)
-        } else if destination.bucket != Some(self.bucket) && destination.is_ordered {
-            None
-        } else if destination.is_ordered {
-            self.route_to_shard(command, handler)
-        } else {
-            self.route_to_quorum(command, handler)
+            let joins_batch = !matches!(handler, Handler::Service(_))
+                && shard.is_ok_and(|shard| self.pipeline.batches.open_for(shard).is_some());
+            return if joins_batch { Some(handler) } else { self.unless_overloaded(handler) };
         }
-    }
-
-    fn route_to_shard(&mut self, command: &Parsed, handler: Handler) -> Option<Handler> {
-        let spec = command.spec;
-        let shard = self.rules.grouping.group_of(keys(spec, &command.words)).ok()?;
-        let Some(batch) = self.pipeline.batches.open_for(shard) else {
-            return self.unless_overloaded(handler);
-        };
-        if batch.has_room() && !matches!(handler, Handler::Service(_)) {
-            return Some(handler);
-        }
-        // The executor limits the reply to `MGET`.
-        let fits = spec.is_of_strings() && command.is_small && (spec.facts.has_one_key || spec.has(WRITE));
-        if fits && batch.has_room() && batch.may_run_in_parts() {
-            return Some(Handler::Executor);
-        }
-        let handler =
-            self.unless_overloaded(handler).filter(|handler| !matches!(handler, Handler::Wait(_)))?;
-        self.submit_one_by_one(Some(shard));
-        Some(handler)
+        let is_independent = spec.facts.has_one_key
+            && !self.pipeline.batches.has_open()
+            && command.words.get(1).is_some_and(|key| !self.pipeline.in_flight.is_busy(key));
+        if is_independent { self.unless_overloaded(handler) } else { self.route_to_quorum(command, handler) }
     }
 
     fn route_to_quorum(&self, command: &Parsed, handler: Handler) -> Option<Handler> {

@@ -54,6 +54,17 @@ impl BucketRules {
         self.without_executor.is_none()
     }
 
+    /// The group of all keys of a command.
+    #[inline]
+    pub(super) fn shard_of(&self, spec: &Spec, words: &[Bytes]) -> Result<KeyGroup, &'static str> {
+        // Finding the keys would cost more than the rest of the route.
+        if self.grouping == Grouping::Shards(1) {
+            Ok(KeyGroup(0))
+        } else {
+            self.grouping.group_of(keys(spec, words))
+        }
+    }
+
     /// Whether a command takes effect in its order among those that are submitted with it.
     #[inline]
     pub(super) fn orders(&self, spec: &Spec) -> bool {

@@ -180,10 +180,10 @@ impl Session {
             Handler::Service(service) if !spec.has_request_per_key() => {
                 self.call_service(service, command, arrival);
             }
-            Handler::Executor if !self.may_block(command) => self.share_words(command, Self::execute),
+            Handler::Executor if !self.may_block(command) => self.execute(command),
             Handler::Now(run) => run(self, &command.words),
             Handler::Anywhere(run) => run(self, &command.words),
-            Handler::Script(run) => self.share_words(command, run),
+            Handler::Script(run) => run(self, spec, &mut command.words),
             Handler::Service(_) | Handler::Executor | Handler::Wait(_) | Handler::WaitAnywhere(_) => {
                 return false;
             }

@@ -8,7 +8,7 @@
 use slipring_model::Error;
 use slipring_node::{Internals, Node, StallCounts};
 
-use crate::executor::message::Request;
+use crate::executor::batch::Batch;
 use crate::spec::Spec;
 use crate::spec::flags::{ADMIN, BLOCKING, MAY_WRITE, PUBLISHES, WRITE};
 
@@ -94,9 +94,9 @@ impl Staleness {
         }
     }
 
-    /// As [`Self::check_write`], for requests to the executor.
-    pub(super) fn check_requests(&self, node: &Node, requests: &[Request]) -> Result<(), Error> {
-        if requests.iter().all(|request| request.is_read) { Ok(()) } else { self.check_write(node) }
+    /// As [`Self::check_write`], for a batch.
+    pub(super) fn check_batch(&self, node: &Node, batch: &Batch) -> Result<(), Error> {
+        if batch.is_read() { Ok(()) } else { self.check_write(node) }
     }
 
     /// Checks a write that has waited for earlier requests, just before it begins.

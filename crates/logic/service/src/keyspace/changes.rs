@@ -1,9 +1,15 @@
 //! The changes that a keyspace leaves for the node.
 
+use std::mem::take;
+
 use bytes::Bytes;
 use slipring_model::EventClass;
+use smallvec::SmallVec;
 
-use super::{Entry, Header, Intent, Keyspace, MemberChanges, State, Wait, name_of, own_record_name};
+use super::{
+    Entry, Header, HeaderRecord, Intent, Keyspace, MemberChanges, State, UNCHECKED_STEPS, Wait, name_of,
+    own_record_name,
+};
 use crate::{Cell, Change, KeyEvent};
 
 /// All effects of a transaction.
@@ -21,6 +27,8 @@ pub struct Outcome {
     pub deadline_ms: Option<u64>,
     /// Whether a command, a script or a transaction has begun with a change that consumes no data.
     pub produces: bool,
+    /// Whether it contains several commands of a batch, which may also run one by one.
+    pub is_divisible: bool,
 }
 
 /// The changes of one key. The pages must be stored first, so that the context of the header covers them.
@@ -30,6 +38,8 @@ pub struct KeyChange {
     pub name: Bytes,
     /// The new header; `None` if the key is deleted.
     pub header: Option<Header>,
+    /// The record of the header before the transaction, if the source has described it.
+    pub record: Option<HeaderRecord>,
     /// The changed pages with their new bytes, in the order of their numbers.
     pub pages: Vec<(u64, Option<Bytes>)>,
     /// The changed members in the order of their subkeys, each once, if keys merge.
@@ -46,8 +56,14 @@ pub struct KeyChange {
 impl Keyspace<'_> {
     /// Ends a command that only shares its batch with the next one.
     pub fn end_command(&self) {
-        self.state.borrow_mut().has_changed = false;
+        let mut state = self.state.borrow_mut();
+        state.has_changed = false;
+        state.outcome.is_divisible = true;
+        drop(state);
         self.separate_strings();
+        if !self.merges {
+            self.next_check.set(self.steps.get() + UNCHECKED_STEPS);
+        }
     }
 
     /// Separates the changes of strings so far from later ones, so that a watch reports each of them.
@@ -61,14 +77,16 @@ impl Keyspace<'_> {
             if let Some((key, entry)) = keys.all.get_mut(number)
                 && entry.is_changed_string()
             {
-                let mut unchanged = Entry { header: entry.header.clone(), ..Entry::default() };
+                let header = entry.header.clone();
                 if entry.is_paged_string() {
                     // Later commands may edit the pages again, so they go with the last change of the key.
                     entry.seal_string();
-                    unchanged.string = entry.string.take();
-                    unchanged.string.get_or_insert_default().last_change = Some(outcome.changes.len());
+                    entry.string.get_or_insert_default().last_change = Some(outcome.changes.len());
+                } else {
+                    entry.string = None;
                 }
-                outcome.changes.push(std::mem::replace(entry, unchanged).into_change(key, Vec::new()));
+                outcome.changes.push(entry.take_change(key, Vec::new()));
+                entry.header = header;
             }
         }
     }
@@ -76,26 +94,28 @@ impl Keyspace<'_> {
     /// Ends the transaction.
     #[must_use]
     pub fn finish(self) -> Outcome {
-        let State { keys, own_record, mut outcome, .. } = self.state.take();
-        let mut keys = keys.all;
-        keys.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+        let State { mut keys, own_record, mut outcome, .. } = self.state.take();
+        let mut open: SmallVec<[_; 16]> =
+            keys.all.iter_mut().filter(|(_, entry)| entry.is_changed || entry.string.is_some()).collect();
+        open.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+        outcome.changes.reserve_exact(open.len());
         let mut expired = Vec::new();
-        for (key, mut entry) in keys {
+        for (key, entry) in open {
             if !entry.is_changed {
                 if let Some(change) =
-                    entry.string.and_then(|string| outcome.changes.get_mut(string.last_change?))
+                    entry.string.as_ref().and_then(|string| outcome.changes.get_mut(string.last_change?))
                 {
-                    change.pages = self.changed_pages(&key);
+                    change.pages = self.changed_pages(key);
                 }
                 continue;
             }
             if entry.is_paged_string() {
                 entry.seal_string();
             }
-            let pages = if self.merges { Vec::new() } else { self.changed_pages(&key) };
-            outcome.changes.push(entry.into_change(&key, pages));
-            if self.wants_events && self.source.has_just_expired(&name_of(&key)) {
-                expired.push(KeyEvent { key, class: EventClass::Expired, name: "expired" });
+            let pages = if self.merges { Vec::new() } else { self.changed_pages(key) };
+            outcome.changes.push(entry.take_change(key, pages));
+            if self.wants_events && self.source.has_just_expired(&name_of(key)) {
+                expired.push(KeyEvent { key: key.clone(), class: EventClass::Expired, name: "expired" });
             }
         }
         if !expired.is_empty() {
@@ -110,10 +130,21 @@ impl Keyspace<'_> {
 }
 
 impl Entry {
-    fn into_change(self, key: &Bytes, pages: Vec<(u64, Option<Bytes>)>) -> KeyChange {
-        let Self { header, members, edits, is_cleared, is_deleted, intent, .. } = self;
-        let name = name_of(key);
-        KeyChange { name, header, pages, members: members.finish(), edits, is_cleared, is_deleted, intent }
+    /// Leaves the entry unchanged, and without its header.
+    #[inline]
+    fn take_change(&mut self, key: &Bytes, pages: Vec<(u64, Option<Bytes>)>) -> KeyChange {
+        self.is_changed = false;
+        KeyChange {
+            name: name_of(key),
+            header: self.header.take(),
+            record: self.record,
+            pages,
+            members: take(&mut self.members).finish(),
+            edits: take(&mut self.edits),
+            is_cleared: take(&mut self.is_cleared),
+            is_deleted: take(&mut self.is_deleted),
+            intent: take(&mut self.intent),
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use std::cell::Cell;
 
 use slipring_model::{Error, limits};
 
-use super::{HELD_BYTES_MAX, Keyspace, State};
+use super::{HELD_BYTES_MAX, Keyspace, STEPS_PER_CHECK, State};
 
 /// The reservation grows in steps of this size. The first step needs none.
 const STEP_BYTES: usize = 64 * 1024;
@@ -121,6 +121,7 @@ impl Keyspace<'_> {
             self.state.take();
             self.pages().borrow_mut().roll_back();
             self.steps.set(0);
+            self.next_check.set(STEPS_PER_CHECK);
             self.random.set(self.context.random);
             self.begin_command();
         }

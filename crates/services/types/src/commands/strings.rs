@@ -40,6 +40,15 @@ pub(super) struct KvCommand {
     /// The index of its first key.
     first_key: usize,
     describe: Option<Describe>,
+    special: Option<Special>,
+}
+
+/// The commands with forms that no single request of the service can express.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Special {
+    Set,
+    MultiSet,
+    BitOperation,
 }
 
 impl KvCommand {
@@ -47,20 +56,27 @@ impl KvCommand {
         let row = KV.redis_commands().iter().find(|row| row.name == name)?;
         let name_words = name.split('|').count();
         let first_key = name_words + usize::from(name == "bitop");
-        Some(Self { row, name_words, first_key, describe: keys::describer(name) })
+        let special = match name {
+            "set" => Some(Special::Set),
+            "msetex" => Some(Special::MultiSet),
+            "bitop" => Some(Special::BitOperation),
+            _ => None,
+        };
+        Some(Self { row, name_words, first_key, describe: keys::describer(name), special })
     }
 
     pub(super) fn run(&self, call: &mut Call<'_>, effects: &mut Effects) -> Done {
         let arguments = call.rest(self.name_words);
-        let reply = if self.row.name == "msetex" {
+        let reply = if self.special == Some(Special::MultiSet) {
             self.set_all(call, effects)?
         } else if self.has(MULTI_SHARD) {
             return self.run_for_each_key(call, effects);
-        } else if self.row.name == "set"
+        } else if self.special == Some(Special::Set)
+            && arguments.len() > 2
             && let Some(set) = ComparingSet::read(arguments)
         {
             comparing::set(self, call, set, effects)?
-        } else if self.row.name == "bitop"
+        } else if self.special == Some(Special::BitOperation)
             && let Some(tally) = Tally::named(call.word(1))
         {
             return bit_tally::combine(call, tally, effects);

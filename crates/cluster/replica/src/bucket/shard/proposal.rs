@@ -11,6 +11,7 @@ mod evict;
 mod keyspace;
 mod load;
 mod open_keys;
+mod outcome;
 mod pages;
 mod strings;
 mod upkeep;
@@ -19,7 +20,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use slipring_clients::Reservation;
 use slipring_model::{Actor, Error, ErrorKind, Position, Room, Timestamp, record_name};
 use slipring_service::keyspace::{PageCache, Wait};
@@ -62,9 +63,13 @@ pub struct Proposal<'b> {
     others: Option<Room>,
     /// The purpose of the current request.
     purpose: Purpose,
+    /// Whether the current transaction contains several commands of a batch.
+    is_divisible: bool,
     /// Present if the bucket has a size limit.
     allowance: Option<Allowance>,
     writes: WriteSet,
+    /// Short values that commands have read share this buffer.
+    copies: BytesMut,
     /// Present once a command has used a keyspace in a proposal that takes changes.
     open: Option<Box<OpenKeys>>,
     pages: PageCache,
@@ -167,9 +172,11 @@ impl<'b> Proposal<'b> {
             context,
             others: None,
             purpose: Purpose::Write,
+            is_divisible: false,
             allowance: None,
             made: Proposed::default(),
             writes: WriteSet::for_log(),
+            copies: BytesMut::new(),
             open: None,
             log_start: None,
             image_bytes_max: 0,
@@ -489,7 +496,7 @@ impl<'b> Proposal<'b> {
     /// As [`Proposal::load`], but a string with pages is assembled.
     #[inline]
     fn load_for_service(&mut self, position: Position, name: &Bytes) -> Result<ServiceRecord, Error> {
-        self.note_use(name);
+        self.note_use(position, name);
         let record = self.load(position, name)?;
         match &record {
             Some(stored)
@@ -564,8 +571,14 @@ impl<'b> Proposal<'b> {
         let mut transaction = Transaction::begin(self.base, &mut self.partition, &mut self.writes);
         let result = run(&mut transaction)?;
         if let Some(allowance) = &self.allowance {
+            // One command may cross the limit. If several do that, they run again one by one, and the later ones are rejected.
+            let own_growth = if self.is_divisible { transaction.demand.net_bytes().cast_signed() } else { 0 };
+            let checked = allowance.check(
+                mark.growth + self.made.growth + own_growth,
+                &transaction.demand,
+                self.purpose,
+            );
             // The size includes the entries in flight.
-            let checked = allowance.check(mark.growth + self.made.growth, &transaction.demand, self.purpose);
             checked.inspect_err(|_| self.base.see_all())?;
         }
         if self.others.is_some() {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use slipring_model::{Position, Timestamp};
 use slipring_service::keyspace::{PageCache, PagedString, ShardRecord, splice};
 
-use super::open_keys::{KeyNumber, OpenKeys, StoredHeader, Subject};
+use super::open_keys::{KeyNumber, OpenKeys, Subject};
 use super::pages::ChangedPage;
 use crate::bucket::SplicedRecord;
 use crate::bucket::changes::{BLANK, Changed, Form};
@@ -85,7 +85,7 @@ pub(super) fn encode(
             }
             Subject::Header { key, earlier } => {
                 let history = histories.get_mut(key.0).expect("each key has a history");
-                history.advance(&open.key(key).header, earlier, first.offset);
+                history.advance(open.key(key).header.as_deref(), earlier, first.offset);
                 if is_obsolete {
                     encoder.entry.changes.push(BLANK);
                 } else {
@@ -103,12 +103,12 @@ pub(super) fn encode(
 
 impl<'w> HeaderHistory<'w> {
     /// Moves to the change at `offset`, which follows the one at `earlier`.
-    fn advance(&mut self, stored: &'w StoredHeader, earlier: Option<usize>, offset: usize) {
+    fn advance(&mut self, stored: Option<&'w [u8]>, earlier: Option<usize>, offset: usize) {
         if earlier != self.offset.replace(offset) {
             // A deletion or another kind of change lies between.
             self.base = None;
-        } else if let (None, StoredHeader::Record(record)) = (earlier, stored) {
-            self.base = Some(record);
+        } else if earlier.is_none() {
+            self.base = stored;
         }
     }
 }

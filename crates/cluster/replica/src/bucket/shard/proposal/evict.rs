@@ -98,12 +98,12 @@ impl Proposal<'_> {
     }
 
     #[inline]
-    pub(super) fn note_use(&mut self, name: &[u8]) {
+    pub(super) fn note_use(&mut self, position: Position, name: &[u8]) {
         if let Some(used) = &mut self.made.used
             && used.len() < USES_MAX
             && !record_name::is_cell(name)
         {
-            used.push(Position::of(name));
+            used.push(position);
         }
     }
 

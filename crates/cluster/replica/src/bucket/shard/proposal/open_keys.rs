@@ -1,4 +1,4 @@
-//! The keys that the commands of one proposal use. Each header is read once.
+//! The keys with pages or long headers that the commands of one proposal use. Their changes may become splices.
 //!
 //! Invariant: the write set has a newer header than the one that is kept here, if it has one at all.
 
@@ -18,7 +18,7 @@ const KEPT_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The memory of an open header besides its name and value.
 const OPEN_BYTES: usize = 256;
 /// The tables begin with room for so many keys.
-const USUAL_COUNT: usize = 56;
+const USUAL_COUNT: usize = 14;
 
 pub(super) struct OpenKeys {
     numbers: HashMap<Bytes, KeyNumber, RandomState>,
@@ -37,15 +37,8 @@ pub(super) struct KeyNumber(pub(super) usize);
 pub(super) struct OpenKey {
     pub(super) name: Bytes,
     pub(super) position: Position,
-    pub(super) header: StoredHeader,
-}
-
-/// The record of a header before the proposal.
-pub(super) enum StoredHeader {
-    /// It was not read, or is too large to keep.
-    Unknown,
-    Absent,
-    Record(Bytes),
+    /// The record of its header before the proposal, if a splice may refer to it.
+    pub(super) header: Option<Bytes>,
 }
 
 /// A change in the write set that the entry does not simply copy.
@@ -77,14 +70,10 @@ impl Default for OpenKeys {
 
 impl OpenKeys {
     /// Opens the key with this header, without a read.
-    pub(super) fn open(&mut self, name: &Bytes) -> KeyNumber {
+    pub(super) fn open(&mut self, position: Position, name: &Bytes) -> KeyNumber {
         self.find(name).unwrap_or_else(|| {
             let number = KeyNumber(self.keys.len());
-            self.keys.push(OpenKey {
-                name: name.clone(),
-                position: Position::of(name),
-                header: StoredHeader::Unknown,
-            });
+            self.keys.push(OpenKey { name: name.clone(), position, header: None });
             self.numbers.insert(name.clone(), number);
             number
         })
@@ -113,23 +102,16 @@ impl OpenKeys {
         self.pages.open(cache, records, (key, self.keys.get(key.0).expect("keys stay open")), number)
     }
 
-    /// The record of a header before the proposal.
-    pub(super) fn stored_header(
-        &mut self,
-        base: Base<'_>,
-        number: KeyNumber,
-    ) -> Result<Option<Bytes>, Error> {
-        let key = self.keys.get_mut(number.0).expect("keys stay open");
-        let record = match &key.header {
-            StoredHeader::Unknown => base.record(key.position, &key.name)?,
-            StoredHeader::Absent => return Ok(None),
-            StoredHeader::Record(record) => return Ok(Some(record.clone())),
-        };
-        let bytes = record.as_ref().map_or(0, Bytes::len);
-        if bytes <= splice::VALUE_BYTES_MAX && self.kept_bytes < KEPT_BYTES_MAX {
-            self.kept_bytes += OPEN_BYTES + bytes;
-            key.header = record.clone().map_or(StoredHeader::Absent, StoredHeader::Record);
+    /// Keeps the record of a header before the proposal, if there is room.
+    pub(super) fn keep_header(&mut self, position: Position, name: &Bytes, record: &Bytes) {
+        if record.len() > splice::VALUE_BYTES_MAX || self.kept_bytes >= KEPT_BYTES_MAX {
+            return;
         }
-        Ok(record)
+        let number = self.open(position, name);
+        let key = self.keys.get_mut(number.0).expect("keys stay open");
+        if key.header.is_none() {
+            self.kept_bytes += OPEN_BYTES + record.len();
+            key.header = Some(record.clone());
+        }
     }
 }

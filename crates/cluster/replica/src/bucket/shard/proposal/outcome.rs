@@ -1,0 +1,241 @@
+//! Adds the changes that a keyspace has made to a proposal: all of them, or none.
+
+use bytes::Bytes;
+use slipring_model::{Error, Mutant, Position, Timestamp, VersionVector};
+use slipring_service::Kind;
+use slipring_service::keyspace::{Header, HeaderRecord, KeyChange, Outcome, PageCache, ShardRecord};
+
+use super::entry::SPLICED_BYTES_MIN;
+use super::open_keys::{KeyNumber, OpenKeys, Rewrite, Subject};
+use super::{ADDRESS, Proposal, Purpose, Transaction};
+use crate::bucket::changes::KeyEdits;
+use crate::bucket::records::live::{Counts, Difference};
+use crate::bucket::{ShardState, decode};
+
+/// Adds the changes of one outcome to a transaction.
+struct OutcomeWriter<'w> {
+    bucket: &'w ShardState,
+    open: &'w mut OpenKeys,
+    cache: &'w mut PageCache,
+    stamp: Timestamp,
+    /// The changed pages get these records only after the commit, so a rollback need not restore them.
+    pages: Vec<PageChange>,
+    /// The same for the edits, if the proposal records them.
+    edits: Option<Vec<u8>>,
+}
+
+struct PageChange {
+    index: usize,
+    revision: u64,
+    record_bytes: usize,
+}
+
+/// What a new header needs to know about the record that it replaces.
+#[derive(Default)]
+struct OldHeader {
+    bytes: usize,
+    revision: u64,
+    kind: Kind,
+    cleared: Option<u64>,
+    counts: Counts,
+}
+
+impl OldHeader {
+    fn described_by(HeaderRecord { bytes, revision, kind, cleared, expires_at, .. }: HeaderRecord) -> Self {
+        let counts = if bytes == 0 { Counts::default() } else { Counts::of_value(expires_at) };
+        Self { bytes, revision, kind, cleared, counts }
+    }
+
+    fn of(bucket: &ShardState, name: &[u8], record: Option<&[u8]>) -> Result<Self, Error> {
+        let Some(record) = record else { return Ok(Self::default()) };
+        if let Some(ShardRecord { revision, kind, cleared, expires_at, .. }) = ShardRecord::decode(record) {
+            return Ok(Self {
+                bytes: record.len(),
+                revision,
+                kind,
+                cleared,
+                counts: Counts::of_value(expires_at),
+            });
+        }
+        let cell = bucket.decode_named(name, Some(record))?;
+        let latest = |writes: &VersionVector| writes.iter().map(|dot| dot.counter).max().unwrap_or(0);
+        Ok(Self {
+            bytes: record.len(),
+            revision: latest(&cell.context),
+            kind: cell.kind(),
+            cleared: cell.cleared().as_deref().map(latest),
+            counts: Counts::without_digest(&cell),
+        })
+    }
+}
+
+impl Proposal<'_> {
+    /// Adds all changes of an outcome, or none. Returns `false` if they need a proposal that takes changes.
+    ///
+    /// # Errors
+    /// A record is damaged, or there is no room.
+    pub fn take(&mut self, outcome: &mut Outcome) -> Result<bool, Error> {
+        if self.others.is_none() {
+            return Ok(outcome.changes.is_empty());
+        }
+        if Mutant::HalfScript.is_planted() && outcome.changes.len() > 2 {
+            outcome.changes.pop();
+        }
+        if !outcome.produces {
+            self.purpose = Purpose::Consume;
+        }
+        let mut open = self.open.take().unwrap_or_default();
+        self.is_divisible = outcome.is_divisible;
+        let stored = self.write_keys(&mut open, &mut outcome.changes);
+        self.is_divisible = false;
+        self.open = Some(open);
+        self.note_deadline(outcome.deadline_ms);
+        self.made.waits.append(&mut outcome.waits);
+        stored.map(|()| true)
+    }
+
+    fn write_keys(&mut self, open: &mut OpenKeys, keys: &mut [KeyChange]) -> Result<(), Error> {
+        let mut page_count = 0;
+        for key in keys.iter() {
+            page_count += key.pages.len();
+            if key.header.as_ref().is_some_and(|header| header.kind == Kind::PagedString) {
+                self.paged_strings.insert(key.name.clone());
+            }
+        }
+        let rewrites_before = open.rewrites.len();
+        let pages_before = open.pages.len();
+        let mut cache = std::mem::take(&mut self.pages);
+        let pages = Vec::with_capacity(page_count);
+        let edits = self.edits.as_ref().map(|_| Vec::new());
+        let mut writer =
+            OutcomeWriter { bucket: self.bucket, open, cache: &mut cache, stamp: self.stamp(), pages, edits };
+        let stored = self
+            .transact(|transaction| keys.iter_mut().try_for_each(|key| writer.write_key(transaction, key)));
+        if stored.is_ok() {
+            if let (Some(all), Some(new)) = (&mut self.edits, writer.edits) {
+                all.extend(new);
+            }
+            for PageChange { index, revision, record_bytes } in writer.pages {
+                self.made.growth += open.pages.change(index, revision, record_bytes);
+            }
+            cache.commit();
+        } else {
+            open.rewrites.truncate(rewrites_before);
+            open.pages.truncate(&mut cache, pages_before);
+        }
+        self.pages = cache;
+        stored
+    }
+}
+
+impl OutcomeWriter<'_> {
+    /// Writes the pages of a key, and then its header.
+    fn write_key(&mut self, transaction: &mut Transaction<'_>, change: &mut KeyChange) -> Result<(), Error> {
+        let position = change.record.map_or_else(|| Position::of(&change.name), |record| record.position);
+        let revision = transaction.partition.counter;
+        if !change.pages.is_empty() {
+            let key = self.open.open(position, &change.name);
+            // The next edit would have to copy a page that the outcome still shares.
+            for (number, value) in std::mem::take(&mut change.pages) {
+                self.write_page(transaction, key, number, value.as_ref().map(Bytes::len))?;
+            }
+        }
+        let after_pages = transaction.partition.counter;
+        self.write_header(transaction, position, change, after_pages > revision)?;
+        if let Some(edits) = &mut self.edits
+            && (!change.edits.is_empty()
+                || change.header.as_ref().is_some_and(|header| !header.kind.is_string()))
+        {
+            if transaction.partition.counter == after_pages {
+                // The collection has come and gone, but its edits need a revision.
+                transaction.partition.counter += 1;
+                transaction.writes.add_blank();
+            }
+            KeyEdits { revision: after_pages + 1, name: &change.name, list: &change.edits }.encode(edits);
+        }
+        Ok(())
+    }
+
+    fn write_page(
+        &mut self,
+        transaction: &mut Transaction<'_>,
+        key: KeyNumber,
+        number: u64,
+        length: Option<usize>,
+    ) -> Result<(), Error> {
+        let index = self.open.open_page(self.cache, (transaction.base, transaction.writes), key, number)?;
+        let page = self.open.pages.get(index);
+        // A page that has come and gone within the transaction needs no change.
+        if length.is_none() && page.record_bytes == 0 {
+            return Ok(());
+        }
+        let offset = transaction.writes.bytes();
+        let revision = transaction.partition.counter + 1;
+        let record_bytes = length.map_or(0, |length| ShardRecord::page_bytes(revision, length));
+        transaction.put_page(&page.name, record_bytes, &page.difference(length.is_some()))?;
+        self.open.rewrites.push(Rewrite { offset, subject: Subject::Page { index, revision } });
+        self.pages.push(PageChange { index, revision, record_bytes });
+        Ok(())
+    }
+
+    fn write_header(
+        &mut self,
+        transaction: &mut Transaction<'_>,
+        position: Position,
+        change: &KeyChange,
+        has_written_pages: bool,
+    ) -> Result<(), Error> {
+        let offset = transaction.writes.bytes();
+        let logged = transaction.writes.logged(position, &change.name);
+        let earlier = logged.as_ref().map(|logged| logged.offset);
+        let read_again;
+        // A deletion needs the record itself.
+        let described = change.record.filter(|_| logged.is_none() && change.header.is_some());
+        let record = match logged {
+            Some(logged) => logged.record,
+            None if described.is_some() => None,
+            None => {
+                read_again = transaction.base.record(position, &change.name)?;
+                read_again.as_deref()
+            }
+        };
+        let old = match described {
+            Some(described) => OldHeader::described_by(described),
+            None => OldHeader::of(self.bucket, &change.name, record)?,
+        };
+        let kind = change.header.as_ref().map_or(Kind::String, |header| header.kind);
+        let partition = &mut *transaction.partition;
+        let difference = if let Some(Header { value, expires_at, .. }) = &change.header {
+            let clears_pages = change.is_cleared && old.cleared.is_some();
+            // The pages of a string may come with a later change of the outcome.
+            let has_pages = has_written_pages || kind == Kind::PagedString;
+            let cleared =
+                if clears_pages { Some(old.revision) } else { old.cleared.or(has_pages.then_some(0)) };
+            partition.has_dead_cells |= clears_pages;
+            partition.counter += 1;
+            partition.scratch.clear();
+            // No replica merges this record, so it needs no baseline of a counter that the key once was.
+            let revision = partition.counter;
+            let next =
+                ShardRecord { revision, stamp: self.stamp, expires_at: *expires_at, kind, cleared, value };
+            next.encode(&mut partition.scratch);
+            Difference { before: old.bytes, ..Difference::to_value(None, old.counts, *expires_at) }
+        } else {
+            let cell = decode(record)?;
+            let Some(deletion) = change.of_header(&cell) else { return Ok(()) };
+            partition.change(record, &cell, &ADDRESS.edit(&deletion, self.stamp))
+        };
+        transaction.put_scratch(position, &change.name, &difference)?;
+        // A watch reports each value of a string, so the entry must contain its headers as they are. Edits need theirs too.
+        if let Some(offset) = earlier.filter(|_| !old.kind.is_string() && self.edits.is_none()) {
+            self.open.rewrites.push(Rewrite { offset, subject: Subject::Replaced });
+        }
+        if !kind.is_string()
+            && change.header.as_ref().is_some_and(|header| header.value.len() >= SPLICED_BYTES_MIN)
+        {
+            let key = self.open.open(position, &change.name);
+            self.open.rewrites.push(Rewrite { offset, subject: Subject::Header { key, earlier } });
+        }
+        Ok(())
+    }
+}

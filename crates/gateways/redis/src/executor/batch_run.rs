@@ -1,0 +1,124 @@
+//! Runs the commands of a batch in order, as far as its limits allow.
+//!
+//! Commands share a transaction, so that a key and its pages are written once. If a command fails, a shard takes the transaction back,
+//! runs the commands before that one again, and then gives the failed command a transaction that begins with it. If the changes are
+//! rejected as a whole, as on a full disk, each command gets a transaction of its own.
+//!
+//! Invariant: each reply belongs to a run whose changes were kept, and an error reply to one whose changes were all dropped.
+
+use std::ops::Range;
+
+use slipring_model::{Error, Position};
+use slipring_service::keyspace::{BatchLimits, Keyspace, Setback, Transactor};
+use smallvec::SmallVec;
+
+use super::batch::Batch;
+use super::replies::Replies;
+
+/// In a quorum bucket, a batch ends after the command with which it has made so many steps, or has so many bytes of replies. It locks
+/// its partition meanwhile.
+const QUORUM_STEPS_MAX: u64 = 2048;
+const QUORUM_REPLY_BYTES: usize = 64 * 1024;
+/// In a strong bucket, the rest of a batch costs another commit.
+const SHARD_STEPS_MAX: u64 = 32 * 1024;
+/// A shard reads its clock once in so many steps.
+const STEPS_PER_READING: u64 = 64;
+/// The keys that are prefetched together.
+const PREFETCH_KEYS: usize = 32;
+
+/// Runs the first commands as one transaction, which fails as a whole.
+pub(super) fn in_one_transaction(batch: &Batch, keys: &Keyspace<'_>) -> Result<Replies, Error> {
+    let mut replies = Replies::with_capacity(batch.len());
+    let mut must_end =
+        |replies: &Replies| keys.steps() >= QUORUM_STEPS_MAX || replies.bytes() >= QUORUM_REPLY_BYTES;
+    run_commands(batch, 0..batch.len(), keys, &mut replies, &mut must_end)?;
+    Ok(replies)
+}
+
+/// Runs the first commands, each with an outcome of its own.
+pub(super) fn in_shard(batch: &Batch, limits: BatchLimits<'_>, shard: &mut dyn Transactor) -> Replies {
+    let mut replies = Replies::with_capacity(batch.len());
+    let mut is_one_by_one = false;
+    // The index of a command that has failed behind others.
+    let mut failed = None;
+    loop {
+        let first = replies.len();
+        let end = if is_one_by_one { first + 1 } else { failed.unwrap_or(batch.len()) };
+        // A repetition is known to be short.
+        let watches_time = failed.take().is_none();
+        let mut has_ended = false;
+        let result = shard.transact(&mut |keys| {
+            replies.truncate(first);
+            has_ended = false;
+            let mut next_reading = STEPS_PER_READING;
+            let mut must_end = |replies: &Replies| {
+                if replies.bytes() >= limits.reply_bytes || keys.is_full() || keys.steps() >= SHARD_STEPS_MAX
+                {
+                    return true;
+                }
+                if !watches_time || keys.steps() < next_reading {
+                    return false;
+                }
+                next_reading = keys.steps() + STEPS_PER_READING;
+                (limits.is_time_over)()
+            };
+            run_commands(batch, first..end, keys, &mut replies, &mut must_end)?;
+            has_ended = true;
+            Ok(replies.bytes())
+        });
+        let reached = replies.len();
+        match result {
+            Ok(()) if reached < end => return replies,
+            Ok(()) => {}
+            Err(setback) => {
+                replies.truncate(first);
+                if !has_ended && reached > first {
+                    failed = Some(reached);
+                    continue;
+                }
+                let Setback::Rejected(error) = setback else { return replies };
+                if reached > first + 1 {
+                    is_one_by_one = true;
+                    continue;
+                }
+                shard.count_rejection(&error);
+                replies.push_error(&error);
+            }
+        }
+        if replies.len() == batch.len() || replies.bytes() >= limits.reply_bytes || (limits.is_time_over)() {
+            return replies;
+        }
+    }
+}
+
+/// Runs the first command of a range, and further ones until `must_end`.
+fn run_commands(
+    batch: &Batch,
+    range: Range<usize>,
+    keys: &Keyspace<'_>,
+    replies: &mut Replies,
+    must_end: &mut dyn FnMut(&Replies) -> bool,
+) -> Result<(), Error> {
+    let mut requests = batch.requests_in(range);
+    for count in 0.. {
+        if count % PREFETCH_KEYS == 0 && requests.len() > 1 && !keys.merges {
+            let next = requests.clone().take(PREFETCH_KEYS);
+            let mut positions: SmallVec<[Position; PREFETCH_KEYS]> =
+                next.filter_map(|request| request.call.position).collect();
+            positions.dedup();
+            keys.prefetch(&positions);
+        }
+        let Some(request) = requests.next() else { break };
+        // A quorum bucket has only this transaction, so a script must not delay the later commands either.
+        let shares_transaction = count > 0 || keys.merges && requests.len() > 0;
+        super::run(request, shares_transaction, keys, replies)?;
+        if requests.len() == 0 || must_end(replies) {
+            break;
+        }
+        keys.end_command();
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

@@ -19,6 +19,9 @@ pub(crate) const SEPARATOR_BYTES: usize = 40;
 /// The offset of the first entry.
 pub(crate) const HEIGHT_BYTES: usize = 1;
 
+/// A length, and two numbers of up to ten bytes.
+const CHILD_VALUE_BYTES_MAX: usize = 21;
+
 /// A key and its value.
 pub(crate) type Entry<'e> = (&'e [u8], &'e [u8]);
 
@@ -86,15 +89,28 @@ impl<'n> Child<'n> {
 
     /// Appends this entry.
     pub(crate) fn append_to(&self, entries: &mut EntryBytes) {
-        let value_bytes = number_bytes(self.page) + number_bytes(self.count as u64);
-        let start = entries.len();
-        entries.resize(start + string_bytes(self.separator.len()) + string_bytes(value_bytes), 0);
-        let mut gap = Gap(entries.split_at_mut(start).1);
-        gap.bytes(self.separator);
-        gap.number(value_bytes as u64);
-        gap.number(self.page);
-        gap.number(self.count as u64);
+        entries.push(self.separator.len() as u8);
+        entries.extend_from_slice(self.separator);
+        append_child_value(entries, self.page, self.count);
     }
+}
+
+/// The length of the part of a child's entry that follows its separator.
+#[inline]
+pub(crate) fn child_value_bytes(page: u64, count: usize) -> usize {
+    1 + number_bytes(page) + number_bytes(count as u64)
+}
+
+/// Appends that part.
+#[inline]
+pub(crate) fn append_child_value(entries: &mut EntryBytes, page: u64, count: usize) {
+    let mut value = [0; CHILD_VALUE_BYTES_MAX];
+    let length = child_value_bytes(page, count);
+    let mut gap = Gap(&mut value);
+    gap.number(length as u64 - 1);
+    gap.number(page);
+    gap.number(count as u64);
+    entries.extend_from_slice(value.split_at(length).0);
 }
 
 impl<'n> Entries<'n> {

@@ -1,4 +1,4 @@
-//! Changes a tree at a cursor: the node there is edited in place, and then the entry of each ancestor.
+//! Changes a tree at a cursor: the node there is edited in place, and then the entry of each ancestor that it affects.
 //!
 //! A node that would overflow is split. A node is freed when it is empty, and never merged.
 
@@ -10,7 +10,8 @@ use slipring_service::keyspace::damaged;
 use super::{Cursor, Edge, Step, Tree};
 use crate::encoding::Gap;
 use crate::node::{
-    self, Child, Entries, Entry, EntryBytes, HEIGHT_BYTES, NODE_BYTES, Node, children, height, string_bytes,
+    self, Child, Entries, Entry, EntryBytes, HEIGHT_BYTES, NODE_BYTES, Node, append_child_value,
+    child_value_bytes, children, height, string_bytes,
 };
 use crate::pages::Pages;
 
@@ -46,7 +47,20 @@ impl Tree {
             });
             while let Some(step) = cursor.path.pop() {
                 let count = (step.count + new.len()).checked_sub(cursor.count).ok_or_else(damaged)?;
-                change_page(pages, &step, count, cut.take(), &mut entries)?;
+                if !step.has_room_for(entries.len()) || step.selected.start == HEIGHT_BYTES {
+                    change_page(pages, &step, count, cut.take(), &mut entries)?;
+                    continue;
+                }
+                // The page keeps its first key, so only its count changes in its parent.
+                cut = None;
+                pages.edit(step.page, step.selected.clone(), &entries)?;
+                if count == step.count {
+                    return Ok(());
+                }
+                let end = cursor.selected().end;
+                cursor.select(end - child_value_bytes(step.page, step.count)..end);
+                entries.clear();
+                append_child_value(&mut entries, step.page, count);
             }
             Gap::open(self.root_mut(entries.len()), cursor.selected(), entries.len()).raw(&entries);
         }
@@ -103,6 +117,15 @@ impl Tree {
     }
 }
 
+impl Step {
+    /// Whether the page is neither empty nor too large if so many bytes replace the selected ones.
+    #[inline]
+    fn has_room_for(&self, bytes: usize) -> bool {
+        let length = self.length - self.selected.len() + bytes;
+        (HEIGHT_BYTES + 1..=NODE_BYTES).contains(&length) && self.length <= NODE_BYTES
+    }
+}
+
 #[inline]
 fn write_entries(mut gap: Gap<'_>, entries: &[Entry<'_>]) {
     for (key, value) in entries {
@@ -121,8 +144,7 @@ fn change_page(
     cut: Option<usize>,
     entries: &mut EntryBytes,
 ) -> Result<(), Error> {
-    let length = step.length - step.selected.len() + entries.len();
-    if (HEIGHT_BYTES + 1..=NODE_BYTES).contains(&length) && step.length <= NODE_BYTES {
+    if step.has_room_for(entries.len()) {
         let node = pages.edit(step.page, step.selected.clone(), entries)?;
         entries.clear();
         Child::new(&node, step.page, count)?.append_to(entries);

@@ -160,11 +160,23 @@ impl<'k> Pages<'k> {
         self.next - 1
     }
 
-    /// Replaces a range of a page, and returns the page.
+    /// Shows a page to `look`, which must not use the collection.
     #[inline]
-    pub(crate) fn edit(&mut self, number: u64, replaced: Range<usize>, new: &[u8]) -> Result<Bytes, Error> {
+    pub(crate) fn lend<R>(&self, number: u64, look: impl FnOnce(&[u8]) -> R) -> Result<R, Error> {
+        self.keys.lend_page(&self.key, number, look)
+    }
+
+    /// Replaces a range of a page, and lends the page.
+    #[inline]
+    pub(crate) fn edit<R>(
+        &mut self,
+        number: u64,
+        replaced: Range<usize>,
+        new: &[u8],
+        look: impl FnOnce(&[u8]) -> R,
+    ) -> Result<R, Error> {
         self.has_unsaved_pages = true;
-        self.keys.edit_page(&self.key, number, replaced, new)
+        self.keys.edit_page(&self.key, number, replaced, new, look)
     }
 
     pub(crate) fn put(&mut self, number: u64, page: Vec<u8>) {

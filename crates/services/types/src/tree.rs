@@ -20,7 +20,8 @@ use smallvec::SmallVec;
 
 use crate::encoding::{put_bytes, put_number, take_bytes, take_number};
 use crate::node::{
-    Child, Entries, Entry, HEIGHT_BYTES, Node, SEPARATOR_BYTES, children, compare, height, separator_at,
+    Child, Entries, Entry, HEIGHT_BYTES, NODE_BYTES, Node, SEPARATOR_BYTES, children, compare, height,
+    separator_at,
 };
 use crate::pages::Pages;
 
@@ -58,6 +59,17 @@ pub(crate) struct Cursor {
 enum Edge {
     Front,
     Back,
+}
+
+/// Where a descent goes on.
+enum Next {
+    Child {
+        page: u64,
+        count: usize,
+    },
+    End,
+    /// A page that is only lent does not suffice.
+    NeedsPages,
 }
 
 /// A page on the path of a cursor.
@@ -298,19 +310,46 @@ impl Tree {
         rank: &mut usize,
     ) -> Result<Cursor, Error> {
         let mut cursor = Cursor::default();
-        let mut node = Node::Borrowed(self.root());
-        while height(&node) > 0 {
-            let start = child_with(pages, &node, key)?;
-            let mut entries = Entries::at(&node, if RANKS { HEIGHT_BYTES } else { start });
-            while entries.offset() < start {
-                *rank += entries.next_child()?.count;
+        let mut next =
+            self.search_node::<RANKS>(Some(pages), Node::Borrowed(self.root()), key, &mut cursor, rank)?;
+        while let Next::Child { page, count } = next {
+            cursor.path.push(Step { page, count, length: 0, selected: 0..0 });
+            let look =
+                |node: &[u8]| self.search_node::<RANKS>(None, Node::Borrowed(node), key, &mut cursor, rank);
+            next = pages.lend(page, look)??;
+            if matches!(next, Next::NeedsPages) {
+                next = self.search_node::<RANKS>(Some(pages), pages.get(page)?, key, &mut cursor, rank)?;
             }
-            let child = entries.next_child()?;
-            cursor.select(start..entries.offset());
-            node = cursor.descend(pages, &child)?;
         }
-        *rank += self.search_leaf(node, &mut cursor, |stored| compare(stored, key));
         Ok(cursor)
+    }
+
+    /// One step of [`Tree::search`]. Without `pages`, the node is only lent.
+    fn search_node<const RANKS: bool>(
+        &self,
+        pages: Option<&Pages<'_>>,
+        node: Node<'_>,
+        key: &[u8],
+        cursor: &mut Cursor,
+        rank: &mut usize,
+    ) -> Result<Next, Error> {
+        cursor.note_length(node.len());
+        if height(&node) == 0 {
+            // A large value is shared with its page, and not copied.
+            if pages.is_none() && node.len() > NODE_BYTES {
+                return Ok(Next::NeedsPages);
+            }
+            *rank += self.search_leaf(node, cursor, |stored| compare(stored, key));
+            return Ok(Next::End);
+        }
+        let Some(start) = child_with(pages, &node, key)? else { return Ok(Next::NeedsPages) };
+        let mut entries = Entries::at(&node, if RANKS { HEIGHT_BYTES } else { start });
+        while entries.offset() < start {
+            *rank += entries.next_child()?.count;
+        }
+        let Child { page, count, .. } = entries.next_child()?;
+        cursor.select(start..entries.offset());
+        Ok(Next::Child { page, count })
     }
 
     /// Stops at the first key that is not less. Returns the number of entries before it.
@@ -347,33 +386,11 @@ impl Tree {
         let edge =
             if is_append { Some(Edge::Back) } else { (rank == 0 && count == 0).then_some(Edge::Front) };
         let mut cursor = Cursor { edge, ..Cursor::default() };
-        let mut node = Node::Borrowed(self.root());
-        while height(&node) > 0 {
-            let start = if is_append { last_child(&node) } else { child_at(&node, &mut rank)? };
-            let mut entries = Entries::at(&node, start);
-            let child = entries.next_child()?;
-            let mut selected = start..entries.offset();
-            if rank == 0 && child.count < count {
-                cursor.count = child.count;
-                while !entries.are_done()
-                    && let next = entries.next_child()?
-                    && cursor.count + next.count < count
-                {
-                    cursor.count += next.count;
-                    selected.end = entries.offset();
-                }
-                cursor.select(selected);
-                cursor.has_children = true;
-                return Ok(cursor);
-            }
-            cursor.select(selected);
-            node = cursor.descend(pages, &child)?;
+        let mut next = cursor.seek_in(self.root(), &mut rank, count)?;
+        while let Next::Child { page, count: below } = next {
+            cursor.path.push(Step { page, count: below, length: 0, selected: 0..0 });
+            next = pages.lend(page, |node| cursor.seek_in(node, &mut rank, count))??;
         }
-        let mut entries = Entries::at(&node, if is_append { node.len() } else { HEIGHT_BYTES });
-        entries.advance(rank);
-        let start = entries.offset();
-        cursor.count = entries.advance(count);
-        cursor.select(start..entries.offset());
         Ok(cursor)
     }
 }
@@ -393,16 +410,50 @@ impl Cursor {
         }
     }
 
+    /// Notes the bytes of the lowest node.
     #[inline(always)]
-    fn descend(&mut self, pages: &Pages<'_>, child: &Child<'_>) -> Result<Node<'static>, Error> {
-        let node = pages.get(child.page)?;
-        self.path.push(Step { page: child.page, count: child.count, length: node.len(), selected: 0..0 });
-        Ok(node)
+    fn note_length(&mut self, length: usize) {
+        if let Some(step) = self.path.last_mut() {
+            step.length = length;
+        }
+    }
+
+    /// One step of [`Tree::seek_ranks`]. Makes the rank relative to the next node.
+    fn seek_in(&mut self, node: &[u8], rank: &mut usize, count: usize) -> Result<Next, Error> {
+        self.note_length(node.len());
+        let is_append = matches!(self.edge, Some(Edge::Back));
+        if height(node) == 0 {
+            let mut entries = Entries::at(node, if is_append { node.len() } else { HEIGHT_BYTES });
+            entries.advance(*rank);
+            let start = entries.offset();
+            self.count = entries.advance(count);
+            self.select(start..entries.offset());
+            return Ok(Next::End);
+        }
+        let start = if is_append { last_child(node) } else { child_at(node, rank)? };
+        let mut entries = Entries::at(node, start);
+        let child = entries.next_child()?;
+        let mut selected = start..entries.offset();
+        if *rank > 0 || child.count >= count {
+            self.select(selected);
+            return Ok(Next::Child { page: child.page, count: child.count });
+        }
+        self.count = child.count;
+        while !entries.are_done()
+            && let next = entries.next_child()?
+            && self.count + next.count < count
+        {
+            self.count += next.count;
+            selected.end = entries.offset();
+        }
+        self.select(selected);
+        self.has_children = true;
+        Ok(Next::End)
     }
 }
 
-/// The offset of the child that would have a key.
-fn child_with(pages: &Pages<'_>, node: &[u8], key: &[u8]) -> Result<usize, Error> {
+/// The offset of the child that would have a key. `None` if that takes other pages, and the caller has passed none.
+fn child_with(pages: Option<&Pages<'_>>, node: &[u8], key: &[u8]) -> Result<Option<usize>, Error> {
     let mut found = HEIGHT_BYTES;
     let mut ambiguous = Vec::new();
     // The first child also takes the keys before its separator.
@@ -421,6 +472,7 @@ fn child_with(pages: &Pages<'_>, node: &[u8], key: &[u8]) -> Result<usize, Error
     // Only their whole first keys tell these children apart.
     let mut ambiguous = ambiguous.as_slice();
     while let (lower, [middle, upper @ ..]) = ambiguous.split_at(ambiguous.len() / 2) {
+        let Some(pages) = pages else { return Ok(None) };
         let leaf = first_leaf(pages, pages.get(Entries::at(node, *middle).next_child()?.page)?)?;
         if Entries::of(&leaf).next().is_some_and(|(first, _)| first <= key) {
             found = *middle;
@@ -429,7 +481,7 @@ fn child_with(pages: &Pages<'_>, node: &[u8], key: &[u8]) -> Result<usize, Error
             ambiguous = lower;
         }
     }
-    Ok(found)
+    Ok(Some(found))
 }
 
 /// The offset of the child with a rank. Makes the rank relative to that child.

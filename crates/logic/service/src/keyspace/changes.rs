@@ -7,8 +7,8 @@ use slipring_model::EventClass;
 use smallvec::SmallVec;
 
 use super::{
-    Entry, Header, HeaderRecord, Intent, Keyspace, MemberChanges, State, UNCHECKED_STEPS, Wait, name_of,
-    own_record_name,
+    Entry, Header, HeaderRecord, Intent, Keyspace, MemberChanges, PageId, State, UNCHECKED_STEPS, Wait,
+    name_of, own_record_name,
 };
 use crate::{Cell, Change, KeyEvent};
 
@@ -42,6 +42,8 @@ pub struct KeyChange {
     pub record: Option<HeaderRecord>,
     /// The changed pages with their new bytes, in the order of their numbers.
     pub pages: Vec<(u64, Option<Bytes>)>,
+    /// The same in place of `pages`, if the source has a page cache. Their bytes stay there.
+    pub cached_pages: Vec<PageId>,
     /// The changed members in the order of their subkeys, each once, if keys merge.
     pub members: MemberChanges,
     /// A list of [`Edit`](super::Edit), if the source records them.
@@ -85,7 +87,7 @@ impl Keyspace<'_> {
                 } else {
                     entry.string = None;
                 }
-                outcome.changes.push(entry.take_change(key, Vec::new()));
+                outcome.changes.push(entry.take_change(key));
                 entry.header = header;
             }
         }
@@ -105,15 +107,18 @@ impl Keyspace<'_> {
                 if let Some(change) =
                     entry.string.as_ref().and_then(|string| outcome.changes.get_mut(string.last_change?))
                 {
-                    change.pages = self.changed_pages(key);
+                    self.add_changed_pages(key, change);
                 }
                 continue;
             }
             if entry.is_paged_string() {
                 entry.seal_string();
             }
-            let pages = if self.merges { Vec::new() } else { self.changed_pages(key) };
-            outcome.changes.push(entry.take_change(key, pages));
+            let mut change = entry.take_change(key);
+            if !self.merges {
+                self.add_changed_pages(key, &mut change);
+            }
+            outcome.changes.push(change);
             if self.wants_events && self.source.has_just_expired(&name_of(key)) {
                 expired.push(KeyEvent { key: key.clone(), class: EventClass::Expired, name: "expired" });
             }
@@ -132,13 +137,14 @@ impl Keyspace<'_> {
 impl Entry {
     /// Leaves the entry unchanged, and without its header.
     #[inline]
-    fn take_change(&mut self, key: &Bytes, pages: Vec<(u64, Option<Bytes>)>) -> KeyChange {
+    fn take_change(&mut self, key: &Bytes) -> KeyChange {
         self.is_changed = false;
         KeyChange {
             name: name_of(key),
             header: self.header.take(),
             record: self.record,
-            pages,
+            pages: Vec::new(),
+            cached_pages: Vec::new(),
             members: take(&mut self.members).finish(),
             edits: take(&mut self.edits),
             is_cleared: take(&mut self.is_cleared),

@@ -86,14 +86,15 @@ impl Index {
         let keys = Keyspace::new(self, TIMELESS, false);
         (self.indexer)(&keys, self.kind, members)?;
         let Some((key, entry)) = keys.state.take().keys.all.pop() else { return Ok(()) };
-        let changed = keys.changed_pages(&key);
+        let mut change = super::KeyChange::default();
+        keys.add_changed_pages(&key, &mut change);
         drop(keys);
         if entry.is_cleared {
             (self.pages, self.page_bytes) = Default::default();
         }
         self.root = entry.header.unwrap_or_default().value;
         let size = |page: &Bytes| page.len() + ENTRY_BYTES;
-        for (number, page) in changed {
+        for (number, page) in change.pages {
             self.page_bytes += page.as_ref().map_or(0, size);
             let before = match page {
                 Some(page) => self.pages.insert(number, page),

@@ -51,7 +51,7 @@ pub struct PageCache {
 pub(super) struct KeyId(usize);
 
 /// Identifies a page while it is cached.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PageId(usize);
 
 struct CachedKey {
@@ -78,11 +78,13 @@ pub struct CachedPage {
     is_used: bool,
 }
 
-#[derive(Clone)]
 enum Content {
     Unread,
     Absent,
-    Present(Bytes),
+    /// A reader may still have these bytes.
+    Shared(Bytes),
+    /// No reader has taken it since its last edit. Searches and edits leave its reference count alone, which spares a CPU cache miss.
+    Own(BytesMut),
 }
 
 /// What the next change of a page must know about its record.
@@ -100,11 +102,33 @@ pub struct PageRecord {
 
 impl Content {
     fn of(value: Option<Bytes>) -> Self {
-        value.map_or(Self::Absent, Self::Present)
+        value.map_or(Self::Absent, Self::Shared)
     }
 
     fn len(&self) -> usize {
-        if let Self::Present(value) = self { value.len() } else { 0 }
+        self.value().map_or(0, <[u8]>::len)
+    }
+
+    #[inline]
+    fn value(&self) -> Option<&[u8]> {
+        match self {
+            Self::Unread | Self::Absent => None,
+            Self::Shared(value) => Some(value),
+            Self::Own(value) => Some(value),
+        }
+    }
+
+    /// A second reference to the same bytes.
+    fn share(&mut self) -> Self {
+        match std::mem::replace(self, Self::Unread) {
+            Self::Own(value) => *self = Self::Shared(value.freeze()),
+            other => *self = other,
+        }
+        match self {
+            Self::Unread => Self::Unread,
+            Self::Shared(value) => Self::Shared(value.clone()),
+            Self::Absent | Self::Own(_) => Self::Absent,
+        }
     }
 }
 
@@ -117,24 +141,31 @@ impl CachedPage {
 
     /// Its bytes, unless it was freed.
     #[must_use]
-    pub fn value(&self) -> Option<&Bytes> {
-        if let Content::Present(value) = &self.content { Some(value) } else { None }
+    #[inline]
+    pub fn value(&self) -> Option<&[u8]> {
+        self.content.value()
+    }
+
+    /// The same bytes, for a reader that keeps them. The next edit copies the page if that reader still has them.
+    pub fn share(&mut self) -> Option<Bytes> {
+        if let Content::Shared(value) = self.content.share() { Some(value) } else { None }
     }
 
     /// Appends the splice that leads from the version `base` of its record to its value.
     pub fn encode_splice(&self, base: u64, out: &mut Vec<u8>) {
-        self.recorder.encode(base, self.value().map_or(&[], |value| value), out);
+        self.recorder.encode(base, self.value().unwrap_or_default(), out);
     }
 
     /// Replaces a range by `new`. The bytes move only if a reader still has them.
     fn splice(&mut self, replaced: Range<usize>, new: &[u8]) {
-        let old = match std::mem::replace(&mut self.content, Content::Absent) {
-            Content::Present(old) => old,
-            Content::Absent | Content::Unread => Bytes::new(),
-        };
-        let old_length = old.len();
+        let old_length = self.content.len();
         let length = old_length - replaced.len() + new.len();
-        let mut page = match old.try_into_mut() {
+        let old = match std::mem::replace(&mut self.content, Content::Absent) {
+            Content::Own(page) => Ok(page),
+            Content::Shared(page) => page.try_into_mut(),
+            Content::Absent | Content::Unread => Err(Bytes::new()),
+        };
+        let mut page = match old {
             Ok(page) if page.capacity() >= length => page,
             Ok(page) => copy_for_edits(&page, length),
             Err(shared) => copy_for_edits(&shared, length),
@@ -147,7 +178,7 @@ impl CachedPage {
         }
         page.get_mut(replaced.start..end).expect("the page has grown").copy_from_slice(new);
         self.recorder.note_edit(replaced, new.len());
-        self.content = Content::Present(page.freeze());
+        self.content = Content::Own(page);
     }
 }
 
@@ -216,8 +247,8 @@ impl PageCache {
     pub fn note_logged(&mut self, id: PageId, revision: u64) {
         let page = self.page_mut(id);
         page.change = None;
-        match (&page.content, &mut page.record) {
-            (Content::Present(value), Some(record)) if value.len() <= VALUE_BYTES_MAX => {
+        match (page.content.value(), &mut page.record) {
+            (Some(value), Some(record)) if value.len() <= VALUE_BYTES_MAX => {
                 record.base = Some(revision);
                 page.recorder.begin(value.len());
             }
@@ -245,16 +276,12 @@ impl PageCache {
         self.key_ids.get(header).copied()
     }
 
-    /// The value of a page, if the cache knows it.
+    /// A page whose value the cache knows. It counts as used.
     #[inline]
-    pub(super) fn get(&mut self, key: KeyId, number: u64) -> Option<Option<Bytes>> {
+    pub(super) fn get(&mut self, key: KeyId, number: u64) -> Option<&mut CachedPage> {
         let page = self.page_mut(*self.page_ids.get(&(key, number))?);
         page.is_used = true;
-        match &page.content {
-            Content::Unread => None,
-            Content::Absent => Some(None),
-            Content::Present(value) => Some(Some(value.clone())),
-        }
+        (!matches!(page.content, Content::Unread)).then_some(page)
     }
 
     /// Whether a page of this length may stay after a read.
@@ -340,9 +367,9 @@ impl PageCache {
     pub(super) fn put(&mut self, id: PageId, value: Option<Bytes>) {
         self.note_whole_undo(id);
         let page = self.page_mut(id);
-        match (&page.content, &value) {
+        match (page.content.value(), &value) {
             // After a split, one half of a node stays where it was.
-            (Content::Present(old), Some(new)) if old.len().max(new.len()) <= VALUE_BYTES_MAX => {
+            (Some(old), Some(new)) if old.len().max(new.len()) <= VALUE_BYTES_MAX => {
                 let (prefix, suffix) = super::splice::common_ends(old, new);
                 page.recorder.note_edit(prefix..old.len() - suffix, new.len() - prefix - suffix);
             }

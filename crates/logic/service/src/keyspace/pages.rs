@@ -8,8 +8,8 @@ use std::ops::Range;
 use bytes::Bytes;
 use slipring_model::{Error, record_name};
 
-use super::page_cache::KeyId;
-use super::{Keyspace, PageCache, damaged, name_of};
+use super::page_cache::{KeyId, PageId};
+use super::{CachedPage, KeyChange, Keyspace, PageCache, damaged, name_of};
 
 impl Keyspace<'_> {
     /// A page that the header of the key refers to.
@@ -18,10 +18,27 @@ impl Keyspace<'_> {
         self.find_page(key, number)?.ok_or_else(damaged)
     }
 
+    /// As [`Keyspace::page`], for a reader that keeps no part of the page. `look` must not use the keyspace.
+    #[inline]
+    pub fn lend_page<R>(&self, key: &Bytes, number: u64, look: impl FnOnce(&[u8]) -> R) -> Result<R, Error> {
+        let cached = self.cached_key(key)?;
+        let mut pages = self.pages().borrow_mut();
+        let read;
+        let page = match cached.and_then(|key| pages.get(key, number)) {
+            Some(page) => page.value(),
+            None => {
+                drop(pages);
+                read = self.read_page(key, number)?;
+                read.as_deref()
+            }
+        };
+        page.map(look).ok_or_else(damaged)
+    }
+
     #[inline]
     pub(super) fn find_page(&self, key: &Bytes, number: u64) -> Result<Option<Bytes>, Error> {
-        let cached = self.cached_key(key)?.and_then(|key| self.pages().borrow_mut().get(key, number));
-        cached.map_or_else(|| self.read_page(key, number), Ok)
+        let share = |key| self.pages().borrow_mut().get(key, number).map(CachedPage::share);
+        self.cached_key(key)?.and_then(share).map_or_else(|| self.read_page(key, number), Ok)
     }
 
     fn read_page(&self, key: &Bytes, number: u64) -> Result<Option<Bytes>, Error> {
@@ -36,29 +53,34 @@ impl Keyspace<'_> {
         Ok(page)
     }
 
-    /// Replaces a range of a page, and returns the page. A range beyond its end extends the page with zeros.
+    /// Replaces a range of a page, and shows the page to `look`, which must not use the keyspace. A range beyond its end extends the
+    /// page with zeros.
     ///
     /// The edit is in place, unless someone still has the page or a slice of it.
     #[doc(hidden)]
-    pub fn edit_page(
+    #[inline]
+    pub fn edit_page<R>(
         &self,
         key: &Bytes,
         number: u64,
         replaced: Range<usize>,
         new: &[u8],
-    ) -> Result<Bytes, Error> {
-        let cached = self.cached_key(key)?.and_then(|key| self.pages().borrow().find_read(key, number));
-        let id = match cached {
-            Some(id) => id,
-            None => {
-                let name = name_of(key);
-                let (page, record) = self.source.page_with_record(&name, number)?;
-                self.pages().borrow_mut().insert(&name, number, page, record)
-            }
-        };
+        look: impl FnOnce(&[u8]) -> R,
+    ) -> Result<R, Error> {
+        let id = self.open_page(key, number)?;
         let mut pages = self.pages().borrow_mut();
         pages.edit(id, replaced, new);
-        Ok(pages.page(id).value().cloned().unwrap_or_default())
+        Ok(look(pages.page(id).value().unwrap_or_default()))
+    }
+
+    fn open_page(&self, key: &Bytes, number: u64) -> Result<PageId, Error> {
+        let cached = self.cached_key(key)?.and_then(|key| self.pages().borrow().find_read(key, number));
+        if let Some(id) = cached {
+            return Ok(id);
+        }
+        let name = name_of(key);
+        let (page, record) = self.source.page_with_record(&name, number)?;
+        Ok(self.pages().borrow_mut().insert(&name, number, page, record))
     }
 
     /// Replaces or frees a page, as an unsaved edit.
@@ -99,9 +121,17 @@ impl Keyspace<'_> {
         }
     }
 
-    /// The changed pages of a key, in the order of their numbers.
-    pub(super) fn changed_pages(&self, key: &Bytes) -> Vec<(u64, Option<Bytes>)> {
-        self.edited_key(key).map(|key| self.pages().borrow_mut().changes(key)).unwrap_or_default()
+    /// Adds the changed pages of a key to its change.
+    pub(super) fn add_changed_pages(&self, key: &Bytes, change: &mut KeyChange) {
+        let Some(key) = self.edited_key(key) else { return };
+        let mut pages = self.pages().borrow_mut();
+        let changed = pages.changes(key);
+        if self.source_pages.is_some() {
+            change.cached_pages = changed;
+            return;
+        }
+        let with_value = |id| (pages.page(id).number(), pages.page_mut(id).share());
+        change.pages = changed.into_iter().map(with_value).collect();
     }
 
     #[inline(always)]

@@ -167,8 +167,8 @@ impl Keyspace<'_> {
             string.checksum ^= string.page_checksum(number, &old);
             let replaced = old.get(within..old.len().min(within + piece.len())).unwrap_or_default().to_vec();
             drop(old);
-            let page = self.edit_page(key, number, within..within + piece.len(), piece)?;
-            string.checksum ^= string.page_checksum(number, &page);
+            let sum = |page: &[u8]| string.page_checksum(number, page);
+            string.checksum ^= self.edit_page(key, number, within..within + piece.len(), piece, sum)?;
             self.save_pages(key)?;
             xor_into(piece, &replaced);
             offset += piece.len();

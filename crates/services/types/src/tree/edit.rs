@@ -53,7 +53,7 @@ impl Tree {
                 }
                 // The page keeps its first key, so only its count changes in its parent.
                 cut = None;
-                pages.edit(step.page, step.selected.clone(), &entries)?;
+                pages.edit(step.page, step.selected.clone(), &entries, |_| {})?;
                 if count == step.count {
                     return Ok(());
                 }
@@ -145,10 +145,9 @@ fn change_page(
     entries: &mut EntryBytes,
 ) -> Result<(), Error> {
     if step.has_room_for(entries.len()) {
-        let node = pages.edit(step.page, step.selected.clone(), entries)?;
-        entries.clear();
-        Child::new(&node, step.page, count)?.append_to(entries);
-        return Ok(());
+        let new = std::mem::take(entries);
+        let describe = |node: &[u8]| Child::new(node, step.page, count).map(|child| child.append_to(entries));
+        return pages.edit(step.page, step.selected.clone(), &new, describe)?;
     }
     let old = pages.get(step.page)?;
     let (before, rest) = old.split_at(step.selected.start);

@@ -55,9 +55,9 @@ impl Model {
     fn commit(&mut self, key: KeyId) {
         let changes = self.cache.changes(key);
         self.cache.commit();
-        for (number, value) in changes {
-            let id = self.cache.find(KEY, number).unwrap();
-            let Some(value) = value else {
+        for id in changes {
+            let number = self.cache.page(id).number();
+            let Some(value) = self.cache.page_mut(id).share() else {
                 self.logged.remove(&number);
                 self.cache.note_logged(id, 0);
                 continue;
@@ -80,8 +80,8 @@ impl Model {
 
     fn check(&mut self) {
         for number in 0..3 {
-            if let Some(value) = self.cache.key(KEY).and_then(|key| self.cache.get(key, number)) {
-                assert_eq!(value.as_deref(), self.current.get(&number).map(Vec::as_slice));
+            if let Some(page) = self.cache.key(KEY).and_then(|key| self.cache.get(key, number)) {
+                assert_eq!(page.value(), self.current.get(&number).map(Vec::as_slice));
             }
         }
     }

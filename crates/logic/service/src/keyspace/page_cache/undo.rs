@@ -4,7 +4,6 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::super::ENTRY_BYTES;
@@ -101,7 +100,7 @@ impl PageCache {
         for id in uncovered {
             let page = self.pages.get_mut(id.0).expect("an edited page stays");
             if std::mem::replace(&mut page.undo_counts.saved, COVERED) != COVERED {
-                key.undo.push(Undo { page: id, step: Step::Whole(page.content.clone()) });
+                key.undo.push(Undo { page: id, step: Step::Whole(page.content.share()) });
             }
         }
         key.saved = key.undo.len();
@@ -129,14 +128,14 @@ impl PageCache {
     }
 
     /// The pages of a key that the transaction has changed, in the order of their numbers.
-    pub(in crate::keyspace) fn changes(&mut self, key: KeyId) -> Vec<(u64, Option<Bytes>)> {
+    pub(in crate::keyspace) fn changes(&mut self, key: KeyId) -> Vec<PageId> {
         self.revert_unsaved(key);
         let undo = self.keys.get(key.0).map_or(&[][..], |key| &key.undo);
         let mut pages: SmallVec<[_; 16]> =
             undo.iter().map(|undo| (self.page(undo.page).number, undo.page)).collect();
         pages.sort_unstable_by_key(|(number, _)| *number);
         pages.dedup();
-        pages.iter().map(|(number, id)| (*number, self.page(*id).value().cloned())).collect()
+        pages.iter().map(|(_, id)| *id).collect()
     }
 
     /// Call it before so many bytes replace a range.
@@ -158,7 +157,7 @@ impl PageCache {
     pub(super) fn note_whole_undo(&mut self, id: PageId) {
         let page = self.page_mut(id);
         if std::mem::replace(&mut page.undo_counts.unsaved, COVERED) != COVERED {
-            let step = Step::Whole(page.content.clone());
+            let step = Step::Whole(page.content.share());
             self.push_undo(id, step);
         }
     }

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use foldhash::fast::RandomState;
 use slipring_model::{Error, Position};
-use slipring_service::keyspace::{PageCache, splice};
+use slipring_service::keyspace::{PageCache, PageId, splice};
 
 use super::super::uncommitted::Base;
 use super::pages::ChangedPages;
@@ -97,9 +97,9 @@ impl OpenKeys {
         cache: &mut PageCache,
         records: (Base<'_>, &WriteSet),
         key: KeyNumber,
-        number: u64,
+        id: PageId,
     ) -> Result<usize, Error> {
-        self.pages.open(cache, records, (key, self.keys.get(key.0).expect("keys stay open")), number)
+        self.pages.open(cache, records, (key, self.keys.get(key.0).expect("keys stay open")), id)
     }
 
     /// Keeps the record of a header before the proposal, if there is room.

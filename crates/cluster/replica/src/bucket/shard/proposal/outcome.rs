@@ -1,9 +1,8 @@
 //! Adds the changes that a keyspace has made to a proposal: all of them, or none.
 
-use bytes::Bytes;
 use slipring_model::{Error, Mutant, Position, Timestamp, VersionVector};
 use slipring_service::Kind;
-use slipring_service::keyspace::{Header, HeaderRecord, KeyChange, Outcome, PageCache, ShardRecord};
+use slipring_service::keyspace::{Header, HeaderRecord, KeyChange, Outcome, PageCache, PageId, ShardRecord};
 
 use super::entry::SPLICED_BYTES_MIN;
 use super::open_keys::{KeyNumber, OpenKeys, Rewrite, Subject};
@@ -86,7 +85,7 @@ impl Proposal<'_> {
         }
         let mut open = self.open.take().unwrap_or_default();
         self.is_divisible = outcome.is_divisible;
-        let stored = self.write_keys(&mut open, &mut outcome.changes);
+        let stored = self.write_keys(&mut open, &outcome.changes);
         self.is_divisible = false;
         self.open = Some(open);
         self.note_deadline(outcome.deadline_ms);
@@ -94,10 +93,10 @@ impl Proposal<'_> {
         stored.map(|()| true)
     }
 
-    fn write_keys(&mut self, open: &mut OpenKeys, keys: &mut [KeyChange]) -> Result<(), Error> {
+    fn write_keys(&mut self, open: &mut OpenKeys, keys: &[KeyChange]) -> Result<(), Error> {
         let mut page_count = 0;
-        for key in keys.iter() {
-            page_count += key.pages.len();
+        for key in keys {
+            page_count += key.cached_pages.len();
             if key.header.as_ref().is_some_and(|header| header.kind == Kind::PagedString) {
                 self.paged_strings.insert(key.name.clone());
             }
@@ -109,8 +108,8 @@ impl Proposal<'_> {
         let edits = self.edits.as_ref().map(|_| Vec::new());
         let mut writer =
             OutcomeWriter { bucket: self.bucket, open, cache: &mut cache, stamp: self.stamp(), pages, edits };
-        let stored = self
-            .transact(|transaction| keys.iter_mut().try_for_each(|key| writer.write_key(transaction, key)));
+        let stored =
+            self.transact(|transaction| keys.iter().try_for_each(|key| writer.write_key(transaction, key)));
         if stored.is_ok() {
             if let (Some(all), Some(new)) = (&mut self.edits, writer.edits) {
                 all.extend(new);
@@ -130,14 +129,13 @@ impl Proposal<'_> {
 
 impl OutcomeWriter<'_> {
     /// Writes the pages of a key, and then its header.
-    fn write_key(&mut self, transaction: &mut Transaction<'_>, change: &mut KeyChange) -> Result<(), Error> {
+    fn write_key(&mut self, transaction: &mut Transaction<'_>, change: &KeyChange) -> Result<(), Error> {
         let position = change.record.map_or_else(|| Position::of(&change.name), |record| record.position);
         let revision = transaction.partition.counter;
-        if !change.pages.is_empty() {
+        if !change.cached_pages.is_empty() {
             let key = self.open.open(position, &change.name);
-            // The next edit would have to copy a page that the outcome still shares.
-            for (number, value) in std::mem::take(&mut change.pages) {
-                self.write_page(transaction, key, number, value.as_ref().map(Bytes::len))?;
+            for id in &change.cached_pages {
+                self.write_page(transaction, key, *id)?;
             }
         }
         let after_pages = transaction.partition.counter;
@@ -160,10 +158,10 @@ impl OutcomeWriter<'_> {
         &mut self,
         transaction: &mut Transaction<'_>,
         key: KeyNumber,
-        number: u64,
-        length: Option<usize>,
+        id: PageId,
     ) -> Result<(), Error> {
-        let index = self.open.open_page(self.cache, (transaction.base, transaction.writes), key, number)?;
+        let length = self.cache.page(id).value().map(<[u8]>::len);
+        let index = self.open.open_page(self.cache, (transaction.base, transaction.writes), key, id)?;
         let page = self.open.pages.get(index);
         // A page that has come and gone within the transaction needs no change.
         if length.is_none() && page.record_bytes == 0 {

@@ -53,13 +53,13 @@ impl ChangedPages {
         cache: &mut PageCache,
         (base, writes): (Base<'_>, &WriteSet),
         (key, header): (KeyNumber, &OpenKey),
-        number: u64,
+        id: PageId,
     ) -> Result<usize, Error> {
-        let id = cache.find(&header.name, number).expect("an edited page is cached");
         let page = cache.page_mut(id);
         if let Some(index) = page.change {
             return Ok(index);
         }
+        let number = page.number();
         let name = page_name(&header.name, number);
         let position = page_position(header.position, number);
         let record = match page.record {
@@ -161,8 +161,8 @@ impl Proposal<'_> {
     /// The current value of a page, outside of a keyspace.
     pub(super) fn read_page(&mut self, header: &Bytes, number: u64) -> Result<Option<Bytes>, Error> {
         self.pages.roll_back();
-        match self.pages.find(header, number).map(|id| self.pages.page(id)) {
-            Some(page) if page.change.is_some() => Ok(page.value().cloned()),
+        match self.pages.find(header, number).map(|id| self.pages.page_mut(id)) {
+            Some(page) if page.change.is_some() => Ok(page.share()),
             _ => Ok(self.load_page(header, number)?.0),
         }
     }

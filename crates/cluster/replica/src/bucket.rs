@@ -45,7 +45,7 @@ pub use records::scan::ShardPage;
 use records::store::Locked;
 pub use shard::ShardState;
 pub use shard::proposal::{Allowance, EvictableKey, KeySample, Proposal, Proposed, TtlChange};
-pub use shard::splices::{Fetching, SplicedRecord};
+pub use shard::splices::{Fetching, SplicedRecords};
 pub use shard::torn::UnfinishedFetch;
 pub use shard::uncommitted::Uncommitted;
 

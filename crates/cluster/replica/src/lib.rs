@@ -17,7 +17,7 @@ mod view;
 pub use bucket::{
     Allowance, Bucket, Capture, CellAddress, Clearing, Compared, DirtySet, DropTimes, Dropped, EvictableKey,
     Executed, Fetching, KeySample, Notes, Outline, PAUSE_MAX, Page, Proposal, Proposed, Purpose,
-    QuorumReplica, RecordStore, Refusal, ShardPage, ShardState, SplicedRecord, StampClock, Taken, TtlChange,
+    QuorumReplica, RecordStore, Refusal, ShardPage, ShardState, SplicedRecords, StampClock, Taken, TtlChange,
     Uncommitted, UnfinishedFetch, Wiped, Writer, changes, dead_cells, first_of, keys_of, switching,
     transaction,
 };

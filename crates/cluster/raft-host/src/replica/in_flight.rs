@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use slipring_model::{Moment, Position, Room};
 use slipring_raft::EntryId;
-use slipring_replica::{Refusal, ShardState, SplicedRecord, Uncommitted};
+use slipring_replica::{Refusal, ShardState, SplicedRecords, Uncommitted};
 use slipring_service::KeyEvent;
 use slipring_service::keyspace::PageCache;
 use slipring_storage::Write;
@@ -73,7 +73,7 @@ impl InFlight {
         id: EntryId,
         began: Moment,
         changes: Bytes,
-        spliced: Vec<SplicedRecord>,
+        spliced: SplicedRecords,
         sequel: Sequel,
     ) {
         assert!(

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use slipring_model::{Bug, Error, Moment, Mutant};
 use slipring_raft::{EntryId, Totals};
-use slipring_replica::{Proposal, Proposed, SplicedRecord, is_damage, too_late};
+use slipring_replica::{Proposal, Proposed, SplicedRecords, is_damage, too_late};
 use slipring_requests::{EncodedOutcomes, Pipeline, Progress, ShardRequest};
 use slipring_tasks::warn_limited;
 
@@ -61,7 +61,7 @@ pub(super) struct JobBatch {
 struct NewEntry {
     changes: Vec<u8>,
     receipts: Vec<u8>,
-    spliced: Vec<SplicedRecord>,
+    spliced: SplicedRecords,
     sequel: Sequel,
 }
 

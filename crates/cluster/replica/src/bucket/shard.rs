@@ -18,8 +18,9 @@ use super::records::live::Counts;
 use super::records::scan::ShardPage;
 use super::records::store::{Logging, Sorted};
 use super::write_set::Effect;
-use super::{RecordStore, Refusal, SplicedRecord, changes};
+use super::{RecordStore, Refusal, SplicedRecords, changes};
 use crate::failure::stored;
+use splices::SplicedRecord;
 
 /// This node's copies of the shards of a strong bucket. It dereferences to its record store.
 ///
@@ -46,12 +47,7 @@ impl ShardState {
     ///
     /// # Errors
     /// `Stale`: the bucket was split, so the next view has its successor. Otherwise, the batch may be stored or not.
-    pub fn apply(
-        &self,
-        changes: &[u8],
-        spliced: &[SplicedRecord],
-        also: &[Write<'_>],
-    ) -> Result<(), Refusal> {
+    pub fn apply(&self, changes: &[u8], spliced: &SplicedRecords, also: &[Write<'_>]) -> Result<(), Refusal> {
         let count = changes::each(changes).count();
         let mut effects = Vec::with_capacity(count);
         let mut writes = Vec::with_capacity(count + also.len());
@@ -61,7 +57,7 @@ impl ShardState {
                 let SplicedRecord { position, name, record } =
                     spliced.next().expect("each splice has a result");
                 let Some(record) = record else { continue };
-                writes.push(Write { at: self.at(*position, name), record: Some(record) });
+                writes.push(Write { at: self.at(position, name), record: Some(record) });
             } else {
                 writes.push(self.write(change.name, change.record));
             }

@@ -36,7 +36,7 @@ use crate::bucket::transaction::records::{Records, Touched, cells_of};
 use crate::bucket::transaction::steps::StepState;
 use crate::bucket::transaction::{CellVisitor, Step, Transaction, visit_cell};
 use crate::bucket::write_set::WriteSet;
-use crate::bucket::{CellAddress, Partition, ShardState, SplicedRecord, changes, decode};
+use crate::bucket::{CellAddress, Partition, ShardState, SplicedRecords, changes, decode};
 pub use evict::{Allowance, EvictableKey, KeySample};
 use open_keys::OpenKeys;
 
@@ -117,7 +117,7 @@ pub struct Proposed {
     /// The clients that wait for a change.
     pub waits: Vec<Wait>,
     /// The result of each splice among the changes.
-    pub spliced: Vec<SplicedRecord>,
+    pub spliced: SplicedRecords,
     /// Whether a request that was put off needs all entries applied.
     pub needs_drain: bool,
     /// The contents of the entries that must precede this one, for [`changes::before_images`].

@@ -4,7 +4,7 @@
 //! replica is about to fetch it, or it is replaced by a damaged record, which survives a restart and is mended like any other damage.
 
 use std::collections::HashMap;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 use foldhash::fast::RandomState;
@@ -13,19 +13,43 @@ use slipring_service::keyspace::ShardRecord;
 use slipring_service::keyspace::splice::Splice;
 
 use crate::bucket::changes::{self, SpliceNames};
+use crate::bucket::write_set::append;
 use crate::bucket::{ShardState, decode};
 use crate::failure::is_damage;
 
 /// These bytes are no cell, so every reader treats them as damage.
 const MISSED_SPLICE: &[u8] = b"\0missed a splice";
 
-/// The result of one splice.
+/// A page is about two thirds full.
+const USUAL_RECORD_BYTES: usize = 768;
+
+/// The results of the splices of one entry, in their order. One buffer contains all names and records.
+#[derive(Debug, Default)]
+pub struct SplicedRecords {
+    bytes: Bytes,
+    places: Vec<Place>,
+}
+
+/// Collects [`SplicedRecords`].
+#[derive(Default)]
+pub(super) struct SplicedWriter {
+    bytes: Vec<u8>,
+    places: Vec<Place>,
+}
+
 #[derive(Debug)]
-pub struct SplicedRecord {
+struct Place {
+    position: Position,
+    name: Range<usize>,
+    record: Option<Range<usize>>,
+}
+
+/// The result of one splice.
+pub(super) struct SplicedRecord<'s> {
     pub(super) position: Position,
-    pub(super) name: Bytes,
+    pub(super) name: &'s [u8],
     /// `None` if the stored record stays.
-    pub(super) record: Option<Bytes>,
+    pub(super) record: Option<&'s [u8]>,
 }
 
 /// How the records of a replica may differ from the state before an entry, because it fetches records beside the log.
@@ -52,11 +76,55 @@ enum Earlier<'e> {
     Splice(usize),
 }
 
-impl SplicedRecord {
+impl SplicedRecords {
     /// Its memory, about.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        size_of::<Self>() + self.name.len() + self.record.as_ref().map_or(0, Bytes::len)
+        self.bytes.len() + size_of_val(self.places.as_slice())
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = SplicedRecord<'_>> {
+        self.places.iter().map(|place| place.within(&self.bytes))
+    }
+
+    /// A name or a record that outlives this borrow.
+    pub(super) fn share(&self, part: &[u8]) -> Bytes {
+        self.bytes.slice_ref(part)
+    }
+}
+
+impl Place {
+    #[inline]
+    fn within<'s>(&self, bytes: &'s [u8]) -> SplicedRecord<'s> {
+        let part = |range: &Range<usize>| bytes.get(range.clone()).unwrap_or_default();
+        SplicedRecord {
+            position: self.position,
+            name: part(&self.name),
+            record: self.record.as_ref().map(part),
+        }
+    }
+}
+
+impl SplicedWriter {
+    pub(super) fn with_capacity(count: usize, bytes: usize) -> Self {
+        Self { bytes: Vec::with_capacity(bytes), places: Vec::with_capacity(count) }
+    }
+
+    #[inline]
+    pub(super) fn push(&mut self, position: Position, name: &[u8], record: &ShardRecord<'_>) {
+        let name = append(&mut self.bytes, name);
+        record.encode(&mut self.bytes);
+        self.places.push(Place { position, record: Some(name.end..self.bytes.len()), name });
+    }
+
+    fn push_encoded(&mut self, position: Position, name: &[u8], record: Option<&[u8]>) {
+        let name = append(&mut self.bytes, name);
+        let record = record.map(|record| append(&mut self.bytes, record));
+        self.places.push(Place { position, name, record });
+    }
+
+    pub(super) fn finish(self) -> SplicedRecords {
+        SplicedRecords { bytes: self.bytes.into(), places: self.places }
     }
 }
 
@@ -65,19 +133,19 @@ impl ShardState {
     ///
     /// # Errors
     /// The engine cannot be read. Damage is no error.
-    pub fn resolve_splices(&self, changes: &[u8], fetching: &Fetching) -> Result<Vec<SplicedRecord>, Error> {
+    pub fn resolve_splices(&self, changes: &[u8], fetching: &Fetching) -> Result<SplicedRecords, Error> {
         let count = changes::each(changes).filter(changes::Changed::is_splice).count();
-        let mut results: Vec<SplicedRecord> = Vec::with_capacity(count);
         if count == 0 {
-            return Ok(results);
+            return Ok(SplicedRecords::default());
         }
+        let mut results = SplicedWriter::with_capacity(count, count * USUAL_RECORD_BYTES);
         // The splice of a page applies to its stored version. That of a header may follow a change that has set a TTL.
         let mut headers = HashMap::<&[u8], Earlier<'_>, RandomState>::default();
         let mut names = SpliceNames::default();
         let mut value = Vec::new();
         for change in changes::each(changes).filter(|change| !change.is_blank()) {
             let latest = if change.is_splice() {
-                Earlier::Splice(results.len())
+                Earlier::Splice(results.places.len())
             } else {
                 Earlier::Whole(change.record)
             };
@@ -91,7 +159,7 @@ impl ShardState {
             match earlier {
                 Some(Earlier::Whole(record)) => apply_to(record),
                 Some(Earlier::Splice(index)) => {
-                    apply_to(results.get(index).and_then(|result| result.record.as_deref()))
+                    apply_to(results.places.get(index).and_then(|place| place.within(&results.bytes).record))
                 }
                 None => match self.read(position, &name, &mut apply_to) {
                     Err(error) if !is_damage(&error) => return Err(error),
@@ -99,24 +167,31 @@ impl ShardState {
                 },
             }
             let record = match rebuilt {
-                Ok(record) => Some(record.into()),
+                Ok(next) => {
+                    results.push(position, &name, &ShardRecord { value: &value, ..next });
+                    continue;
+                }
                 Err(Mismatch::Later) if fetching.is_ahead => None,
                 Err(_) if fetching.missing.as_ref().is_some_and(|missing| missing.contains(&position)) => {
                     None
                 }
                 Err(_) => {
                     self.note_damage(position, &name);
-                    Some(Bytes::from_static(MISSED_SPLICE))
+                    Some(MISSED_SPLICE)
                 }
             };
-            results.push(SplicedRecord { position, name, record });
+            results.push_encoded(position, &name, record);
         }
-        Ok(results)
+        Ok(results.finish())
     }
 }
 
-/// Applies the record of a splice to a stored record. `value` is scratch space.
-fn rebuild(stored: Option<&[u8]>, change: &[u8], value: &mut Vec<u8>) -> Result<Vec<u8>, Mismatch> {
+/// Applies the record of a splice to a stored record. Leaves the new value in `value`, and returns the rest of its record.
+fn rebuild<'c>(
+    stored: Option<&[u8]>,
+    change: &'c [u8],
+    value: &mut Vec<u8>,
+) -> Result<ShardRecord<'c>, Mismatch> {
     let next = ShardRecord::decode(change).ok_or(Mismatch::Lost)?;
     let splice = Splice::decode(next.value).ok_or(Mismatch::Lost)?;
     let old = match stored.and_then(ShardRecord::decode) {
@@ -129,7 +204,7 @@ fn rebuild(stored: Option<&[u8]>, change: &[u8], value: &mut Vec<u8>) -> Result<
         }
     };
     splice.apply(old, value).ok_or(Mismatch::Lost)?;
-    Ok(ShardRecord { value, ..next }.to_vec())
+    Ok(next)
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use slipring_model::{Error, Position, record_name};
 use slipring_service::Cell;
 use slipring_storage::Write;
 
-use crate::bucket::{RecordStore, Refusal, ShardState, SplicedRecord, changes};
+use crate::bucket::{RecordStore, Refusal, ShardState, SplicedRecords, changes};
 
 /// The memory of one record in the index.
 const INDEXED_BYTES: usize = 128;
@@ -31,7 +31,7 @@ pub struct Uncommitted {
 
 struct Changes {
     encoded: Bytes,
-    spliced: Vec<SplicedRecord>,
+    spliced: SplicedRecords,
 }
 
 struct Version {
@@ -55,7 +55,10 @@ impl Changes {
         changes::each(&self.encoded).filter(|change| !change.is_blank()).map(move |change| {
             if change.is_splice() {
                 let result = spliced.next().expect("each splice has a result");
-                return (result.name.clone(), result.record.clone());
+                return (
+                    self.spliced.share(result.name),
+                    result.record.map(|record| self.spliced.share(record)),
+                );
             }
             (self.encoded.slice_ref(change.name), change.record.map(|record| self.encoded.slice_ref(record)))
         })
@@ -64,8 +67,8 @@ impl Changes {
 
 impl Uncommitted {
     /// Adds the next entry, with the result of each of its splices.
-    pub fn push(&mut self, changes: Bytes, spliced: Vec<SplicedRecord>) {
-        self.spliced_bytes += spliced.iter().map(SplicedRecord::bytes).sum::<usize>();
+    pub fn push(&mut self, changes: Bytes, spliced: SplicedRecords) {
+        self.spliced_bytes += spliced.bytes();
         self.entries.push_back(Changes { encoded: changes, spliced });
     }
 
@@ -85,7 +88,7 @@ impl Uncommitted {
             self.index();
         }
         let first = self.entries.pop_front().expect("an entry is in flight");
-        self.spliced_bytes -= first.spliced.iter().map(SplicedRecord::bytes).sum::<usize>();
+        self.spliced_bytes -= first.spliced.bytes();
         if self.indexed > 0 {
             self.indexed -= 1;
             for (name, _) in first.records() {

@@ -5,14 +5,14 @@
 //!
 //! Invariant: each change keeps its place, and so its revision. A change of the counts never becomes a blank.
 
-use bytes::Bytes;
 use slipring_model::{Position, Timestamp};
 use slipring_service::keyspace::{PageCache, PagedString, ShardRecord, splice};
 
 use super::open_keys::{KeyNumber, OpenKeys, Subject};
 use super::pages::ChangedPage;
-use crate::bucket::SplicedRecord;
+use crate::bucket::SplicedRecords;
 use crate::bucket::changes::{BLANK, Changed, Form};
+use crate::bucket::shard::splices::SplicedWriter;
 
 /// A shorter value is logged whole, which spares the followers a read.
 pub(super) const SPLICED_BYTES_MIN: usize = 96;
@@ -22,14 +22,15 @@ const USUAL_SPLICE_BYTES: usize = 128;
 /// The changes of an entry, and the whole record for each of its splices.
 pub(super) struct Encoded {
     pub(super) changes: Vec<u8>,
-    pub(super) spliced: Vec<SplicedRecord>,
+    pub(super) spliced: SplicedRecords,
 }
 
 struct Encoder<'o> {
     open: &'o OpenKeys,
     cache: &'o PageCache,
     may_splice: bool,
-    entry: Encoded,
+    changes: Vec<u8>,
+    spliced: SplicedWriter,
     /// The key of the last splice.
     last_key: Option<KeyNumber>,
     splice: Vec<u8>,
@@ -52,7 +53,7 @@ pub(super) fn encode(
     may_splice: bool,
 ) -> Encoded {
     if open.rewrites.is_empty() {
-        return Encoded { changes: written, spliced: Vec::new() };
+        return Encoded { changes: written, spliced: SplicedRecords::default() };
     }
     // The sort is stable, so the note that a header is replaced comes after the header.
     open.rewrites.sort_by_key(|rewrite| rewrite.offset);
@@ -62,10 +63,8 @@ pub(super) fn encode(
         open,
         cache,
         may_splice,
-        entry: Encoded {
-            changes: Vec::with_capacity(count * USUAL_SPLICE_BYTES),
-            spliced: Vec::with_capacity(count),
-        },
+        changes: Vec::with_capacity(count * USUAL_SPLICE_BYTES),
+        spliced: SplicedWriter::with_capacity(count, open.pages.changed_bytes + open.kept_bytes),
         last_key: None,
         splice: Vec::with_capacity(4 * USUAL_SPLICE_BYTES),
         record: Vec::with_capacity(4 * USUAL_SPLICE_BYTES),
@@ -76,7 +75,7 @@ pub(super) fn encode(
         let (Some(first), Some(last)) = (of_change.first(), of_change.last()) else { continue };
         let unchanged;
         (unchanged, rest) = rest.split_at(first.offset - (written.len() - rest.len()));
-        encoder.entry.changes.extend_from_slice(unchanged);
+        encoder.changes.extend_from_slice(unchanged);
         let change = Changed::take(&mut rest).expect("a rewrite has the offset of a change");
         let is_obsolete = matches!(last.subject, Subject::Replaced) && change.was == change.is;
         match first.subject {
@@ -87,18 +86,18 @@ pub(super) fn encode(
                 let history = histories.get_mut(key.0).expect("each key has a history");
                 history.advance(open.key(key).header.as_deref(), earlier, first.offset);
                 if is_obsolete {
-                    encoder.entry.changes.push(BLANK);
+                    encoder.changes.push(BLANK);
                 } else {
                     encoder.add_header(key, &change, history.base);
                     history.base = change.record;
                 }
             }
-            Subject::Replaced if !is_obsolete => _ = change.encode(&mut encoder.entry.changes),
-            Subject::Replaced | Subject::Page { .. } => encoder.entry.changes.push(BLANK),
+            Subject::Replaced if !is_obsolete => _ = change.encode(&mut encoder.changes),
+            Subject::Replaced | Subject::Page { .. } => encoder.changes.push(BLANK),
         }
     }
-    encoder.entry.changes.extend_from_slice(rest);
-    encoder.entry
+    encoder.changes.extend_from_slice(rest);
+    Encoded { changes: encoder.changes, spliced: encoder.spliced.finish() }
 }
 
 impl<'w> HeaderHistory<'w> {
@@ -123,7 +122,7 @@ impl Encoder<'_> {
             let change = Changed { form: Form::Splice { omits_key: false }, ..*change };
             self.add_splice(key, &change, self.open.key(key).position, &self.open.key(key).name, &next);
         } else {
-            change.encode(&mut self.entry.changes);
+            change.encode(&mut self.changes);
         }
     }
 
@@ -152,7 +151,7 @@ impl Encoder<'_> {
             next.encode(&mut self.record);
             change.record = Some(&self.record);
         }
-        change.encode(&mut self.entry.changes);
+        change.encode(&mut self.changes);
     }
 
     /// Leaves a splice in `self.splice`, and returns whether it is worth using.
@@ -170,17 +169,13 @@ impl Encoder<'_> {
         key: KeyNumber,
         change: &Changed<'_>,
         position: Position,
-        name: &Bytes,
+        name: &[u8],
         next: &ShardRecord<'_>,
     ) {
         self.record.clear();
         ShardRecord { value: &self.splice, ..*next }.encode(&mut self.record);
-        Changed { record: Some(&self.record), ..*change }.encode(&mut self.entry.changes);
-        self.entry.spliced.push(SplicedRecord {
-            position,
-            name: name.clone(),
-            record: Some(next.to_vec().into()),
-        });
+        Changed { record: Some(&self.record), ..*change }.encode(&mut self.changes);
+        self.spliced.push(position, name, next);
         self.last_key = Some(key);
     }
 }

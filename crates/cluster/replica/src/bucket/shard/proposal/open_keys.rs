@@ -24,7 +24,7 @@ pub(super) struct OpenKeys {
     numbers: HashMap<Bytes, KeyNumber, RandomState>,
     keys: Vec<OpenKey>,
     /// The bytes of the stored headers that it keeps.
-    kept_bytes: usize,
+    pub(super) kept_bytes: usize,
     pub(super) pages: ChangedPages,
     /// The changes in the write set that get another form in the entry.
     pub(super) rewrites: Vec<Rewrite>,

@@ -10,8 +10,12 @@
 
 use std::ops::Range;
 
+use smallvec::SmallVec;
+
 use crate::cell::{put_sized, put_varint, take_sized, take_varint};
 
+/// Most pages get one or two edits in an entry. Their pieces lie in the cached page itself, which spares a CPU cache miss.
+const USUAL_PIECES: usize = 3;
 /// Longer values have no splices.
 pub const VALUE_BYTES_MAX: usize = 16 * 1024;
 /// The flag in the kind of a [`SavedWrite`](crate::SavedWrite) whose value is a splice.
@@ -66,7 +70,7 @@ impl<'s> Splice<'s> {
 
 /// The pieces of its base that a value still contains, in their order.
 #[derive(Default)]
-pub(super) struct Recorder(Vec<Piece>);
+pub(super) struct Recorder(SmallVec<[Piece; USUAL_PIECES]>);
 
 #[derive(Clone, Copy)]
 struct Piece {

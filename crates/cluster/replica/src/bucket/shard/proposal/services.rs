@@ -1,0 +1,211 @@
+//! Requests of typed services, which name their cells before they run: single requests, transactions, searches and queries.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::ops::Range;
+
+use bytes::Bytes;
+use slipring_model::{Actor, Error, ErrorKind, Position, record_name};
+use slipring_service::{Cells, Context, Found, Kind, PlainCell, Queried, Query, Rules, Scope, Search};
+
+use super::{ADDRESS, Proposal};
+use crate::bucket::decode;
+use crate::bucket::records::indexes::Order;
+use crate::bucket::transaction::Step;
+use crate::bucket::transaction::records::{Records, Touched, cells_of};
+use crate::bucket::transaction::steps::StepState;
+
+/// The most bytes of records that one transaction reads. One of the largest values can replace another.
+const READ_BYTES_MAX: usize = 160 * 1024 * 1024;
+/// A search reads at most so many pieces of a key for one proposal.
+const SEARCH_PIECES_MAX: usize = 16;
+
+/// A record as a service sees it.
+struct ServiceRecord {
+    record: Option<Vec<u8>>,
+    /// For a string with pages: the bytes by which the record is longer than the stored header.
+    surplus: Option<i64>,
+}
+
+impl Proposal<'_> {
+    /// Runs a request on the header of a key.
+    ///
+    /// # Errors
+    /// That of the request, or the record is damaged, or there is no room.
+    pub fn run_one(
+        &mut self,
+        (position, name): (Position, &Bytes),
+        run: impl FnOnce(&Context, &mut Cells<'_>) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let ServiceRecord { record, surplus } = self.load_for_service(position, name)?;
+        let cell = match record.as_deref().and_then(PlainCell::of) {
+            Some(plain) => plain.cell(),
+            None => decode(record.as_deref())?,
+        };
+        self.context.random = self.partition.draw(Actor::OF_SHARDS);
+        let mut cells =
+            Cells::new(&cell, self.context.now_ms).before(self.partition.next_dot(Actor::OF_SHARDS));
+        run(&self.context, &mut cells)?;
+        let Some(change) = cells.header_change().filter(|_| self.others.is_some()) else { return Ok(()) };
+        let edit = ADDRESS.edit(change, self.stamp());
+        let mark = self.writes.mark();
+        self.transact(|transaction| {
+            let difference = transaction.partition.change(record.as_deref(), &cell, &edit);
+            transaction.put_scratch(position, name, &difference)
+        })?;
+        if let Some(surplus) = surplus {
+            self.note_replacement(name, surplus, mark);
+        }
+        Ok(())
+    }
+
+    /// Runs the requests of a transaction in order. The changes of a group of them count only if each has made some.
+    ///
+    /// Returns the groups that do not count.
+    ///
+    /// # Errors
+    /// As [`Proposal::run_one`], or the changes are too large for one entry.
+    pub fn run_all(
+        &mut self,
+        mut steps: Vec<Step<'_>>,
+        groups: &[Range<usize>],
+    ) -> Result<Vec<Range<usize>>, Error> {
+        // The removals of expired values must stay even if the requests' own changes do not.
+        let mut records = Records::new();
+        let mut surpluses = Vec::new();
+        let before = self.bytes_read;
+        for step in &steps {
+            self.load_all(&mut records, &mut surpluses, &step.key, &step.scope, before)?;
+        }
+        let mut assembled = BTreeMap::new();
+        for (name, _) in surpluses.iter().filter(|_| !groups.is_empty()) {
+            assembled
+                .extend(records.get(name).and_then(|touched| Some((name.clone(), touched.record.clone()?))));
+        }
+        let mark = self.writes.mark();
+        let mut state = StepState { records, address: ADDRESS, stamp: self.stamp(), context: self.context };
+        let dropped =
+            self.transact(|transaction| transaction.run_groups(&mut steps, groups, &assembled, &mut state))?;
+        for (name, surplus) in surpluses {
+            self.note_replacement(&name, surplus, mark);
+        }
+        Ok(dropped)
+    }
+
+    /// Finds the first cells of a key. Returns `None` if the search needs a later proposal.
+    ///
+    /// # Errors
+    /// The key has too many cells.
+    pub fn search(
+        &mut self,
+        header: &Bytes,
+        search: &Search,
+        rules: &'static dyn Rules,
+    ) -> Result<Option<Found>, Error> {
+        self.with_order(header, rules, |order| {
+            let (places, is_whole) = order.first(search);
+            let until = places.last().filter(|_| !is_whole).cloned();
+            Found { subkeys: places.into_iter().map(|(_, subkey)| subkey).collect(), until }
+        })
+    }
+
+    /// As [`Proposal::search`], for a query.
+    ///
+    /// # Errors
+    /// The key has too many cells.
+    pub fn query(
+        &mut self,
+        header: &Bytes,
+        query: &Query,
+        rules: &'static dyn Rules,
+    ) -> Result<Option<Queried>, Error> {
+        self.with_order(header, rules, |order| order.answer(query))
+    }
+
+    fn with_order<R>(
+        &mut self,
+        header: &[u8],
+        rules: &'static dyn Rules,
+        look: impl FnOnce(&Order) -> R,
+    ) -> Result<Option<R>, Error> {
+        let bucket = self.bucket;
+        self.see_all();
+        for _ in 0..SEARCH_PIECES_MAX {
+            let mut partition = bucket.enter(Position::of(header))?;
+            // An order follows the changes of proposals, but it can be built only from stored records.
+            if partition.orders.complete(header).is_none() && (!self.is_drained() || self.has_changed(header))
+            {
+                self.made.needs_drain = true;
+                break;
+            }
+            if let Some(order) = bucket.order(&mut partition, header, rules)? {
+                return Ok(Some(look(order)));
+            }
+        }
+        Ok(None)
+    }
+
+    fn load_all(
+        &mut self,
+        records: &mut Records,
+        surpluses: &mut Vec<(Bytes, i64)>,
+        key: &Bytes,
+        scope: &Scope,
+        before: usize,
+    ) -> Result<(), Error> {
+        if !scope.is_empty() {
+            self.close_pages_of(key);
+        }
+        let mut names: Vec<Bytes> = std::iter::once(key).chain(&scope.names).cloned().collect();
+        for header in &scope.whole {
+            names.extend(cells_of(self.bucket, header, &mut 0)?.into_iter().map(|(name, _)| name));
+            let is_its_cell =
+                |name: &&[u8]| matches!(record_name::split(name), (of, Some(_)) if of == header);
+            // Each change of a cell also changes the header.
+            if self.has_changed(header) {
+                let changed = self.writes.records().map(|(_, name, _)| name);
+                names.extend(changed.filter(is_its_cell).map(Bytes::copy_from_slice));
+            }
+            if self.base.changed(header).is_some() {
+                let changed = self.base.changed_names().map(|name| &name[..]);
+                names.extend(changed.filter(is_its_cell).map(Bytes::copy_from_slice));
+                names.sort_unstable();
+            }
+        }
+        for name in names {
+            if let Entry::Vacant(entry) = records.entry(name) {
+                let ServiceRecord { record, surplus } =
+                    self.load_for_service(Position::of(entry.key()), entry.key())?;
+                surpluses.extend(surplus.map(|surplus| (entry.key().clone(), surplus)));
+                if self.bytes_read - before > READ_BYTES_MAX {
+                    let message =
+                        "the keys of the transaction have more than 160 MiB; nothing was done, split it";
+                    return Err(Error::new(ErrorKind::Invalid, message));
+                }
+                self.memory.resize(self.bytes_read - before)?;
+                entry.insert(Touched { record, difference: None });
+            }
+        }
+        Ok(())
+    }
+
+    /// As [`Proposal::load`], but a string with pages is assembled.
+    #[inline]
+    fn load_for_service(&mut self, position: Position, name: &Bytes) -> Result<ServiceRecord, Error> {
+        self.note_use(position, name);
+        let record = self.load(position, name)?;
+        match &record {
+            Some(stored)
+                if !self.paged_strings.is_empty() && decode(Some(stored))?.kind() == Kind::PagedString =>
+            {
+                let before = self.bytes_read;
+                let assembled = self.assemble(name, stored)?;
+                // Absent pages take memory too.
+                self.bytes_read = before + assembled.len();
+                let surplus = Some(assembled.len() as i64 - stored.len() as i64);
+                Ok(ServiceRecord { record: Some(assembled), surplus })
+            }
+            _ => Ok(ServiceRecord { record, surplus: None }),
+        }
+    }
+}

@@ -34,6 +34,9 @@ const CHANGED_BYTES_MAX: usize = 1024 * 1024;
 const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// A proposal with scripts, collections or large requests also ends after this time.
 const TIME_SLICE: Duration = Duration::from_millis(10);
+/// From this size on, the commit of an entry may take a millisecond more for each so many bytes.
+const LARGE_ENTRY_BYTES: usize = 4 * CHANGED_BYTES_MAX;
+const COMMIT_BYTES_PER_MS: usize = 16 * 1024;
 /// The keys that are prefetched together.
 const PREFETCH_KEYS: usize = 32;
 
@@ -75,6 +78,18 @@ impl JobBatch {
     fn has_room(&self, proposal: &Proposal<'_>) -> bool {
         let (changed, read) = proposal.sizes();
         !self.is_out_of_time && changed + self.receipts.len() < CHANGED_BYTES_MAX && read < READ_BYTES_MAX
+    }
+
+    /// Gives the jobs that have run the time to replicate a large value. They could otherwise only end as unknown.
+    fn excuse_large_entry(&mut self, ctx: &ReplicaContext<'_>, proposed: &Proposed) {
+        let bytes = proposed.changes.len() + proposed.before_images.iter().map(Vec::len).sum::<usize>();
+        if bytes < LARGE_ENTRY_BYTES {
+            return;
+        }
+        let extension = Duration::from_millis((bytes / COMMIT_BYTES_PER_MS) as u64);
+        for job in &mut self.done {
+            job.postpone(ctx.local, job.deadline.after(extension));
+        }
     }
 }
 
@@ -272,6 +287,7 @@ impl Replica {
         batch: &mut JobBatch,
         has_upkeep: bool,
     ) -> EntryId {
+        batch.excuse_large_entry(ctx, &proposed);
         let mut lag = Vec::new();
         if let Some(leading) = &mut self.leading {
             leading.note(ctx, &proposed, totals.time_ms);

@@ -200,6 +200,36 @@ def test_pipeline_that_needs_several_jobs_keeps_its_order(cluster, numbers):
         assert replies == [reply for value in values for reply in (OK, value)]
 
 
+def total(cluster, name):
+    return sum(metric(node, name) for node in cluster.nodes)
+
+
+def test_nothing_overtakes_the_rest_of_an_unfinished_batch(cluster, numbers):
+    """Each large reply ends its batch. A transaction and a command with two keys are requests of their own."""
+    large = bytes(1_100_000)
+    for node in cluster.nodes:
+        wire, key = Wire(node.redis_port, numbers["strong"]), f"rest{node.index}"
+        assert wire.ask("SET", "large", large) == OK
+        group = [["GET", "large"], ["INCR", key], ["MULTI"], ["INCR", key], ["EXEC"], ["MGET", key, key]]
+        replies = pipeline(wire, group * 3)
+        for at, first in zip(range(0, 18, 6), (1, 3, 5), strict=True):
+            assert replies[at] == large
+            assert [replies[at + 1], *replies[at + 4 : at + 6]] == [first, [first + 1], [b"%d" % (first + 1)] * 2]
+
+
+def test_shard_rejects_single_commands_of_a_batch_without_more_commits(cluster, numbers):
+    """`RENAME` fails only on the leader, because of its second key."""
+    long_key = "k" * 5000
+    for node in cluster.nodes:
+        wire, key = Wire(node.redis_port, numbers["strong"]), f"rejected{node.index}"
+        before = total(cluster, "shard_entries_total")
+        group = [["GET", long_key], ["INCR", key], ["RENAME", key, long_key], ["RPUSH", f"{key}:list", "x"]]
+        replies = pipeline(wire, group * 20)
+        assert replies[1::4] == replies[3::4] == list(range(1, 21))
+        assert {error_of(reply) for reply in replies[::2]} == {"ERR the key is longer than 4096 bytes"}
+        assert total(cluster, "shard_entries_total") - before < 15
+
+
 @pytest.mark.parametrize("kind", ["default", "strong", "sharded"])
 def test_mixed_pipeline_on_many_tags_replies_as_redis_does(cluster, numbers, redis_7_4, kind):
     templates = [

@@ -67,7 +67,7 @@ def strong_node():
 
 
 def test_slow_pipeline_takes_effect_once_wherever_its_time_runs_out(strong_node):
-    """The leader looks at the clock once in 32 steps. The reads in front move that look through the last command."""
+    """The leader looks at the clock once in some steps. The reads in front move that look through the last command."""
     client = redis.Redis(port=strong_node.redis_port, socket_timeout=60)
     wait_until(
         "a write", lambda: client.config_set("notify-keyspace-events", "KA") and client.set("large", MEGABYTES_12)
@@ -91,4 +91,4 @@ def test_unread_replies_stop_a_pipeline_of_reads_and_writes(strong_node):
         # Each of these commits gives the rest of the pipeline a turn.
         for _ in range(300):
             client.incr("turns")
-        assert int(client.get("pairs")) < 200
+        assert int(client.get("pairs")) < 30

@@ -118,6 +118,18 @@ def test_full_bucket_rejects_growth_and_admits_the_rest(alone):
     fill(db, "more", 50)
 
 
+def test_one_command_of_a_pipeline_may_cross_the_limit(alone):
+    _, db = limited(alone, "noeviction")
+    pipeline = db.pipeline(transaction=False)
+    for number in range(400):
+        pipeline.set(f"kept:{number}", VALUE).exists("kept:0")
+    replies = pipeline.execute(raise_on_error=False)
+    admitted = replies[::2].count(True)
+    assert 250 < admitted < 265 and db.dbsize() == admitted
+    assert all(OOM in str(reply) for reply in replies[2 * admitted :: 2])
+    assert replies[1::2] == [1] * 400
+
+
 def test_all_types_are_evicted_whole_by_scripts_and_transactions_too(alone):
     _, db = limited(alone, "allkeys-lru")
     members = [b"%03d" % number + b"m" * 200 for number in range(100)]

@@ -70,11 +70,12 @@ impl Transactor for Shard {
 }
 
 fn batch(commands: &[&str]) -> Batch {
-    drop(crate::commands::install(slipring_node::Node::builder()));
+    let strings: Vec<_> = slipring_node::ServiceCommand::all_of(&slipring_kv::KV).collect();
+    let catalogue = crate::commands::catalogue(&strings).unwrap();
     let mut batch = OpenBatch::default();
     for command in commands {
         let words: Vec<Bytes> = command.split(' ').map(|word| word.to_owned().into()).collect();
-        batch.push(CallKind::default(), words.into_iter());
+        batch.push(CallKind { spec: Some(catalogue.find(&words)), ..CallKind::default() }, words.into_iter());
     }
     batch.close()
 }

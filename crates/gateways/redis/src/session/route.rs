@@ -144,7 +144,8 @@ impl Session {
                 None => {}
             }
         }
-        let handler = self.usual_handler(command);
+        let is_alone = later.is_empty() && self.pipeline.is_empty();
+        let handler = self.usual_handler(command, is_alone);
         if self.pipeline.is_empty() || self.transaction.collected.is_some() {
             return Ok(handler);
         }
@@ -170,7 +171,7 @@ impl Session {
     }
 
     #[inline(always)]
-    fn usual_handler(&self, command: &Parsed) -> Handler {
+    fn usual_handler(&self, command: &Parsed, is_alone: bool) -> Handler {
         let spec = command.spec;
         let Some(service) = spec.service else {
             let is_collected = self.transaction.uses_executor
@@ -184,7 +185,8 @@ impl Session {
             };
         };
         let prefers_executor = command.is_hot
-            || self.joins_shard_batch(command)
+            // A batch of one would take an eighth more CPU than a request to the service.
+            || !is_alone && self.joins_shard_batch(command)
             || self.transaction.uses_executor && spec.is_of_strings()
             || spec.is_of_any_kind() && self.expects_collection(spec)
             || spec.has_executor_form(&command.words)

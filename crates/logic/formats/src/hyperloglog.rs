@@ -13,5 +13,5 @@ mod registers;
 mod update;
 
 pub use header::Invalid;
-pub use registers::Registers;
+pub use registers::{Registers, count};
 pub use update::add;

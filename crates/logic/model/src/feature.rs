@@ -48,6 +48,8 @@ pub enum Feature {
     Eviction,
     /// The leader of a shard runs no request of a pipeline after a batch that it has left unfinished.
     ResumedBatches,
+    /// A trim detaches large parts of a collection, and the leader of its shard frees their pages later.
+    DetachedPages,
 }
 
 impl Feature {
@@ -73,6 +75,7 @@ impl Feature {
             | Self::SharedLibraries
             | Self::Eviction
             | Self::ResumedBatches
+            | Self::DetachedPages
             | Self::SloppyDeletions
             | Self::SearchesInTransactions
             | Self::Reconciler => 14,

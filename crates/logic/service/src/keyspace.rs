@@ -60,6 +60,15 @@ const BATCH_HELD_BYTES: usize = 4 * 1024 * 1024;
 /// A key in the shard that has the bucket's own record.
 pub const OWN_RECORD_KEY: &[u8] = &[0xff, 0, 1, 2];
 
+/// The bit in the number of a *detached node*: a page that lists subtrees which a collection no longer has. No command reads it.
+pub const DETACHED_NODE: u64 = 1 << 62;
+
+/// Whether a page is a [detached node](DETACHED_NODE).
+#[must_use]
+pub fn is_detached_node(number: u64) -> bool {
+    number & DETACHED_NODE != 0 && !PagedString::is_page(number)
+}
+
 /// The stored records.
 pub trait Source {
     /// The record with a name. An error ends the request.
@@ -120,6 +129,11 @@ pub trait Source {
     /// Whether the string with this header may move into pages.
     fn may_page_string(&self, _name: &Bytes) -> Result<bool, Error> {
         Ok(false)
+    }
+
+    /// Whether someone frees the pages below a [detached node](DETACHED_NODE).
+    fn frees_detached(&self) -> bool {
+        false
     }
 
     /// Whether a header has an expired value that a write would replace before its removal has reported it.

@@ -39,4 +39,4 @@ pub use indexing::index;
 pub use members::{is_long_member, needs_order, shown_member};
 pub use ordered_map::OrderedMap;
 pub use rewrites::{is_unmodified, may_be_unmodified};
-pub use walk::has_all_pages;
+pub use walk::{child_pages, has_all_pages};

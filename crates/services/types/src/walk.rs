@@ -1,4 +1,4 @@
-//! Follows the pages of a stored collection without a keyspace, for a replica that doubts its records.
+//! Follows the pages of a stored collection without a keyspace: for a replica that doubts its records, or frees detached pages.
 
 use bytes::Bytes;
 use slipring_model::Error;
@@ -27,4 +27,12 @@ pub fn has_all_pages(
         }
     }
     Ok(true)
+}
+
+/// The numbers of the pages to which a node refers.
+///
+/// # Errors
+/// The node is damaged.
+pub fn child_pages(node: &[u8]) -> Result<Vec<u64>, Error> {
+    Ok(children(node)?.iter().map(|child| child.page).collect())
 }

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use slipring_model::{Bug, Error, Moment, Mutant};
+use slipring_model::{Bug, Error, Feature, Moment, Mutant};
 use slipring_raft::{EntryId, Totals};
 use slipring_replica::{Proposal, Proposed, SplicedRecords, is_damage, too_late};
 use slipring_requests::{EncodedOutcomes, Pipeline, Progress, ShardRequest};
@@ -272,6 +272,9 @@ impl Replica {
         let log_start = log.at(log.base().index).map_or(0, |(_, totals)| totals.revision);
         proposal = proposal.after(&mut in_flight.changes).writing(ctx.room_of_others());
         proposal = proposal.splicing(log_start, image_bytes_max(ctx) as usize);
+        if ctx.view.layout.uses(Feature::DetachedPages) && !ctx.view.layout.is_being_filled(ctx.bucket.id) {
+            proposal.allow_detaching();
+        }
         if ctx.view.layout.records_edits(ctx.bucket.id) {
             proposal.record_edits();
         }

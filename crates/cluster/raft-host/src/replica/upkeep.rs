@@ -1,4 +1,4 @@
-//! A leader's removal of expired values and dead cells, and the backpressure that lets it keep pace with the writes.
+//! A leader's removal of expired values, dead cells and detached pages, and the backpressure that lets it keep pace with the writes.
 //!
 //! Work counts in units: one for each record, and one for each KiB. While garbage waits, each write adds to a debt, and each removal
 //! repays it. Writes wait while the debt is high. So they wait in proportion to their own size, however large the backlog is.
@@ -6,9 +6,10 @@
 //! Invariant: while upkeep is behind, it removes more than the writes add.
 //! Source: the mutator assists of Go's garbage collector.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
+use bytes::Bytes;
 use slipring_model::{Error, Position, limits};
 use slipring_replica::{Proposal, Proposed, ShardState, changes};
 
@@ -28,6 +29,8 @@ const DENSE_UNITS: u64 = PAGE_UNITS / 8;
 pub(super) struct Upkeep {
     /// The keys that may have dead cells, by their first position.
     sweeps: BTreeMap<Position, Sweep>,
+    /// The names of detached nodes.
+    detached: BTreeSet<Bytes>,
     /// The next position of the patrol, which looks for garbage that this leader has no note of. It ends at a clean page.
     patrol: Option<Position>,
     debt: u64,
@@ -69,7 +72,7 @@ impl Upkeep {
 
     /// Whether only the next expiry will bring work.
     pub(super) fn is_idle(&self) -> bool {
-        !self.is_due() && self.sweeps.is_empty() && self.patrol.is_none()
+        !self.is_due() && self.sweeps.is_empty() && self.detached.is_empty() && self.patrol.is_none()
     }
 
     /// Whether writes must wait for a later proposal.
@@ -104,6 +107,7 @@ impl Upkeep {
 
     /// Notes the changes of the next entry.
     pub(super) fn note(&mut self, proposed: &Proposed) {
+        self.plan_freeing(proposed.detached.iter().cloned());
         if self.is_behind || !self.sweeps.is_empty() || !proposed.cleared.is_empty() {
             let values = changes::each(&proposed.changes).filter(changes::Changed::has_value);
             let records = values.filter_map(|change| change.record);
@@ -128,10 +132,12 @@ impl Upkeep {
         let expired = self.expire(bucket, shard, proposal, expired_ms);
         let swept = self.sweep(proposal);
         let patrolled = self.patrol(shard, proposal);
+        self.plan_freeing(proposal.take_detached());
+        let freed = self.free_detached(proposal);
         let removed = meter.removed_units(proposal);
         self.debt = if self.is_behind { self.debt.saturating_sub(removed) } else { 0 };
         self.is_due = self.is_behind || removed > 0;
-        expired.and(swept).and(patrolled)
+        expired.and(swept).and(patrolled).and(freed)
     }
 
     fn expire(
@@ -178,6 +184,28 @@ impl Upkeep {
             self.plan_sweep(first);
         }
         Ok(())
+    }
+
+    fn free_detached(&mut self, proposal: &mut Proposal<'_>) -> Result<(), Error> {
+        let mut budget = self.debt.clamp(PAGE_UNITS, DEBT_MAX);
+        // A node that fails leaves the list, so it blocks no other. The patrol finds it again.
+        while budget > 0
+            && let Some(name) = self.detached.pop_first()
+        {
+            if proposal.free_detached(&name, slipring_types::child_pages, &mut budget)? {
+                budget = budget.saturating_sub(1);
+            } else {
+                self.detached.insert(name);
+            }
+        }
+        self.is_behind |= !self.detached.is_empty();
+        Ok(())
+    }
+
+    fn plan_freeing(&mut self, nodes: impl IntoIterator<Item = Bytes>) {
+        let room = SWEEPS_MAX.saturating_sub(self.detached.len());
+        self.detached.extend(nodes.into_iter().take(room));
+        self.is_due |= !self.detached.is_empty();
     }
 
     fn patrol(&mut self, shard: &RangeInclusive<Position>, proposal: &mut Proposal<'_>) -> Result<(), Error> {

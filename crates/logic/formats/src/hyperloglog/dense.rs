@@ -1,17 +1,46 @@
 //! The dense form: six bits for each register, lowest bit first, so three bytes hold four registers.
 
+use super::estimate::Histogram;
+
 const RANK_MASK: u32 = 63;
 
-pub(super) fn ranks(body: &[u8]) -> impl Iterator<Item = u8> {
-    body.as_chunks()
-        .0
-        .iter()
-        .flat_map(|group| [0, 6, 12, 18].map(|shift| (unpack(*group) >> shift & RANK_MASK) as u8))
+/// Raises each register to its rank in a body.
+pub(super) fn merge(body: &[u8], ranks: &mut [u8]) {
+    for (group, own) in body.as_chunks().0.iter().zip(ranks.as_chunks_mut().0) {
+        let [first, second, third, fourth] = ranks_of(*group);
+        let [a, b, c, d] = *own;
+        *own = [first.max(a), second.max(b), third.max(c), fourth.max(d)];
+    }
+}
+
+pub(super) fn histogram(body: &[u8]) -> Histogram {
+    let mut histogram = Histogram::default();
+    for group in body.as_chunks().0 {
+        let [first, second, third, fourth] = ranks_of(*group);
+        histogram.add(first, 1);
+        histogram.add(second, 1);
+        histogram.add(third, 1);
+        histogram.add(fourth, 1);
+    }
+    histogram
 }
 
 pub(super) fn encode(ranks: &[u8]) -> Vec<u8> {
-    let bits = |four: &[u8; 4]| four.iter().rev().fold(0, |bits, rank| bits << 6 | u32::from(*rank));
-    ranks.as_chunks().0.iter().map(bits).flat_map(pack).collect()
+    let mut body = vec![0; ranks.len() / 4 * 3];
+    for (four, group) in ranks.as_chunks().0.iter().zip(body.as_chunks_mut().0) {
+        let [first, second, third, fourth] = *four;
+        *group = pack(
+            u32::from(first) | u32::from(second) << 6 | u32::from(third) << 12 | u32::from(fourth) << 18,
+        );
+    }
+    body
+}
+
+#[inline(always)]
+fn ranks_of(group: [u8; 3]) -> [u8; 4] {
+    let bits = unpack(group);
+    let rank = |shift: u32| (bits >> shift & RANK_MASK) as u8;
+    [rank(0), rank(6), rank(12), rank(18)]
 }
 
 pub(super) fn rank(body: &[u8], index: usize) -> u8 {
@@ -25,10 +54,12 @@ pub(super) fn set(body: &mut [u8], index: usize, rank: u8) {
     *group = pack(unpack(*group) & !(RANK_MASK << shift) | u32::from(rank) << shift);
 }
 
+#[inline(always)]
 fn unpack([low, middle, high]: [u8; 3]) -> u32 {
     u32::from_le_bytes([low, middle, high, 0])
 }
 
+#[inline(always)]
 fn pack(bits: u32) -> [u8; 3] {
     let [group @ .., _] = bits.to_le_bytes();
     group

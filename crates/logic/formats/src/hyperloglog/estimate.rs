@@ -7,15 +7,28 @@ use super::header::REGISTERS;
 /// The limit of the bias correction, `1 / (2 ln 2)`.
 const ALPHA: f64 = 0.721_347_520_444_481_7;
 
-pub(super) fn count(ranks: &[u8]) -> u64 {
-    // No hash gives a rank above 51.
-    let mut histogram = [0u32; 52];
-    for rank in ranks {
-        if let Some(registers) = histogram.get_mut(usize::from(*rank)) {
-            *registers += 1;
+/// The number of registers with each rank.
+pub(super) struct Histogram([u32; 64]);
+
+impl Default for Histogram {
+    fn default() -> Self {
+        Self([0; _])
+    }
+}
+
+impl Histogram {
+    #[inline(always)]
+    pub(super) fn add(&mut self, rank: u8, registers: u32) {
+        if let Some(count) = self.0.get_mut(usize::from(rank)) {
+            // There are only 16,384 registers, and a check for overflow would cost as much as the addition.
+            *count = count.wrapping_add(registers);
         }
     }
-    let [empty, between @ .., full] = histogram.map(f64::from);
+}
+
+pub(super) fn count(histogram: &Histogram) -> u64 {
+    // No hash gives a rank above 51.
+    let [empty, between @ .., full] = histogram.0.first_chunk::<52>().expect("it is longer").map(f64::from);
     let all = REGISTERS as f64;
     let sum =
         between.iter().rev().fold(all * tau((all - full) / all), |sum, registers| (sum + registers) * 0.5);

@@ -1,5 +1,6 @@
 //! The union of HyperLogLogs, for PFCOUNT and PFMERGE.
 
+use super::estimate::Histogram;
 use super::header::{Header, Invalid, REGISTERS};
 use super::{dense, estimate, sparse};
 
@@ -8,6 +9,13 @@ use super::{dense, estimate, sparse};
 pub struct Registers {
     ranks: Vec<u8>,
     has_dense_input: bool,
+}
+
+/// As [`Registers::count`] for one stored HyperLogLog, without a copy of its registers.
+pub fn count(stored: &[u8]) -> Result<u64, Invalid> {
+    let (header, body) = Header::split(stored)?;
+    let histogram = if header.is_dense { dense::histogram(body) } else { sparse::histogram(body)? };
+    Ok(estimate::count(&histogram))
 }
 
 impl Default for Registers {
@@ -20,9 +28,12 @@ impl Registers {
     /// Adds the elements of a stored HyperLogLog. An error changes nothing.
     pub fn merge(&mut self, stored: &[u8]) -> Result<(), Invalid> {
         let (header, body) = Header::split(stored)?;
-        let ranks = if header.is_dense { dense::ranks(body).collect() } else { sparse::ranks(body)? };
-        for (own, other) in self.ranks.iter_mut().zip(ranks) {
-            *own = other.max(*own);
+        if header.is_dense {
+            dense::merge(body, &mut self.ranks);
+        } else {
+            for (own, other) in self.ranks.iter_mut().zip(sparse::ranks(body)?) {
+                *own = other.max(*own);
+            }
         }
         self.has_dense_input |= header.is_dense;
         Ok(())
@@ -30,7 +41,11 @@ impl Registers {
 
     /// The estimate that PFCOUNT returns. It is at most `i64::MAX`.
     pub fn count(&self) -> u64 {
-        estimate::count(&self.ranks)
+        let mut histogram = Histogram::default();
+        for rank in &self.ranks {
+            histogram.add(*rank, 1);
+        }
+        estimate::count(&histogram)
     }
 
     /// The string that PFMERGE stores. It is dense if an input was dense, or if the sparse form is too long.

@@ -3,6 +3,7 @@
 //! `00llllll` is a run of up to 64 empty registers, and `01llllll llllllll` of up to 16,384. `1rrrrrll` is a run of up to
 //! four registers with a rank of up to 32. Each field holds its number minus one.
 
+use super::estimate::Histogram;
 use super::header::{HEADER_BYTES, Invalid, REGISTERS};
 
 /// The default of `hll-sparse-max-bytes`, without the header.
@@ -30,15 +31,30 @@ struct Run {
 
 /// The ranks of all registers.
 pub(super) fn ranks(body: &[u8]) -> Result<Vec<u8>, Invalid> {
-    let (mut ranks, mut at) = (Vec::with_capacity(REGISTERS), 0);
+    let mut ranks = Vec::with_capacity(REGISTERS);
+    each_run(body, |run| ranks.resize(ranks.len() + run.length, run.rank))?;
+    Ok(ranks)
+}
+
+pub(super) fn histogram(body: &[u8]) -> Result<Histogram, Invalid> {
+    let mut histogram = Histogram::default();
+    each_run(body, |run| histogram.add(run.rank, run.length as u32))?;
+    Ok(histogram)
+}
+
+#[inline]
+fn each_run(body: &[u8], mut visit: impl FnMut(Run)) -> Result<(), Invalid> {
+    let mut registers = 0;
+    let mut at = 0;
     while at < body.len() {
         let (run, end) = run_at(body, at)
-            .filter(|(run, _)| ranks.len() + run.length <= REGISTERS)
+            .filter(|(run, _)| registers + run.length <= REGISTERS)
             .ok_or(Invalid::Corrupt)?;
-        ranks.resize(ranks.len() + run.length, run.rank);
+        visit(run);
+        registers += run.length;
         at = end;
     }
-    if ranks.len() == REGISTERS { Ok(ranks) } else { Err(Invalid::Corrupt) }
+    if registers == REGISTERS { Ok(()) } else { Err(Invalid::Corrupt) }
 }
 
 /// The body with these ranks. Returns `None` if they need the dense form.
@@ -96,6 +112,7 @@ fn join_runs(body: &mut Vec<u8>, mut start: usize) {
 }
 
 /// The run at an offset, and the offset of the next run.
+#[inline(always)]
 fn run_at(body: &[u8], at: usize) -> Option<(Run, usize)> {
     let first = *body.get(at)?;
     let (rank, length, bytes) = match first {

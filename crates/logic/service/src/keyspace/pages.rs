@@ -91,6 +91,12 @@ impl Keyspace<'_> {
         pages.put(id, page);
     }
 
+    /// See [`Source::frees_detached`](super::Source::frees_detached).
+    #[doc(hidden)]
+    pub fn frees_detached(&self) -> bool {
+        self.source.frees_detached()
+    }
+
     /// Makes the unsaved edits of a key a part of the transaction.
     #[doc(hidden)]
     pub fn save_pages(&self, key: &Bytes) -> Result<(), Error> {

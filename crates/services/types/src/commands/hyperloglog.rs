@@ -82,7 +82,12 @@ fn add(call: &mut Call<'_>) -> Done {
 }
 
 fn count(call: &mut Call<'_>) -> Done {
-    let count = union(call)?.count();
+    let count = match call.rest(1) {
+        [only] => {
+            string(call, only)?.map_or(Ok(0), |header| hyperloglog::count(&header.value)).map_err(refusal)?
+        }
+        _ => union(call)?.count(),
+    };
     call.out.integer(count as i64);
     Ok(())
 }

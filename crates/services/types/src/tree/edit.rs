@@ -5,7 +5,7 @@
 use std::ops::Range;
 
 use slipring_model::Error;
-use slipring_service::keyspace::damaged;
+use slipring_service::keyspace::{DETACHED_NODE, damaged};
 
 use super::{Cursor, Edge, Step, Tree};
 use crate::encoding::Gap;
@@ -17,6 +17,8 @@ use crate::pages::Pages;
 
 /// The room that a changed root has for further entries.
 const SPARE_BYTES: usize = 48;
+/// A command frees up to so many leaves of a node itself, which costs less than their later removal.
+const FREED_LEAVES_MAX: usize = 32;
 
 impl Tree {
     /// Replaces the entries that a cursor selects. The cursor keeps only its value.
@@ -72,13 +74,20 @@ impl Tree {
         Ok(())
     }
 
-    /// Frees the children that a cursor selects, with all pages below them.
+    /// Frees the children that a cursor selects, with all pages below them. It only detaches many pages, so that a trim takes O(log n).
     fn free_selected(&self, pages: &mut Pages<'_>, cursor: &Cursor) -> Result<(), Error> {
         let node = match cursor.path.last() {
             Some(step) => pages.get(step.page)?,
             None => Node::Borrowed(self.root()),
         };
         let Range { start, end } = cursor.selected();
+        let detached = [&[height(&node)], node.get(start..end).ok_or_else(damaged)?].concat();
+        let is_large = height(&node) > 1 || Entries::of(&detached).nth(FREED_LEAVES_MAX).is_some();
+        if is_large && pages.keys.frees_detached() {
+            let number = pages.allocate() | DETACHED_NODE;
+            pages.put(number, detached);
+            return Ok(());
+        }
         let mut removed = Entries::at(&node, start);
         while removed.offset() < end {
             free(pages, removed.next_child()?.page, height(&node) - 1)?;

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use slipring_model::{BucketId, BucketSpec, Room};
 use slipring_replica::Bucket;
-use slipring_service::keyspace::{Header, Keyspace};
+use slipring_service::keyspace::{Header, Keyspace, ShardRecord, page_name};
 use slipring_service::{Context, Kind};
 use slipring_storage::MemoryEngine;
+use slipring_types::{Client, Effects, Handler};
 
 use super::*;
 
@@ -43,6 +44,7 @@ impl Leader {
                 Context { now_ms: self.now_ms, random: 0, default_ttl_ms: None, keeps_siblings: false };
             let mut proposal =
                 Proposal::new(self.bucket.shard(), self.revision, context).writing(Room::Ample);
+            proposal.allow_detaching();
             self.upkeep
                 .run(self.bucket.shard(), &ALL, &mut proposal, self.now_ms)
                 .expect("the records are sound");
@@ -134,4 +136,89 @@ fn patrol_removes_the_garbage_of_an_earlier_leader() {
     leader.upkeep.patrol_from(Position(u64::MAX / 2));
     leader.rest();
     assert_eq!((leader.bytes, leader.upkeep.patrol), (0, None));
+}
+
+impl Leader {
+    /// Runs a command in which `*N` stands for so many elements of a third of a page.
+    fn command(&mut self, text: &str) {
+        let expand = |word: &str| match word.strip_prefix('*') {
+            Some(count) => vec![Bytes::from_static(&[7; 300]); count.parse().expect("a count")],
+            None => vec![Bytes::from(word.to_owned())],
+        };
+        let words: Vec<Bytes> = text.split(' ').flat_map(expand).collect();
+        let handler = Handler::named(text.split(' ').next().expect("a name")).expect("a command");
+        self.write(|keys| {
+            handler.run(keys, &words, &Client::default(), &mut Effects::default(), &mut Vec::new())
+        });
+    }
+
+    /// The number of stored pages that the list `jobs` does not have. It must have all its own, and the totals must be right.
+    fn leaked_pages(&self) -> usize {
+        let mut records = BTreeMap::new();
+        let mut next = Some(Position(0));
+        while let Some(from) = next {
+            let page = self.bucket.shard().shard_page(from..=*ALL.end()).expect("it is readable");
+            records.extend(page.records);
+            next = page.next;
+        }
+        let bytes: usize = records.iter().map(|(name, record)| name.len() + record.len()).sum();
+        assert_eq!(bytes as i64, self.bytes);
+        let mut take = |name: &[u8]| {
+            let record = records.remove(name)?;
+            Some(record.slice_ref(ShardRecord::decode(&record)?.value))
+        };
+        let header = take(b"jobs").expect("the list exists");
+        let page = &mut |number| Ok(take(&page_name(b"jobs", number)));
+        assert_eq!(slipring_types::has_all_pages(&header, page), Ok(true));
+        records.len()
+    }
+}
+
+#[test]
+fn trim_changes_few_records_and_upkeep_frees_the_rest() {
+    let mut leader = Leader::new();
+    leader.command("rpush jobs *9000");
+    for trim in ["ltrim jobs 4000 -1", "ltrim jobs 10 20"] {
+        let before = leader.revision;
+        leader.command(trim);
+        assert!(leader.revision - before < 100, "{} changes", leader.revision - before);
+        assert!(leader.leaked_pages() > 1000);
+        leader.rest();
+        assert_eq!((leader.leaked_pages(), leader.upkeep.is_idle()), (0, true));
+    }
+}
+
+#[test]
+fn next_leader_finds_what_is_left_of_a_trim() {
+    let mut leader = Leader::new();
+    leader.command("rpush jobs *9000");
+    leader.command("ltrim jobs -5 -1");
+    leader.write(|_| Ok(()));
+    leader.upkeep = Upkeep::default();
+    leader.rest();
+    assert!(leader.leaked_pages() > 1000);
+    // The comparison with the followers starts a patrol at each page of records in turn.
+    let mut next = Some(Position(0));
+    while let Some(from) = next {
+        next = leader.bucket.shard().brief_page(from..=*ALL.end()).expect("it is readable").next;
+        leader.upkeep.patrol_from(from);
+        leader.rest();
+    }
+    assert_eq!(leader.leaked_pages(), 0);
+}
+
+#[test]
+fn detached_node_of_a_deleted_key_frees_no_page_of_its_successor() {
+    let mut leader = Leader::new();
+    leader.command("rpush jobs *9000");
+    leader.command("ltrim jobs -5 -1");
+    let detached = std::mem::take(&mut leader.upkeep.detached);
+    leader.command("del jobs");
+    // No sweep removes the dead nodes.
+    leader.upkeep = Upkeep::default();
+    leader.command("rpush jobs *9000");
+    assert!(!detached.is_empty());
+    leader.upkeep.plan_freeing(detached.iter().cloned());
+    leader.rest();
+    assert_eq!(leader.leaked_pages(), detached.len());
 }

@@ -6,6 +6,7 @@
 //! Invariant: a request that fails leaves no change. An expired value is removed by a change of its own before a request misses it,
 //! so a later leader with a slower clock cannot bring it back.
 
+mod detached;
 mod entry;
 mod evict;
 mod keyspace;
@@ -67,6 +68,7 @@ pub struct Proposal<'b> {
     pages_home: Option<&'b mut PageCache>,
     /// The revision after which the leader's log begins. Present if all replicas read splices and strings with pages.
     log_start: Option<u64>,
+    may_detach: bool,
     /// The most bytes of its before-images.
     image_bytes_max: usize,
     /// The headers that belong or have belonged to strings with pages.
@@ -102,6 +104,8 @@ pub struct Proposed {
     pub events: Vec<KeyEvent>,
     /// The positions of keys that may have left dead cells.
     pub cleared: Vec<Position>,
+    /// The names of its detached nodes.
+    pub detached: Vec<Bytes>,
     /// The latest deadline that a request has stored inside a value.
     deadline_ms: Option<u64>,
     /// The clients that wait for a change.
@@ -162,6 +166,7 @@ impl<'b> Proposal<'b> {
             copies: BytesMut::new(),
             open: None,
             log_start: None,
+            may_detach: false,
             image_bytes_max: 0,
             paged_strings: BTreeSet::new(),
             expiring: BTreeSet::new(),

@@ -180,6 +180,10 @@ impl Source for Reader<'_, '_> {
         self.proposal.borrow_mut().may_page_string(name)
     }
 
+    fn frees_detached(&self) -> bool {
+        self.proposal.borrow().may_detach
+    }
+
     fn records_edits(&self) -> bool {
         self.proposal.borrow().edits.is_some()
     }

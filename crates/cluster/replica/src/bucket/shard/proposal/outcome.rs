@@ -2,7 +2,9 @@
 
 use slipring_model::{Error, Mutant, Position, Timestamp, VersionVector};
 use slipring_service::Kind;
-use slipring_service::keyspace::{Header, HeaderRecord, KeyChange, Outcome, PageCache, PageId, ShardRecord};
+use slipring_service::keyspace::{
+    Header, HeaderRecord, KeyChange, Outcome, PageCache, PageId, ShardRecord, is_detached_node,
+};
 
 use super::entry::SPLICED_BYTES_MIN;
 use super::open_keys::{KeyNumber, OpenKeys, Rewrite, Subject};
@@ -111,11 +113,16 @@ impl Proposal<'_> {
         let stored =
             self.transact(|transaction| keys.iter().try_for_each(|key| writer.write_key(transaction, key)));
         if stored.is_ok() {
-            if let (Some(all), Some(new)) = (&mut self.edits, writer.edits) {
+            let OutcomeWriter { pages, edits, .. } = writer;
+            if let (Some(all), Some(new)) = (&mut self.edits, edits) {
                 all.extend(new);
             }
-            for PageChange { index, revision, record_bytes } in writer.pages {
+            for PageChange { index, revision, record_bytes } in pages {
                 self.made.growth += open.pages.change(index, revision, record_bytes);
+                let page = open.pages.get(index);
+                if is_detached_node(cache.page(page.id).number()) {
+                    self.made.detached.push(page.name.clone());
+                }
             }
             cache.commit();
         } else {

@@ -10,6 +10,7 @@ use slipring_model::{Error, Position, record_name};
 use slipring_service::Cell;
 
 use super::Proposal;
+use super::detached::is_detached;
 use crate::bucket::decode;
 use crate::bucket::records::live::{Counts, Difference};
 use crate::bucket::records::verdicts::{self, Found};
@@ -75,6 +76,9 @@ impl Proposal<'_> {
         let mut cells = Vec::new();
         let mut bare_headers = Vec::new();
         for (name, record) in &page.records {
+            if is_detached(name) {
+                self.made.detached.push(name.clone());
+            }
             // The stored records say nothing about a key that this proposal has changed, because its pages are not in the write set.
             // An entry in flight names each record. So the dead cells of a key are swept even while it is written without a pause.
             if self.has_changed(name)
@@ -106,7 +110,7 @@ impl Proposal<'_> {
     }
 
     /// Removes a record that no request can see.
-    fn discard(&mut self, name: &Bytes, record: &[u8]) -> Result<(), Error> {
+    pub(super) fn discard(&mut self, name: &Bytes, record: &[u8]) -> Result<(), Error> {
         let was = Counts::of(&decode(Some(record))?);
         self.partition.counter += 1;
         let difference = Difference { before: record.len(), is_kept: false, was, is: Counts::default() };

@@ -1,0 +1,99 @@
+//! Frees the subtrees that a trim has detached from a collection.
+//!
+//! A trim lists them in a [detached node](slipring_service::keyspace::DETACHED_NODE). Children go before their parents, and that node
+//! goes last. So the remaining records tell what is left, and a new leader needs no other state. No header changes, so no watch or
+//! transaction notices.
+//!
+//! Invariant: a key uses no page number twice until it is deleted, and that deletion makes its detached nodes dead.
+
+use bytes::Bytes;
+use slipring_model::{Error, ErrorKind, Position, record_name};
+use slipring_service::keyspace::{ShardRecord, is_detached_node, page_name, page_number};
+
+use super::Proposal;
+use crate::bucket::decode;
+
+/// A page counts as one more record for each so many bytes.
+const UNIT_BYTES: usize = 1024;
+/// No tree is as high. A longer path is a cycle.
+const DEPTH_MAX: usize = 64;
+
+/// Returns the numbers of the pages to which a node refers.
+type ChildPages = fn(&[u8]) -> Result<Vec<u64>, Error>;
+
+/// Whether this is the name of a detached node.
+pub(super) fn is_detached(name: &[u8]) -> bool {
+    record_name::split(name).1.and_then(page_number).is_some_and(is_detached_node)
+}
+
+struct Walk<'w> {
+    header: &'w [u8],
+    child_pages: ChildPages,
+    budget: &'w mut u64,
+}
+
+impl Proposal<'_> {
+    /// Lets trims detach pages, and [`Proposal::free_detached`] free them. While a bucket is filled, an absent page may yet arrive.
+    pub fn allow_detaching(&mut self) {
+        self.may_detach = true;
+    }
+
+    /// The names of the detached nodes that it has written, or that its sweeps have met, since the last call.
+    pub fn take_detached(&mut self) -> Vec<Bytes> {
+        std::mem::take(&mut self.made.detached)
+    }
+
+    /// Removes a detached node with the pages below it, until that has used up the budget. Returns whether nothing is left to do.
+    ///
+    /// It must run before the first request of the proposal, whose changed pages are not among the records yet.
+    ///
+    /// # Errors
+    /// A record is damaged.
+    pub fn free_detached(
+        &mut self,
+        name: &Bytes,
+        child_pages: ChildPages,
+        budget: &mut u64,
+    ) -> Result<bool, Error> {
+        // These reads must not leave the requests of the proposal without room for theirs.
+        let bytes_read = self.bytes_read;
+        let header = Bytes::copy_from_slice(record_name::split(name).0);
+        let result = match self.may_detach && self.is_alive(&header, name)? {
+            true => self.free_subtree(name, 0, &mut Walk { header: &header, child_pages, budget }),
+            false => Ok(true),
+        };
+        self.bytes_read = bytes_read;
+        result
+    }
+
+    /// Whether the key that has detached this node still exists. The pages of a later key have the same names.
+    fn is_alive(&mut self, header: &Bytes, name: &Bytes) -> Result<bool, Error> {
+        let header = self.load(Position::of(header), header)?;
+        let node = self.load(Position::of(name), name)?;
+        let header = decode(header.as_deref())?;
+        let cleared = header.cleared().unwrap_or_default();
+        Ok(header.has_value()
+            && !header.kind().is_string()
+            && decode(node.as_deref())?.after(&cleared).has_value())
+    }
+
+    fn free_subtree(&mut self, name: &Bytes, depth: usize, walk: &mut Walk<'_>) -> Result<bool, Error> {
+        if *walk.budget == 0 {
+            return Ok(false);
+        }
+        let Some(record) = self.load(Position::of(name), name)? else { return Ok(true) };
+        let page = ShardRecord::decode(&record).filter(|_| depth < DEPTH_MAX).ok_or_else(|| {
+            Error::new(
+                ErrorKind::Internal,
+                "a detached page is malformed; its space returns when its key is deleted",
+            )
+        })?;
+        for child in (walk.child_pages)(page.value)? {
+            if !self.free_subtree(&page_name(walk.header, child), depth + 1, walk)? {
+                return Ok(false);
+            }
+        }
+        *walk.budget = walk.budget.saturating_sub(1 + (record.len() / UNIT_BYTES) as u64);
+        self.discard(name, &record).map(|()| true)
+    }
+}

@@ -9,18 +9,18 @@ pub(crate) mod run;
 pub(crate) mod services;
 pub(crate) mod transaction;
 
+use std::any::Any;
+
 use bytes::Bytes;
 use slipring_model::record_name::{of_cell, of_key};
 use slipring_model::{Error, ErrorKind};
 use slipring_peering::Peering;
-use slipring_service::keyspace::{BatchLimits, Indexer, KeyUse, Keyspace};
+use slipring_service::keyspace::{BatchLimits, Indexer, KeyUse, Keyspace, Transactor};
 use slipring_service::{
     Access, Cells, Context, Footprint, Found, Queried, Query, Rules, Scope, Search, Service,
 };
 use tokio::sync::oneshot;
 
-use crate::requests::held_back::HeldBack;
-use crate::requests::transactor::ShardTransactor;
 use events::Events;
 use forwarder::Forwarder;
 use run::{CellRunner, Counting, Output, contain};
@@ -44,18 +44,18 @@ pub(crate) enum Client<C> {
 /// The response to a client, with the memory that it holds until the client takes it.
 pub(crate) type Answer<R> = (Result<R, Error>, Option<Held>);
 
+/// The requests that follow an unfinished batch in its pipeline. They never run if this is dropped.
+///
+/// A pipeline consists of operations, so only its own module can open this.
+pub struct HeldBack(pub(crate) Box<dyn Any + Send + Sync>);
+
 /// Receives the answer to one request on this node.
 pub(crate) trait Recipient<R>: Send + Sync + 'static {
     /// Takes the answer. The caller may be the task of another client or of a peer, so this must be short.
     fn receive(self, answer: Answer<R>);
 
-    /// Takes the requests that follow its unfinished batch, just before the answer.
-    fn hold_back(&mut self, later: HeldBack)
-    where
-        Self: Sized,
-    {
-        assert!(later.pipeline.is_empty(), "a batch with this kind of client travels alone");
-    }
+    /// Takes the requests that follow its unfinished batch, just before the answer. Only a batch in a turn has any.
+    fn hold_back(&mut self, _later: HeldBack) {}
 }
 
 /// The recipient of a request that has a future of its own.
@@ -151,9 +151,12 @@ pub(crate) trait Operation: Send + Sync {
     }
 
     /// See [`Service::execute_batch`]. Returns whether it has a response.
-    fn run_batch(&mut self, _limits: BatchLimits<'_>, _shard: &mut ShardTransactor<'_, '_>) -> bool {
+    fn run_batch(&mut self, _limits: BatchLimits<'_>, _shard: &mut dyn Transactor) -> bool {
         false
     }
+
+    /// Keeps the memory that was held for that response.
+    fn keep_held(&mut self, _held: Option<Held>) {}
 
     /// Whether the stored response leaves some commands of its batch unanswered.
     fn is_unfinished(&self) -> bool {
@@ -415,11 +418,14 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
         self.service.batch_length(&self.request)
     }
 
-    fn run_batch(&mut self, limits: BatchLimits<'_>, shard: &mut ShardTransactor<'_, '_>) -> bool {
+    fn run_batch(&mut self, limits: BatchLimits<'_>, shard: &mut dyn Transactor) -> bool {
         self.drop_response();
         self.output.response = self.service.execute_batch(&self.request, limits, shard);
-        self.output.held = shard.held.take().filter(|_| self.output.response.is_some());
         self.output.response.is_some()
+    }
+
+    fn keep_held(&mut self, held: Option<Held>) {
+        self.output.held = held;
     }
 
     fn is_unfinished(&self) -> bool {

@@ -15,9 +15,11 @@ use crate::batching::mailbox::{Delivery, Mailbox};
 use crate::call::{Call, CallOptions};
 use crate::commit::Committers;
 use crate::entrance::{Address, ToMailbox, call_after_fence, enter, enter_with_future};
+use crate::held_back::{BatchAnswer, ToBatch};
 use crate::local_node::arrival::Arrival;
+use crate::operation::HeldBack;
 use crate::requests::Requests;
-use crate::requests::held_back::{BatchAnswer, HeldBack, ToBatch};
+use crate::requests::pipeline::Pipeline;
 use crate::transaction::Transaction;
 
 /// A request batch: requests of one connection that start together. The owner must run it before it waits for their answers.
@@ -162,13 +164,8 @@ pub fn submit_to_batch<S: Service, T>(
 }
 
 /// Lets the requests behind a batch run, once all its commands are answered. With an error, it rejects them instead.
-pub fn release<T>(turn: &Turn<T>, HeldBack { shard, pipeline }: HeldBack, may_run: Result<(), Error>) {
-    let requests = &turn.batch.requests;
-    match may_run {
-        _ if pipeline.is_empty() => {}
-        Ok(()) => pipeline.resume(requests, shard, true),
-        Err(error) => pipeline.answer(requests, shard, Err(error)),
-    }
+pub fn release<T>(turn: &Turn<T>, later: HeldBack, may_run: Result<(), Error>) {
+    Pipeline::release(later, &turn.batch.requests, may_run);
 }
 
 /// Announces writes that may each run for long, such as scripts. Until the turn runs, those on the only copy share their batches with

@@ -137,7 +137,7 @@ const MODULES: &[(&str, &str)] = &[
     ("replication", "exchange hint quorums read tree unsent write"),
     (
         "requests",
-        "labels time_slice absences tenures failure target hot_keys metrics operation+batching/list local_node protocol call batching/mailbox params batch stand_ins in_flight batching/forming batching/prefetch batching/shared acks copies execution+requests+on_demand+memory claims batching/read_set batching/replica read write forward batching/start durability ranges replies permission admission search commit fence entrance transaction turn batching own_writes",
+        "labels time_slice absences tenures failure target hot_keys metrics operation+batching/list local_node protocol call batching/mailbox params batch stand_ins in_flight batching/forming batching/prefetch batching/shared acks copies execution+requests+on_demand+memory claims batching/read_set batching/replica read write forward batching/start durability ranges replies permission admission search commit fence entrance held_back transaction turn batching own_writes",
     ),
     ("ring", "placement layout objections succession reconciler"),
     ("samples", "layouts"),

@@ -1,7 +1,7 @@
 //! The requests of one connection for one shard. They take effect in their order, and each has its own outcome.
 //!
 //! A pipeline travels as one job. The leader runs its first requests, as many as fit into one proposal. The client's node answers
-//! them, and only then submits the rest as a new job. After an unfinished batch, the rest [waits for its client](super::held_back).
+//! them, and only then submits the rest as a new job. After an unfinished batch, the rest [waits for its client](crate::held_back).
 //!
 //! Invariant: a pipeline has one job at a time. So no queue, lost message or election can reorder its requests.
 
@@ -12,8 +12,8 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use slipring_model::{BucketId, Bug, Error, ErrorKind, Moment, limits};
 
+use crate::operation::HeldBack;
 use crate::requests::Requests;
-use crate::requests::held_back::HeldBack;
 use crate::requests::strong::{ShardRequest, invalid_request, put_part, take_part};
 
 /// The bytes of the requests, or of the responses, after which a forwarded job ends.
@@ -212,12 +212,23 @@ impl Pipeline {
 
     fn hold_back(mut self, mut batch: ShardRequest, requests: &Requests, shard: ShardAddress) {
         self.attempted = None;
-        batch.hold_back(HeldBack { shard, pipeline: self });
+        batch.hold_back(HeldBack(Box::new((shard, self))));
         batch.answer(requests);
     }
 
+    /// Submits or rejects the requests that have waited for a batch.
+    pub(crate) fn release(later: HeldBack, requests: &Requests, may_run: Result<(), Error>) {
+        let (shard, pipeline): (ShardAddress, Self) =
+            *later.0.downcast().expect("only `hold_back` makes one");
+        match may_run {
+            _ if pipeline.is_empty() => {}
+            Ok(()) => pipeline.resume(requests, shard, true),
+            Err(error) => pipeline.answer(requests, shard, Err(error)),
+        }
+    }
+
     /// Submits the unanswered requests as a new job.
-    pub(crate) fn resume(mut self, requests: &Requests, shard: ShardAddress, renews_deadline: bool) {
+    fn resume(mut self, requests: &Requests, shard: ShardAddress, renews_deadline: bool) {
         self.attempted = None;
         self.encoding = None;
         self.is_read = self.requests.iter().all(ShardRequest::is_read);

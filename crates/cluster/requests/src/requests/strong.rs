@@ -21,11 +21,10 @@ use crate::failure::with_service;
 use crate::on_demand::{MOMENT, run_steps};
 use crate::operation::events::Events;
 use crate::operation::run::{ChangeMemory, contain};
-use crate::operation::{Channel, Operation, Recipient, Steps, after_run};
+use crate::operation::{Channel, HeldBack, Operation, Recipient, Steps, after_run};
 use crate::requests::Requests;
-use crate::requests::held_back::HeldBack;
 use crate::requests::pipeline::{JOB_BYTES, RECEIPT_BYTES, ShardRouter};
-use crate::requests::transactor::ShardTransactor;
+use crate::requests::transactor::{Progress, ShardTransactor};
 
 /// So many steps take some milliseconds.
 const MANY_STEPS: usize = 1000;
@@ -79,15 +78,6 @@ pub(crate) struct Conditions {
 pub(crate) struct TtlStart {
     pub(crate) step: usize,
     pub(crate) time_ms: u64,
-}
-
-/// The result of an attempt to run a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Progress {
-    /// It has its response.
-    Done,
-    /// It has had no effect, and needs a later proposal that takes changes.
-    Later,
 }
 
 impl Conditions {
@@ -375,6 +365,7 @@ impl ShardRequest {
                     is_time_over: &|| requests.local.now().since(began) >= MOMENT,
                 };
                 if batch.run_batch(limits, &mut transactor) {
+                    batch.keep_held(transactor.held.take());
                     Ok(Progress::Done)
                 } else {
                     transactor.deferral.take().map_or(Ok(Progress::Later), Err)

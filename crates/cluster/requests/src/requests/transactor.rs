@@ -10,12 +10,20 @@ use slipring_replica::{Proposal, Purpose, is_damage};
 use slipring_service::keyspace::{Keyspace, Setback, Transactor, Work};
 
 use super::Requests;
-use super::strong::Progress;
 use crate::on_demand::with_restarts;
 use crate::operation::events::Events;
 use crate::operation::run::contain;
 
-pub(crate) struct ShardTransactor<'t, 'b> {
+/// The result of an attempt to run a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Progress {
+    /// It has its response.
+    Done,
+    /// It has had no effect, and needs a later proposal that takes changes.
+    Later,
+}
+
+pub(super) struct ShardTransactor<'t, 'b> {
     pub(super) requests: &'t Requests,
     pub(super) proposal: &'t mut Proposal<'b>,
     pub(super) bucket: BucketId,
@@ -26,7 +34,7 @@ pub(crate) struct ShardTransactor<'t, 'b> {
     /// The events of the transactions that have joined the proposal.
     pub(super) events: Events,
     /// The memory for the replies of a batch.
-    pub(crate) held: Option<Held>,
+    pub(super) held: Option<Held>,
     /// The error with which a transaction of a batch was deferred, unless it only needs a later proposal.
     pub(super) deferral: Option<Error>,
 }

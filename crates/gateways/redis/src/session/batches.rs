@@ -82,7 +82,7 @@ pub(super) struct PendingBatch {
     failure: Option<Error>,
     /// Whether the commands must run one by one.
     is_divided: bool,
-    held_back: Option<Box<HeldBack>>,
+    held_back: Option<HeldBack>,
 }
 
 impl PendingBatch {
@@ -359,7 +359,7 @@ impl Session {
         let bytes = batch.counted_bytes;
         self.pipeline.value_bytes += bytes;
         if let Some(held_back) = held_back {
-            release_held_back(&self.pipeline.requests, *held_back, self.staleness.check_write(&self.node));
+            release_held_back(&self.pipeline.requests, held_back, self.staleness.check_write(&self.node));
         }
     }
 }

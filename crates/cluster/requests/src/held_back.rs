@@ -7,23 +7,16 @@
 
 use slipring_model::Error;
 
-use super::pipeline::{Pipeline, ShardAddress};
 use crate::batching::mailbox::{Delivery, Letter, Mailbox};
 use crate::entrance::ReplyTo;
-use crate::operation::{Answer, Recipient};
+use crate::operation::{Answer, HeldBack, Recipient};
 
 /// The answer to a batch.
 pub struct BatchAnswer<R> {
     /// The responses to its first commands, or an error. Only `OutcomeUnknown` allows that a command has had an effect.
     pub result: Result<R, Error>,
     /// Present if the client may send the unanswered commands to their shard again, and still keeps its order.
-    pub held_back: Option<Box<HeldBack>>,
-}
-
-/// The requests that follow an unfinished batch. They never run if this is dropped.
-pub struct HeldBack {
-    pub(crate) shard: ShardAddress,
-    pub(crate) pipeline: Pipeline,
+    pub held_back: Option<HeldBack>,
 }
 
 /// The caller takes a [`BatchAnswer`] from a mailbox.
@@ -33,7 +26,7 @@ type Unchanged<T> = fn(T) -> Result<T, Error>;
 
 pub(crate) struct BatchLetter<R> {
     letter: Letter<BatchAnswer<R>, Unchanged<BatchAnswer<R>>>,
-    held_back: Option<Box<HeldBack>>,
+    held_back: Option<HeldBack>,
 }
 
 impl<R> From<Result<R, Error>> for BatchAnswer<R> {
@@ -63,6 +56,6 @@ impl<R: Send + 'static> Recipient<R> for BatchLetter<R> {
     }
 
     fn hold_back(&mut self, later: HeldBack) {
-        self.held_back = Some(Box::new(later));
+        self.held_back = Some(later);
     }
 }

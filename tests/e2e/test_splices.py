@@ -410,6 +410,31 @@ def test_backup_of_a_busy_bucket_restores_each_moment(tmp_path: Path) -> None:
             assert contents(purging.client(node, f"at{moment}")) == expected
 
 
+def test_large_trims_abort_no_watch_and_leave_whole_backups(tmp_path: Path) -> None:
+    with running(3) as cluster:
+        number = create(cluster, "ledger", "shards=1", f"max_bytes={1 << 30}", "eviction=noeviction")
+        node = leader(cluster, "ledger")
+        db = client(node, number)
+        for first in range(0, 30_000, 1000):
+            jobs = [b"%0300d" % at for at in range(first, first + 1000)]
+            send(db, [("RPUSH", "jobs", *jobs), *(("XADD", "events", "*", "job", job) for job in jobs)])
+        backup("create", tmp_path, node=node)
+        wait_until("INFO has the size", lambda: db.info("memory")["used_memory"] > 10_000_000)
+        with db.pipeline() as watcher:
+            assert send(db, [("LTRIM", "jobs", 20_000, 20_009), ("XTRIM", "events", "MAXLEN", 5)]) == [True, 29_995]
+            watcher.watch("jobs", "events")
+            backup("create", tmp_path, node=node)
+            wait_until("the pages are freed", lambda: db.info("memory")["used_memory"] < 100_000)
+            watcher.multi()
+            assert watcher.llen("jobs").execute() == [10]
+        expected = contents(db)
+        assert db.lrange("jobs", 0, -1) == [b"%0300d" % at for at in range(20_000, 20_010)]
+        backup("restore", tmp_path, "--bucket", "ledger", "--as", "restored", node=node)
+        assert contents(purging.client(node, "restored")) == expected
+        node.kill()
+        assert answered(lambda: contents(client(leader(cluster, "ledger"), number))) == expected
+
+
 def test_replicas_rebuild_pages_while_they_fetch_and_after_a_kill() -> None:
     with running(3) as cluster:
         number = create(cluster, "ledger", "shards=1", "replicas=1")

@@ -8,7 +8,7 @@ import redis
 
 import strong
 from backups import backup, running
-from conftest import http, slipring, wait_until
+from conftest import answered, http, slipring, wait_until
 from operated import ask, metric
 
 MIB = 1 << 20
@@ -128,6 +128,18 @@ def test_one_command_of_a_pipeline_may_cross_the_limit(alone):
     assert 250 < admitted < 265 and db.dbsize() == admitted
     assert all(OOM in str(reply) for reply in replies[2 * admitted :: 2])
     assert replies[1::2] == [1] * 400
+
+
+def test_space_of_a_trim_returns_after_a_kill():
+    with running(1) as cluster:
+        _, db = limited(cluster, "noeviction", max_bytes=24 * MIB)
+        for _ in range(20):
+            db.rpush("jobs", *[bytes(1000)] * 1000)
+        db.ltrim("jobs", 0, 9)
+        cluster.nodes[0].kill()
+        cluster.nodes[0].start()
+        assert answered(lambda: db.llen("jobs")) == 10
+        wait_until("the pages are freed", lambda: db.info("memory")["used_memory"] < MIB)
 
 
 def test_all_types_are_evicted_whole_by_scripts_and_transactions_too(alone):

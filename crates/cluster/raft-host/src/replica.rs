@@ -8,6 +8,7 @@
 
 mod apply;
 mod conversion;
+mod detached;
 mod eviction;
 mod in_flight;
 mod leading;
@@ -24,10 +25,11 @@ mod time;
 mod upkeep;
 mod watched_keys;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
 use slipring_model::bucket::ReadMode;
 use slipring_model::{Error, NodeId, PartitionId, Position, Room};
 use slipring_raft::{Aim, Effect, Entry, Envelope, Health, Input, Message, Raft};
@@ -70,6 +72,8 @@ pub(crate) struct Replica {
     whole_at: u64,
     kept_from: u64,
     gap: Gap,
+    /// The names of the [detached nodes](detached) among its records.
+    detached: BTreeSet<Bytes>,
     /// The index of the last applied entry with before-images, or 0.
     last_images: u64,
     is_state_changed: bool,

@@ -10,8 +10,10 @@
 //! Invariant: the WAL has every entry after the flushed [`Applied`]. So applied entries leave the log only in an unlogged batch, or
 //! after a checkpoint.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
+use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use slipring_model::{BucketId, Error, ErrorKind, Position};
@@ -27,6 +29,7 @@ const STATE: &[u8] = b"state";
 const APPLIED: &[u8] = b"applied";
 const RECOVERY: &[u8] = b"recovery";
 const GAP: &[u8] = b"gap";
+const DETACHED: &[u8] = b"detached";
 
 /// The part of the state that rarely changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,6 +107,11 @@ impl Store {
         Ok(self.read(engine, 0, GAP)?.unwrap_or_default())
     }
 
+    /// The names of the detached nodes that the applied entries have left.
+    pub(crate) fn detached(self, engine: &dyn Engine) -> Result<BTreeSet<Bytes>, Error> {
+        Ok(self.read(engine, 0, DETACHED)?.unwrap_or_default())
+    }
+
     /// The first index that the records may lack, if a damaged log can still tell.
     pub(crate) fn first_unapplied(self, engine: &dyn Engine) -> Result<Option<u64>, Error> {
         if let Ok(Some(applied)) = self.read::<Applied>(engine, 0, APPLIED) {
@@ -161,6 +169,10 @@ impl Batch {
 
     pub(crate) fn gap(&mut self, gap: Gap) {
         self.put(0, GAP, &gap, 32);
+    }
+
+    pub(crate) fn detached(&mut self, names: &BTreeSet<Bytes>) {
+        self.put(0, DETACHED, names, 256);
     }
 
     pub(crate) fn is_empty(&self) -> bool {

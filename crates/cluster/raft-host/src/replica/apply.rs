@@ -111,6 +111,10 @@ impl Replica {
                 &[]
             }
         };
+        let detached = super::detached::after(&self.detached, changes);
+        if let Some(names) = &detached {
+            batch.detached(names);
+        }
         let ticks = ticks_for(entry);
         let mut apply = || match &mut self.leading {
             // Its author still has the results of the splices.
@@ -127,6 +131,9 @@ impl Replica {
         // A job of this entry may have written an expired key again, and its events must come later.
         if let Some((leading, sequel)) = self.leading.as_mut().zip(sequel) {
             leading.follow_commit(ctx, sequel);
+        }
+        if let Some(names) = detached {
+            self.detached = names;
         }
         // The followers hear of the commit only after this step.
         self.raft.excuse_silence(ticks);

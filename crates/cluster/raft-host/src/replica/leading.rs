@@ -64,11 +64,13 @@ impl Replica {
         let Some(term) = term.filter(|_| self.leading.is_none()) else { return };
         tracing::info!(bucket = %ctx.bucket.name, shard = shard.id.number, term, "this node leads a shard");
         shard.host.metrics.elections.inc();
+        let mut upkeep = Upkeep::default();
+        upkeep.plan_freeing(self.detached.iter().cloned());
         self.leading = Some(Leading {
             term,
             time: self.resume_time(ctx),
             deletions: RecentDeletions::new(self.raft.applied().1.revision, shard.id.of),
-            upkeep: Upkeep::default(),
+            upkeep,
             in_flight: InFlight::default(),
             limiter: None,
             new_ttls: NewTtls::new(shard.id.of),

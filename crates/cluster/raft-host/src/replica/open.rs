@@ -66,6 +66,7 @@ impl Replica {
             missing: state.missing,
             whole_at: state.whole_at,
             kept_from: applied.kept_from,
+            detached: super::detached::load(store, disk, ctx.bucket),
             gap: if is_whole { Gap::default() } else { store.gap(disk)? },
             last_images,
             is_state_changed: false,

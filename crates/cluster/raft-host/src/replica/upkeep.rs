@@ -202,7 +202,7 @@ impl Upkeep {
         Ok(())
     }
 
-    fn plan_freeing(&mut self, nodes: impl IntoIterator<Item = Bytes>) {
+    pub(super) fn plan_freeing(&mut self, nodes: impl IntoIterator<Item = Bytes>) {
         let room = SWEEPS_MAX.saturating_sub(self.detached.len());
         self.detached.extend(nodes.into_iter().take(room));
         self.is_due |= !self.detached.is_empty();

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use slipring_model::record_name;
 use slipring_service::Kind;
 use slipring_service::keyspace::{PagedString, ShardRecord, put_sized, take_sized};
+use slipring_service::keyspace::{is_detached_node, page_number};
 
 use super::records::live::Counts;
 
@@ -194,6 +195,13 @@ impl<'b> SpliceNames<'b> {
         self.header = record_name::split(splice.name).0;
         Bytes::copy_from_slice(splice.name)
     }
+}
+
+/// Whether this is the name of a [detached node](slipring_service::keyspace::DETACHED_NODE).
+#[must_use]
+pub fn is_detached(name: &[u8]) -> bool {
+    record_name::is_cell(name)
+        && record_name::split(name).1.and_then(page_number).is_some_and(is_detached_node)
 }
 
 /// The changes of an entry, in their order.

@@ -189,7 +189,7 @@ fn trim_changes_few_records_and_upkeep_frees_the_rest() {
 }
 
 #[test]
-fn next_leader_finds_what_is_left_of_a_trim() {
+fn patrol_finds_what_is_left_of_a_trim() {
     let mut leader = Leader::new();
     leader.command("rpush jobs *9000");
     leader.command("ltrim jobs -5 -1");

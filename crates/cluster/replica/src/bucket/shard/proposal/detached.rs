@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 use slipring_model::{Error, ErrorKind, Position, record_name};
-use slipring_service::keyspace::{ShardRecord, is_detached_node, page_name, page_number};
+use slipring_service::keyspace::{ShardRecord, page_name};
 
 use super::Proposal;
 use crate::bucket::decode;
@@ -20,11 +20,6 @@ const DEPTH_MAX: usize = 64;
 
 /// Returns the numbers of the pages to which a node refers.
 type ChildPages = fn(&[u8]) -> Result<Vec<u64>, Error>;
-
-/// Whether this is the name of a detached node.
-pub(super) fn is_detached(name: &[u8]) -> bool {
-    record_name::split(name).1.and_then(page_number).is_some_and(is_detached_node)
-}
 
 struct Walk<'w> {
     header: &'w [u8],

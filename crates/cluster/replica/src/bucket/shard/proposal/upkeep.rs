@@ -10,7 +10,7 @@ use slipring_model::{Error, Position, record_name};
 use slipring_service::Cell;
 
 use super::Proposal;
-use super::detached::is_detached;
+use crate::bucket::changes::is_detached;
 use crate::bucket::decode;
 use crate::bucket::records::live::{Counts, Difference};
 use crate::bucket::records::verdicts::{self, Found};

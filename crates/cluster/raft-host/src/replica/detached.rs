@@ -1,0 +1,38 @@
+//! The detached nodes of a shard, as each replica notes them from its entries. So the next leader frees their pages at once.
+//!
+//! The list is only a hint. A replica that fetches its records misses some nodes, and the patrol finds those.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use slipring_model::Position;
+use slipring_replica::{ShardState, changes};
+use slipring_storage::Engine;
+
+use crate::store::Store;
+
+/// The list is one record, which each change of it rewrites.
+const NAMES_MAX: usize = 1024;
+
+/// The stored list, without the nodes that a fetch has removed.
+pub(super) fn load(store: Store, disk: &dyn Engine, bucket: &ShardState) -> BTreeSet<Bytes> {
+    let mut names = store.detached(disk).unwrap_or_default();
+    names.retain(|name| !matches!(bucket.cell(Position::of(name), name), Ok(None)));
+    names
+}
+
+/// The list after the changes of an entry, if it differs.
+pub(super) fn after(before: &BTreeSet<Bytes>, changes: &[u8]) -> Option<BTreeSet<Bytes>> {
+    let mut after = None;
+    for change in
+        changes::each(changes).filter(|change| !change.is_splice() && changes::is_detached(change.name))
+    {
+        let names = after.get_or_insert_with(|| before.clone());
+        if change.record.is_none() {
+            names.remove(change.name);
+        } else if names.len() < NAMES_MAX {
+            names.insert(Bytes::copy_from_slice(change.name));
+        }
+    }
+    after
+}

@@ -217,6 +217,26 @@ def test_nothing_overtakes_the_rest_of_an_unfinished_batch(cluster, numbers):
             assert [replies[at + 1], *replies[at + 4 : at + 6]] == [first, [first + 1], [b"%d" % (first + 1)] * 2]
 
 
+def test_value_that_has_expired_already_is_reported_in_a_pipeline_too(cluster, numbers):
+    port, number = cluster.nodes[0].redis_port, numbers["strong"]
+    wire, listener = Wire(port, number), Wire(port, number)
+    assert wire.ask("CONFIG", "SET", "notify-keyspace-events", "KA") == OK
+    try:
+        listener.ask("SUBSCRIBE", f"__keyspace@{number}__:past")
+        # The leader may be another node, which must hear of the setting and of the subscription first.
+        wait_until("all nodes report", lambda: all(is_heard(node, number) for node in cluster.nodes))
+        assert pipeline(wire, [["SET", "past", "v", "PXAT", 1], ["EXISTS", "past"]]) == [OK, 0]
+        assert [listener.read()[2] for _ in range(3)] == [b"set", b"expire", b"expired"]
+    finally:
+        wire.ask("CONFIG", "SET", "notify-keyspace-events", "")
+
+
+def is_heard(node, number):
+    wire = Wire(node.redis_port, number)
+    is_on = wire.ask("CONFIG", "GET", "notify-keyspace-events")[1] != b""
+    return is_on and wire.ask("PUBSUB", "NUMSUB", f"__keyspace@{number}__:past")[1] == 1
+
+
 def test_shard_rejects_single_commands_of_a_batch_without_more_commits(cluster, numbers):
     """`RENAME` fails only on the leader, because of its second key."""
     long_key = "k" * 5000

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use slipring_formats::rdb::{Invalid, Value};
 use slipring_formats::resp::Digits;
 use slipring_kv::{Found, InvalidPayload, Key, Stored, Written};
-use slipring_model::Error;
+use slipring_model::{Error, EventClass};
 use slipring_service::keyspace::{Header, Intent, PagedString, expiry_of_hash};
 use slipring_service::{Cells, Kind, integer, is_queue};
 
@@ -152,6 +152,10 @@ impl<'k, 'c> OpenKey<'k, 'c> {
         };
         if self.header.as_ref().is_some_and(has_parts) {
             self.call.keys.remove(self.key)?;
+        }
+        // The keyspace stores no value that has expired already, so no later removal would report it.
+        if !self.call.keys.merges && expires_at.is_some_and(|at| at <= self.call.now_ms()) {
+            self.call.keys.note(self.key, EventClass::Expired, "expired");
         }
         let header = Header { kind: Kind::String, value, expires_at, written_at_ms: 0 };
         Ok(self.call.keys.put_with(self.key, header, intent)?)

@@ -70,7 +70,8 @@ impl Feed {
         let mut received = Received::default();
         match (reply.split(' ').collect::<Vec<_>>().as_slice(), earlier) {
             (["+FULLRESYNC", history, offset], _) => {
-                let offset = offset.parse().context("the reply to PSYNC is damaged")?;
+                let offset =
+                    offset.parse().with_context(|| format!("the reply to PSYNC is damaged: {reply:?}"))?;
                 received.position = Position { history: (*history).to_owned(), offset, database: None };
                 receive_snapshot(&mut connection, snapshot, progress)?;
             }

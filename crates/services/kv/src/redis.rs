@@ -19,6 +19,7 @@ use slipring_service::{RedisCall, RedisCommand, RedisReply, RedisRequest, is_que
 pub use keys::RECORD_BYTES;
 pub use multi_set::MultiSet;
 pub use set::ComparingSet;
+pub use strings::within as part_of_string;
 
 use crate::Kv;
 use crate::request::{Found, Request, Response};

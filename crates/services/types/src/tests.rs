@@ -1,5 +1,6 @@
 //! Each collection against a plain model, on records in memory.
 
+mod complexity;
 mod models;
 mod shard;
 mod trees;

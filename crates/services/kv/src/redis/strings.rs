@@ -210,7 +210,8 @@ fn range(call: &RedisCall<'_>) -> Made {
 }
 
 /// The part of a value from one index to another, both included. Negative indexes count from the end.
-pub(super) fn within(length: usize, from: i64, to: i64) -> Range<usize> {
+#[must_use]
+pub fn within(length: usize, from: i64, to: i64) -> Range<usize> {
     if is_reversed(from, to) { 0..0 } else { clamped(length, from, to) }
 }
 

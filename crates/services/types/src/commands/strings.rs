@@ -4,6 +4,7 @@
 
 mod bit_tally;
 mod comparing;
+mod parts;
 
 use bytes::Bytes;
 use slipring_kv::{ComparingSet, Condition, KV, Kv, MultiSet, Request, Tally};
@@ -49,6 +50,7 @@ enum Special {
     Set,
     MultiSet,
     BitOperation,
+    Part,
 }
 
 impl KvCommand {
@@ -60,12 +62,16 @@ impl KvCommand {
             "set" => Some(Special::Set),
             "msetex" => Some(Special::MultiSet),
             "bitop" => Some(Special::BitOperation),
+            "strlen" | "getrange" | "substr" => Some(Special::Part),
             _ => None,
         };
         Some(Self { row, name_words, first_key, describe: keys::describer(name), special })
     }
 
     pub(super) fn run(&self, call: &mut Call<'_>, effects: &mut Effects) -> Done {
+        if self.special == Some(Special::Part) && parts::reply(call, effects)? {
+            return Ok(());
+        }
         let arguments = call.rest(self.name_words);
         let reply = if self.special == Some(Special::MultiSet) {
             self.set_all(call, effects)?

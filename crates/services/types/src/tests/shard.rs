@@ -17,6 +17,8 @@ pub(super) struct Shard {
     /// The records that were read. A proposal reads each only once.
     pub(super) reads: RefCell<BTreeSet<Bytes>>,
     pub(super) written_bytes: usize,
+    /// Whether trims detach pages, and long strings get pages, as on a leader.
+    pub(super) is_leader: bool,
     revision: u64,
 }
 
@@ -28,6 +30,14 @@ impl Source for Shard {
 
     fn keys(&self, _: Position) -> Result<(Vec<Bytes>, Option<Position>), Error> {
         Ok((self.records.keys().filter(|name| !record_name::is_cell(name)).cloned().collect(), None))
+    }
+
+    fn frees_detached(&self) -> bool {
+        self.is_leader
+    }
+
+    fn may_page_string(&self, _: &Bytes) -> Result<bool, Error> {
+        Ok(self.is_leader)
     }
 
     fn check_time(&self) -> Result<(), Error> {
@@ -71,7 +81,12 @@ impl Shard {
     pub(super) fn ask(&mut self, words: &[&str]) -> Vec<String> {
         let (name, words) = (
             words.first().expect("a name").to_lowercase(),
-            words.iter().map(|word| Bytes::from(word.to_string())).collect::<Vec<_>>(),
+            words
+                .iter()
+                .enumerate()
+                .flat_map(split_name)
+                .map(|word| Bytes::from(word.to_owned()))
+                .collect::<Vec<_>>(),
         );
         let handler = Handler::named(&name).expect("a command");
         let mut reply = Vec::new();
@@ -84,6 +99,19 @@ impl Shard {
             _ => (!line.starts_with(['*', '$'])).then(|| line.trim_start_matches([':', '+']).to_owned()),
         };
         String::from_utf8(reply).expect("text").lines().filter_map(value).collect()
+    }
+
+    /// The number of records that a command reads and writes. It must succeed, and its changes are dropped.
+    pub(super) fn cost(&self, name: &str, words: &[Bytes]) -> usize {
+        self.reads.take();
+        let context = Context { now_ms: self.now_ms, random: 1, default_ttl_ms: None, keeps_siblings: false };
+        let keys = Keyspace::new(self, context, false);
+        let mut reply = Vec::new();
+        let handler = Handler::named(name).expect("a command");
+        handler.run(&keys, words, &Client::default(), &mut Effects::default(), &mut reply).expect("no limit");
+        assert!(!reply.starts_with(b"-"), "{words:?}: {}", reply.escape_ascii());
+        let written: usize = keys.finish().changes.iter().map(|key| 1 + key.pages.len()).sum();
+        self.reads.borrow().len() + written
     }
 
     fn store(&mut self, name: &Bytes, value: Option<(Bytes, Option<u64>)>, kind: Kind) {
@@ -102,4 +130,9 @@ impl Shard {
         self.written_bytes += record.len();
         self.records.insert(name.clone(), record.into());
     }
+}
+
+/// The name of a subcommand, such as `xinfo|groups`, is two words.
+fn split_name<'w>((index, word): (usize, &&'w str)) -> impl Iterator<Item = &'w str> {
+    word.splitn(if index == 0 { 2 } else { 1 }, '|')
 }

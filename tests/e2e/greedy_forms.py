@@ -106,7 +106,7 @@ KEEPING = commands(f"""
     HKEYS @hash; HVALS @field; HLEN @hash; HSTRLEN @field f; HEXISTS @field f; HDEL @hash < % >; HINCRBY @field f 1
     HGETDEL @hash FIELDS {MANY} < % >; HGETEX @field FIELDS {MANY} < f >; HSETEX @new EX 99999 FIELDS {MANY} < % v >
     DELIFEQ @str $text; DELEX @str IFEQ $text; DIGEST @str; SET @str v IFDEQ 0000000000000000; BITOP ONE @new < @str >
-    MSETEX {MANY} < % v > EX 99999; MSETEX {MANY} < {{g}}% v > NX; SCRIPT SHOW {SHA}
+    MSETEX {MANY} < % v > EX 99999; MSETEX {MANY} < {{g}}% v > NX
     HINCRBYFLOAT @field f 1; HRANDFIELD @field -99999 WITHVALUES; HSCAN @hash 0 COUNT 999999
 
     SADD @new < % >; SREM @set < % >; SCARD @set; SISMEMBER @set $member; SMISMEMBER @set < % >; SMEMBERS @set
@@ -136,6 +136,7 @@ KEEPING = commands(f"""
     XGROUP SETID @stream g $; XINFO STREAM @stream FULL COUNT 0; XINFO GROUPS @stream; XINFO CONSUMERS @stream g
 
     EVAL $long_script 1 @new; EVAL_RO $script 0 < a b c >; SCRIPT LOAD $script; EVALSHA {SHA} 1 @new
+    SCRIPT SHOW {SHA}
     EVALSHA_RO {SHA} {MANY} < @str >; SCRIPT EXISTS < % >; FUNCTION LOAD REPLACE $library; FCALL reply 1 @new
     FCALL_RO reply 1 @new; FUNCTION LIST WITHCODE; FUNCTION DUMP; FUNCTION RESTORE $library_bomb; FUNCTION DELETE $text
 

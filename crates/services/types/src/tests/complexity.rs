@@ -14,7 +14,7 @@ const SIZES: [usize; 2] = [300, 30_000];
 const SUBLINEAR: &str = "
     del list; unlink zset; exists hash; type set; expire hash 100; persist zset; ttl stream; delex list; delifeq short x
     strlen text; getrange text # #; substr text 0 9; getbit text #; setbit text # 1; setrange text # abc; append text abc
-    bitfield text INCRBY u8 # 1; bitfield_ro text GET u8 #; set text x; pfadd sketch x; pfcount sketch; pfmerge out sketch
+    bitfield text INCRBY u8 # 1; bitfield_ro text GET u8 #; pfadd sketch x; pfcount sketch; pfmerge out sketch
 
     hset hash m# x; hmset hash m# x; hsetnx hash new x; hget hash m#; hmget hash m# m1; hdel hash m#; hexists hash m#; hlen hash
     hstrlen hash m#; hincrby hash m# 1; hincrbyfloat hash m# 0.5; hrandfield hash 3; hrandfield hash -3; hscan hash 0

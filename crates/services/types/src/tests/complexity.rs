@@ -85,9 +85,11 @@ fn filled(size: usize) -> Shard {
     for at in 1..=size {
         ask(format!("xadd stream {at}-1 field {at}"));
     }
-    for command in
-        ["xgroup|create stream g 0", "xgroup|create stream idle 0", "xreadgroup GROUP g c STREAMS stream >"]
-    {
+    for command in [
+        "xgroup|create create stream g 0",
+        "xgroup|create create stream idle 0",
+        "xreadgroup GROUP g c STREAMS stream >",
+    ] {
         ask(command.to_owned());
     }
     shard

@@ -81,12 +81,7 @@ impl Shard {
     pub(super) fn ask(&mut self, words: &[&str]) -> Vec<String> {
         let (name, words) = (
             words.first().expect("a name").to_lowercase(),
-            words
-                .iter()
-                .enumerate()
-                .flat_map(split_name)
-                .map(|word| Bytes::from(word.to_owned()))
-                .collect::<Vec<_>>(),
+            words.iter().map(|word| Bytes::from(word.to_string())).collect::<Vec<_>>(),
         );
         let handler = Handler::named(&name).expect("a command");
         let mut reply = Vec::new();
@@ -130,9 +125,4 @@ impl Shard {
         self.written_bytes += record.len();
         self.records.insert(name.clone(), record.into());
     }
-}
-
-/// The name of a subcommand, such as `xinfo|groups`, is two words.
-fn split_name<'w>((index, word): (usize, &&'w str)) -> impl Iterator<Item = &'w str> {
-    word.splitn(if index == 0 { 2 } else { 1 }, '|')
 }

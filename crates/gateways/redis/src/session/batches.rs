@@ -9,7 +9,7 @@
 use std::mem::take;
 
 use bytes::Bytes;
-use slipring_model::{Error, ErrorKind, limits};
+use slipring_model::{Bug, Error, ErrorKind, limits};
 use slipring_node::{
     Address, BatchAnswer, CallOptions, HeldBack, Internals, Mailbox, RequestDelivery as Delivery,
     begin_sequence, release_held_back, submit_to_batch,
@@ -202,7 +202,7 @@ impl Session {
         let may_mix = |batch: &PendingBatch| {
             !batch.is_for_shard
                 || batch.open.is_read() == call.is_read
-                || self.choices.options == CallOptions::default()
+                || self.choices.options == CallOptions::default() && !reorders_requests()
         };
         if let Some(batch) =
             self.pipeline.batches.open_for(group).filter(|batch| batch.has_room() && may_mix(batch))
@@ -367,4 +367,9 @@ impl Session {
 /// Whether the failure of a batch holds for each of its commands: they may have run, or the bucket does not answer.
 fn is_shared(error: &Error) -> bool {
     matches!(error.kind, ErrorKind::OutcomeUnknown | ErrorKind::Unavailable)
+}
+
+/// These planted bugs swap the requests of a pipeline, so they need its reads and writes in different batches.
+fn reorders_requests() -> bool {
+    Bug::ReadOvertakesWrite.is_planted() || Bug::WriteOvertakesRead.is_planted()
 }

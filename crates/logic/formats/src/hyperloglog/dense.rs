@@ -4,12 +4,23 @@ use super::estimate::Histogram;
 
 const RANK_MASK: u32 = 63;
 
+/// Three shifts spread eight registers over the bytes of a word, or pack them again. These are the registers that stay in each.
+const QUADS: u64 = 0x00ff_ffff;
+const PAIRS: u64 = 0x0000_0fff_0000_0fff;
+const SINGLES: u64 = 0x003f_003f_003f_003f;
+const HIGH_BITS: u64 = 0x8080_8080_8080_8080;
+
 /// Raises each register to its rank in a body.
 pub(super) fn merge(body: &[u8], ranks: &mut [u8]) {
-    for (group, own) in body.as_chunks().0.iter().zip(ranks.as_chunks_mut().0) {
-        let [first, second, third, fourth] = ranks_of(*group);
-        let [a, b, c, d] = *own;
-        *own = [first.max(a), second.max(b), third.max(c), fourth.max(d)];
+    for (&[a, b, c, d, e, f], own) in body.as_chunks().0.iter().zip(ranks.as_chunks_mut().0) {
+        let mut theirs = u64::from_le_bytes([a, b, c, d, e, f, 0, 0]);
+        theirs = theirs & QUADS | (theirs & !QUADS) << 8;
+        theirs = theirs & PAIRS | (theirs & !PAIRS) << 4;
+        theirs = theirs & SINGLES | (theirs & !SINGLES) << 2;
+        let ours = u64::from_le_bytes(*own);
+        // No rank has the high bit of its byte. So that bit survives the subtraction where our rank is not the lower one.
+        let keep = (((ours | HIGH_BITS).wrapping_sub(theirs) & HIGH_BITS) >> 7).wrapping_mul(0xff);
+        *own = (ours & keep | theirs & !keep).to_le_bytes();
     }
 }
 
@@ -27,11 +38,13 @@ pub(super) fn histogram(body: &[u8]) -> Histogram {
 
 pub(super) fn encode(ranks: &[u8]) -> Vec<u8> {
     let mut body = vec![0; ranks.len() / 4 * 3];
-    for (four, group) in ranks.as_chunks().0.iter().zip(body.as_chunks_mut().0) {
-        let [first, second, third, fourth] = *four;
-        *group = pack(
-            u32::from(first) | u32::from(second) << 6 | u32::from(third) << 12 | u32::from(fourth) << 18,
-        );
+    for (eight, group) in ranks.as_chunks().0.iter().zip(body.as_chunks_mut::<6>().0) {
+        let mut bits = u64::from_le_bytes(*eight);
+        bits = bits & SINGLES | (bits & !SINGLES) >> 2;
+        bits = bits & PAIRS | (bits & !PAIRS) >> 4;
+        bits = bits & QUADS | (bits & !QUADS) >> 8;
+        let [packed @ .., _, _] = bits.to_le_bytes();
+        *group = packed;
     }
     body
 }

@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 import redis
-from test_queues import Queue
 from test_splices import send
 
 import strong
@@ -18,6 +17,7 @@ from backups import backup, contents, running
 from conftest import Cluster, Node, answered, slipring, wait_until
 from regions import ask
 from test_logs import BUCKET, saved, verify
+from test_queues import Queue
 
 pytestmark = pytest.mark.feature_66
 

@@ -18,10 +18,11 @@ import redis
 
 import stored_keys
 import strong
-from backups import backup
+from backups import backup, contents, refusal
 from conftest import BINARY, COMMAND_TIMEOUT, PATIENCE, Cluster, Node, answered, http, is_passing, slipring, wait_until
 from purging import described
 from releases import Data
+from test_backlogs import STRONG, fill, push, renames_without_a_copy
 from test_backup_moments import quiet_moment, wait_until_covered
 from test_history import History
 
@@ -439,13 +440,32 @@ def test_last_command_line_takes_and_restores_backups(current, tmp_path):
     assert old_backup("prune", tmp_path, "--keep", 1)["removed"] == [pruned["id"]]
     assert [taken["id"] for taken in old_backup("list", tmp_path)["backups"]] == [full["id"], increment["id"]]
     assert old_backup("verify", tmp_path)["good"] == backup("verify", tmp_path)["good"] == [full["id"], increment["id"]]
-    check_restored_by_last_release(data, tmp_path)
     for restore in (old_backup, backup):
         with contextlib.closing(Cluster(1, FOR_ALL_DATA)) as successor:
             [node] = successor.nodes
             node.clock_lag_s = 0
             restore("restore", tmp_path, node=node)
             data.saved().check(node)
+
+
+def test_last_command_line_backs_up_during_the_migration_of_its_data(tmp_path):
+    with contextlib.closing(Earlier(1, STRONG)) as cluster, contextlib.closing(Cluster(1, STRONG)) as successor:
+        [node] = cluster.nodes
+        db = strong.client(node, 0)
+        fill(db)
+        push(db, "jobs", 64)
+        old_backup("create", tmp_path, node=node)
+        restart_with(BINARY, node)
+        db = strong.client(node, 0)
+        wait_until("it migrates", lambda: "migrates" in old_slipring("status", node=node))
+        db.rename("zset", "renamed")
+        old_backup("create", tmp_path, node=node)
+        old_backup("restore", tmp_path, node=successor.nodes[0])
+        assert contents(strong.client(successor.nodes[0], 0)) == contents(db)
+        wait_until("it ends", lambda: "migrates" not in old_slipring("status", node=node))
+        assert renames_without_a_copy(node, db, "jobs")
+    with contextlib.closing(Earlier(1, STRONG)) as older:
+        assert "upgrade all nodes" in refusal("restore", tmp_path, node=older.nodes[0])
 
 
 def test_last_command_line_sets_a_schedule(current, tmp_path):

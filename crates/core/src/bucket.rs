@@ -137,10 +137,11 @@ impl Bucket {
     /// # Errors
     /// Those of every method.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>, Error> {
-        match self.call(&KV, key, Request::Get).await? {
-            Response::Value(Some(found)) if slipring_service::is_queue(&found.value) && self.is_strong() => {
-                Err(refusal(&Response::OTHER_KIND))
-            }
+        let response = self.call(&KV, key, Request::Get).await?;
+        if response.is_of_queue() && self.is_strong() {
+            return Err(refusal(&Response::OTHER_KIND));
+        }
+        match response.into_value() {
             Response::Value(found) => Ok(found.map(|found| found.value)),
             other => Err(refusal(&other)),
         }

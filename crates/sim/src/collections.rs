@@ -1,6 +1,7 @@
 //! Runs in which Redis clients use collections and scripts: those that are `merging` in a quorum bucket, and lists and streams, which
-//! are `ordered`, in a strong one.
+//! are `ordered`, in a strong one. Every third strong run has `backlogs` instead.
 
+mod backlogs;
 pub(crate) mod console;
 mod merging;
 mod ordered;
@@ -22,7 +23,12 @@ use console::{Console, Exchange, Log};
 /// Runs one seed. The same seed and options give the same report.
 #[must_use]
 pub fn run(seed: u64, is_strong: bool, options: &Options) -> Report {
-    run_with(seed, options, Some(&guests(is_strong)))
+    let load = match is_strong {
+        false => Load::Merging,
+        true if seed % 3 == 2 => Load::Backlogs,
+        true => Load::Ordered,
+    };
+    run_with(seed, options, Some(&guests(load)))
 }
 
 /// Runs many seeds on this many threads. Calls `each` with every report, in no order.
@@ -36,19 +42,26 @@ pub fn run_all(
 }
 
 pub(crate) fn on_quorum() -> GuestFactory {
-    guests(false)
+    guests(Load::Merging)
 }
 
 pub(crate) fn on_strong() -> GuestFactory {
-    guests(true)
+    guests(Load::Ordered)
 }
 
-fn guests(is_strong: bool) -> GuestFactory {
-    Arc::new(move || Arc::new(Clients { is_strong, log: Log::default(), broken: Mutex::default() }))
+fn guests(load: Load) -> GuestFactory {
+    Arc::new(move || Arc::new(Clients { load, log: Log::default(), broken: Mutex::default() }))
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Load {
+    Merging,
+    Ordered,
+    Backlogs,
 }
 
 struct Clients {
-    is_strong: bool,
+    load: Load,
     log: Log,
     /// The first rule that a client has seen broken.
     broken: Mutex<Option<Violation>>,
@@ -62,14 +75,16 @@ impl Guest for Clients {
     fn policy(&self) -> BucketPolicy {
         // The simulator also cuts the power of all hosts at the same time.
         let durable = BucketPolicy { durability: Durability::Fsync, ..BucketPolicy::durable() };
-        if self.is_strong { BucketPolicy::strong() } else { durable }
+        if self.load == Load::Merging { durable } else { BucketPolicy::strong() }
     }
 
     fn work(self: Arc<Self>, mut client: GuestClient) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut console = Console::new(&client, &self.log, false);
             while client.workload.is_open() {
-                if !self.is_strong {
+                if self.load == Load::Backlogs {
+                    backlogs::step(&mut client.rng, &mut console).await;
+                } else if self.load == Load::Merging {
                     if client.workload.has_pipelines() && client.rng.u8(..3) == 0 {
                         merging::send_pipeline(&mut client.rng, &mut console).await;
                     }
@@ -87,7 +102,12 @@ impl Guest for Clients {
     fn finish(self: Arc<Self>, client: GuestClient) -> BoxFuture<'static, bool> {
         Box::pin(async move {
             let mut console = Console::new(&client, &self.log, true);
-            for words in if self.is_strong { ordered::last_reads() } else { merging::last_reads() } {
+            let reads = match self.load {
+                Load::Merging => merging::last_reads(),
+                Load::Ordered => ordered::last_reads(),
+                Load::Backlogs => backlogs::last_reads(),
+            };
+            for words in reads {
                 if console.ask(&words).await.is_none() {
                     return false;
                 }
@@ -104,13 +124,38 @@ impl Guest for Clients {
         let history = self.log.lock();
         self.broken.lock().take().map_or(Ok(()), Err)?;
         history.iter().try_for_each(Exchange::check_error)?;
-        if self.is_strong { ordered::check(&history) } else { merging::check(&history) }
+        match self.load {
+            Load::Merging => merging::check(&history),
+            Load::Ordered => ordered::check(&history),
+            Load::Backlogs => backlogs::check(&history),
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use slipring_model::Bug;
+
     use super::*;
+
+    #[test]
+    fn bugs_in_objects_and_flushes_are_caught() {
+        let plan = serde_json::from_str(r#"{"faults": []}"#).unwrap();
+        let options = Options { plan: Some(plan), ..Options::default() };
+        for (bug, checkers) in [
+            (Bug::LeakObject, &["pages"][..]),
+            (Bug::RenameKeepsOwner, &["pages", "no_broken_answer", "serving"]),
+            (Bug::ReadFlushedKey, &["atomic_flush"]),
+        ] {
+            Bug::plant(Some(bug));
+            let violation = [2, 5, 8].into_iter().find_map(|seed| run(seed, true, &options).verdict.err());
+            Bug::plant(None);
+            assert!(
+                violation.as_ref().is_some_and(|found| checkers.contains(&found.checker)),
+                "{bug:?}: {violation:?}"
+            );
+        }
+    }
 
     #[test]
     fn collections_keep_their_promises_under_faults() {

@@ -35,7 +35,9 @@ impl Content {
         let mut content = Self::default();
         let detail = change.detail.clone().unwrap_or_default();
         let mut edits = detail.edits.clone();
-        match (&change.value, &detail.collection) {
+        let is_string = detail.collection.as_deref() == Some("string");
+        let is_queue = |value| !is_string && is_queue(value);
+        match (&change.value, detail.collection.as_ref().filter(|_| !is_string)) {
             (None, _) => {}
             (Some(_), Some(kind)) => {
                 content.set("kind", kind.as_str());
@@ -56,7 +58,7 @@ impl Content {
                 if !is_key_value && !detail.cells.is_empty() {
                     edits = Some(cell_edits(&detail.cells));
                 } else if is_empty_queue(value) {
-                    // It may have replaced a full queue, whose messages end without a change of their cells.
+                    // Even as the string that RESTORE writes, it may have replaced a full queue. Those messages end without a change of their cells.
                     let mut list = Vec::new();
                     Edit::append(&mut list, "clear", &[]);
                     edits = Some(list.into());

@@ -21,7 +21,6 @@ use slipring_http::{Failure, Routes, bucket_of, erased, parse_json};
 use slipring_kv::Found;
 use slipring_model::Error;
 use slipring_node::{CallOptions, Internals, Node};
-use slipring_service::is_queue;
 
 use crate::kv::ttl::Ttl;
 use crate::kv::{Condition, KV, Request, Response as Outcome};
@@ -106,10 +105,9 @@ impl Target<'_> {
 
     async fn read(self) -> Result<Option<Found>, Failure> {
         let Self { node, bucket, .. } = self;
-        let Outcome::Value(found) = self.call(Request::Get).await? else {
+        let Outcome::Value(found) = without_queue(node, bucket, self.call(Request::Get).await?)? else {
             return Err(Failure::wrong_response());
         };
-        check_no_queue(node, bucket, found.as_ref())?;
         Ok(found)
     }
 
@@ -155,13 +153,13 @@ impl Acks {
 }
 
 /// Checks that a read has not found the internal value of a queue.
-fn check_no_queue(node: &Node, bucket: &str, found: Option<&Found>) -> Result<(), Error> {
-    if found.is_some_and(|found| is_queue(&found.value))
+fn without_queue(node: &Node, bucket: &str, response: Outcome) -> Result<Outcome, Error> {
+    if response.is_of_queue()
         && node.layout().bucket_named(bucket).is_some_and(|(_, entry)| entry.policy.is_strong())
     {
         return Err(crate::kv::strings::no_string());
     }
-    Ok(())
+    Ok(response.into_value())
 }
 
 fn no_such_key() -> Failure {

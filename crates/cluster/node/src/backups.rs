@@ -9,12 +9,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_accounts::{Right, check, current_caller};
 use slipring_model::bucket::{ReadMode, SizeLimit};
-use slipring_model::{BucketId, Error, ErrorKind, KeyEvents, Position};
+use slipring_model::{BucketId, Error, ErrorKind, Feature, KeyEvents, Position};
 use slipring_raft_host::{LogHold, LogMark};
 use slipring_requests::Region;
 use slipring_ring::{
     BackupChange, Backups, BucketEntry, BucketHistory, Changes, Command, Databases, LabelChange, Spread,
 };
+use slipring_service::keyspace::{NEEDS_OBJECTS, reunite_objects};
 use slipring_service::{Kind, SavedRecord};
 use slipring_tasks::{Boxed, run_for};
 use slipring_wire::ToApplication;
@@ -327,6 +328,10 @@ impl Node {
         let Some(count) = self.shard_count(bucket) else {
             return self.running.repair.backup().fill(bucket, records).await;
         };
+        let mut records = records.to_vec();
+        if reunite_objects(&mut records) && !self.layout().uses(Feature::Objects) {
+            return Err(Error::new(ErrorKind::Invalid, NEEDS_OBJECTS));
+        }
         for shard in 0..count {
             let is_within = |record: &&SavedRecord| Position::of(&record.name).shard(count) == shard;
             let own: Vec<SavedRecord> = records.iter().filter(is_within).cloned().collect();

@@ -27,10 +27,15 @@ impl<'n> Internals<'n> {
             let mut page = match self.node.shard_count(bucket) {
                 None => self.node.running.repair.backup().page(bucket, from).await?,
                 Some(count) => {
+                    // The records of flushed keys look like any others.
+                    if from == Position(0) {
+                        self.node.running.shards.await_flush(bucket, &Region::whole()).await?;
+                    }
                     let shard = self.node.running.shards.backup(bucket, from.shard(count))?;
                     let (mut page, _) = shard.page(from, shard.mark().await?.index).await?;
                     let end = *Position::of_shard(from.shard(count), count).end();
                     page.next = page.next.or(end.0.checked_add(1).map(Position));
+                    page.records.retain(|record| !record_name::is_of_object(&record.name));
                     page
                 }
             };

@@ -98,6 +98,14 @@ impl Node {
     /// # Errors
     /// Those of [`Node::clear`].
     pub async fn clear_region(&self, bucket: BucketId, region: &Region) -> Result<u64, Error> {
+        let deleted = self.begin_clear(bucket, region).await?;
+        // The keys are gone in any case. The wait lets watches report each deletion before the caller's next write.
+        let _is_unfinished = self.running.shards.await_flush(bucket, region).await;
+        Ok(deleted)
+    }
+
+    /// Like [`Node::clear_region`], but a strong bucket may still be removing the records of the keys.
+    pub(crate) async fn begin_clear(&self, bucket: BucketId, region: &Region) -> Result<u64, Error> {
         check(Right::Clear, Some(bucket), &[(b"*", KeyUse::WRITES)], &[])?;
         self.check_no_application(bucket)?;
         let deleted = &AtomicU64::new(0);

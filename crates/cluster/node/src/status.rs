@@ -393,6 +393,7 @@ impl Running {
         let mut hints = self.repair.hints();
         let mut cautions: Vec<String> =
             self.applications().iter().flat_map(|application| application.cautions()).collect();
+        cautions.extend(self.shards.migrations());
         if let shards @ 1.. = self.shards.in_doubt() {
             cautions.push(format!(
                 "node {} has lost power within a write, or its disk has damaged its last write. It may have acknowledged that, so {shards} \

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use crate::admin;
 use crate::holds::LogHold;
-use crate::message::{AdminTask, Body, LogMark, Page};
+use crate::message::{AdminTask, Body, LogMark, Page, is_flushing};
 use crate::shard::Shard;
 
 /// An answer ends once it has so many bytes, or after this time.
@@ -125,7 +125,7 @@ impl ShardBackup {
     /// Reads this node's replica for a conversion, in a state that is not before the entry at `index`.
     ///
     /// # Errors
-    /// That of `read`. `Unavailable`: the replica is behind, or its clock is.
+    /// That of `read`. `Unavailable`: the replica is behind, or its clock is, or it has flushed keys.
     pub fn read<R>(
         &self,
         index: u64,
@@ -140,6 +140,9 @@ impl ShardBackup {
                 return Err(Error::unavailable(
                     "the clock of a shard is still catching up with the agreed time",
                 ));
+            }
+            if ctx.bucket.flushed_until(*self.0.id.range().start()) > 0 {
+                return Err(is_flushing());
             }
             read(ctx.bucket)
         })

@@ -133,7 +133,9 @@ impl Task {
     pub(crate) fn is_read(&self) -> bool {
         match self {
             Self::Pipeline(pipeline) => pipeline.is_read(),
-            Self::Admin { task, .. } => matches!(task, AdminTask::Revision | AdminTask::RevisionOf(_)),
+            Self::Admin { task, .. } => {
+                matches!(task, AdminTask::Revision | AdminTask::RevisionOf(_) | AdminTask::FlushProgress)
+            }
         }
     }
 

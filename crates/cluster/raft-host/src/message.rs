@@ -147,6 +147,10 @@ pub(crate) enum AdminTask {
         attempt: u64,
         keys: Vec<KeyCopy>,
     },
+    /// Deletes all keys at once. Their records may go in the background. Since version 14.
+    Flush,
+    /// `next` is the position that this removal has reached. Since version 14.
+    FlushProgress,
 }
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -224,8 +228,12 @@ impl Body {
 impl AdminTask {
     /// Whether a client may have found its bucket by a name or a number.
     pub(crate) fn is_of_client(&self) -> bool {
-        matches!(self, Self::Revision | Self::RevisionOf(_) | Self::Clear { .. })
+        matches!(self, Self::Revision | Self::RevisionOf(_) | Self::Clear { .. } | Self::Flush)
     }
+}
+
+pub(crate) fn is_flushing() -> Error {
+    Error::unavailable("a shard still removes the keys of a flush; try again")
 }
 
 impl Filter {

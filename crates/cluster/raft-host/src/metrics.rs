@@ -16,6 +16,7 @@ pub(crate) struct Metrics {
     pub(crate) repeats_found: Counter,
     pub(crate) pages: Counter,
     pub(crate) page_bytes: Counter,
+    pub(crate) migrated_bytes: Counter,
     pub(crate) comparisons: Counter,
     pub(crate) differences: Counter,
     pub(crate) lost_logs: Counter,
@@ -56,6 +57,11 @@ impl Metrics {
             ),
             ("shard_pages_fetched", "Pages of records that replicas fetched from their leaders", &all.pages),
             ("shard_fetched_bytes", "Bytes of these pages", &all.page_bytes),
+            (
+                "shard_migrated_bytes",
+                "Bytes that this node moved into the present format as a leader",
+                &all.migrated_bytes,
+            ),
             ("shard_comparisons", "Ranges that replicas compared with their leaders", &all.comparisons),
             ("shard_differences", "Ranges or logs that differed, and are fetched again", &all.differences),
             (

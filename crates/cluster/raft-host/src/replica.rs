@@ -6,7 +6,9 @@
 //! Invariant: no message leaves before its effects are stored. After a failed write the replica is closed, and opened again from
 //! the disk, as after a crash.
 
+mod admin_tasks;
 mod apply;
+mod census;
 mod conversion;
 mod detached;
 mod eviction;
@@ -14,6 +16,7 @@ mod in_flight;
 mod leading;
 mod long_run;
 mod memory;
+mod migration;
 mod new_ttls;
 mod open;
 mod pages;
@@ -43,7 +46,7 @@ use crate::job::Answers;
 use crate::message::{Body, Sum};
 use crate::queues::{Event, Leader};
 use crate::shard::{Report, Shard};
-use crate::store::{Applied, Batch, Gap, Recovery, State, Store};
+use crate::store::{Applied, Batch, Census, Gap, Recovery, State, Store};
 use leading::Leading;
 pub(crate) use long_run::{GRACE, check_moment};
 pub(crate) use pages::{no_other_copy, overlap};
@@ -72,6 +75,7 @@ pub(crate) struct Replica {
     whole_at: u64,
     kept_from: u64,
     gap: Gap,
+    census: Census,
     /// The names of the [detached nodes](detached) among its records.
     detached: BTreeSet<Bytes>,
     /// The index of the last applied entry with before-images, or 0.
@@ -290,6 +294,7 @@ impl Replica {
                 self.paused_ticks = self.paused_ticks.saturating_sub(1);
                 self.examine(ctx);
                 self.input(Input::Ticked { time_ms: ctx.local.peering.time.agreed_ms() });
+                self.adopt_count(ctx);
                 self.tick_leader(ctx);
                 self.report_size(ctx);
                 if self.wants_checkpoint || self.range_to_fetch(ctx).is_some() {
@@ -303,6 +308,7 @@ impl Replica {
         let (layout, id) = (&ctx.view.layout, ctx.shard.id);
         let Some(holders) = layout.shard_holders(id.bucket, id.number) else { return };
         self.epoch = layout.epoch();
+        self.follow_format(ctx);
         self.page_cache_bytes = memory::page_cache_bytes_max(ctx);
         self.uses_leases =
             layout.buckets().get(&id.bucket).is_some_and(|entry| entry.policy.reads() == ReadMode::Lease);
@@ -421,7 +427,8 @@ impl Replica {
             self.last_images = 0;
             self.lose(ctx, ctx.range());
             self.checkpointed = self.applied();
-            batch.applied(&self.checkpointed);
+            self.set_census(ctx, Census::unknown(ctx.shard.id));
+            batch.applied(&self.checkpointed, &self.census);
         }
         if std::mem::take(&mut self.is_state_changed) {
             batch.state(&self.state());

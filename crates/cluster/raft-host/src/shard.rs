@@ -40,6 +40,8 @@ pub(crate) struct Shard {
     pub(crate) watches: Mutex<WatchIndex>,
     /// The milliseconds by which the shard's clock is behind the agreed time, while this node leads.
     pub(crate) lag_ms: AtomicU64,
+    /// Present while this node leads, and has found records of an earlier format.
+    pub(crate) migration: Mutex<Option<MigrationProgress>>,
 }
 
 /// The replica, and the worth of its records. They keep that worth if a failed write closes the replica.
@@ -71,6 +73,27 @@ pub(crate) enum Report {
     },
 }
 
+#[derive(Clone, Copy)]
+pub(crate) struct MigrationProgress {
+    /// The share of the shard's positions that are done.
+    pub(crate) percent: u64,
+    /// The bytes that this leader has moved.
+    pub(crate) moved_bytes: u64,
+    pub(crate) lacks_room: bool,
+}
+
+impl std::fmt::Display for MigrationProgress {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            out,
+            "at {} % of its hash slots, {} MiB moved by this leader",
+            self.percent,
+            self.moved_bytes >> 20
+        )?;
+        if self.lacks_room { write!(out, "; it waits for room, so free some disk space") } else { Ok(()) }
+    }
+}
+
 impl Shard {
     pub(crate) fn new(host: Arc<ShardHost>, id: ShardId) -> Self {
         Self {
@@ -85,6 +108,7 @@ impl Shard {
             wake_filler: Notify::new(),
             revision: watch::Sender::new(0),
             watches: Mutex::default(),
+            migration: Mutex::default(),
             lag_ms: AtomicU64::new(0),
         }
     }

@@ -15,10 +15,11 @@ use slipring_raft::NODE_HEARTBEAT_TICKS;
 use slipring_replica::View;
 use slipring_requests::{
     LocalNode, Pipeline, Region, Requests, ShardAddress, ShardLeaders, ShardRequest, ShardRouter,
+    check_resolved,
 };
 use slipring_ring::MoveId;
 use slipring_service::keyspace::Waiter;
-use slipring_storage::Unreadable;
+use slipring_storage::{RecordSpace, Unreadable};
 use slipring_tasks::{Boxed, coarse_sleep, warn_limited};
 use slipring_wire::OwnShard;
 use tokio::sync::Notify;
@@ -248,6 +249,34 @@ impl Shards {
         })
     }
 
+    /// Returns once the keys that a flush has deleted in a region have no records. Does nothing for a quorum bucket.
+    ///
+    /// # Errors
+    /// `Unavailable`: a shard has no leader, or cannot remove them.
+    pub fn await_flush<'a>(&'a self, bucket: BucketId, region: &'a Region) -> Boxed<'a, Result<(), Error>> {
+        Boxed::new(async move {
+            let mut all = self.of(bucket).unwrap_or_default();
+            let has_marks = self.host.local.view().layout.uses(Feature::FlushMarks);
+            all.retain(|shard| has_marks && region.within(&shard.id.range()).next().is_some());
+            try_join_all(all.iter().map(|shard| admin::await_flush(shard))).await.map(drop)
+        })
+    }
+
+    /// A line for each shard that this node migrates to the present format.
+    #[must_use]
+    pub fn migrations(&self) -> Vec<String> {
+        let view = self.host.local.view();
+        let describe = |shard: &Arc<Shard>| {
+            let progress = (*shard.migration.lock())?;
+            let bucket = &view.bucket(shard.id.bucket)?.bucket.name;
+            Some(format!(
+                "shard {} of the bucket {bucket} migrates to the present format: {progress}",
+                shard.id.number
+            ))
+        };
+        self.buckets.load().values().flatten().filter_map(describe).collect()
+    }
+
     /// Begins a watch.
     ///
     /// # Errors
@@ -328,7 +357,8 @@ impl Shards {
         let (local, view) = (&self.host.local, self.host.local.view());
         for shard in self.buckets.load_full().values().flatten() {
             let (log, positions) = crate::store::Store(shard.id).places();
-            let has_records = overlap(part.within(shard.id.bucket), &shard.id.range()).is_some();
+            let has_records =
+                overlap(RecordSpace::unreadable(part, shard.id.bucket), &shard.id.range()).is_some();
             let note = self
                 .host
                 .generations
@@ -525,6 +555,10 @@ impl ShardLeaders for Shards {
                 overlap(Some(range.clone()), &shard.id.range()).is_some()
                     && shard.queues.lock().is_led_by(self.host.local.me)
             });
+            check_resolved(&self.host.local.view(), bucket)?;
+            // No other node can take over from the only voter.
+            let may_serve = self.host.local.peering.may_serve();
+            own.retain(|shard| !(may_serve && shard.slot.try_lock().is_some_and(|slot| slot.is_only_copy)));
             try_join_all(own.iter().map(|shard| admin::revision(shard))).await.map(drop)
         })
     }

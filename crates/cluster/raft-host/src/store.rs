@@ -53,6 +53,23 @@ pub(crate) struct Applied {
     pub(crate) kept_from: u64,
 }
 
+/// What a replica knows about its keys at the applied entry. It follows [`Applied`] in the same record, so a release that does not
+/// keep it up to date also drops it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Census {
+    /// The numbers of keys, and of those that expire, if they are known.
+    pub(crate) totals: Option<(u64, u64)>,
+    /// The keys outside of this range need no migration.
+    pub(crate) unmigrated: Option<RangeInclusive<Position>>,
+}
+
+impl Census {
+    /// The census of a shard that may have any records.
+    pub(crate) fn unknown(shard: ShardId) -> Self {
+        Self { totals: None, unmigrated: Some(shard.range()) }
+    }
+}
+
 /// The part of the state that only a start reads. Logs of 0.1.2 lack it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Recovery {
@@ -97,6 +114,11 @@ impl Store {
     pub(crate) fn state(self, engine: &dyn Engine) -> Result<(State, Applied), Error> {
         let both = self.read(engine, 0, STATE)?.zip(self.read(engine, 0, APPLIED)?);
         both.ok_or_else(|| Error::new(ErrorKind::Corrupt, "the state of the replica is missing"))
+    }
+
+    pub(crate) fn census(self, engine: &dyn Engine) -> Census {
+        let both = self.read::<(Applied, Census)>(engine, 0, APPLIED).ok().flatten();
+        both.map_or_else(|| Census::unknown(self.0), |(_, census)| census)
     }
 
     pub(crate) fn recovery(self, engine: &dyn Engine) -> Result<Recovery, Error> {
@@ -159,8 +181,8 @@ impl Batch {
         self.put(0, STATE, state, 256);
     }
 
-    pub(crate) fn applied(&mut self, applied: &Applied) {
-        self.put(0, APPLIED, applied, 64);
+    pub(crate) fn applied(&mut self, applied: &Applied, census: &Census) {
+        self.put(0, APPLIED, &(applied, census), 96);
     }
 
     pub(crate) fn recovery(&mut self, recovery: &Recovery) {

@@ -8,6 +8,7 @@ use slipring_model::bucket::EngineKind::Disk;
 use slipring_model::{Error, Mutant, Room};
 use slipring_raft::{Vote, Voters};
 use slipring_replica::{View, Waiter, is_damage};
+use slipring_storage::RecordSpace;
 use slipring_tasks::{block_in_place, let_others_run, lock, warn_limited};
 use tokio::sync::oneshot;
 
@@ -16,7 +17,7 @@ use crate::poll;
 use crate::queues::{Event, ROUND_SPACING};
 use crate::replica::{Replica, ReplicaContext, Stepped, SyncKind, salvage_entries};
 use crate::shard::{Report, Shard, Slot};
-use crate::store::{Applied, State, Store};
+use crate::store::{Applied, Census, State, Store};
 
 /// The rest after a failure.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
@@ -108,7 +109,9 @@ async fn begin(shard: &Shard, view: &View, last: Option<Note>) -> Result<(), Err
         missing,
         whole_at: 0,
     });
-    batch.applied(&Applied::default());
+    let census =
+        if is_founding { Census { totals: Some((0, 0)), unmigrated: None } } else { Census::unknown(id) };
+    batch.applied(&Applied::default(), &census);
     batch.apply(local.stores.disk.as_ref())?;
     sync(shard, SyncKind::Marked).await.map_err(|_| not_synced())?;
     shard.host.generations.set(id, Some(Note { generation, stage: Stage::Active }))
@@ -252,7 +255,9 @@ async fn remove_records(shard: &Shard) -> Result<bool, Error> {
     *lock(&shard.slot) = Slot::default();
     let goes_on = || !is_wanted(shard, &local.view());
     local.stores.remove_range(Disk, Store(id).places(), goes_on).await?;
-    local.stores.remove_range(Disk, (id.bucket, id.range()), goes_on).await?;
+    for space in RecordSpace::ALL {
+        local.stores.remove_range(Disk, (space.id_in(id.bucket), id.range()), goes_on).await?;
+    }
     if !goes_on() {
         return Ok(false);
     }
@@ -260,6 +265,7 @@ async fn remove_records(shard: &Shard) -> Result<bool, Error> {
         // This drops the notes of damage.
         known.bucket.shard().replace_range(id.range(), &[], &[])?;
         known.bucket.recount_within(&id.range());
+        known.bucket.publish_totals(*id.range().start(), None);
     }
     // A sync would leave out the records that entries have removed.
     local.stores.checkpoint().await.map(|()| true)

@@ -370,10 +370,7 @@ fn select<'e>(
     filter: &Filter,
 ) -> impl Iterator<Item = (changes::Changed<'e>, u64)> {
     changes::with_revisions(changes_of(entry), entry.totals.revision).filter(move |(change, revision)| {
-        *revision > after
-            && change.is_visible()
-            && !record_name::is_cell(change.name)
-            && filter.matches(&record_name::key_of(change.name))
+        *revision > after && change.changes_key() && filter.matches(&record_name::key_of(change.name))
     })
 }
 

@@ -10,6 +10,7 @@ use slipring_model::bucket::EngineKind;
 use slipring_model::{BucketId, Error, Position};
 use slipring_replica::{StandInStore, Stores};
 use slipring_requests::LocalNode;
+use slipring_storage::RecordSpace;
 use slipring_tasks::warn_limited;
 
 /// The delay after a failure.
@@ -42,7 +43,11 @@ pub(crate) async fn run(local: LocalNode) {
 /// The layout has forgotten the engine of the bucket.
 async fn remove(stores: &Stores, bucket: BucketId) -> Result<(), Error> {
     for kind in [EngineKind::Memory, EngineKind::Disk] {
-        for records in [bucket, StandInStore::records_of(bucket)] {
+        for records in RecordSpace::ALL
+            .map(|space| space.id_in(bucket))
+            .into_iter()
+            .chain([StandInStore::records_of(bucket)])
+        {
             stores.remove_range(kind, (records, Position(0)..=Position(u64::MAX)), || true).await?;
         }
     }

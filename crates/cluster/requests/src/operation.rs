@@ -202,6 +202,11 @@ pub(crate) trait Operation: Send + Sync {
         false
     }
 
+    /// See [`Service::ignores_value`].
+    fn ignores_value(&self) -> bool {
+        false
+    }
+
     /// Whether it works off stored data.
     fn consumes(&self) -> bool {
         false
@@ -467,6 +472,10 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
 
     fn is_deletion(&self) -> bool {
         self.service.is_deletion(&self.request)
+    }
+
+    fn ignores_value(&self) -> bool {
+        self.service.ignores_value(&self.request)
     }
 
     fn consumes(&self) -> bool {

@@ -263,6 +263,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "service",
             "storage",
             "transport",
+            "types",
             "wire",
         ],
     ),

@@ -64,7 +64,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "types",
-        "encoding fault reply members node pages tree walk ordered_map table list set hash sorted_set stream rewrites call command indexing conversion commands tests",
+        "encoding fault reply members node pages tree walk recount ordered_map table list set hash sorted_set stream rewrites call command indexing conversion commands tests",
     ),
     (
         "s3",
@@ -163,7 +163,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "storage",
-        "files ballast disk_space engine faults journal lock machine_memory fields lsm_files memory open_files private seal sealed_file format_numbers error format meta_check meta_file mark meta packed watched disk+old_formats migration data_dir",
+        "files ballast disk_space engine faults journal lock machine_memory fields lsm_files memory open_files private seal sealed_file format_numbers error format meta_check meta_file mark meta packed spaces watched disk+old_formats migration data_dir",
     ),
     (
         "tasks",

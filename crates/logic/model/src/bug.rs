@@ -38,6 +38,12 @@ pub enum Bug {
     SpliceWrongVersion,
     /// A segment of the WAL is reused before the flush that replaces it.
     ReuseSegmentEarly,
+    /// A renamed collection leaves its object to the old key.
+    RenameKeepsOwner,
+    /// The object of a deleted collection stays.
+    LeakObject,
+    /// A read finds a flushed key until the removal of its record.
+    ReadFlushedKey,
     /// A start accepts the batches that a reused segment had before.
     AcceptOldContent,
     /// A replica whose log ends at a torn write votes as if it had never acknowledged that write.

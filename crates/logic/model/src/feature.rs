@@ -50,6 +50,10 @@ pub enum Feature {
     ResumedBatches,
     /// A trim detaches large parts of a collection, and the leader of its shard frees their pages later.
     DetachedPages,
+    /// The pages of a collection belong to an object, and a shard stores cells apart from its keys.
+    Objects,
+    /// One record ends all keys of a shard.
+    FlushMarks,
 }
 
 impl Feature {
@@ -76,6 +80,8 @@ impl Feature {
             | Self::Eviction
             | Self::ResumedBatches
             | Self::DetachedPages
+            | Self::Objects
+            | Self::FlushMarks
             | Self::SloppyDeletions
             | Self::SearchesInTransactions
             | Self::Reconciler => 14,

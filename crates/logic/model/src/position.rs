@@ -64,7 +64,11 @@ impl Position {
     #[inline(never)]
     fn of_escaped(name: &[u8]) -> Self {
         let (header, subkey) = record_name::split(name);
-        let position = Self::of_key(&record_name::key_of(header));
+        // The name of an object has no escape, so it needs no copy.
+        let position = match record_name::is_of_object(header) {
+            true => Self::of_key(header),
+            false => Self::of_key(&record_name::key_of(header)),
+        };
         subkey.map_or(position, |subkey| position.of_cell(subkey))
     }
 

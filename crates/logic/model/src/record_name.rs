@@ -2,6 +2,8 @@
 //!
 //! The name of the header is the key. The name of a cell is the key, a separator and the subkey. The separator begins with
 //! bytes that no text contains; a key that contains them is escaped.
+//!
+//! In a strong bucket, the pages of a collection are the cells of an *object*. No key has the name of an object.
 
 use std::borrow::Cow;
 
@@ -13,6 +15,8 @@ const CELL: u8 = 1;
 const SEPARATOR: [u8; 4] = [MARK[0], MARK[1], MARK[2], CELL];
 /// Follows the mark where a key contains it.
 const ESCAPE: u8 = 0;
+/// Begins the name of an object.
+pub const OBJECT: [u8; 4] = [MARK[0], MARK[1], MARK[2], 3];
 
 /// The name of the header of a key.
 #[must_use]
@@ -97,6 +101,20 @@ pub fn is_cell(name: &[u8]) -> bool {
     !name.is_ascii() && split(name).1.is_some()
 }
 
+/// Whether a record is the header of an object, or one of its cells.
+#[must_use]
+#[inline]
+pub fn is_of_object(name: &[u8]) -> bool {
+    name.first_chunk() == Some(&OBJECT)
+}
+
+/// Whether a record is the header of a key.
+#[must_use]
+#[inline]
+pub fn is_key(name: &[u8]) -> bool {
+    !is_of_object(name) && !is_cell(name)
+}
+
 /// Whether a name is a key without any escape, and so the name of a header. All text is.
 #[must_use]
 #[inline]
@@ -150,6 +168,7 @@ mod tests {
         fn names_are_unique_and_give_the_key_back(key in bytes(), subkey in bytes(), other in bytes()) {
             let header = of_key(&key);
             prop_assert_eq!((&*key_of(&header), is_cell(&header)), (&key[..], false));
+            prop_assert!(is_key(&of_key(&[&OBJECT[..], &key].concat())));
             let cell = of_cell(&header, &subkey);
             prop_assert_eq!(split(&cell), (&*header, Some(&subkey[..])));
             prop_assert_eq!(&*key_of(&cell), &key[..]);

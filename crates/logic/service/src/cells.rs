@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use slipring_model::{Actor, Dot, VersionVector};
 
-use crate::cell::{Cell, Content, Intent, Kind, Value, ValueKind, is_queue};
+use crate::cell::{Cell, Content, Intent, Kind, Value, ValueKind};
 use crate::order::{Rules, value_of};
 use crate::query::{Cursor, Queried};
 use others::Others;
@@ -84,6 +84,7 @@ struct Beside<'c> {
     renewed: BTreeSet<Bytes>,
     /// Whether the request has written a cell since it last deleted the key. The key then exists.
     has_written: bool,
+    writes_queue: bool,
     others: Others<'c>,
 }
 
@@ -370,6 +371,7 @@ impl<'c> Cells<'c> {
     #[doc(hidden)]
     pub fn put_queue_header(&mut self, header: impl Into<Bytes>, expires_at: Option<u64>) {
         self.write(header.into(), expires_at, None);
+        self.beside.get_or_insert_default().writes_queue = true;
     }
 
     /// Writes a register in place of the siblings that the writer has seen. The others remain.
@@ -387,7 +389,7 @@ impl<'c> Cells<'c> {
 
     /// Nothing could reach or delete the messages of a queue without its header.
     fn clear_queue(&mut self) {
-        if self.is_strong() && self.value().is_some_and(|value| is_queue(&value.bytes)) {
+        if self.is_queue() {
             self.change = Some(Change::Clear { value: None, expires_at: None });
         }
     }

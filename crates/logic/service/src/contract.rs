@@ -147,6 +147,14 @@ pub trait Service: Send + Sync + 'static {
         false
     }
 
+    /// Whether a request only replaces or deletes its value, if anything, and never looks at its bytes. It then gets zeros in place
+    /// of a string with pages.
+    #[doc(hidden)]
+    fn ignores_value(&self, request: &Self::Request) -> bool {
+        let _ = request;
+        false
+    }
+
     /// Whether a request runs code of its client, so that its duration says nothing about the health of its coordinator.
     #[doc(hidden)]
     fn is_script(&self, request: &Self::Request) -> bool {

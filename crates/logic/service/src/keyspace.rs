@@ -3,8 +3,8 @@
 //! A keyspace reads records on demand, and keeps all changes in memory: headers here, and pages in a [`PageCache`]. So requests see
 //! their own writes, and each record is stored once however often it changes.
 //!
-//! A key has a header and numbered pages. In a strong bucket, a page is a cell with its number as the subkey. Quorum buckets store
-//! members and not pages: see `members`.
+//! A key has a header and numbered pages. In a strong bucket, a page is a cell of the key or of its [`Home`], with its number as the
+//! subkey. Quorum buckets store members and not pages: see `members`.
 //!
 //! Invariant: the header of a key changes whenever one of its pages does.
 
@@ -12,6 +12,7 @@ mod batch;
 mod changes;
 mod edits;
 mod entries;
+mod home;
 mod index;
 mod key_copy;
 mod members;
@@ -20,13 +21,14 @@ mod named;
 mod page_cache;
 mod paged_string;
 mod pages;
+mod source;
 pub mod splice;
 mod strings;
 mod summary;
 
 use std::cell::{Cell as Shared, RefCell};
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 use slipring_model::{Error, ErrorKind, EventClass, NodeId, Position, limits, record_name};
 
@@ -35,15 +37,17 @@ pub use crate::cell::{ShardRecord, put_sized, take_sized};
 pub use batch::{BatchLimits, Setback, Transactor, Work};
 pub use changes::{KeyChange, Outcome};
 pub use edits::{Edit, Operand};
+pub use home::{Home, NEEDS_OBJECTS, flush_mark, is_flush_mark, reunite_objects};
 pub use index::{Index, Indexer, Member};
 pub use key_copy::KeyCopy;
 pub use members::{KeyUse, MemberChange, MemberChanges, Members, Removal, Subkey, is_continued, revival};
 pub use named::NamedMembers;
 pub use page_cache::{CachedPage, PageCache, PageId, PageRecord};
 pub use paged_string::{PagedString, xor_into};
+pub use source::{Header, HeaderRecord, Source, expiry_of_hash};
 pub use summary::{HEADER_SLICE, Slice, Summary, slice_name, slice_of_name};
 
-use crate::{Cell, Context, KeyEvent, Kind};
+use crate::{Cell, Context, KeyEvent, Kind, is_queue};
 
 /// The memory of an entry besides its key and its value.
 const ENTRY_BYTES: usize = 64;
@@ -67,151 +71,6 @@ pub const DETACHED_NODE: u64 = 1 << 62;
 #[must_use]
 pub fn is_detached_node(number: u64) -> bool {
     number & DETACHED_NODE != 0 && !PagedString::is_page(number)
-}
-
-/// The stored records.
-pub trait Source {
-    /// The record with a name. An error ends the request.
-    fn read(&self, name: &Bytes) -> Result<Option<Bytes>, Error>;
-
-    /// The header with a name, if its key has a value.
-    fn header(&self, name: &Bytes, now_ms: u64) -> Result<Option<Header>, Error> {
-        let Some(record) = self.read(name)? else { return Ok(None) };
-        let cell = Cell::decode(&record).map_err(|_| damaged())?;
-        Ok(cell.value(now_ms).map(|value| Header {
-            kind: cell.kind(),
-            value: match value.bytes {
-                std::borrow::Cow::Borrowed(bytes) => record.slice_ref(bytes),
-                std::borrow::Cow::Owned(bytes) => bytes.into(),
-            },
-            expires_at: value.expires_at,
-            written_at_ms: cell.last_stamp().unix_ms(),
-        }))
-    }
-
-    /// As [`Source::header`], with the facts that a shard needs to replace the record.
-    fn header_with_record(
-        &self,
-        name: &Bytes,
-        now_ms: u64,
-    ) -> Result<(Option<Header>, Option<HeaderRecord>), Error> {
-        Ok((self.header(name, now_ms)?, None))
-    }
-
-    /// Announces keys that are about to be read, so that the CPU loads their records side by side.
-    fn prefetch(&self, _positions: &[Position]) {}
-
-    /// A page of the key with this header. A transaction may ask for it many times.
-    fn page(&self, header: &Bytes, number: u64) -> Result<Option<Bytes>, Error> {
-        Ok(self.header(&page_name(header, number), 0)?.map(|page| page.value))
-    }
-
-    /// As [`Source::page`], with the facts that a shard needs to log a change of the page.
-    fn page_with_record(&self, header: &Bytes, number: u64) -> Result<(Option<Bytes>, PageRecord), Error> {
-        Ok((self.page(header, number)?, PageRecord::default()))
-    }
-
-    /// A cache that outlives the transaction. The source must commit it or roll it back afterwards.
-    fn page_cache(&self) -> Option<&RefCell<PageCache>> {
-        None
-    }
-
-    /// The members that the transaction names, of a collection whose header has no value.
-    fn named_members(&self, _header: &Bytes) -> NamedMembers {
-        NamedMembers::default()
-    }
-
-    /// Whether a service may keep cells under the string with this header.
-    fn has_service_cells(&self, _name: &Bytes) -> Result<bool, Error> {
-        Ok(false)
-    }
-
-    /// Whether the string with this header may move into pages.
-    fn may_page_string(&self, _name: &Bytes) -> Result<bool, Error> {
-        Ok(false)
-    }
-
-    /// Whether someone frees the pages below a [detached node](DETACHED_NODE).
-    fn frees_detached(&self) -> bool {
-        false
-    }
-
-    /// Whether a header has an expired value that a write would replace before its removal has reported it.
-    fn has_just_expired(&self, _name: &Bytes) -> bool {
-        false
-    }
-
-    /// Whether other replicas change the keys at the same time, so that the changes must be those of members.
-    fn merges(&self) -> bool {
-        false
-    }
-
-    /// Whether an audit log needs the [edits](Edit) of collections.
-    fn records_edits(&self) -> bool {
-        false
-    }
-
-    /// The revision of the shard before the request. 0 in a quorum bucket.
-    fn revision(&self) -> u64 {
-        0
-    }
-
-    /// Keys that may have a value, from a position on, and the position of the rest.
-    fn keys(&self, from: Position) -> Result<(Vec<Bytes>, Option<Position>), Error>;
-
-    /// Fails if the request has run for too long.
-    fn check_time(&self) -> Result<(), Error>;
-
-    /// Lets the request use `bytes` of the node's memory in all, or fails.
-    fn reserve(&self, _bytes: usize) -> Result<(), Error> {
-        Ok(())
-    }
-
-    /// The bytes that the request could reserve in addition.
-    fn available_bytes(&self) -> usize {
-        usize::MAX
-    }
-}
-
-/// The header of a key.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Header {
-    /// The kind.
-    pub kind: Kind,
-    /// A string, or the root of a collection.
-    pub value: Bytes,
-    /// The Unix time in milliseconds at which the key expires.
-    pub expires_at: Option<u64>,
-    /// The time of the last write.
-    pub written_at_ms: u64,
-}
-
-/// What the next change of a header must know about its record in a shard. It spares that change a second read.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct HeaderRecord {
-    /// The position of its key.
-    pub position: Position,
-    /// The length of the record; 0 without one.
-    pub bytes: usize,
-    /// As in [`ShardRecord`].
-    pub revision: u64,
-    /// The same.
-    pub kind: Kind,
-    /// The same.
-    pub cleared: Option<u64>,
-    /// The same.
-    pub expires_at: Option<u64>,
-}
-
-/// The expiry of the key in the header of a hash in a strong bucket. The header itself may expire earlier, with the last field.
-///
-/// The header ends with a flag of one byte, and then this time or 0 in LEB128. So it can be read from the end.
-#[must_use]
-pub fn expiry_of_hash(header: &[u8]) -> Option<u64> {
-    let (highest, rest) = header.split_last()?;
-    let lower = rest.iter().rev().take_while(|byte| **byte >= 0x80);
-    let at = lower.fold(u64::from(*highest), |at, byte| at << 7 | u64::from(byte & 0x7f));
-    (at > 0).then_some(at)
 }
 
 /// A client that waits for a change of keys. Older ones come first.
@@ -272,6 +131,8 @@ struct State {
     /// The bytes of the changes besides pages.
     changed_bytes: usize,
     held_bytes: usize,
+    /// The number of objects that it has created.
+    objects: u64,
 }
 
 #[derive(Default)]
@@ -279,9 +140,17 @@ struct Entry {
     header: Option<Header>,
     /// Its record before the transaction.
     record: Option<HeaderRecord>,
+    had_value: bool,
     is_changed: bool,
     /// Whether the stored pages are gone.
     is_cleared: bool,
+    /// The header here lacks it.
+    home: Option<Home>,
+    /// Whether the anchor of that object does not name this key yet.
+    claims_object: bool,
+    /// Whether it is a collection whose pages wait for their migration.
+    lacks_home: bool,
+    is_queue: bool,
     /// Its place in the page cache, once that was looked up.
     cached: Option<page_cache::KeyId>,
     string: Option<Box<strings::StringState>>,
@@ -395,6 +264,7 @@ impl<'s> Keyspace<'s> {
                 entry,
                 Entry {
                     record: entry.record,
+                    had_value: entry.had_value,
                     is_cleared: true,
                     is_deleted,
                     edits,
@@ -405,6 +275,7 @@ impl<'s> Keyspace<'s> {
         })?;
         let state = &mut *self.state.borrow_mut();
         state.held_bytes -= ended.string.map_or(0, |string| string.held_bytes());
+        state.outcome.abandoned.extend(ended.home.map(|home| home.object));
         state.changed_bytes -= ended.named.changed_bytes();
         Ok(true)
     }
@@ -422,6 +293,16 @@ impl<'s> Keyspace<'s> {
         let known = state.keys.all.iter().filter(|(key, entry)| entry.header.is_some() && is_within(key));
         keys.extend(known.map(|(key, _)| key.clone()));
         Ok((keys, next))
+    }
+
+    /// The number of keys with a value, if that is known without a scan.
+    #[doc(hidden)]
+    pub fn key_count(&self) -> Result<Option<u64>, Error> {
+        self.check_time()?;
+        let gain =
+            |(_, entry): &(Bytes, Entry)| i64::from(entry.header.is_some()) - i64::from(entry.had_value);
+        let gained = self.state.borrow().keys.all.iter().map(gain).sum();
+        Ok(self.source.key_count()?.map(|before| before.saturating_add_signed(gained)))
     }
 
     /// The revision of the shard before the request. Each changed record adds one. A restore and a forced recovery add more.
@@ -460,6 +341,12 @@ impl<'s> Keyspace<'s> {
     #[doc(hidden)]
     pub fn has_service_cells(&self, key: &Bytes) -> Result<bool, Error> {
         self.source.has_service_cells(&name_of(key))
+    }
+
+    /// Whether a key is a queue. Redis commands see only its header.
+    #[doc(hidden)]
+    pub fn is_queue(&self, key: &Bytes) -> Result<bool, Error> {
+        self.with_entry(key, |entry| entry.is_queue)
     }
 
     /// Renames the noted events with one name, for a command that is made of another one.
@@ -549,7 +436,24 @@ impl<'s> Keyspace<'s> {
         state.held_bytes +=
             key.len() + 4 * ENTRY_BYTES + header.as_ref().map_or(0, |header| header.value.len());
         self.cover(state)?;
-        Ok(state.keys.add(key, Entry { header, record, named, ..Entry::default() }))
+        let is_queue = !self.merges
+            && header.as_ref().is_some_and(|header| is_queue(&header.value))
+            && self
+                .source
+                .read(&name)?
+                .is_some_and(|record| Cell::decode(&record).is_ok_and(|cell| cell.is_queue()));
+        let entry = state.keys.add(
+            key,
+            Entry { had_value: header.is_some(), header, record, named, is_queue, ..Entry::default() },
+        );
+        if let Some(Header { kind, value, .. }) = entry.header.as_mut().filter(|_| !self.merges) {
+            entry.lacks_home = Home::is_missing(*kind, value);
+            if let Some((home, rest)) = Home::take(*kind, value, |object| value.slice_ref(object)) {
+                value.advance(value.len() - rest.len());
+                entry.home = Some(Home { changed_at: None, ..home });
+            }
+        }
+        Ok(entry)
     }
 
     /// Changes a header, and counts its bytes.

@@ -82,8 +82,14 @@ impl MeasuredKeys {
     /// The most keys in an answer.
     pub const KEYS_MAX: usize = 20;
 
-    /// Keeps a key if it is one of the largest.
-    pub fn offer(&mut self, key: LargeKey) {
+    /// Keeps a key if it is one of the largest. A key that comes in two parts, as during its migration, gets their sum.
+    pub fn offer(&mut self, mut key: LargeKey) {
+        if let Some(at) = self.keys.iter().position(|kept| kept.key == key.key) {
+            let part = self.keys.remove(at);
+            key.bytes = key.bytes.saturating_add(part.bytes);
+            key.records = key.records.saturating_add(part.records);
+            key.is_partial |= part.is_partial;
+        }
         let rank = self.keys.partition_point(|kept| kept.bytes >= key.bytes);
         self.keys.insert(rank, key);
         self.keys.truncate(Self::KEYS_MAX);

@@ -144,27 +144,34 @@ fn bit(value: &[u8], at: u64) -> bool {
 
 /// The number of bits that are 1.
 pub(crate) fn count(value: &[u8], within: Range<usize>) -> u64 {
-    ones_before(value, within.end).saturating_sub(ones_before(value, within.start))
+    let end = within.end.min(8 * value.len());
+    let Some(bytes) = value.get(within.start / 8..end / 8).filter(|_| within.start < end) else { return 0 };
+    let (words, rest) = bytes.as_chunks();
+    let mut ones: u64 = rest.iter().map(|byte| u64::from(byte.count_ones())).sum();
+    for word in words {
+        ones += u64::from(u64::from_ne_bytes(*word).count_ones());
+    }
+    ones + ones_in_byte_before(value, end) - ones_in_byte_before(value, within.start)
 }
 
-fn ones_before(value: &[u8], end: usize) -> u64 {
-    let whole: u64 = value.iter().take(end / 8).map(|byte| u64::from(byte.count_ones())).sum();
-    let last = value.get(end / 8).map_or(0, |byte| u16::from(*byte) >> (8 - end % 8));
-    whole + u64::from(last.count_ones())
+fn ones_in_byte_before(value: &[u8], at: usize) -> u64 {
+    value.get(at / 8).map_or(0, |byte| u16::from(*byte) >> (8 - at % 8)).count_ones().into()
 }
 
 /// The position of the first bit that is 1, or 0.
 pub(crate) fn first(value: &[u8], is_one: bool, within: Range<usize>) -> Option<usize> {
-    let without = if is_one { 0 } else { 0xff };
+    let without = [if is_one { 0 } else { 0xff }; 16];
+    let end = if is_one { within.end.min(8 * value.len()) } else { within.end };
     let mut at = within.start;
-    while at < within.end {
-        if at.is_multiple_of(8) && value.get(at / 8) == Some(&without) {
-            at += 8;
-        } else if bit(value, at as u64) == is_one {
-            return Some(at);
-        } else {
-            at += 1;
+    while at < end {
+        if at.is_multiple_of(8) {
+            let (blocks, _) = value.get(at / 8..end / 8).unwrap_or_default().as_chunks();
+            at += 8 * without.len() * blocks.iter().take_while(|block| **block == without).count();
         }
+        if at < end && bit(value, at as u64) == is_one {
+            return Some(at);
+        }
+        at += 1;
     }
     None
 }
@@ -234,6 +241,26 @@ mod tests {
             assert_eq!(count(&value, range.clone()), ones, "{range:?}");
             assert_eq!(first(&value, true, range.clone()), first_one, "{range:?}");
             assert_eq!(first(&value, false, range.clone()), first_zero, "{range:?}");
+        }
+    }
+
+    #[test]
+    fn counts_and_searches_equal_those_of_single_bits() {
+        let mut rng = fastrand::Rng::with_seed(1);
+        for _ in 0..3000 {
+            let mut value = vec![if rng.bool() { 0 } else { 0xff }; rng.usize(..70)];
+            for byte in &mut value {
+                if rng.u8(..30) == 0 {
+                    *byte = rng.u8(..);
+                }
+            }
+            let range = rng.usize(..300)..rng.usize(..600);
+            let all =
+                |is_one| range.clone().filter(|at| bit(&value, *at as u64) == is_one).collect::<Vec<_>>();
+            assert_eq!(count(&value, range.clone()), all(true).len() as u64, "{value:?} {range:?}");
+            for is_one in [false, true] {
+                assert_eq!(first(&value, is_one, range.clone()), all(is_one).first().copied());
+            }
         }
     }
 }

@@ -20,7 +20,7 @@ pub fn execute<'c>(context: &Context, request: Request, own: &mut impl Key<'c>) 
         return Response::OTHER_KIND;
     }
     match request {
-        Request::Get => Response::Value(own.found()),
+        Request::Get => get(own),
         // These would pass a queue on without its messages, or damage the header that leads to them.
         Request::CopyTo { .. }
         | Request::GetAll
@@ -32,12 +32,12 @@ pub fn execute<'c>(context: &Context, request: Request, own: &mut impl Key<'c>) 
         | Request::SetRange { .. }
         | Request::Bits { .. }
         | Request::GetWith { .. }
-            if own.is_strong() && has_queue(own) =>
+            if own.is_queue() =>
         {
             Response::OTHER_KIND
         }
         Request::Combine { keys, .. } | Request::GetWith { keys }
-            if own.is_strong() && keys.iter().any(|key| has_queue(own.other(key))) =>
+            if own.is_strong() && keys.iter().any(|key| own.other(key).is_queue()) =>
         {
             Response::OTHER_KIND
         }
@@ -111,8 +111,15 @@ fn on_cell<'c>(own: &mut impl Key<'c>, run: impl FnOnce(&mut Cells<'c>) -> Respo
     own.cells().map_or(Response::Conflict, run)
 }
 
-fn has_queue<'c>(key: &impl Key<'c>) -> bool {
-    key.value().is_some_and(|value| is_queue(&value.bytes))
+/// The gateways of all releases take a `Value` with the bytes of a queue for a queue. So a string with these bytes comes in `Values`.
+#[inline]
+fn get<'c>(own: &impl Key<'c>) -> Response {
+    match own.found() {
+        Some(found) if is_queue(&found.value) && own.is_strong() && !own.is_queue() => {
+            Response::Values(vec![Some(found)])
+        }
+        found => Response::Value(found),
+    }
 }
 
 /// Whether a request would take a collection for a string. The others replace or delete a key of any kind.

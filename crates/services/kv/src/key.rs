@@ -42,6 +42,7 @@ pub trait Key<'c> {
     fn expires_at(&self) -> Option<u64>;
     fn written_at_ms(&self) -> u64;
     fn is_strong(&self) -> bool;
+    fn is_queue(&self) -> bool;
     /// Whether this key or another one is a collection that the request cannot use.
     fn has_collection(&self) -> bool;
     fn other(&mut self, key: &[u8]) -> &mut Self;
@@ -100,6 +101,10 @@ impl<'c> Key<'c> for Cells<'c> {
 
     fn is_strong(&self) -> bool {
         Cells::is_strong(self)
+    }
+
+    fn is_queue(&self) -> bool {
+        Cells::is_queue(self)
     }
 
     #[inline(always)]

@@ -37,6 +37,6 @@ pub use key::{Key, Stored, Written};
 pub use payload::InvalidPayload;
 pub use redis::WRONG_TYPE;
 #[doc(hidden)]
-pub use redis::{ComparingSet, MultiSet, RECORD_BYTES, part_of_string};
+pub use redis::{BitQuery, ComparingSet, MultiSet, RECORD_BYTES, part_of_string};
 pub use request::{Condition, ExpireIf, Expiry, Found, Precondition, Request, Response, Tags};
 pub use service::{KV, Kv};

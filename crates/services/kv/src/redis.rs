@@ -1,5 +1,6 @@
 //! The Redis commands for strings, and those for keys of any type.
 
+mod bit_query;
 mod bitmaps;
 mod bitop;
 mod dump;
@@ -14,8 +15,9 @@ mod strings;
 use std::sync::LazyLock;
 
 use slipring_service::redis_flags::Flags;
-use slipring_service::{RedisCall, RedisCommand, RedisReply, RedisRequest, is_queue};
+use slipring_service::{RedisCall, RedisCommand, RedisReply, RedisRequest};
 
+pub use bit_query::BitQuery;
 pub use keys::RECORD_BYTES;
 pub use multi_set::MultiSet;
 pub use set::ComparingSet;
@@ -73,7 +75,7 @@ fn ask(request: Request, reply: impl FnOnce(Response) -> RedisReply + Send + Syn
 
 /// Reads the value. `reply` makes the reply from it.
 fn read(reply: impl FnOnce(Option<Found>) -> RedisReply + Send + Sync + 'static) -> Made {
-    ask(Request::Get, |response| match response {
+    ask(Request::Get, |response| match response.into_value() {
         Response::Value(found) => reply(found),
         other => refusal(&other),
     })
@@ -104,10 +106,10 @@ fn get_or(
     if !call.is_strong() {
         return ask(Request::Get, reply);
     }
-    ask(Request::Get, |response| match &response {
-        Response::Value(Some(found)) if is_queue(&found.value) => for_queue(),
-        _ => reply(response),
-    })
+    ask(
+        Request::Get,
+        |response| if response.is_of_queue() { for_queue() } else { reply(response.into_value()) },
+    )
 }
 
 /// Replies with the value, or null.

@@ -260,7 +260,7 @@ pub enum Response {
         /// The expiry of that value.
         expires_at: Option<u64>,
     },
-    /// The value of each key.
+    /// The value of each key. It also answers `Get` in a strong bucket, for a string that has the bytes of a queue's header.
     Values(Vec<Option<Found>>),
     /// The payload has no value for this server. Also see [`Response::OTHER_KIND`].
     InvalidPayload(InvalidPayload),
@@ -276,4 +276,23 @@ pub enum Response {
 impl Response {
     /// The response to a request for a string if the key is a collection, such as a hash. Nothing was changed.
     pub const OTHER_KIND: Self = Self::InvalidPayload(InvalidPayload::Type);
+
+    /// Whether the response of a strong bucket to `Get` contains the header of a queue.
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn is_of_queue(&self) -> bool {
+        matches!(self, Self::Value(Some(found)) if slipring_service::is_queue(&found.value))
+    }
+
+    /// A response to `Get` as a `Value`, whether or not it is that of a queue.
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn into_value(self) -> Self {
+        match self {
+            Self::Values(mut values) => Self::Value(values.pop().flatten()),
+            other => other,
+        }
+    }
 }

@@ -51,6 +51,15 @@ impl Service for Kv {
         slipring_service::encode_message(Self::NAME, request, bytes)
     }
 
+    fn ignores_value(&self, request: &Request) -> bool {
+        match request {
+            Request::Set { condition, returns_previous, .. } => {
+                !returns_previous && !matches!(condition, Condition::IfEquals(_))
+            }
+            _ => self.is_deletion(request) || self.access(request) == Access::BlindWrite,
+        }
+    }
+
     fn is_deletion(&self, request: &Request) -> bool {
         matches!(
             request,

@@ -25,6 +25,10 @@ pub(crate) fn run(now_ms: u64, request: Request, cells: &mut Cells<'_>) -> Resul
         Some(header) => Stats::decode(&header.bytes).ok_or(Refusal::NotAQueue)?,
         None => Stats::default(),
     };
+    // RESTORE brings an empty queue back as a string, which becomes a queue again here.
+    if before.stored() > 0 && cells.is_strong() && !cells.is_queue() {
+        return Err(Refusal::NotAQueue);
+    }
     let mut queue = Queue { cells, now_ms, stats: before };
     let response = match request {
         Request::Send(messages) => queue.send(&messages)?,

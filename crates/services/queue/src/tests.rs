@@ -188,8 +188,10 @@ fn request_beyond_a_limit_is_refused() {
 #[test]
 fn full_queue_takes_no_part_of_a_batch() {
     let mut key = Key::default();
-    key.set(Stats { dead: MESSAGES_MAX - 1, ..Stats::default() }.encode());
     let send = |ids: &[&str]| Request::Send(ids.iter().map(|id| outgoing(id, "")).collect());
+    // Without a former message, the header would be a string.
+    key.ask(send(&["former"]));
+    key.set(Stats { dead: MESSAGES_MAX - 1, ..Stats::default() }.encode());
     assert_eq!(key.ask(send(&["a", "b"])), Response::Refused(Refusal::Full));
     assert_eq!(key.ask(send(&["a", "a"])), Response::Sent(vec![false, true]));
     assert_eq!(key.ask(send(&["a"])), Response::Sent(vec![true]), "a duplicate needs no room");

@@ -47,7 +47,8 @@ impl<'r> Reply<'r> {
     /// The reply is too large, or the node has no memory for it.
     pub(crate) fn bulk(&mut self, bytes: &[u8]) -> Result<(), Error> {
         if self.mark() - self.start + bytes.len() > limits::RESPONSE_BYTES_MAX {
-            let message = "the reply has more than 72 MiB; nothing was done: read the key in parts, by a range or a cursor";
+            let message = "the reply has more than 72 MiB; nothing was done: read the key in parts, by a range or a cursor. MOVE and COPY \
+                           to another database have the same limit";
             return Err(Error::new(ErrorKind::Invalid, message));
         }
         let out = &mut *self.sink.out;

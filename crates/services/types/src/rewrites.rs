@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use slipring_service::keyspace::{ShardRecord, is_continued};
+use slipring_service::keyspace::{Home, ShardRecord, is_continued};
 use slipring_service::{Cell, Kind};
 
 use crate::stream::EntriesVersion;
@@ -30,11 +30,14 @@ pub fn is_unmodified(before: &Records, after: &Records) -> bool {
 fn has_same_entries(before: &Records, after: &Records) -> Option<bool> {
     let version = |records: &Records| {
         let header = ShardRecord::decode(records.get(&None)?).filter(|header| header.kind == Kind::Stream)?;
-        let entries = EntriesVersion::of(Bytes::copy_from_slice(header.value)).ok()?;
-        // Another stream may have an equal root. But if the old one had pages, their replacement has cleared them.
-        Some((entries, header.expires_at, header.cleared.unwrap_or(0)))
+        let (home, value) = Home::split(header.kind, header.value);
+        let entries = EntriesVersion::of(Bytes::copy_from_slice(value)).ok()?;
+        Some(((entries, header.expires_at, header.cleared.unwrap_or(0)), home.map(|home| home.object)))
     };
-    Some(version(before)? == version(after)?)
+    let (old, old_object) = version(before)?;
+    let (new, new_object) = version(after)?;
+    // Another stream may have an equal root. But if the old one had pages, the new one has another object, or has cleared them.
+    Some(old == new && (old_object.is_none() || old_object == new_object))
 }
 
 /// `None` if the header or a member lacks a value, before or after.

@@ -9,7 +9,7 @@ use slipring_node::Node;
 use slipring_replication::Sum;
 use slipring_ring::Layout;
 use slipring_service::{Cell, digest_of};
-use slipring_storage::{Engine, scan_unpacked};
+use slipring_storage::{Engine, RecordSpace, scan_unpacked};
 
 use crate::check::convergence::Copy;
 use crate::guest::{BUCKET, BUCKET_NAME};
@@ -171,10 +171,12 @@ pub(crate) fn records(
     range: RangeInclusive<Position>,
 ) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, Violation> {
     let mut records = BTreeMap::new();
-    scan_unpacked(engine, bucket, range, &mut |_, key, record| {
-        records.insert(key.to_vec(), record.unwrap_or_default().to_vec());
-        true
-    })
-    .map_err(|error| Violation::new("convergence", error.to_string()))?;
+    for space in RecordSpace::ALL {
+        scan_unpacked(engine, space.id_in(bucket), range.clone(), &mut |_, key, record| {
+            records.insert(key.to_vec(), record.unwrap_or_default().to_vec());
+            true
+        })
+        .map_err(|error| Violation::new("convergence", error.to_string()))?;
+    }
     Ok(records)
 }

@@ -1,11 +1,12 @@
 //! A part of the last phase with a strong bucket: each shard has a leader and the voters that the layout names, their
-//! records are equal byte for byte, and no other host keeps any.
+//! records are equal byte for byte, and no other host keeps any. Each page has one owner, and the totals equal a recount.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use slipring_model::{NodeId, Position};
-use slipring_node::OwnShard;
+use slipring_node::{Internals, OwnShard};
+use slipring_types::recount;
 
 use super::HEALING_MS;
 use super::copies::{is_down, records};
@@ -53,7 +54,28 @@ fn check_shard(world: &World, shard: u8, count: u8) -> Result<(), Violation> {
         }
     }
     check_leader(&replicas)?;
-    compare(&replicas, &range)
+    compare(&replicas, &range)?;
+    // An unsafe recovery keeps records of different revisions, and the totals of one.
+    if world.ledger.majority_lost_ms().is_some() {
+        return Ok(());
+    }
+    replicas.iter().try_for_each(|(host, own)| check_totals(host, own, &range))
+}
+
+fn check_totals(host: &Host, own: &OwnShard, range: &RangeInclusive<Position>) -> Result<(), Violation> {
+    let counted = recount(&records(&host.disks.cells, BUCKET, range.clone())?)
+        .map_err(|story| Violation::new("pages", story))?;
+    let node = host.node().ok_or_else(|| is_down(host.index))?;
+    let totals = Internals::of(&node)
+        .shard_totals(BUCKET, *range.start())
+        .map(|totals| (totals.keys, totals.ending, own.bytes));
+    if totals == Some((counted.keys, counted.ending, counted.bytes)) {
+        return Ok(());
+    }
+    Err(Violation::new(
+        "totals",
+        format!("host {} has the totals {totals:?}, and its records give {counted:?}", host.index),
+    ))
 }
 
 /// All replicas follow one of them, and have applied the same entries.

@@ -58,13 +58,11 @@ use health::Health;
 use log::Background;
 use records::{Records, SEALED_LOG, Unflushed};
 use reopen::Retry;
+use scan::Effort;
 use sizes::Sizes;
 pub use sizes::record_cache_share;
 use store::Store;
 pub(crate) use store::has_old_store;
-
-/// A brief scan passes about so many removals in the tables.
-const BRIEF_REMOVALS: usize = 1024;
 
 /// The rest of a writer while the store is behind.
 const BEHIND_REST: Duration = Duration::from_millis(5);
@@ -213,6 +211,20 @@ impl DiskEngine {
         })
     }
 
+    fn scan_with(
+        &self,
+        effort: Effort,
+        bucket: BucketId,
+        range: RangeInclusive<Position>,
+        with: &mut dyn FnMut(Position, &[u8], Option<&[u8]>) -> bool,
+    ) -> Result<Option<Position>, Error> {
+        let open = self.opened()?;
+        if open.records.has_entries(bucket, &range) {
+            return self.scan(bucket, range, None, with).map(|()| None);
+        }
+        access_disk(|| open.records.tree.scan_with(effort, bucket, &range, None, with))
+    }
+
     fn apply_in_turn(&self, writes: &[Write<'_>]) -> Result<(), Error> {
         self.health.check()?;
         let open = self.opened()?;
@@ -288,11 +300,16 @@ impl Engine for DiskEngine {
         range: RangeInclusive<Position>,
         with: &mut dyn FnMut(Position, &[u8], Option<&[u8]>) -> bool,
     ) -> Result<Option<Position>, Error> {
-        let open = self.opened()?;
-        if open.records.has_entries(bucket, &range) {
-            return self.scan(bucket, range, None, with).map(|()| None);
-        }
-        access_disk(|| open.records.tree.scan_past(BRIEF_REMOVALS, bucket, &range, None, with))
+        self.scan_with(Effort::Brief, bucket, range, with)
+    }
+
+    fn skim(
+        &self,
+        bucket: BucketId,
+        range: RangeInclusive<Position>,
+        with: &mut dyn FnMut(Position, &[u8], Option<&[u8]>) -> bool,
+    ) -> Result<Option<Position>, Error> {
+        self.scan_with(Effort::Skim, bucket, range, with)
     }
 
     fn sync(&self) -> Result<(), Error> {

@@ -114,6 +114,20 @@ pub trait Engine: Send + Sync + 'static {
         self.scan(bucket, range, None, with).map(|()| None)
     }
 
+    /// As [`Engine::scan_briefly`], but may leave a large record unread, and pass it as empty.
+    ///
+    /// # Errors
+    /// As [`Engine::scan`].
+    #[doc(hidden)]
+    fn skim(
+        &self,
+        bucket: BucketId,
+        range: RangeInclusive<Position>,
+        with: &mut dyn FnMut(Position, &[u8], Option<&[u8]>) -> bool,
+    ) -> Result<Option<Position>, Error> {
+        self.scan_briefly(bucket, range, with)
+    }
+
     /// Syncs all logged writes applied before the call. Does nothing in memory.
     ///
     /// # Errors
@@ -221,3 +235,73 @@ pub trait Engine: Send + Sync + 'static {
         Ok(())
     }
 }
+
+/// Passes the methods that concern no single bucket on to the engine in a field.
+macro_rules! forward_upkeep {
+    ($inner:ident) => {
+        fn sync(&self) -> Result<(), Error> {
+            self.$inner.sync()
+        }
+
+        fn sync_marked(&self) -> Result<(), Error> {
+            self.$inner.sync_marked()
+        }
+
+        fn checkpoint(&self) -> Result<(), Error> {
+            self.$inner.checkpoint()
+        }
+
+        fn unsynced_bytes(&self) -> u64 {
+            self.$inner.unsynced_bytes()
+        }
+
+        fn torn_tails(&self) -> u64 {
+            self.$inner.torn_tails()
+        }
+
+        fn last_torn_tail_spares(&self, bucket: BucketId) -> bool {
+            self.$inner.last_torn_tail_spares(bucket)
+        }
+
+        fn room(&self, growth: u64) -> Room {
+            self.$inner.room(growth)
+        }
+
+        fn room_for_copy(&self, growth: u64) -> Room {
+            self.$inner.room_for_copy(growth)
+        }
+
+        fn batches(&self) -> Option<u64> {
+            self.$inner.batches()
+        }
+
+        fn raise_format(&self) -> Result<(), Error> {
+            self.$inner.raise_format()
+        }
+
+        fn space(&self) -> Space {
+            self.$inner.space()
+        }
+
+        fn check_room(&self) -> Result<bool, Error> {
+            self.$inner.check_room()
+        }
+
+        fn probe(&self) -> bool {
+            self.$inner.probe()
+        }
+
+        fn has_damaged_table(&self) -> bool {
+            self.$inner.has_damaged_table()
+        }
+
+        fn find_unreadable(&self) -> Result<Option<Unreadable>, Error> {
+            self.$inner.find_unreadable()
+        }
+
+        fn drop_unreadable(&self, part: &Unreadable) -> Result<(), Error> {
+            self.$inner.drop_unreadable(part)
+        }
+    };
+}
+pub(crate) use forward_upkeep;

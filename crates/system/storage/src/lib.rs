@@ -40,6 +40,7 @@ mod packed;
 mod private;
 mod seal;
 mod sealed_file;
+mod spaces;
 mod watched;
 
 pub use data_dir::DataDir;
@@ -53,4 +54,5 @@ pub use meta::MetaStore;
 pub use old_formats::Migrated;
 pub use open_files::store_files_max;
 pub use packed::{PackCache, PackLookup, PackedEngine, scan_unpacked};
+pub use spaces::{RecordSpace, SpacedEngine};
 pub use watched::{KeyRecords, Observer, WatchedEngine};

@@ -9,9 +9,10 @@ use std::sync::Arc;
 
 use slipring_model::{BucketId, Position, Room, Space, record_name};
 
-use crate::engine::{Engine, RecordKey, Unreadable, Write};
+use crate::engine::{Engine, RecordKey, Unreadable, Write, forward_upkeep};
 use crate::error::Error;
 use crate::packed::unpack;
+use crate::spaces::RecordSpace;
 
 /// Some records of one key, by their subkeys. The header has no subkey.
 pub type KeyRecords = BTreeMap<Option<Vec<u8>>, Vec<u8>>;
@@ -82,10 +83,11 @@ impl WatchedEngine {
         apply: impl FnOnce() -> Result<(), Error>,
     ) -> Result<(), Error> {
         // The writer has locked its keys, so their records stay as they were read.
-        let same = if self.observer.is_listening() { self.same_keys(writes).ok() } else { None };
+        let same = if self.observer.is_listening() { self.same_keys(&of_keys(writes)).ok() } else { None };
         let applied = apply();
         // The observer may have begun to listen meanwhile.
         if self.observer.is_listening() {
+            let writes = &of_keys(writes);
             // Failed writes may be present nevertheless.
             let same = same.filter(|_| applied.is_ok()).unwrap_or_default();
             let mut with_headers = BTreeSet::new();
@@ -148,15 +150,16 @@ impl WatchedEngine {
         let is_garbage = |at: &RecordKey<'_>| {
             let mut is_garbage = false;
             let judge = &mut |stored: Option<&[u8]>| {
-                is_garbage = stored.is_some_and(|record| self.observer.is_garbage(*at, record));
+                is_garbage = stored.is_some_and(|record| self.observer.is_garbage(in_bucket(*at), record));
             };
-            self.observer.tracks(*at) && self.engine.read(*at, judge).is_ok() && is_garbage
+            self.observer.tracks(in_bucket(*at)) && self.engine.read(*at, judge).is_ok() && is_garbage
         };
         writes
             .iter()
-            .filter(|write| write.record.is_none())
+            .filter(|write| write.record.is_none() && !record_name::is_of_object(write.at.key))
             .map(|write| write.at)
             .filter(is_garbage)
+            .map(in_bucket)
             .collect()
     }
 
@@ -187,6 +190,16 @@ impl WatchedEngine {
         compared.retain(|_, [before, after]| self.observer.looks_same(before, after));
         Ok(compared.into_keys().collect())
     }
+}
+
+/// The writes as their buckets know them. An object changes for clients only together with the header of its key.
+fn of_keys<'w>(writes: &[Write<'w>]) -> Vec<Write<'w>> {
+    let writes = writes.iter().filter(|write| !record_name::is_of_object(write.at.key));
+    writes.map(|write| Write { at: in_bucket(write.at), ..*write }).collect()
+}
+
+fn in_bucket(at: RecordKey<'_>) -> RecordKey<'_> {
+    RecordKey { bucket: RecordSpace::bucket_of(at.bucket), ..at }
 }
 
 fn key_of(at: RecordKey<'_>) -> Key<'_> {
@@ -238,69 +251,16 @@ impl Engine for WatchedEngine {
         self.engine.scan_briefly(bucket, range, with)
     }
 
-    fn sync(&self) -> Result<(), Error> {
-        self.engine.sync()
+    fn skim(
+        &self,
+        bucket: BucketId,
+        range: RangeInclusive<Position>,
+        with: &mut dyn FnMut(Position, &[u8], Option<&[u8]>) -> bool,
+    ) -> Result<Option<Position>, Error> {
+        self.engine.skim(bucket, range, with)
     }
 
-    fn sync_marked(&self) -> Result<(), Error> {
-        self.engine.sync_marked()
-    }
-
-    fn checkpoint(&self) -> Result<(), Error> {
-        self.engine.checkpoint()
-    }
-
-    fn unsynced_bytes(&self) -> u64 {
-        self.engine.unsynced_bytes()
-    }
-
-    fn torn_tails(&self) -> u64 {
-        self.engine.torn_tails()
-    }
-
-    fn last_torn_tail_spares(&self, bucket: BucketId) -> bool {
-        self.engine.last_torn_tail_spares(bucket)
-    }
-
-    fn room(&self, growth: u64) -> Room {
-        self.engine.room(growth)
-    }
-
-    fn room_for_copy(&self, growth: u64) -> Room {
-        self.engine.room_for_copy(growth)
-    }
-
-    fn batches(&self) -> Option<u64> {
-        self.engine.batches()
-    }
-
-    fn raise_format(&self) -> Result<(), Error> {
-        self.engine.raise_format()
-    }
-
-    fn space(&self) -> Space {
-        self.engine.space()
-    }
-
-    fn check_room(&self) -> Result<bool, Error> {
-        self.engine.check_room()
-    }
-
-    fn probe(&self) -> bool {
-        self.engine.probe()
-    }
-
-    fn has_damaged_table(&self) -> bool {
-        self.engine.has_damaged_table()
-    }
-
-    fn find_unreadable(&self) -> Result<Option<Unreadable>, Error> {
-        self.engine.find_unreadable()
-    }
-
-    fn drop_unreadable(&self, part: &Unreadable) -> Result<(), Error> {
-        self.engine.drop_unreadable(part)
-    }
+    forward_upkeep!(engine);
 }
 
 #[cfg(test)]

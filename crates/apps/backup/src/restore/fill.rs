@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use slipring_model::{BucketId, Position, record_name};
+use slipring_model::{BucketId, Feature, Position, SLOT_COUNT, limits, record_name};
 use slipring_node::backup::Step;
 use slipring_ring::{BackupChange, Restoring};
 use slipring_service::SavedRecord;
+use slipring_service::keyspace::{NEEDS_OBJECTS, is_flush_mark};
 
 use super::functions::is_own_record;
 use super::strings;
@@ -25,6 +26,8 @@ const BATCH_RECORDS: usize = 4096;
 const RUN_CELLS: usize = 64;
 /// The size of the files of a sorted log. Many are open at a time.
 const SCRATCH_FILE_BYTES: usize = 256 * 1024;
+/// Each shard begins at a multiple of so many slots.
+const SHARD_SLOTS_MIN: u16 = SLOT_COUNT / limits::BUCKET_SHARDS_MAX as u16;
 /// The progress is looked at once in so many keys.
 const CLOCK_KEYS: usize = 64;
 /// The interval between two notes of the progress in the layout.
@@ -32,6 +35,8 @@ const NOTE_INTERVAL: Duration = Duration::from_secs(2);
 
 struct Filling<'f, 's> {
     session: &'f mut Session<'s>,
+    /// The protocol version of the cluster.
+    level: u8,
     bucket: BucketId,
     restoring: Restoring,
     batch: Vec<SavedRecord>,
@@ -69,6 +74,7 @@ pub(super) fn fill(
     let Some(from) = restoring.next.map(Position) else { return Ok(Filled { keys: 0, own_record: None }) };
     let work = format!("restoring {}", restoring.source);
     let mut filling = Filling {
+        level: session.catalogue()?.level,
         session,
         bucket,
         restoring,
@@ -94,7 +100,7 @@ impl Filling<'_, '_> {
         show: &mut dyn FnMut(Position),
     ) -> Result<(), Error> {
         if logs.iter().all(|(_, log)| log.files.is_empty()) {
-            return self.add_all(State::of(part.layers.iter().map(|layer| (files, layer)))?, from, show);
+            return self.add_all(&|| State::of(part.layers.iter().map(|layer| (files, layer))), from, show);
         }
         let folder = tempfile::Builder::new().prefix("slipring-restore-").tempdir();
         let folder = folder.map_err(|error| {
@@ -105,16 +111,29 @@ impl Filling<'_, '_> {
         let later = layers_of(logs, self.restoring.at_ms, scratch, SORTED_BYTES)?;
         let layers =
             part.layers.iter().map(|layer| (files, layer)).chain(later.iter().map(|layer| (scratch, layer)));
-        self.add_all(State::of(layers)?, from, show)
+        self.add_all(&|| State::of(layers.clone()), from, show)
     }
 
     /// Goes through the ranges in which the cells of a key can be. Each has the records of very few keys.
-    fn add_all(
+    fn add_all<'l>(
         &mut self,
-        mut state: State<'_>,
+        open: &dyn Fn() -> Result<State<'l>, Error>,
         from: Position,
         show: &mut dyn FnMut(Position),
     ) -> Result<(), Error> {
+        let mut state = open()?;
+        let mut flushed_until = 0;
+        // A flush mark lies in the first slot of its shard, but not before all keys.
+        if let Some(slot) =
+            state.cells.peek().map(|(at, _)| at.slot()).filter(|slot| slot.0 % SHARD_SLOTS_MIN == 0)
+        {
+            while let Some((_, cell)) = state.cells.next_if(|(at, _)| at.slot() == slot)? {
+                if is_flush_mark(&cell.name) {
+                    flushed_until = cell.revision;
+                }
+            }
+            state = open()?;
+        }
         for count in 0_usize.. {
             let Some((first, _)) = state.headers.peek() else { break };
             let ((start, end), mut owners) = (first.of_cells().into_inner(), Vec::new());
@@ -125,9 +144,9 @@ impl Filling<'_, '_> {
                 self.note(start)?;
             }
             while let Some((_, header)) = state.headers.next_if(|(at, _)| *at <= end)? {
-                if start >= from {
+                if start >= from && !(1..=flushed_until).contains(&header.revision) {
                     owners.extend(header.has_cells.then(|| header.clone()));
-                    self.keys += 1;
+                    self.keys += u64::from(record_name::is_key(&header.name));
                     if !strings::is_paged(&header) {
                         self.add_header(header)?;
                     }
@@ -160,6 +179,10 @@ impl Filling<'_, '_> {
     }
 
     fn add_header(&mut self, header: SavedRecord) -> Result<(), Error> {
+        // A node of an earlier release would store an object as a key.
+        if record_name::is_of_object(&header.name) && self.level < Feature::Objects.level() {
+            return Err(Error::Refused(NEEDS_OBJECTS.to_owned()));
+        }
         self.make_room(header.bytes())?;
         self.push(header);
         Ok(())

@@ -15,7 +15,7 @@ use slipring_node::accounts::{Right, check};
 use slipring_node::{Internals, Node};
 use tonic::{Code, Request, Response, Status};
 
-use super::check_no_queue;
+use super::without_queue;
 use crate::kv::strings::of_string;
 use crate::kv::{Condition, Expiry, KV, Precondition, Request as KvRequest, Response as KvResponse};
 use generated::dht::{
@@ -62,11 +62,8 @@ impl DhtNodeService for Dht {
             (OperationType::Set, None) => return Ok(failure(NO_VALUE)),
         };
         let response = Call::new(&self.0, &metadata, (BUCKET, key), None)?.run(&self.0, &KV, request).await?;
-        let value = match of_string(response).map_err(failed)? {
-            KvResponse::Value(found) => {
-                check_no_queue(&self.0, BUCKET, found.as_ref()).map_err(failed)?;
-                found.map(|found| found.value)
-            }
+        let value = match without_queue(&self.0, BUCKET, response).and_then(of_string).map_err(failed)? {
+            KvResponse::Value(found) => found.map(|found| found.value),
             KvResponse::Written { previous, .. } => previous,
             KvResponse::TooLarge => {
                 return Err(invalid(format!(

@@ -68,7 +68,7 @@ impl RemoteBucket {
         match answer.status {
             200 => Ok(Some(answer.body)),
             // Only the service chooses among siblings, and tells a missing key from a missing bucket.
-            300 | 404 => match of_string(self.call(&KV, key, Request::Get).await?)? {
+            300 | 404 => match of_string(self.call(&KV, key, Request::Get).await?.into_value())? {
                 Response::Value(found) => Ok(found.map(|found| found.value)),
                 _ => Err(wrong_response()),
             },

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use slipring_accounts::{Right, check};
 use slipring_model::bucket::{Durability, ReadMode, SizeLimit};
 use slipring_model::{BucketId, Error, Position, record_name};
-use slipring_requests::{CallOptions, ShardLeaders};
+use slipring_replica::KeyTotals;
+use slipring_requests::{CallOptions, Region, ShardLeaders};
 use slipring_ring::{Amendment, Applied, Proposal};
 use slipring_service::{Access, Footprint, Service};
 use slipring_tasks::Boxed;
@@ -13,6 +14,20 @@ use super::Internals;
 use crate::history::Edit;
 
 impl<'n> Internals<'n> {
+    /// The totals of this node's replica of the shard with a position, including expired keys.
+    #[must_use]
+    pub fn shard_totals(self, bucket: BucketId, position: Position) -> Option<KeyTotals> {
+        self.node.running.local.view().bucket(bucket)?.bucket.shard_totals(position, 0)
+    }
+
+    /// As [`Node::clear_region`](crate::Node::clear_region), but does not wait until a strong bucket has removed the records of the keys.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn begin_clear(self, bucket: BucketId, region: &'n Region) -> Boxed<'n, Result<u64, Error>> {
+        Boxed::new(self.node.begin_clear(bucket, region))
+    }
+
     /// As [`Node::call_shared`](crate::Node::call_shared). `ttl_start_ms` is the time to which a TTL was added for the deadline in the request. A strong
     /// bucket counts that TTL on the clock of its shard, so that no wrong clock shortens it.
     ///

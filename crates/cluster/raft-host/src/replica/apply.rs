@@ -69,7 +69,7 @@ impl Replica {
     ) -> Result<bool, Error> {
         let (began, is_paused) =
             (self.raft.applied().0.index, self.paused_ticks > 0 && self.raft.leader() != Some(ctx.local.me));
-        if ctx.disk().room(0) == Room::Scarce {
+        if self.room_for_log(ctx) == Room::Scarce {
             self.shorten_log(ctx)?;
         }
         loop {
@@ -100,7 +100,6 @@ impl Replica {
         self.compact(ctx);
         let (mut batch, kept_from) = (self.store.batch(), self.raft.log().base().index);
         batch.remove(self.kept_from..kept_from);
-        batch.applied(&Applied { id: entry.id, totals: entry.totals, kept_from });
         let changes: &[u8] = match &entry.body {
             Body::Empty => &[],
             Body::Changes { changes, .. } => changes,
@@ -111,6 +110,8 @@ impl Replica {
                 &[]
             }
         };
+        let census = self.census.after(changes);
+        batch.applied(&Applied { id: entry.id, totals: entry.totals, kept_from }, &census);
         let detached = super::detached::after(&self.detached, changes);
         if let Some(names) = &detached {
             batch.detached(names);
@@ -128,6 +129,7 @@ impl Replica {
             }
         };
         let sequel = if ticks >= LONG_ENTRY_TICKS { block_in_place(apply) } else { apply() }?;
+        self.set_census(ctx, census);
         // A job of this entry may have written an expired key again, and its events must come later.
         if let Some((leading, sequel)) = self.leading.as_mut().zip(sequel) {
             leading.follow_commit(ctx, sequel);
@@ -148,7 +150,7 @@ impl Replica {
         };
         let revisions = before..entry.totals.revision;
         let changed_keys = changes::each(changes)
-            .filter(|change| change.is_visible() && !record_name::is_cell(change.name))
+            .filter(changes::Changed::changes_key)
             .map(|change| change.name)
             .chain(changes::edits(changes).map(|edits| edits.name))
             .map(record_name::key_of);
@@ -173,7 +175,7 @@ impl Replica {
         }
         let mut batch = self.store.batch();
         batch.remove(self.kept_from..kept_from);
-        batch.applied(&Applied { kept_from, ..self.applied() });
+        batch.applied(&Applied { kept_from, ..self.applied() }, &self.census);
         batch.apply_unlogged(ctx.disk())?;
         self.kept_from = kept_from;
         Ok(())
@@ -184,7 +186,7 @@ impl Replica {
         let entries = ctx.shard.host.log_entries / shards;
         let bytes = log_bytes(ctx);
         // Each pop adds an entry. So on a full disk, a log that may still grow would use up the room of the consumers.
-        let bytes = match ctx.disk().room(0) {
+        let bytes = match self.room_for_log(ctx) {
             // A before-image must not push the edits that need it out of the log.
             Room::Ample if self.last_images > log.base().index => bytes + image_bytes_max(ctx),
             Room::Ample => bytes,

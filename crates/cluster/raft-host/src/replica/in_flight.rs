@@ -31,6 +31,8 @@ pub(super) struct InFlight {
     pub(super) changes: Uncommitted,
     /// The pages after the last entry.
     pub(super) pages: PageCache,
+    /// The revision of the last flush mark that the leader has proposed.
+    pub(super) flushed_until: u64,
     /// Whether a waiting job needs all entries applied.
     pub(super) needs_drain: bool,
     /// Whether the last proposal has left jobs for lack of room.

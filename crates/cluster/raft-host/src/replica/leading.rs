@@ -54,6 +54,7 @@ impl Replica {
         let term = self.raft.leads_since().map(|_| self.raft.vote().term);
         if self.leading.take_if(|leading| Some(leading.term) != term).is_some() {
             ctx.bucket.forget_orders(&ctx.range());
+            *shard.migration.lock() = None;
             shard.lag_ms.store(0, Ordering::Relaxed);
             let mut queues = shard.queues.lock();
             queues.lose(me, answers);
@@ -64,7 +65,7 @@ impl Replica {
         let Some(term) = term.filter(|_| self.leading.is_none()) else { return };
         tracing::info!(bucket = %ctx.bucket.name, shard = shard.id.number, term, "this node leads a shard");
         shard.host.metrics.elections.inc();
-        let mut upkeep = Upkeep::default();
+        let mut upkeep = Upkeep::of_new_leader(*ctx.range().start());
         upkeep.plan_freeing(self.detached.iter().cloned());
         self.leading = Some(Leading {
             term,
@@ -121,7 +122,7 @@ impl Replica {
         leading.has_compared_all = page.next.is_none();
         let to = page.next.map_or(*range.end(), |next| Position(next.0 - 1));
         let is_bare = |record: &[u8]| Cell::decode(record).is_ok_and(|cell| cell.is_bare());
-        if page.records.iter().any(|(name, record)| record_name::is_cell(name) || is_bare(record)) {
+        if page.records.iter().any(|(name, record)| !record_name::is_key(name) || is_bare(record)) {
             leading.upkeep.patrol_from(from);
         }
         let sum = Body::Sum(Sum { applied: self.raft.applied().0.index, from, to, sum: sum_of(&page) });
@@ -167,7 +168,12 @@ impl Leading {
             Some(_) if time.judgement().is_disputed => now_ms,
             Some(drop_ms) => now_ms.min(drop_ms + DROP_MARGIN_MS),
         };
+        let flush_position = self.upkeep.flush_position();
         let removed = self.upkeep.run(ctx.bucket, &ctx.range(), proposal, expired_ms);
+        // A piece without flushed keys has no entry, whose commit would bring the next one.
+        if self.upkeep.flush_position() != flush_position {
+            ctx.shard.wake_replica.notify_one();
+        }
         if let Err(error) = removed.and(self.expire_new_ttls(ctx, proposal)) {
             warn_limited!(bucket = %ctx.bucket.name, %error, "expired values or dead cells could not be removed");
         }
@@ -210,9 +216,7 @@ impl Leading {
         if self.waiters.is_empty() {
             return;
         }
-        for change in changes::each(&proposed.changes)
-            .filter(|change| change.is_visible() && !record_name::is_cell(change.name))
-        {
+        for change in changes::each(&proposed.changes).filter(changes::Changed::changes_key) {
             self.wake(ctx, &Bytes::copy_from_slice(change.name), change.has_value());
         }
     }

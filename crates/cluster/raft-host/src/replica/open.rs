@@ -6,7 +6,7 @@ use slipring_model::{Error, ErrorKind};
 use slipring_raft::{Base, Log, Member, Raft};
 
 use super::{Replica, ReplicaContext};
-use crate::store::{Applied, Gap, Store};
+use crate::store::{Applied, Census, Gap, Store};
 
 impl Replica {
     /// # Errors
@@ -68,6 +68,7 @@ impl Replica {
             kept_from: applied.kept_from,
             detached: super::detached::load(store, disk, ctx.bucket),
             gap: if is_whole { Gap::default() } else { store.gap(disk)? },
+            census: Census::default(),
             last_images,
             is_state_changed: false,
             recovery,
@@ -88,6 +89,7 @@ impl Replica {
             heard_time: None,
             failure: None,
         };
+        replica.set_census(ctx, store.census(disk));
         replica.replay(ctx)?;
         Ok(replica)
     }

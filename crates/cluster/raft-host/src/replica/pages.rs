@@ -12,7 +12,7 @@ use slipring_model::{Error, NodeId, Position, record_name};
 use slipring_queue::saved::recount;
 use slipring_raft::EntryId;
 use slipring_replica::{Refusal, ShardPage, UnfinishedFetch, is_damage};
-use slipring_storage::Unreadable;
+use slipring_storage::{RecordSpace, Unreadable};
 use slipring_tasks::block_in_place;
 use slipring_types::has_all_pages;
 use xxhash_rust::xxh3::Xxh3Default;
@@ -105,7 +105,7 @@ impl Replica {
     /// The table must stay for now, because no other replica is known to have its records.
     pub(crate) fn give_up(&mut self, ctx: &ReplicaContext<'_>, part: &Unreadable) -> Result<(), Error> {
         self.failure.clone().map_or(Ok(()), Err)?;
-        if let Some(range) = overlap(part.within(ctx.bucket.id), &ctx.range()) {
+        if let Some(range) = overlap(RecordSpace::unreadable(part, ctx.bucket.id), &ctx.range()) {
             if ctx.shard.leader().is_none_or(|leader| leader.node == ctx.local.me)
                 || self.raft.leader().is_none()
             {
@@ -123,7 +123,7 @@ impl Replica {
             batch.recovery(&self.recovery);
             // This note must not outlast its records. The engine flushes both before it drops the table.
             let mut unlogged = self.store.batch();
-            unlogged.applied(&self.applied());
+            unlogged.applied(&self.applied(), &self.census);
             unlogged.apply_unlogged(ctx.disk()).inspect_err(|error| self.failure = Some(error.clone()))?;
         }
         batch.gap(self.gap);
@@ -245,6 +245,9 @@ pub(crate) fn overlap(
     Some(*one.start().max(other.start())..=*one.end().min(other.end())).filter(|shared| !shared.is_empty())
 }
 
-fn hull(one: Option<RangeInclusive<Position>>, other: RangeInclusive<Position>) -> RangeInclusive<Position> {
+pub(super) fn hull(
+    one: Option<RangeInclusive<Position>>,
+    other: RangeInclusive<Position>,
+) -> RangeInclusive<Position> {
     one.map_or(other.clone(), |one| *one.start().min(other.start())..=*one.end().max(other.end()))
 }

@@ -15,15 +15,15 @@ use slipring_replica::{Proposal, Proposed, SplicedRecords, is_damage, too_late};
 use slipring_requests::{EncodedOutcomes, Pipeline, Progress, ShardRequest};
 use slipring_tasks::warn_limited;
 
+use super::admin_tasks::is_restoring;
 use super::apply::image_bytes_max;
 use super::in_flight::{InFlight, Sequel};
 use super::long_run::{self, run_apart, run_long};
 use super::receipts::{self, Earlier};
-use super::watched_keys::{self, ExpiredFields};
-use super::{Replica, ReplicaContext, conversion};
+use super::{Replica, ReplicaContext};
 use crate::holds::Throttle;
 use crate::job::{Answers, Job, PeerJob, Task, unknown};
-use crate::message::{AdminOutcome, AdminTask, encode};
+use crate::message::{AdminTask, encode};
 use crate::queues::{Leader, Proof};
 
 /// A proposal takes no further job after so many requests.
@@ -185,8 +185,12 @@ impl Replica {
         let totals = if is_of_reads { self.raft.applied().1 } else { self.raft.log().totals() };
         let mut proposal = self.begin_proposal(ctx, &mut in_flight, totals, is_of_reads);
         let now_ms = proposal.now_ms();
+        let is_migrating = needs_upkeep && self.migrate(ctx, &mut proposal);
         if let Some(leading) = self.leading.as_mut().filter(|_| needs_upkeep) {
             leading.upkeep(ctx, &mut proposal, now_ms);
+            if is_migrating {
+                leading.upkeep.tick();
+            }
         }
         let has_upkeep = proposal.revision() > totals.revision;
         self.enforce_limit(ctx, &mut proposal, totals, is_of_reads);
@@ -218,6 +222,7 @@ impl Replica {
         in_flight.pages.limit(self.page_cache_bytes);
         let has_seen = !is_of_reads && in_flight.changes.is_seen() && !Bug::ReplyBeforeCommit.is_planted();
         if !is_of_reads {
+            in_flight.flushed_until = proposed.flushed_until;
             in_flight.needs_drain = proposed.needs_drain;
             in_flight.was_full = !batch.waiting.is_empty() && !is_held;
         }
@@ -274,6 +279,10 @@ impl Replica {
         proposal = proposal.splicing(log_start, image_bytes_max(ctx) as usize);
         if ctx.view.layout.uses(Feature::DetachedPages) && !ctx.view.layout.is_being_filled(ctx.bucket.id) {
             proposal.allow_detaching();
+        }
+        proposal.follow_flush(in_flight.flushed_until);
+        if ctx.view.layout.uses(Feature::Objects) {
+            proposal.allow_objects();
         }
         if ctx.view.layout.records_edits(ctx.bucket.id) {
             proposal.record_edits();
@@ -405,7 +414,7 @@ impl Replica {
         batch.running = job.of_peer();
         let ran = match &mut job.task {
             // The sender has passed the fence of a conversion, so it knows of its end before this node does.
-            Task::Pipeline(_) | Task::Admin { task: AdminTask::Clear { .. }, .. }
+            Task::Pipeline(_) | Task::Admin { task: AdminTask::Clear { .. } | AdminTask::Flush, .. }
                 if ctx.bucket.capture.check_unsealed().is_err() =>
             {
                 Err(Deferral::NextTick)
@@ -425,7 +434,7 @@ impl Replica {
             }
             Task::Admin { task, outcome, .. } => {
                 let before = proposal.revision();
-                let result = run_admin_task(ctx, task, outcome, proposal);
+                let result = self.run_admin_task(ctx, task, outcome, proposal);
                 let ran = self.outcome_of(result, proposal);
                 if let Some(peer) = job.peer.as_mut().filter(|_| matches!(ran, Ok(Ok(())))) {
                     let response = encode(outcome);
@@ -544,47 +553,4 @@ fn prefetch(ctx: &ReplicaContext<'_>, jobs: &mut VecDeque<Job>) {
     for positions in positions.chunks(PREFETCH_KEYS).filter(|positions| positions.len() > 1) {
         ctx.bucket.prefetch(positions);
     }
-}
-
-fn is_restoring(ctx: &ReplicaContext<'_>) -> bool {
-    ctx.view.layout.backups().restores.get(&ctx.bucket.id).is_some_and(|restore| !restore.is_served)
-}
-
-fn run_admin_task(
-    ctx: &ReplicaContext<'_>,
-    task: &AdminTask,
-    outcome: &mut AdminOutcome,
-    proposal: &mut Proposal<'_>,
-) -> Result<Progress, Error> {
-    let is_restoring = is_restoring(ctx);
-    // The outcome contains the revision, and a barrier must follow all writes that have begun.
-    proposal.see_all();
-    let (deleted, next) = match *task {
-        AdminTask::Revision => (0, None),
-        AdminTask::RevisionOf(_) if is_restoring => (0, None),
-        AdminTask::RevisionOf(ref name) => match watched_keys::expire(ctx, proposal, name)? {
-            ExpiredFields::Left => return Ok(Progress::Later),
-            ExpiredFields::None | ExpiredFields::Removed => (0, None),
-        },
-        // The way back from a rewind only raises the revision.
-        AdminTask::Load { ref records, .. }
-            if !(is_restoring || records.is_empty() && ctx.view.layout.is_hidden(ctx.bucket.id)) =>
-        {
-            return Err(Error::unavailable("the leader knows of no restore of the bucket"));
-        }
-        AdminTask::Load { revision, .. } if !proposal.pass_revision(revision) => {
-            return Ok(Progress::Later);
-        }
-        AdminTask::Load { ref records, .. } => proposal.restore(records).map(|()| (0, None))?,
-        AdminTask::Barrier if !conversion::skip_revisions(ctx, proposal) => return Ok(Progress::Later),
-        AdminTask::Barrier => (0, None),
-        AdminTask::Overwrite { attempt, ref keys } => {
-            (conversion::overwrite(ctx, proposal, attempt, keys)?, None)
-        }
-        AdminTask::Clear { from, to } => {
-            proposal.clear(from.max(*ctx.range().start())..=to.min(*ctx.range().end()))?
-        }
-    };
-    *outcome = AdminOutcome { revision: proposal.revision(), deleted, next };
-    Ok(Progress::Done)
 }

@@ -1,4 +1,4 @@
-//! A leader's removal of expired values, dead cells and detached pages, and the backpressure that lets it keep pace with the writes.
+//! A leader's removal of expired and flushed keys, dead cells and detached pages, and the backpressure that lets it keep pace with the writes.
 //!
 //! Work counts in units: one for each record, and one for each KiB. While garbage waits, each write adds to a debt, and each removal
 //! repays it. Writes wait while the debt is high. So they wait in proportion to their own size, however large the backlog is.
@@ -33,6 +33,10 @@ pub(super) struct Upkeep {
     detached: BTreeSet<Bytes>,
     /// The next position of the patrol, which looks for garbage that this leader has no note of. It ends at a clean page.
     patrol: Option<Position>,
+    /// The next position of a new leader's search for unfinished sweeps. It reads no pages, so it is far quicker than a patrol.
+    search: Option<Position>,
+    /// The revision of a flush mark, and the position from which its keys are left.
+    flush: Option<(u64, Position)>,
     debt: u64,
     /// Whether the last run has left garbage for lack of time.
     is_behind: bool,
@@ -65,6 +69,11 @@ impl Meter {
 }
 
 impl Upkeep {
+    /// The upkeep of a new leader, whose shard begins at this position.
+    pub(super) fn of_new_leader(start: Position) -> Self {
+        Self { search: Some(start), ..Self::default() }
+    }
+
     /// Whether the next proposal must call [`Upkeep::run`].
     pub(super) fn is_due(&self) -> bool {
         self.is_due || self.debt >= PAGE_UNITS
@@ -130,14 +139,15 @@ impl Upkeep {
         let meter = Meter::start(proposal);
         self.is_behind = false;
         let expired = self.expire(bucket, shard, proposal, expired_ms);
-        let swept = self.sweep(proposal);
+        let flushed = self.continue_flush(bucket, shard, proposal);
+        let swept = self.search(bucket, shard).and(self.sweep(proposal));
         let patrolled = self.patrol(shard, proposal);
         self.plan_freeing(proposal.take_detached());
         let freed = self.free_detached(proposal);
         let removed = meter.removed_units(proposal);
         self.debt = if self.is_behind { self.debt.saturating_sub(removed) } else { 0 };
         self.is_due = self.is_behind || removed > 0;
-        expired.and(swept).and(patrolled).and(freed)
+        expired.and(flushed).and(swept).and(patrolled).and(freed)
     }
 
     fn expire(
@@ -156,6 +166,38 @@ impl Upkeep {
             proposal.expire(&name)?;
         }
         self.is_behind |= proposal.revision() - before >= PAGE_UNITS / 2;
+        Ok(())
+    }
+
+    /// The position that the removal of flushed keys has reached.
+    pub(super) fn flush_position(&self) -> Option<Position> {
+        self.flush.map(|(_, next)| next)
+    }
+
+    fn continue_flush(
+        &mut self,
+        bucket: &ShardState,
+        shard: &RangeInclusive<Position>,
+        proposal: &mut Proposal<'_>,
+    ) -> Result<(), Error> {
+        let stored = bucket.flushed_until(*shard.start());
+        if stored == 0
+            || stored < proposal.flushed_until(*shard.start())
+            || self.sweeps.len() > SWEEPS_MAX / 2
+        {
+            return Ok(());
+        }
+        let from = self.flush.filter(|(mark, _)| *mark == stored).map_or(*shard.start(), |(_, next)| next);
+        self.flush = proposal.continue_flush(shard, from)?.map(|next| (stored, next));
+        self.is_behind |= self.flush.is_some();
+        Ok(())
+    }
+
+    fn search(&mut self, bucket: &ShardState, shard: &RangeInclusive<Position>) -> Result<(), Error> {
+        let Some(from) = self.search.take() else { return Ok(()) };
+        let (deleted, rest) = bucket.tombstones(from..=*shard.end())?;
+        self.plan_sweeps(&deleted);
+        self.search = rest;
         Ok(())
     }
 

@@ -182,8 +182,7 @@ pub(super) fn expire(
 /// The deletions and expiries of keys among changes that end at a revision.
 fn deletions(bytes: &[u8], last: u64) -> impl Iterator<Item = Deletion> {
     changes::with_revisions(bytes, last).filter_map(|(change, revision)| {
-        let is_sweep = !change.is_visible() && change.record.is_none();
-        let is_deletion = !change.has_value() && !is_sweep && !record_name::is_cell(change.name);
+        let is_deletion = !change.has_value() && change.changes_key();
         is_deletion.then(|| Deletion { fingerprint: fingerprint(change.name), revision })
     })
 }

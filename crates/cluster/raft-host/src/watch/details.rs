@@ -10,7 +10,7 @@ use slipring_raft::{Body, Entry};
 use slipring_replica::changes;
 use slipring_service::keyspace::Operand::{Number, Text};
 use slipring_service::keyspace::{Edit, PagedString};
-use slipring_service::{Cell, Kind};
+use slipring_service::{Cell, Kind, is_queue};
 
 use super::{Changed, Changes, STRING_BYTES};
 use crate::backup::ShardBackup;
@@ -26,7 +26,7 @@ const BLOCK_BYTES: usize = 32;
 /// The changes within a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Detail {
-    /// The name of its kind, if it is a collection.
+    /// The name of its kind, if it is a collection, or a string that looks like a queue.
     pub collection: Option<String>,
     /// A list of [`Edit`]. A collection lacks it if the leader did not record edits.
     pub edits: Option<Bytes>,
@@ -104,7 +104,7 @@ pub(super) fn add(page: &mut Changes, entries: &[Entry], after: u64, filter: &Fi
 fn describe(reported: &mut Changed, header: &changes::Changed<'_>, cells: &[changes::Changed<'_>]) {
     let Some(value) = &reported.value else { return };
     match cell_of(header).kind() {
-        Kind::String => {
+        Kind::String if !is_queue(value) || cell_of(header).is_queue() => {
             for cell in cells.iter().filter(|cell| !cell.is_splice()) {
                 let Some(subkey) = record_name::subkey_under(header.name, cell.name) else { continue };
                 let value = cell_of(cell).value(0).map(|value| Bytes::copy_from_slice(&value.bytes));

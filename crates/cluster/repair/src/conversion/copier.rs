@@ -45,12 +45,19 @@ pub(super) struct Copier<'c> {
 #[derive(Default)]
 struct LargeKeys {
     by_name: BTreeMap<Bytes, LargeKey>,
+    /// Their names by those of their objects.
+    by_object: BTreeMap<Bytes, Bytes>,
     bytes: usize,
 }
 
 impl LargeKeys {
     fn take(&mut self, name: &Bytes) -> Option<LargeKey> {
-        self.by_name.remove(name).inspect(|key| self.bytes -= key.bytes(name))
+        let key = self.by_name.remove(name)?;
+        self.bytes -= key.bytes(name);
+        if let Some(object) = key.object() {
+            self.by_object.remove(object);
+        }
+        Some(key)
     }
 
     /// The keys that clients write return soon after they were forgotten.
@@ -60,6 +67,13 @@ impl LargeKeys {
             && let Some(other) = self.by_name.keys().next().cloned()
         {
             self.take(&other);
+        }
+        if let Some(object) = key.object() {
+            // The former name hears of no further page, so it is copied whole if the collection returns to it.
+            if let Some(former) = self.by_object.get(object).cloned() {
+                self.take(&former);
+            }
+            self.by_object.insert(object.clone(), name.clone());
         }
         self.bytes += bytes;
         self.by_name.insert(name, key);
@@ -154,7 +168,17 @@ impl<'c> Copier<'c> {
         next: Option<Position>,
     ) -> Result<(), Error> {
         source.records.retain(|record| is_before(record.position, next) && is_header(record));
-        target.records.retain(|record| is_before(record.position, next));
+        target
+            .records
+            .retain(|record| is_before(record.position, next) && !record_name::is_of_object(&record.name));
+        for anchor in source.records.extract_if(.., |record| record_name::is_of_object(&record.name)) {
+            // Any page in this slot may have changed, and the key may lie in another one.
+            if let Some(key) = self.large_keys.by_object.get(&anchor.name).cloned()
+                && Position::of(&key).slot() != anchor.position.slot()
+            {
+                self.copy_whole_again(key);
+            }
+        }
         if !target.is_unanimous {
             self.buckets.repair(&target.records).await?;
         }
@@ -232,8 +256,13 @@ impl<'c> Copier<'c> {
     async fn copy_names(&mut self, names: &[Bytes]) -> Result<(), Error> {
         let mut changed = BTreeMap::<(Position, Bytes), BTreeSet<Bytes>>::new();
         for name in names {
-            let header = header_of(name);
+            let mut header = header_of(name);
             let cell = (header != name).then(|| name.clone());
+            if record_name::is_of_object(name) {
+                // The header of a key changes with its pages, and a key that the driver does not know is copied whole.
+                let Some(key) = self.large_keys.by_object.get(&header) else { continue };
+                header = key.clone();
+            }
             changed.entry((Position::of(&header), header)).or_default().extend(cell);
         }
         let headers = changed.keys().map(|(position, name)| Selector::Name(*position, name.clone()));
@@ -270,18 +299,28 @@ impl<'c> Copier<'c> {
         }
         let selectors = transfers.values().flat_map(|transfer| transfer.selectors()).collect();
         let mut scan = Scan::new(self.buckets.conversion.source, selectors);
+        // Two headers that were read at different times may name one object.
+        let mut keys_of = BTreeMap::<Bytes, Vec<Bytes>>::new();
+        for (name, transfer) in &transfers {
+            for owner in transfer.owners() {
+                keys_of.entry(owner.clone()).or_default().push(name.clone());
+            }
+        }
         let mut broken = BTreeSet::new();
         loop {
             let page = self.buckets.next_page(&mut scan).await?;
             let now_ms = self.now_ms()?;
             for record in page.records.iter().filter(|record| !is_header(record)) {
-                if let Some(transfer) = transfers.get_mut(&header_of(&record.name)) {
-                    transfer.add(&self.translation, record, now_ms)?;
+                for name in keys_of.get(&header_of(&record.name)).into_iter().flatten() {
+                    if let Some(transfer) = transfers.get_mut(name) {
+                        transfer.add(&self.translation, record, now_ms)?;
+                    }
                 }
             }
             let mut ended = Vec::new();
             for (name, mut transfer) in std::mem::take(&mut transfers) {
-                if is_before(*Position::of(&name).of_cells().end(), page.next) {
+                if transfer.owners().all(|owner| is_before(*Position::of(owner).of_cells().end(), page.next))
+                {
                     ended.push((name, run_for(transfer.bytes(), || transfer.end(&mut copies))?));
                 } else {
                     transfer.flush(&mut copies);

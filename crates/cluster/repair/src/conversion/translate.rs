@@ -3,12 +3,13 @@
 //! Invariant: a large key is copied by its changed cells only while its generation stays. No other change of a header ends or revives
 //! cells.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use slipring_model::{BucketSpec, Error, ErrorKind, Floor, Position, VersionVector, record_name};
 use slipring_replica::damaged;
-use slipring_service::keyspace::{KeyCopy, Member, OWN_RECORD_KEY};
+use slipring_service::keyspace::{Home, KeyCopy, Member, OWN_RECORD_KEY, page_name, page_number};
 use slipring_service::{Cell, Kind, Rules, SavedRecord, Value, value_of};
 use slipring_types::{is_long_member, without_pages};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
@@ -50,6 +51,8 @@ struct Generation {
     kind: Kind,
     cleared: VersionVector,
     is_emptied: bool,
+    /// The target may have other shards, so it gets all pages under their key, and migrates them after the switch.
+    home: Option<Home>,
 }
 
 /// What the driver remembers of a large key that the target has whole.
@@ -147,6 +150,11 @@ fn record_weight(record: &SavedRecord) -> usize {
 }
 
 impl LargeKey {
+    /// The name of the object with its pages in the source.
+    pub(super) fn object(&self) -> Option<&Bytes> {
+        self.generation.home.as_ref().map(|home| &home.object)
+    }
+
     pub(super) fn bytes(&self, name: &[u8]) -> usize {
         name.len() + 2 * ENTRY_BYTES + self.members.keys().map(|name| name.len() + ENTRY_BYTES).sum::<usize>()
     }
@@ -185,7 +193,8 @@ impl Translation {
             return Err(unfit(name, &format!("is a {}, which needs on_conflict = latest", kind.name())));
         }
         let cleared = cell.cleared();
-        header.has_cells = cleared.is_some();
+        let home = if self.from.is_strong() { take_home(&mut header) } else { None };
+        header.has_cells = cleared.is_some() || home.is_some();
         let form = match kind {
             Kind::String if !header.has_cells || self.is_of_keys() && !self.from.is_strong() => {
                 return Ok(Begun::Whole(SavedRecord { has_cells: false, ..header }));
@@ -195,7 +204,7 @@ impl Translation {
             _ if self.from.is_strong() || kind == Kind::String => Form::Cells,
             _ => Form::Members,
         };
-        let generation = Generation { kind, cleared: *cleared.unwrap_or_default(), is_emptied };
+        let generation = Generation { kind, cleared: *cleared.unwrap_or_default(), is_emptied, home };
         // The name of a long member has only its hashes, by which no tree finds it.
         let is_nameless = |name: &Bytes| record_name::split(name).1.is_some_and(is_long_member);
         let needs_whole =
@@ -243,8 +252,25 @@ impl KeyTransfer {
         if !self.header.has_cells || self.known.is_some() && self.form != Form::Pages {
             return self.awaited.iter().map(Selector::of_name).collect();
         }
-        let cells = Position::of(&self.header.name).of_cells();
-        vec![Selector::Range(*cells.start(), *cells.end())]
+        let ranges = self.owners().map(|name| Position::of(name).of_cells());
+        ranges.map(|cells| Selector::Range(*cells.start(), *cells.end())).collect()
+    }
+
+    /// The names under which the source has its cells.
+    pub(super) fn owners(&self) -> impl Iterator<Item = &Bytes> {
+        let home = self.generation.home.as_ref();
+        let key = home.is_none_or(|home| home.unmoved.is_some()).then_some(&self.header.name);
+        key.into_iter().chain(home.map(|home| &home.object))
+    }
+
+    /// The name that a cell of the source gets in the target. `None` if it is a page at a place that the key has left.
+    fn target_name(&self, name: &Bytes) -> Option<Bytes> {
+        let key = &self.header.name;
+        let Some(home) = &self.generation.home else {
+            return (!record_name::is_of_object(name)).then(|| name.clone());
+        };
+        let number = page_number(record_name::split(name).1?)?;
+        (Home::page_name(Some(home), key, number) == name).then(|| page_name(key, number))
     }
 
     pub(super) fn add(
@@ -254,12 +280,14 @@ impl KeyTransfer {
         now_ms: u64,
     ) -> Result<(), Error> {
         let Generation { kind, cleared, .. } = &self.generation;
-        let cell = record.merged(Some(cleared))?;
+        let Some(name) = self.target_name(&record.name) else { return Ok(()) };
+        // The clearings of a key do not concern an object that a renaming has brought.
+        let cell = record.merged((!record_name::is_of_object(&record.name)).then_some(cleared))?;
         let saved = match (self.form, record_name::split(&record.name)) {
             (Form::Members, (_, Some(subkey))) => {
                 of_value(&record.name, Member::value_in(*kind, subkey, &cell, now_ms), *kind)
             }
-            _ => translation.saved(&record.name, &cell, now_ms)?,
+            _ => translation.saved(&name, &cell, now_ms)?,
         };
         if saved.writes.is_empty() {
             return Ok(());
@@ -300,6 +328,7 @@ impl KeyTransfer {
     /// Appends the rest, after all cells have arrived.
     pub(super) fn end(mut self, copies: &mut Vec<KeyCopy>) -> Result<Ended, Error> {
         let mut members = BTreeMap::new();
+        self.awaited = self.awaited.iter().filter_map(|name| self.target_name(name)).collect();
         if self.form == Form::Pages {
             let Some(whole) = self.unpage()? else { return Ok(Ended::Torn(self.known)) };
             if !whole.has_members {
@@ -310,7 +339,9 @@ impl KeyTransfer {
                 self.known.as_mut().map(|known| std::mem::take(&mut known.members)).unwrap_or_default();
             for member in whole.cells {
                 let digest = xxh3_128_with_seed(&member.value(), member.expires_at().unwrap_or(0));
-                members.insert(member.name.clone(), digest);
+                // Pages of different versions may have the same member.
+                let Entry::Vacant(place) = members.entry(member.name.clone()) else { continue };
+                place.insert(digest);
                 if copied.remove(&member.name) != Some(digest) {
                     self.arrived.push(member);
                 }
@@ -356,12 +387,22 @@ impl KeyTransfer {
         {
             let problem = "is a queue, which needs a strong bucket, or has messages of a former queue, which DEL removes";
             return Err(unfit(&self.header.name, problem));
-        } else if pages.iter().any(|page| page.revision > self.header.revision) {
+        }
+        // A restore may write an object after its header. A mix of versions does not last, because its key is dirty again.
+        if self.generation.home.is_none() && pages.iter().any(|page| page.revision > self.header.revision) {
             return Ok(None);
         }
         let pages = pages.into_iter().map(|page| (page.name.clone(), page.value())).collect();
         Ok(without_pages(&self.header, &pages).ok())
     }
+}
+
+/// Takes the home out of the header of a collection.
+fn take_home(header: &mut SavedRecord) -> Option<Home> {
+    let value = header.value();
+    let (home, rest) = Home::split(header.kind(), &value);
+    header.writes.last_mut()?.value = Some(value.slice_ref(rest));
+    home.map(|home| Home { changed_at: None, ..home })
 }
 
 fn of_value(name: &Bytes, value: Option<Value<'_>>, kind: Kind) -> SavedRecord {

@@ -12,6 +12,8 @@
 //! - An entry may contain before-images in place of changes. Each is the name and the value of a string whose pages
 //!   the next changes abandon.
 //! - An entry may begin with the [edits](KeyEdits) of its collections.
+//!
+//! From version 14 on, a flag marks the deletion of a key that a [flush](slipring_service::keyspace::flush_mark) has ended.
 
 use std::ops::Range;
 
@@ -19,9 +21,10 @@ use bytes::Bytes;
 use slipring_model::record_name;
 use slipring_service::Kind;
 use slipring_service::keyspace::{PagedString, ShardRecord, put_sized, take_sized};
-use slipring_service::keyspace::{is_detached_node, page_number};
+use slipring_service::keyspace::{is_detached_node, is_flush_mark, page_number};
 
 use super::records::live::Counts;
+use super::records::shards::KeyTotals;
 
 const WAS_LIVE: u8 = 1;
 const HAD_END: u8 = 2;
@@ -31,6 +34,8 @@ const HAS_RECORD: u8 = 16;
 pub(super) const BLANK: u8 = 32;
 const IS_SPLICE: u8 = 64;
 const OMITS_KEY: u8 = 128;
+/// The same bit in a change that is no splice.
+const WAS_FLUSHED: u8 = 128;
 /// Begins a before-image. No change has these flags.
 const BEFORE_IMAGE: u8 = BLANK | HAS_RECORD;
 /// Begins the edits. No change has these flags.
@@ -82,6 +87,33 @@ impl<'b> Changed<'b> {
         self.was.is_live || self.is.is_live
     }
 
+    /// Whether clients see it as a change of a key.
+    #[must_use]
+    pub fn changes_key(&self) -> bool {
+        // The name of a spliced page may be only its separator and its number, which also counts as a cell.
+        self.is_visible() && record_name::is_key(self.name)
+    }
+
+    /// Brings the totals of its shard up to date.
+    #[inline]
+    pub fn count(&self, totals: &mut Option<KeyTotals>) {
+        if self.begins_flush() {
+            *totals = Some(KeyTotals::default());
+        } else if let Some(KeyTotals { keys, ending }) = totals
+            && !self.was.is_flushed
+            && self.changes_key()
+        {
+            *keys = (*keys + u64::from(self.is.is_live)).saturating_sub(self.was.is_live.into());
+            *ending =
+                (*ending + u64::from(self.is.end.is_some())).saturating_sub(self.was.end.is_some().into());
+        }
+    }
+
+    #[inline]
+    pub(super) fn begins_flush(&self) -> bool {
+        is_flush_mark(self.name) && self.record.is_some()
+    }
+
     /// Whether the record has a deadline after the change.
     #[must_use]
     pub fn has_deadline(&self) -> bool {
@@ -129,6 +161,7 @@ impl<'b> Changed<'b> {
                 | flag(self.is.end.is_some(), HAS_END)
                 | flag(self.record.is_some(), HAS_RECORD)
                 | flag(self.is_splice(), IS_SPLICE)
+                | flag(self.was.is_flushed, WAS_FLUSHED)
                 | flag(self.form == Form::Splice { omits_key: true }, OMITS_KEY),
         );
         if let Some(end) = self.was.end {
@@ -166,6 +199,7 @@ impl<'b> Changed<'b> {
             change.record = Some(take_sized(&mut rest)?);
         } else if flags != BLANK {
             change.form = Form::Whole;
+            change.was.is_flushed = flags & WAS_FLUSHED != 0;
             let length = u16::from_le_bytes(array(&mut rest)?);
             (change.name, rest) = rest.split_at_checked(length.into())?;
             if flags & HAS_RECORD != 0 {

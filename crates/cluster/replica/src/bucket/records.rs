@@ -17,6 +17,7 @@ pub(super) mod partition;
 pub(super) mod refusal;
 pub(super) mod room;
 pub(super) mod scan;
+pub(super) mod shards;
 pub(super) mod sizes;
 pub(super) mod split;
 pub(super) mod store;
@@ -32,7 +33,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use slipring_clients::ClientMemory;
 use slipring_model::{BucketId, BucketName, BucketSpec, Error, ErrorKind, PartitionId, Position};
-use slipring_storage::{Engine, RecordKey, hint_all};
+use slipring_storage::{Engine, RecordKey, SpacedEngine, hint_all};
 use slipring_tasks::{lock, lock_unless_crowded};
 
 use super::Partition;
@@ -45,6 +46,7 @@ use expiries::Expiries;
 use indexes::Usage;
 use large::LargeRecords;
 use live::Live;
+use shards::ShardFacts;
 
 /// The records of one bucket on this node, with their counts, expiry times and damage.
 pub struct RecordStore {
@@ -56,6 +58,9 @@ pub struct RecordStore {
     pub spec: BucketSpec,
     /// The engine that stores its records.
     pub engine: Arc<dyn Engine>,
+    /// The same engine with its own type, in a strong bucket.
+    spaces: Option<Arc<SpacedEngine>>,
+    shards: Arc<[ShardFacts]>,
     /// Its changes and its fence, while it is being converted.
     pub capture: Arc<Capture>,
     pub(crate) bits: u8,
@@ -91,7 +96,13 @@ impl RecordStore {
         let large = Arc::new(LargeRecords::new());
         let hooks = QuorumHooks::new(id, &spec, &engine);
         let engine = hooks.packed.clone().map_or(engine, |packed| packed as Arc<dyn Engine>);
+        let spaces = spec.is_strong().then(|| SpacedEngine::open(Arc::clone(&engine), id).map(Arc::new));
+        let spaces = spaces.transpose().map_err(stored)?;
+        let engine = spaces.clone().map_or(engine, |spaces| spaces as Arc<dyn Engine>);
+        let shards = (0..spec.shards().unwrap_or(0)).map(|_| ShardFacts::default()).collect();
         let bucket = Self {
+            spaces,
+            shards,
             id,
             name: CurrentName::new(name),
             spec,
@@ -108,6 +119,7 @@ impl RecordStore {
             large,
             hooks,
         };
+        bucket.load_flush_marks(&(Position(0)..=Position(u64::MAX)))?;
         if bucket.holds_any()? {
             bucket.recount();
         } else {

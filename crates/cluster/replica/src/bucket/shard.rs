@@ -11,11 +11,13 @@ use std::ops::{Deref, RangeInclusive};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use slipring_model::{Error, PartitionId, Position, limits};
+use slipring_model::{Error, PartitionId, Position, Room, limits};
+use slipring_service::Cell;
+use slipring_service::keyspace::{ShardRecord, is_flush_mark};
 use slipring_storage::{PackCache, Write};
 
 use super::records::live::Counts;
-use super::records::scan::ShardPage;
+use super::records::scan::{PieceSize, ShardPage};
 use super::records::store::{Logging, Sorted};
 use super::write_set::Effect;
 use super::{RecordStore, Refusal, SplicedRecords, changes};
@@ -52,7 +54,17 @@ impl ShardState {
         let mut effects = Vec::with_capacity(count);
         let mut writes = Vec::with_capacity(count + also.len());
         let mut spliced = spliced.iter();
+        let mut flush_mark = None;
         for change in changes::each(changes).filter(|change| !change.is_blank()) {
+            if is_flush_mark(change.name) {
+                flush_mark = Some((Position::of(change.name), change.record));
+            }
+            if change.begins_flush() {
+                // It also ends the keys that this entry has written so far.
+                effects.fill(Effect { was: Counts::default(), is: Counts::default() });
+                self.note_flush_mark(Position::of(change.name), change.record);
+                self.uncount_shard(Position::of(change.name));
+            }
             if change.is_splice() {
                 let SplicedRecord { position, name, record } =
                     spliced.next().expect("each splice has a result");
@@ -63,7 +75,17 @@ impl ShardState {
             }
             effects.push(Effect { was: change.was, is: change.is });
         }
-        self.store_shard(Logging::Unlogged, writes, &effects, also)
+        let position = writes.first().map(|write| write.at.position);
+        self.store_shard(Logging::Unlogged, writes, &effects, also)?;
+        if let Some((position, at_ms)) = position.zip(effects.iter().filter_map(|effect| effect.is.end).min())
+        {
+            self.note_deadline(position, at_ms);
+        }
+        // A scan needs the mark until the last flushed key is gone.
+        if let Some((position, record)) = flush_mark {
+            self.note_flush_mark(position, record);
+        }
+        Ok(())
     }
 
     /// The first records of a range. Records on one position stay on one page.
@@ -117,8 +139,38 @@ impl ShardState {
         let removals: Vec<Write<'_>> = removals.filter(is_gone).collect();
         writes.extend(removals);
         self.store_uncounted(writes, also)?;
+        self.load_flush_marks(&done)?;
+        self.note_deadline(*done.start(), 0);
         self.damaged.lock().retain(|(position, _)| !done.contains(position));
         Ok(next)
+    }
+
+    /// Whether the disk would still accept all writes with so many bytes less. Unlike a refused write, the question makes no room scarce.
+    pub fn has_headroom(&self, bytes: u64) -> bool {
+        let space = self.engine.space();
+        self.engine.room(0) == Room::Ample
+            && (space.limit == 0 || space.free.saturating_sub(space.reserve) >= bytes)
+    }
+
+    /// The positions of the deleted keys and objects among the first headers of a range, and the position of the rest.
+    ///
+    /// # Errors
+    /// The engine cannot be read.
+    pub fn tombstones(
+        &self,
+        range: RangeInclusive<Position>,
+    ) -> Result<(Vec<Position>, Option<Position>), Error> {
+        let mut found = Vec::new();
+        let rest = self.skim_keys(range, PieceSize::USUAL, |position, _, record| {
+            let unusual = record.filter(|record| ShardRecord::decode(record).is_none());
+            found.extend(
+                unusual
+                    .is_some_and(|record| Cell::decode(record).is_ok_and(|cell| cell.is_bare()))
+                    .then_some(position),
+            );
+            true
+        })?;
+        Ok((found, rest))
     }
 
     /// The names of some records of a range that have expired at `now_ms`.
@@ -142,8 +194,8 @@ impl ShardState {
                     }
                     true
                 };
-                let scanned = self.engine.scan(self.id, at..=at, None, visit);
-                scanned.map_err(stored).inspect_err(|_| guard.expiries.doubt())?;
+                let scanned = self.scan_piece_in(self.expiring_spaces(), at..=at, PieceSize::USUAL, visit);
+                scanned.inspect_err(|_| guard.expiries.doubt())?;
             }
             self.read_expiries(&mut guard, partition, now_ms)?;
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use slipring_model::{BucketId, Error, ErrorKind, NodeId, PartitionId, limits};
+use slipring_model::{BucketId, Error, ErrorKind, NodeId, PartitionId, Position, limits};
 use slipring_tasks::Boxed;
 use slipring_wire::Count;
 
@@ -58,14 +58,20 @@ impl Ranges {
         counted: Counted,
     ) -> Result<BTreeMap<NodeId, Count>, Error> {
         let view = self.local.view();
-        view.bucket(bucket).ok_or_else(unknown_bucket)?;
+        let shards = view.bucket(bucket).ok_or_else(unknown_bucket)?.bucket.spec.shards();
         let is_ending = counted == Counted::Ending;
         let nothing = || Count { bucket, bits: view.bits, partitions: Vec::new(), is_ending };
         let mut counts = BTreeMap::new();
-        for partition in (0..view.layout.partition_count()).map(PartitionId) {
-            if region.contains(partition.start(view.bits)) {
-                let source = self.source(&view, bucket, partition.start(view.bits))?;
-                counts.entry(source).or_insert_with(nothing).partitions.push(partition.0);
+        // All partitions of a shard have one source.
+        let source_bits = shards.map_or(view.bits, |shards| shards.ilog2() as u8);
+        for piece in region.pieces(source_bits, Position(0), usize::MAX) {
+            let first = piece.start().partition(view.bits);
+            // A partition counts for the region that contains its start.
+            let first = first.0 + u16::from(first.start(view.bits) < *piece.start());
+            let partitions = first..piece.end().partition(view.bits).0 + 1;
+            if !partitions.is_empty() {
+                let source = self.source(&view, bucket, *piece.start())?;
+                counts.entry(source).or_insert_with(nothing).partitions.extend(partitions);
             }
         }
         Ok(counts)
@@ -102,18 +108,34 @@ impl Ranges {
         if partitions.len() > 1 << bits {
             return Err(Error::new(ErrorKind::Invalid, "there are not so many partitions to count"));
         }
-        let known = || partitions.iter().filter(|partition| u32::from(**partition) < 1 << bits);
-        if known().any(|partition| !bucket.counts(PartitionId(*partition), bits)) {
-            return Err(Error::unavailable("a replica still counts its keys after its start; try again"));
-        }
-        let count = |partition: &u16| {
-            let partition = PartitionId(*partition);
-            let now_ms = self.shards.time_ms(bucket.id, partition.start(bits));
-            match is_ending {
-                false => bucket.live(partition, bits, now_ms),
-                true => bucket.ending(partition, bits, now_ms),
+        let shards = bucket.spec.shards().unwrap_or(1);
+        let shift = u32::from(bits).saturating_sub(shards.ilog2());
+        let mut sum = 0;
+        for partitions in partitions.chunk_by(|one, next| one < next && one >> shift == next >> shift) {
+            let Some(first) = partitions.first().filter(|first| u32::from(**first) < 1 << bits) else {
+                continue;
+            };
+            let start = PartitionId(*first).start(bits);
+            let now_ms = self.shards.time_ms(bucket.id, start);
+            if partitions.len() * usize::from(shards) == 1 << bits
+                && let Some(totals) = bucket.shard_totals(start, now_ms)
+            {
+                sum += if *is_ending { totals.ending } else { totals.keys };
+                continue;
             }
-        };
-        Ok(known().map(count).sum())
+            for partition in partitions.iter().copied().map(PartitionId) {
+                if !bucket.counts(partition, bits) {
+                    return Err(Error::unavailable(
+                        "a replica still counts its keys after its start; try again",
+                    ));
+                }
+                sum += if *is_ending {
+                    bucket.ending(partition, bits, now_ms)
+                } else {
+                    bucket.live(partition, bits, now_ms)
+                };
+            }
+        }
+        Ok(sum)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The records of a key lie in one stretch of positions, which other keys may share. So sums are open until their stretch ends.
 //!
-//! Invariant: a page ends between two stretches, so no key is on two pages.
+//! Invariant: a page ends between two stretches, so only a collection that is being migrated can be on two pages.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

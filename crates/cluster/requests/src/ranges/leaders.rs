@@ -76,18 +76,18 @@ impl Ranges {
             && bytes < limits::SCAN_PIECE_BYTES
         {
             let partition = at.partition(view.bits);
-            let last = partition.end(view.bits).min(end);
-            page.next = last.0.checked_add(1).map(Position);
             if bucket.has_no_keys(partition) {
+                page.next = partition.end(view.bits).min(end).0.checked_add(1).map(Position);
                 continue;
             }
-            let (keys, rest) = bucket.keys(at..=last, limit - page.keys.len(), now_ms)?;
+            // A piece may span partitions, because its start costs as much as twenty keys.
+            let (keys, rest) = bucket.keys(at..=end, limit - page.keys.len(), now_ms)?;
             bytes += keys.iter().map(|key| key.len()).sum::<usize>();
             page.keys.extend(keys);
-            page.next = rest.or(page.next);
+            page.next = rest.or(end.0.checked_add(1).map(Position));
             pieces += 1;
             tokio::task::coop::consume_budget().await;
-            if rest.is_some() {
+            if rest.is_some() && page.keys.len() < limit {
                 tokio::task::yield_now().await;
             }
         }
@@ -104,9 +104,11 @@ impl Ranges {
         self.count_here(&Count { partitions: Vec::new(), ..*count })?;
         let shards =
             self.local.view().bucket(count.bucket).and_then(|known| known.bucket.spec.shards()).unwrap_or(1);
-        let known = count.partitions.iter().filter(|partition| u32::from(**partition) < 1 << count.bits);
-        let mut starts: Vec<_> = known.map(|partition| PartitionId(*partition).start(count.bits)).collect();
-        starts.dedup_by_key(|start| start.shard(shards));
+        let shift = u32::from(count.bits).saturating_sub(shards.ilog2());
+        let firsts =
+            count.partitions.chunk_by(|one, next| one >> shift == next >> shift).filter_map(<[u16]>::first);
+        let known = firsts.filter(|partition| u32::from(**partition) < 1 << count.bits);
+        let starts: Vec<_> = known.map(|partition| PartitionId(*partition).start(count.bits)).collect();
         let check_leads = || starts.iter().try_for_each(|start| self.check_leads(count.bucket, *start));
         check_leads()?;
         self.shards.confirm_own(count.bucket, Position(0)..=Position(u64::MAX)).await?;

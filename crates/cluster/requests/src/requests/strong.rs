@@ -383,6 +383,7 @@ impl ShardRequest {
         proposal: &mut Proposal<'_>,
     ) -> Result<Progress, Error> {
         let position = self.position();
+        proposal.set_blind(self.steps.iter().all(|step| step.ignores_value()));
         let changes = ChangeMemory::new(&requests.clients);
         let runner = requests.runner(view, bucket.id, Some(&changes));
         let run = |step: &mut dyn Operation, context: &Context, cells: &mut Cells<'_>| {

@@ -65,7 +65,7 @@ fn flushall<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s,
     flush(session, command, true)
 }
 
-/// ASYNC and SYNC have the same effect: the reply follows the deletion, and the node serves other clients during it.
+/// The reply follows the deletion, and the node serves other clients during it. With ASYNC, a strong bucket removes the records later.
 fn flush<'s>(session: &'s mut Session, command: &'s Command, takes_all: bool) -> BoxFuture<'s, ()> {
     Box::pin(async move {
         if !matches!((command.len(), word(command, 1).as_str()), (1, _) | (2, "async" | "sync")) {
@@ -75,7 +75,7 @@ fn flush<'s>(session: &'s mut Session, command: &'s Command, takes_all: bool) ->
         buckets.retain(|bucket| !takes_all || !Internals::of(&session.node).is_application_bucket(*bucket));
         // This comes first, so that only keys that a client reads during the flush get a message of their own.
         session.server.tracking.announce_flush();
-        match clear_buckets(session, buckets, Parts::default()).await {
+        match clear_buckets(session, buckets, Parts::default(), word(command, 1) == "async").await {
             Ok(()) => session.writer.ok(),
             Err(error) => session.writer.error(error_text(&error)),
         }
@@ -87,10 +87,15 @@ pub(crate) async fn clear_buckets(
     session: &mut Session,
     buckets: Vec<BucketId>,
     mut parts: Parts,
+    is_async: bool,
 ) -> Result<(), Error> {
     let region = session.region();
     for bucket in buckets {
-        if let Err(error) = session.node.clear_region(bucket, &region).await {
+        let cleared = match is_async {
+            true => Internals::of(&session.node).begin_clear(bucket, &region).await,
+            false => session.node.clear_region(bucket, &region).await,
+        };
+        if let Err(error) = cleared {
             parts.note_error(error);
             break;
         }

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use slipring_service::keyspace::{Header, Keyspace};
+use slipring_service::keyspace::{Header, Home, Keyspace};
 use slipring_service::{Cell, Kind};
 
 /// A digest covers so many bytes of a value.
@@ -85,10 +85,12 @@ impl Stored {
         let Some(record) = record else { return Some(absent) };
         let cell = Cell::decode(record).ok()?;
         let Some(value) = cell.value(0) else { return Some(absent) };
-        let may_have_pages = cell.kind() != Kind::String && cell.cleared().is_some();
+        // A request sees a header without its home.
+        let (home, bytes) = Home::split(cell.kind(), &value.bytes);
+        let may_have_pages = home.is_some() || cell.kind() != Kind::String && cell.cleared().is_some();
         Some(Self {
-            digest: Digest::of(&value.bytes, value.expires_at),
-            is_whole: !may_have_pages && value.bytes.len() <= DIGESTED_BYTES_MAX,
+            digest: Digest::of(bytes, value.expires_at),
+            is_whole: !may_have_pages && bytes.len() <= DIGESTED_BYTES_MAX,
             expires_at: value.expires_at,
         })
     }

@@ -5,7 +5,6 @@
 use bytes::Bytes;
 use slipring_formats::resp::{Command, decimal};
 use slipring_model::{Error, ErrorKind};
-use slipring_service::is_queue;
 use slipring_service::keyspace::Keyspace;
 use slipring_types::{Client, Effects};
 
@@ -23,8 +22,7 @@ const HAS_CELLS: &str = "-ERR the key is a queue, or has other data of a service
 
 /// Whether a key is a queue, even an empty one, or has cells of another service.
 fn belongs_to_service(keys: &Keyspace<'_>, key: &Bytes) -> Result<bool, Error> {
-    let Some(header) = keys.get(key)? else { return Ok(false) };
-    Ok(!keys.merges && is_queue(&header.value) || keys.has_service_cells(key)?)
+    Ok(keys.get(key)?.is_some() && (keys.is_queue(key)? || keys.has_service_cells(key)?))
 }
 
 impl Step {

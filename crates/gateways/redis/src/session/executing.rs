@@ -183,7 +183,7 @@ impl Session {
             });
             let mut parts = Parts::default();
             parts.note_done();
-            if let Err(error) = Box::pin(clear_buckets(self, others, parts)).await {
+            if let Err(error) = Box::pin(clear_buckets(self, others, parts, false)).await {
                 let mut reply = Vec::new();
                 Sink { out: &mut reply, is_resp3: false }.error(error_text(&error).as_bytes());
                 response.reply = reply.into();

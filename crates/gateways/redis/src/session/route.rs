@@ -19,7 +19,7 @@ use super::{Handler, Session};
 use crate::commands;
 use crate::executor::transfer::CopyOptions;
 use crate::reader::Parsed;
-use crate::spec::flags::PUBLISHES;
+use crate::spec::flags::{BLOCKING, PUBLISHES};
 use crate::spec::{Spec, keys};
 
 /// A key is hot if so many later commands of the window use it. Fewer would not repay the cost of a batch.
@@ -227,7 +227,9 @@ impl Session {
         if self.transaction.queues(spec) && self.rules.is_atomic {
             return Some(handler);
         }
-        if !spec.facts.is_pipelined {
+        // Without BLOCK, a read of a stream is like any other command.
+        let never_blocks = || spec.has(BLOCKING) && self.rules.has_pages && !self.may_block(command);
+        if !spec.facts.is_pipelined && !never_blocks() {
             let may_follow = match spec.name.as_str() {
                 "multi" => self.rules.is_atomic,
                 "exec" => self.queue_joins_pipeline(),

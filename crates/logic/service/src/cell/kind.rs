@@ -1,6 +1,6 @@
 //! The kind of a key: a string, or one of Redis' collections.
 
-use slipring_model::Dot;
+use slipring_model::{Actor, Dot};
 
 use super::notes::Note;
 use super::{Cell, Content, Sibling};
@@ -8,7 +8,7 @@ use super::{Cell, Content, Sibling};
 /// The header of a queue has the kind of a string. It contains these bytes, and then five counters.
 pub const QUEUE_MARK: &[u8] = b"\0queue\x01";
 
-/// Whether a value is the header of a queue. Its messages are cells, which commands for strings do not see.
+/// Whether a value has the form of a queue's header. A string may have it too, so [`Cell::is_queue`] decides.
 #[must_use]
 pub fn is_queue(value: &[u8]) -> bool {
     value.strip_prefix(QUEUE_MARK).is_some_and(|counters| counters.len() == size_of::<[u64; 5]>())
@@ -115,6 +115,38 @@ impl Cell<'_> {
         }
         let base = self.base().filter(|base| matches!(base.content, Content::Register(_)));
         base.map_or(Kind::String, Sibling::kind)
+    }
+
+    /// Whether it is the header of a queue in a strong bucket. Its messages are cells, which commands for strings do not see.
+    #[must_use]
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_queue(&self) -> bool {
+        self.queue_like().is_some_and(|header| !header.has_kind())
+    }
+
+    /// Whether [`Cell::keep_string`] has marked it.
+    pub(super) fn is_kept_string(&self) -> bool {
+        self.queue_like().is_some_and(Sibling::has_kind)
+    }
+
+    /// Stores the kind of a string that would otherwise pass for a queue, because its key has had cells.
+    #[doc(hidden)]
+    pub fn keep_string(&mut self) {
+        if self.is_queue() {
+            for sibling in self.siblings.iter_mut() {
+                sibling.set_note(Note::Kind, Some(Kind::String as i64));
+            }
+        }
+    }
+
+    #[inline]
+    fn queue_like(&self) -> Option<&Sibling<'_>> {
+        let [only @ Sibling { content: Content::Register(value), cleared: Some(_), .. }] = &*self.siblings
+        else {
+            return None;
+        };
+        (only.dot.actor == Actor::OF_SHARDS && is_queue(value)).then_some(only)
     }
 
     /// The same header, in which the write `dot` has a kind.

@@ -12,6 +12,8 @@ use crate::Change;
 
 /// The bytes that a record or a value takes besides its own, about.
 const OVERHEAD_BYTES: usize = 8;
+/// The kind of a string that would pass for a queue. Earlier releases read it as a string too.
+const KEPT_STRING: u8 = 7;
 
 /// One record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,12 +80,19 @@ impl SavedRecord {
         self.writes.last().map_or(Kind::String, |write| Kind::with_number(write.kind.into()))
     }
 
+    /// Whether its new record needs [`Cell::keep_string`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_kept_string(&self) -> bool {
+        self.writes.last().is_some_and(|write| write.kind == KEPT_STRING)
+    }
+
     /// The record with a cell. It is removed if the cell has no value.
     #[must_use]
     pub fn of(name: &[u8], cell: &Cell<'_>) -> Self {
         let name = Bytes::copy_from_slice(name);
         // No value has expired at time 0. A restore leaves out those that have expired by then.
-        let writes = match cell.value(0) {
+        let mut writes = match cell.value(0) {
             Some(sum)
                 if cell.sums().next().is_some() || cell.base().is_some_and(|base| !base.is_candidate()) =>
             {
@@ -104,6 +113,9 @@ impl SavedRecord {
             None if cell.values(0).next().is_none() => return Self::removed(name),
             _ => writes_of(cell, None),
         };
+        if let Some(write) = writes.last_mut().filter(|_| cell.is_kept_string()) {
+            write.kind = KEPT_STRING;
+        }
         let cleared = cell.cleared();
         Self {
             name,

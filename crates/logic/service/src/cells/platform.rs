@@ -294,3 +294,21 @@ impl<'c> Cells<'c> {
         (Some(header), changes)
     }
 }
+
+impl Cells<'_> {
+    /// Whether the key is a queue.
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn is_queue(&self) -> bool {
+        self.cell.is_queue() && self.value().is_some()
+    }
+
+    /// Whether the request has written the header of a queue. Its key counts as having cells, even without a message.
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn writes_queue(&self) -> bool {
+        self.beside.as_ref().is_some_and(|beside| beside.writes_queue)
+    }
+}

@@ -7,7 +7,7 @@ use slipring_model::EventClass;
 use smallvec::SmallVec;
 
 use super::{
-    Entry, Header, HeaderRecord, Intent, Keyspace, MemberChanges, PageId, State, UNCHECKED_STEPS, Wait,
+    Entry, Header, HeaderRecord, Home, Intent, Keyspace, MemberChanges, PageId, State, UNCHECKED_STEPS, Wait,
     name_of, own_record_name,
 };
 use crate::{Cell, Change, KeyEvent};
@@ -17,6 +17,8 @@ use crate::{Cell, Change, KeyEvent};
 pub struct Outcome {
     /// The changed keys.
     pub changes: Vec<KeyChange>,
+    /// The objects of the collections that it has deleted.
+    pub abandoned: Vec<Bytes>,
     /// The events, in their order.
     pub events: Vec<KeyEvent>,
     /// The clients that wait.
@@ -36,8 +38,14 @@ pub struct Outcome {
 pub struct KeyChange {
     /// The name of the header.
     pub name: Bytes,
-    /// The new header; `None` if the key is deleted.
+    /// The new header, with its home; `None` if the key is deleted.
     pub header: Option<Header>,
+    /// The place of its pages, unless they are cells of the key.
+    pub home: Option<Home>,
+    /// Whether the object is new, or comes from another key.
+    pub claims_object: bool,
+    /// Whether the key remains a queue.
+    pub is_queue: bool,
     /// The record of the header before the transaction, if the source has described it.
     pub record: Option<HeaderRecord>,
     /// The changed pages with their new bytes, in the order of their numbers.
@@ -107,7 +115,7 @@ impl Keyspace<'_> {
                 if let Some(change) =
                     entry.string.as_ref().and_then(|string| outcome.changes.get_mut(string.last_change?))
                 {
-                    self.add_changed_pages(key, change);
+                    self.add_changed_pages(change);
                 }
                 continue;
             }
@@ -116,7 +124,7 @@ impl Keyspace<'_> {
             }
             let mut change = entry.take_change(key);
             if !self.merges {
-                self.add_changed_pages(key, &mut change);
+                self.add_changed_pages(&mut change);
             }
             outcome.changes.push(change);
             if self.wants_events && self.source.has_just_expired(&name_of(key)) {
@@ -139,9 +147,17 @@ impl Entry {
     #[inline]
     fn take_change(&mut self, key: &Bytes) -> KeyChange {
         self.is_changed = false;
+        let home = self.home.take();
+        if let Some((home, header)) = home.as_ref().zip(self.header.as_mut()) {
+            assert!(!header.kind.is_string(), "a collection is deleted before a string replaces it");
+            header.value = home.join(&header.value);
+        }
         KeyChange {
             name: name_of(key),
             header: self.header.take(),
+            home,
+            claims_object: take(&mut self.claims_object),
+            is_queue: self.is_queue,
             record: self.record,
             pages: Vec::new(),
             cached_pages: Vec::new(),

@@ -36,6 +36,10 @@ pub struct PagedString<'h> {
 }
 
 impl<'h> PagedString<'h> {
+    /// The length of a page.
+    #[doc(hidden)]
+    pub const PAGE_BYTES: usize = PAGE_BYTES;
+
     /// Reads the value of a header.
     pub fn decode(mut value: &'h [u8]) -> Result<Self, Error> {
         let mut number = |max: u64| take_varint(&mut value).filter(|found| *found <= max).ok_or_else(damaged);

@@ -6,10 +6,12 @@ use std::cell::RefCell;
 use std::ops::Range;
 
 use bytes::Bytes;
-use slipring_model::{Error, record_name};
+use slipring_model::{Bug, Error, Position};
 
 use super::page_cache::{KeyId, PageId};
-use super::{CachedPage, KeyChange, Keyspace, PageCache, damaged, name_of};
+use super::{
+    CachedPage, Entry, Home, KeyChange, Keyspace, PageCache, PageRecord, PagedString, State, damaged, name_of,
+};
 
 impl Keyspace<'_> {
     /// A page that the header of the key refers to.
@@ -42,13 +44,12 @@ impl Keyspace<'_> {
     }
 
     fn read_page(&self, key: &Bytes, number: u64) -> Result<Option<Bytes>, Error> {
-        let name = name_of(key);
-        let (page, record) = self.source.page_with_record(&name, number)?;
+        let (page, record) = self.stored_page(key, number)?;
         let length = page.as_ref().map_or(0, Bytes::len);
         self.cover_with(&self.state.borrow(), length)?;
         let mut pages = self.pages().borrow_mut();
         if pages.has_room(length) {
-            pages.insert(&name, number, page.clone(), record);
+            pages.insert(&self.cached_name(key), number, page.clone(), record);
         }
         Ok(page)
     }
@@ -78,17 +79,53 @@ impl Keyspace<'_> {
         if let Some(id) = cached {
             return Ok(id);
         }
-        let name = name_of(key);
-        let (page, record) = self.source.page_with_record(&name, number)?;
-        Ok(self.pages().borrow_mut().insert(&name, number, page, record))
+        let (page, record) = self.stored_page(key, number)?;
+        Ok(self.pages().borrow_mut().insert(&self.cached_name(key), number, page, record))
+    }
+
+    fn stored_page(&self, key: &Bytes, number: u64) -> Result<(Option<Bytes>, PageRecord), Error> {
+        let home = self.state.borrow_mut().keys.get_mut(key).and_then(|entry| entry.home.clone());
+        let header =
+            home.filter(|home| home.contains(number)).map_or_else(|| name_of(key), |home| home.object);
+        self.source.page_with_record(&header, number)
     }
 
     /// Replaces or frees a page, as an unsaved edit.
     #[doc(hidden)]
     pub fn replace_page(&self, key: &Bytes, number: u64, page: Option<Bytes>) {
+        if !PagedString::is_page(number) {
+            self.provide_home(key);
+        }
         let mut pages = self.pages().borrow_mut();
-        let id = pages.open(&record_name::of_key(key), number);
+        let id = pages.open(&self.cached_name(key), number);
         pages.put(id, page);
+    }
+
+    /// Creates an object for the first page of a collection.
+    fn provide_home(&self, key: &Bytes) {
+        let State { keys, objects, .. } = &mut *self.state.borrow_mut();
+        if let Some(entry) = keys.get_mut(key).filter(|entry| entry.home.is_none() && !entry.lacks_home)
+            && self.source.has_objects()
+        {
+            entry.set_home(Some(Home::new(Position::of(&name_of(key)), self.source.revision(), *objects)));
+            *objects += 1;
+        }
+    }
+
+    /// Gives the pages of a collection to an absent key. Returns `false` if they must be copied instead.
+    ///
+    /// The caller must then write the header of `to`, and delete `from`.
+    #[doc(hidden)]
+    pub fn hand_over_pages(&self, from: &Bytes, to: &Bytes) -> Result<bool, Error> {
+        if !self.with_entry(from, |entry| entry.home.as_ref().is_some_and(|home| home.unmoved.is_none()))? {
+            return Ok(false);
+        }
+        let home = self.with_entry(from, |entry| entry.set_home(None))?;
+        self.with_entry(to, |entry| {
+            entry.set_home(home);
+            entry.claims_object &= !Bug::RenameKeepsOwner.is_planted();
+        })?;
+        Ok(true)
     }
 
     /// See [`Source::frees_detached`](super::Source::frees_detached).
@@ -112,10 +149,16 @@ impl Keyspace<'_> {
         if let Some(key) = self.edited_key(key) {
             self.pages().borrow_mut().revert_unsaved(key);
         }
+        // The command would have created the key.
+        if let Some(entry) = self.state.borrow_mut().keys.get_mut(key).filter(|entry| entry.header.is_none())
+        {
+            entry.set_home(None);
+        }
     }
 
     /// Writes or removes a page. The caller must also write the header.
     pub fn put_page(&self, key: &Bytes, number: u64, page: Option<Bytes>) -> Result<(), Error> {
+        self.with_entry(key, |_| ())?;
         self.replace_page(key, number, page);
         self.save_pages(key)
     }
@@ -128,9 +171,10 @@ impl Keyspace<'_> {
     }
 
     /// Adds the changed pages of a key to its change.
-    pub(super) fn add_changed_pages(&self, key: &Bytes, change: &mut KeyChange) {
-        let Some(key) = self.edited_key(key) else { return };
+    pub(super) fn add_changed_pages(&self, change: &mut KeyChange) {
         let mut pages = self.pages().borrow_mut();
+        let name = change.home.as_ref().map_or(&change.name, |home| &home.object);
+        let Some(key) = pages.has_edits().then(|| pages.key(name)).flatten() else { return };
         let changed = pages.changes(key);
         if self.source_pages.is_some() {
             change.cached_pages = changed;
@@ -149,7 +193,7 @@ impl Keyspace<'_> {
     fn cached_key(&self, key: &Bytes) -> Result<Option<KeyId>, Error> {
         self.with_entry(key, |entry| {
             if entry.cached.is_none() {
-                entry.cached = self.pages().borrow().key(&record_name::of_key(key));
+                entry.cached = self.pages().borrow().key(&entry.cached_name(key));
             }
             entry.cached
         })
@@ -159,6 +203,24 @@ impl Keyspace<'_> {
     #[inline]
     fn edited_key(&self, key: &Bytes) -> Option<KeyId> {
         let pages = self.pages().borrow();
-        pages.has_edits().then(|| pages.key(&record_name::of_key(key))).flatten()
+        pages.has_edits().then(|| pages.key(&self.cached_name(key))).flatten()
+    }
+
+    fn cached_name(&self, key: &Bytes) -> Bytes {
+        self.state.borrow_mut().keys.get_mut(key).map_or_else(|| name_of(key), |entry| entry.cached_name(key))
+    }
+}
+
+impl Entry {
+    /// The name under which the cache has its pages. That of an object also covers the pages that have yet to move there.
+    fn cached_name(&self, key: &Bytes) -> Bytes {
+        self.home.as_ref().map_or_else(|| name_of(key), |home| home.object.clone())
+    }
+
+    /// Returns the former home.
+    fn set_home(&mut self, home: Option<Home>) -> Option<Home> {
+        self.cached = None;
+        self.claims_object = home.is_some();
+        std::mem::replace(&mut self.home, home)
     }
 }

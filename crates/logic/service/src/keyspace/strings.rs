@@ -63,12 +63,18 @@ impl Keyspace<'_> {
         let string = PagedString::decode(&header.value)?;
         while offset < string.length && !part.is_empty() {
             let (piece, rest) = part.split_at_mut(part.len().min(PAGE_BYTES - offset % PAGE_BYTES));
-            let page = self.find_page(key, string.page_at(offset))?.unwrap_or_default();
+            let page = self.string_page(key, &string, offset)?;
             xor_into(piece, page.get(offset % PAGE_BYTES..).unwrap_or_default());
             offset += piece.len();
             part = rest;
         }
         Ok(())
+    }
+
+    /// The page of a string that contains an offset. It may lack zeros at its end.
+    #[doc(hidden)]
+    pub fn string_page(&self, key: &Bytes, string: &PagedString<'_>, offset: usize) -> Result<Bytes, Error> {
+        Ok(self.find_page(key, string.page_at(offset))?.unwrap_or_default())
     }
 
     /// Extends a string or an absent key with zeros to `length`, and writes parts at their offsets within it.

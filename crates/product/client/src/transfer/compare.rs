@@ -9,7 +9,7 @@ use slipring_interchange::{Bucket, Digest, Extent, Item, Misfit};
 use slipring_model::limits::KEY_BYTES_MAX;
 
 use crate::transfer::buckets::Buckets;
-use crate::transfer::fetch::{Fetched, Fetcher, Scan, check_whole, on};
+use crate::transfer::fetch::{Fetched, Fetcher, Scan, on};
 use crate::transfer::loader::Loader;
 use crate::transfer::patch::Patch;
 use crate::transfer::pipeline::Pipeline;
@@ -229,7 +229,7 @@ fn digests(
         match fetched {
             Fetched::Record(Record::Piece(piece)) => {
                 let entry = digests.entry(piece.key.clone()).or_insert(Ok(Digest::default()));
-                match (bucket.check_piece(&piece).and(check_whole(&piece)), entry) {
+                match (bucket.check_piece(&piece), entry) {
                     (Ok(()), Ok(digest)) => digest.add(&piece, now_ms),
                     (Err(misfit), entry) => *entry = Err(misfit),
                     (Ok(()), Err(_)) => {}

@@ -10,7 +10,7 @@ use slipring_model::limits::KEY_BYTES_MAX;
 
 use crate::transfer::buckets::Buckets;
 use crate::transfer::cluster::Nodes;
-use crate::transfer::fetch::{Fetched, Fetcher, Scan, check_whole, on};
+use crate::transfer::fetch::{Fetched, Fetcher, Scan, on};
 use crate::transfer::pipeline::Pipeline;
 use crate::transfer::progress::{Progress, now_ms};
 use crate::transfer::report::Report;
@@ -90,7 +90,7 @@ impl<'l> Loader<'l> {
         let bucket = match self
             .buckets
             .of(piece.database)
-            .and_then(|bucket| bucket.check_piece(&piece).and(check_whole(&piece)).map(|()| bucket))
+            .and_then(|bucket| bucket.check_piece(&piece).map(|()| bucket))
         {
             Ok(bucket) => bucket,
             Err(misfit) => return self.reject(piece.database, &piece.key, misfit, !piece.is_first),

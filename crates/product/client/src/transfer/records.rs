@@ -72,9 +72,11 @@ impl BucketExport<'_, '_> {
 
     /// Exports the keys that the Redis port shows.
     pub(crate) fn scanned(&mut self, mut scan: Scan) -> anyhow::Result<()> {
+        self.sink.may_get_queues = self.bucket.shards.is_some();
         while let Some(keys) = scan.next(&mut self.fetcher.server, self.bucket.number)? {
             self.fetch(&keys)?;
         }
+        self.sink.may_get_queues = false;
         self.sink.report.reject_unnamed(Misfit::OneReplica, scan.is_partial.into());
         Ok(())
     }
@@ -117,6 +119,7 @@ impl BucketExport<'_, '_> {
             return Ok(Some(key));
         }
         if self.bucket.shards.is_some()
+            && header.has_cells
             && let [SavedWrite { value: Some(value), expires_at, .. }] = header.writes.as_slice()
             && let Some(stats) = saved::stats_in(value)
         {

@@ -30,6 +30,8 @@ pub(crate) struct Sink<'f> {
     pub(crate) report: Report,
     /// Whether a snapshot contains fields that expire.
     pub(crate) has_expiring_fields: bool,
+    /// Whether the source may be a node before 0.1.3, which passes the header of a queue off as a string.
+    pub(crate) may_get_queues: bool,
 }
 
 enum Writer<'f> {
@@ -52,12 +54,15 @@ impl<'f> Sink<'f> {
             (Format::Valkey, false) => Writer::Rdb(Box::new(FileWriter::for_valkey(output, temporary()?))),
             (Format::Rdb | Format::Valkey, true) => bail!("an RDB file is not for a terminal; name a file"),
         };
-        Ok(Self { writer, report: Report::default(), has_expiring_fields: false })
+        Ok(Self { writer, report: Report::default(), has_expiring_fields: false, may_get_queues: false })
     }
 
     pub(crate) fn record(&mut self, record: Record) -> anyhow::Result<()> {
         match &record {
-            Record::Piece(piece) if let Err(misfit) = check_whole(piece) => {
+            Record::Piece(piece)
+                if self.may_get_queues
+                    && let Err(misfit) = check_whole(piece) =>
+            {
                 self.report.reject(misfit, &piece.key);
                 return Ok(());
             }

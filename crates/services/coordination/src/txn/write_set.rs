@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use slipring_model::limits::TRANSACTION_BYTES_MAX;
-use slipring_service::{Cells, Context, integer, is_queue};
+use slipring_service::{Cells, Context, integer};
 
 use crate::txn::outcome::{Found, Outcome, Refusal, Reply};
 use crate::txn::program::{Action, Condition, Operation, Test, Txn};
@@ -54,7 +54,9 @@ impl WriteSet<'_, '_> {
     fn run(&mut self, index: usize, Operation { key, action }: Operation) -> Result<Reply, Refusal> {
         Ok(match action {
             Action::Get => match self.get(&key) {
-                Some(found) if is_queue(&found.value) => return Err(Refusal::Queue(index)),
+                Some(_) if !self.changes.contains_key(&key) && cells_of(self.cells, &key).is_queue() => {
+                    return Err(Refusal::Queue(index));
+                }
                 found => Reply::Value(found),
             },
             Action::Put { value, ttl_ms } => {

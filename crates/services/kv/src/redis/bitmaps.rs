@@ -1,23 +1,21 @@
 //! Commands for the bits of a value.
 
-use std::ops::Range;
-
 use bytes::Bytes;
 use slipring_service::redis_flags::{BITMAPS, DENYOOM, FAST, READS, READS_AND_UPDATES, VARIABLE};
 use slipring_service::{RedisCall, RedisCommand, RedisReply};
 
-use super::strings::{clamped, is_reversed, within};
+use super::bit_query::{BitQuery, sought_bit};
 use super::{Made, SYNTAX, ask, command, error, read_string, refusal};
 use crate::Kv;
-use crate::bits::{self, BitField, BitOperation, Overflow};
-use crate::request::{Request, Response};
+use crate::bits::{BitField, BitOperation, Overflow};
+use crate::request::{Found, Request, Response};
 
 pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
     command(
         "bitcount",
         "key [start end [BYTE | BIT]]",
         BITMAPS | READS,
-        count,
+        |call| query(call, BitQuery::count(call), 0),
         ("2.6.0", "Returns the number of bits that are 1."),
     ),
     command(
@@ -39,7 +37,10 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         "bitpos",
         "key bit [start [end [BYTE | BIT]]]",
         BITMAPS | READS,
-        position,
+        |call| {
+            let is_one = sought_bit(call)?;
+            query(call, BitQuery::position(call), if is_one { -1 } else { 0 })
+        },
         ("2.8.7", "Returns the position of the first bit that is 1, or 0."),
     ),
     command(
@@ -163,92 +164,14 @@ fn offset(word: &[u8], bits: Option<i64>) -> Result<u64, RedisReply> {
     offset.filter(|offset| *offset < OFFSET_END).ok_or(INVALID_OFFSET)
 }
 
-/// A range in the arguments. Without an end, it reaches to the end of the value.
-struct Span {
-    start: i64,
-    end: Option<i64>,
-    is_in_bits: bool,
-}
-
-impl Span {
-    const ALL: Self = Self { start: 0, end: None, is_in_bits: false };
-
-    /// The bits of the range, in a value of `length` bytes.
-    fn bits(&self, length: usize, within: fn(usize, i64, i64) -> Range<usize>) -> Range<usize> {
-        let (units, bits) = if self.is_in_bits { (length * 8, 1) } else { (length, 8) };
-        let range = within(units, self.start, self.end.unwrap_or(-1));
-        range.start * bits..range.end * bits
-    }
-}
-
-/// Whether the unit at an argument is `BIT` instead of `BYTE`.
-fn is_in_bits(call: &RedisCall<'_>, at: usize) -> Result<bool, RedisReply> {
-    match call.bytes(at).to_ascii_lowercase().as_slice() {
-        b"bit" => Ok(true),
-        b"byte" => Ok(false),
-        _ if call.arguments.len() <= at => Ok(false),
-        _ => Err(SYNTAX),
-    }
-}
-
-fn count(call: &RedisCall<'_>) -> Made {
-    let span = counted(call);
-    // Redis checks the range only if the key has a value.
-    read_string(call, move |found| match (found, span) {
-        (None, _) => RedisReply::Integer(0),
+/// Redis checks the range only if the key has a value.
+fn query(call: &RedisCall<'_>, query: Result<BitQuery, RedisReply>, if_absent: i64) -> Made {
+    read_string(call, move |found| match (found, query) {
+        (None, _) => RedisReply::Integer(if_absent),
         (_, Err(invalid)) => invalid,
-        (Some(found), Ok(span)) => {
-            let range = span.bits(found.value.len(), within);
-            RedisReply::Integer(bits::count(&found.value, range) as i64)
+        (Some(Found { value, .. }), Ok(query)) => {
+            let answer = query.answer(value.len(), value.len(), &mut |_| Ok(value.clone()));
+            RedisReply::Integer(answer.expect("the only piece is at hand"))
         }
     })
-}
-
-fn counted(call: &RedisCall<'_>) -> Result<Span, RedisReply> {
-    if call.arguments.is_empty() {
-        return Ok(Span::ALL);
-    }
-    if !(2..=3).contains(&call.arguments.len()) {
-        return Err(SYNTAX);
-    }
-    let (start, end) = (call.integer(0)?, call.integer(1)?);
-    // Redis ignores the unit of such a range.
-    let is_in_bits = !is_reversed(start, end) && is_in_bits(call, 2)?;
-    Ok(Span { start, end: Some(end), is_in_bits })
-}
-
-fn position(call: &RedisCall<'_>) -> Made {
-    let is_one = match call.integer(0)? {
-        bit @ (0 | 1) => bit == 1,
-        _ => return Err(error("ERR The bit argument must be 1 or 0.")),
-    };
-    let span = searched(call);
-    read_string(call, move |found| match (found, span) {
-        (None, _) => RedisReply::Integer(if is_one { -1 } else { 0 }),
-        (_, Err(invalid)) => invalid,
-        (Some(found), Ok(span)) => RedisReply::Integer(first(&found.value, is_one, &span)),
-    })
-}
-
-fn searched(call: &RedisCall<'_>) -> Result<Span, RedisReply> {
-    match call.arguments.len() {
-        1 => Ok(Span::ALL),
-        length @ 2..=4 => {
-            let (start, is_in_bits) = (call.integer(1)?, is_in_bits(call, 3)?);
-            let end = if length > 2 { Some(call.integer(2)?) } else { None };
-            Ok(Span { start, end, is_in_bits })
-        }
-        _ => Err(SYNTAX),
-    }
-}
-
-/// The position of a bit, or -1. Without an end, the value counts as if zeros followed it.
-fn first(value: &[u8], is_one: bool, span: &Span) -> i64 {
-    let range = span.bits(value.len(), clamped);
-    let has_more = !is_one && span.end.is_none() && !range.is_empty();
-    match bits::first(value, is_one, range) {
-        Some(at) => at as i64,
-        None if has_more => value.len() as i64 * 8,
-        None => -1,
-    }
 }

@@ -1,9 +1,9 @@
 //! DUMP and RESTORE, which move values from and to other servers.
 
 use slipring_service::redis_flags::{DANGEROUS, DENYOOM, DIFFERS, GENERIC, OVERWRITES, READS, VARYING};
-use slipring_service::{QUEUE_MARK, RedisCall, RedisCommand, RedisReply, is_queue};
+use slipring_service::{QUEUE_MARK, RedisCall, RedisCommand, RedisReply};
 
-use super::{Made, QUEUE, SYNTAX, ask, command, error, ok, read};
+use super::{Made, QUEUE, SYNTAX, ask, command, error, ok, read, refusal};
 use crate::Kv;
 use crate::payload::{self, InvalidPayload};
 use crate::request::{Expiry, Request, Response};
@@ -15,10 +15,14 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         GENERIC | READS | VARYING,
         |call| {
             let is_strong = call.is_strong();
-            read(move |found| match found {
-                Some(found) if is_strong && has_messages(&found.value) => QUEUE,
-                Some(found) => RedisReply::Text(payload::encode(found.value).into()),
-                None => RedisReply::Null,
+            ask(Request::Get, move |response| {
+                let is_queue = is_strong && response.is_of_queue();
+                match response.into_value() {
+                    Response::Value(Some(found)) if is_queue && has_messages(&found.value) => QUEUE,
+                    Response::Value(Some(found)) => RedisReply::Text(payload::encode(found.value).into()),
+                    Response::Value(None) => RedisReply::Null,
+                    other => refusal(&other),
+                }
             })
         },
         ("2.6.0", "Returns a value in the format for RESTORE."),
@@ -32,11 +36,11 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
     ),
 ];
 
-/// Whether a value is the header of a queue with messages. A copy of an empty queue needs only its header.
+/// Whether the header of a queue counts messages. A copy of an empty queue needs only its header.
 fn has_messages(value: &[u8]) -> bool {
     // The first counters are those of waiting, leased and dead messages.
     let mut counters = value.iter().skip(QUEUE_MARK.len()).take(size_of::<[u64; 3]>());
-    is_queue(value) && counters.any(|byte| *byte != 0)
+    counters.any(|byte| *byte != 0)
 }
 
 const BUSY: RedisReply = error("BUSYKEY Target key name already exists.");

@@ -1,7 +1,7 @@
 //! Commands for keys of any type.
 
+use slipring_service::RedisCommand;
 use slipring_service::redis_flags::{DELETES, DIFFERS, FAST, GENERIC, LOOKS, MULTI_SHARD, SUM, VARYING};
-use slipring_service::{RedisCommand, is_queue};
 
 use super::{Made, ask, changed, command, error, read, value};
 use crate::Kv;
@@ -87,12 +87,14 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         "key",
         GENERIC | LOOKS | FAST,
         |call| {
-            let is_strong = call.is_strong();
-            read(move |found| match found {
-                Some(found) if is_strong && is_queue(&found.value) => Word("queue"),
-                Some(_) => Word("string"),
-                None => Word("none"),
-            })
+            super::get_or(
+                call,
+                || Word("queue"),
+                |response| match response {
+                    Response::Value(found) => Word(if found.is_some() { "string" } else { "none" }),
+                    other => super::refusal(&other),
+                },
+            )
         },
         ("1.0.0", "Returns the type of a value."),
     ),

@@ -3,13 +3,14 @@
 use bytes::Bytes;
 use slipring_kv::RECORD_BYTES;
 use slipring_model::Error;
+use slipring_service::keyspace::PagedString;
 use slipring_service::{Kind, RedisReply};
 
 use super::dump;
 use crate::call::Call;
 use crate::fault::Done;
 use crate::hash::Hash;
-use crate::node::{Node, children, height};
+use crate::node::{Child, Entries, Node, height};
 use crate::pages::Pages;
 use crate::set::Set;
 use crate::sorted_set::SortedSet;
@@ -18,8 +19,11 @@ use crate::tree::Tree;
 /// Redis keeps a list in one piece up to so many bytes.
 const LIST_PIECE_BYTES: usize = 8 * 1024;
 
-/// An estimate reads about so many bytes of each kind of node.
+/// An estimate reads about so many bytes of each kind of node, or at a glance so many.
 const SAMPLE_BYTES: usize = 256 * 1024;
+const GLANCE_BYTES: usize = 3 * 1024;
+/// With up to so many entries, even a glance finds each large one.
+const SEARCHED_ENTRIES_MAX: usize = 32 * 1024;
 /// One huge entry must not stand for all others.
 const SAMPLE_ENTRIES_MIN: usize = 8;
 
@@ -57,38 +61,46 @@ fn trees<'c>(call: &Call<'c>, key: &Bytes, kind: Kind) -> Done<(Pages<'c>, [Tree
     Ok((pages, [Tree::take(&mut header)?, Tree::take(&mut header)?]))
 }
 
-fn bytes(call: &Call<'_>, key: &Bytes, kind: Kind) -> Done<usize> {
+fn bytes(call: &Call<'_>, key: &Bytes, kind: Kind, sample_bytes: usize) -> Done<usize> {
     let (pages, trees) = trees(call, key, kind)?;
-    Ok(trees.iter().map(|tree| estimate_bytes(tree, &pages)).sum::<Result<usize, Error>>()?)
+    Ok(trees.iter().map(|tree| estimate_bytes(tree, &pages, sample_bytes)).sum::<Result<usize, Error>>()?)
+}
+
+fn is_long_list(call: &Call<'_>, key: &Bytes) -> Done<bool> {
+    let (_, [elements, _]) = trees(call, key, Kind::List)?;
+    Ok(elements.len() > LIST_PIECE_BYTES
+        || bytes(call, key, Kind::List, 2 * LIST_PIECE_BYTES)? > LIST_PIECE_BYTES)
 }
 
 /// The bytes of the leaves of a tree. It is exact for a small tree.
-fn estimate_bytes(tree: &Tree, pages: &Pages<'_>) -> Result<usize, Error> {
+fn estimate_bytes(tree: &Tree, pages: &Pages<'_>, sample_bytes: usize) -> Result<usize, Error> {
     if height(tree.root()) == 0 {
         return Ok(tree.root().len());
     }
     // A large entry has a leaf of its own. A common sample would miss a few of them among many small entries.
     let mut single = Sample::default();
     let mut shared = Sample::default();
+    let inner_bytes_max = if tree.len() <= SEARCHED_ENTRIES_MAX { SAMPLE_BYTES } else { sample_bytes };
     let mut inner_bytes = 0;
     let mut unread = Vec::new();
     let mut node = Node::Borrowed(tree.root());
     loop {
-        for child in children(&node)? {
+        for child in Entries::of(&node).map(Child::of) {
+            let child = child?;
             if height(&node) > 1 {
                 unread.push(child.page);
                 continue;
             }
             let sample = if child.count == 1 { &mut single } else { &mut shared };
             sample.entries += child.count;
-            if sample.read_bytes < SAMPLE_BYTES || sample.read_entries < SAMPLE_ENTRIES_MIN {
+            if sample.read_bytes < sample_bytes || sample.read_entries < SAMPLE_ENTRIES_MIN {
                 sample.read_entries += child.count;
                 sample.read_bytes += pages.get(child.page)?.len();
             }
         }
         let seen_entries = single.entries + shared.entries;
         match unread.pop() {
-            Some(page) if inner_bytes < SAMPLE_BYTES || seen_entries == 0 => node = pages.get(page)?,
+            Some(page) if inner_bytes < inner_bytes_max || seen_entries == 0 => node = pages.get(page)?,
             _ => {
                 return Ok((single.bytes() + shared.bytes()).saturating_mul(tree.len()) / seen_entries.max(1));
             }
@@ -98,14 +110,21 @@ fn estimate_bytes(tree: &Tree, pages: &Pages<'_>) -> Result<usize, Error> {
 }
 
 fn usage(call: &Call<'_>, key: &Bytes, kind: Kind) -> Done<RedisReply> {
-    Ok(RedisReply::Integer((bytes(call, key, kind)? + key.len()) as i64 + RECORD_BYTES))
+    if let Some(header) = call.keys.get(key)?.filter(|_| kind == Kind::PagedString) {
+        return Ok(RedisReply::Integer(
+            (PagedString::decode(&header.value)?.length + key.len()) as i64 + RECORD_BYTES,
+        ));
+    }
+    // The only option is SAMPLES.
+    let sample_bytes = if call.len() > 3 { SAMPLE_BYTES } else { GLANCE_BYTES };
+    Ok(RedisReply::Integer((bytes(call, key, kind, sample_bytes)? + key.len()) as i64 + RECORD_BYTES))
 }
 
 fn encoding(call: &Call<'_>, key: &Bytes, kind: Kind) -> Done<RedisReply> {
     let keys = call.keys;
     let by_size = |is_large, large| if is_large { large } else { "listpack" };
     let name = match kind {
-        Kind::List => by_size(bytes(call, key, Kind::List)? > LIST_PIECE_BYTES, "quicklist"),
+        Kind::List => by_size(is_long_list(call, key)?, "quicklist"),
         Kind::SortedSet => by_size(SortedSet::open(keys, key)?.scores.is_large, "skiplist"),
         Kind::Set => match Set::open(keys, key)? {
             set if set.integers()?.is_some() => "intset",
@@ -115,23 +134,26 @@ fn encoding(call: &Call<'_>, key: &Bytes, kind: Kind) -> Done<RedisReply> {
             hash if !hash.table.is_large && hash.has_expiring_fields() => "listpackex",
             hash => by_size(hash.table.is_large, "hashtable"),
         },
+        Kind::PagedString => "raw",
         _ => kind.name(),
     };
     Ok(RedisReply::Text(name.into()))
 }
 
-/// Replaces a key by a copy of another one, page by page.
-pub(super) fn copy(call: &Call<'_>, from: &Bytes, to: &Bytes) -> Done {
+/// Replaces a key by a copy of another one. After a move, the caller must delete `from`, which may have lost its pages.
+pub(super) fn copy(call: &Call<'_>, from: &Bytes, to: &Bytes, is_move: bool) -> Done {
     let keys = call.keys;
     let Some(header) = keys.get_whole(from)? else { return Ok(()) };
     keys.remove(to)?;
     if header.kind != Kind::String {
-        let (pages, trees) = trees(call, from, header.kind)?;
-        trees.iter().try_for_each(|tree| {
-            tree.each_page(&pages, &mut |number, page| keys.put_page(to, number, Some(page)))
-        })?;
         if keys.records_edits {
             keys.put_edits(to, &dump::edits_for_copy(call, from, header.kind)?)?;
+        }
+        if !(is_move && keys.hand_over_pages(from, to)?) {
+            let (pages, trees) = trees(call, from, header.kind)?;
+            for tree in &trees {
+                tree.each_page(&pages, &mut |number, page| keys.put_page(to, number, Some(page)))?;
+            }
         }
         if keys.merges {
             crate::indexing::copy(keys, header.kind, from, to)?;

@@ -21,6 +21,7 @@ pub(super) struct OpenKey<'k, 'c> {
     call: &'k Call<'c>,
     key: &'k Bytes,
     header: Option<Header>,
+    is_queue: bool,
     /// The bytes of a string with pages, if the request needs them all.
     assembled: Option<Bytes>,
     /// Whether the request uses only the existence and the TTL of a collection.
@@ -60,10 +61,13 @@ impl<'k, 'c> OpenKey<'k, 'c> {
     #[inline]
     pub(super) fn new(call: &'k Call<'c>, key: &'k Bytes) -> Result<Self, Error> {
         let header = call.keys.get(key)?;
+        let is_queue =
+            header.as_ref().is_some_and(|header| is_queue(&header.value)) && call.keys.is_queue(key)?;
         Ok(Self {
             call,
             key,
             header,
+            is_queue,
             assembled: None,
             accepts_any_kind: false,
             others: Vec::new(),
@@ -125,7 +129,8 @@ impl<'k, 'c> OpenKey<'k, 'c> {
             return Err(failure.into());
         }
         if let Some(target) = &self.copy_target {
-            keys::copy(self.call, self.key, target)?;
+            let is_move = matches!(self.change, Some(Change::Remove));
+            keys::copy(self.call, self.key, target, is_move)?;
         }
         match self.change.take() {
             None => Ok(()),
@@ -147,10 +152,7 @@ impl<'k, 'c> OpenKey<'k, 'c> {
     }
 
     fn write(&self, value: Bytes, expires_at: Option<u64>, intent: Intent) -> Done {
-        let has_parts = |header: &Header| {
-            header.kind != Kind::String || !self.call.keys.merges && is_queue(&header.value)
-        };
-        if self.header.as_ref().is_some_and(has_parts) {
+        if self.is_queue || self.header.as_ref().is_some_and(|header| header.kind != Kind::String) {
             self.call.keys.remove(self.key)?;
         }
         // The keyspace stores no value that has expired already, so no later removal would report it.
@@ -213,6 +215,10 @@ impl Key<'static> for OpenKey<'_, '_> {
 
     fn is_strong(&self) -> bool {
         !self.call.keys.merges
+    }
+
+    fn is_queue(&self) -> bool {
+        self.is_queue
     }
 
     fn has_collection(&self) -> bool {

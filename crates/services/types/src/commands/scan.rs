@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use slipring_model::{Cursor, Error, Pattern, Position, record_name};
-use slipring_service::is_queue;
 
 use crate::call::{Call, Keyword};
 use crate::fault::{Done, SYNTAX, ensure};
@@ -90,6 +89,7 @@ pub(super) fn keys(call: &mut Call<'_>) -> Done {
             let (found, _) = find_keys(call, Cursor::START, &mut scan, is_visible)?;
             call.out.bulks(&found)?;
         }
+        "dbsize" if let Some(count) = call.keys.key_count()? => call.out.count(count as usize),
         "dbsize" => {
             let (found, _) = find_keys(call, Cursor::START, &mut scan, &|_| true)?;
             call.out.count(found.len());
@@ -153,7 +153,7 @@ fn find_keys(
 
 fn has_kind(call: &Call<'_>, key: &Bytes, kind: &str) -> Result<bool, Error> {
     let Some(header) = call.keys.get(key)? else { return Ok(false) };
-    Ok(kind == if !call.keys.merges && is_queue(&header.value) { "queue" } else { header.kind.name() })
+    Ok(kind == if call.keys.is_queue(key)? { "queue" } else { header.kind.name() })
 }
 
 fn pattern(word: &[u8]) -> Done<Pattern> {

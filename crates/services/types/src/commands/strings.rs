@@ -10,7 +10,7 @@ use bytes::Bytes;
 use slipring_kv::{ComparingSet, Condition, KV, Kv, MultiSet, Request, Tally};
 use slipring_service::keyspace::{KeyUse, Members};
 use slipring_service::redis_flags::*;
-use slipring_service::{Footprint, Lookup, RedisCall, RedisCommand, RedisReply, RedisRequest, Service};
+use slipring_service::{Footprint, Kind, Lookup, RedisCall, RedisCommand, RedisReply, RedisRequest, Service};
 
 use super::keys::{self, Describe};
 use super::open_key::OpenKey;
@@ -18,6 +18,7 @@ use crate::call::{Call, Effects};
 use crate::command::Find;
 use crate::fault::{Done, SYNTAX};
 pub(super) use comparing::COMMANDS as COMPARING_COMMANDS;
+use parts::Part;
 
 const COPIES: Flags = REPLACES_OTHER | INSERTS_OTHER;
 
@@ -50,7 +51,7 @@ enum Special {
     Set,
     MultiSet,
     BitOperation,
-    Part,
+    Part(Part),
 }
 
 impl KvCommand {
@@ -62,14 +63,19 @@ impl KvCommand {
             "set" => Some(Special::Set),
             "msetex" => Some(Special::MultiSet),
             "bitop" => Some(Special::BitOperation),
-            "strlen" | "getrange" | "substr" => Some(Special::Part),
+            "strlen" => Some(Special::Part(Part::Length)),
+            "getrange" | "substr" => Some(Special::Part(Part::Range)),
+            "bitcount" => Some(Special::Part(Part::BitCount)),
+            "bitpos" => Some(Special::Part(Part::BitPosition)),
             _ => None,
         };
         Some(Self { row, name_words, first_key, describe: keys::describer(name), special })
     }
 
     pub(super) fn run(&self, call: &mut Call<'_>, effects: &mut Effects) -> Done {
-        if self.special == Some(Special::Part) && parts::reply(call, effects)? {
+        if let Some(Special::Part(part)) = self.special
+            && parts::reply(call, part, effects)?
+        {
             return Ok(());
         }
         let arguments = call.rest(self.name_words);
@@ -130,7 +136,8 @@ impl KvCommand {
     fn needs_whole_strings(&self, request: &Request) -> bool {
         match request {
             Request::Append { .. } | Request::SetRange { .. } | Request::Bits { .. } => false,
-            _ => !self.has(GENERIC) || matches!(self.row.name, "dump" | "object|encoding"),
+            _ if KV.ignores_value(request) => false,
+            _ => !self.has(GENERIC) && self.describe.is_none() || self.row.name == "dump",
         }
     }
 
@@ -239,7 +246,8 @@ impl KvCommand {
         own.save()?;
 
         let lookup = KV.lookup(&response);
-        let reply = match self.describe.zip(own.collection()) {
+        let paged = (own.has_paged_string() && self.row.name != "dump").then_some(Kind::PagedString);
+        let reply = match self.describe.zip(own.collection().or(paged)) {
             Some((describe, kind)) => describe(call, key, kind)?,
             None => reply(response),
         };

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use slipring_kv::KV;
+use slipring_service::Service;
 
 use super::shard::Shard;
 use crate::COMMANDS;
@@ -14,6 +16,11 @@ const SIZES: [usize; 2] = [300, 30_000];
 const SUBLINEAR: &str = "
     del list; unlink zset; exists hash; type set; expire hash 100; persist zset; ttl stream; delex list; delifeq short x
     strlen text; getrange text # #; substr text 0 9; getbit text #; setbit text # 1; setrange text # abc; append text abc
+    set text x; setnx text x; setex text 9 x; psetex text 9 x; mset text x list x; msetnx text x list x; msetex 1 text x; mget short list
+    rename list out; rename zset hash; rename stream text; renamenx set out; touch list text; pexpire list 9; expireat set 9; pexpireat text 9
+    pttl hash; expiretime hash; pexpiretime text; object|encoding set; object|idletime list; object|refcount list; object|freq absent
+    incr number; decr number; incrby number 2; decrby number 2; incrbyfloat number 2; memory|usage hash; object|encoding list
+    memory|usage text; object|encoding text; type text; bitcount text 0 9; bitpos text 1 #
     bitfield text INCRBY u8 # 1; bitfield_ro text GET u8 #; pfadd sketch x; pfcount sketch; pfmerge out sketch
 
     hset hash m# x; hmset hash m# x; hsetnx hash new x; hget hash m#; hmget hash m# m1; hdel hash m#; hexists hash m#; hlen hash
@@ -51,10 +58,11 @@ const SUBLINEAR: &str = "
     xinfo|consumers stream g; xgroup|create stream new #; xgroup|createconsumer stream g new; xgroup|setid stream g #
 ";
 
-/// Redis needs time for each element. So may these, with a logarithmic factor.
+/// Redis needs time for each element. So may these, with a logarithmic factor. `@` is a payload of `DUMP`.
 const LINEAR: &str = "
     get text; copy set out; dump zset; sort list ALPHA; sort_ro set ALPHA; hgetall hash; hkeys hash; hvals hash; smembers set
     sunion set few; sunionstore out set few; zunion 2 zset few; zunionstore out 2 zset few; zremrangebyrank zset 0 #
+    getdel text; getex text; getset text x; bitcount text; bitop NOT out text; lcs short text LEN; digest text; bitpos text 1; restore out 0 @
     lrem list 0 none; xgroup|delconsumer stream g c; xgroup|destroy stream g
 ";
 
@@ -99,19 +107,24 @@ fn filled(size: usize) -> Shard {
 fn each_command_has_a_sample() {
     let sampled: BTreeSet<_> = samples(SUBLINEAR).chain(samples(LINEAR)).map(name).collect();
     let all = COMMANDS.iter().flat_map(|(_, commands)| *commands).map(|command| command.name);
+    let all = all.chain(KV.redis_commands().iter().map(|command| command.name));
     assert_eq!(all.filter(|name| !sampled.contains(name)).collect::<Vec<_>>(), [""; 0]);
 }
 
 #[test]
 fn no_command_grows_faster_than_in_redis() {
     let shards = SIZES.map(|size| (size, filled(size)));
+    let payload = Bytes::from_static(b"\x00\xc0\n\t\x00\xbem\x06\x89Z(\x00\n");
     let mut too_costly = Vec::new();
     // The larger trees have up to three times as many levels.
     for (list, factor) in [(SUBLINEAR, 3), (LINEAR, 300)] {
         for sample in samples(list) {
             let [small, large] = shards.each_ref().map(|(size, shard)| {
                 let text = sample.replace('#', &(size / 2).to_string());
-                let words: Vec<Bytes> = text.split([' ', '|']).map(|word| word.to_owned().into()).collect();
+                let words: Vec<Bytes> = text
+                    .split([' ', '|'])
+                    .map(|word| if word == "@" { payload.clone() } else { word.to_owned().into() })
+                    .collect();
                 shard.cost(name(sample), &words)
             });
             // A trim itself frees a few leaves at each end.

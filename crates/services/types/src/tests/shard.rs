@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use slipring_model::{Actor, Dot, Error, Position, Timestamp, record_name};
-use slipring_service::keyspace::{Keyspace, Source, page_name};
+use slipring_service::keyspace::{Home, Keyspace, Source};
 use slipring_service::{Cell, Change, Context, Kind};
 
 use crate::{Client, Effects, Handler};
@@ -17,7 +17,7 @@ pub(super) struct Shard {
     /// The records that were read. A proposal reads each only once.
     pub(super) reads: RefCell<BTreeSet<Bytes>>,
     pub(super) written_bytes: usize,
-    /// Whether trims detach pages, and long strings get pages, as on a leader.
+    /// Whether collections get objects, trims detach pages, and long strings get pages, as on a leader.
     pub(super) is_leader: bool,
     revision: u64,
 }
@@ -34,6 +34,14 @@ impl Source for Shard {
 
     fn frees_detached(&self) -> bool {
         self.is_leader
+    }
+
+    fn has_objects(&self) -> bool {
+        self.is_leader
+    }
+
+    fn revision(&self) -> u64 {
+        self.revision
     }
 
     fn may_page_string(&self, _: &Bytes) -> Result<bool, Error> {
@@ -66,7 +74,7 @@ impl Shard {
             }
             key.pages.iter().for_each(|(number, page)| {
                 self.store(
-                    &page_name(&key.name, *number),
+                    &Home::page_name(key.home.as_ref(), &key.name, *number),
                     page.clone().map(|page| (page, None)),
                     Kind::String,
                 )

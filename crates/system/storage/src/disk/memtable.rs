@@ -126,12 +126,20 @@ impl Memtable {
         }
     }
 
-    /// The first records of a bucket within a range, strictly after the stored key `after` unless that is empty.
-    pub(super) fn chunk(&self, bucket: BucketId, range: &RangeInclusive<Position>, after: &[u8]) -> Chunk {
+    /// The first records of a bucket within a range, strictly after the stored key `after` unless that is empty. A record of more
+    /// than `bytes_max` is copied as empty.
+    pub(super) fn chunk(
+        &self,
+        bucket: BucketId,
+        range: &RangeInclusive<Position>,
+        after: &[u8],
+        bytes_max: usize,
+    ) -> Chunk {
         let mut chunk = Chunk::default();
         let after = record_key(after).map(|at| (at.position, at.key));
         let scanned = self.records.scan(bucket, range.clone(), after, &mut |position, key, stored| {
-            let record = stored.and_then(decode);
+            let record =
+                stored.and_then(decode).map(|record| if record.len() > bytes_max { &[] } else { record });
             // A large value begins a chunk, so a scan that ends before it does not copy it.
             let is_too_long = chunk.bytes.len() + record.map_or(0, <[u8]>::len) > CHUNK_BYTES;
             if chunk.lengths.len() >= CHUNK_RECORDS || is_too_long && !chunk.lengths.is_empty() {
@@ -143,6 +151,23 @@ impl Memtable {
         });
         scanned.expect("memory returns every record");
         chunk
+    }
+
+    /// The position at which [`Self::chunk`] would begin.
+    pub(super) fn first_position(
+        &self,
+        bucket: BucketId,
+        range: &RangeInclusive<Position>,
+        after: &[u8],
+    ) -> Option<Position> {
+        let mut first = None;
+        let after = record_key(after).map(|at| (at.position, at.key));
+        let scanned = self.records.scan(bucket, range.clone(), after, &mut |position, _, _| {
+            first = Some(position);
+            false
+        });
+        scanned.expect("memory returns every record");
+        first
     }
 
     /// The buckets with records, in order.

@@ -6,15 +6,32 @@ use std::ops::RangeInclusive;
 use lsm_tree::Slice;
 use slipring_model::{BucketId, Position};
 
-use super::memtable::Chunk;
+use super::memtable::{Chunk, Memtable};
 use super::record::{PLACE_BYTES, SUM_BYTES, end_key, record_key, store_key, unseal};
 use super::sealed::TableScan;
 use super::tree::{Tree, View};
+use super::values::LARGE_VALUE_BYTES;
 use super::version::Merge;
 use crate::{Error, RecordKey};
 
 /// The receiver of a scan, as in [`crate::Engine::scan`].
 type Visitor<'v> = &'v mut dyn FnMut(Position, &[u8], Option<&[u8]>) -> bool;
+
+/// A brief scan passes about so many removals in the memtables, or in the tables, where they cost less.
+const BRIEF_MEMTABLE_REMOVALS: usize = 1024;
+const BRIEF_TABLE_REMOVALS: usize = 16 * 1024;
+/// A search for the next record of a memtable ends with these bits of the position, because it also passes empty parts.
+const LOOKAHEAD: u64 = u64::MAX >> 8;
+
+/// What a scan may leave out.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Effort {
+    Whole,
+    /// It ends among many removed records.
+    Brief,
+    /// It also reads no large value.
+    Skim,
+}
 
 /// One pass over a range of a bucket.
 struct Scan<'s> {
@@ -23,9 +40,20 @@ struct Scan<'s> {
     /// The key of the last visited record, or the one after which the scan begins. Empty before the first.
     after: Vec<u8>,
     with: Visitor<'s>,
+    effort: Effort,
     /// The tombstones that it may still pass, and the position at which it has ended for them.
     tombstones_left: usize,
     rest: Option<Position>,
+    gap: Gap,
+}
+
+/// The positions ahead of a scan at which the memtables have no record.
+#[derive(Clone, Copy)]
+enum Gap {
+    /// They have none to visit before this position.
+    Unknown(Position),
+    /// They have none before this one, and need a visit there.
+    Until(Position),
 }
 
 /// The result of visiting the memtables up to a key of the tables.
@@ -44,13 +72,13 @@ impl Tree {
         after: Option<(Position, &[u8])>,
         with: Visitor<'_>,
     ) -> Result<(), Error> {
-        self.scan_past(usize::MAX, bucket, range, after, with).map(drop)
+        self.scan_with(Effort::Whole, bucket, range, after, with).map(drop)
     }
 
-    /// Also ends after so many tombstones in the memtables, and then returns the position of the rest.
-    pub(super) fn scan_past(
+    /// Returns the position of the rest if it has ended among removed records.
+    pub(super) fn scan_with(
         &self,
-        tombstones_left: usize,
+        effort: Effort,
         bucket: BucketId,
         range: &RangeInclusive<Position>,
         after: Option<(Position, &[u8])>,
@@ -73,15 +101,37 @@ impl Tree {
         let from = Slice::from(if self.seal.is_some() { start.split_at(PLACE_BYTES).0 } else { &start });
         let entries = Merge::range(&view.version.runs, &from, &end).map_err(failed)?;
         let mut tables = TableScan::new(&view.version, entries, self.seal.as_deref());
-        let mut scan =
-            Scan { view: &view, bucket, after: after.unwrap_or_default(), with, tombstones_left, rest: None };
+        let mut tombstones_left = usize::MAX;
+        if effort != Effort::Whole {
+            tombstones_left = BRIEF_MEMTABLE_REMOVALS;
+            tables.tombstones_left = BRIEF_TABLE_REMOVALS;
+        }
+        let after = after.unwrap_or_default();
+        let mut scan = Scan {
+            view: &view,
+            bucket,
+            after,
+            with,
+            effort,
+            tombstones_left,
+            rest: None,
+            gap: Gap::Unknown(*range.start()),
+        };
         while let Some(found) = tables.pop().map_err(failed)? {
             let key = found.key;
             let at = record_key(&key).ok_or_else(|| self.health.damaged("it holds an invalid key"))?;
             if *key < *start {
                 continue;
             }
-            let goes_on = match scan.visit_memtables(&(*range.start()..=at.position), Some(&key)) {
+            let is_large = found.entry.as_ref().is_some_and(|entry| entry.pointer().is_some());
+            let reached = match scan.is_before_memtables(at.position, *range.end()) {
+                true => Reached::Key,
+                false => scan.visit_memtables(&(*range.start()..=at.position), Some(&key)),
+            };
+            let goes_on = match reached {
+                Reached::Key if effort == Effort::Skim && is_large => {
+                    scan.advance(&key) && (scan.with)(at.position, at.key, Some(&[]))
+                }
                 Reached::Key => {
                     let value = tables.value(&key, found.entry).map_err(failed)?;
                     scan.advance(&key) && (scan.with)(at.position, at.key, unseal(&value))
@@ -93,19 +143,41 @@ impl Tree {
                 return Ok(scan.rest);
             }
         }
-        scan.visit_memtables(range, None);
-        Ok(scan.rest)
+        let last = tables.last_position.unwrap_or(*range.end());
+        Ok(match scan.visit_memtables(&(*range.start()..=last), None) {
+            Reached::Key if last < *range.end() => Some(Position(last.0 + 1)),
+            _ => scan.rest,
+        })
     }
 }
 
 impl Scan<'_> {
+    /// Whether the memtables have nothing to visit up to a position. Otherwise the caller must visit them.
+    ///
+    /// Most records lie in the tables, and a visit for each of them would cost as much as its reading.
+    fn is_before_memtables(&mut self, position: Position, end: Position) -> bool {
+        let until = match self.gap {
+            Gap::Until(until) => until,
+            Gap::Unknown(from) => {
+                let ahead = from..=end.min(Position(position.0 | LOOKAHEAD));
+                let memtables = std::iter::once(&self.view.active).chain(&self.view.frozen);
+                let first = memtables
+                    .filter_map(|memtable| memtable.first_position(self.bucket, &ahead, &self.after))
+                    .min();
+                first.unwrap_or(*ahead.end())
+            }
+        };
+        self.gap = if position < until { Gap::Until(until) } else { Gap::Unknown(position) };
+        position < until
+    }
+
     /// Visits the records of the memtables up to and including the key `until`.
     fn visit_memtables(&mut self, range: &RangeInclusive<Position>, until: Option<&[u8]>) -> Reached {
         loop {
-            let active = self.view.active.chunk(self.bucket, range, &self.after);
-            let frozen =
-                self.view.frozen.as_ref().map(|frozen| frozen.chunk(self.bucket, range, &self.after));
-            let frozen = frozen.unwrap_or_default();
+            let bytes_max = if self.effort == Effort::Skim { LARGE_VALUE_BYTES } else { usize::MAX };
+            let chunk = |memtable: &Memtable| memtable.chunk(self.bucket, range, &self.after, bytes_max);
+            let active = chunk(&self.view.active);
+            let frozen = self.view.frozen.as_deref().map(chunk).unwrap_or_default();
             // Beyond the end of a chunk that continues, the records of its memtable are unknown.
             let known = active.continues_after.iter().chain(&frozen.continues_after).min();
             let is_known = |key: &[u8]| known.is_none_or(|known| key <= known.as_slice());

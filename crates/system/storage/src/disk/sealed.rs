@@ -5,8 +5,9 @@
 //! again when they are read; few records share a position.
 
 use lsm_tree::{Result, Slice};
+use slipring_model::Position;
 
-use super::record::PLACE_BYTES;
+use super::record::{PLACE_BYTES, record_key};
 use super::sstable::{DAMAGED, Entry, Value};
 use super::version::{Merge, Version, lookup};
 use crate::seal::Seal;
@@ -94,6 +95,9 @@ pub(super) struct TableScan<'v> {
     seal: Option<&'v Seal>,
     /// The remaining records of a sealed position, the next one last.
     position: Vec<Found<'v>>,
+    /// After so many tombstones, it ends with their position.
+    pub(super) tombstones_left: usize,
+    pub(super) last_position: Option<Position>,
 }
 
 /// A record that a scan has found.
@@ -106,15 +110,28 @@ pub(super) struct Found<'v> {
 
 impl<'v> TableScan<'v> {
     pub(super) fn new(version: &'v Version, entries: Merge<'v>, seal: Option<&'v Seal>) -> Self {
-        Self { version, entries, seal, position: Vec::new() }
+        Self {
+            version,
+            entries,
+            seal,
+            position: Vec::new(),
+            tombstones_left: usize::MAX,
+            last_position: None,
+        }
     }
 
     pub(super) fn pop(&mut self) -> Result<Option<Found<'v>>> {
         while self.position.is_empty()
             && let Some(entry) = self.entries.pop()?
         {
+            if self.tombstones_left == 0
+                && let Some(at) = record_key(entry.key())
+                && at.position > *self.last_position.get_or_insert(at.position)
+            {
+                break;
+            }
             match self.seal {
-                _ if entry.is_tombstone() => {}
+                _ if entry.is_tombstone() => self.tombstones_left = self.tombstones_left.saturating_sub(1),
                 None => return Ok(Some(Found { key: entry.key().clone(), entry: Some(entry) })),
                 Some(seal) => self.read_position(seal, entry)?,
             }

@@ -11,7 +11,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use slipring_model::bucket::Eviction;
-use slipring_model::{Error, Position, record_name};
+use slipring_model::{Error, Position};
 use slipring_replica::{Allowance, EvictableKey, Proposal, Proposed, changes};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -168,8 +168,7 @@ impl Evictor {
         };
         self.debt += DEBT_PER_BYTE * u64::try_from(proposed.growth - own_growth).unwrap_or(0);
         for change in changes::each(&proposed.changes) {
-            // The name of a spliced page may be only its separator and its number, which also counts as a cell.
-            if !change.is_visible() || record_name::is_cell(change.name) {
+            if !change.changes_key() {
                 continue;
             }
             if !change.has_value() {

@@ -268,6 +268,7 @@ fn no_policy_takes_the_keys_of_services() {
         leader.write(|keys| {
             keys.put_own_record("functions".into());
             set(keys, &key(0), b"lock: no token", Some(LATER_MS))?;
+            keys.put_page(&"queue".into(), 1, Some("message".into()))?;
             own.iter().try_for_each(|(key, value)| set(keys, key, value, Some(LATER_MS)))
         });
         leader.shrink_to(1);

@@ -62,7 +62,7 @@ impl Crashed {
         logged.entry(&Entry { id, totals, body });
         logged.apply(&*self.disk).expect("the disk works");
         let mut unlogged = STORE.batch();
-        unlogged.applied(&Applied { id, totals, kept_from: 0 });
+        unlogged.applied(&Applied { id, totals, kept_from: 0 }, &crate::store::Census::default());
         self.bucket
             .shard()
             .apply(&proposed.changes, &proposed.spliced, &unlogged.writes())

@@ -222,3 +222,13 @@ fn detached_node_of_a_deleted_key_frees_no_page_of_its_successor() {
     leader.rest();
     assert_eq!(leader.leaked_pages(), detached.len());
 }
+
+#[test]
+fn new_leader_finishes_the_sweep_of_a_deleted_key() {
+    let mut leader = Leader::new();
+    leader.command("rpush jobs *9000");
+    leader.command("del jobs");
+    leader.upkeep = Upkeep::of_new_leader(Position(0));
+    leader.rest();
+    assert_eq!(leader.bytes, 0);
+}

@@ -14,7 +14,8 @@ use slipring_service::Cell;
 use slipring_tasks::lock;
 
 use super::live::{Counts, Live};
-use super::scan::PieceSize;
+use super::scan::{PieceSize, WITHOUT_PAGES};
+use super::shards::is_flushed;
 use super::verdicts::Headers;
 use crate::bucket::{Partition, RecordStore};
 use crate::budget::PIECE_RECORDS;
@@ -52,8 +53,14 @@ impl RecordStore {
         let Some(from) = guard.uncounted.filter(|_| !guard.is_over) else { return Ok(false) };
         let mut counters = Vec::new();
         let size = PieceSize { records: PIECE_RECORDS, bytes: PIECE_BYTES };
-        let next = self.scan_piece(from..=end, size, |position, key, record| {
+        let flushed_until = self.flushed_until(end);
+        let next = self.scan_piece_in(WITHOUT_PAGES, from..=end, size, |position, key, record| {
             let cell = self.decode(position, key, record);
+            if record_name::is_of_object(key)
+                || cell.as_ref().is_some_and(|cell| is_flushed(flushed_until, key, cell))
+            {
+                return true;
+            }
             // A damaged record counts until it is repaired.
             let worth = cell.as_ref().map_or_else(Counts::of_damaged, Counts::without_digest);
             match record_name::is_cell(key) {
@@ -182,7 +189,7 @@ impl RecordStore {
     }
 
     /// Counts the keys of a partition that have expired at `now_ms`, and that the node has not removed yet.
-    fn expired(&self, partition: PartitionId, bits: u8, now_ms: u64) -> u64 {
+    pub(super) fn expired(&self, partition: PartitionId, bits: u8, now_ms: u64) -> u64 {
         let (start, end) = (partition.start(bits), partition.end(bits));
         let parts = start.partition(self.bits).index()..=end.partition(self.bits).index();
         let parts = self.partitions.get(parts).unwrap_or_default();
@@ -206,9 +213,9 @@ impl Partition {
 
     fn update_counts(&mut self, live: &Live, at: Position, name: &[u8], was: Counts, is: Counts) {
         let is_counted = self.uncounted.is_none_or(|from| at < from);
-        if record_name::is_cell(name) {
+        if !record_name::is_key(name) {
             live.note_cell(is);
-        } else if is_counted {
+        } else if is_counted && !was.is_flushed {
             live.note(at, was, is);
         }
         if is_counted {

@@ -15,10 +15,11 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use slipring_model::{Error, PartitionId, Position, record_name};
-use slipring_storage::memory_of_process;
+use slipring_storage::{RecordSpace, memory_of_process};
 use slipring_tasks::lock;
 
-use super::scan::PieceSize;
+use super::scan::{PieceSize, WITHOUT_PAGES};
+use super::shards::is_flushed;
 use crate::bucket::{Partition, RecordStore};
 use crate::budget::PIECE_RECORDS;
 
@@ -266,15 +267,24 @@ impl RecordStore {
     ) -> Result<bool, Error> {
         let (start, end) = (id.start(self.bits), id.end(self.bits));
         let Some(from) = partition.expiries.read_on(now_ms, start) else { return Ok(false) };
-        let read =
-            self.scan_piece(from..=end, PieceSize::of_records(PIECE_RECORDS), |position, key, record| {
-                let ends = self.decode(position, key, record).and_then(|cell| cell.first_end());
-                ends.into_iter().for_each(|end| partition.expiries.add(end, position, key));
-                true
-            });
+        let flushed_until = self.flushed_until(end);
+        let size = PieceSize::of_records(PIECE_RECORDS);
+        let read = self.scan_piece_in(self.expiring_spaces(), from..=end, size, |position, key, record| {
+            let cell =
+                self.decode(position, key, record).filter(|cell| !is_flushed(flushed_until, key, cell));
+            if let Some(end) = cell.and_then(|cell| cell.first_end()) {
+                partition.expiries.add(end, position, key);
+            }
+            true
+        });
         let next = read.inspect_err(|_| partition.expiries.doubt())?;
         partition.expiries.read_until(next);
         Ok(next.is_some())
+    }
+
+    /// The spaces in which records may expire.
+    pub(crate) fn expiring_spaces(&self) -> &'static [RecordSpace] {
+        if self.live.have_cells_ends() { WITHOUT_PAGES } else { &[RecordSpace::Keys] }
     }
 
     /// Whether its keys end when their last cell expires. In `kv`, an empty header is an empty string.

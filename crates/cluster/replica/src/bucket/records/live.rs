@@ -16,6 +16,8 @@ pub(crate) struct Counts {
     pub(crate) end: Option<u64>,
     /// Whether it has only deletions and expired values.
     pub(crate) is_tombstone: bool,
+    /// Whether a flush has already taken its value out of the counts.
+    pub(crate) is_flushed: bool,
     /// The tree needs it only for a record that is replaced.
     pub(crate) digest: Digest,
 }
@@ -42,13 +44,13 @@ impl Counts {
     pub(crate) fn without_digest(cell: &Cell<'_>) -> Self {
         let is_live = cell.has_value();
         let is_tombstone = !is_live && !cell.siblings.is_empty() && cell.is_spent();
-        Self { is_live, end: cell.first_end(), is_tombstone, digest: Digest::Unknown }
+        Self { is_live, end: cell.first_end(), is_tombstone, is_flushed: false, digest: Digest::Unknown }
     }
 
     /// The counts of a single value.
     #[inline]
     pub(crate) const fn of_value(end: Option<u64>) -> Self {
-        Self { is_live: true, end, is_tombstone: false, digest: Digest::Unknown }
+        Self { is_live: true, end, is_tombstone: false, is_flushed: false, digest: Digest::Unknown }
     }
 
     /// The counts of a damaged record. Other replicas know its value.
@@ -230,7 +232,8 @@ fn of(counts: &SlotCounters, partition: PartitionId, bits: u8) -> impl Iterator<
 mod tests {
     use super::*;
 
-    const GONE: Counts = Counts { is_live: false, end: None, is_tombstone: false, digest: Digest::Absent };
+    const GONE: Counts =
+        Counts { is_live: false, end: None, is_tombstone: false, is_flushed: false, digest: Digest::Absent };
     const LIVE: Counts = Counts::of_value(None);
     const ENDING: Counts = Counts::of_value(Some(7));
 

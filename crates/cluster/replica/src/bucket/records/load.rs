@@ -9,7 +9,7 @@ use slipring_service::{Cell, Change, Kind, SavedRecord};
 
 use super::execution::CellAddress;
 use super::live::Difference;
-use super::partition::{Edit, Partition};
+use super::partition::{Edit, Partition, keep_string};
 use crate::bucket::{RecordStore, decode};
 
 const CLEARING: Change = Change::Clear { value: None, expires_at: None };
@@ -20,6 +20,12 @@ pub(crate) struct Loaded {
     pub(crate) record: Option<Vec<u8>>,
     /// `None` if it has not changed.
     pub(crate) difference: Option<Difference>,
+}
+
+impl Loaded {
+    fn keep_kind(&mut self, saved: &SavedRecord) -> Result<(), Error> {
+        self.record.as_mut().filter(|_| saved.is_kept_string()).map_or(Ok(()), keep_string)
+    }
 }
 
 /// The author of the new writes.
@@ -100,6 +106,7 @@ impl Partition {
                     change => (change, kind),
                 });
                 self.write(&mut loaded, changes, is_header && saved.has_cells, author)?;
+                loaded.keep_kind(saved)?;
             } else if !author.address.is_alone {
                 let removal = if clears { CLEARING } else { Change::Remove { seen: None } };
                 self.write(&mut loaded, std::iter::once((removal, Kind::String)), false, author)?;
@@ -155,6 +162,7 @@ impl Partition {
                 change => (change, kind),
             });
             self.write(header, changes, saved.has_cells, author)?;
+            header.keep_kind(saved)?;
         }
         all.rotate_left(1);
         Ok(all)

@@ -2,7 +2,7 @@
 
 use slipring_model::{Actor, Bug, Dot, Error, ErrorKind, Mutant, Position, Timestamp};
 use slipring_service::keyspace::Intent;
-use slipring_service::{Cell, Change, Kind};
+use slipring_service::{Cell, Change, Kind, is_queue};
 
 use super::expiries::Expiries;
 use super::indexes::{Indexes, Order};
@@ -106,8 +106,14 @@ impl Partition {
             edit.intent.map_or(matches!(change, Change::Add(_)), |intent| !intent.is_overwrite());
         let follows_intent = names_parts && (self.merges(is_alone) || cell.has_roles());
         let keeps_cleared_sums = edit.is_member && self.merges(is_alone);
+        // A queue writes its header with its cells. Otherwise only a change of the TTL keeps a queue.
+        let imitates_queue = match change {
+            Change::Put { value, .. } => is_queue(value) && !has_cells && !cell.is_queue(),
+            Change::Clear { value: Some(value), .. } => is_queue(value) && !has_cells,
+            _ => false,
+        };
         let is_encoded = match kind {
-            _ if follows_intent => false,
+            _ if follows_intent || imitates_queue => false,
             Kind::String => !has_cells && cell.encode_overwritten(change, (dot, stamp), &mut self.scratch),
             _ if keeps_cleared_sums && decode(record).is_ok_and(|stored| stored.has_counted()) => false,
             _ => cell.encode_overwritten_as(kind, has_cells, change, dot, stamp, &mut self.scratch),
@@ -145,6 +151,9 @@ impl Partition {
             for cleared in written.filter_map(|sibling| sibling.cleared.as_mut()) {
                 cleared.join(sums);
             }
+        }
+        if imitates_queue {
+            changed.keep_string();
         }
         changed.encode(&mut self.scratch);
         let is_last = is_alone || Mutant::DropTombstone.is_planted();
@@ -226,6 +235,15 @@ impl Partition {
 
 pub(crate) fn decode(record: Option<&[u8]>) -> Result<Cell<'_>, Error> {
     record.map_or_else(|| Ok(Cell::default()), |bytes| Cell::decode(bytes).map_err(damaged))
+}
+
+/// As [`Cell::keep_string`], for an encoded cell.
+pub(crate) fn keep_string(record: &mut Vec<u8>) -> Result<(), Error> {
+    let before = std::mem::take(record);
+    let mut cell = decode(Some(&before))?;
+    cell.keep_string();
+    cell.encode(record);
+    Ok(())
 }
 
 pub(crate) fn not_a_cell() -> Error {

@@ -5,15 +5,22 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use slipring_model::limits::{SCAN_PIECE_BYTES, SCAN_PIECE_RECORDS};
+use slipring_model::limits::{PAGE_RECORDS_MAX, SCAN_PIECE_BYTES, SCAN_PIECE_RECORDS};
 use slipring_model::{Error, ErrorKind, Position, record_name};
 use slipring_service::Cell;
+use slipring_service::keyspace::ShardRecord;
+use slipring_storage::RecordSpace;
 
+use super::shards::is_flushed;
 use crate::bucket::RecordStore;
-use crate::failure::stored;
+use crate::failure::{is_damage, stored};
 
 /// A page ends once it has so many bytes.
 const PAGE_BYTES: usize = 512 * 1024;
+/// A record that a skim has left unread counts as so many bytes, because the caller may read it next.
+const UNREAD_BYTES: usize = 64 * 1024;
+/// The spaces with the records of keys.
+pub(crate) const WITHOUT_PAGES: &[RecordSpace] = &[RecordSpace::Keys, RecordSpace::Cells];
 
 type Visit<'v> = dyn FnMut(Position, &[u8], Option<&[u8]>) -> bool + 'v;
 
@@ -39,17 +46,13 @@ impl PieceSize {
     pub(crate) const fn of_records(records: usize) -> Self {
         Self { records, bytes: usize::MAX }
     }
-}
 
-impl RecordStore {
-    /// Visits the first records of a range, until the piece is full or `visit` returns `false`. Returns the start of the next piece.
-    ///
-    /// That start is only a position, so a piece always includes the remaining records at its last position.
-    pub(crate) fn scan_piece(
-        &self,
-        range: RangeInclusive<Position>,
-        size: PieceSize,
+    /// Ends a scan after a piece of this size.
+    #[inline]
+    fn limit(
+        self,
         mut visit: impl FnMut(Position, &[u8], Option<&[u8]>) -> bool,
+        scan: impl FnOnce(&mut Visit<'_>) -> Result<Option<Position>, slipring_storage::Error>,
     ) -> Result<Option<Position>, Error> {
         let mut records = 0;
         let mut bytes = 0;
@@ -61,14 +64,56 @@ impl RecordStore {
                 return false;
             }
             records += 1;
-            bytes += name.len() + record.map_or(0, <[u8]>::len);
-            if !visit(position, name, record) || records >= size.records || bytes >= size.bytes {
+            bytes += name.len()
+                + record.map_or(0, |record| if record.is_empty() { UNREAD_BYTES } else { record.len() });
+            if !visit(position, name, record) || records >= self.records || bytes >= self.bytes {
                 full_at = Some(position);
             }
             true
         };
-        self.engine.scan(self.id, range, None, visit).map_err(stored)?;
-        Ok(next)
+        let rest = scan(visit).map_err(stored)?;
+        Ok(next.or(rest))
+    }
+}
+
+impl RecordStore {
+    /// Visits the first records of a range, until the piece is full or `visit` returns `false`. Returns the start of the next piece.
+    ///
+    /// That start is only a position, so a piece always includes the remaining records at its last position.
+    pub(crate) fn scan_piece(
+        &self,
+        range: RangeInclusive<Position>,
+        size: PieceSize,
+        visit: impl FnMut(Position, &[u8], Option<&[u8]>) -> bool,
+    ) -> Result<Option<Position>, Error> {
+        self.scan_piece_in(&RecordSpace::ALL, range, size, visit)
+    }
+
+    /// As [`RecordStore::scan_piece`], but in a strong bucket only in some spaces. Cells may also lie among the keys.
+    pub(crate) fn scan_piece_in(
+        &self,
+        spaces: &[RecordSpace],
+        range: RangeInclusive<Position>,
+        size: PieceSize,
+        visit: impl FnMut(Position, &[u8], Option<&[u8]>) -> bool,
+    ) -> Result<Option<Position>, Error> {
+        size.limit(visit, |visit| match &self.spaces {
+            Some(engine) => engine.scan_spaces(spaces, range, visit),
+            None => self.engine.scan(self.id, range, None, visit).map(|()| None),
+        })
+    }
+
+    /// As [`RecordStore::scan_piece_in`] for the space of keys. A large record may be passed as empty.
+    pub(crate) fn skim_keys(
+        &self,
+        range: RangeInclusive<Position>,
+        size: PieceSize,
+        visit: impl FnMut(Position, &[u8], Option<&[u8]>) -> bool,
+    ) -> Result<Option<Position>, Error> {
+        size.limit(visit, |visit| match &self.spaces {
+            Some(engine) => engine.skim_keys(range, visit),
+            None => self.engine.scan(self.id, range, None, visit).map(|()| None),
+        })
     }
 
     /// Visits the subkeys and records of a key's members in a range, until `visit` returns `false`.
@@ -95,18 +140,40 @@ impl RecordStore {
         limit: usize,
         now_ms: u64,
     ) -> Result<(Vec<Bytes>, Option<Position>), Error> {
+        let flushed_until = self.flushed_until(*range.start());
+        // A damaged record may have a value. The other replicas know.
+        let has_value = |position, name: &[u8], record: Option<&[u8]>| match record
+            .and_then(ShardRecord::decode)
+        {
+            Some(header) => header.revision > flushed_until && header.expires_at.is_none_or(|at| at > now_ms),
+            None => self
+                .decode(position, name, record)
+                .is_none_or(|cell| cell.value(now_ms).is_some() && !is_flushed(flushed_until, name, &cell)),
+        };
         let mut keys = Vec::new();
-        let next = self.scan_piece(range, PieceSize::USUAL, |position, key, record| {
-            // A damaged record may have a value. The other replicas know.
-            if record_name::is_cell(key) {
-                return true;
-            }
-            let cell = self.decode(position, key, record);
-            if cell.is_none_or(|cell| cell.value(now_ms).is_some()) {
-                keys.push(Bytes::copy_from_slice(&record_name::key_of(key)));
+        let mut unread = Vec::new();
+        let size =
+            PieceSize { records: limit.clamp(SCAN_PIECE_RECORDS, PAGE_RECORDS_MAX), ..PieceSize::USUAL };
+        let next = self.skim_keys(range, size, |position, name, record| {
+            let is_unread = record.is_some_and(<[u8]>::is_empty);
+            if record_name::is_key(name) && (is_unread || has_value(position, name, record)) {
+                unread.extend(is_unread.then(|| (keys.len(), position, name.to_vec())));
+                keys.push(Bytes::copy_from_slice(&record_name::key_of(name)));
             }
             keys.len() < limit
         })?;
+        // No tombstone is large, so only an expiry or a flush can have ended these values.
+        for (index, position, name) in unread.into_iter().rev() {
+            if flushed_until == 0 && now_ms < self.next_expiry_ms(&(position..=position)) {
+                continue;
+            }
+            let read = self.read(position, &name, &mut |record| {
+                if record.is_none() || !has_value(position, &name, record) {
+                    keys.remove(index);
+                }
+            });
+            read.or_else(|error| if is_damage(&error) { Ok(()) } else { Err(error) })?;
+        }
         Ok((keys, next))
     }
 

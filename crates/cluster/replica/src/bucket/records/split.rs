@@ -28,6 +28,8 @@ impl RecordStore {
             name: self.name.clone(),
             spec: self.spec.clone(),
             engine: self.engine.clone(),
+            spaces: self.spaces.clone(),
+            shards: self.shards.clone(),
             capture: self.capture.clone(),
             bits,
             partitions,

@@ -3,14 +3,17 @@
 //!
 //! A proposal stores nothing. Its cells have one actor, and the revision of the shard as their counter.
 //!
-//! Invariant: a request that fails leaves no change. An expired value is removed by a change of its own before a request misses it,
+//! Invariant: a request that fails leaves no change. An expired or flushed value is removed by a change of its own before a request misses it,
 //! so a later leader with a slower clock cannot bring it back.
 
 mod detached;
 mod entry;
 mod evict;
+mod flush;
 mod keyspace;
 mod load;
+mod migration;
+mod objects;
 mod open_keys;
 mod outcome;
 mod pages;
@@ -23,16 +26,19 @@ use std::collections::BTreeSet;
 use bytes::{Bytes, BytesMut};
 use slipring_clients::Reservation;
 use slipring_model::{Actor, Error, Position, Room, Timestamp, record_name};
-use slipring_service::keyspace::{PageCache, Wait};
+use slipring_service::keyspace::{Home, PageCache, ShardRecord, Wait};
 use slipring_service::{Cell, Change, Context, KeyEvent, Kind};
 use slipring_storage::Write;
 
 use super::uncommitted::{Base, Uncommitted};
+use crate::bucket::records::live::Difference;
 use crate::bucket::records::room::Purpose;
+use crate::bucket::records::shards::is_flushed;
 use crate::bucket::transaction::{CellVisitor, Transaction, visit_cell};
 use crate::bucket::write_set::WriteSet;
 use crate::bucket::{CellAddress, Partition, ShardState, SplicedRecords, changes, decode};
 pub use evict::{Allowance, EvictableKey, KeySample};
+pub use migration::MigrationStep;
 use open_keys::OpenKeys;
 
 /// The page cache has at least this size while a proposal runs.
@@ -54,6 +60,8 @@ pub struct Proposal<'b> {
     others: Option<Room>,
     /// The purpose of the current request.
     purpose: Purpose,
+    /// Whether the current request replaces strings without a look at them.
+    is_blind: bool,
     /// Whether the current transaction contains several commands of a batch.
     is_divisible: bool,
     /// Present if the bucket has a size limit.
@@ -69,6 +77,9 @@ pub struct Proposal<'b> {
     /// The revision after which the leader's log begins. Present if all replicas read splices and strings with pages.
     log_start: Option<u64>,
     may_detach: bool,
+    has_objects: bool,
+    /// The objects that may have lost their keys.
+    doubted_objects: BTreeSet<Bytes>,
     /// The most bytes of its before-images.
     image_bytes_max: usize,
     /// The headers that belong or have belonged to strings with pages.
@@ -106,6 +117,8 @@ pub struct Proposed {
     pub cleared: Vec<Position>,
     /// The names of its detached nodes.
     pub detached: Vec<Bytes>,
+    /// The revision of the leader's latest flush mark, which may not be stored yet, or 0.
+    pub flushed_until: u64,
     /// The latest deadline that a request has stored inside a value.
     deadline_ms: Option<u64>,
     /// The clients that wait for a change.
@@ -159,6 +172,7 @@ impl<'b> Proposal<'b> {
             context,
             others: None,
             purpose: Purpose::Write,
+            is_blind: false,
             is_divisible: false,
             allowance: None,
             made: Proposed::default(),
@@ -167,6 +181,8 @@ impl<'b> Proposal<'b> {
             open: None,
             log_start: None,
             may_detach: false,
+            has_objects: false,
+            doubted_objects: BTreeSet::new(),
             image_bytes_max: 0,
             paged_strings: BTreeSet::new(),
             expiring: BTreeSet::new(),
@@ -275,6 +291,7 @@ impl<'b> Proposal<'b> {
     /// Ends the proposal.
     #[must_use]
     pub fn finish(mut self) -> Proposed {
+        self.release_orphans();
         let growth = self.growth();
         let mut changes = std::mem::take(&mut self.writes).into_bytes();
         self.pages.roll_back();
@@ -305,6 +322,10 @@ impl<'b> Proposal<'b> {
     /// The record is damaged.
     pub fn last_change(&mut self, name: &Bytes) -> Result<Option<u64>, Error> {
         let record = self.load(Position::of(name), name)?;
+        // A migration may rewrite the header in every proposal.
+        if let Some(revision) = record.as_deref().and_then(Home::in_record).and_then(|home| home.changed_at) {
+            return Ok(Some(revision));
+        }
         if self.has_changed(name) {
             return Ok(Some(self.revision()));
         }
@@ -329,17 +350,23 @@ impl<'b> Proposal<'b> {
 
     /// Calls `visit` once, with the current record of a name, after the removal of an expired value.
     fn visit(&mut self, position: Position, name: &Bytes, visit: CellVisitor<'_>) -> Result<(), Error> {
+        let flushed_until = self.flushed_until(position);
+        let mut was_flushed = false;
         let mut must_expire = false;
         visit_cell(self.base, &self.writes, position, name, &mut |record, cell| {
             self.bytes_read += name.len() + record.map_or(0, <[u8]>::len);
-            if cell.kind() == Kind::PagedString {
-                self.paged_strings.insert(name.clone());
+            match cell.kind() {
+                Kind::String => {}
+                Kind::PagedString => _ = self.paged_strings.insert(name.clone()),
+                // The caller may replace the header without knowing what it refers to.
+                _ => self.doubted_objects.extend(record.and_then(Home::in_record).map(|home| home.object)),
             }
-            let is_expired = cell.first_end().is_some_and(|end| end <= self.context.now_ms);
+            was_flushed = is_flushed(flushed_until, name, cell);
+            let is_expired = was_flushed || cell.first_end().is_some_and(|end| end <= self.context.now_ms);
             must_expire = is_expired && self.others.is_some();
             if !must_expire {
                 self.has_met_expired |= is_expired;
-                visit(record, cell);
+                if was_flushed { visit(None, &Cell::default()) } else { visit(record, cell) }
             }
         })?;
         if !must_expire {
@@ -347,7 +374,7 @@ impl<'b> Proposal<'b> {
         }
         self.remove(position, name)?;
         if !record_name::is_cell(name) {
-            self.made.expired.push(name.clone());
+            self.made.expired.extend((!was_flushed).then(|| name.clone()));
         } else if self.bucket.ends_with_last_cell() {
             self.expiring.insert(Bytes::copy_from_slice(record_name::split(name).0));
         }
@@ -362,11 +389,21 @@ impl<'b> Proposal<'b> {
     /// Deletes a key with its cells, or one cell.
     fn remove(&mut self, position: Position, name: &[u8]) -> Result<(), Error> {
         let stamp = self.stamp();
+        let flushed_until = self.flushed_until(position);
+        let mut home = None;
         let remove = |partition: &mut Partition, record: Option<&[u8]>, cell: &Cell<'_>| {
+            home = record.filter(|_| !cell.kind().is_string()).and_then(Home::in_record);
             let change = if cell.cleared().is_some() { Change::End } else { Change::Remove { seen: None } };
-            Some(partition.change(record, cell, &ADDRESS.edit(&change, stamp)))
+            let mut difference = partition.change(record, cell, &ADDRESS.edit(&change, stamp));
+            difference.was.is_flushed = is_flushed(flushed_until, name, cell);
+            Some(difference)
         };
-        self.transact(|transaction| transaction.update(position, name, remove).map(drop))
+        self.transact(|transaction| transaction.update(position, name, remove))?;
+        // An eviction must know at once what it has freed. Other objects stay in doubt, because a request may yet replace their keys.
+        if let Some(Home { object, .. }) = home {
+            self.release_orphan(&object);
+        }
+        Ok(())
     }
 
     /// Runs a transaction. Its changes stay if it succeeds, the proposal takes changes, and there is room for them.
@@ -405,6 +442,15 @@ impl<'b> Proposal<'b> {
             }
         }
         Ok(result)
+    }
+
+    /// Adds a change of the leader's own, without a check for room. `record` gets its revision.
+    fn put_own(&mut self, name: &[u8], difference: &Difference, record: Option<ShardRecord<'_>>) {
+        self.partition.counter += 1;
+        let record = record.map(|record| ShardRecord { revision: self.revision(), ..record }.to_vec());
+        let mark = self.writes.mark();
+        self.writes.add_record(Position::of(name), name, difference, record.as_deref());
+        self.forget_pages_since(mark);
     }
 
     fn stamp(&self) -> Timestamp {

@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use slipring_model::{Error, Position, record_name};
-use slipring_service::keyspace::{OWN_RECORD_KEY, PagedString, ShardRecord, page_name};
+use slipring_service::keyspace::{Home, OWN_RECORD_KEY, PagedString, ShardRecord, is_flush_mark};
 use slipring_service::{Kind, is_queue};
 
 use crate::bucket::records::scan::PieceSize;
@@ -71,10 +71,12 @@ impl ShardState {
             let scanned = self.scan_piece(from..=*range.end(), PieceSize::USUAL, |_, name, record| {
                 match record_name::split(name) {
                     (OWN_RECORD_KEY, _) => {}
+                    _ if is_flush_mark(name) => {}
+                    (_, None) if record_name::is_of_object(name) => {}
                     (header, Some(_)) => _ = keys.entry(header.to_vec()).or_insert(None),
-                    _ if record
-                        .and_then(ShardRecord::decode)
-                        .is_none_or(|header| header.kind == Kind::String && !is_queue(header.value)) => {}
+                    _ if record.and_then(ShardRecord::decode).is_none_or(|header| {
+                        header.kind == Kind::String && !(header.cleared.is_some() && is_queue(header.value))
+                    }) => {}
                     _ => _ = keys.insert(name.to_vec(), record.map(<[u8]>::to_vec)),
                 }
                 true
@@ -98,6 +100,7 @@ impl ShardState {
                     Err(error) => Err(error.into()),
                 };
                 match removal {
+                    Ok(()) if record_name::is_of_object(&name) => {}
                     Ok(()) => removed(&name),
                     Err(Refusal::Failed(error)) if is_damage(&error) => {}
                     Err(refusal) => return Err(refusal),
@@ -129,8 +132,16 @@ impl ShardState {
     ) -> Result<bool, Error> {
         let mut are_old = fetch.is_old(header.revision);
         let mut are_current = fetch.is_current(name, header.revision);
-        walk(header.value, &mut |number| {
-            let name = page_name(name, number);
+        let (home, value) = Home::split(header.kind, header.value);
+        if let Some(Home { object, .. }) = &home {
+            // The key may be the old name of a renamed collection.
+            let anchor = self.cell(Position::of(object), object)?;
+            if anchor.as_deref().and_then(ShardRecord::decode).is_none_or(|anchor| anchor.value != name) {
+                return Ok(false);
+            }
+        }
+        walk(value, &mut |number| {
+            let name = Home::page_name(home.as_ref(), name, number);
             let record = self.cell(Position::of(&name), &name)?;
             let Some(page) = record.as_deref().and_then(ShardRecord::decode) else { return Ok(None) };
             are_old &= fetch.is_old(page.revision);

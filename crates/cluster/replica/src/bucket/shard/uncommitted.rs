@@ -172,6 +172,15 @@ impl<'b> Base<'b> {
         self.uncommitted.into_iter().flat_map(|uncommitted| uncommitted.latest.keys())
     }
 
+    /// The changes of each entry in flight, oldest first.
+    pub(super) fn entries(self) -> impl Iterator<Item = &'b [u8]> {
+        self.see_all();
+        self.uncommitted
+            .into_iter()
+            .flat_map(|uncommitted| &uncommitted.entries)
+            .map(|entry| &entry.encoded[..])
+    }
+
     /// As [`RecordStore::read`].
     #[inline(always)]
     pub(crate) fn read(

@@ -252,6 +252,7 @@ impl Partition {
         if changes_of_others.iter().any(|(name, _)| *name == step.key) {
             return Ok((Err(own_key_twice()), Vec::new()));
         }
+        let writes_queue = cells.writes_queue();
         let (change, changes) = cells.into_writes(merges && step.scope.whole.contains(&step.key));
         let mut made = Vec::with_capacity(changes.len() + changes_of_others.len() + 1);
         let mut make = |name: Bytes, cell: &Cell<'_>, edit: Edit<'_>| {
@@ -290,7 +291,7 @@ impl Partition {
         }
         // The header comes last, so that its context covers the cells.
         if let Some(change) = &change {
-            let has_cells = !changes.is_empty();
+            let has_cells = !changes.is_empty() || writes_queue;
             make(step.key.clone(), &header, Edit { has_cells, ..edit(change) });
         }
         Ok((response, made))

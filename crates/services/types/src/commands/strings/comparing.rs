@@ -6,7 +6,7 @@ use bytes::Bytes;
 use slipring_kv::{ComparingSet, Comparison, WRONG_TYPE};
 use slipring_model::EventClass;
 use slipring_service::redis_flags::*;
-use slipring_service::{Kind, RedisReply, is_queue};
+use slipring_service::{Kind, RedisReply};
 
 use super::KvCommand;
 use crate::call::{Call, Effects};
@@ -34,7 +34,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 pub(super) fn string(call: &Call<'_>, key: &Bytes, other_kind: &'static str) -> Done<Option<Bytes>> {
     let Some(header) = call.keys.get_whole(key)? else { return Ok(None) };
     // Only a strong bucket has queues: elsewhere the same bytes are a string.
-    ensure(header.kind == Kind::String && (call.keys.merges || !is_queue(&header.value)), other_kind)?;
+    ensure(header.kind == Kind::String && !call.keys.is_queue(key)?, other_kind)?;
     Ok(Some(header.value))
 }
 

@@ -250,7 +250,7 @@ fn write_tables(
             if is_over.load(Ordering::Relaxed) {
                 return Ok(None);
             }
-            let chunk = memtable.chunk(bucket, &ALL_POSITIONS, &after);
+            let chunk = memtable.chunk(bucket, &ALL_POSITIONS, &after, usize::MAX);
             for (key, record) in chunk.records() {
                 if !Mutant::ServeReplaced.is_planted() {
                     tree.cache

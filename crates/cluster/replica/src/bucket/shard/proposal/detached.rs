@@ -8,9 +8,10 @@
 
 use bytes::Bytes;
 use slipring_model::{Error, ErrorKind, Position, record_name};
-use slipring_service::keyspace::{ShardRecord, page_name};
+use slipring_service::keyspace::{Home, ShardRecord};
 
 use super::Proposal;
+use crate::bucket::changes::is_detached;
 use crate::bucket::decode;
 
 /// A page counts as one more record for each so many bytes.
@@ -22,13 +23,14 @@ const DEPTH_MAX: usize = 64;
 type ChildPages = fn(&[u8]) -> Result<Vec<u64>, Error>;
 
 struct Walk<'w> {
-    header: &'w [u8],
+    header: Bytes,
+    home: Option<Home>,
     child_pages: ChildPages,
     budget: &'w mut u64,
 }
 
 impl Proposal<'_> {
-    /// Lets trims detach pages, and [`Proposal::free_detached`] free them. While a bucket is filled, an absent page may yet arrive.
+    /// Lets trims detach pages, and [`Proposal::free_detached`] free them. While a bucket is filled, an absent page or key may yet arrive.
     pub fn allow_detaching(&mut self) {
         self.may_detach = true;
     }
@@ -36,6 +38,12 @@ impl Proposal<'_> {
     /// The names of the detached nodes that it has written, or that its sweeps have met, since the last call.
     pub fn take_detached(&mut self) -> Vec<Bytes> {
         std::mem::take(&mut self.made.detached)
+    }
+
+    pub(super) fn note_if_detached(&mut self, name: &Bytes) {
+        if is_detached(name) {
+            self.made.detached.push(name.clone());
+        }
     }
 
     /// Removes a detached node with the pages below it, until that has used up the budget. Returns whether nothing is left to do.
@@ -54,7 +62,19 @@ impl Proposal<'_> {
         let bytes_read = self.bytes_read;
         let header = Bytes::copy_from_slice(record_name::split(name).0);
         let result = match self.may_detach && self.is_alive(&header, name)? {
-            true => self.free_subtree(name, 0, &mut Walk { header: &header, child_pages, budget }),
+            true => {
+                let owner = if record_name::is_of_object(&header) { self.owner_of(&header)? } else { None };
+                let header = owner.unwrap_or(header);
+                // A migration may have moved only some of the pages.
+                let home = self.peek(&header, Home::in_record)?;
+                let is_orphan = record_name::is_of_object(name)
+                    && home.as_ref().is_none_or(|home| !name.starts_with(&home.object));
+                if is_orphan {
+                    Ok(true)
+                } else {
+                    self.free_subtree(name, 0, &mut Walk { header, home, child_pages, budget })
+                }
+            }
             false => Ok(true),
         };
         self.bytes_read = bytes_read;
@@ -68,7 +88,7 @@ impl Proposal<'_> {
         let header = decode(header.as_deref())?;
         let cleared = header.cleared().unwrap_or_default();
         Ok(header.has_value()
-            && !header.kind().is_string()
+            && (record_name::is_of_object(name) || !header.kind().is_string())
             && decode(node.as_deref())?.after(&cleared).has_value())
     }
 
@@ -84,7 +104,11 @@ impl Proposal<'_> {
             )
         })?;
         for child in (walk.child_pages)(page.value)? {
-            if !self.free_subtree(&page_name(walk.header, child), depth + 1, walk)? {
+            if !self.free_subtree(
+                &Home::page_name(walk.home.as_ref(), &walk.header, child),
+                depth + 1,
+                walk,
+            )? {
                 return Ok(false);
             }
         }

@@ -7,7 +7,8 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use slipring_model::{Error, Position, record_name};
 use slipring_service::keyspace::expiry_of_hash;
-use slipring_service::{Cell, Kind, UNSENT_PREFIX, is_lock, is_queue};
+use slipring_service::{Cell, Kind, UNSENT_PREFIX, is_lock};
+use slipring_storage::RecordSpace;
 
 use super::Proposal;
 use crate::bucket::records::room::{Demand, Purpose};
@@ -71,7 +72,7 @@ impl EvictableKey {
         let value = header.value(0)?;
         let kind = header.kind();
         let is_lock = value.expires_at.is_some() && is_lock(&value.bytes);
-        if kind == Kind::String && (is_lock || is_queue(&value.bytes))
+        if kind == Kind::String && (is_lock || header.is_queue())
             || name.starts_with(UNSENT_PREFIX.as_bytes())
         {
             return None;
@@ -107,7 +108,7 @@ impl Proposal<'_> {
         }
     }
 
-    /// The keys among the first stored records of a range. It skips the pages of a large key.
+    /// The keys among the first stored records of a range. It skips the pages that a large key has among them.
     ///
     /// # Errors
     /// The records cannot be read.
@@ -118,24 +119,28 @@ impl Proposal<'_> {
         let mut last_owner = Vec::new();
         let mut owners = 0;
         let end = *range.end();
-        sample.next = self.bucket.scan_piece(range, SAMPLE, |position, name, record| {
-            sample.records += 1;
-            sample.bytes += name.len() + record.map_or(0, <[u8]>::len);
-            if let (owner, Some(_)) = record_name::split(name) {
-                if owner != last_owner || owners == 0 {
-                    owner.clone_into(&mut last_owner);
-                    owners += 1;
+        sample.next =
+            self.bucket.scan_piece_in(&[RecordSpace::Keys], range, SAMPLE, |position, name, record| {
+                sample.records += 1;
+                sample.bytes += name.len() + record.map_or(0, <[u8]>::len);
+                if let (owner, Some(_)) = record_name::split(name) {
+                    if owner != last_owner || owners == 0 {
+                        owner.clone_into(&mut last_owner);
+                        owners += 1;
+                    }
+                } else if let Some(header) = self.bucket.decode(position, name, record) {
+                    has_header = true;
+                    if record_name::is_of_object(name) {
+                        sample.garbage =
+                            sample.garbage.or(header.is_bare().then(|| *position.of_cells().start()));
+                    } else if header.kind() == Kind::String && header.cleared().is_some() {
+                        doubtful.push(Bytes::copy_from_slice(name));
+                    } else {
+                        sample.keys.extend(EvictableKey::of(name, &header));
+                    }
                 }
-            } else if let Some(header) = self.bucket.decode(position, name, record) {
-                has_header = true;
-                if header.kind() == Kind::String && header.cleared().is_some() {
-                    doubtful.push(Bytes::copy_from_slice(name));
-                } else {
-                    sample.keys.extend(EvictableKey::of(name, &header));
-                }
-            }
-            true
-        })?;
+                true
+            })?;
         if !has_header && owners == 1 && sample.next.is_some() {
             let owner = Bytes::from(last_owner);
             let cells = Position::of(&owner).of_cells();

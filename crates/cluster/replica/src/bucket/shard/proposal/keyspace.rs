@@ -12,7 +12,7 @@ use slipring_service::keyspace::{
 
 use super::Proposal;
 use super::entry::SPLICED_BYTES_MIN;
-use crate::bucket::decode;
+use crate::bucket::{changes, decode};
 
 /// A value up to this length shares its buffer. A longer string may move into the page cache, which would keep the whole buffer.
 const SHARED_VALUE_BYTES_MAX: usize = 256;
@@ -66,13 +66,16 @@ impl Proposal<'_> {
     ) -> Result<Option<HeaderRecord>, Error> {
         let logged = self.writes.logged(position, name);
         let may_become_splice = logged.is_none() && self.others.is_some();
+        let flushed_until = self.flushed_until(position);
         let mut facts = None;
         let mut read = |record: Option<&[u8]>| {
             let Some(record) = record else {
                 facts = Some(HeaderRecord { position, ..HeaderRecord::default() });
                 return;
             };
-            let is_live = |stored: &ShardRecord<'_>| stored.expires_at.is_none_or(|at| at > now_ms);
+            let is_live = |stored: &ShardRecord<'_>| {
+                stored.revision > flushed_until && stored.expires_at.is_none_or(|at| at > now_ms)
+            };
             let Some(stored) = ShardRecord::decode(record).filter(is_live) else { return };
             let ShardRecord { revision, stamp, expires_at, kind, cleared, value } = stored;
             let value = if may_become_splice && !kind.is_string() && value.len() >= SPLICED_BYTES_MIN {
@@ -184,6 +187,10 @@ impl Source for Reader<'_, '_> {
         self.proposal.borrow().may_detach
     }
 
+    fn has_objects(&self) -> bool {
+        self.proposal.borrow().has_objects
+    }
+
     fn records_edits(&self) -> bool {
         self.proposal.borrow().edits.is_some()
     }
@@ -198,15 +205,8 @@ impl Source for Reader<'_, '_> {
         let (proposal, from) = (&mut **self.proposal.borrow_mut(), from.max(*self.shard.start()));
         // No value has expired at time 0. A request must miss one only after a change has removed it.
         let (stored, next) = proposal.bucket.keys(from..=*self.shard.end(), limits::PAGE_RECORDS_MAX, 0)?;
-        let mut names = Vec::new();
-        let in_flight = proposal.base.changed_names().map(|name| (Position::of(name), &name[..]));
-        for (position, name) in
-            proposal.writes.records().map(|(position, name, _)| (position, name)).chain(in_flight)
-        {
-            if !record_name::is_cell(name) && from <= position && next.is_none_or(|next| position < next) {
-                names.push(Bytes::copy_from_slice(name));
-            }
-        }
+        let mut names = proposal.changed_keys();
+        names.retain(|name| from <= Position::of(name) && next.is_none_or(|next| Position::of(name) < next));
         names.extend(stored.iter().map(|key| Bytes::copy_from_slice(&record_name::of_key(key))));
         names.sort_unstable();
         names.dedup();
@@ -220,6 +220,18 @@ impl Source for Reader<'_, '_> {
             }
         }
         Ok((keys, next))
+    }
+
+    fn key_count(&self) -> Result<Option<u64>, Error> {
+        let proposal = &mut **self.proposal.borrow_mut();
+        for name in proposal.bucket.due(&self.shard, proposal.context.now_ms)? {
+            proposal.expire(&name)?;
+        }
+        let mut totals = proposal.bucket.shard_totals(*self.shard.start(), 0);
+        for change in proposal.base.entries().chain([proposal.writes.as_bytes()]).flat_map(changes::each) {
+            change.count(&mut totals);
+        }
+        Ok(totals.map(|totals| totals.keys))
     }
 
     fn reserve(&self, bytes: usize) -> Result<(), Error> {

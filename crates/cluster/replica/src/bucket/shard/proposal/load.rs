@@ -1,7 +1,7 @@
 //! The records of a backup or a conversion, as changes of a shard.
 
 use slipring_model::{Error, Position, record_name};
-use slipring_service::keyspace::{KeyCopy, OWN_RECORD_KEY};
+use slipring_service::keyspace::{Home, KeyCopy, OWN_RECORD_KEY};
 use slipring_service::{Cell, SavedRecord};
 
 use super::{ADDRESS, Proposal, Purpose, Transaction};
@@ -33,6 +33,16 @@ impl Proposal<'_> {
         let stamp = self.stamp();
         let stamp = &|_: &Partition, _: &Cell<'_>| stamp;
         let author = Author { address: ADDRESS, stamp, now_ms: self.context.now_ms, has_members: false };
+        // A key or an object that exists keeps its cells, so what a flush or an expiry has left of it must go first.
+        for SavedRecord { name, .. } in keys.iter().filter_map(|key| key.first()) {
+            let owner = if record_name::is_of_object(name) { self.owner_of(name)? } else { None };
+            self.expire(owner.as_ref().unwrap_or(name))?;
+        }
+        // An object may precede its key, so no doubt may outlast this point.
+        self.release_orphans();
+        // The cache knows a page that awaits its migration by its object, which may return here.
+        self.pages.roll_back();
+        self.pages.limit(0);
         self.purpose = Purpose::Write;
         self.transact(|transaction| {
             keys.into_iter().try_for_each(|key| restore_key(transaction, key, &author))
@@ -48,12 +58,14 @@ impl Proposal<'_> {
         let stamp = self.stamp();
         let stamp = &|_: &Partition, _: &Cell<'_>| stamp;
         let author = Author { address: ADDRESS, stamp, now_ms, has_members: false };
+        let home = self.peek(&key.header.name, Home::in_record)?;
         // A shard needs no tombstones, so it removes these records itself.
         for SavedRecord { name, .. } in key.records().filter(|record| !record.is_live(now_ms)) {
             if decode(self.load(Position::of(name), name)?.as_deref())?.has_value() {
                 self.remove(Position::of(name), name)?;
             }
         }
+        self.doubted_objects.extend(home.map(|home| home.object));
         self.transact(|transaction| {
             let stored =
                 key.records().map(|record| transaction.read(&record.name)).collect::<Result<_, _>>()?;

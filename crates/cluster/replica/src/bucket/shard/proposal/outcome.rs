@@ -1,16 +1,18 @@
 //! Adds the changes that a keyspace has made to a proposal: all of them, or none.
 
 use slipring_model::{Error, Mutant, Position, Timestamp, VersionVector};
-use slipring_service::Kind;
 use slipring_service::keyspace::{
-    Header, HeaderRecord, KeyChange, Outcome, PageCache, PageId, ShardRecord, is_detached_node,
+    Header, HeaderRecord, Home, KeyChange, Outcome, PageCache, PageId, ShardRecord, is_detached_node,
 };
+use slipring_service::{Kind, is_queue};
 
 use super::entry::SPLICED_BYTES_MIN;
+use super::objects::anchor;
 use super::open_keys::{KeyNumber, OpenKeys, Rewrite, Subject};
 use super::{ADDRESS, Proposal, Purpose, Transaction};
 use crate::bucket::changes::KeyEdits;
 use crate::bucket::records::live::{Counts, Difference};
+use crate::bucket::records::partition::keep_string;
 use crate::bucket::{ShardState, decode};
 
 /// Adds the changes of one outcome to a transaction.
@@ -90,6 +92,7 @@ impl Proposal<'_> {
         let stored = self.write_keys(&mut open, &outcome.changes);
         self.is_divisible = false;
         self.open = Some(open);
+        self.doubted_objects.extend(outcome.abandoned.drain(..));
         self.note_deadline(outcome.deadline_ms);
         self.made.waits.append(&mut outcome.waits);
         stored.map(|()| true)
@@ -138,15 +141,24 @@ impl OutcomeWriter<'_> {
     /// Writes the pages of a key, and then its header.
     fn write_key(&mut self, transaction: &mut Transaction<'_>, change: &KeyChange) -> Result<(), Error> {
         let position = change.record.map_or_else(|| Position::of(&change.name), |record| record.position);
+        let home = change.home.as_ref();
+        if let Some(home) = home.filter(|_| change.claims_object) {
+            write_anchor(transaction, &home.object, &change.name)?;
+        }
         let revision = transaction.partition.counter;
-        if !change.cached_pages.is_empty() {
-            let key = self.open.open(position, &change.name);
-            for id in &change.cached_pages {
-                self.write_page(transaction, key, *id)?;
-            }
+        let mut of_key = None;
+        let mut of_object = None;
+        for id in &change.cached_pages {
+            let owner = match home.filter(|home| home.contains(self.cache.page(*id).number())) {
+                Some(Home { object, .. }) => {
+                    of_object.get_or_insert_with(|| self.open.open(Position::of(object), object))
+                }
+                None => of_key.get_or_insert_with(|| self.open.open(position, &change.name)),
+            };
+            self.write_page(transaction, *owner, *id)?;
         }
         let after_pages = transaction.partition.counter;
-        self.write_header(transaction, position, change, after_pages > revision)?;
+        self.write_header(transaction, position, change, of_key.is_some() && after_pages > revision)?;
         if let Some(edits) = &mut self.edits
             && (!change.edits.is_empty()
                 || change.header.as_ref().is_some_and(|header| !header.kind.is_string()))
@@ -224,6 +236,9 @@ impl OutcomeWriter<'_> {
             let next =
                 ShardRecord { revision, stamp: self.stamp, expires_at: *expires_at, kind, cleared, value };
             next.encode(&mut partition.scratch);
+            if cleared.is_some() && !change.is_queue && is_queue(value) {
+                keep_string(&mut partition.scratch)?;
+            }
             Difference { before: old.bytes, ..Difference::to_value(None, old.counts, *expires_at) }
         } else {
             let cell = decode(record)?;
@@ -243,4 +258,15 @@ impl OutcomeWriter<'_> {
         }
         Ok(())
     }
+}
+
+/// Gives an object to the key with this header.
+fn write_anchor(transaction: &mut Transaction<'_>, object: &[u8], header: &[u8]) -> Result<(), Error> {
+    let before = transaction.read(object)?;
+    let was = Counts::without_digest(&decode(before.as_deref())?);
+    // A restore may have written the object over its own dead pages.
+    let cleared = before.as_deref().and_then(ShardRecord::decode).map_or(Some(0), |anchor| anchor.cleared);
+    transaction.partition.counter += 1;
+    let record = ShardRecord { revision: transaction.partition.counter, cleared, ..anchor(header) }.to_vec();
+    transaction.put(object, Some(&record), &Difference::to_value(before.as_deref(), was, None))
 }

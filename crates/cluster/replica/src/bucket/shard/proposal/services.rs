@@ -11,6 +11,7 @@ use slipring_service::{Cells, Context, Found, Kind, PlainCell, Queried, Query, R
 use super::{ADDRESS, Proposal};
 use crate::bucket::decode;
 use crate::bucket::records::indexes::Order;
+use crate::bucket::records::partition::Edit;
 use crate::bucket::transaction::Step;
 use crate::bucket::transaction::records::{Records, Touched, cells_of};
 use crate::bucket::transaction::steps::StepState;
@@ -47,7 +48,7 @@ impl Proposal<'_> {
             Cells::new(&cell, self.context.now_ms).before(self.partition.next_dot(Actor::OF_SHARDS));
         run(&self.context, &mut cells)?;
         let Some(change) = cells.header_change().filter(|_| self.others.is_some()) else { return Ok(()) };
-        let edit = ADDRESS.edit(change, self.stamp());
+        let edit = Edit { has_cells: cells.writes_queue(), ..ADDRESS.edit(change, self.stamp()) };
         let mark = self.writes.mark();
         self.transact(|transaction| {
             let difference = transaction.partition.change(record.as_deref(), &cell, &edit);
@@ -124,12 +125,19 @@ impl Proposal<'_> {
 
     fn with_order<R>(
         &mut self,
-        header: &[u8],
+        header: &Bytes,
         rules: &'static dyn Rules,
         look: impl FnOnce(&Order) -> R,
     ) -> Result<Option<R>, Error> {
         let bucket = self.bucket;
         self.see_all();
+        // The order knows nothing of a flush.
+        if self.flushed_until(Position::of(header)) > 0 {
+            self.expire(header)?;
+            if self.has_met_expired {
+                return Ok(None);
+            }
+        }
         for _ in 0..SEARCH_PIECES_MAX {
             let mut partition = bucket.enter(Position::of(header))?;
             // An order follows the changes of proposals, but it can be built only from stored records.

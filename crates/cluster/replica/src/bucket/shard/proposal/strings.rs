@@ -19,6 +19,8 @@ use crate::bucket::{ShardState, changes, decode};
 
 /// Before-images share an entry up to so many bytes.
 const IMAGE_ENTRY_BYTES: usize = 1024 * 1024;
+/// A blind write sees at most so many zeros in place of a string with pages.
+const STAND_IN_BYTES: usize = 16 * 1024;
 
 /// A string that needs a before-image.
 struct Abandoned<'n> {
@@ -78,15 +80,25 @@ impl Base<'_> {
 }
 
 impl Proposal<'_> {
+    /// Says whether the next request of a service replaces its strings without a look at them, so that it needs none of their pages.
+    pub fn set_blind(&mut self, is_blind: bool) {
+        self.is_blind = is_blind;
+    }
+
     /// The record that a service sees in place of the header of a string with pages.
     ///
     /// It declares the pages dead. So whichever change the service makes on top of it, they are swept afterwards.
     pub(super) fn assemble(&mut self, name: &Bytes, record: &[u8]) -> Result<Vec<u8>, Error> {
         let header = ShardRecord::decode(record).ok_or_else(damaged)?;
         let string = PagedString::decode(header.value)?;
-        // A few pages can stand for a long string.
-        self.memory.resize(2 * string.length)?;
-        let value = run_for(string.length, || string.assemble(&mut |number| self.read_page(name, number)))?;
+        let value = if self.is_blind {
+            // A full disk accepts a shorter value, so the stand-in must be as long as the usual ones.
+            vec![0; string.length.min(STAND_IN_BYTES)]
+        } else {
+            // A few pages can stand for a long string.
+            self.memory.resize(2 * string.length)?;
+            run_for(string.length, || string.assemble(&mut |number| self.read_page(name, number)))?
+        };
         Ok(ShardRecord { kind: Kind::String, cleared: Some(header.revision), value: &value, ..header }
             .to_vec())
     }

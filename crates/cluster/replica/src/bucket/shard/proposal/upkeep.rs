@@ -1,4 +1,4 @@
-//! The changes of a shard that no service makes: expiry, the deletion of all keys, and the removal of dead cells.
+//! The changes of a shard that no service makes: expiry, and the removal of dead cells.
 //!
 //! They go through the log like any other change, so that all replicas keep the same records.
 
@@ -10,7 +10,6 @@ use slipring_model::{Error, Position, record_name};
 use slipring_service::Cell;
 
 use super::Proposal;
-use crate::bucket::changes::is_detached;
 use crate::bucket::decode;
 use crate::bucket::records::live::{Counts, Difference};
 use crate::bucket::records::verdicts::{self, Found};
@@ -51,22 +50,6 @@ impl Proposal<'_> {
         Ok(())
     }
 
-    /// Deletes the first keys of a range. Returns their number, and the position of the rest.
-    ///
-    /// # Errors
-    /// A record is damaged, or the disk is full. Some keys may be deleted.
-    pub fn clear(&mut self, range: RangeInclusive<Position>) -> Result<(u64, Option<Position>), Error> {
-        let (page, mut count) = (self.bucket.shard_page(range)?, 0);
-        for (name, _) in page.records.iter().filter(|(name, _)| !record_name::is_cell(name)) {
-            let record = self.load(Position::of(name), name)?;
-            if decode(record.as_deref())?.has_value() {
-                self.remove(Position::of(name), name)?;
-                count += 1;
-            }
-        }
-        Ok((count, page.next))
-    }
-
     /// Removes the dead cells among the first records of a range, and the headers of deleted keys without cells. Returns the position of the rest.
     ///
     /// # Errors
@@ -76,9 +59,7 @@ impl Proposal<'_> {
         let mut cells = Vec::new();
         let mut bare_headers = Vec::new();
         for (name, record) in &page.records {
-            if is_detached(name) {
-                self.made.detached.push(name.clone());
-            }
+            self.note_if_detached(name);
             // The stored records say nothing about a key that this proposal has changed, because its pages are not in the write set.
             // An entry in flight names each record. So the dead cells of a key are swept even while it is written without a pause.
             if self.has_changed(name)
@@ -92,6 +73,8 @@ impl Proposal<'_> {
                 cells.push(Found::of(Position::of(name), name, &cell));
             } else if cell.is_bare() {
                 bare_headers.push((name, record));
+            } else if record_name::is_of_object(name) && self.may_detach {
+                self.doubted_objects.insert(name.clone());
             }
         }
         let mut dead = verdicts::dead_among(self.bucket, cells, |_| {})?.dead.into_iter().peekable();
@@ -112,11 +95,8 @@ impl Proposal<'_> {
     /// Removes a record that no request can see.
     pub(super) fn discard(&mut self, name: &Bytes, record: &[u8]) -> Result<(), Error> {
         let was = Counts::of(&decode(Some(record))?);
-        self.partition.counter += 1;
         let difference = Difference { before: record.len(), is_kept: false, was, is: Counts::default() };
-        let mark = self.writes.mark();
-        self.writes.add_record(Position::of(name), name, &difference, None);
-        self.forget_pages_since(mark);
+        self.put_own(name, &difference, None);
         Ok(())
     }
 

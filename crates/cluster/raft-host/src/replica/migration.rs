@@ -1,0 +1,79 @@
+//! A leader brings the records of earlier releases into the present format, one step in each proposal with upkeep.
+//!
+//! Each replica notes the range that it has yet to examine, and works it off when it leads. It reads only the keys of what another
+//! leader has migrated.
+
+use slipring_model::{Feature, Room};
+use slipring_replica::Proposal;
+use slipring_tasks::warn_limited;
+
+use super::{Replica, ReplicaContext};
+use crate::shard::MigrationProgress;
+
+/// With less room above the reserve, the entries of a migration must not stay in the log. They would take the room that it waits for.
+const LOG_HEADROOM_BYTES: u64 = 16 * 1024 * 1024;
+
+impl Replica {
+    /// The room by which the log decides how many applied entries it keeps.
+    pub(super) fn room_for_log(&self, ctx: &ReplicaContext<'_>) -> Room {
+        let may_migrate = self.census.unmigrated.is_some() && ctx.view.layout.uses(Feature::Objects);
+        match ctx.disk().room(0) {
+            Room::Ample if may_migrate && !ctx.bucket.has_headroom(LOG_HEADROOM_BYTES) => Room::Scarce,
+            room => room,
+        }
+    }
+
+    /// Follows a new layout.
+    pub(super) fn follow_format(&mut self, ctx: &ReplicaContext<'_>) {
+        if !ctx.view.layout.uses(Feature::Objects) {
+            self.census.unmigrated = Some(ctx.range());
+        } else if let Err(error) = ctx.bucket.divide_spaces() {
+            warn_limited!(bucket = %ctx.bucket.name, %error, "the format of the data directory could not be raised");
+        }
+    }
+
+    /// Adds the next step to a proposal without changes. Returns whether another one can follow at once.
+    pub(super) fn migrate(&mut self, ctx: &ReplicaContext<'_>, proposal: &mut Proposal<'_>) -> bool {
+        let layout = &ctx.view.layout;
+        let Some(range) = self.census.unmigrated.clone() else { return false };
+        // A restore repeats its headers, and a conversion would copy a key again after each step.
+        if !layout.uses(Feature::Objects)
+            || layout.is_being_filled(ctx.bucket.id)
+            || layout.conversions().of_source(ctx.bucket.id).is_some()
+        {
+            return false;
+        }
+        let step = match proposal.migrate(range.clone()) {
+            Ok(step) => step,
+            Err(error) => {
+                warn_limited!(bucket = %ctx.bucket.name, %error, "the migration of a shard cannot go on");
+                return false;
+            }
+        };
+        ctx.shard.host.metrics.migrated_bytes.inc_by(step.moved_bytes as u64);
+        self.census.unmigrated = step.next.map(|next| next..=*range.end());
+        let mut shown = ctx.shard.migration.lock();
+        let Some(next) = step.next else {
+            if shown.take().is_some() {
+                tracing::info!(bucket = %ctx.bucket.name, shard = ctx.shard.id.number, "a shard has the present format");
+            }
+            return false;
+        };
+        if step.moved_bytes > 0 || step.lacks_room || shown.is_some() {
+            let shard = ctx.range();
+            *shown = Some(MigrationProgress {
+                percent: (next.0 - shard.start().0) / ((shard.end().0 - shard.start().0) / 100),
+                moved_bytes: shown.map_or(0, |shown| shown.moved_bytes) + step.moved_bytes as u64,
+                lacks_room: step.lacks_room,
+            });
+        }
+        if !step.lacks_room {
+            // A step without changes has no entry, whose commit would bring the next one.
+            ctx.shard.wake_replica.notify_one();
+        }
+        !step.lacks_room
+    }
+}
+
+#[cfg(test)]
+mod tests;

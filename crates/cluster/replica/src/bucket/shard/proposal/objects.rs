@@ -1,0 +1,73 @@
+//! Ends the [objects](Home) of deleted collections.
+//!
+//! Many paths replace a header, and services know nothing of objects. So each path only reports the objects that it has seen, and one
+//! rule decides: an object lives while the key in its anchor refers to it.
+
+use bytes::Bytes;
+use slipring_model::{Bug, Error, Position};
+use slipring_service::Change;
+use slipring_service::keyspace::{Home, ShardRecord};
+
+use super::{ADDRESS, Proposal};
+use crate::bucket::decode;
+use crate::bucket::records::live::Difference;
+use crate::bucket::transaction::visit_cell;
+
+impl Proposal<'_> {
+    /// Gives new collections objects for their pages. Otherwise it writes the format of release 0.1.3.
+    pub fn allow_objects(&mut self) {
+        self.has_objects = true;
+    }
+
+    /// Ends the doubted objects that have lost their keys. Their pages stay until a sweep.
+    #[inline]
+    pub(super) fn release_orphans(&mut self) {
+        while let Some(object) = self.doubted_objects.pop_first() {
+            self.release_orphan(&object);
+        }
+    }
+
+    /// Ends an object if it has lost its key.
+    pub(super) fn release_orphan(&mut self, object: &Bytes) {
+        if self.others.is_some() && !Bug::LeakObject.is_planted() {
+            // The bucket has noted the damage, and the patrol meets the object again.
+            let _unreadable = self.release_if_orphan(object);
+        }
+    }
+
+    /// The name of the header to which a living object belongs.
+    pub(super) fn owner_of(&self, object: &[u8]) -> Result<Option<Bytes>, Error> {
+        self.peek(object, |anchor| Some(Bytes::copy_from_slice(ShardRecord::decode(anchor)?.value)))
+    }
+
+    fn release_if_orphan(&mut self, object: &Bytes) -> Result<(), Error> {
+        let Some(record) = self.peek(object, |anchor| Some(anchor.to_vec()))? else { return Ok(()) };
+        let Some(anchor) = ShardRecord::decode(&record) else { return Ok(()) };
+        if self.peek(anchor.value, Home::in_record)?.is_some_and(|home| home.object == object) {
+            return Ok(());
+        }
+        // Pages change without their anchor, so its tombstone must cover all revisions so far.
+        let latest = ShardRecord { revision: self.revision(), ..anchor }.to_vec();
+        let end = ADDRESS.edit(&Change::End, self.stamp());
+        let difference = self.partition.change(Some(&latest), &decode(Some(&latest))?, &end);
+        let difference = Difference { before: record.len(), ..difference };
+        self.writes.add_record(Position::of(object), object, &difference, self.partition.record(&difference));
+        self.partition.has_dead_cells = false;
+        self.made.cleared.push(Position::of(object));
+        Ok(())
+    }
+
+    /// Looks at the current record of a name, even if it has expired.
+    pub(super) fn peek<R>(&self, name: &[u8], look: impl Fn(&[u8]) -> Option<R>) -> Result<Option<R>, Error> {
+        let mut found = None;
+        visit_cell(self.base, &self.writes, Position::of(name), name, &mut |record, _| {
+            found = record.and_then(&look)
+        })?;
+        Ok(found)
+    }
+}
+
+/// The anchor of an object that belongs to the key with this header. It lacks its revision.
+pub(super) fn anchor(header: &[u8]) -> ShardRecord<'_> {
+    ShardRecord { cleared: Some(0), value: header, ..ShardRecord::default() }
+}

@@ -291,14 +291,19 @@ impl Repair {
         records + usize::from(self.local.stores.disk.has_damaged_table())
     }
 
+    /// Adds the latest evictions of caches to the node's counter, and returns its value.
+    pub fn count_evicted(&self) -> u64 {
+        let evicted = self.local.view().buckets().map(|bucket| bucket.bucket.quorum().take_evicted()).sum();
+        self.local.evicted_keys.inc_by(evicted) + evicted
+    }
+
     /// Updates the gauges before they are read.
     pub fn refresh_metrics(&self) {
         self.metrics.damaged.set(self.damage() as i64);
         self.purge.refresh_metrics();
         self.global.refresh_metrics();
         self.metrics.hints_waiting.set(self.hints.total() as i64);
-        let evicted = self.local.view().buckets().map(|bucket| bucket.bucket.quorum().take_evicted()).sum();
-        self.local.evicted_keys.inc_by(evicted);
+        self.count_evicted();
         let lost = self
             .local
             .view()

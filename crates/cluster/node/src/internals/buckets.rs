@@ -200,6 +200,18 @@ impl<'n> Internals<'n> {
         })
     }
 
+    /// The number of expired values that this node has removed since its start.
+    #[must_use]
+    pub fn expired_keys(self) -> u64 {
+        self.node.running.local.expired_keys.get()
+    }
+
+    /// The number of keys that this node has evicted since its start.
+    #[must_use]
+    pub fn evicted_keys(self) -> u64 {
+        self.node.running.repair.count_evicted()
+    }
+
     /// The bytes that count against the size limit of a strong bucket. `None` without a limit.
     #[must_use]
     pub fn limited_bytes(self, bucket: BucketId) -> Option<u64> {

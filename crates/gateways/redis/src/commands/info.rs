@@ -207,8 +207,8 @@ fn stats(session: &Session) -> Vec<(&'static str, String)> {
         ("total_net_input_bytes", input.to_string()),
         ("total_net_output_bytes", output.to_string()),
         ("rejected_connections", clients.rejected().to_string()),
-        ("expired_keys", counter(&session.node.metrics(), "slipring_expired_keys_total")),
-        ("evicted_keys", counter(&session.node.metrics(), "slipring_evicted_keys_total")),
+        ("expired_keys", Internals::of(&session.node).expired_keys().to_string()),
+        ("evicted_keys", Internals::of(&session.node).evicted_keys().to_string()),
         ("keyspace_hits", hits.to_string()),
         ("keyspace_misses", misses.to_string()),
         ("total_error_replies", stats.errors().values().sum::<u64>().to_string()),
@@ -284,12 +284,6 @@ async fn keyspace(session: &Session) -> Fields {
         }
     }
     lines
-}
-
-/// The value of a counter in the node's metrics.
-fn counter(metrics: &str, name: &str) -> String {
-    let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    value.unwrap_or("0").to_owned()
 }
 
 /// The resident memory of the process in bytes, or 0 if unknown.

@@ -13,13 +13,16 @@ import os
 import re
 import signal
 import subprocess
+import time
 
 import pytest
 import redis
 
 import strong
-from conftest import PATIENCE, ROOT, wait_until
+from conftest import PATIENCE, ROOT, Cluster, wait_until
+from operated import metric
 from strong_clients import strong_cluster, wait_until_led
+from test_backlogs import repeating
 
 SOURCES, BUILT = ROOT / "tests" / "apps", ROOT / "target" / "apps"
 # If this variable is set, the workloads run on redis-server. That separates a wrong workload from a wrong node.
@@ -27,6 +30,8 @@ ON_REDIS = "SLIPRING_APPS_ON_REDIS" in os.environ
 KILLS = 2
 # The least number of jobs before a kill, while the node is down, and after its restart.
 JOBS_PER_PHASE = 30
+# The limit of a database that evicts, and the values of the cache that fills it.
+MAXMEMORY, CACHED = 16 << 20, bytes(8000)
 
 
 def python(name, *arguments):
@@ -122,6 +127,46 @@ def port(request):
 def test_library_runs_its_workload(name, port, tmp_path):
     with Program(name, port, tmp_path) as program:
         assert program.process.wait(PATIENCE) == 0
+
+
+@contextlib.contextmanager
+def evicting_cluster(policy, folder):
+    """A cluster that is founded from the configuration of an evicting Redis."""
+    (folder / "redis.conf").write_text(f"maxmemory {MAXMEMORY}\nmaxmemory-policy {policy}\n")
+    with contextlib.closing(Cluster(3, ("--config", str(folder / "redis.conf")))) as cluster:
+        wait_until_led(cluster)
+        yield cluster
+
+
+@pytest.mark.parametrize("name", PROGRAMS)
+def test_library_runs_under_allkeys_lru(name, tmp_path):
+    with (
+        evicting_cluster("allkeys-lru", tmp_path) as cluster,
+        Program(name, follower(cluster).redis_port, tmp_path) as program,
+    ):
+        assert program.process.wait(PATIENCE) == 0
+
+
+@pytest.mark.parametrize("name", PROGRAMS)
+def test_library_runs_while_volatile_lru_evicts(name, tmp_path):
+    with evicting_cluster("volatile-lru", tmp_path) as cluster:
+        cache = strong.client(strong.leader(cluster, "default"), 0)
+        evicted = lambda: sum(metric(node, "evicted_keys_total") for node in cluster.nodes)
+
+        def write(number):
+            cache.set(f"cached:{number}", CACHED, ex=3600)
+            time.sleep(0.01)
+
+        for first in range(0, MAXMEMORY // len(CACHED) + 100, 100):
+            pipeline = cache.pipeline(transaction=False)
+            for number in range(first, first + 100):
+                pipeline.set(f"earlier:{number}", CACHED, ex=3600)
+            pipeline.execute()
+        wait_until("the database is full", evicted)
+        before = evicted()
+        with repeating(write), Program(name, follower(cluster).redis_port, tmp_path) as program:
+            assert program.process.wait(PATIENCE) == 0
+        assert evicted() > before
 
 
 def kill_leader_under_load(name, cluster, folder):

@@ -20,6 +20,8 @@ const DEBT_PER_UNIT: u64 = 2;
 const DEBT_MAX: u64 = 4096;
 /// The work of one full page, and of the sweeps in an entry without debt.
 const PAGE_UNITS: u64 = limits::PAGE_RECORDS_MAX as u64;
+/// The same for detached pages. Unlike in a sweep, each of them may need its own read from the disk, while requests wait.
+const SCATTERED_UNITS: u64 = PAGE_UNITS / 8;
 /// The most keys that wait for a sweep. The patrol finds the others.
 const SWEEPS_MAX: usize = 64 * 1024;
 /// The patrol is behind if one page had so much garbage.
@@ -229,7 +231,7 @@ impl Upkeep {
     }
 
     fn free_detached(&mut self, proposal: &mut Proposal<'_>) -> Result<(), Error> {
-        let mut budget = self.debt.clamp(PAGE_UNITS, DEBT_MAX);
+        let mut budget = self.debt.clamp(SCATTERED_UNITS, DEBT_MAX);
         // A node that fails leaves the list, so it blocks no other. The patrol finds it again.
         while budget > 0
             && let Some(name) = self.detached.pop_first()

@@ -23,7 +23,7 @@ const LIST_PIECE_BYTES: usize = 8 * 1024;
 const SAMPLE_BYTES: usize = 256 * 1024;
 const GLANCE_BYTES: usize = 3 * 1024;
 /// With up to so many entries, even a glance finds each large one.
-const SEARCHED_ENTRIES_MAX: usize = 32 * 1024;
+const SEARCHED_ENTRIES_MAX: usize = 24 * 1024;
 /// One huge entry must not stand for all others.
 const SAMPLE_ENTRIES_MIN: usize = 8;
 

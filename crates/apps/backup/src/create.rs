@@ -39,6 +39,8 @@ const SHARD_ATTEMPTS: usize = 3;
 const RESTARTS_MAX: usize = 8;
 /// The most bytes of the log between two pages of a shard. Without this limit, fast writers would leave no time for pages.
 const LOG_BYTES_PER_PAGE: u64 = 4 * 1024 * 1024;
+/// While a shard is read, the saved logs of the earlier ones are extended at this interval, before their shards drop entries.
+const EXTEND_INTERVAL: Duration = Duration::from_secs(20);
 /// The time for which a step is repeated once a bucket has failed. The same outage often concerns many buckets.
 const PATIENCE_AFTER_GAP: Duration = Duration::from_secs(10);
 
@@ -75,6 +77,8 @@ struct Taking<'t> {
     /// A time before the start that the manifest names.
     began: Instant,
     may_restart: bool,
+    /// The protocol version of the cluster.
+    level: u8,
 }
 
 /// The end of the reading.
@@ -170,6 +174,7 @@ fn attempt(
         written_blob_bytes: 0,
         began,
         may_restart,
+        level: catalogue.level,
     };
     taking.run(&base.iter().flat_map(Manifest::files).cloned().collect())
 }
@@ -342,15 +347,30 @@ impl Taking<'_> {
         }
         let shards = (0..bucket.parts.len() as u8).map(|shard| At { shard, ..first });
         for at in shards.clone() {
-            if !self.extend_log(at)? {
+            if !self.extend_log(at, None)? {
                 self.repeat(at, Self::read_shard)?;
             }
         }
         // The shards share a moment only if the logs of the first ones reach past the reading of the last.
-        for at in shards.rev().skip(1) {
-            self.extend_log(at)?;
+        if !self.has_common_end(first) {
+            return shards.rev().skip(1).try_for_each(|at| self.extend_log(at, None).map(drop));
         }
-        Ok(())
+        for _ in 0..SHARD_ATTEMPTS {
+            // The entries up to one time contain each transaction across shards wholly or not at all.
+            let end_ms =
+                self.bucket(first).parts.iter().flat_map(|part| &part.log).map(|log| log.until_ms).max();
+            let mut is_whole = true;
+            for at in shards.clone() {
+                if !self.extend_log(at, end_ms)? {
+                    is_whole = false;
+                    self.repeat(at, Self::read_shard)?;
+                }
+            }
+            if is_whole {
+                return Ok(());
+            }
+        }
+        Err(Error::Refused("the logs of its shards outrun the backup; use a faster target, or take the backup at a quieter time".to_owned()))
     }
 
     fn count_bytes(&mut self, old: &BTreeSet<FileName>) {
@@ -426,18 +446,32 @@ impl Taking<'_> {
         self.part(at).log = None;
         let mut follower = LogFollower::begin(&mut self.session, at.bucket, at.shard, LogReader::Backup)?;
         let read = self.read(at, Some(&mut follower));
-        follower.release(&mut self.session);
+        if read.is_err() || !self.has_common_end(at) {
+            follower.release(&mut self.session);
+        }
         read
     }
 
-    /// Adds the later entries to the saved log of a shard. Returns `false` if it has none, or if they have left the shard.
-    fn extend_log(&mut self, at: At) -> Result<bool, Error> {
+    /// Whether the saved logs of a bucket must end at one time, because it may have transactions across shards.
+    fn has_common_end(&mut self, at: At) -> bool {
+        self.bucket(at).parts.len() > 1 && self.level >= Feature::CrossShardTransactions.level()
+    }
+
+    /// Adds the later entries to the saved log of a shard, perhaps only up to a time. Returns `false` if it has no saved log, or if
+    /// they have left the shard.
+    fn extend_log(&mut self, at: At, end_ms: Option<u64>) -> Result<bool, Error> {
         let Some(log) = self.part(at).log.clone() else { return Ok(false) };
         let mut follower = LogFollower::resume(at.bucket, at.shard, LogReader::Backup, log);
-        let caught_up = follower.catch_up(&mut self.session, self.files, u64::MAX);
-        follower.release(&mut self.session);
+        let caught_up = match end_ms {
+            Some(end_ms) => follower.read_until(&mut self.session, self.files, end_ms),
+            None => follower.catch_up(&mut self.session, self.files, u64::MAX).map(drop),
+        };
+        // A bucket with several shards needs the next entries too, once its other shards are read.
+        if end_ms.is_some() || !self.has_common_end(at) {
+            follower.release(&mut self.session);
+        }
         match caught_up {
-            Ok(_) => follower.flush(self.files)?,
+            Ok(()) => follower.flush(self.files)?,
             Err(error) if error.is_conflict() => return Ok(false),
             Err(error) => return Err(error),
         }
@@ -452,6 +486,7 @@ impl Taking<'_> {
         let mut difference = Difference::to(self.files, &base)?;
         let mut next = Some(Position(0));
         let mut newest = 0;
+        let mut extended_at = Instant::now();
         while let Some(from) = next {
             self.progress.show(&work, share(from));
             let page: SavedPage = match &mut follower {
@@ -469,6 +504,12 @@ impl Taking<'_> {
             records.sort_by(|one, other| order(one).cmp(&order(other)));
             records.iter().try_for_each(|record| difference.add(record))?;
             next = page.next;
+            if extended_at.elapsed() >= EXTEND_INTERVAL && self.has_common_end(at) {
+                for shard in 0..at.shard {
+                    self.extend_log(At { shard, ..at }, None)?;
+                }
+                extended_at = Instant::now();
+            }
             if Instant::now() >= self.note.0 {
                 self.note_progress(at, &base, difference.layer())?;
             }

@@ -27,6 +27,8 @@ pub(crate) struct LogFollower {
     pub(crate) newest: LogMark,
     /// The last Unix millisecond at which it had all acknowledged writes.
     caught_up_ms: u64,
+    /// It reads no entry with a later time.
+    end_ms: u64,
     /// The bytes that were read since the last report to the shard.
     pub(crate) unreported_bytes: u64,
     pub(crate) unreported_entries: u64,
@@ -43,6 +45,7 @@ impl LogFollower {
             writer: Writer::default(),
             contents: Vec::new(),
             caught_up_ms: 0,
+            end_ms: u64::MAX,
             unreported_bytes: 0,
             unreported_entries: 0,
         }
@@ -72,6 +75,9 @@ impl LogFollower {
         let mut read_bytes = 0;
         while self.log.last.index < index && read_bytes < bytes_max {
             for entry in session.log(self.bucket, self.shard, self.log.last)? {
+                if entry.mark.time_ms > self.end_ms {
+                    return Ok(());
+                }
                 // A restore compares marks where the archive joins a backup, and that may be at an empty entry.
                 if self.reader == LogReader::Schedule {
                     self.contents.extend(self.writer.buffer(files, &entry));
@@ -116,6 +122,20 @@ impl LogFollower {
             LogReader::Schedule => now_ms.saturating_sub(COMMIT_MS).max(last_ms.saturating_sub(1)),
         };
         Ok(true)
+    }
+
+    /// Reads exactly the entries up to a time, which must not be before that of its last one.
+    pub(crate) fn read_until(
+        &mut self,
+        session: &mut Session<'_>,
+        files: Files<'_>,
+        end_ms: u64,
+    ) -> Result<(), Error> {
+        session.ask::<()>(&Step::PassTime(self.bucket, self.shard, end_ms))?;
+        self.end_ms = end_ms;
+        self.catch_up(session, files, u64::MAX)?;
+        self.log.until_ms = end_ms;
+        Ok(())
     }
 
     /// Drops the margin of [`COMMIT_MS`], because no entry will follow.

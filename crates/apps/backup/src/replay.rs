@@ -54,17 +54,18 @@ pub(crate) fn layers_of(
                 changes.push(record);
             }
             if bytes >= sorted_bytes {
-                layers.push(write(scratch, std::mem::take(&mut records).into_values().flatten())?);
+                layers.push(layer_of(scratch, std::mem::take(&mut records).into_values().flatten())?);
                 bytes = 0;
             }
         }
         joint = Some(log.last);
     }
-    layers.push(write(scratch, records.into_values().flatten())?);
+    layers.push(layer_of(scratch, records.into_values().flatten())?);
     Ok(layers)
 }
 
-fn write(files: Files<'_>, records: impl Iterator<Item = SavedRecord>) -> Result<Layer, Error> {
+/// Writes records that are in order.
+pub(crate) fn layer_of(files: Files<'_>, records: impl Iterator<Item = SavedRecord>) -> Result<Layer, Error> {
     let (mut headers, mut cells) = (Writer::default(), Writer::default());
     for record in records {
         if record_name::is_cell(&record.name) { &mut cells } else { &mut headers }.add(files, &record)?;

@@ -4,6 +4,7 @@
 //! ended is visible, and the same command continues it.
 
 mod choose;
+mod cut;
 mod fill;
 mod functions;
 mod numbers;
@@ -25,7 +26,8 @@ use crate::manifest::{Fate, Manifest, SavedBucket};
 use crate::omissions::Omissions;
 use crate::timeline::Timeline;
 use choose::choose;
-use fill::{Source, fill};
+use cut::Source;
+use fill::fill;
 
 /// The revisions that a restore skips if the clock is of no use: those of 12 days at a million changes a second.
 const REVISION_JUMP: u64 = 1 << 40;

@@ -59,6 +59,8 @@ pub enum Step {
     LogV2(BucketId, u8, LogMark),
     /// Restores database numbers.
     Relabel(LabelChange),
+    /// Gives all further entries of a shard a time after this Unix millisecond. Since version 14.
+    PassTime(BucketId, u8, u64),
 }
 
 impl Step {
@@ -259,6 +261,9 @@ impl Node {
                     encode(&entries)
                 }
                 Step::LogV2(bucket, shard, after) => encode(&shards.backup(bucket, shard)?.log(after).await?),
+                Step::PassTime(bucket, shard, time_ms) => {
+                    encode(&shards.backup(self.existing(bucket)?, shard)?.pass_time(time_ms).await?)
+                }
                 Step::Count(bucket) => encode(&self.count_stored(bucket, &Region::whole()).await?),
                 Step::Change(change) => {
                     let change = serde_json::from_str(&change)

@@ -104,6 +104,14 @@ impl ShardBackup {
         })
     }
 
+    /// Returns once the log has an entry with a time after this Unix millisecond, so that it will get no further one up to it.
+    ///
+    /// # Errors
+    /// Those of a write.
+    pub fn pass_time(&self, time_ms: u64) -> Boxed<'_, Result<(), Error>> {
+        Boxed::new(async move { admin::run(&self.0, AdminTask::PassTime(time_ms)).await.map(drop) })
+    }
+
     /// Writes records, and raises the revision to at least this one. Each cell follows its header.
     ///
     /// # Errors

@@ -121,6 +121,7 @@ fn forward_some(shard: &Shard) -> bool {
                 bytes += match &task {
                     EncodedTask::Request(encoded) | EncodedTask::Pipeline(encoded) => 32 + encoded.len(),
                     EncodedTask::Admin(_) => 64,
+                    EncodedTask::Step(step) => step.bytes(),
                 };
                 forwarded.push(describe(shard, &job, (leader.node, now), task));
                 jobs.push(job);

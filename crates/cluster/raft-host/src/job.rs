@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use slipring_model::{BucketId, Error, ErrorKind, Moment, NodeId};
 use slipring_replica::View;
+use slipring_replica::locks::{Age, Target};
 use slipring_requests::{
     Encoding, LocalNode, Pipeline, ShardAddress, check_epoch, check_room_for_response, send_past_queue,
 };
@@ -15,6 +16,7 @@ use tokio::sync::oneshot;
 
 use crate::host::ShardHost;
 use crate::message::{AdminOutcome, AdminTask, Body, Doubt, EncodedTask, Outcome, ShardId, encode};
+use crate::transactions::{Step, StepAnswer};
 
 /// A message with outcomes or jobs ends once it has so many bytes.
 pub(crate) const MESSAGE_BYTES: usize = 1024 * 1024;
@@ -29,6 +31,16 @@ pub(crate) struct Job {
     pub(crate) doubt: Option<Doubt>,
     /// Absent for a client of this node.
     pub(crate) peer: Option<Peer>,
+    /// Present once it has waited for a transaction across shards.
+    pub(crate) wait: Option<Box<LockWait>>,
+}
+
+/// The wait of a job for the locks of others.
+pub(crate) struct LockWait {
+    pub(crate) age: Age,
+    pub(crate) since: Moment,
+    /// All locks that it has met.
+    pub(crate) targets: Vec<Target>,
 }
 
 pub(crate) enum Task {
@@ -37,6 +49,11 @@ pub(crate) enum Task {
         task: AdminTask,
         outcome: AdminOutcome,
         client: Option<oneshot::Sender<Result<AdminOutcome, Error>>>,
+    },
+    Step {
+        step: Box<Step>,
+        answer: Option<Box<StepAnswer>>,
+        client: Option<oneshot::Sender<Result<StepAnswer, Error>>>,
     },
 }
 
@@ -74,6 +91,7 @@ impl Job {
     pub(crate) fn check_labels(&self, view: &View, bucket: BucketId) -> Result<(), Error> {
         match &self.task {
             Task::Admin { task, .. } if !task.is_of_client() => Ok(()),
+            Task::Step { step, .. } if !step.action.is_undecided() => Ok(()),
             _ => check_epoch(view, bucket, self.epoch),
         }
     }
@@ -88,7 +106,7 @@ impl Job {
             (Some(peer), _) => peer.is_postponed = true,
             (None, Task::Pipeline(pipeline)) if pipeline.timeout() < local.timeouts.request => return,
             (None, Task::Pipeline(pipeline)) => pipeline.postpone(deadline),
-            (None, Task::Admin { .. }) => {}
+            (None, Task::Admin { .. } | Task::Step { .. }) => {}
         }
         self.deadline = self.deadline.max(deadline);
     }
@@ -113,6 +131,7 @@ impl Task {
             EncodedTask::Pipeline(bytes) => {
                 Pipeline::decode(host.requests(), Encoding::List, bytes).map(Self::Pipeline)
             }
+            EncodedTask::Step(step) => Ok(Self::Step { step, answer: None, client: None }),
             EncodedTask::Admin(task) => {
                 Ok(Self::Admin { task, outcome: AdminOutcome::default(), client: None })
             }
@@ -127,12 +146,14 @@ impl Task {
                 (Encoding::List, bytes) => EncodedTask::Pipeline(bytes),
             }),
             Self::Admin { task, .. } => Ok(EncodedTask::Admin(task.clone())),
+            Self::Step { step, .. } => Ok(EncodedTask::Step(step.clone())),
         }
     }
 
     pub(crate) fn is_read(&self) -> bool {
         match self {
             Self::Pipeline(pipeline) => pipeline.is_read(),
+            Self::Step { .. } => false,
             Self::Admin { task, .. } => {
                 matches!(task, AdminTask::Revision | AdminTask::RevisionOf(_) | AdminTask::FlushProgress)
             }
@@ -150,12 +171,14 @@ impl Task {
     }
 
     fn take_response(&mut self, response: Bytes) -> Result<(), Error> {
+        let invalid = |_| Error::new(ErrorKind::OutcomeUnknown, "the leader sent an invalid response");
         match self {
             Self::Pipeline(pipeline) => pipeline.take_response(response),
             Self::Admin { outcome, .. } => {
-                let invalid =
-                    |_| Error::new(ErrorKind::OutcomeUnknown, "the leader sent an invalid response");
                 postcard::from_bytes(&response).map(|sent| *outcome = sent).map_err(invalid)
+            }
+            Self::Step { answer, .. } => {
+                postcard::from_bytes(&response).map(|sent| *answer = Some(sent)).map_err(invalid)
             }
         }
     }
@@ -171,7 +194,8 @@ impl<'s> Answers<'s> {
     /// For a job of this node, the caller must not hold the shard's queues, because the rest of a pipeline enters them.
     pub(crate) fn give(&mut self, job: Job, result: Result<(), Error>) {
         let result = result.map_err(|error| match job.doubt {
-            Some(_) if error.kind != ErrorKind::OutcomeUnknown => unknown(),
+            // Only a run meets another shard, and a job runs only if no earlier attempt has had an effect.
+            Some(_) if error.kind != ErrorKind::OutcomeUnknown && !error.is_other_shard() => unknown(),
             _ => error,
         });
         match (job.peer, job.task) {
@@ -196,6 +220,10 @@ impl<'s> Answers<'s> {
             // A client that is gone needs no answer.
             (None, Task::Admin { outcome, client, .. }) => {
                 drop(client.map(|client| client.send(result.map(|()| outcome))))
+            }
+            (None, Task::Step { answer, client, .. }) => {
+                let answer = result.map(|()| *answer.expect("a step that has run has an answer"));
+                drop(client.map(|client| client.send(answer)));
             }
         }
     }

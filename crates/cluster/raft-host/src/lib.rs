@@ -2,7 +2,7 @@
 //!
 //! The leader alone runs a request, and its log carries the changed records. Reading order: `shards` has all shards of the node.
 //! In `queues`, a `job` waits for the leader; `forward` sends it to another node, and `replica` runs it here. `supervise` begins and ends
-//! replicas, `fill` fetches the records that one lacks, and `watch` reads the log for clients.
+//! replicas, `fill` fetches the records that one lacks, and `watch` reads the log for clients. `transactions` runs the requests that span shards.
 
 mod admin;
 mod backup;
@@ -26,6 +26,7 @@ mod shards;
 mod sizes;
 mod store;
 mod supervise;
+mod transactions;
 mod unsafe_recovery;
 mod waiters;
 mod wake_ups;

@@ -10,6 +10,7 @@ use slipring_service::SavedRecord;
 use slipring_service::keyspace::KeyCopy;
 
 use crate::holds::LogHold;
+use crate::transactions::{Notice, Step};
 
 /// Names a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -95,6 +96,8 @@ pub(crate) enum Body {
     },
     /// The sender leads a shard of this size. Only a bucket with a size limit sends it, which needs version 14.
     Size(ShardSize),
+    /// The sender's transactions that have locks in the shard, or no longer need their decisions. Since version 14.
+    Transactions(Notice),
 }
 
 /// What a shard takes of its size limit.
@@ -122,6 +125,8 @@ pub(crate) enum EncodedTask {
     Admin(AdminTask),
     /// Several requests of one connection, in order. Since version 13.
     Pipeline(Bytes),
+    /// A step of a transaction across shards. Since version 14.
+    Step(Box<Step>),
 }
 
 /// Work on a shard that belongs to no service. Its response is a [`AdminOutcome`].
@@ -151,6 +156,8 @@ pub(crate) enum AdminTask {
     Flush,
     /// `next` is the position that this removal has reached. Since version 14.
     FlushProgress,
+    /// Gives all later entries a time after this Unix millisecond. Since version 14.
+    PassTime(u64),
 }
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -219,7 +226,11 @@ impl Body {
             Self::Raft(envelope) => envelope.message.is_urgent(),
             other => matches!(
                 other,
-                Self::FindLeader | Self::Leads { .. } | Self::NodeHeartbeat(_) | Self::Running { .. }
+                Self::FindLeader
+                    | Self::Leads { .. }
+                    | Self::NodeHeartbeat(_)
+                    | Self::Running { .. }
+                    | Self::Transactions(_)
             ),
         }
     }

@@ -23,6 +23,12 @@ pub(crate) struct Metrics {
     pub(crate) invalid_messages: Counter,
     pub(crate) watches_gone: Counter,
     pub(crate) unproven_aborts: Counter,
+    pub(crate) transactions: Counter,
+    pub(crate) transaction_rounds: Counter,
+    pub(crate) transaction_retries: Counter,
+    pub(crate) transactions_settled: Counter,
+    pub(crate) lock_waits: Counter,
+    pub(crate) wounds: Counter,
     pub(crate) replicas: Gauge,
     pub(crate) led: Gauge,
     pub(crate) leaderless: Gauge,
@@ -76,6 +82,32 @@ impl Metrics {
                 "Transactions that were aborted because the log no longer proves their watched keys unchanged",
                 &all.unproven_aborts,
             ),
+            (
+                "shard_transactions",
+                "Requests that this node ran as transactions across shards",
+                &all.transactions,
+            ),
+            (
+                "shard_transaction_rounds",
+                "Rounds in which they locked and fetched records",
+                &all.transaction_rounds,
+            ),
+            (
+                "shard_transaction_retries",
+                "Times that they began again after a conflict or an election",
+                &all.transaction_retries,
+            ),
+            (
+                "shard_transactions_settled",
+                "Transactions that a leader finished because their coordinator was silent",
+                &all.transactions_settled,
+            ),
+            (
+                "shard_lock_waits",
+                "Jobs that waited for the locks of a transaction across shards",
+                &all.lock_waits,
+            ),
+            ("shard_lock_wounds", "Transactions that lost their locks to an older request", &all.wounds),
         ] {
             registry.register(name, help, counter.clone());
         }

@@ -15,6 +15,7 @@ use slipring_raft::{EntryId, Envelope, Sleep};
 
 use crate::job::{Answers, Job, PeerJob};
 use crate::message::{Body, Doubt, Sum};
+use crate::transactions::Notice;
 
 /// A round or an entry may begin so long after one that is still under way. Where a round trip is shorter, more jobs share each.
 pub(crate) const ROUND_SPACING: Duration = Duration::from_millis(1);
@@ -39,6 +40,7 @@ pub(crate) enum Event {
     Disconnected(NodeId),
     /// The waiter that a change of this key has woken was gone.
     Unwoken(Bytes),
+    Transactions(Notice),
 }
 
 /// A job at another node.
@@ -99,7 +101,7 @@ pub(crate) struct Queues {
     /// Jobs that have not run.
     pub(crate) reads: VecDeque<Job>,
     pub(crate) writes: VecDeque<Job>,
-    /// Jobs that wait for the next tick.
+    /// Jobs that wait for the next tick, or for the release of a lock.
     pub(crate) parked: Vec<Job>,
     pub(crate) sent: BTreeMap<u64, Sent>,
     /// Jobs that have run here.
@@ -166,6 +168,14 @@ impl Queues {
     pub(crate) fn put_back(&mut self, jobs: impl DoubleEndedIterator<Item = Job>) {
         for job in jobs.rev() {
             if job.task.is_read() { &mut self.reads } else { &mut self.writes }.push_front(job);
+        }
+    }
+
+    /// Lets the parked jobs run first in the next proposal of writes, the oldest first.
+    pub(crate) fn unpark(&mut self) {
+        self.parked.sort_by_key(|job| job.wait.as_ref().map(|wait| wait.age));
+        for job in self.parked.drain(..).rev() {
+            self.writes.push_front(job);
         }
     }
 

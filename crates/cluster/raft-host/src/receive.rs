@@ -25,8 +25,9 @@ pub(crate) fn receive(shard: &Arc<Shard>, (from, id): (NodeId, u64), body: Body,
         Body::Raft(envelope) => shard.post(Event::Raft(from, envelope)),
         Body::Sum(sum) => shard.post(Event::Sum(sum)),
         Body::Size(size) => host.sizes.note(shard.id, size),
+        Body::Transactions(notice) => shard.post(Event::Transactions(notice)),
         Body::Wake { number, name } => {
-            if !host.wake_ups.wake(number) {
+            if !host.wake_ups.wake(number, &name) {
                 host.send(from, shard.id, &Body::Unwoken { name });
             }
         }
@@ -100,7 +101,7 @@ fn accept(shard: &Shard, (node, origin): (NodeId, u64), term: u64, epoch: u64, f
         let (number, deadline, doubt) = (one.number, one.deadline(now), one.doubt);
         let peer = Some(Peer { node, origin, term, response: None, is_postponed: false });
         match Task::decode(host, one.task) {
-            Ok(task) => jobs.push(Job { task, number, deadline, epoch, doubt, peer }),
+            Ok(task) => jobs.push(Job { task, number, deadline, epoch, doubt, peer, wait: None }),
             Err(error) => answers.tell((node, term), number, Outcome::Failed(error)),
         }
     }

@@ -14,12 +14,15 @@ mod detached;
 mod eviction;
 mod in_flight;
 mod leading;
+mod ledger;
+mod lock_waits;
 mod long_run;
 mod memory;
 mod migration;
 mod new_ttls;
 mod open;
 mod pages;
+mod participant;
 mod propose;
 mod receipts;
 mod recovery;
@@ -39,6 +42,7 @@ use slipring_raft::{Aim, Effect, Entry, Envelope, Health, Input, Message, Raft};
 use slipring_replica::{BucketView, ShardState, View};
 use slipring_requests::LocalNode;
 use slipring_ring::NodeState;
+use slipring_service::Cell;
 use slipring_storage::Engine;
 use slipring_wire::OwnShard;
 
@@ -48,7 +52,7 @@ use crate::queues::{Event, Leader};
 use crate::shard::{Report, Shard};
 use crate::store::{Applied, Batch, Census, Gap, Recovery, State, Store};
 use leading::Leading;
-pub(crate) use long_run::{GRACE, check_moment};
+pub(crate) use long_run::{GRACE, STOP_PATIENCE, check_moment, too_long};
 pub(crate) use pages::{no_other_copy, overlap};
 pub(crate) use recovery::salvage_entries;
 
@@ -191,6 +195,7 @@ impl Replica {
         let mut has_more = self.apply(ctx, &mut answers)?;
         // A new leader serves only once it has applied all earlier terms, and a former one must confirm no read.
         self.follow_role(ctx, &mut answers);
+        self.follow_locks(ctx);
         self.answer_confirmed(ctx, &mut answers);
         // These replies must not wait for the next proposal, which may run a long script.
         answers.send();
@@ -286,8 +291,18 @@ impl Replica {
             Event::HeardSleeping(from, last) => self.input(Input::HeardSleeping(from, last)),
             Event::Sum(sum) => self.sum = Some(sum),
             Event::Unwoken(name) => {
+                // An entry in flight may give the key a value.
+                let has_value = self.has_pending_proposal()
+                    || !ctx.bucket.cell(Position::of(&name), &name).is_ok_and(|record| {
+                        record.is_none_or(|record| Cell::decode(&record).is_ok_and(|cell| !cell.has_value()))
+                    });
                 if let Some(leading) = &mut self.leading {
-                    leading.wake(ctx, &name, true);
+                    leading.wake(ctx, &name, has_value);
+                }
+            }
+            Event::Transactions(notice) => {
+                if let Some(leading) = &mut self.leading {
+                    leading.ledger.hear(notice);
                 }
             }
             Event::Tick => {

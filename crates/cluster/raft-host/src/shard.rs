@@ -3,13 +3,14 @@
 //! Lock order: `slot`, then `queues`, `report` or `watches`, then `holds`. Only `slot` is held while the disk works.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use slipring_model::{Error, ErrorKind, Moment, Room, limits};
 use slipring_raft::EntryId;
 use slipring_replica::{Proposal, View, too_late};
 use slipring_requests::{Progress, ShardRequest};
+use slipring_service::ledger::Line;
 use slipring_tasks::lock_unless_crowded;
 use slipring_wire::OwnShard;
 use tokio::sync::{Notify, watch};
@@ -20,10 +21,14 @@ use crate::job::{Answers, Job, Task};
 use crate::message::{Body, ShardId};
 use crate::queues::{Event, Leader, Queues};
 use crate::replica::{Replica, ReplicaContext, check_moment};
+use crate::transactions::Coordinated;
 use crate::watch_index::WatchIndex;
 
 /// A replica that is so many events behind drops messages. Raft sends them again.
 const EVENTS_MAX: usize = 1024;
+
+/// All shards of a bucket, by their numbers.
+pub(crate) type BucketShards = Arc<[Arc<Shard>]>;
 
 pub(crate) struct Shard {
     pub(crate) id: ShardId,
@@ -40,6 +45,10 @@ pub(crate) struct Shard {
     pub(crate) watches: Mutex<WatchIndex>,
     /// The milliseconds by which the shard's clock is behind the agreed time, while this node leads.
     pub(crate) lag_ms: AtomicU64,
+    /// The transactions across shards that this node coordinates or settles.
+    pub(crate) coordinated: Mutex<Coordinated>,
+    /// Whether this node leads, and the stored records may lack writes of a transaction whose client has its reply.
+    pub(crate) is_unsettled: AtomicBool,
     /// Present while this node leads, and has found records of an earlier format.
     pub(crate) migration: Mutex<Option<MigrationProgress>>,
 }
@@ -109,6 +118,8 @@ impl Shard {
             revision: watch::Sender::new(0),
             watches: Mutex::default(),
             migration: Mutex::default(),
+            coordinated: Mutex::default(),
+            is_unsettled: AtomicBool::new(false),
             lag_ms: AtomicU64::new(0),
         }
     }
@@ -145,7 +156,7 @@ impl Shard {
     /// Takes a task of a client of this node. It has entered under the layout `epoch`.
     pub(crate) fn submit(&self, task: Task, deadline: Moment, epoch: u64) {
         let number = self.host.next_job.fetch_add(1, Ordering::Relaxed);
-        let job = Job { task, number, deadline, epoch, doubt: None, peer: None };
+        let job = Job { task, number, deadline, epoch, doubt: None, peer: None, wait: None };
         let mut queues = self.queues.lock();
         // A pause may have caught this write on its way here, so that a newer one is ahead of it.
         let is_overtaken = || self.host.local.now() >= deadline && !job.task.is_read();
@@ -177,6 +188,15 @@ impl Shard {
         events.push(event);
         drop(queues);
         self.wake_replica.notify_one();
+    }
+
+    /// Passes an event to the leader, or its message if that is another node. It may get lost.
+    pub(crate) fn tell_leader(&self, event: Event, message: &Body) {
+        match self.leader() {
+            Some(leader) if leader.node == self.host.local.me => self.post(event),
+            Some(leader) => _ = self.host.send(leader.node, self.id, message),
+            None => {}
+        }
     }
 
     /// Passes a tick to the replica, or speaks for it if it has not taken the last one. A busy replica reads no messages, so more
@@ -221,7 +241,11 @@ impl Shard {
         self.wake(&queues);
         drop(queues);
         let mut answers = self.answers();
-        unrun.into_iter().for_each(|job| answers.give(job, Err(error.clone())));
+        for job in unrun {
+            let is_locked_out =
+                job.wait.is_some() && error.kind == ErrorKind::Unavailable && now != Moment(u64::MAX);
+            answers.give(job, Err(if is_locked_out { locked_out() } else { error.clone() }));
+        }
         unsure.into_iter().for_each(|job| answers.give_up(job));
     }
 
@@ -249,7 +273,7 @@ impl Shard {
             return None;
         }
         // Only a leader knows the deletions since a revision.
-        if !request.watched().is_empty() {
+        if !request.watched().is_empty() || request.spans_shards() {
             return None;
         }
         // A leader would send no heartbeats during the read.
@@ -268,6 +292,13 @@ impl Shard {
         if slot.replica.as_ref().is_some_and(Replica::has_pending_proposal) && request.is_search() {
             return None;
         }
+        let has_prepared = || {
+            let lines = bucket.ledger(*self.id.range().start());
+            !lines.is_ok_and(|lines| lines.iter().all(|(_, line)| matches!(line, Ok(Line::Committed { .. }))))
+        };
+        if !is_allowed && self.id.of > 1 && has_prepared() {
+            return None;
+        }
         let revision = *self.revision.borrow();
         let mut proposal = Proposal::new(bucket, revision, local.context(&bucket.spec));
         let began = local.now();
@@ -277,7 +308,11 @@ impl Shard {
             // Only the leader has the shard's clock.
             Ok(Progress::Done) if proposal.take_met_expired() && self.leader().is_some() => None,
             Ok(Progress::Done) => Some(Ok(())),
-            Err(error) if slot.is_only_copy && error.kind != ErrorKind::Unavailable => Some(Err(error)),
+            Err(error)
+                if slot.is_only_copy && error.kind != ErrorKind::Unavailable && !error.is_other_shard() =>
+            {
+                Some(Err(error))
+            }
             Ok(Progress::Later) | Err(_) => None,
         }
     }
@@ -303,6 +338,13 @@ pub(crate) fn is_full(queues: &Queues) -> bool {
 
 pub(crate) fn overloaded() -> Error {
     Error::new(ErrorKind::Overloaded, "too many requests wait for this shard; nothing was done: back off")
+}
+
+fn locked_out() -> Error {
+    Error::unavailable(
+        "a transaction across shards has kept a key locked; nothing was done: try again, stop a long script with SCRIPT KILL, or see \
+         `slipring status` for shards without a leader",
+    )
 }
 
 fn late(queues: &Queues) -> &'static str {

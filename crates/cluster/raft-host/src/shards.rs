@@ -34,11 +34,11 @@ use crate::metrics::Metrics;
 use crate::node_heartbeats::{self, SleepTick};
 use crate::queues::Event;
 use crate::replica::{ReplicaContext, no_other_copy, overlap};
-use crate::shard::{Report, Shard};
+use crate::shard::{BucketShards, Report, Shard};
 use crate::sizes::ShardSizes;
 use crate::wake_ups::{WakeUp, WakeUps};
 use crate::watch::{Watch, Watched};
-use crate::{admin, fill, forward, reachability, receive, supervise, unsafe_recovery};
+use crate::{admin, fill, forward, reachability, receive, supervise, transactions, unsafe_recovery};
 
 /// The interval of heartbeats. One timer serves all shards, so that their messages share frames.
 const TICK: Duration = Duration::from_millis(100);
@@ -50,7 +50,7 @@ const HAND_OVER_PATIENCE: Duration = Duration::from_secs(1);
 /// The shards of all strong buckets.
 pub struct Shards {
     host: Arc<ShardHost>,
-    buckets: ArcSwap<BTreeMap<BucketId, Vec<Arc<Shard>>>>,
+    buckets: ArcSwap<BTreeMap<BucketId, BucketShards>>,
     /// Wakes the timers, which rest while there is no strong bucket.
     has_any: Notify,
 }
@@ -113,7 +113,7 @@ impl Shards {
             buckets.insert(bucket, before.get(&bucket).cloned().unwrap_or_else(new));
             self.has_any.notify_one();
         }
-        for shard in before.values().flatten() {
+        for shard in before.values().flat_map(|all| all.iter()) {
             let lost = shard.leader().filter(|leader| {
                 leader.node != self.host.local.me && unsafe_recovery::is_lost(view, leader.node)
             });
@@ -122,7 +122,7 @@ impl Shards {
         self.buckets.store(Arc::new(buckets));
         self.host.sizes.adopt(&view.layout);
         for shard in
-            before.iter().filter(|(id, _)| view.bucket(**id).is_none()).flat_map(|(_, shards)| shards)
+            before.iter().filter(|(id, _)| view.bucket(**id).is_none()).flat_map(|(_, shards)| shards.iter())
         {
             let is_converted = view.layout.conversions().current_id(shard.id.bucket) != shard.id.bucket;
             shard.end(if is_converted { converted() } else { no_bucket() });
@@ -163,7 +163,7 @@ impl Shards {
 
     /// Notes that the connection to a peer has ended.
     pub fn peer_lost(&self, peer: NodeId) {
-        for shard in self.buckets.load().values().flatten() {
+        for shard in self.buckets.load().values().flat_map(|all| all.iter()) {
             shard.queues.lock().lose(peer, &mut shard.answers());
             shard.post(Event::Disconnected(peer));
         }
@@ -204,7 +204,13 @@ impl Shards {
     /// `Unavailable`: a shard has no leader.
     pub fn find_leaders<'a>(&'a self, bucket: BucketId, region: &'a Region) -> Boxed<'a, Result<(), Error>> {
         let are_known = self.host.local.view().layout.uses(Feature::ConfirmedRanges)
-            && self.buckets.load().get(&bucket).into_iter().flatten().all(|shard| shard.leader().is_some());
+            && self
+                .buckets
+                .load()
+                .get(&bucket)
+                .into_iter()
+                .flat_map(|all| all.iter())
+                .all(|shard| shard.leader().is_some());
         if are_known { Boxed::new(async { Ok(()) }) } else { self.confirm_leaders(bucket, region) }
     }
 
@@ -224,8 +230,13 @@ impl Shards {
     /// Whether a request on a strong bucket waits for its answer.
     #[must_use]
     pub fn has_in_flight(&self, bucket: BucketId) -> bool {
-        self.of(bucket)
-            .is_ok_and(|all| all.iter().any(|shard| shard.queues.lock().len() > 0 || shard.slot.is_locked()))
+        self.of(bucket).is_ok_and(|all| {
+            all.iter().any(|shard| {
+                shard.queues.lock().len() > 0
+                    || shard.slot.is_locked()
+                    || shard.coordinated.lock().running() > 0
+            })
+        })
     }
 
     /// Deletes every key of a region that was acknowledged before the call. Adds their number to `deleted`.
@@ -239,8 +250,17 @@ impl Shards {
         deleted: &'a AtomicU64,
     ) -> Boxed<'a, Result<(), Error>> {
         Boxed::new(async move {
+            let all = self.of(bucket)?;
+            let is_whole = |shard: &Arc<Shard>| region.within(&shard.id.range()).eq([shard.id.range()]);
+            if all.len() > 1
+                && all.iter().all(is_whole)
+                && self.host.local.view().layout.uses(Feature::CrossShardTransactions)
+            {
+                deleted.fetch_add(transactions::flush(all.into()).await?, Ordering::Relaxed);
+                return Ok(());
+            }
             self.confirm_leaders(bucket, region).await?;
-            for shard in self.of(bucket)? {
+            for shard in all {
                 for range in region.within(&shard.id.range()).collect::<Vec<_>>() {
                     admin::clear(&shard, range, deleted).await?;
                 }
@@ -274,7 +294,7 @@ impl Shards {
                 shard.id.number
             ))
         };
-        self.buckets.load().values().flatten().filter_map(describe).collect()
+        self.buckets.load().values().flat_map(|all| all.iter()).filter_map(describe).collect()
     }
 
     /// Begins a watch.
@@ -313,7 +333,7 @@ impl Shards {
     /// # Errors
     /// The first leader that it does not reach. The text names no bucket or node, because a probe needs no login.
     pub fn check_leaders_reachable(&self) -> Result<(), String> {
-        for shard in self.buckets.load().values().flatten() {
+        for shard in self.buckets.load().values().flat_map(|all| all.iter()) {
             let leader = shard.queues.lock().unreachable_leader;
             if leader.is_some_and(|leader| !self.host.local.peering.is_reachable(leader)) {
                 return Err(format!(
@@ -328,14 +348,14 @@ impl Shards {
     /// The replicas on this node.
     #[must_use]
     pub fn own(&self) -> Vec<OwnShard> {
-        self.buckets.load().values().flatten().filter_map(|shard| shard.own()).collect()
+        self.buckets.load().values().flat_map(|all| all.iter()).filter_map(|shard| shard.own()).collect()
     }
 
     /// The number of shards without a leader whose replica on this node may have lost the end of its log.
     #[must_use]
     pub fn in_doubt(&self) -> usize {
         let waits = |shard: &&Arc<Shard>| matches!(&*shard.report.lock(), Report::Open { is_in_doubt: true, own, .. } if own.leader.is_none());
-        self.buckets.load().values().flatten().filter(waits).count()
+        self.buckets.load().values().flat_map(|all| all.iter()).filter(waits).count()
     }
 
     /// Whether all shards that follow a moving partition have its target as their voters, with this node among them.
@@ -355,7 +375,7 @@ impl Shards {
     /// The table must stay for now.
     pub fn give_up(&self, part: &Unreadable) -> Result<(), Error> {
         let (local, view) = (&self.host.local, self.host.local.view());
-        for shard in self.buckets.load_full().values().flatten() {
+        for shard in self.buckets.load_full().values().flat_map(|all| all.iter()) {
             let (log, positions) = crate::store::Store(shard.id).places();
             let has_records =
                 overlap(RecordSpace::unreadable(part, shard.id.bucket), &shard.id.range()).is_some();
@@ -404,8 +424,11 @@ impl Shards {
         self.buckets
             .load()
             .values()
-            .flatten()
-            .map(|shard| shard.queues.lock().jobs_mut().map(|job| job.task.len()).sum::<usize>())
+            .flat_map(|all| all.iter())
+            .map(|shard| {
+                let jobs: usize = shard.queues.lock().jobs_mut().map(|job| job.task.len()).sum();
+                jobs + shard.coordinated.lock().running()
+            })
             .sum()
     }
 
@@ -424,9 +447,16 @@ impl Shards {
         metrics.led.set(count(&|own| own.leader == Some(me)));
         metrics.leaderless.set(count(&|own| own.is_voter && own.leader.is_none()));
         let buckets = self.buckets.load();
-        let lag_ms = buckets.values().flatten().map(|shard| shard.lag_ms.load(Ordering::Relaxed)).max();
+        let lag_ms = buckets
+            .values()
+            .flat_map(|all| all.iter())
+            .map(|shard| shard.lag_ms.load(Ordering::Relaxed))
+            .max();
         metrics.clock_lag.set((lag_ms.unwrap_or(0) / 1_000).cast_signed());
-        let sleeping = buckets.values().flatten().filter(|shard| shard.queues.lock().sleeping.is_some());
+        let sleeping = buckets
+            .values()
+            .flat_map(|all| all.iter())
+            .filter(|shard| shard.queues.lock().sleeping.is_some());
         metrics.sleeping.set(sleeping.count() as i64);
         metrics.filling.set(count(&|own| !own.is_whole));
     }
@@ -444,22 +474,26 @@ impl Shards {
                     sleep(TICK / 50).await;
                 }
             };
-            let _late =
-                tokio::time::timeout(HAND_OVER_PATIENCE, join_all(buckets.values().flatten().map(hand_over)))
-                    .await;
+            let _late = tokio::time::timeout(
+                HAND_OVER_PATIENCE,
+                join_all(buckets.values().flat_map(|all| all.iter()).map(hand_over)),
+            )
+            .await;
         })
     }
 
     /// Answers all requests that are left, and refuses later ones.
     pub fn stop(&self) {
         let stopped = Error::unavailable("the node has stopped; nothing was done: use another node");
-        self.buckets.load().values().flatten().for_each(|shard| shard.end(stopped.clone()));
+        self.buckets.load().values().flat_map(|all| all.iter()).for_each(|shard| shard.end(stopped.clone()));
     }
 
     fn of(&self, bucket: BucketId) -> Result<Vec<Arc<Shard>>, Error> {
-        self.buckets.load().get(&bucket).cloned().ok_or_else(|| match self.host.local.view().bucket(bucket) {
-            Some(known) => slipring_requests::needs_strong(&known.bucket.name, "a revision or a watch"),
-            None => no_bucket(),
+        self.buckets.load().get(&bucket).map(|all| all.to_vec()).ok_or_else(|| {
+            match self.host.local.view().bucket(bucket) {
+                Some(known) => slipring_requests::needs_strong(&known.bucket.name, "a revision or a watch"),
+                None => no_bucket(),
+            }
         })
     }
 
@@ -481,13 +515,13 @@ impl Shards {
             let next_tick = coarse_sleep(TICK);
             if std::mem::take(&mut has_jobs) {
                 sleep(TICK / 2).await;
-                for shard in self.buckets.load().values().flatten() {
+                for shard in self.buckets.load().values().flat_map(|all| all.iter()) {
                     shard.end_late(local.now());
                 }
             }
             next_tick.await;
             let mut sleep_tick = SleepTick::begin(&self.host, ticks % NODE_HEARTBEAT_TICKS == 0);
-            for shard in self.buckets.load().values().flatten() {
+            for shard in self.buckets.load().values().flat_map(|all| all.iter()) {
                 shard.watches.lock().tick();
                 if !sleep_tick.take_for(shard) {
                     has_jobs |= shard.queues.lock().len() > 0;
@@ -504,6 +538,9 @@ impl Shards {
                 }
             }
             sleep_tick.finish();
+            for all in self.buckets.load().values().filter(|all| all.len() > 1) {
+                transactions::tick(all);
+            }
         }
     }
 
@@ -522,10 +559,14 @@ impl Shards {
                 Err(error) => return pipeline.answer(self.host.requests(), to, Err(error)),
             };
         let rest = pipeline.answer_first(self.host.requests(), to, |request| read_here(shard, request));
-        if let Some(pipeline) = rest {
-            let (deadline, epoch) = (pipeline.deadline(), pipeline.epoch());
-            shard.submit(Task::Pipeline(pipeline), deadline, epoch);
+        let Some(pipeline) = rest else { return };
+        if pipeline.begins_across_shards()
+            && let Some(all) = buckets.get(&to.bucket)
+        {
+            return transactions::begin(Arc::clone(all), to, pipeline);
         }
+        let (deadline, epoch) = (pipeline.deadline(), pipeline.epoch());
+        shard.submit(Task::Pipeline(pipeline), deadline, epoch);
     }
 }
 
@@ -558,7 +599,10 @@ impl ShardLeaders for Shards {
             check_resolved(&self.host.local.view(), bucket)?;
             // No other node can take over from the only voter.
             let may_serve = self.host.local.peering.may_serve();
-            own.retain(|shard| !(may_serve && shard.slot.try_lock().is_some_and(|slot| slot.is_only_copy)));
+            own.retain(|shard| {
+                shard.is_unsettled.load(Ordering::Acquire)
+                    || !(may_serve && shard.slot.try_lock().is_some_and(|slot| slot.is_only_copy))
+            });
             try_join_all(own.iter().map(|shard| admin::revision(shard))).await.map(drop)
         })
     }

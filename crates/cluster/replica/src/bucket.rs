@@ -45,10 +45,13 @@ pub use records::scan::ShardPage;
 pub use records::shards::KeyTotals;
 use records::store::Locked;
 pub use shard::ShardState;
-pub use shard::proposal::{Allowance, EvictableKey, KeySample, MigrationStep, Proposal, Proposed, TtlChange};
+pub use shard::proposal::{
+    Allowance, Divided, EvictableKey, KeySample, MigrationStep, Proposal, Proposed, TtlChange,
+};
 pub use shard::splices::{Fetching, SplicedRecords};
 pub use shard::torn::UnfinishedFetch;
 pub use shard::uncommitted::Uncommitted;
+pub use shard::{fetched, locks};
 
 /// A bucket on this node. It dereferences to its record store.
 ///

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use slipring_model::record_name::{of_cell, of_key};
 use slipring_model::{Error, ErrorKind};
 use slipring_peering::Peering;
-use slipring_service::keyspace::{BatchLimits, Indexer, KeyUse, Keyspace, Transactor};
+use slipring_service::keyspace::{BatchLimits, Indexer, KeyUse, Keyspace, Reach, Transactor};
 use slipring_service::{
     Access, Cells, Context, Footprint, Found, Queried, Query, Rules, Scope, Search, Service,
 };
@@ -185,6 +185,11 @@ pub(crate) trait Operation: Send + Sync {
     /// The keys that it may use there.
     fn key_uses(&self) -> Vec<KeyUse> {
         Vec::new()
+    }
+
+    /// See [`Service::reach`]. A request that names its cells may use any shard.
+    fn reach(&self) -> Reach {
+        Reach::AnyShard
     }
 
     /// Itself, if it is a transaction.
@@ -464,6 +469,10 @@ impl<S: Service, C: Recipient<S::Response>> Operation for Typed<S, C> {
 
     fn key_uses(&self) -> Vec<KeyUse> {
         self.service.key_uses(&self.request)
+    }
+
+    fn reach(&self) -> Reach {
+        if S::IS_ON_DEMAND { self.service.reach(&self.request) } else { Reach::AnyShard }
     }
 
     fn knows_kinds(&self) -> bool {

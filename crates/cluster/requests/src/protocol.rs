@@ -2,8 +2,8 @@
 //!
 //! A request asks for the protocol once. Its admission and the choice of its committer then use that answer.
 
-use slipring_model::{Error, ErrorKind, NodeId, Position};
-use slipring_replica::{BucketView, Place};
+use slipring_model::{Error, ErrorKind, Feature, NodeId, Position};
+use slipring_replica::{BucketView, Place, View};
 use slipring_service::{Consistency, Service};
 
 use crate::local_node::LocalNode;
@@ -46,7 +46,11 @@ impl Protocol {
     }
 
     /// Checks that one transaction can use all these keys.
-    pub(crate) fn check_places(self, positions: impl IntoIterator<Item = Position>) -> Result<(), Error> {
+    pub(crate) fn check_places(
+        self,
+        view: &View,
+        positions: impl IntoIterator<Item = Position>,
+    ) -> Result<(), Error> {
         let mut positions = positions.into_iter();
         let first = positions.next().unwrap_or_default();
         let message = match self {
@@ -54,9 +58,12 @@ impl Protocol {
                 "the keys of a transaction must have the same hash tag, such as {user}; nothing was done: rename them, or \
                  run `slipring bucket convert NAME --preset strong`"
             }
-            Self::Raft { shards } if positions.any(|other| other.shard(shards) != first.shard(shards)) => {
+            Self::Raft { shards }
+                if !view.layout.uses(Feature::CrossShardTransactions)
+                    && positions.any(|other| other.shard(shards) != first.shard(shards)) =>
+            {
                 "the keys of the transaction are in different shards; nothing was done: give them the same hash tag, such \
-                 as {user}, or run `slipring bucket convert NAME --set shards=1`"
+                 as {user}, or upgrade all nodes and run `slipring upgrade finish`"
             }
             _ => return Ok(()),
         };

@@ -24,7 +24,7 @@ use crate::target::Target;
 
 /// Requests that will run together. Nothing happens before [`Transaction::run`].
 ///
-/// All keys need the same hash tag, such as `{user}`. In a strong bucket they need the same shard.
+/// In a quorum bucket, all keys need the same hash tag, such as `{user}`. A strong bucket allows any keys.
 #[must_use = "a transaction does nothing before it is run"]
 pub struct Transaction {
     requests: Arc<Requests>,

@@ -148,7 +148,7 @@ const MODULES: &[(&str, &str)] = &[
     ("raft", "voters log message raft"),
     (
         "raft-host",
-        "clock holds message sizes watch_index metrics generations waiters wake_ups host store job queues replica+shard admin forward fill poll backup watch unsafe_recovery reachability node_heartbeats receive supervise shards",
+        "clock holds message sizes watch_index metrics generations waiters wake_ups host store job queues replica+shard+transactions admin forward fill poll backup watch unsafe_recovery reachability node_heartbeats receive supervise shards",
     ),
     ("slipring", ""),
     ("accounts", "vocabulary glob rights passwords selector tokens users gates logins caller accounts"),
@@ -156,10 +156,13 @@ const MODULES: &[(&str, &str)] = &[
         "security",
         "small_file validity pem_files pinned secret authority tls client_authority certificate token credentials issued local client_tls",
     ),
-    ("service", "cell order cell/sloppy losers query bundle codec redis key_event keyspace contract cells"),
+    (
+        "service",
+        "cell order cell/sloppy losers query bundle codec redis key_event keyspace ledger contract cells",
+    ),
     (
         "sim",
-        "bin history journal plan violation check network pure report workload guest host ledger shrink world operator supervisor faults recovery run time forming drills conversion pairs kit fields limits channels strong collections swaps availability logs federation merging one_client sloppy blobs hunt",
+        "bin history journal plan violation check network pure report workload guest host ledger shrink world operator supervisor faults recovery run time forming drills conversion pairs kit fields limits channels strong transactions collections swaps availability logs federation merging one_client sloppy blobs hunt",
     ),
     (
         "storage",

@@ -1,4 +1,5 @@
-//! The executor: the service that runs Redis commands and scripts on a keyspace: on the leader of a shard, or on a key's coordinator.
+//! The executor: the service that runs Redis commands and scripts on a keyspace: on the leader of a shard, on a key's coordinator,
+//! or on the client's node if they span shards.
 //!
 //! It gets a batch of commands, and returns the encoded replies to the first ones. The client's node has checked each command and its
 //! named keys. A request says the permissions of its client for all other keys, so no other gateway may reach this service.
@@ -22,7 +23,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use slipring_model::{Error, ErrorKind};
 use slipring_node::{Builder, Internals, ServiceCommand};
-use slipring_service::keyspace::{BatchLimits, Indexer, KeyUse, Keyspace, Members, Transactor};
+use slipring_service::keyspace::{BatchLimits, Indexer, KeyUse, Keyspace, Members, Reach, Transactor};
 use slipring_service::{Access, Cells, Consistency, Context, Service};
 use slipring_types::{Client, Effects};
 
@@ -107,6 +108,10 @@ impl Service for Executor {
 
     fn is_script(&self, batch: &Batch) -> bool {
         batch.has_script()
+    }
+
+    fn reach(&self, batch: &Batch) -> Reach {
+        batch.reach()
     }
 
     fn key_uses(&self, batch: &Batch) -> Vec<KeyUse> {

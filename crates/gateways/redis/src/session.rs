@@ -26,6 +26,7 @@ mod route;
 mod rules;
 mod run;
 mod services;
+mod spread;
 mod staleness;
 mod subscriptions;
 mod transaction;
@@ -151,7 +152,7 @@ impl Session {
             redirections: Redirections::new(&node),
             pipeline: Pipeline::new(Internals::of(&node).turn()),
             last_script: None,
-            rules: BucketRules::of(&node, database::NO_BUCKET),
+            rules: BucketRules::of(&node, database::NO_BUCKET, view),
             staleness: Staleness::new(&node),
             node,
             server,

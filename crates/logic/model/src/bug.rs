@@ -82,6 +82,14 @@ pub enum Bug {
     ReplyBeforeCommit,
     /// A leader stores the pages of an entry in flight.
     StoreUncommittedPages,
+    /// A shard confirms the reads of a transaction whose locks it has lost, as in an election.
+    IgnoreLostLock,
+    /// A transaction commits although one of its shards has not prepared it.
+    CommitWithoutPrepare,
+    /// A new leader does not lock the keys of the prepared transactions.
+    ElectionUnlocksPrepared,
+    /// A restore ignores the prepared writes of committed transactions.
+    RestoreIgnoresPrepared,
 }
 
 #[cfg(feature = "mutants")]

@@ -54,6 +54,8 @@ pub enum Feature {
     Objects,
     /// One record ends all keys of a shard.
     FlushMarks,
+    /// A request uses keys of several shards, and commits in all of them or in none.
+    CrossShardTransactions,
 }
 
 impl Feature {
@@ -82,6 +84,7 @@ impl Feature {
             | Self::DetachedPages
             | Self::Objects
             | Self::FlushMarks
+            | Self::CrossShardTransactions
             | Self::SloppyDeletions
             | Self::SearchesInTransactions
             | Self::Reconciler => 14,

@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 
 /// Begins the message of a write that a size limit has rejected. [`ErrorKind`] is released, and cannot get a kind for it.
 const OVER_LIMIT: &str = "the write exceeds max_bytes of the bucket: ";
+/// The message of a request that has met a key of another shard. Its node may run it again across shards.
+const OTHER_SHARD: &str = "the request uses keys of several shards; nothing was done: give them the same hash tag, or run \
+                           `slipring bucket convert NAME --set shards=1`";
 
 /// How the caller should react to an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,6 +68,21 @@ impl Error {
     #[must_use]
     pub fn is_over_limit(&self) -> bool {
         self.kind == ErrorKind::Overloaded && self.message.starts_with(OVER_LIMIT)
+    }
+
+    /// An `Invalid` error for a request that has met a key of another shard.
+    #[cold]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn other_shard() -> Self {
+        Self::new(ErrorKind::Invalid, OTHER_SHARD)
+    }
+
+    /// Whether [`Error::other_shard`] has made it, on any node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_other_shard(&self) -> bool {
+        self.kind == ErrorKind::Invalid && self.message == OTHER_SHARD
     }
 }
 

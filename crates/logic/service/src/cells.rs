@@ -67,6 +67,8 @@ pub struct Cells<'c> {
     has_stand_ins: bool,
     /// Whether writes of other replicas may still arrive, and give the key a value again.
     pub(crate) has_late_writes: bool,
+    /// Whether its transaction uses several shards.
+    spans_shards: bool,
     /// Absent for requests on the header alone.
     beside: Option<Box<Beside<'c>>>,
     rules: Option<&'static dyn Rules>,
@@ -117,6 +119,7 @@ impl<'c> Cells<'c> {
             is_partial: false,
             has_stand_ins: false,
             has_late_writes: false,
+            spans_shards: false,
             beside: None,
             rules: None,
         }
@@ -235,7 +238,9 @@ impl<'c> Cells<'c> {
     #[must_use]
     pub fn revision(&self) -> u64 {
         let last = || self.cell.context.iter().map(|dot| dot.counter).max();
-        self.value().and_then(|_| last()).unwrap_or(0)
+        let revision = self.value().and_then(|_| last()).unwrap_or(0);
+        // A write of the same transaction has no revision yet if that spans shards.
+        if self.spans_shards { revision.min(self.next_revision() - 1) } else { revision }
     }
 
     /// In a strong bucket, the revision of the request's first change. It is higher than all earlier ones of the shard, so it

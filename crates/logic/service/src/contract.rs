@@ -220,7 +220,14 @@ pub trait Service: Send + Sync + 'static {
         None
     }
 
-    /// The keys that such a request may use in a quorum bucket.
+    /// The shards that such a request may use in a strong bucket.
+    #[doc(hidden)]
+    fn reach(&self, request: &Self::Request) -> crate::keyspace::Reach {
+        let _ = request;
+        crate::keyspace::Reach::OwnShard
+    }
+
+    /// The keys that such a request may use in a quorum bucket. A transaction across shards locks them before its first run.
     #[doc(hidden)]
     fn key_uses(&self, request: &Self::Request) -> Vec<KeyUse> {
         let _ = request;

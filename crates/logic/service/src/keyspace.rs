@@ -34,10 +34,11 @@ use slipring_model::{Error, ErrorKind, EventClass, NodeId, Position, limits, rec
 
 pub use crate::cell::{Extreme, Intent, Write, score_of, sortable_score};
 pub use crate::cell::{ShardRecord, put_sized, take_sized};
-pub use batch::{BatchLimits, Setback, Transactor, Work};
+pub use batch::{BatchLimits, Reach, Setback, Transactor, Work};
 pub use changes::{KeyChange, Outcome};
 pub use edits::{Edit, Operand};
 pub use home::{Home, NEEDS_OBJECTS, flush_mark, is_flush_mark, reunite_objects};
+pub(crate) use home::{ID_START, object_name};
 pub use index::{Index, Indexer, Member};
 pub use key_copy::KeyCopy;
 pub use members::{KeyUse, MemberChange, MemberChanges, Members, Removal, Subkey, is_continued, revival};

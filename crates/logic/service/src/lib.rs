@@ -14,6 +14,8 @@ mod contract;
 mod key_event;
 #[doc(hidden)]
 pub mod keyspace;
+#[doc(hidden)]
+pub mod ledger;
 mod losers;
 mod order;
 mod query;

@@ -107,7 +107,10 @@ impl<'r> Auditor<'r> {
 
     fn judge_unclaimed(&mut self, name: &[u8]) -> Result<(), String> {
         let owner = record_name::split(name).0;
-        if is_flush_mark(name) || !self.is_alive(name)? {
+        if is_flush_mark(name)
+            || slipring_service::ledger::line_number(name).is_some()
+            || !self.is_alive(name)?
+        {
             self.totals.garbage += 1;
             return Ok(());
         }

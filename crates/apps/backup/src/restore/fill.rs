@@ -3,31 +3,23 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use slipring_model::{BucketId, Feature, Position, SLOT_COUNT, limits, record_name};
+use slipring_model::{BucketId, Feature, Position, record_name};
 use slipring_node::backup::Step;
 use slipring_ring::{BackupChange, Restoring};
 use slipring_service::SavedRecord;
-use slipring_service::keyspace::{NEEDS_OBJECTS, is_flush_mark};
+use slipring_service::keyspace::NEEDS_OBJECTS;
 
+use super::cut::{Cut, Source, cut};
 use super::functions::is_own_record;
 use super::strings;
 use crate::cluster::{Progress, Session, share};
 use crate::error::Error;
-use crate::files::Files;
-use crate::layers::State;
-use crate::manifest::{Log, Part};
-use crate::replay::{SORTED_BYTES, layers_of};
-use crate::target::Target;
 
 /// The most bytes and records of a batch, unless it has one large record.
 const BATCH_BYTES: usize = 512 * 1024;
 const BATCH_RECORDS: usize = 4096;
 /// The header is repeated after so many cells. A replica locks its partition for all of them.
 const RUN_CELLS: usize = 64;
-/// The size of the files of a sorted log. Many are open at a time.
-const SCRATCH_FILE_BYTES: usize = 256 * 1024;
-/// Each shard begins at a multiple of so many slots.
-const SHARD_SLOTS_MIN: u16 = SLOT_COUNT / limits::BUCKET_SHARDS_MAX as u16;
 /// The progress is looked at once in so many keys.
 const CLOCK_KEYS: usize = 64;
 /// The interval between two notes of the progress in the layout.
@@ -46,13 +38,6 @@ struct Filling<'f, 's> {
     noted: Instant,
     keys: u64,
     own_record: Option<SavedRecord>,
-}
-
-/// One part of a bucket, and the logs that lead from its layers to the chosen moment.
-pub(super) struct Source<'s> {
-    pub(super) files: Files<'s>,
-    pub(super) part: &'s Part,
-    pub(super) logs: Vec<(Files<'s>, &'s Log)>,
 }
 
 /// The result of filling a bucket.
@@ -85,55 +70,22 @@ pub(super) fn fill(
         keys: 0,
         own_record: None,
     };
-    for source in sources {
-        filling.add_part(source, from, &mut |position| progress.show(&work, share(position)))?;
+    for part in cut(sources, filling.restoring.at_ms)? {
+        filling.add_all(&part, from, &mut |position| progress.show(&work, share(position)))?;
     }
     filling.send()?;
     Ok(Filled { keys: filling.keys, own_record: filling.own_record })
 }
 
 impl Filling<'_, '_> {
-    fn add_part(
-        &mut self,
-        &Source { files, part, ref logs }: &Source<'_>,
-        from: Position,
-        show: &mut dyn FnMut(Position),
-    ) -> Result<(), Error> {
-        if logs.iter().all(|(_, log)| log.files.is_empty()) {
-            return self.add_all(&|| State::of(part.layers.iter().map(|layer| (files, layer))), from, show);
-        }
-        let folder = tempfile::Builder::new().prefix("slipring-restore-").tempdir();
-        let folder = folder.map_err(|error| {
-            Error::Target(format!("cannot create a folder to sort a log: {error}; set TMPDIR"))
-        })?;
-        let target = Target::folder(folder.path())?;
-        let scratch = Files { target: &target, file_bytes: SCRATCH_FILE_BYTES, ..files };
-        let later = layers_of(logs, self.restoring.at_ms, scratch, SORTED_BYTES)?;
-        let layers =
-            part.layers.iter().map(|layer| (files, layer)).chain(later.iter().map(|layer| (scratch, layer)));
-        self.add_all(&|| State::of(layers.clone()), from, show)
-    }
-
     /// Goes through the ranges in which the cells of a key can be. Each has the records of very few keys.
-    fn add_all<'l>(
+    fn add_all(
         &mut self,
-        open: &dyn Fn() -> Result<State<'l>, Error>,
+        cut: &Cut<'_>,
         from: Position,
         show: &mut dyn FnMut(Position),
     ) -> Result<(), Error> {
-        let mut state = open()?;
-        let mut flushed_until = 0;
-        // A flush mark lies in the first slot of its shard, but not before all keys.
-        if let Some(slot) =
-            state.cells.peek().map(|(at, _)| at.slot()).filter(|slot| slot.0 % SHARD_SLOTS_MIN == 0)
-        {
-            while let Some((_, cell)) = state.cells.next_if(|(at, _)| at.slot() == slot)? {
-                if is_flush_mark(&cell.name) {
-                    flushed_until = cell.revision;
-                }
-            }
-            state = open()?;
-        }
+        let mut state = cut.open()?;
         for count in 0_usize.. {
             let Some((first, _)) = state.headers.peek() else { break };
             let ((start, end), mut owners) = (first.of_cells().into_inner(), Vec::new());
@@ -144,7 +96,7 @@ impl Filling<'_, '_> {
                 self.note(start)?;
             }
             while let Some((_, header)) = state.headers.next_if(|(at, _)| *at <= end)? {
-                if start >= from && !(1..=flushed_until).contains(&header.revision) {
+                if start >= from && !(1..=cut.flushed_until).contains(&header.revision) {
                     owners.extend(header.has_cells.then(|| header.clone()));
                     self.keys += u64::from(record_name::is_key(&header.name));
                     if !strings::is_paged(&header) {

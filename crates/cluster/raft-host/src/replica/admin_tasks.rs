@@ -12,6 +12,17 @@ pub(super) fn is_restoring(ctx: &ReplicaContext<'_>) -> bool {
     ctx.view.layout.backups().restores.get(&ctx.bucket.id).is_some_and(|restore| !restore.is_served)
 }
 
+/// A collection is broken until all its pages are there.
+#[inline]
+pub(super) fn check_not_restoring(ctx: &ReplicaContext<'_>) -> Result<(), Error> {
+    if is_restoring(ctx) {
+        return Err(Error::unavailable(
+            "a restore is filling the bucket; nothing was done: see `slipring backup status`",
+        ));
+    }
+    Ok(())
+}
+
 impl Replica {
     pub(super) fn run_admin_task(
         &self,
@@ -25,7 +36,7 @@ impl Replica {
         proposal.see_all();
         let start = *ctx.range().start();
         let (deleted, next) = match *task {
-            AdminTask::Revision => (0, None),
+            AdminTask::Revision | AdminTask::PassTime(_) => (0, None),
             AdminTask::RevisionOf(_) if is_restoring => (0, None),
             AdminTask::RevisionOf(ref name) => match watched_keys::expire(ctx, proposal, name)? {
                 ExpiredFields::Left => return Ok(Progress::Later),

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use slipring_model::{Moment, Position, Room};
 use slipring_raft::EntryId;
+use slipring_replica::locks::Locks;
 use slipring_replica::{Refusal, ShardState, SplicedRecords, Uncommitted};
 use slipring_service::KeyEvent;
 use slipring_service::keyspace::PageCache;
@@ -31,6 +32,8 @@ pub(super) struct InFlight {
     pub(super) changes: Uncommitted,
     /// The pages after the last entry.
     pub(super) pages: PageCache,
+    /// The locks after the last entry.
+    pub(super) locks: Locks,
     /// The revision of the last flush mark that the leader has proposed.
     pub(super) flushed_until: u64,
     /// Whether a waiting job needs all entries applied.

@@ -12,6 +12,7 @@ use slipring_tasks::warn_limited;
 use super::apply::run_again;
 use super::eviction::{self, Limiter};
 use super::in_flight::{InFlight, Sequel};
+use super::ledger::Ledger;
 use super::new_ttls::NewTtls;
 use super::pages::sum_of;
 use super::sleep::{EXPIRY_MARGIN_MS, SLEEP_TICKS_MAX};
@@ -35,6 +36,7 @@ pub(super) struct Leading {
     pub(super) deletions: RecentDeletions,
     pub(super) upkeep: Upkeep,
     pub(super) in_flight: InFlight,
+    pub(super) ledger: Ledger,
     /// Present while the bucket has a size limit.
     pub(super) limiter: Option<Limiter>,
     new_ttls: NewTtls,
@@ -56,6 +58,7 @@ impl Replica {
             ctx.bucket.forget_orders(&ctx.range());
             *shard.migration.lock() = None;
             shard.lag_ms.store(0, Ordering::Relaxed);
+            shard.is_unsettled.store(false, Ordering::Release);
             let mut queues = shard.queues.lock();
             queues.lose(me, answers);
             let unconfirmed = queues.take_ran(|proof| matches!(proof, Proof::ReadIndex { .. }));
@@ -63,6 +66,15 @@ impl Replica {
             run_again(ctx, unconfirmed.into_iter().flat_map(|(_, jobs)| jobs).collect(), answers);
         }
         let Some(term) = term.filter(|_| self.leading.is_none()) else { return };
+        let mut in_flight = InFlight::default();
+        let ledger = match Ledger::load(ctx, self.raft.is_only_voter(), &mut in_flight.locks) {
+            Ok(ledger) => ledger,
+            // The next tick sees the damage, and hands the lead over.
+            Err(error) => {
+                return warn_limited!(shard = %shard.id, %error, "a new leader cannot read its prepared transactions");
+            }
+        };
+        shard.is_unsettled.store(!ledger.is_empty(), Ordering::Release);
         tracing::info!(bucket = %ctx.bucket.name, shard = shard.id.number, term, "this node leads a shard");
         shard.host.metrics.elections.inc();
         let mut upkeep = Upkeep::of_new_leader(*ctx.range().start());
@@ -72,7 +84,8 @@ impl Replica {
             time: self.resume_time(ctx),
             deletions: RecentDeletions::new(self.raft.applied().1.revision, shard.id.of),
             upkeep,
-            in_flight: InFlight::default(),
+            in_flight,
+            ledger,
             limiter: None,
             new_ttls: NewTtls::new(shard.id.of),
             compared: *ctx.range().start(),
@@ -108,6 +121,7 @@ impl Replica {
         let Some(leading) = &mut self.leading else { return };
         leading.upkeep.tick();
         leading.waiters.tick();
+        leading.ledger.tick(ctx, &mut leading.in_flight.locks);
         leading.ticks += 1;
         if leading.ticks_to_sum(ctx) > 0 {
             return;
@@ -135,6 +149,7 @@ impl Leading {
     pub(super) fn alarm(&self, ctx: &ReplicaContext<'_>) -> Option<Alarm> {
         if !self.upkeep.is_idle()
             || !self.waiters.is_empty()
+            || !self.ledger.is_empty()
             || self.time.may_lag()
             || self.has_size_to_report(ctx)
         {
@@ -224,7 +239,7 @@ impl Leading {
     pub(super) fn wake(&mut self, ctx: &ReplicaContext<'_>, name: &Bytes, has_value: bool) {
         let host = &ctx.shard.host;
         let reaches = |waiter: &Waiter| match waiter.node == ctx.local.me {
-            true => host.wake_ups.wake(waiter.number),
+            true => host.wake_ups.wake(waiter.number, name),
             false => host.send(
                 waiter.node,
                 ctx.shard.id,

@@ -21,6 +21,7 @@ use super::{Replica, ReplicaContext};
 use crate::job::Job;
 use crate::message::Body;
 use crate::queues::{Keepalive, Leader, LongRun};
+use crate::shard::Shard;
 
 /// The time of the first attempt.
 const MOMENT: Duration = Duration::from_millis(5);
@@ -30,7 +31,7 @@ pub(crate) const GRACE: Duration = Duration::from_secs(3);
 /// The most time that the commit of a long request gets, besides the request timeout.
 const COMMIT_TIME_MAX: Duration = Duration::from_secs(10);
 /// A node that stops ends a longer request, so that it can transfer its leadership.
-const STOP_PATIENCE: Duration = Duration::from_millis(500);
+pub(crate) const STOP_PATIENCE: Duration = Duration::from_millis(500);
 
 /// The start of a long run.
 #[derive(Clone, Copy)]
@@ -114,7 +115,7 @@ pub(super) fn run_long<'b>(
     // Without a free thread, the node would run no task at all.
     let limit = if is_crowded() { short_limit } else { local.timeouts.script };
     let check_time = || match local.now().since(began) {
-        took if took >= limit => Err(too_long(ctx, limit)),
+        took if took >= limit => Err(too_long(ctx.shard, limit)),
         took if took >= STOP_PATIENCE && ctx.shard.host.is_stopping.load(Ordering::Relaxed) => {
             Err(Error::unavailable("the leader of the shard is stopping; nothing was done: try again"))
         }
@@ -154,10 +155,13 @@ pub(super) fn copy_entries<R>(ctx: &ReplicaContext<'_>, bytes: u64, copy: impl F
     block_in_place(copy)
 }
 
-fn too_long(ctx: &ReplicaContext<'_>, limit: Duration) -> Error {
-    ctx.shard.host.requests().metrics.scripts_stopped.inc();
-    warn_limited!(bucket = %ctx.bucket.name, "a script or command was stopped at its time limit");
-    let remedy = match limit == ctx.local.timeouts.script {
+pub(crate) fn too_long(shard: &Shard, limit: Duration) -> Error {
+    let host = &shard.host;
+    host.requests().metrics.scripts_stopped.inc();
+    if let Some(known) = host.local.view().bucket(shard.id.bucket) {
+        warn_limited!(bucket = %known.bucket.name, "a script or command was stopped at its time limit");
+    }
+    let remedy = match limit == host.local.timeouts.script {
         true => "raise script_timeout_ms",
         false => "try again once all nodes are upgraded and fewer scripts run",
     };

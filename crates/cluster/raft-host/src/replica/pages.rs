@@ -156,6 +156,7 @@ impl Replica {
             self.uncounted = Some(ctx.range());
             block_in_place(|| self.remove_torn_keys(ctx))?;
         }
+        super::ledger::report_unsettled(ctx, self.raft.applied().1.time_ms);
         self.raft.take_over_alone(beyond, revision, &mut self.effects);
         let mut batch = self.take_effects(ctx);
         // In the same batch: after a crash, the only voter could never fetch the records that a new log lacks.

@@ -11,20 +11,26 @@ use std::time::Duration;
 use bytes::Bytes;
 use slipring_model::{Bug, Error, Feature, Moment, Mutant};
 use slipring_raft::{EntryId, Totals};
+use slipring_replica::locks::{Contender, Mode, Obstacle, Target};
 use slipring_replica::{Proposal, Proposed, SplicedRecords, is_damage, too_late};
 use slipring_requests::{EncodedOutcomes, Pipeline, Progress, ShardRequest};
 use slipring_tasks::warn_limited;
 
-use super::admin_tasks::is_restoring;
+use super::admin_tasks::{check_not_restoring, is_restoring};
 use super::apply::image_bytes_max;
 use super::in_flight::{InFlight, Sequel};
+use super::ledger::Ledger;
+use super::lock_waits;
 use super::long_run::{self, run_apart, run_long};
+use super::participant::Stepped;
 use super::receipts::{self, Earlier};
+use super::time::entry_time_ms;
 use super::{Replica, ReplicaContext};
 use crate::holds::Throttle;
 use crate::job::{Answers, Job, PeerJob, Task, unknown};
 use crate::message::{AdminTask, encode};
 use crate::queues::{Leader, Proof};
+use crate::transactions::Action;
 
 /// A proposal takes no further job after so many requests.
 const REQUESTS_MAX: usize = 1024;
@@ -58,6 +64,10 @@ pub(super) struct JobBatch {
     /// They need another leader, or a later layout.
     parked: Vec<Job>,
     receipts: Vec<u8>,
+    /// The time of its entry.
+    time_ms: u64,
+    /// The leader's own, while the jobs run.
+    ledger: Ledger,
 }
 
 #[derive(Default)]
@@ -72,6 +82,8 @@ struct NewEntry {
 enum Deferral {
     NextProposal,
     NextTick,
+    /// The release of a lock on one of these, or the end of a prepared transaction.
+    Release(Vec<Target>),
 }
 
 impl JobBatch {
@@ -142,6 +154,9 @@ impl Replica {
             has_run = true;
             self.propose(ctx, writes, false, answers);
         }
+        if has_run {
+            self.follow_locks(ctx);
+        }
         let (has_reads, has_writes) = ctx.shard.queues.lock().has_jobs();
         (has_run || !is_current()) && (has_reads || has_writes && may_propose(self))
     }
@@ -182,6 +197,7 @@ impl Replica {
         let needs_upkeep = !is_of_reads && leading.is_upkeep_due();
         // The proposal borrows it while the jobs use the replica.
         let mut in_flight = std::mem::take(&mut leading.in_flight);
+        let mut ledger = std::mem::take(&mut leading.ledger);
         let totals = if is_of_reads { self.raft.applied().1 } else { self.raft.log().totals() };
         let mut proposal = self.begin_proposal(ctx, &mut in_flight, totals, is_of_reads);
         let now_ms = proposal.now_ms();
@@ -193,6 +209,15 @@ impl Replica {
             }
         }
         let has_upkeep = proposal.revision() > totals.revision;
+        let least_ms = if is_of_reads || ctx.shard.id.of == 1 {
+            0
+        } else {
+            least_time_ms(&jobs).max(ledger.finished_ms())
+        };
+        let time_ms = entry_time_ms(ctx, now_ms, totals.time_ms, least_ms);
+        if !is_of_reads {
+            ledger.remove_finished(&mut proposal);
+        }
         self.enforce_limit(ctx, &mut proposal, totals, is_of_reads);
         let is_held =
             !is_of_reads && self.leading.as_ref().is_some_and(|leading| leading.upkeep.holds_writes());
@@ -201,8 +226,14 @@ impl Replica {
         }
         prefetch(ctx, &mut jobs);
         let earlier = self.earlier(ctx, &jobs);
-        let mut batch =
-            JobBatch { is_of_reads, began: ctx.local.now(), waiting: jobs, ..JobBatch::default() };
+        let mut batch = JobBatch {
+            is_of_reads,
+            began: ctx.local.now(),
+            waiting: jobs,
+            time_ms,
+            ledger,
+            ..JobBatch::default()
+        };
         while !is_held
             && batch.requests < REQUESTS_MAX
             && batch.has_room(&proposal)
@@ -213,6 +244,7 @@ impl Replica {
             }
         }
         self.long_run = self.long_run.or(batch.long_run);
+        proposal.set_contender(Contender::default());
         if !ctx.view.layout.is_being_filled(ctx.bucket.id)
             && let Err(error) = proposal.end_hollow_keys()
         {
@@ -228,11 +260,14 @@ impl Replica {
         }
         if let Some(leading) = &mut self.leading {
             leading.in_flight = in_flight;
+            leading.ledger = std::mem::take(&mut batch.ledger);
             leading.wake_for(ctx, &mut proposed);
             leading.note_for_limit(&proposed, now_ms);
         }
         let must_log_lag = !is_of_reads && self.must_log_lag(ctx, now_ms);
-        let proof = if proposed.changes.is_empty() && !must_log_lag {
+        let is_of_time = |job: &Job| matches!(job.task, Task::Admin { task: AdminTask::PassTime(at_ms), .. } if at_ms >= totals.time_ms);
+        let must_log_time = least_ms > 0 && batch.done.iter().any(is_of_time);
+        let proof = if proposed.changes.is_empty() && !must_log_lag && !must_log_time {
             (!batch.done.is_empty()).then(|| Proof::ReadIndex {
                 round: self.round_for(ctx, &batch.done),
                 seen: if has_seen { self.raft.log().last().index } else { 0 },
@@ -240,8 +275,8 @@ impl Replica {
                 began: batch.began,
             })
         } else {
-            let totals = Totals { time_ms: now_ms, ..totals };
-            Some(Proof::Entry(self.append_proposed(ctx, proposed, totals, &mut batch, has_upkeep)))
+            let totals = Totals { time_ms, ..totals };
+            Some(Proof::Entry(self.append_proposed(ctx, proposed, totals, now_ms, &mut batch, has_upkeep)))
         };
         let mut queues = ctx.shard.queues.lock();
         queues.ran.extend(proof.filter(|_| !batch.done.is_empty()).map(|proof| (proof, batch.done)));
@@ -265,6 +300,12 @@ impl Replica {
         let is_drained = in_flight.is_empty();
         if is_drained || !is_of_reads {
             proposal = proposal.with_pages(&mut in_flight.pages, self.page_cache_bytes);
+        }
+        if ctx.shard.id.of > 1 {
+            if !is_of_reads {
+                lock_waits::reserve(ctx, &mut in_flight.locks);
+            }
+            proposal = proposal.with_locks(&mut in_flight.locks);
         }
         if is_of_reads {
             return proposal;
@@ -296,14 +337,15 @@ impl Replica {
         ctx: &ReplicaContext<'_>,
         proposed: Proposed,
         totals: Totals,
+        now_ms: u64,
         batch: &mut JobBatch,
         has_upkeep: bool,
     ) -> EntryId {
         batch.excuse_large_entry(ctx, &proposed);
         let mut lag = Vec::new();
         if let Some(leading) = &mut self.leading {
-            leading.note(ctx, &proposed, totals.time_ms);
-            leading.time.note(&proposed, &mut lag);
+            leading.note(ctx, &proposed, now_ms);
+            leading.time.note(&proposed, now_ms, totals.time_ms, &mut lag);
         }
         if Bug::StoreUncommittedPages.is_planted() {
             drop(ctx.bucket.apply(&proposed.changes, &proposed.spliced, &[]));
@@ -412,6 +454,8 @@ impl Replica {
         answers: &mut Answers<'_>,
     ) {
         batch.running = job.of_peer();
+        let contender = lock_waits::contender(&job);
+        proposal.set_contender(contender);
         let ran = match &mut job.task {
             // The sender has passed the fence of a conversion, so it knows of its end before this node does.
             Task::Pipeline(_) | Task::Admin { task: AdminTask::Clear { .. } | AdminTask::Flush, .. }
@@ -423,7 +467,7 @@ impl Replica {
             Task::Pipeline(_) if job.epoch > ctx.view.epoch() && is_restoring(ctx) => Err(Deferral::NextTick),
             Task::Pipeline(pipeline) => {
                 let mut outcomes = job.peer.is_some().then(|| pipeline.begin_response());
-                let ran = self.run_pipeline(ctx, pipeline, outcomes.as_mut(), proposal, batch);
+                let ran = self.run_pipeline(ctx, pipeline, contender, outcomes.as_mut(), proposal, batch);
                 if let Some((peer, outcomes)) = job.peer.as_mut().zip(outcomes) {
                     if outcomes.needs_receipt() {
                         receipts::add(&mut batch.receipts, (peer.origin, job.number), outcomes.receipt());
@@ -431,6 +475,49 @@ impl Replica {
                     peer.response = Some(outcomes.finish());
                 }
                 ran.map(Ok)
+            }
+            // Their callers read the stored records next, and must find each transaction whose client has its reply.
+            Task::Admin { task: AdminTask::Revision | AdminTask::Barrier, .. }
+                if batch
+                    .ledger
+                    .has_prepared_by(job.wait.as_ref().map_or(Moment(u64::MAX), |wait| wait.since)) =>
+            {
+                Err(Deferral::Release(Vec::new()))
+            }
+            Task::Admin { task: AdminTask::Revision, .. }
+                if batch.is_of_reads
+                    && proposal.locks().is_some_and(|locks| locks.is_unapplied(Target::Shard)) =>
+            {
+                Err(Deferral::NextProposal)
+            }
+            Task::Step { step, answer, .. } => {
+                let stepped = self.run_step(ctx, step, proposal, &mut batch.ledger, batch.time_ms);
+                let is_provisional = matches!(stepped, Ok(Stepped::Provisional(_)));
+                let progress = stepped.map(|stepped| match stepped {
+                    Stepped::Later => Progress::Later,
+                    Stepped::Provisional(given) | Stepped::Confirmed(given) => {
+                        *answer = Some(Box::new(given));
+                        Progress::Done
+                    }
+                });
+                let ran = self.outcome_of(progress, proposal);
+                if let Some((peer, answer)) =
+                    job.peer.as_mut().zip(answer.take_if(|_| batch.running.is_some()))
+                {
+                    let response = encode(&answer);
+                    // Any other step may run again.
+                    if !is_provisional
+                        && matches!(step.action, Action::Prepare { .. } | Action::Commit { .. })
+                    {
+                        receipts::add(&mut batch.receipts, (peer.origin, job.number), Some(&response));
+                    }
+                    peer.response = Some(Ok(response));
+                }
+                if is_provisional {
+                    return answers.give(job, Ok(()));
+                }
+                batch.requests += 1;
+                ran
             }
             Task::Admin { task, outcome, .. } => {
                 let before = proposal.revision();
@@ -451,6 +538,10 @@ impl Replica {
             Ok(Err(error)) => answers.give(job, Err(error)),
             Err(Deferral::NextProposal) => batch.later.push(job),
             Err(Deferral::NextTick) => batch.parked.push(job),
+            Err(Deferral::Release(targets)) => {
+                lock_waits::note_wait(ctx, &mut job, &targets, proposal);
+                batch.parked.push(job);
+            }
         }
     }
 
@@ -459,16 +550,24 @@ impl Replica {
         &self,
         ctx: &ReplicaContext<'_>,
         pipeline: &mut Pipeline,
+        contender: Contender,
         mut outcomes: Option<&mut EncodedOutcomes>,
         proposal: &mut Proposal<'_>,
         batch: &mut JobBatch,
     ) -> Result<(), Deferral> {
         let mut count = 0;
         for request in pipeline.requests_mut().take(REQUESTS_MAX) {
-            if !batch.has_room(proposal) || outcomes.as_ref().is_some_and(|all| !all.has_room_for(request)) {
+            if !batch.has_room(proposal)
+                || request.spans_shards()
+                || outcomes.as_ref().is_some_and(|all| !all.has_room_for(request))
+            {
                 break;
             }
             let before = proposal.revision();
+            if proposal.locks().is_some_and(|locks| !locks.is_empty()) {
+                let mode = if request.is_read() { Mode::Shared } else { Mode::Exclusive };
+                proposal.set_contender(Contender { mode, ..contender });
+            }
             let result = self.run_request(ctx, request, proposal, batch);
             match self.outcome_of(result, proposal) {
                 Ok(outcome) => request.set_outcome(outcome),
@@ -483,7 +582,7 @@ impl Replica {
                     outcomes.note_change();
                 }
             }
-            if request.leaves_commands() {
+            if request.leaves_commands() || request.has_met_other_shard() {
                 break;
             }
         }
@@ -499,11 +598,7 @@ impl Replica {
         proposal: &mut Proposal<'_>,
         batch: &mut JobBatch,
     ) -> Result<Progress, Error> {
-        // A collection is broken until all its pages are there.
-        if is_restoring(ctx) {
-            let message = "a restore is filling the bucket; nothing was done: see `slipring backup status`";
-            return Err(Error::unavailable(message));
-        }
+        check_not_restoring(ctx)?;
         if batch.is_of_reads && self.has_pending_proposal() && request.is_search()
             || self.check_watched(ctx, request.watched(), proposal)? == Progress::Later
         {
@@ -532,6 +627,10 @@ impl Replica {
         match result {
             Ok(Progress::Done) if !needs_entry => Ok(Ok(())),
             Ok(_) => Err(Deferral::NextProposal),
+            Err(_) if let Some(obstacle) = proposal.take_obstacle() => Err(match obstacle {
+                Obstacle::Locked(targets) => Deferral::Release(targets.into_vec()),
+                Obstacle::Unapplied => Deferral::NextProposal,
+            }),
             // The next tick sees the damage, and hands the lead over. Another voter has the record, even if it is away for now.
             Err(error) if is_damage(&error) && self.raft.log().voters().members.len() > 1 => {
                 Err(Deferral::NextTick)
@@ -541,11 +640,21 @@ impl Replica {
     }
 }
 
+/// The least time that the entry of these jobs needs.
+fn least_time_ms(jobs: &VecDeque<Job>) -> u64 {
+    let of_job = |job: &Job| match &job.task {
+        Task::Step { step, .. } => step.time_ms,
+        Task::Admin { task: AdminTask::PassTime(at_ms), .. } => at_ms.saturating_add(1),
+        _ => 0,
+    };
+    jobs.iter().map(of_job).max().unwrap_or(0)
+}
+
 /// Lets the CPU cache misses of the next requests overlap.
 fn prefetch(ctx: &ReplicaContext<'_>, jobs: &mut VecDeque<Job>) {
     let pipelines = jobs.iter_mut().filter_map(|job| match &mut job.task {
         Task::Pipeline(pipeline) => Some(pipeline),
-        Task::Admin { .. } => None,
+        Task::Admin { .. } | Task::Step { .. } => None,
     });
     let requests = pipelines.flat_map(Pipeline::requests_mut).take(REQUESTS_MAX);
     let mut positions: Vec<_> = requests.map(ShardRequest::position).collect();

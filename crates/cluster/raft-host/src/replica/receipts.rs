@@ -21,6 +21,8 @@ const SEARCH_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// These bytes and the lag of the shard's clock may follow the last receipt. No receipt begins like this, so a search ends here,
 /// also in release 0.1.2.
 const LAG_MARK: [u8; 3] = [0, 0, 2];
+/// These bytes and the lead of the entry's time over the shard's clock may come last. Since version 14.
+const LEAD_MARK: [u8; 3] = [0, 0, 3];
 
 /// The number of a node in the layout group, and the number of a job on that node.
 type JobId = (u64, u64);
@@ -44,12 +46,21 @@ pub(super) fn add_lag(receipts: &mut Vec<u8>, lag: Lag) {
     postcard::to_io(&lag, receipts).expect("a lag is plain data");
 }
 
-/// The lag after the receipts of an entry.
-pub(super) fn lag(mut receipts: &[u8]) -> Option<Lag> {
+/// Ends the receipts of an entry whose time is so many milliseconds ahead of the shard's clock.
+pub(super) fn add_lead(receipts: &mut Vec<u8>, lead_ms: u64) {
+    receipts.extend(LEAD_MARK);
+    postcard::to_io(&lead_ms, receipts).expect("a number is plain data");
+}
+
+/// The lag and the lead after the receipts of an entry.
+pub(super) fn lag_and_lead(mut receipts: &[u8]) -> (Option<Lag>, u64) {
     while let Ok((_, rest)) = postcard::take_from_bytes::<(JobId, Option<&[u8]>)>(receipts) {
         receipts = rest;
     }
-    postcard::from_bytes(receipts.strip_prefix(&LAG_MARK)?).ok()
+    let lag = receipts.strip_prefix(&LAG_MARK).and_then(|rest| postcard::take_from_bytes(rest).ok());
+    let rest = lag.map_or(receipts, |(_, rest)| rest);
+    let lead_ms = rest.strip_prefix(&LEAD_MARK).and_then(|rest| postcard::from_bytes(rest).ok());
+    (lag.map(|(lag, _)| lag), lead_ms.unwrap_or(0))
 }
 
 impl Replica {
@@ -112,11 +123,13 @@ mod tests {
         let mut receipts = Vec::new();
         add(&mut receipts, (0, 0), Some(&Bytes::from_static(&LAG_MARK)));
         add(&mut receipts, (0, 0), None);
-        assert_eq!(lag(&receipts), None);
+        assert_eq!(lag_and_lead(&receipts), (None, 0));
         let stored = [&receipts[..], &[0, 0, 2, 14, 9]].concat();
-        let found = lag(&stored).expect("it has a lag");
+        let found = lag_and_lead(&stored).0.expect("it has a lag");
         assert_eq!(format!("{found:?}"), "Lag { max_us: 7, until_ms: 9 }");
         add_lag(&mut receipts, found);
         assert_eq!(receipts, stored);
+        add_lead(&mut receipts, 5);
+        assert!(matches!(lag_and_lead(&receipts), (Some(_), 5)));
     }
 }

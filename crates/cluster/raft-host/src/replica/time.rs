@@ -1,5 +1,8 @@
 //! Connects the clock of a shard with the agreed time, the proposals and the log.
 //!
+//! The time of an entry is that of the clock, unless a transaction across shards needs a later one. The entry then notes its lead, so
+//! that no TTL ends early.
+//!
 //! Invariant: an entry with a lease carries the lag of the clock that has granted it, so every later leader knows that lag.
 
 use std::sync::atomic::Ordering;
@@ -28,6 +31,8 @@ pub(super) struct HeardTime {
 /// The time of one leader.
 pub(super) struct LeaderTime {
     clock: ShardClock,
+    /// Its reading at the last entry with changes.
+    last_ms: u64,
     /// Whether the last entry with changes carries a lag.
     is_lag_logged: bool,
 }
@@ -38,14 +43,15 @@ impl Replica {
         let time_ms = self.raft.log().totals().time_ms;
         let heard = self.heard_time.filter(|heard| heard.time_ms == time_ms);
         let at = heard.map_or_else(|| ctx.local.now(), |heard| heard.at);
-        let lag = self.logged_lag(ctx);
-        LeaderTime { clock: ShardClock::resume(time_ms, at, lag), is_lag_logged: lag.is_some() }
+        let (lag, lead_ms) = self.logged_lag_and_lead(ctx).unwrap_or_default();
+        let last_ms = time_ms.saturating_sub(lead_ms);
+        LeaderTime { clock: ShardClock::resume(last_ms, at, lag), last_ms, is_lag_logged: lag.is_some() }
     }
 
-    fn logged_lag(&mut self, ctx: &ReplicaContext<'_>) -> Option<Lag> {
+    fn logged_lag_and_lead(&mut self, ctx: &ReplicaContext<'_>) -> Option<(Option<Lag>, u64)> {
         for index in (self.raft.log().base().index + 1..=self.raft.log().last().index).rev() {
             if let Body::Changes { receipts, .. } = self.entry(ctx, index)?.body {
-                return receipts::lag(&receipts);
+                return Some(receipts::lag_and_lead(&receipts));
             }
         }
         None
@@ -77,8 +83,8 @@ impl Replica {
         let leading = self.leading.as_ref().expect("only a leader runs turns");
         let now = peering.now();
         let mut now_ms = leading.time.clock.time_ms(now);
-        if totals.time_ms.saturating_sub(now_ms) < LEAD_MS_MAX {
-            now_ms = now_ms.max(totals.time_ms);
+        if leading.time.last_ms.saturating_sub(now_ms) < LEAD_MS_MAX {
+            now_ms = now_ms.max(leading.time.last_ms);
         }
         if is_of_reads && Mutant::ExpireWithoutEntry.is_planted() {
             now_ms = peering.time.wall_ms();
@@ -89,8 +95,9 @@ impl Replica {
 
     /// Whether a proposal of writes at this time needs an entry even without changes, to repeat the lag or to end it.
     pub(super) fn must_log_lag(&self, ctx: &ReplicaContext<'_>, now_ms: u64) -> bool {
-        self.leading.as_ref().is_some_and(|leading| leading.time.is_lag_logged)
-            && now_ms.abs_diff(self.raft.log().totals().time_ms) >= LAG_INTERVAL_MS
+        let is_due =
+            |time: &LeaderTime| time.is_lag_logged && now_ms.abs_diff(time.last_ms) >= LAG_INTERVAL_MS;
+        self.leading.as_ref().is_some_and(|leading| is_due(&leading.time))
             && ctx.disk().room(0) == Room::Ample
             && ctx.room_of_others() == Room::Ample
     }
@@ -102,8 +109,9 @@ impl LeaderTime {
         self.is_lag_logged || self.clock.may_lag()
     }
 
-    /// Notes the leases in the next entry, and appends the lag to its receipts.
-    pub(super) fn note(&mut self, proposed: &Proposed, receipts: &mut Vec<u8>) {
+    /// Notes the leases in the next entry, and appends the lag and the lead to its receipts. It has run at `now_ms`, and gets `time_ms`.
+    pub(super) fn note(&mut self, proposed: &Proposed, now_ms: u64, time_ms: u64, receipts: &mut Vec<u8>) {
+        self.last_ms = now_ms;
         if self.clock.may_lag()
             && let Some(until_ms) = proposed.last_deadline_ms()
         {
@@ -113,5 +121,19 @@ impl LeaderTime {
         if let Some(lag) = self.clock.lag() {
             receipts::add_lag(receipts, lag);
         }
+        if time_ms > now_ms {
+            receipts::add_lead(receipts, time_ms - now_ms);
+        }
     }
+}
+
+/// The time of the entry that follows one at `last_ms`, and whose transactions need `least_ms`: a hybrid logical clock.
+#[inline]
+pub(super) fn entry_time_ms(ctx: &ReplicaContext<'_>, now_ms: u64, last_ms: u64, least_ms: u64) -> u64 {
+    if ctx.shard.id.of == 1 || last_ms.max(least_ms) <= now_ms {
+        return now_ms;
+    }
+    // A time that is far ahead comes from a wrong clock, and must not spread to all shards.
+    let limit_ms = now_ms.max(ctx.local.peering.time.agreed_ms()) + LEAD_MS_MAX;
+    [last_ms, least_ms].into_iter().filter(|time_ms| *time_ms < limit_ms).fold(now_ms, u64::max)
 }

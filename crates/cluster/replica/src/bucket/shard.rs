@@ -2,6 +2,8 @@
 //!
 //! The replica of the shard calls all of this under its own lock, so no other writer exists.
 
+pub mod fetched;
+pub mod locks;
 pub(super) mod proposal;
 pub(super) mod splices;
 pub(super) mod torn;

@@ -135,6 +135,11 @@ impl<'t> Transaction<'t> {
         Ok(())
     }
 
+    /// Leaves the changes in the write set without a check for room, which their shards make.
+    pub(super) fn keep(&mut self) {
+        self.is_committed = true;
+    }
+
     fn commit_for_quorum(mut self, purpose: Purpose, address: &CellAddress<'_>, needs_bundle: bool) -> Ran {
         if self.writes.len() == self.start.mark.changes {
             return unchanged(Ok(()));
@@ -154,7 +159,7 @@ impl<'t> Transaction<'t> {
     }
 
     /// Checks that its changes fit into one message between nodes.
-    fn check_written(&self) -> Result<(), Error> {
+    pub(super) fn check_written(&self) -> Result<(), Error> {
         check_message_size(self.writes.bytes() - self.start.mark.bytes, "the changes of the transaction have")
     }
 

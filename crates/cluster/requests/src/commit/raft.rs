@@ -34,7 +34,11 @@ impl RaftCommitter {
         mut request: ShardRequest,
     ) {
         let bucket = &target.bucket.bucket;
-        let shard = target.position.shard(bucket.spec.shards().unwrap_or(1));
+        let shards = bucket.spec.shards().unwrap_or(1);
+        let shard = target.position.shard(shards);
+        if shards > 1 {
+            request.note_places(shard, shards);
+        }
         let address = ShardAddress { bucket: bucket.id, shard };
         let deadline = requests.params(target, Access::Read, options, began).deadline;
         request.set_options(options);

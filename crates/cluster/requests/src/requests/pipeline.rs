@@ -157,6 +157,12 @@ impl Pipeline {
         self.requests.iter_mut()
     }
 
+    /// Whether its first request is a transaction across shards. Its own node runs that, and then resumes the others.
+    #[must_use]
+    pub fn begins_across_shards(&self) -> bool {
+        self.requests.front().is_some_and(ShardRequest::spans_shards)
+    }
+
     /// Notes that the first `count` requests have their [outcomes](ShardRequest::set_outcome).
     ///
     /// # Panics
@@ -196,6 +202,10 @@ impl Pipeline {
                         Some(Error::unavailable("the shard did not confirm the read in time; try again"));
                 }
                 Err(error) => request.failure = Some(error.clone()),
+            }
+            if left == 0 && request.has_met_other_shard() && request.widen(&requests.local.routing.load()) {
+                self.requests.push_front(request);
+                return self.resume(requests, shard, false);
             }
             if left == 0 && request.leaves_commands() {
                 return self.hold_back(request, requests, shard);
@@ -279,6 +289,7 @@ impl Pipeline {
             let end = bytes.len();
             // Such a request is the first one of the next job, which reports its error.
             if std::mem::replace(&mut has_ended, request.ends_job)
+                || request.spans_shards()
                 || end > JOB_BYTES
                 || put_part(&mut bytes, |bytes| request.encode(bytes)).is_err()
                 || bytes.len() > JOB_BYTES

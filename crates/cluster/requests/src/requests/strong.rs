@@ -3,6 +3,8 @@
 //! This crate checks a request and knows its service. The shards bring it to its leader, and decide when it runs and when its
 //! client may hear of it.
 
+mod across_shards;
+
 use std::ops::Range;
 use std::sync::Weak;
 
@@ -44,6 +46,8 @@ pub struct ShardRequest {
     /// Whether its client accepts a read of any replica.
     accepts_stale: bool,
     is_forwarded: bool,
+    /// Whether its node must run it as a transaction across shards.
+    spans_shards: bool,
     /// Whether later requests must not share its message. A leader of release 0.1.3 would run them after an unfinished batch.
     pub(crate) ends_job: bool,
     _trace: Option<Box<Trace>>,
@@ -343,8 +347,12 @@ impl ShardRequest {
         check_time: &dyn Fn() -> Result<(), Error>,
     ) -> Result<Progress, Error> {
         let shards = bucket.spec.shards().unwrap_or(1);
+        let may_span = shards > 1 && self.may_span_shards(view);
+        proposal.set_reaches_all_shards(may_span);
+        let shards = if proposal.is_across_shards() { 1 } else { shards };
         let shard = self.position().shard(shards);
         let mut transactor = ShardTransactor {
+            may_span,
             requests,
             proposal,
             bucket: bucket.id,
@@ -408,7 +416,9 @@ impl ShardRequest {
             }
         };
         // Among several steps, a search or a query runs on all cells instead, so that it sees the changes of the earlier steps.
-        if let [step] = steps {
+        if let [step] = steps
+            && !proposal.is_across_shards()
+        {
             if let Some((search, rules)) = step.search() {
                 let Some(found) = proposal.search(step.key(), &search, rules)? else {
                     return Ok(Progress::Later);

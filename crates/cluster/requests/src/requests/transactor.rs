@@ -28,6 +28,8 @@ pub(super) struct ShardTransactor<'t, 'b> {
     pub(super) proposal: &'t mut Proposal<'b>,
     pub(super) bucket: BucketId,
     pub(super) shard: RangeInclusive<Position>,
+    /// Whether its node runs it again across shards if it meets a key of another one.
+    pub(super) may_span: bool,
     pub(super) service: &'static str,
     pub(super) wants_events: bool,
     pub(super) check_time: &'t dyn Fn() -> Result<(), Error>,
@@ -77,8 +79,13 @@ impl Transactor for ShardTransactor<'_, '_> {
         match result {
             Ok(Progress::Done) => Ok(()),
             Ok(Progress::Later) => Err(Setback::Deferred),
-            // The caller knows whether the command gets more time, and whether another replica has the record.
-            Err(error) if error.kind == ErrorKind::Unavailable || is_damage(&error) => {
+            // The caller knows whether the command gets more time, and whether another replica or shard has the record.
+            Err(error)
+                if error.kind == ErrorKind::Unavailable
+                    || is_damage(&error)
+                    || self.may_span && error.is_other_shard()
+                    || self.proposal.has_missed() =>
+            {
                 self.deferral = Some(error);
                 Err(Setback::Deferred)
             }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use slipring_formats::resp::Command;
 use slipring_model::Position;
+use slipring_service::keyspace::Reach;
 use smallvec::SmallVec;
 
 use super::message::Task;
@@ -55,6 +56,8 @@ pub(crate) struct CallKind {
     pub(crate) skipped_words: u8,
     pub(crate) is_resp3: bool,
     pub(crate) is_read: bool,
+    /// It does not travel, because the node of the client decides whether a command runs across shards.
+    pub(crate) reach: Reach,
 }
 
 /// One command of a batch.
@@ -141,6 +144,14 @@ impl Batch {
     #[inline]
     pub(crate) fn is_read(&self) -> bool {
         self.is_read
+    }
+
+    pub(crate) fn reach(&self) -> Reach {
+        let reach_of = |entry: &Entry| match entry.call.task.as_deref() {
+            Some(Task::Script(script)) if script.is_cluster => Reach::OwnShard,
+            _ => entry.call.reach,
+        };
+        self.entries().iter().map(reach_of).find(|reach| *reach != Reach::AnyShard).unwrap_or_default()
     }
 
     pub(crate) fn has_script(&self) -> bool {

@@ -73,7 +73,7 @@ pub(crate) struct Script {
     /// Whether the response needs the effects on its declared keys.
     #[serde(skip)]
     pub(crate) reports_effects: bool,
-    /// Whether it may call `FLUSHDB` and `FLUSHALL`: its shard has all keys of the bucket, and its user may delete them.
+    /// Whether it may call `FLUSHDB` and `FLUSHALL`: it reaches all keys of the bucket, and its user may delete them.
     #[serde(skip)]
     pub(crate) may_flush: bool,
     #[serde(skip)]

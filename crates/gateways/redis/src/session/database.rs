@@ -221,7 +221,7 @@ impl Session {
         // Requests for a deleted bucket fail with that reason.
         let deleted = Some(self.bucket).filter(|bucket| layout.was_deleted(*bucket));
         self.bucket = found.or(deleted).unwrap_or(NO_BUCKET);
-        self.rules = BucketRules::of(&self.node, self.bucket);
+        self.rules = BucketRules::of(&self.node, self.bucket, self.view);
     }
 }
 

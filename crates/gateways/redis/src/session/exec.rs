@@ -1,6 +1,6 @@
 //! `EXEC`: runs the queued commands on the usual path, and collects their requests into one transaction of the node.
 //!
-//! In a strong bucket, the commands on its keys run first, in one entry of their shard. The others, such as `PUBLISH`, run only after that
+//! In a strong bucket, the commands on its keys run first, as one transaction. The others, such as `PUBLISH`, run only after that
 //! has succeeded. In a quorum bucket, only commands with one hash tag are collected. Any other queue runs as a pipeline.
 //!
 //! A usual transaction of a strong bucket joins the pipeline, so the connection goes on before its commit.
@@ -15,6 +15,7 @@ use slipring_model::{Error, ErrorKind, limits};
 use slipring_node::{Internals, Transaction, commit_in_batch};
 
 use super::pipeline::{PendingReply, Source};
+use super::spread::Spread;
 use super::watch::Watched;
 use super::{Session, View};
 use crate::executor::transfer::CopyOptions;
@@ -75,6 +76,23 @@ impl Session {
             && commands.iter().all(fits)
             && commands.iter().any(|command| !command.spec.has(PUBLISHES))
             && self.select_steps(commands, watched).is_ok()
+            && self.spread_after(commands).is_some()
+    }
+
+    /// The spread of the pipeline with a transaction. `None` if that spans shards, or cannot follow the pending requests.
+    fn spread_after(&self, commands: &[Parsed]) -> Option<Spread> {
+        if !self.rules.spans_shards {
+            return Some(Spread::None);
+        }
+        let steps = commands.iter().filter(|command| !command.spec.has(PUBLISHES));
+        let named = steps.clone().flat_map(|step| keys(step.spec, &step.words));
+        let group = self
+            .rules
+            .grouping
+            .group_of(named.chain(self.transaction.watched.keys.keys().map(|(_, key)| key)))
+            .ok()?;
+        let before = if self.has_pending_replies() { self.pipeline.in_flight.spread } else { Spread::None };
+        before.with(group, steps.clone().any(|step| step.spec.has_hidden_keys()))
     }
 
     /// Runs the commands that form a transaction. Returns what is left to do, or `None` if the transaction has joined the pipeline.
@@ -102,6 +120,8 @@ impl Session {
 
     async fn exec_in_pipeline(&mut self, mut commands: Vec<Parsed>) {
         self.submit_batches();
+        self.pipeline.in_flight.spread =
+            self.spread_after(&commands).unwrap_or(self.pipeline.in_flight.spread);
         let first_reply = self.pipeline.len();
         let is_hidden = self.choices.reply_mode.is_silent();
         let began = self.meter.last;
@@ -301,7 +321,7 @@ impl Session {
                 ));
             }
         }
-        self.rules.grouping.group_of(all_keys)?;
+        self.rules.place_of(all_keys)?;
         Ok(are_steps)
     }
 

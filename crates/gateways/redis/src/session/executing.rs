@@ -4,6 +4,7 @@ use bytes::Bytes;
 use slipring_formats::resp::{Command, Sink};
 use slipring_model::{Error, Parts, limits};
 use slipring_node::{Call, Internals, WakeUp};
+use slipring_service::keyspace::Reach;
 use slipring_tasks::run_for;
 use smallvec::SmallVec;
 
@@ -88,15 +89,16 @@ impl Session {
     }
 
     /// Adds a command to the collected transaction, or moves its words into a batch. Defers the reply.
-    pub(crate) fn submit(&mut self, spec: &Spec, words: &mut Command, call: CallKind) {
+    pub(crate) fn submit(&mut self, spec: &Spec, words: &mut Command, mut call: CallKind) {
         let named: SmallVec<[&Bytes; 4]> = match words.get(1) {
             Some(key) if spec.facts.has_one_key => SmallVec::from_buf_and_len([key; 4], 1),
             _ => keys(spec, words).collect(),
         };
-        let group = match self.rules.grouping.group_of(named.iter().copied()) {
-            Ok(group) => group,
+        let place = match self.rules.place_of(named.iter().copied()) {
+            Ok(place) => place,
             Err(refusal) => return self.writer.error(refusal),
         };
+        call.reach = self.reach_of(place.spans_shards);
         let first_key = named.first().copied();
         let is_write = !call.is_read;
         if let Some(transaction) = &mut self.transaction.collected {
@@ -113,6 +115,10 @@ impl Session {
         // A batch travels under its first key, so all its commands would get this error.
         if first_key.is_some_and(|key| key.len() > limits::KEY_BYTES_MAX) {
             return self.writer.error("ERR the key is longer than 4096 bytes");
+        }
+        let group = self.pipeline.in_flight.spread.home().unwrap_or(place.group);
+        if group != place.group {
+            call.reach = Reach::SeveralShards;
         }
         let id = self.batch_for(group, first_key, &call);
         let destination = self.destination(spec);
@@ -247,7 +253,7 @@ impl Session {
 
     /// Makes the first attempt of a blocking command. No reply may be pending.
     pub(super) async fn begin_to_block(&mut self, spec: &'static Spec, command: &Command) {
-        if let Err(refusal) = self.rules.grouping.group_of(keys(spec, command)) {
+        if let Err(refusal) = self.rules.place_of(keys(spec, command)) {
             return self.writer.error(refusal);
         }
         let wake_up = Internals::of(&self.node).waiter();
@@ -267,7 +273,17 @@ impl Session {
 
     fn attempt(&self, spec: &'static Spec, words: &[Bytes], waiting: Option<Waiting<'_>>) -> Call<Replies> {
         let key = keys(spec, words).next().cloned().unwrap_or_default();
-        self.send(key, Batch::of(self.call_for(spec, words, waiting), words))
+        let reach = self.reach_of(self.rules.spans_shards && self.rules.shard_of(spec, words).is_err());
+        self.send(key, Batch::of(CallKind { reach, ..self.call_for(spec, words, waiting) }, words))
+    }
+
+    #[inline]
+    fn reach_of(&self, spans_shards: bool) -> Reach {
+        match (self.rules.spans_shards, spans_shards) {
+            (false, _) => Reach::OwnShard,
+            (true, false) => Reach::AnyShard,
+            (true, true) => Reach::SeveralShards,
+        }
     }
 
     #[inline]

@@ -1,6 +1,6 @@
 //! Commands of a service with several keys, such as `MSET`: one request for each key, and one reply to all of them.
 //!
-//! Invariant: in one shard of a strong bucket, the requests form a transaction, so no client sees a part of a command.
+//! Invariant: in a strong bucket, the requests form a transaction, so no client sees a part of a command.
 
 use std::collections::BTreeMap;
 use std::slice::ChunksExact;
@@ -13,7 +13,7 @@ use slipring_service::RedisReply;
 
 use super::pipeline::Source;
 use super::request_memory::REQUESTS_AT_ONCE;
-use super::rules::Grouping;
+use super::rules::BucketRules;
 use super::{SMALL_BYTES, Session, wrong_arity};
 use crate::reply::{self, error_text};
 use crate::spec::flags::{Combination, WRITE};
@@ -104,9 +104,11 @@ impl Session {
             && self.transaction.collected.is_none()
             && self.rules.is_atomic
         {
-            match self.rules.grouping.group_of(keys(spec, words)) {
+            // Any replica may answer a stale read, but only a leader can lock.
+            let is_stale_read = !spec.has(WRITE) && self.choices.options.read_acks == Some(1);
+            match self.rules.place_of(keys(spec, words)) {
                 Err(refusal) if spec.has(WRITE) => return self.writer.error(refusal),
-                shard => is_atomic = shard.is_ok(),
+                place => is_atomic = place.is_ok_and(|place| !(place.spans_shards && is_stale_read)),
             }
         }
         if is_atomic {
@@ -205,7 +207,8 @@ impl Session {
         let numbered =
             requests.enumerate().filter_map(|(at, arguments)| Some((arguments.first()?, (at, arguments))));
         let by_key: BTreeMap<&Bytes, _> = numbered.collect();
-        if let Err(refusal) = Grouping::of(&self.node, bucket).group_of(by_key.keys().copied()) {
+        if let Err(refusal) = BucketRules::of(&self.node, bucket, self.view).place_of(by_key.keys().copied())
+        {
             return self.writer.error(refusal);
         }
         let in_order: BTreeMap<usize, &[Bytes]> = by_key.into_values().collect();

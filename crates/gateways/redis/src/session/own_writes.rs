@@ -59,10 +59,7 @@ impl Session {
         let may_choose = (spec.is_of_strings() || spec.is_of_any_kind())
             && self.rules.has_executor()
             && self.transaction.collected.is_none();
-        if !may_choose
-            || !self.is_own_write(spec, words)
-            || self.rules.grouping.group_of(keys(spec, words)).is_err()
-        {
+        if !may_choose || !self.is_own_write(spec, words) || self.rules.place_of(keys(spec, words)).is_err() {
             return false;
         }
         // In a quorum bucket, both have the same result only under the conditions for a batch.

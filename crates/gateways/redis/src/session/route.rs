@@ -15,6 +15,7 @@ use slipring_node::{CallOptions, Internals};
 
 use super::batches::BatchId;
 use super::rules::Grouping;
+use super::spread::Spread;
 use super::{Handler, Session};
 use crate::commands;
 use crate::executor::transfer::CopyOptions;
@@ -60,6 +61,7 @@ pub(super) struct InFlight {
     pub(super) has_submitted: bool,
     /// Whether every further command must wait.
     pub(super) is_sealed: bool,
+    pub(super) spread: Spread,
 }
 
 impl InFlight {
@@ -110,6 +112,7 @@ impl InFlight {
         }
         self.has_submitted = false;
         self.is_sealed = false;
+        self.spread = Spread::None;
     }
 }
 
@@ -146,13 +149,20 @@ impl Session {
         }
         let is_alone = later.is_empty() && self.pipeline.is_empty();
         let handler = self.usual_handler(command, is_alone);
-        if self.pipeline.is_empty() || self.transaction.collected.is_some() {
+        if self.transaction.collected.is_some() {
             return Ok(handler);
         }
-        self.route_behind_pending(command, handler).ok_or_else(|| {
-            command.is_hot = self.is_hot(command, later);
-            Obstacle::PendingReplies
-        })
+        let routed = if self.pipeline.is_empty() {
+            Some(handler)
+        } else {
+            self.route_behind_pending(command, handler)
+        };
+        routed.filter(|handler| !self.rules.spans_shards || self.spread_to(command, *handler)).ok_or_else(
+            || {
+                command.is_hot = self.is_hot(command, later);
+                Obstacle::PendingReplies
+            },
+        )
     }
 
     /// Checks for a stall and for `CLIENT PAUSE`. `EXEC` counts as the commands of its queue, and nothing holds these up afterwards.
@@ -249,7 +259,9 @@ impl Session {
             let shard = self.rules.shard_of(spec, &command.words);
             let is_selected = destination.bucket == Some(self.bucket);
             // A command with the keys of several shards may wait for its first requests, which an unfinished batch would hold back.
-            if !spec.facts.has_one_key && (shard.is_err() || !is_selected) {
+            let is_one_request =
+                shard.is_ok() || self.rules.spans_shards && !matches!(handler, Handler::Service(_));
+            if !spec.facts.has_one_key && !(is_one_request && is_selected) {
                 return None;
             }
             let joins_batch = !matches!(handler, Handler::Service(_))

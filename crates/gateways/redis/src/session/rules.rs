@@ -3,9 +3,10 @@
 //! Invariant: a session derives the rules when it takes a bucket from a layout, so all its pending commands have the same ones.
 
 use bytes::Bytes;
-use slipring_model::{BucketId, Slot};
+use slipring_model::{BucketId, Feature, Slot};
 use slipring_node::{Internals, Node};
 
+use super::View;
 use crate::spec::{Spec, keys};
 
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot; nothing was done: give them the same hash \
@@ -23,6 +24,8 @@ pub(crate) struct BucketRules {
     pub(super) keeps_siblings: bool,
     /// Whether it stores pages. Lists, streams, functions and parts of long strings need them.
     pub(crate) has_pages: bool,
+    /// Whether it has several shards, and one request may use them all. The port for Redis Cluster keeps the rules of that.
+    pub(super) spans_shards: bool,
     /// Whether one request of the executor can reach every key.
     pub(crate) reaches_all_keys: bool,
 }
@@ -38,20 +41,57 @@ pub(super) enum Grouping {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct KeyGroup(u16);
 
+/// Where the keys of one request are.
+#[derive(Clone, Copy)]
+pub(super) struct Place {
+    /// The group of the first key.
+    pub(super) group: KeyGroup,
+    /// Whether other keys are in other shards.
+    pub(super) spans_shards: bool,
+}
+
 impl BucketRules {
-    pub(super) fn of(node: &Node, bucket: BucketId) -> Self {
+    pub(super) fn of(node: &Node, bucket: BucketId, view: View) -> Self {
         let grouping = Grouping::of(node, bucket);
         let is_atomic = grouping != Grouping::Slots;
         let without_executor = Internals::of(node).check_collections(bucket).err();
         let has_pages = is_atomic && without_executor.is_none();
-        let reaches_all_keys = has_pages && grouping == Grouping::Shards(1);
+        let spans_shards = matches!(grouping, Grouping::Shards(2..))
+            && view != View::Cluster
+            && node.layout().uses(Feature::CrossShardTransactions);
+        let reaches_all_keys = has_pages && (grouping == Grouping::Shards(1) || spans_shards);
         let keeps_siblings = Internals::of(node).keeps_string_siblings(bucket);
-        Self { grouping, is_atomic, without_executor, keeps_siblings, has_pages, reaches_all_keys }
+        Self {
+            grouping,
+            is_atomic,
+            without_executor,
+            keeps_siblings,
+            has_pages,
+            spans_shards,
+            reaches_all_keys,
+        }
     }
 
     #[inline]
     pub(super) fn has_executor(&self) -> bool {
         self.without_executor.is_none()
+    }
+
+    /// The place of one request with these keys, or the error reply if no request can use them all.
+    #[inline]
+    pub(super) fn place_of<'k>(
+        &self,
+        keys: impl IntoIterator<Item = &'k Bytes>,
+    ) -> Result<Place, &'static str> {
+        let mut keys = keys.into_iter().peekable();
+        let first = keys.peek().copied();
+        match self.grouping.group_of(keys) {
+            Ok(group) => Ok(Place { group, spans_shards: false }),
+            Err(_) if self.spans_shards => {
+                Ok(Place { group: self.grouping.group_of(first)?, spans_shards: true })
+            }
+            Err(refusal) => Err(refusal),
+        }
     }
 
     /// The group of all keys of a command.
@@ -77,7 +117,7 @@ impl BucketRules {
     pub(super) fn spares_values(&self, spec: &Spec, words: &[Bytes]) -> bool {
         self.has_pages
             && (spec.facts.uses_string_part
-                || spec.facts.counts_keys && self.grouping.group_of(keys(spec, words)).is_ok())
+                || spec.facts.counts_keys && self.place_of(keys(spec, words)).is_ok())
     }
 }
 

@@ -55,7 +55,7 @@ impl Session {
 
     fn call_with_all_keys(&mut self, service: &ServiceCommand, command: &Parsed) {
         let Parsed { spec, words, .. } = command;
-        if let Err(refusal) = self.rules.grouping.group_of(keys(spec, words)) {
+        if let Err(refusal) = self.rules.place_of(keys(spec, words)) {
             return self.writer.error(refusal);
         }
         match self.request(spec, service, &one_request(spec, words)) {

@@ -95,7 +95,7 @@ impl BucketPolicy {
         Self::encode(&BucketSpec::strong())
     }
 
-    /// The same policy for a strong bucket with so many shards. Each has a leader of its own, and a transaction stays in one.
+    /// The same policy for a strong bucket with so many shards. Each has a leader of its own.
     #[must_use]
     pub fn with_shards(self, shards: u8) -> Self {
         Self { read_acks: Some(0), write_acks: Some(SHARDS_MARK | shards.min(!SHARDS_MARK)), ..self }

@@ -35,7 +35,7 @@ pub enum Replication {
     },
     /// A strong bucket. Requests are linearizable.
     Raft {
-        /// The number of Raft groups. A transaction stays in one shard.
+        /// The number of Raft groups. A transaction within one shard is faster than one across shards.
         shards: u8,
     },
 }

@@ -30,6 +30,23 @@ impl<'c> Cells<'c> {
         self
     }
 
+    /// The same view, in a transaction across shards. Its changes get their revisions only at the commit, so `next` is the least
+    /// revision that the change can get.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn across_shards(mut self, next: u64) -> Self {
+        self.next = self.next.map(|dot| Dot { counter: next, ..dot });
+        self.spans_shards = true;
+        self
+    }
+
+    /// Whether [`Cells::next_revision`] is only a lower bound, because the transaction uses several shards.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn spans_shards(&self) -> bool {
+        self.spans_shards
+    }
+
     /// The same view, where the change builds on a shorter context.
     #[must_use]
     #[inline]

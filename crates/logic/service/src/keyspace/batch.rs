@@ -32,3 +32,15 @@ pub struct BatchLimits<'l> {
     /// Whether other clients have waited long enough. It reads a clock.
     pub is_time_over: &'l dyn Fn() -> bool,
 }
+
+/// The shards that a request may use if it finds its keys while it runs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Reach {
+    /// It begins in the shard of its first key, and runs again across shards if it meets a key of another one.
+    #[default]
+    AnyShard,
+    /// It is known to use several shards.
+    SeveralShards,
+    /// A key of another shard is an error.
+    OwnShard,
+}

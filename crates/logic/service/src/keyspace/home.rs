@@ -26,7 +26,7 @@ const FORMAT: u8 = 2;
 /// Begins the header of a collection that has never had a page: its format, and the number of its next page.
 const WITHOUT_PAGES: [u8; 2] = [1, 1];
 /// The bytes of an object's name before its id: the prefix, and a hash tag of two bytes.
-const ID_START: usize = OBJECT.len() + 4;
+pub(crate) const ID_START: usize = OBJECT.len() + 4;
 
 /// The reason why a cluster without objects rejects a backup.
 pub const NEEDS_OBJECTS: &str = "the backup has collections in the format of release 0.1.4; upgrade all nodes, run `slipring upgrade finish`, and restore again";
@@ -157,7 +157,7 @@ pub fn is_flush_mark(name: &[u8]) -> bool {
     record_name::is_of_object(name) && name.get(ID_START).is_some_and(|first| !first.is_ascii())
 }
 
-fn object_name(slot: Slot, id: &[u8]) -> Bytes {
+pub(crate) fn object_name(slot: Slot, id: &[u8]) -> Bytes {
     let tag = TAGS.get(usize::from(slot.0)).expect("each slot has a tag");
     [&OBJECT[..], b"{", tag, b"}", id].concat().into()
 }

@@ -15,6 +15,8 @@ pub struct Outcome {
     /// Whether all conditions held, so that the operations of `then` ran.
     pub succeeded: bool,
     /// The revision of the shard at the end of the transaction. A watch after it reports exactly the later changes.
+    ///
+    /// If the keys are in several shards, it is the revision of the first key's shard before the transaction.
     pub revision: u64,
     /// One reply for each operation that ran.
     pub results: Vec<Reply>,

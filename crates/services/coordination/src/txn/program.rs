@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The most conditions of a transaction, and the most operations in each of its two lists.
 pub const LIST_ITEMS_MAX: usize = 1024;
 
-/// A transaction with conditions. All its keys must be in one shard.
+/// A transaction with conditions. Its keys may be in any shards of one bucket.
 ///
 /// ```
 /// use crate::txn::{Condition, Operation, Txn};

@@ -27,6 +27,7 @@ pub(crate) fn execute(context: &Context, txn: Txn, cells: &mut Cells<'_>) -> Res
     check(&txn)?;
     let succeeded = txn.conditions.iter().all(|condition| holds(condition, cells));
     let before = cells.next_revision().saturating_sub(1);
+    let spans_shards = cells.spans_shards();
     let mut write_set = WriteSet { context, cells, changes: BTreeMap::new() };
     let (mut results, mut bytes) = (Vec::new(), 0);
     for (index, operation) in if succeeded { txn.then } else { txn.otherwise }.into_iter().enumerate() {
@@ -37,7 +38,9 @@ pub(crate) fn execute(context: &Context, txn: Txn, cells: &mut Cells<'_>) -> Res
         }
         results.push(reply);
     }
-    Ok(Outcome { succeeded, revision: before + write_set.write(), results })
+    let changed = write_set.write();
+    // Across shards, the changes get their revisions only after the reply.
+    Ok(Outcome { succeeded, revision: if spans_shards { before } else { before + changed }, results })
 }
 
 fn holds(condition: &Condition, cells: &mut Cells<'_>) -> bool {

@@ -6,17 +6,20 @@
 //! Invariant: a request that fails leaves no change. An expired or flushed value is removed by a change of its own before a request misses it,
 //! so a later leader with a slower clock cannot bring it back.
 
+mod across_shards;
 mod detached;
 mod entry;
 mod evict;
 mod flush;
 mod keyspace;
 mod load;
+mod locking;
 mod migration;
 mod objects;
 mod open_keys;
 mod outcome;
 mod pages;
+mod participant;
 mod services;
 mod strings;
 mod upkeep;
@@ -30,13 +33,15 @@ use slipring_service::keyspace::{Home, PageCache, ShardRecord, Wait};
 use slipring_service::{Cell, Change, Context, KeyEvent, Kind};
 use slipring_storage::Write;
 
+use super::locks::{Contender, Locks, Mode, Obstacle, Target};
 use super::uncommitted::{Base, Uncommitted};
 use crate::bucket::records::live::Difference;
 use crate::bucket::records::room::Purpose;
 use crate::bucket::records::shards::is_flushed;
 use crate::bucket::transaction::{CellVisitor, Transaction, visit_cell};
-use crate::bucket::write_set::WriteSet;
+use crate::bucket::write_set::{Mark, WriteSet};
 use crate::bucket::{CellAddress, Partition, ShardState, SplicedRecords, changes, decode};
+pub use across_shards::Divided;
 pub use evict::{Allowance, EvictableKey, KeySample};
 pub use migration::MigrationStep;
 use open_keys::OpenKeys;
@@ -94,6 +99,15 @@ pub struct Proposal<'b> {
     /// The memory of the request that runs, or that has run last.
     memory: Reservation<'b>,
     has_met_expired: bool,
+    /// Present on the leader of a bucket with several shards.
+    locks: Option<&'b mut Locks>,
+    /// The current request, as the locks see it.
+    contender: Contender,
+    obstacle: Option<Obstacle>,
+    /// Whether the current request means the keys of all shards if it lists or counts keys.
+    reaches_all_shards: bool,
+    /// Whether a transaction across shards has made a change that consumes no data.
+    has_produced: bool,
 }
 
 /// A finished proposal.
@@ -190,6 +204,11 @@ impl<'b> Proposal<'b> {
             bytes_read: 0,
             memory: bucket.reservation(),
             has_met_expired: false,
+            locks: None,
+            contender: Contender::default(),
+            obstacle: None,
+            reaches_all_shards: false,
+            has_produced: false,
         }
     }
 
@@ -271,6 +290,11 @@ impl<'b> Proposal<'b> {
         self.made.deadline_ms = self.made.deadline_ms.max(deadline_ms);
     }
 
+    /// Notes clients that wait for a change.
+    pub fn note_waits(&mut self, waits: impl IntoIterator<Item = Wait>) {
+        self.made.waits.extend(waits);
+    }
+
     /// Notes the events of changes that no request has made.
     pub fn note_events(&mut self, events: impl IntoIterator<Item = KeyEvent>) {
         self.made.events.extend(events);
@@ -321,6 +345,7 @@ impl<'b> Proposal<'b> {
     /// # Errors
     /// The record is damaged.
     pub fn last_change(&mut self, name: &Bytes) -> Result<Option<u64>, Error> {
+        self.check_key(Position::of(name))?;
         let record = self.load(Position::of(name), name)?;
         // A migration may rewrite the header in every proposal.
         if let Some(revision) = record.as_deref().and_then(Home::in_record).and_then(|home| home.changed_at) {
@@ -337,6 +362,7 @@ impl<'b> Proposal<'b> {
     /// # Errors
     /// The record is damaged.
     pub fn kind(&mut self, name: &Bytes) -> Result<Kind, Error> {
+        self.check_key(Position::of(name))?;
         let record = self.load(Position::of(name), name)?;
         Ok(decode(record.as_deref())?.kind())
     }
@@ -371,6 +397,10 @@ impl<'b> Proposal<'b> {
         })?;
         if !must_expire {
             return Ok(());
+        }
+        // Even a reader writes here, and a transaction that has seen the value must come first.
+        if !was_flushed {
+            self.check_lock(Target::of(position), Mode::Exclusive)?;
         }
         self.remove(position, name)?;
         if !record_name::is_cell(name) {
@@ -425,23 +455,45 @@ impl<'b> Proposal<'b> {
             // The size includes the entries in flight.
             checked.inspect_err(|_| self.base.see_all())?;
         }
-        if self.others.is_some() {
+        // A read may remove expired fields, but not from a key that a transaction reads too.
+        if self.contender.mode == Mode::Shared
+            && let Some(locks) = &mut self.locks
+        {
+            let of_keys =
+                transaction.writes.since(mark).filter(|(_, name, _)| !record_name::is_of_object(name));
+            let targets: Vec<_> = of_keys.map(|(position, ..)| Target::of(position)).collect();
+            if !locks.clear_way(&targets, Contender { mode: Mode::Exclusive, ..self.contender }) {
+                drop(transaction);
+                return Err(self.meet(Obstacle::Locked(targets.into())));
+            }
+        }
+        if self.base.fetched().is_some() {
+            transaction.check_written()?;
+            transaction.keep();
+            self.has_produced |= self.purpose == Purpose::Write && transaction.writes.bytes() > mark.bytes;
+        } else if self.others.is_some() {
             transaction.commit(self.purpose, self.others)?;
         }
         drop(transaction);
+        self.follow_changes(mark);
+        Ok(result)
+    }
+
+    /// Brings the sweeps, the page cache and the orders up to date with the changes since a mark.
+    #[inline]
+    fn follow_changes(&mut self, mark: Mark) {
         if std::mem::take(&mut self.partition.has_dead_cells) {
             let headers = self.writes.since(mark).filter(|(_, name, _)| !record_name::is_cell(name));
             self.made.cleared.extend(headers.map(|(position, ..)| position));
         }
         self.forget_pages_since(mark);
         // The searches of later requests must see the changes.
-        if !self.bucket.orders.is_empty() {
+        if !self.bucket.orders.is_empty() && self.base.fetched().is_none() {
             for (position, name, record) in self.writes.since(mark) {
                 let write = Write { at: self.bucket.at(position, name), record };
                 self.bucket.note_in_order(&mut self.bucket.partition(position), &write);
             }
         }
-        Ok(result)
     }
 
     /// Adds a change of the leader's own, without a check for room. `record` gets its revision.

@@ -11,7 +11,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use slipring_model::{Error, Position, record_name};
 use slipring_service::keyspace::{Home, OWN_RECORD_KEY, PagedString, ShardRecord, is_flush_mark};
-use slipring_service::{Kind, is_queue};
+use slipring_service::{Kind, is_queue, ledger};
 
 use crate::bucket::records::scan::PieceSize;
 use crate::bucket::{Refusal, ShardState};
@@ -71,7 +71,7 @@ impl ShardState {
             let scanned = self.scan_piece(from..=*range.end(), PieceSize::USUAL, |_, name, record| {
                 match record_name::split(name) {
                     (OWN_RECORD_KEY, _) => {}
-                    _ if is_flush_mark(name) => {}
+                    _ if is_flush_mark(name) || ledger::line_number(name).is_some() => {}
                     (_, None) if record_name::is_of_object(name) => {}
                     (header, Some(_)) => _ = keys.entry(header.to_vec()).or_insert(None),
                     _ if record.and_then(ShardRecord::decode).is_none_or(|header| {

@@ -11,6 +11,7 @@ use slipring_model::{Error, Position, record_name};
 use slipring_service::Cell;
 use slipring_storage::Write;
 
+use super::fetched::Fetched;
 use crate::bucket::{RecordStore, Refusal, ShardState, SplicedRecords, changes};
 
 /// The memory of one record in the index.
@@ -44,8 +45,15 @@ struct Version {
 #[derive(Clone, Copy)]
 pub(crate) struct Base<'b> {
     pub(crate) bucket: &'b RecordStore,
-    /// Absent if no entry is in flight.
-    uncommitted: Option<&'b Uncommitted>,
+    overlay: Overlay<'b>,
+}
+
+#[derive(Clone, Copy)]
+enum Overlay<'b> {
+    None,
+    InFlight(&'b Uncommitted),
+    /// It replaces all stored records, because they belong to other nodes.
+    Fetched(&'b Fetched),
 }
 
 impl Changes {
@@ -137,23 +145,40 @@ impl Uncommitted {
 impl<'b> Base<'b> {
     #[inline(always)]
     pub(crate) fn stored(bucket: &'b RecordStore) -> Self {
-        Self { bucket, uncommitted: None }
+        Self { bucket, overlay: Overlay::None }
     }
 
     pub(super) fn after(bucket: &'b RecordStore, uncommitted: &'b mut Uncommitted) -> Self {
         uncommitted.index();
         uncommitted.is_seen.set(false);
-        Self { bucket, uncommitted: (!uncommitted.entries.is_empty()).then_some(uncommitted) }
+        let overlay =
+            if uncommitted.entries.is_empty() { Overlay::None } else { Overlay::InFlight(uncommitted) };
+        Self { bucket, overlay }
+    }
+
+    pub(super) fn across_shards(bucket: &'b RecordStore, fetched: &'b Fetched) -> Self {
+        Self { bucket, overlay: Overlay::Fetched(fetched) }
+    }
+
+    /// Present in a transaction across shards.
+    #[inline]
+    pub(super) fn fetched(self) -> Option<&'b Fetched> {
+        if let Overlay::Fetched(fetched) = self.overlay { Some(fetched) } else { None }
+    }
+
+    #[inline]
+    fn uncommitted(self) -> Option<&'b Uncommitted> {
+        if let Overlay::InFlight(uncommitted) = self.overlay { Some(uncommitted) } else { None }
     }
 
     /// Whether these are the stored records.
     pub(super) fn is_stored(self) -> bool {
-        self.uncommitted.is_none()
+        matches!(self.overlay, Overlay::None)
     }
 
     /// Notes that a result depends on more than single records, such as the revision.
     pub(super) fn see_all(self) {
-        if let Some(uncommitted) = self.uncommitted {
+        if let Some(uncommitted) = self.uncommitted() {
             uncommitted.is_seen.set(true);
         }
     }
@@ -161,7 +186,11 @@ impl<'b> Base<'b> {
     /// The record that the entries in flight leave, if they change it.
     #[inline]
     pub(super) fn changed(self, name: &[u8]) -> Option<Option<&'b Bytes>> {
-        let version = self.uncommitted?.latest.get(name)?;
+        let version = match self.overlay {
+            Overlay::None => return None,
+            Overlay::InFlight(uncommitted) => uncommitted.latest.get(name)?,
+            Overlay::Fetched(fetched) => return Some(fetched.record(name)),
+        };
         self.see_all();
         Some(version.record.as_ref())
     }
@@ -169,13 +198,13 @@ impl<'b> Base<'b> {
     /// The names of all records that the entries in flight change, in no fixed order.
     pub(super) fn changed_names(self) -> impl Iterator<Item = &'b Bytes> {
         self.see_all();
-        self.uncommitted.into_iter().flat_map(|uncommitted| uncommitted.latest.keys())
+        self.uncommitted().into_iter().flat_map(|uncommitted| uncommitted.latest.keys())
     }
 
     /// The changes of each entry in flight, oldest first.
     pub(super) fn entries(self) -> impl Iterator<Item = &'b [u8]> {
         self.see_all();
-        self.uncommitted
+        self.uncommitted()
             .into_iter()
             .flat_map(|uncommitted| &uncommitted.entries)
             .map(|entry| &entry.encoded[..])
@@ -214,13 +243,18 @@ impl<'b> Base<'b> {
     ) -> Result<Option<bool>, Error> {
         let cleared = header.cleared().unwrap_or_default();
         let mut changed_count = 0;
-        for cell_name in self.changed_names().filter(|cell| record_name::subkey_under(name, cell).is_some()) {
+        let fetched = self.fetched().map_or(&[][..], |fetched| fetched.cells_of(name));
+        let changed = self.changed_names().filter(|cell| record_name::subkey_under(name, cell).is_some());
+        for cell_name in changed.chain(fetched) {
             changed_count += 1;
             if let Some(Some(record)) = self.changed(cell_name)
                 && counts(cell_name, &crate::bucket::decode(Some(record))?.after(&cleared))
             {
                 return Ok(Some(true));
             }
+        }
+        if self.fetched().is_some() {
+            return Ok(Some(false));
         }
         let is_current = |cell_name: &[u8], _: &[u8], cell: &Cell<'_>| {
             self.changed(cell_name).is_none() && counts(cell_name, cell)

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use slipring_model::{Dot, Error, ErrorKind, Timestamp, limits, record_name};
+use slipring_model::{Dot, Error, ErrorKind, Position, Timestamp, limits, record_name};
 use slipring_service::keyspace::Write;
 use slipring_service::{Cell, Cells, Change, Context, Kind, Scope, Subcells};
 use slipring_tasks::run_for;
@@ -47,6 +47,8 @@ pub(in crate::bucket) struct StepState<'s> {
     pub(in crate::bucket) address: &'s CellAddress<'s>,
     pub(in crate::bucket) stamp: Timestamp,
     pub(in crate::bucket) context: Context,
+    /// In a transaction across shards: the least revision that each shard has reached with the changes so far. Otherwise empty.
+    pub(in crate::bucket) revisions: Vec<u64>,
 }
 
 /// The variants of a transaction in a quorum bucket.
@@ -86,7 +88,13 @@ impl Transaction<'_> {
         for (name, touched) in &records {
             last = last.max(bucket.decode_named(name, touched.record.as_deref())?.last_stamp());
         }
-        let mut state = StepState { records, address, stamp: self.stamp_after(last, address)?, context };
+        let mut state = StepState {
+            records,
+            address,
+            stamp: self.stamp_after(last, address)?,
+            context,
+            revisions: Vec::new(),
+        };
         let is_complete = match run_for(bytes, || self.run_steps(&mut steps, &mut state))? {
             Ok(is_complete) => is_complete,
             Err(error) => return unchanged(Err(error)),
@@ -132,10 +140,12 @@ impl Transaction<'_> {
         for group in groups {
             self.run_steps(steps.get_mut(done..group.start).ok_or_else(invalid)?, state)??;
             let savepoint = self.savepoint();
+            let revisions = state.revisions.clone();
             if !self.run_steps(steps.get_mut(group.clone()).ok_or_else(invalid)?, state)?? {
                 let changed = self.writes.since(savepoint.mark);
                 let names: Vec<Bytes> = changed.map(|(_, name, _)| Bytes::copy_from_slice(name)).collect();
                 self.roll_back_to(savepoint);
+                state.revisions = revisions;
                 for name in names {
                     let mut record = self.read(&name)?;
                     if decode(record.as_deref())?.kind() == Kind::PagedString {
@@ -157,12 +167,14 @@ impl Transaction<'_> {
         steps: &mut [Step<'_>],
         state: &mut StepState<'_>,
     ) -> Result<Result<bool, Error>, Error> {
-        let StepState { records, address, stamp, context } = state;
+        let StepState { records, address, stamp, context, revisions } = state;
         let mut is_complete = true;
         let mut buffered_bytes = 0;
         for step in steps {
             context.random = self.partition.draw(address.actor);
-            let (response, changes) = self.partition.run_step(records, step, address, *stamp, context)?;
+            let next_revision = revision_of_shard(revisions, &step.key).map(|revision| *revision + 1);
+            let (response, changes) =
+                self.partition.run_step(records, step, address, *stamp, context, next_revision)?;
             if let Err(error) = response {
                 return Ok(Err(error));
             }
@@ -173,6 +185,9 @@ impl Transaction<'_> {
                     if !records.contains_key(&name) {
                         // A request on all cells of a key does not load the dead ones, and this record may replace one.
                         difference.before = self.read(&name)?.map_or(0, |dead| dead.len());
+                    }
+                    if let Some(revision) = revision_of_shard(revisions, &name) {
+                        *revision += 1;
                     }
                     self.put(&name, record.as_deref(), &difference)?;
                     records.insert(name, Touched { record, difference: None });
@@ -221,6 +236,7 @@ impl Partition {
         address: &CellAddress<'_>,
         stamp: Timestamp,
         context: &Context,
+        next_revision: Option<u64>,
     ) -> Result<(Result<(), Error>, Vec<(Bytes, Option<Vec<u8>>, Difference)>), Error> {
         let record = |name: &[u8]| records.get(name).and_then(|touched| touched.record.as_deref());
         let header = decode(record(&step.key))?;
@@ -242,6 +258,9 @@ impl Partition {
         let shortened = self.quorum.retired.shorten(&header.context);
         let cells = Cells::new(&header, context.now_ms).before(next).shortened(shortened.as_ref());
         let mut cells = cells.beside(&beside).with_others(&others);
+        if let Some(next) = next_revision {
+            cells = cells.across_shards(next);
+        }
         let merges = self.merges(address.is_alone);
         cells.expect_late_writes(merges);
         let response = (step.run)(context, &mut cells);
@@ -296,6 +315,13 @@ impl Partition {
         }
         Ok((response, made))
     }
+}
+
+/// The place of a record's shard in [`StepState::revisions`].
+#[inline]
+fn revision_of_shard<'r>(revisions: &'r mut [u64], name: &[u8]) -> Option<&'r mut u64> {
+    let shards = u8::try_from(revisions.len()).ok().filter(|shards| *shards > 0)?;
+    revisions.get_mut(usize::from(Position::of(name).shard(shards)))
 }
 
 /// The headers of other keys that a request uses.

@@ -158,11 +158,14 @@ impl Proposal<'_> {
         Ok(sample)
     }
 
-    /// The current state of a key, unless it has no value or belongs to a service.
+    /// The current state of a key, unless it has no value, belongs to a service, or is locked.
     ///
     /// # Errors
     /// The record is damaged.
     pub fn evictable(&mut self, name: &Bytes) -> Result<Option<EvictableKey>, Error> {
+        if self.is_locked(Position::of(name)) {
+            return Ok(None);
+        }
         // These reads must not leave the requests of the proposal without room for theirs.
         let bytes_read = self.bytes_read;
         let mut key = None;

@@ -13,6 +13,7 @@ use slipring_service::Cell;
 use slipring_service::keyspace::{ShardRecord, flush_mark};
 
 use super::Proposal;
+use crate::bucket::locks::{Mode, Target};
 use crate::bucket::records::live::{Counts, Difference};
 use crate::bucket::records::scan::PieceSize;
 use crate::bucket::records::shards::is_flushed;
@@ -30,7 +31,8 @@ impl Proposal<'_> {
     #[inline]
     #[must_use]
     pub fn flushed_until(&self, position: Position) -> u64 {
-        if self.others.is_none() && Bug::ReadFlushedKey.is_planted() {
+        // The leaders of the shards send no flushed key to a transaction across them.
+        if self.base.fetched().is_some() || self.others.is_none() && Bug::ReadFlushedKey.is_planted() {
             return 0;
         }
         self.made.flushed_until.max(self.bucket.flushed_until(position))
@@ -49,6 +51,7 @@ impl Proposal<'_> {
     /// # Errors
     /// A record is damaged, or the disk is full.
     pub fn flush(&mut self, shard: RangeInclusive<Position>) -> Result<Option<u64>, Error> {
+        self.check_lock(Target::Shard, Mode::Exclusive)?;
         let mark = flush_mark(*shard.start());
         let earlier = self.load(Position::of(&mark), &mark)?;
         let (mut names, rest) = self.stored_keys(shard)?;
@@ -105,6 +108,7 @@ impl Proposal<'_> {
     /// # Errors
     /// A record is damaged, or the disk is full. Some keys may be deleted.
     pub fn clear(&mut self, range: RangeInclusive<Position>) -> Result<(u64, Option<Position>), Error> {
+        self.check_lock(Target::Shard, Mode::Exclusive)?;
         let (names, rest) = self.stored_keys(range)?;
         Ok((self.delete_all(names)?, rest))
     }

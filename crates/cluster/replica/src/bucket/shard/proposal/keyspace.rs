@@ -4,15 +4,17 @@ use std::cell::{OnceCell, RefCell};
 use std::ops::RangeInclusive;
 
 use bytes::{Bytes, BytesMut};
-use slipring_model::{Actor, Error, ErrorKind, Position, limits, record_name};
-use slipring_service::Kind;
+use slipring_model::{Actor, Error, Position, limits, record_name};
 use slipring_service::keyspace::{
     Header, HeaderRecord, Keyspace, Outcome, PageCache, PageRecord, ShardRecord, Source,
 };
+use slipring_service::{Cell, Kind};
 
 use super::Proposal;
 use super::entry::SPLICED_BYTES_MIN;
-use crate::bucket::{changes, decode};
+use crate::bucket::fetched::Fetched;
+use crate::bucket::locks::Target;
+use crate::bucket::{KeyTotals, changes, decode};
 
 /// A value up to this length shares its buffer. A longer string may move into the page cache, which would keep the whole buffer.
 const SHARED_VALUE_BYTES_MAX: usize = 256;
@@ -24,8 +26,8 @@ struct Reader<'r, 'b> {
     pages: RefCell<PageCache>,
     shard: RangeInclusive<Position>,
     check_time: &'r dyn Fn() -> Result<(), Error>,
-    /// The first failure of that check.
-    late: OnceCell<Error>,
+    /// The first failure of that check, or the first key that the request could not use.
+    failure: OnceCell<Error>,
 }
 
 impl Proposal<'_> {
@@ -47,12 +49,69 @@ impl Proposal<'_> {
         self.pages.roll_back();
         let pages = RefCell::new(std::mem::take(&mut self.pages));
         let reader =
-            Reader { proposal: RefCell::new(&mut *self), pages, shard, check_time, late: OnceCell::new() };
+            Reader { proposal: RefCell::new(&mut *self), pages, shard, check_time, failure: OnceCell::new() };
         let keyspace = Keyspace::new(&reader, context, wants_events);
         let outcome = run(&keyspace).map(move |()| keyspace.finish());
-        let Reader { pages, late, .. } = reader;
+        let Reader { pages, failure, .. } = reader;
         self.pages = pages.into_inner();
-        outcome.and_then(|outcome| late.into_inner().map_or(Ok(outcome), Err))
+        outcome.and_then(|outcome| failure.into_inner().map_or(Ok(outcome), Err))
+    }
+
+    /// The names of the first keys with a value in a range, and the position of the rest.
+    pub(super) fn live_keys(
+        &mut self,
+        range: RangeInclusive<Position>,
+    ) -> Result<(Vec<Bytes>, Option<Position>), Error> {
+        let from = *range.start();
+        let (mut names, next): (Vec<Bytes>, _) = match self.base.fetched() {
+            Some(fetched) => {
+                let (names, end) = fetched.keys(from);
+                (names.to_vec(), end.0.checked_add(1).map(Position))
+            }
+            None => {
+                // No value has expired at time 0. A request must miss one only after a change has removed it.
+                let (keys, next) = self.bucket.keys(range, limits::PAGE_RECORDS_MAX, 0)?;
+                (keys.iter().map(|key| Bytes::copy_from_slice(&record_name::of_key(key))).collect(), next)
+            }
+        };
+        names.extend(self.changed_keys());
+        names.retain(|name| from <= Position::of(name) && next.is_none_or(|next| Position::of(name) < next));
+        names.sort_unstable();
+        names.dedup();
+        let mut live = Vec::with_capacity(names.len());
+        for name in names {
+            let position = Position::of(&name);
+            let has_value = if self.base.fetched().is_some() && !self.has_changed(&name) {
+                // The leader has judged it, and its value may be large.
+                true
+            } else if self.has_locked(position) {
+                self.peek(&name, |record| Some(Cell::decode(record).ok()?.has_value()))? == Some(true)
+                    && !self.is_flushed(&name)?
+            } else {
+                decode(self.load(position, &name)?.as_deref())?.value(self.context.now_ms).is_some()
+            };
+            live.extend(has_value.then_some(name));
+        }
+        Ok((live, next))
+    }
+
+    /// The number of keys in a shard, if that is known without a scan.
+    pub(super) fn key_count(&mut self, shard: &RangeInclusive<Position>) -> Result<Option<u64>, Error> {
+        let mut totals = match self.base.fetched() {
+            Some(fetched) => fetched.key_count().map(|keys| KeyTotals { keys, ending: 0 }),
+            None => {
+                for name in self.bucket.due(shard, self.context.now_ms)? {
+                    if !self.has_locked(Position::of(&name)) {
+                        self.visit(Position::of(&name), &name, &mut |_, _| {})?;
+                    }
+                }
+                self.bucket.shard_totals(*shard.start(), 0)
+            }
+        };
+        for change in self.base.entries().chain([self.writes.as_bytes()]).flat_map(changes::each) {
+            change.count(&mut totals);
+        }
+        Ok(totals.map(|totals| totals.keys))
     }
 
     /// Reads a header that is absent, or a [`ShardRecord`] that has not expired. Returns `None` for any other record.
@@ -114,20 +173,36 @@ fn copy_value(shared: &mut BytesMut, value: &[u8]) -> Bytes {
 }
 
 impl Reader<'_, '_> {
-    fn within_shard(&self, position: Position) -> Result<Position, Error> {
+    /// Checks that the request may use a key now.
+    #[inline]
+    fn enter(&self, position: Position) -> Result<Position, Error> {
         if !self.shard.contains(&position) {
-            let message = "the request uses keys of several shards; nothing was done: give them the same hash tag, or run \
-                           `slipring bucket convert NAME --set shards=1`";
-            return Err(Error::new(ErrorKind::Invalid, message));
+            return Err(self.end(Error::other_shard()));
         }
+        self.proposal.borrow_mut().check_key(position).map_err(|error| self.end(error))?;
         Ok(position)
+    }
+
+    /// Checks that the request may use all keys now.
+    fn enter_all(&self) -> Result<(), Error> {
+        let proposal = &mut **self.proposal.borrow_mut();
+        if proposal.reaches_all_shards && self.shard != Position::of_shard(0, 1) {
+            return Err(self.end(Error::other_shard()));
+        }
+        proposal.check_lock(Target::Shard, proposal.contender.mode).map_err(|error| self.end(error))
+    }
+
+    /// Ends the request, even if it ignores the error.
+    #[cold]
+    fn end(&self, error: Error) -> Error {
+        self.failure.get_or_init(|| error).clone()
     }
 }
 
 impl Source for Reader<'_, '_> {
     /// The record may have expired.
     fn read(&self, name: &Bytes) -> Result<Option<Bytes>, Error> {
-        let position = self.within_shard(Position::of(name))?;
+        let position = self.enter(Position::of(name))?;
         let proposal = self.proposal.borrow();
         match proposal.writes.logged(position, name) {
             Some(logged) => Ok(logged.record.map(Bytes::copy_from_slice)),
@@ -144,7 +219,7 @@ impl Source for Reader<'_, '_> {
         name: &Bytes,
         now_ms: u64,
     ) -> Result<(Option<Header>, Option<HeaderRecord>), Error> {
-        let position = self.within_shard(Position::of(name))?;
+        let position = self.enter(Position::of(name))?;
         let proposal = &mut **self.proposal.borrow_mut();
         proposal.note_use(position, name);
         let mut header = None;
@@ -201,37 +276,21 @@ impl Source for Reader<'_, '_> {
         proposal.revision()
     }
 
+    fn share_shard(&self, one: &[u8], other: &[u8]) -> bool {
+        let shards = self.proposal.borrow().base.fetched().map_or(1, Fetched::shards);
+        Position::of(one).shard(shards) == Position::of(other).shard(shards)
+    }
+
     fn keys(&self, from: Position) -> Result<(Vec<Bytes>, Option<Position>), Error> {
-        let (proposal, from) = (&mut **self.proposal.borrow_mut(), from.max(*self.shard.start()));
-        // No value has expired at time 0. A request must miss one only after a change has removed it.
-        let (stored, next) = proposal.bucket.keys(from..=*self.shard.end(), limits::PAGE_RECORDS_MAX, 0)?;
-        let mut names = proposal.changed_keys();
-        names.retain(|name| from <= Position::of(name) && next.is_none_or(|next| Position::of(name) < next));
-        names.extend(stored.iter().map(|key| Bytes::copy_from_slice(&record_name::of_key(key))));
-        names.sort_unstable();
-        names.dedup();
-        let mut keys = Vec::with_capacity(names.len());
-        for name in names {
-            if decode(proposal.load(Position::of(&name), &name)?.as_deref())?
-                .value(proposal.context.now_ms)
-                .is_some()
-            {
-                keys.push(Bytes::copy_from_slice(&record_name::key_of(&name)));
-            }
-        }
-        Ok((keys, next))
+        self.enter_all()?;
+        let range = from.max(*self.shard.start())..=*self.shard.end();
+        let (names, next) = self.proposal.borrow_mut().live_keys(range)?;
+        Ok((names.iter().map(|name| Bytes::copy_from_slice(&record_name::key_of(name))).collect(), next))
     }
 
     fn key_count(&self) -> Result<Option<u64>, Error> {
-        let proposal = &mut **self.proposal.borrow_mut();
-        for name in proposal.bucket.due(&self.shard, proposal.context.now_ms)? {
-            proposal.expire(&name)?;
-        }
-        let mut totals = proposal.bucket.shard_totals(*self.shard.start(), 0);
-        for change in proposal.base.entries().chain([proposal.writes.as_bytes()]).flat_map(changes::each) {
-            change.count(&mut totals);
-        }
-        Ok(totals.map(|totals| totals.keys))
+        self.enter_all()?;
+        self.proposal.borrow_mut().key_count(&self.shard)
     }
 
     fn reserve(&self, bytes: usize) -> Result<(), Error> {
@@ -243,6 +302,6 @@ impl Source for Reader<'_, '_> {
     }
 
     fn check_time(&self) -> Result<(), Error> {
-        (self.check_time)().inspect_err(|error| _ = self.late.set(error.clone()))
+        (self.check_time)().map_err(|error| self.end(error))
     }
 }

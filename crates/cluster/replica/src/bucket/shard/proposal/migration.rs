@@ -62,7 +62,11 @@ impl Proposal<'_> {
                 continue;
             }
             step.lacks_room = self.others != Some(Room::Ample) || !self.bucket.has_headroom(HEADROOM_BYTES);
-            if step.lacks_room || step.moved_bytes >= STEP.bytes || has_pages && !self.is_drained() {
+            if step.lacks_room
+                || self.is_locked(position)
+                || step.moved_bytes >= STEP.bytes
+                || has_pages && !self.is_drained()
+            {
                 step.next.get_or_insert(position);
                 break;
             }

@@ -84,7 +84,9 @@ impl Proposal<'_> {
                 .extend(records.get(name).and_then(|touched| Some((name.clone(), touched.record.clone()?))));
         }
         let mark = self.writes.mark();
-        let mut state = StepState { records, address: ADDRESS, stamp: self.stamp(), context: self.context };
+        let revisions = self.base.fetched().map_or_else(Vec::new, |fetched| fetched.revisions().to_vec());
+        let mut state =
+            StepState { records, address: ADDRESS, stamp: self.stamp(), context: self.context, revisions };
         let dropped =
             self.transact(|transaction| transaction.run_groups(&mut steps, groups, &assembled, &mut state))?;
         for (name, surplus) in surpluses {
@@ -129,6 +131,7 @@ impl Proposal<'_> {
         rules: &'static dyn Rules,
         look: impl FnOnce(&Order) -> R,
     ) -> Result<Option<R>, Error> {
+        self.check_key(Position::of(header))?;
         let bucket = self.bucket;
         self.see_all();
         // The order knows nothing of a flush.
@@ -166,7 +169,12 @@ impl Proposal<'_> {
         }
         let mut names: Vec<Bytes> = std::iter::once(key).chain(&scope.names).cloned().collect();
         for header in &scope.whole {
-            names.extend(cells_of(self.bucket, header, &mut 0)?.into_iter().map(|(name, _)| name));
+            match self.base.fetched() {
+                Some(fetched) => names.extend_from_slice(fetched.cells_of(header)),
+                None => {
+                    names.extend(cells_of(self.bucket, header, &mut 0)?.into_iter().map(|(name, _)| name))
+                }
+            }
             let is_its_cell =
                 |name: &&[u8]| matches!(record_name::split(name), (of, Some(_)) if of == header);
             // Each change of a cell also changes the header.
@@ -200,6 +208,7 @@ impl Proposal<'_> {
     /// As [`Proposal::load`], but a string with pages is assembled.
     #[inline]
     fn load_for_service(&mut self, position: Position, name: &Bytes) -> Result<ServiceRecord, Error> {
+        self.check_key(position)?;
         self.note_use(position, name);
         let record = self.load(position, name)?;
         match &record {

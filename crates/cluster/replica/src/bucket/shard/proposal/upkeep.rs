@@ -16,12 +16,17 @@ use crate::bucket::records::verdicts::{self, Found};
 use crate::failure::stored;
 
 impl Proposal<'_> {
-    /// Removes the value of a record if it has expired.
+    /// Removes the value of a record if it has expired, unless a transaction has locked its key.
     ///
     /// # Errors
     /// The record is damaged, or the disk is full.
     pub fn expire(&mut self, name: &Bytes) -> Result<(), Error> {
-        self.visit(Position::of(name), name, &mut |_, _| {})
+        let position = Position::of(name);
+        // No transaction has seen a flushed value, and it must go before its mark.
+        if self.is_locked(position) && !self.is_flushed(name)? {
+            return Ok(());
+        }
+        self.visit(position, name, &mut |_, _| {})
     }
 
     /// Removes the keys that the expiry of their last cell has left hollow. Call it after the last request.

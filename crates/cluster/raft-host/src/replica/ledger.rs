@@ -1,0 +1,216 @@
+//! The transactions across shards that a leader knows: those with locks, and those in the [ledger](slipring_service::ledger).
+//!
+//! A coordinator names its transactions at each tick. The leader frees the locks of a silent one, and has its node settle the rest.
+//!
+//! Invariant: each line of the ledger after the leader's last entry has its transaction here.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use slipring_model::{Bug, Error, Moment, Position, record_name};
+use slipring_replica::Proposal;
+use slipring_replica::locks::{Locks, Target};
+use slipring_service::ledger::{self, Line, ShardWrites, TransactionId};
+
+use super::ReplicaContext;
+use crate::transactions::{Notice, Orphan};
+
+/// A transaction loses its locks, or is settled, after so many ticks without a word of its coordinator.
+const SILENT_TICKS: u32 = 5;
+/// A decision holds no key, so it waits longer for the coordinator.
+const DECISION_TICKS: u32 = 20;
+/// An orphan that is still there is settled again after so many ticks.
+const SETTLE_AGAIN_TICKS: u32 = 10;
+/// The log of an unsafe recovery names so many keys of each transaction.
+const NAMED_KEYS_MAX: usize = 16;
+
+#[derive(Default)]
+pub(super) struct Ledger {
+    start: Position,
+    known: BTreeMap<TransactionId, Known>,
+    free_lines: BTreeSet<u64>,
+    line_count: u64,
+    /// The decisions that no participant needs any more.
+    finished: Vec<TransactionId>,
+    /// The last of those participants has stored its writes by this time.
+    finished_ms: u64,
+}
+
+struct Known {
+    stage: Stage,
+    silent_ticks: u32,
+}
+
+pub(super) enum Stage {
+    Running,
+    Prepared { line: u64, anchor: Position, since: Moment },
+    Committed { line: u64, time_ms: u64, participants: Vec<Position> },
+}
+
+impl Ledger {
+    /// Reads the ledger of a new leader, and locks the keys of its prepared transactions.
+    ///
+    /// # Errors
+    /// A line cannot be read, and another replica may have it.
+    pub(super) fn load(
+        ctx: &ReplicaContext<'_>,
+        is_only_voter: bool,
+        locks: &mut Locks,
+    ) -> Result<Self, Error> {
+        let mut ledger = Self { start: *ctx.range().start(), ..Self::default() };
+        if ctx.shard.id.of == 1 {
+            return Ok(ledger);
+        }
+        let lines = ctx.bucket.ledger(ledger.start)?;
+        ledger.line_count = lines.iter().map(|(number, _)| number + 1).max().unwrap_or(0);
+        ledger.free_lines = (0..ledger.line_count).collect();
+        for (line, stored) in lines {
+            ledger.free_lines.remove(&line);
+            match stored {
+                Ok(Line::Prepared { id, anchor, writes }) => {
+                    if !Bug::ElectionUnlocksPrepared.is_planted() {
+                        locks.prepare(id, targets_of(&writes));
+                    }
+                    ledger.set(id, Stage::Prepared { line, anchor, since: Moment(0) });
+                }
+                Ok(Line::Committed { id, time_ms, participants }) => {
+                    ledger.set(id, Stage::Committed { line, time_ms, participants })
+                }
+                Err(error) if !is_only_voter => return Err(error),
+                Err(error) => tracing::error!(
+                    bucket = %ctx.bucket.name, shard = ctx.shard.id.number, %error,
+                    "the only copy of a transaction's record is damaged, so that transaction may be torn; restore the bucket from a backup"
+                ),
+            }
+        }
+        Ok(ledger)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.known.is_empty()
+    }
+
+    pub(super) fn stage(&self, id: TransactionId) -> Option<&Stage> {
+        self.known.get(&id).map(|known| &known.stage)
+    }
+
+    /// Whether a transaction that was prepared by this moment has not ended.
+    pub(super) fn has_prepared_by(&self, moment: Moment) -> bool {
+        self.known
+            .values()
+            .any(|known| matches!(known.stage, Stage::Prepared { since, .. } if since <= moment))
+    }
+
+    pub(super) fn set(&mut self, id: TransactionId, stage: Stage) {
+        self.known.insert(id, Known { stage, silent_ticks: 0 });
+    }
+
+    /// Forgets a transaction whose line is removed, if it has had one.
+    pub(super) fn remove(&mut self, id: TransactionId) {
+        if let Some(Stage::Prepared { line, .. } | Stage::Committed { line, .. }) =
+            self.known.remove(&id).map(|known| known.stage)
+        {
+            self.free_lines.insert(line);
+        }
+    }
+
+    /// Forgets a transaction that has lost its locks.
+    pub(super) fn remove_running(&mut self, id: TransactionId) {
+        if matches!(self.stage(id), Some(Stage::Running)) {
+            self.known.remove(&id);
+        }
+    }
+
+    /// Writes a free line, and returns its number.
+    pub(super) fn write(&mut self, proposal: &mut Proposal<'_>, line: &Line) -> u64 {
+        let number = self.free_lines.pop_first().unwrap_or_else(|| {
+            self.line_count += 1;
+            self.line_count - 1
+        });
+        proposal.put_line(&self.name_of(number), line);
+        number
+    }
+
+    pub(super) fn name_of(&self, line: u64) -> Bytes {
+        ledger::line_name(self.start, line)
+    }
+
+    pub(super) fn hear(&mut self, notice: Notice) {
+        for id in notice.running {
+            self.known.entry(id).and_modify(|known| known.silent_ticks = 0);
+        }
+        for (id, time_ms) in notice.finished {
+            self.finished.push(id);
+            self.finished_ms = self.finished_ms.max(time_ms);
+        }
+    }
+
+    /// The least time of an entry with [`Ledger::remove_finished`]. A restore needs a decision until its writes are stored.
+    pub(super) fn finished_ms(&self) -> u64 {
+        if self.finished.is_empty() { 0 } else { self.finished_ms }
+    }
+
+    pub(super) fn remove_finished(&mut self, proposal: &mut Proposal<'_>) {
+        for id in std::mem::take(&mut self.finished) {
+            // A damaged line stays, and the replica gives up its lead.
+            if let Some(Stage::Committed { line, .. }) = self.stage(id)
+                && proposal.remove_line(&self.name_of(*line)).is_ok()
+            {
+                self.remove(id);
+            }
+        }
+    }
+
+    pub(super) fn tick(&mut self, ctx: &ReplicaContext<'_>, locks: &mut Locks) {
+        self.known.retain(|id, Known { stage, silent_ticks }| {
+            *silent_ticks = silent_ticks.saturating_add(1);
+            let is_due =
+                |after| silent_ticks.checked_sub(after).is_some_and(|ticks| ticks % SETTLE_AGAIN_TICKS == 0);
+            let orphan = match stage {
+                Stage::Running if *silent_ticks >= SILENT_TICKS => {
+                    locks.release(*id);
+                    return false;
+                }
+                Stage::Prepared { anchor, .. } if is_due(SILENT_TICKS) => {
+                    Orphan::Prepared { anchor: *anchor }
+                }
+                Stage::Committed { time_ms, participants, .. } if is_due(DECISION_TICKS) => {
+                    Orphan::Committed { time_ms: *time_ms, participants: participants.clone() }
+                }
+                _ => return true,
+            };
+            ctx.shard.coordinated.lock().adopt(*id, orphan);
+            true
+        });
+    }
+}
+
+/// The locks that some writes need.
+pub(super) fn targets_of(writes: &ShardWrites) -> Vec<Target> {
+    let keys = writes.headers().map(|name| Target::of(Position::of(name)));
+    keys.chain(writes.flushes.then_some(Target::Shard)).collect()
+}
+
+/// Logs the transactions that an unsafe recovery may tear, because other shards may know more of them than this replica.
+pub(super) fn report_unsettled(ctx: &ReplicaContext<'_>, last_ms: u64) {
+    if ctx.shard.id.of == 1 {
+        return;
+    }
+    let (bucket, shard) = (&ctx.bucket.name, ctx.shard.id.number);
+    tracing::error!(
+        %bucket, shard, after_ms = last_ms,
+        "a transaction across shards that has written this shard after that Unix millisecond may be torn; for a whole state, restore \
+         the bucket to an earlier moment"
+    );
+    for (_, line) in ctx.bucket.ledger(*ctx.range().start()).unwrap_or_default() {
+        if let Ok(Line::Prepared { id, writes, .. }) = line {
+            let keys = writes.headers().filter(|name| record_name::is_key(name)).take(NAMED_KEYS_MAX);
+            let keys: Vec<String> =
+                keys.map(|name| record_name::key_of(name).escape_ascii().to_string()).collect();
+            tracing::error!(
+                %bucket, shard, transaction = format!("{}.{}", id.origin, id.number), ?keys,
+                "this prepared transaction may be torn: its decision may be gone although it has committed; check its keys"
+            );
+        }
+    }
+}

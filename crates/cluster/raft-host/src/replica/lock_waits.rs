@@ -1,0 +1,79 @@
+//! Jobs that meet the locks of transactions across shards. They are parked, and all try again when a lock is released.
+
+use std::sync::atomic::Ordering;
+
+use slipring_model::Moment;
+use slipring_replica::Proposal;
+use slipring_replica::locks::{Age, Contender, Locks, Mode, Target};
+
+use super::{Replica, ReplicaContext};
+use crate::job::{Job, LockWait, Task};
+use crate::transactions::Action;
+
+impl Replica {
+    /// Follows the applied entries and the released locks. Returns whether parked jobs can run now.
+    pub(super) fn follow_locks(&mut self, ctx: &ReplicaContext<'_>) -> bool {
+        let Some(leading) = self.leading.as_mut().filter(|_| ctx.shard.id.of > 1) else { return false };
+        let locks = &mut leading.in_flight.locks;
+        locks.note_applied(self.raft.applied().1.revision);
+        let is_unsettled =
+            locks.is_unapplied(Target::Shard) || leading.ledger.has_prepared_by(Moment(u64::MAX));
+        ctx.shard.is_unsettled.store(is_unsettled, Ordering::Release);
+        if !locks.take_released() {
+            return false;
+        }
+        ctx.shard.host.metrics.wounds.inc_by(locks.take_wounded());
+        let mut queues = ctx.shard.queues.lock();
+        let has_parked = !queues.parked.is_empty();
+        queues.unpark();
+        has_parked
+    }
+}
+
+/// Tells the locks which jobs still wait, before a proposal of writes.
+pub(super) fn reserve(ctx: &ReplicaContext<'_>, locks: &mut Locks) {
+    locks.forget_wanted();
+    if !locks.is_empty() {
+        for wait in ctx.shard.queues.lock().parked.iter().filter_map(|job| job.wait.as_deref()) {
+            locks.want(&wait.targets, wait.age);
+        }
+    }
+}
+
+/// A job as the locks see it. Each request of a pipeline has its own mode.
+#[inline]
+pub(super) fn contender(job: &Job) -> Contender {
+    let age = job.wait.as_ref().map_or(Age::YOUNGEST, |wait| wait.age);
+    match &job.task {
+        Task::Pipeline(_) => Contender { id: None, age, mode: Mode::Exclusive },
+        Task::Admin { .. } if job.task.is_read() => Contender { id: None, age, mode: Mode::Shared },
+        Task::Admin { .. } => Contender { id: None, age, mode: Mode::Exclusive },
+        Task::Step { step, .. } => match step.action {
+            Action::Lock { age, mode, .. } => Contender { id: Some(step.id), age, mode },
+            _ => Contender { id: Some(step.id), age, mode: Mode::Exclusive },
+        },
+    }
+}
+
+/// Notes that a job waits for some locks, so that younger transactions queue behind it.
+pub(super) fn note_wait(
+    ctx: &ReplicaContext<'_>,
+    job: &mut Job,
+    targets: &[Target],
+    proposal: &mut Proposal<'_>,
+) {
+    let age = match contender(job).age {
+        Age::YOUNGEST => Age::within_shard(ctx.local.peering.time.agreed_ms(), job.number),
+        age => age,
+    };
+    let wait = job.wait.get_or_insert_with(|| {
+        ctx.shard.host.metrics.lock_waits.inc();
+        Box::new(LockWait { age, since: ctx.local.now(), targets: Vec::new() })
+    });
+    wait.targets.extend(targets);
+    wait.targets.sort_unstable();
+    wait.targets.dedup();
+    if let Some(locks) = proposal.locks() {
+        locks.want(&wait.targets, age);
+    }
+}

@@ -1,0 +1,152 @@
+//! Runs the steps of [transactions across shards](crate::transactions) on the leader of one of them.
+//!
+//! Invariant: a transaction validates, prepares or commits only with the locks that this leader has granted it in this term.
+
+use std::sync::atomic::Ordering;
+
+use slipring_model::{Bug, Error, ErrorKind};
+use slipring_replica::Proposal;
+use slipring_replica::locks::Locks;
+use slipring_requests::Progress;
+use slipring_service::keyspace::Wait;
+use slipring_service::ledger::{Line, ShardWrites, TransactionId};
+
+use super::admin_tasks::check_not_restoring;
+use super::ledger::{Ledger, Stage, targets_of};
+use super::{Replica, ReplicaContext};
+use crate::transactions::{Action, Reading, Step, StepAnswer};
+
+/// When a step gets its answer.
+pub(super) enum Stepped {
+    /// At once. A later step confirms the answer, or nothing depends on it.
+    Provisional(StepAnswer),
+    /// After the commit of its entry, or as a read.
+    Confirmed(StepAnswer),
+    /// It needs a later proposal.
+    Later,
+}
+
+impl Replica {
+    /// `time_ms` is the time of the proposal's entry.
+    pub(super) fn run_step(
+        &self,
+        ctx: &ReplicaContext<'_>,
+        step: &Step,
+        proposal: &mut Proposal<'_>,
+        ledger: &mut Ledger,
+        time_ms: u64,
+    ) -> Result<Stepped, Error> {
+        let id = step.id;
+        if step.action.is_undecided() {
+            ctx.bucket.capture.check_unsealed()?;
+            check_not_restoring(ctx)?;
+            let is_first = matches!(step.action, Action::Lock { is_first: true, .. });
+            let is_excused = matches!(step.action, Action::Validate) && Bug::IgnoreLostLock.is_planted();
+            if !locks(proposal)?.is_running(id) && !is_first && !is_excused {
+                ledger.remove_running(id);
+                return Ok(Stepped::Provisional(StepAnswer::Aborted));
+            }
+        }
+        let done = |deleted| StepAnswer::Done { time_ms, deleted };
+        let answer = match &step.action {
+            Action::Lock { wanted, watched, .. } => {
+                proposal.lock(wanted, watched.iter().map(|(name, _)| name))?;
+                ledger.set(id, Stage::Running);
+                match self.check_watched(ctx, watched, proposal) {
+                    Ok(Progress::Done) => {}
+                    Ok(Progress::Later) => return Ok(Stepped::Later),
+                    Err(error) if error.kind == ErrorKind::Conflict => {
+                        proposal.see_all();
+                        return Ok(Stepped::Confirmed(StepAnswer::Changed(error)));
+                    }
+                    Err(error) => return Err(error),
+                }
+                let Some(found) = proposal.answer(wanted, &ctx.range())? else { return Ok(Stepped::Later) };
+                let clock =
+                    Reading { now_ms: proposal.now_ms(), lag_ms: ctx.shard.lag_ms.load(Ordering::Relaxed) };
+                return Ok(Stepped::Provisional(StepAnswer::Locked {
+                    found,
+                    revision: proposal.revision(),
+                    clock,
+                    time_ms,
+                }));
+            }
+            Action::Validate => {
+                release(id, proposal, ledger)?;
+                done(0)
+            }
+            Action::Prepare { anchor, writes } => {
+                proposal.check_writes(writes)?;
+                let line =
+                    ledger.write(proposal, &Line::Prepared { id, anchor: *anchor, writes: writes.clone() });
+                ledger.set(id, Stage::Prepared { line, anchor: *anchor, since: ctx.local.now() });
+                locks(proposal)?.prepare(id, targets_of(writes));
+                done(0)
+            }
+            Action::Commit { writes, participants } => {
+                proposal.check_writes(writes)?;
+                let deleted = store(ctx, writes, proposal)?;
+                release(id, proposal, ledger)?;
+                if !participants.is_empty() {
+                    let line = ledger.write(
+                        proposal,
+                        &Line::Committed { id, time_ms, participants: participants.clone() },
+                    );
+                    ledger.set(id, Stage::Committed { line, time_ms, participants: participants.clone() });
+                }
+                done(deleted)
+            }
+            Action::End { commits } => match ledger.stage(id) {
+                Some(Stage::Prepared { line, .. }) => {
+                    let name = ledger.name_of(*line);
+                    let deleted = match proposal.line(&name)? {
+                        Line::Prepared { writes, .. } if *commits => store(ctx, &writes, proposal)?,
+                        _ => 0,
+                    };
+                    proposal.remove_line(&name)?;
+                    release(id, proposal, ledger)?;
+                    done(deleted)
+                }
+                Some(Stage::Running) | None if !commits => {
+                    release(id, proposal, ledger)?;
+                    return Ok(Stepped::Provisional(done(0)));
+                }
+                _ => done(0),
+            },
+            Action::Inquire => match ledger.stage(id) {
+                Some(Stage::Committed { time_ms, .. }) => StepAnswer::Done { time_ms: *time_ms, deleted: 0 },
+                _ => {
+                    release(id, proposal, ledger)?;
+                    StepAnswer::Aborted
+                }
+            },
+        };
+        // They come before any further change of their keys, so they miss no wake-up.
+        proposal.note_waits(step.waits.iter().map(|wait| Wait {
+            waiter: wait.waiter,
+            names: wait.names.clone(),
+            is_exclusive: wait.is_exclusive,
+        }));
+        // The locked records and the ledger may come from entries in flight.
+        proposal.see_all();
+        Ok(Stepped::Confirmed(answer))
+    }
+}
+
+/// Returns the number of flushed keys.
+fn store(ctx: &ReplicaContext<'_>, writes: &ShardWrites, proposal: &mut Proposal<'_>) -> Result<u64, Error> {
+    let deleted = proposal.store_writes(writes, ctx.range())?;
+    let revision = proposal.revision();
+    locks(proposal)?.note_written(targets_of(writes), revision);
+    Ok(deleted)
+}
+
+fn release(id: TransactionId, proposal: &mut Proposal<'_>, ledger: &mut Ledger) -> Result<(), Error> {
+    locks(proposal)?.release(id);
+    ledger.remove(id);
+    Ok(())
+}
+
+fn locks<'p>(proposal: &'p mut Proposal<'_>) -> Result<&'p mut Locks, Error> {
+    proposal.locks().ok_or_else(|| Error::new(ErrorKind::Invalid, "the bucket has only one shard"))
+}

@@ -1,0 +1,293 @@
+//! One attempt of a transaction: it locks and reads in rounds, and then commits or aborts.
+//!
+//! Invariant: it sends a shard one step at a time, and releases no lock before it has all.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use slipring_model::{Bug, Error, ErrorKind, Moment, Position};
+use slipring_replica::Divided;
+use slipring_replica::fetched::{Fetched, Wanted};
+use slipring_replica::locks::{Age, Mode};
+use slipring_service::ledger::TransactionId;
+
+use super::settle::finish;
+use super::{Action, KeyWait, Reading, Step, StepAnswer};
+use crate::host::ShardHost;
+use crate::shard::{BucketShards, Shard};
+
+/// A transaction has one time, that of its slowest shard. It sets no deadline in a shard that is further ahead than this.
+const CLOCK_SPREAD_MS_MAX: u64 = 250;
+
+/// Why an attempt has ended without a commit that its coordinator knows of.
+pub(super) enum Failure {
+    /// It has lost a lock, and has had no effect. Another attempt may succeed.
+    Aborted,
+    Final(Error),
+}
+
+pub(super) struct Attempt {
+    shards: BucketShards,
+    id: TransactionId,
+    age: Age,
+    mode: Mode,
+    epoch: u64,
+    pub(super) deadline: Moment,
+    /// The latest time of any entry that it has seen or made.
+    time_ms: u64,
+    /// The shards in which it may have locks, each with its clock at the first answer.
+    joined: BTreeMap<u8, Option<Reading>>,
+    /// Whether the anchor may have decided it, so that this node must not abort it.
+    may_be_committed: bool,
+}
+
+/// A transaction that has committed. Its other shards still have to store their writes.
+pub(super) struct Committed {
+    attempt: Attempt,
+    anchor: Position,
+    participants: Vec<Position>,
+    deleted: u64,
+}
+
+impl From<Error> for Failure {
+    /// Before the commit, a step with an unknown outcome has had no effect that counts.
+    fn from(error: Error) -> Self {
+        if error.kind == ErrorKind::OutcomeUnknown { Self::Aborted } else { Self::Final(error) }
+    }
+}
+
+impl Attempt {
+    /// `age` is that of the first attempt, if this is a later one.
+    pub(super) fn new(
+        shards: &BucketShards,
+        age: Option<Age>,
+        mode: Mode,
+        deadline: Moment,
+        epoch: u64,
+    ) -> Self {
+        let host = host_of(shards);
+        let origin =
+            host.local.routing.load().layout.nodes().get(&host.local.me).map_or(0, |entry| entry.raft_id);
+        let id = TransactionId { origin, number: host.next_job.fetch_add(1, Ordering::Relaxed) };
+        // The archive of logs counts on the agreed time, even if the clock of a shard lags.
+        let time_ms = host.local.peering.time.agreed_ms();
+        Self {
+            shards: Arc::clone(shards),
+            id,
+            age: age.unwrap_or(Age { since_ms: time_ms, first_attempt: id }),
+            mode,
+            epoch,
+            deadline,
+            time_ms,
+            joined: BTreeMap::new(),
+            may_be_committed: false,
+        }
+    }
+
+    pub(super) fn age(&self) -> Age {
+        self.age
+    }
+
+    /// The time at which the request runs. No fetched value has expired by then, because its leader has judged it later.
+    pub(super) fn now_ms(&self) -> u64 {
+        self.joined.values().flatten().map(|clock| clock.now_ms).min().unwrap_or(self.time_ms)
+    }
+
+    /// Locks and reads in all shards at once.
+    pub(super) async fn lock(
+        &mut self,
+        wanted: Vec<Wanted>,
+        watched: &[(Bytes, u64)],
+        fetched: &mut Fetched,
+    ) -> Result<(), Failure> {
+        let count = self.shards.len() as u8;
+        let mut questions = BTreeMap::<u8, (Vec<Wanted>, Vec<(Bytes, u64)>)>::new();
+        for one in wanted {
+            questions.entry(one.position().shard(count)).or_default().0.push(one);
+        }
+        for one in watched {
+            questions.entry(Position::of(&one.0).shard(count)).or_default().1.push(one.clone());
+        }
+        let mut asked = Vec::with_capacity(questions.len());
+        for (number, (wanted, watched)) in questions {
+            let is_first = !self.joined.contains_key(&number);
+            if is_first {
+                self.joined.insert(number, None);
+                self.shard(number).coordinated.lock().begin(self.id);
+            }
+            let answer = self.send(
+                number,
+                Action::Lock { age: self.age, mode: self.mode, is_first, wanted, watched },
+                Vec::new(),
+            );
+            asked.push(async move { (number, answer.await) });
+        }
+        // An `End` must not overtake a step that still waits for its locks, so even a failed round waits for all answers.
+        let mut result = Ok(());
+        for (number, answer) in join_all(asked).await {
+            match answer {
+                Ok(StepAnswer::Locked { found, revision, clock, time_ms }) => {
+                    self.joined.entry(number).or_default().get_or_insert(clock);
+                    self.time_ms = self.time_ms.max(time_ms);
+                    fetched.add(number, revision, found);
+                }
+                Ok(StepAnswer::Changed(error)) => result = Err(Failure::Final(error)),
+                Ok(StepAnswer::Aborted | StepAnswer::Done { .. }) => {
+                    result = result.and(Err(Failure::Aborted))
+                }
+                Err(error) => result = result.and(Err(error.into())),
+            }
+        }
+        result
+    }
+
+    /// Confirms all reads, and commits the writes. Returns `None` if there are none.
+    pub(super) async fn commit(mut self, divided: Divided) -> Result<Option<Committed>, Failure> {
+        self.check_clocks(&divided.with_deadlines).map_err(Failure::Final)?;
+        let Divided { mut writes, waits, .. } = divided;
+        assert!(
+            writes.keys().all(|number| self.joined.contains_key(number)),
+            "a request reads each key that it writes"
+        );
+        let mut waits = self.divide_waits(waits);
+        let me = host_of(&self.shards).local.me;
+        // The decision needs no message if this node leads the anchor.
+        let is_remote = |number: &&u8| !self.shard(**number).queues.lock().is_led_by(me);
+        let own =
+            writes.keys().min_by_key(is_remote).copied().and_then(|number| writes.remove_entry(&number));
+        let anchor = own.as_ref().map(|(number, _)| self.start_of(*number));
+
+        let participants: Vec<Position> = writes.keys().map(|number| self.start_of(*number)).collect();
+        let mut votes = Vec::with_capacity(self.joined.len());
+        for number in self.joined.keys().copied().filter(|number| Some(self.start_of(*number)) != anchor) {
+            let action = match anchor.zip(writes.remove(&number)) {
+                Some((anchor, writes)) => Action::Prepare { anchor, writes },
+                None => Action::Validate,
+            };
+            let is_over = matches!(action, Action::Validate);
+            let vote = self.send(number, action, waits.remove(&number).unwrap_or_default());
+            votes.push(async move { (number, is_over, vote.await) });
+        }
+        let mut result = Ok(());
+        for (number, is_over, vote) in join_all(votes).await {
+            match vote {
+                Ok(StepAnswer::Done { time_ms, .. }) if !is_over => self.time_ms = self.time_ms.max(time_ms),
+                Ok(StepAnswer::Done { .. }) => self.leave(number),
+                _ if !is_over && Bug::CommitWithoutPrepare.is_planted() => {}
+                Ok(_) => result = result.and(Err(Failure::Aborted)),
+                Err(error) => result = result.and(Err(error.into())),
+            }
+        }
+        result?;
+
+        let Some(((number, writes), anchor)) = own.zip(anchor) else { return Ok(None) };
+        let action = Action::Commit { writes, participants: participants.clone() };
+        self.may_be_committed = true;
+        match self.send(number, action, waits.remove(&number).unwrap_or_default()).await {
+            Ok(StepAnswer::Done { time_ms, deleted }) => {
+                self.time_ms = time_ms;
+                Ok(Some(Committed { attempt: self, anchor, participants, deleted }))
+            }
+            // The participants ask the anchor once this node no longer speaks for the transaction.
+            Err(error) if error.kind == ErrorKind::OutcomeUnknown => Err(Failure::Final(error)),
+            rejected => {
+                self.may_be_committed = false;
+                Err(rejected.err().map_or(Failure::Aborted, Failure::Final))
+            }
+        }
+    }
+
+    fn check_clocks(&self, with_deadlines: &[u8]) -> Result<(), Error> {
+        let lag_of = |number: &u8| Some(self.joined.get(number)?.as_ref()?.lag_ms);
+        let slowest = self.joined.keys().filter_map(lag_of).max().unwrap_or(0);
+        if with_deadlines.iter().filter_map(lag_of).all(|lag_ms| slowest - lag_ms <= CLOCK_SPREAD_MS_MAX) {
+            return Ok(());
+        }
+        Err(Error::unavailable(
+            "the request sets a TTL, and the clock of one of its shards is still catching up with the agreed time; nothing was done: \
+             try again later, or give its keys the same hash tag",
+        ))
+    }
+
+    fn divide_waits(&self, waits: Vec<slipring_service::keyspace::Wait>) -> BTreeMap<u8, Vec<KeyWait>> {
+        let mut divided = BTreeMap::<u8, Vec<KeyWait>>::new();
+        for wait in waits {
+            let mut names = BTreeMap::<u8, Vec<Bytes>>::new();
+            for name in wait.names {
+                names.entry(Position::of(&name).shard(self.shards.len() as u8)).or_default().push(name);
+            }
+            if wait.is_exclusive && names.len() > 1 {
+                host_of(&self.shards).wake_ups.spread(wait.waiter.number, &self.shards);
+            }
+            for (number, names) in names {
+                divided.entry(number).or_default().push(KeyWait {
+                    waiter: wait.waiter,
+                    names,
+                    is_exclusive: wait.is_exclusive,
+                });
+            }
+        }
+        divided
+    }
+
+    fn send(
+        &self,
+        number: u8,
+        action: Action,
+        waits: Vec<KeyWait>,
+    ) -> impl Future<Output = Result<StepAnswer, Error>> + use<> {
+        Step { waits, ..Step::new(self.id, self.time_ms, action) }.send(
+            self.shard(number),
+            self.deadline,
+            self.epoch,
+        )
+    }
+
+    fn leave(&mut self, number: u8) {
+        self.joined.remove(&number);
+        self.shard(number).coordinated.lock().end(self.id);
+    }
+
+    fn shard(&self, number: u8) -> &Shard {
+        self.shards.get(usize::from(number)).expect("the number is that of a position")
+    }
+
+    fn start_of(&self, number: u8) -> Position {
+        *self.shard(number).id.range().start()
+    }
+}
+
+impl Drop for Attempt {
+    fn drop(&mut self) {
+        let local = &host_of(&self.shards).local;
+        for number in self.joined.keys() {
+            let shard = self.shard(*number);
+            shard.coordinated.lock().end(self.id);
+            if !self.may_be_committed {
+                // If this step is lost, the leader frees the keys once it misses the notices of this node.
+                let end = Step::new(self.id, self.time_ms, Action::End { commits: false });
+                drop(end.send(shard, local.now().after(local.timeouts.request), self.epoch));
+            }
+        }
+    }
+}
+
+impl Committed {
+    /// Whether other shards than the anchor have writes.
+    pub(super) fn has_participants(&self) -> bool {
+        !self.participants.is_empty()
+    }
+
+    /// Lets the participants store their writes. Returns the number of flushed keys, as far as they have told it.
+    pub(super) async fn finish(self) -> u64 {
+        let Attempt { shards, id, time_ms, .. } = &self.attempt;
+        self.deleted + finish(shards, *id, self.anchor, &self.participants, *time_ms).await
+    }
+}
+
+pub(super) fn host_of(shards: &[Arc<Shard>]) -> &ShardHost {
+    &shards.first().expect("a bucket has a shard").host
+}

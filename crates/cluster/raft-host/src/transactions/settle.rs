@@ -1,0 +1,130 @@
+//! Keeps the transactions of this node alive at their leaders, and finishes those whose coordinator has fallen silent.
+//!
+//! Any node may take these steps, at any time and more than once. So no client's node is needed to free a key.
+
+use std::collections::BTreeSet;
+use std::mem::take;
+use std::sync::Arc;
+
+use futures::future::join_all;
+use slipring_model::{Error, Position};
+use slipring_service::ledger::TransactionId;
+
+use super::attempt::host_of;
+use super::{Action, Notice, Step, StepAnswer, shard_at};
+use crate::forward::find_leader;
+use crate::message::Body;
+use crate::queues::Event;
+use crate::shard::{BucketShards, Shard};
+
+/// The transactions in one shard for which this node has work at its next tick.
+#[derive(Default)]
+pub(crate) struct Coordinated {
+    running: BTreeSet<TransactionId>,
+    finished: Vec<(TransactionId, u64)>,
+    orphans: Vec<(TransactionId, Orphan)>,
+}
+
+/// A transaction in the ledger of this node's leader, whose coordinator is silent.
+pub(crate) enum Orphan {
+    Prepared { anchor: Position },
+    Committed { time_ms: u64, participants: Vec<Position> },
+}
+
+impl Coordinated {
+    /// The number of this node's transactions that may have locks in the shard.
+    pub(crate) fn running(&self) -> usize {
+        self.running.len()
+    }
+
+    pub(crate) fn adopt(&mut self, id: TransactionId, orphan: Orphan) {
+        self.orphans.push((id, orphan));
+    }
+
+    pub(super) fn begin(&mut self, id: TransactionId) {
+        self.running.insert(id);
+    }
+
+    pub(super) fn end(&mut self, id: TransactionId) {
+        self.running.remove(&id);
+    }
+}
+
+/// Does the work of one tick for a bucket with several shards.
+pub(crate) fn tick(shards: &BucketShards) {
+    for shard in shards.iter() {
+        let mut coordinated = shard.coordinated.lock();
+        let notice = Notice {
+            running: coordinated.running.iter().copied().collect(),
+            finished: take(&mut coordinated.finished),
+        };
+        let orphans = take(&mut coordinated.orphans);
+        drop(coordinated);
+        if !notice.running.is_empty() || !notice.finished.is_empty() {
+            if shard.leader().is_none() {
+                find_leader(shard);
+            }
+            shard.tell_leader(Event::Transactions(notice.clone()), &Body::Transactions(notice));
+        }
+        for (id, orphan) in orphans {
+            let own = *shard.id.range().start();
+            shard
+                .host
+                .local
+                .peering
+                .tasks
+                .spawn("end of a transaction", settle(Arc::clone(shards), id, own, orphan));
+        }
+    }
+}
+
+/// Lets the participants of a committed transaction store their writes, and then frees its decision. Returns the number of flushed keys.
+pub(super) async fn finish(
+    shards: &[Arc<Shard>],
+    id: TransactionId,
+    anchor: Position,
+    participants: &[Position],
+    mut time_ms: u64,
+) -> u64 {
+    let end = |participant: &Position| {
+        send(shard_at(shards, *participant), Step::new(id, time_ms, Action::End { commits: true }))
+    };
+    let mut is_complete = true;
+    let mut all_deleted = 0;
+    for answer in join_all(participants.iter().map(end).collect::<Vec<_>>()).await {
+        if let Ok(StepAnswer::Done { time_ms: stored_ms, deleted }) = answer {
+            time_ms = time_ms.max(stored_ms);
+            all_deleted += deleted;
+        } else {
+            is_complete = false;
+        }
+    }
+    if is_complete {
+        shard_at(shards, anchor).coordinated.lock().finished.push((id, time_ms));
+    }
+    all_deleted
+}
+
+/// After a failure, the leader reports the orphan again.
+async fn settle(shards: BucketShards, id: TransactionId, own: Position, orphan: Orphan) {
+    match orphan {
+        Orphan::Committed { time_ms, participants } => {
+            _ = finish(&shards, id, own, &participants, time_ms).await
+        }
+        Orphan::Prepared { anchor } => {
+            let end = match send(shard_at(&shards, anchor), Step::new(id, 0, Action::Inquire)).await {
+                Ok(StepAnswer::Done { time_ms, .. }) => Step::new(id, time_ms, Action::End { commits: true }),
+                Ok(StepAnswer::Aborted) => Step::new(id, 0, Action::End { commits: false }),
+                _ => return,
+            };
+            if send(shard_at(&shards, own), end).await.is_ok() {
+                host_of(&shards).metrics.transactions_settled.inc();
+            }
+        }
+    }
+}
+
+fn send(shard: &Shard, step: Step) -> impl Future<Output = Result<StepAnswer, Error>> + use<> {
+    let local = &shard.host.local;
+    step.send(shard, local.now().after(local.timeouts.request), local.routing.load().epoch())
+}

@@ -1,0 +1,286 @@
+//! The records that a transaction across shards has locked and fetched. Its request runs on them alone.
+//!
+//! Services cannot wait for a record. So one that is missing reads as absent, and is noted. The coordinator drops such a run, fetches
+//! all that it has missed, and runs the request again.
+//!
+//! Invariant: a run without a miss has seen only what the leaders have sent under the locks of the transaction.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use foldhash::fast::RandomState;
+use serde::{Deserialize, Serialize};
+use slipring_model::{Position, record_name};
+
+/// One run notes at most so many misses.
+const MISSES_MAX: usize = 64 * 1024;
+/// The memory of a record besides its name and its bytes.
+const RECORD_BYTES: usize = 96;
+/// From so many rounds with a missing page of one collection on, its other pages are fetched too. Fewer suit a search in a tree.
+const ROUNDS_BEFORE_PREFETCH: usize = 4;
+/// The bytes of a listing are this times the square of its rounds. So a walk through n bytes takes rounds like the cube root of n, and
+/// a few searches in a large collection fetch little of it.
+const LISTING_UNIT_BYTES: usize = 512;
+const LISTING_BYTES: RangeInclusive<usize> = 16 * 1024..=8 * 1024 * 1024;
+/// A listing that is needed whole begins as if it had so many rounds.
+const ROUNDS_OF_WHOLE_LISTING: usize = 32;
+/// No page is fetched in advance beyond this size.
+const PREFETCHED_BYTES_MAX: usize = 96 * 1024 * 1024;
+
+/// A question for the leader of a shard.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Wanted {
+    /// The record with this name.
+    Record(Bytes),
+    /// The next cells of a key or an object.
+    Cells {
+        /// The name of its header.
+        owner: Bytes,
+        /// The first position.
+        from: Position,
+        /// The answer ends once it has so many bytes.
+        bytes: usize,
+    },
+    /// The next keys of the shard.
+    Keys {
+        /// The first position.
+        from: Position,
+        /// The answer ends once it has so many bytes.
+        bytes: usize,
+    },
+    /// The number of keys in the shard that begins at this position.
+    Count(Position),
+}
+
+/// An answer of that leader.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Found {
+    /// A name, and its record if there is one.
+    Record(Bytes, Option<Bytes>),
+    /// Some cells, which may be dead.
+    Cells {
+        /// The name of their header.
+        owner: Bytes,
+        /// Their names and records.
+        records: Vec<(Bytes, Bytes)>,
+        /// The position of the rest.
+        next: Option<Position>,
+    },
+    /// The names of all keys with a value in a range.
+    Keys(RangeInclusive<Position>, Vec<Bytes>),
+    /// The start of the shard, and the number of its keys if that is known without a scan.
+    Count(Position, Option<u64>),
+}
+
+/// What one attempt of a transaction knows.
+pub struct Fetched {
+    /// The latest known revision of each shard.
+    revisions: Vec<u64>,
+    records: HashMap<Bytes, Option<Bytes>, RandomState>,
+    cells: BTreeMap<Bytes, CellListing>,
+    /// The names of the keys in some ranges, by their starts. Each has its end.
+    keys: BTreeMap<Position, (Position, Vec<Bytes>)>,
+    counts: BTreeMap<Position, Option<u64>>,
+    bytes: usize,
+    missing: RefCell<BTreeSet<Wanted>>,
+}
+
+struct CellListing {
+    /// `None` once it is complete.
+    next: Option<Position>,
+    names: Vec<Bytes>,
+    /// The rounds that have missed one of its cells.
+    rounds: usize,
+}
+
+impl Wanted {
+    /// A position in the shard that answers it.
+    #[must_use]
+    pub fn position(&self) -> Position {
+        match self {
+            Self::Record(name) => Position::of(name),
+            Self::Cells { from, .. } | Self::Keys { from, .. } | Self::Count(from) => *from,
+        }
+    }
+}
+
+impl Found {
+    /// Its memory, about.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Record(name, record) => RECORD_BYTES + name.len() + record.as_ref().map_or(0, Bytes::len),
+            Self::Cells { records, .. } => {
+                records.iter().map(|(name, record)| RECORD_BYTES + name.len() + record.len()).sum()
+            }
+            Self::Keys(_, names) => names.iter().map(|name| size_of::<Bytes>() + name.len()).sum(),
+            Self::Count(..) => 0,
+        }
+    }
+}
+
+impl CellListing {
+    fn of(owner: &[u8]) -> Self {
+        Self { next: Some(*Position::of(owner).of_cells().start()), names: Vec::new(), rounds: 0 }
+    }
+}
+
+impl Fetched {
+    /// For a bucket with so many shards.
+    #[must_use]
+    pub fn new(shards: u8) -> Self {
+        Self {
+            revisions: vec![0; shards.into()],
+            records: HashMap::default(),
+            cells: BTreeMap::new(),
+            keys: BTreeMap::new(),
+            counts: BTreeMap::new(),
+            bytes: 0,
+            missing: RefCell::default(),
+        }
+    }
+
+    /// Its memory, about.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Adds the answers of a shard, which was at this revision then.
+    pub fn add(&mut self, shard: u8, revision: u64, answers: Vec<Found>) {
+        if let Some(known) = self.revisions.get_mut(usize::from(shard)) {
+            *known = revision;
+        }
+        for found in answers {
+            self.bytes += found.bytes();
+            match found {
+                Found::Record(name, record) => _ = self.records.insert(name, record),
+                Found::Cells { owner, records, next } => {
+                    let listing = self.cells.entry(owner).or_insert_with_key(|owner| CellListing::of(owner));
+                    listing.next = next;
+                    listing.names.extend(records.iter().map(|(name, _)| name.clone()));
+                    self.records.extend(records.into_iter().map(|(name, record)| (name, Some(record))));
+                }
+                Found::Keys(range, names) => _ = self.keys.insert(*range.start(), (*range.end(), names)),
+                Found::Count(start, count) => _ = self.counts.insert(start, count),
+            }
+        }
+    }
+
+    /// Whether the current run has missed something, so that its result means nothing.
+    #[must_use]
+    pub fn has_missed(&self) -> bool {
+        !self.missing.borrow().is_empty()
+    }
+
+    /// Whether the current run should end, because one round would not fetch more.
+    #[must_use]
+    pub fn has_missed_enough(&self) -> bool {
+        self.missing.borrow().len() >= MISSES_MAX
+    }
+
+    /// Ends a run. Returns what it has missed, and what the next one will probably need.
+    pub fn take_missing(&mut self) -> Vec<Wanted> {
+        let mut wanted: Vec<Wanted> = self.missing.take().into_iter().collect();
+        let mut owners = BTreeSet::new();
+        for one in &wanted {
+            if let Wanted::Record(name) = one
+                && record_name::is_cell(name)
+            {
+                owners.insert(name.slice_ref(record_name::split(name).0));
+            }
+        }
+        for one in &wanted {
+            // Two answers would both continue the listing.
+            if let Wanted::Cells { owner, .. } = one {
+                owners.remove(owner);
+                self.cells.entry(owner.clone()).or_insert_with(|| CellListing::of(owner)).rounds += 1;
+            }
+        }
+        for owner in owners {
+            let listing = self.cells.entry(owner.clone()).or_insert_with(|| CellListing::of(&owner));
+            listing.rounds += 1;
+            if let Some(from) = listing.next
+                && listing.rounds >= ROUNDS_BEFORE_PREFETCH
+                && self.bytes < PREFETCHED_BYTES_MAX
+            {
+                wanted.push(Wanted::Cells { owner, from, bytes: listing_bytes(listing.rounds) });
+            }
+        }
+        wanted
+    }
+
+    pub(super) fn shards(&self) -> u8 {
+        self.revisions.len() as u8
+    }
+
+    pub(super) fn revisions(&self) -> &[u64] {
+        &self.revisions
+    }
+
+    pub(super) fn record(&self, name: &[u8]) -> Option<&Bytes> {
+        if let Some(record) = self.records.get(name) {
+            return record.as_ref();
+        }
+        let (owner, subkey) = record_name::split(name);
+        if subkey.is_none() || self.cells.get(owner).is_none_or(|listing| listing.next.is_some()) {
+            self.miss(Wanted::Record(Bytes::copy_from_slice(name)));
+        }
+        None
+    }
+
+    /// The names of all cells of a key. Some may be dead.
+    pub(super) fn cells_of(&self, owner: &[u8]) -> &[Bytes] {
+        let (next, rounds) = match self.cells.get(owner) {
+            Some(CellListing { next: None, names, .. }) => return names,
+            Some(CellListing { next, rounds, .. }) => (*next, *rounds),
+            None => (CellListing::of(owner).next, 0),
+        };
+        let bytes = listing_bytes(ROUNDS_OF_WHOLE_LISTING * (rounds + 1));
+        self.miss(Wanted::Cells {
+            owner: Bytes::copy_from_slice(owner),
+            from: next.unwrap_or_default(),
+            bytes,
+        });
+        &[]
+    }
+
+    /// The names of the next keys from a position on, and the last position that they cover.
+    pub(super) fn keys(&self, from: Position) -> (&[Bytes], Position) {
+        if let Some((_, (end, names))) =
+            self.keys.range(..=from).next_back().filter(|(_, (end, _))| from <= *end)
+        {
+            return (names, *end);
+        }
+        let shard = Position::of_shard(from.shard(self.shards()), self.shards());
+        let rounds = self.keys.range(shard.clone()).count();
+        self.miss(Wanted::Keys { from, bytes: listing_bytes(ROUNDS_OF_WHOLE_LISTING * rounds) });
+        // The run goes on in the next shard, so that one round serves all.
+        (&[], *shard.end())
+    }
+
+    /// The number of keys in all shards, if it is known without a scan.
+    pub(super) fn key_count(&self) -> Option<u64> {
+        let of_shard = |shard| {
+            let start = *Position::of_shard(shard, self.shards()).start();
+            self.counts.get(&start).copied().unwrap_or_else(|| {
+                self.miss(Wanted::Count(start));
+                Some(0)
+            })
+        };
+        let counts: Vec<Option<u64>> = (0..self.shards()).map(of_shard).collect();
+        counts.into_iter().sum()
+    }
+
+    fn miss(&self, wanted: Wanted) {
+        if !self.has_missed_enough() {
+            self.missing.borrow_mut().insert(wanted);
+        }
+    }
+}
+
+fn listing_bytes(rounds: usize) -> usize {
+    (LISTING_UNIT_BYTES * rounds * rounds).clamp(*LISTING_BYTES.start(), *LISTING_BYTES.end())
+}

@@ -1,0 +1,332 @@
+//! The part of a shard in a transaction across shards: it locks and reads records, and checks and stores the writes.
+//!
+//! Invariant: no request and no upkeep changes a locked key. So the writes fit the records on which the coordinator has computed them.
+
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use slipring_model::{Error, ErrorKind, Position, record_name};
+use slipring_service::keyspace::{Home, ShardRecord, page_number};
+use slipring_service::ledger::{self, Line, RecordChange, ShardWrites};
+use slipring_service::{Cell, Kind};
+
+use super::{Proposal, Purpose, Transaction};
+use crate::bucket::changes::KeyEdits;
+use crate::bucket::fetched::{Found, Wanted};
+use crate::bucket::locks::{Obstacle, Target};
+use crate::bucket::records::live::{Counts, Difference};
+use crate::bucket::records::scan::PieceSize;
+use crate::bucket::{ShardState, decode};
+use crate::failure::stored;
+
+/// An answer takes no further record after so many bytes. The coordinator asks for the others again.
+const ANSWER_BYTES: usize = 8 * 1024 * 1024;
+
+impl ShardState {
+    /// The stored lines of a shard's ledger, with their numbers.
+    ///
+    /// # Errors
+    /// The engine cannot be read. A damaged line has its own error.
+    #[expect(clippy::type_complexity, reason = "each line has its own result")]
+    pub fn ledger(&self, shard_start: Position) -> Result<Vec<(u64, Result<Line, Error>)>, Error> {
+        let mut lines = Vec::new();
+        let visit = &mut |position, name: &[u8], record: Option<&[u8]>| {
+            if let Some(number) = ledger::line_number(name) {
+                let value = record.and_then(ShardRecord::decode).map_or(&[][..], |line| line.value);
+                lines.push((number, Line::decode(value).inspect_err(|_| self.note_damage(position, name))));
+            }
+            true
+        };
+        self.engine
+            .scan(self.id, Position::of(&ledger::object(shard_start)).of_cells(), None, visit)
+            .map_err(stored)?;
+        Ok(lines)
+    }
+}
+
+impl Proposal<'_> {
+    /// Gives the current transaction the locks for some questions and some further keys.
+    ///
+    /// # Errors
+    /// It must wait, as [`Proposal::take_obstacle`] tells.
+    pub fn lock<'n>(
+        &mut self,
+        wanted: &[Wanted],
+        names: impl Iterator<Item = &'n Bytes>,
+    ) -> Result<(), Error> {
+        // Only its header leads to an object.
+        let of_name =
+            |name: &Bytes| (!record_name::is_of_object(name)).then(|| Target::of(Position::of(name)));
+        let of_wanted = |wanted: &Wanted| match wanted {
+            Wanted::Record(name) | Wanted::Cells { owner: name, .. } => of_name(name),
+            Wanted::Keys { .. } | Wanted::Count(_) => Some(Target::Shard),
+        };
+        let targets: Vec<Target> =
+            wanted.iter().filter_map(of_wanted).chain(names.filter_map(of_name)).collect();
+        let contender = self.contender;
+        let (Some(locks), Some(id)) = (&mut self.locks, contender.id) else {
+            return Err(Error::new(ErrorKind::Invalid, "the bucket has only one shard"));
+        };
+        if locks.acquire(id, contender.age, contender.mode, &targets) {
+            return Ok(());
+        }
+        Err(self.meet(Obstacle::Locked(targets.into())))
+    }
+
+    /// Answers the first questions of a transaction that has their locks. Returns `None` if that needs a later proposal.
+    ///
+    /// # Errors
+    /// A record is damaged, or an expired key is locked by another reader too.
+    pub fn answer(
+        &mut self,
+        wanted: &[Wanted],
+        shard: &RangeInclusive<Position>,
+    ) -> Result<Option<Vec<Found>>, Error> {
+        let mut answers = Vec::with_capacity(wanted.len());
+        let mut bytes = 0;
+        for question in wanted {
+            let first = answers.len();
+            let is_ready = match question {
+                Wanted::Record(name) => self.answer_record(name, &mut answers)?,
+                Wanted::Cells { owner, from, bytes } => {
+                    self.answer_cells(owner, *from, *bytes, &mut answers)?
+                }
+                Wanted::Keys { from, bytes } => {
+                    answers.push(self.list_keys(*from..=*shard.end(), *bytes)?);
+                    true
+                }
+                Wanted::Count(start) => {
+                    answers.push(Found::Count(*start, self.key_count(shard)?));
+                    true
+                }
+            };
+            if !is_ready {
+                return Ok(None);
+            }
+            bytes += answers.iter().skip(first).map(Found::bytes).sum::<usize>();
+            if bytes >= ANSWER_BYTES {
+                break;
+            }
+        }
+        Ok(Some(answers))
+    }
+
+    /// Checks that there is room for the writes of a transaction.
+    ///
+    /// # Errors
+    /// There is none, or a record is damaged.
+    pub fn check_writes(&mut self, writes: &ShardWrites) -> Result<(), Error> {
+        let purpose = Purpose::consume_if(writes.consumes);
+        let growth = self.growth();
+        let mut transaction = Transaction::begin(self.base, &mut self.partition, &mut self.writes);
+        write_all(&mut transaction, writes)?;
+        transaction.partition.has_dead_cells = false;
+        if let Some(allowance) = &self.allowance {
+            allowance.check(growth, &transaction.demand, purpose)?;
+        }
+        self.bucket.admit(&transaction.demand, purpose, self.others)
+    }
+
+    /// Adds the writes of a transaction that has committed, whether or not there is room. Returns the number of flushed keys.
+    ///
+    /// # Errors
+    /// A record is damaged. Nothing was added.
+    pub fn store_writes(
+        &mut self,
+        writes: &ShardWrites,
+        shard: RangeInclusive<Position>,
+    ) -> Result<u64, Error> {
+        if writes.flushes {
+            let before = self.key_count(&shard)?;
+            return Ok(self
+                .flush(shard.clone())?
+                .or(before)
+                .unwrap_or_else(|| self.bucket.counted_totals(&shard).keys));
+        }
+        for name in writes.headers() {
+            self.prepare_for_writes(name)?;
+        }
+        let mark = self.writes.mark();
+        let base = self.revision();
+        let mut transaction = Transaction::begin(self.base, &mut self.partition, &mut self.writes);
+        write_all(&mut transaction, writes)?;
+        transaction.keep();
+        drop(transaction);
+        self.follow_changes(mark);
+        self.note_deadline(writes.deadline_ms);
+        for (RecordChange { name, record, edits, .. }, revision) in writes.changes.iter().zip(base + 1..) {
+            if let Some(record) = record {
+                self.note_if_detached(name);
+                if ShardRecord::decode(record).is_some_and(|header| header.kind == Kind::PagedString) {
+                    self.paged_strings.insert(name.clone());
+                }
+            }
+            if let Some((all, list)) = self.edits.as_mut().zip(edits.as_ref()) {
+                KeyEdits { revision, name, list }.encode(all);
+            }
+        }
+        Ok(0)
+    }
+
+    /// Writes a free line of the ledger.
+    pub fn put_line(&mut self, name: &[u8], line: &Line) {
+        let record = ShardRecord { stamp: self.stamp(), value: &line.encode(), ..ShardRecord::default() };
+        self.put_own(name, &Difference::to_value(None, Counts::default(), None), Some(record));
+    }
+
+    /// Reads a line of the ledger.
+    ///
+    /// # Errors
+    /// It is missing or damaged.
+    pub fn line(&self, name: &[u8]) -> Result<Line, Error> {
+        let line = self.peek(name, |record| Some(Line::decode(ShardRecord::decode(record)?.value)))?;
+        line.unwrap_or_else(|| Line::decode(&[]))
+    }
+
+    /// Frees a line of the ledger.
+    ///
+    /// # Errors
+    /// It is damaged.
+    pub fn remove_line(&mut self, name: &[u8]) -> Result<(), Error> {
+        if let Some(before) = self.peek(name, |record| Some(record.len()))? {
+            let removal =
+                Difference { before, is_kept: false, was: Counts::of_value(None), is: Counts::default() };
+            self.put_own(name, &removal, None);
+        }
+        Ok(())
+    }
+
+    fn answer_record(&mut self, name: &Bytes, answers: &mut Vec<Found>) -> Result<bool, Error> {
+        let position = Position::of(name);
+        let header = record_name::split(name).0;
+        // The pages that this proposal has changed are no records yet, and its end may remove a hollow key.
+        if self.open.is_some() && self.has_changed(header) || self.expiring.contains(header) {
+            return Ok(false);
+        }
+        if record_name::is_key(name) {
+            self.note_use(position, name);
+            self.visit(position, name, &mut |_, _| {})?;
+        }
+        let record = self.peek(name, |record| Some(Bytes::copy_from_slice(record)))?;
+        let home = record.as_deref().filter(|_| record_name::is_key(name)).and_then(Home::in_record);
+        self.bytes_read += name.len() + record.as_ref().map_or(0, Bytes::len);
+        answers.push(Found::Record(name.clone(), record));
+        // The deletion of a collection needs its anchor.
+        home.map_or(Ok(true), |home| self.answer_record(&home.object, answers))
+    }
+
+    fn answer_cells(
+        &mut self,
+        owner: &Bytes,
+        from: Position,
+        bytes: usize,
+        answers: &mut Vec<Found>,
+    ) -> Result<bool, Error> {
+        let key = if record_name::is_of_object(owner) { self.owner_of(owner)? } else { None };
+        let key = key.as_ref().unwrap_or(owner);
+        // A scan finds only stored cells. Each change of them also changes the header, and the lock keeps further ones away.
+        if self.has_changed(key) || self.base.changed(key).is_some() {
+            self.made.needs_drain = true;
+            return Ok(false);
+        }
+        let mut records = Vec::new();
+        let mut is_damaged = false;
+        let size = PieceSize { records: usize::MAX, bytes: bytes.min(ANSWER_BYTES) };
+        let next =
+            self.bucket.scan_piece(from..=*from.of_cells().end(), size, |position, name, record| {
+                if record_name::subkey_under(owner, name).is_some() {
+                    is_damaged |= self.bucket.decode(position, name, record).is_none();
+                    records.push((
+                        Bytes::copy_from_slice(name),
+                        Bytes::copy_from_slice(record.unwrap_or_default()),
+                    ));
+                }
+                true
+            })?;
+        if is_damaged {
+            return Err(Error::new(ErrorKind::Corrupt, "a cell of the key is damaged on this node"));
+        }
+        let found = Found::Cells { owner: owner.clone(), records, next };
+        self.bytes_read += found.bytes();
+        answers.push(found);
+        Ok(true)
+    }
+
+    fn list_keys(&mut self, range: RangeInclusive<Position>, bytes_max: usize) -> Result<Found, Error> {
+        let (first, last) = range.into_inner();
+        let mut all = Vec::new();
+        let mut bytes = 0;
+        let mut next = Some(first);
+        while let Some(from) = next.filter(|_| bytes < bytes_max.min(ANSWER_BYTES)) {
+            let mut names;
+            (names, next) = self.live_keys(from..=last)?;
+            bytes += 1 + names.iter().map(|name| size_of::<Bytes>() + name.len()).sum::<usize>();
+            all.append(&mut names);
+        }
+        Ok(Found::Keys(first..=next.map_or(last, |next| Position(next.0 - 1)), all))
+    }
+
+    /// Notes what the change of a record under a key needs besides the change itself.
+    fn prepare_for_writes(&mut self, name: &Bytes) -> Result<(), Error> {
+        let (header, subkey) = record_name::split(name);
+        let Some(subkey) = subkey else {
+            if self.peek(name, |record| Some(ShardRecord::decode(record)?.kind))? == Some(Kind::PagedString) {
+                self.paged_strings.insert(name.clone());
+            }
+            return Ok(());
+        };
+        // The cache knows a page that awaits its migration by its object.
+        if let Some(number) = page_number(subkey)
+            && let Some(Home { object, .. }) = self.peek(header, Home::in_record)?
+            && let Some(id) = self.pages.find(&object, number)
+        {
+            self.pages.roll_back();
+            self.pages.forget(id);
+        }
+        Ok(())
+    }
+}
+
+/// Gives each change the next revision of the shard.
+fn write_all(transaction: &mut Transaction<'_>, writes: &ShardWrites) -> Result<(), Error> {
+    let base = transaction.partition.counter;
+    let mut record = Vec::new();
+    for change in &writes.changes {
+        let before = transaction.read(&change.name)?;
+        let old = transaction.base.bucket.noting(
+            Position::of(&change.name),
+            &change.name,
+            decode(before.as_deref()),
+        )?;
+        let was = Counts::without_digest(&old);
+        transaction.partition.counter += 1;
+        match writes.cell_after(base, change)? {
+            Some(cell) => {
+                transaction.partition.has_dead_cells |= has_new_clearing(&old, &cell);
+                record.clear();
+                cell.encode(&mut record);
+                transaction.put(
+                    &change.name,
+                    Some(&record),
+                    &Difference::between(before.as_deref(), was, &cell),
+                )?;
+            }
+            // The collection has come and gone, but its edits need a revision.
+            None if change.edits.is_some() && !old.has_value() => transaction.writes.add_blank(),
+            None => {
+                let before = before.as_ref().map_or(0, Vec::len);
+                transaction.put(
+                    &change.name,
+                    None,
+                    &Difference { before, is_kept: false, was, is: Counts::default() },
+                )?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn has_new_clearing(old: &Cell<'_>, new: &Cell<'_>) -> bool {
+    new.cleared()
+        .is_some_and(|cleared| new.is_bare() || !cleared.is_empty() && Some(cleared) != old.cleared())
+}

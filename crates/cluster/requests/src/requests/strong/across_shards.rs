@@ -1,0 +1,66 @@
+//! Finds out whether a request needs a transaction across shards: by the keys that it names, or by those that it has met.
+
+use bytes::Bytes;
+use slipring_model::{Feature, Position};
+use slipring_replica::View;
+use slipring_service::keyspace::Reach;
+
+use super::ShardRequest;
+use crate::admission::name_of;
+
+impl ShardRequest {
+    /// Whether its node must run it as a transaction across shards.
+    #[must_use]
+    #[inline]
+    pub fn spans_shards(&self) -> bool {
+        self.spans_shards
+    }
+
+    /// Whether its last run has ended at a key of another shard, so that it may run again across shards.
+    #[must_use]
+    #[inline]
+    pub fn has_met_other_shard(&self) -> bool {
+        !self.spans_shards && self.failure.as_ref().is_some_and(slipring_model::Error::is_other_shard)
+    }
+
+    /// The names of the records that it will probably read. It may read others too.
+    #[must_use]
+    pub fn declared_names(&self) -> Vec<Bytes> {
+        let mut names = Vec::new();
+        for step in &self.steps {
+            if step.is_on_demand() {
+                names.extend(step.key_uses().into_iter().map(|used| name_of(used.key)));
+            } else {
+                names.push(step.key().clone());
+                names.extend(step.scope().names);
+            }
+        }
+        // The request rejects such a key when it runs.
+        names.retain(|name| name.len() <= slipring_model::limits::RECORD_NAME_BYTES_MAX);
+        names
+    }
+
+    /// Notes whether it names a key outside of the shard to which it is sent.
+    pub(crate) fn note_places(&mut self, shard: u8, shards: u8) {
+        let is_outside = |name: &Bytes| Position::of(name).shard(shards) != shard;
+        self.spans_shards = self.steps.iter().any(|step| step.reach() == Reach::SeveralShards)
+            || self.transaction.is_some()
+                && (self.watched().iter().any(|(name, _)| is_outside(name))
+                    || self
+                        .steps
+                        .iter()
+                        .any(|step| is_outside(step.key()) || step.scope().names.iter().any(is_outside)));
+    }
+
+    /// Makes it a transaction across shards after it [has met another shard](Self::has_met_other_shard), if it may become one.
+    pub(crate) fn widen(&mut self, view: &View) -> bool {
+        self.spans_shards = self.may_span_shards(view);
+        self.failure.take_if(|_| self.spans_shards);
+        self.spans_shards
+    }
+
+    pub(super) fn may_span_shards(&self, view: &View) -> bool {
+        view.layout.uses(Feature::CrossShardTransactions)
+            && self.steps.iter().all(|step| step.reach() != Reach::OwnShard)
+    }
+}

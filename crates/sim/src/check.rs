@@ -2,6 +2,7 @@
 
 pub mod convergence;
 pub mod counters;
+pub(crate) mod cycles;
 pub mod expiry;
 pub mod layout;
 pub mod linearizable;

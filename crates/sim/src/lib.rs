@@ -50,6 +50,7 @@ mod strong;
 mod supervisor;
 pub mod swaps;
 mod time;
+pub mod transactions;
 mod violation;
 mod workload;
 mod world;

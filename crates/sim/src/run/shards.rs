@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 
 use slipring_model::{NodeId, Position};
 use slipring_node::{Internals, OwnShard};
+use slipring_service::ledger::line_number;
 use slipring_types::recount;
 
 use super::HEALING_MS;
@@ -55,6 +56,14 @@ fn check_shard(world: &World, shard: u8, count: u8) -> Result<(), Violation> {
     }
     check_leader(&replicas)?;
     compare(&replicas, &range)?;
+    for (host, _) in replicas.iter().take(1) {
+        if records(&host.disks.cells, BUCKET, range.clone())?.keys().any(|name| line_number(name).is_some()) {
+            return Err(Violation::new(
+                "leftovers",
+                format!("shard {shard} keeps a prepared transaction or a decision"),
+            ));
+        }
+    }
     // An unsafe recovery keeps records of different revisions, and the totals of one.
     if world.ledger.majority_lost_ms().is_some() {
         return Ok(());

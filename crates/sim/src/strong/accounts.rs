@@ -1,7 +1,7 @@
 //! Accounts: clients move money between keys of one shard, which have no hash tag.
 //!
 //! Rules: the balances of a shard add up to 0 in every transaction that reads them. All requests of a transaction succeed, or
-//! none. A transaction over two shards is refused, and writes nothing.
+//! none. A transaction over two shards finds the same counter in both.
 //!
 //! Source: Jepsen's bank test.
 
@@ -108,16 +108,11 @@ impl Accounts {
             return Ok(());
         }
         let keys = [0, self.shards - 1].map(|shard| key_in(shard, self.shards, "crossing"));
-        let writes = keys.iter().map(|key| (key.clone(), Request::set("half".into())));
-        match self.run(client, client.node.transaction(BUCKET), writes.collect()).await {
-            Ok(_) => self.fail(client, "transactions", "a transaction over two shards succeeded"),
-            Err(error) if error.kind != ErrorKind::Invalid => return Err(error),
-            Err(_) => client.journal.count("transactions over two shards", 1),
-        }
-        for key in keys {
-            if read(client, key).await? != Response::Value(None) {
-                self.fail(client, "transactions", "a transaction over two shards has written a key");
-            }
+        let adds = keys.into_iter().map(|key| (key, Request::Add { delta: 1 }));
+        let sums = self.run(client, client.node.transaction(BUCKET), adds.collect()).await?;
+        client.journal.count("transactions over two shards", 1);
+        if sums.first() != sums.last() {
+            self.fail(client, "transactions", &format!("a transaction over two shards has found {sums:?}"));
         }
         Ok(())
     }

@@ -77,7 +77,7 @@ impl Client {
         self.node.layout().buckets().get(&bucket.id())?.policy.shards()
     }
 
-    /// In a strong bucket, the keys of one command need one shard.
+    /// In a strong bucket, keeps the keys of one shard. The runs of `transactions` cover commands across shards.
     pub(super) fn keep_one_shard(&mut self, bucket: BucketKind, actions: &mut BTreeMap<String, Action>) {
         let Some(shards) = self.shard_count(bucket) else { return };
         let shard = self.rng.u8(..shards);

@@ -12,3 +12,4 @@ mod pure;
 mod sloppy;
 mod strong;
 mod swaps;
+mod transactions;

@@ -1,0 +1,367 @@
+//! Runs of transactions across shards: Redis clients append to lists and read them, in a strong bucket with 2, 4 or 8 shards.
+//!
+//! They use `MULTI`, `WATCH`, scripts with undeclared keys, single commands and pipelines. The faults are those of a strong run, and
+//! the rule is that of [`cycles`].
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use slipring_model::bucket::ReadMode;
+use slipring_model::{BucketPolicy, Bug, Mutant};
+use slipring_node::Builder;
+
+use crate::check::cycles::{self, End, Step, Transaction};
+use crate::guest::{BUCKET, Guest, GuestClient};
+use crate::plan::Plan;
+use crate::report::Report;
+use crate::run::{Options, course, run_each, run_world};
+use crate::violation::Violation;
+use crate::workload::redis::Redis;
+use crate::world::{Size, World};
+
+/// Between two transactions of one client, in milliseconds.
+const REST_MS: Range<u64> = 1..60;
+/// The lists that clients use at a time. One of them is replaced in each period, so none grows long.
+const LISTS: u64 = 6;
+const PERIOD_MS: u64 = 700;
+/// An element has so many digits, so that a list soon has pages.
+const ELEMENT_DIGITS: usize = 100;
+/// The entries of a short log. A replica that falls out of it fetches prepared transactions with its records.
+const SHORT_LOG: u64 = 96;
+/// Runs its arguments as steps. It declares no key, and replies as `EXEC` would.
+const SCRIPT: &str = "local replies = {} for at = 1, #ARGV, 2 do local key, element = ARGV[at], ARGV[at + 1] \
+                      if element == '' then replies[#replies + 1] = {redis.call('LLEN', key), redis.call('LRANGE', key, 0, -1)} \
+                      else replies[#replies + 1] = redis.call('RPUSH', key, element) end end return replies";
+
+type Reply = Result<Vec<String>, String>;
+
+/// The clients of one run.
+struct Clients {
+    seed: u64,
+    /// Gives out times and elements.
+    counter: AtomicU64,
+    /// Each transaction, with the simulated millisecond of its end.
+    history: Mutex<Vec<(Transaction, u64)>>,
+    /// The first reply that no fault excuses, and its time.
+    broken: Mutex<Option<(u64, String)>>,
+}
+
+/// One client.
+struct Client {
+    all: Arc<Clients>,
+    guest: GuestClient,
+    redis: Redis,
+}
+
+/// Runs one seed, perhaps with a planted bug. The same arguments give the same report.
+#[must_use]
+pub fn run(seed: u64, options: &Options, bug: Option<Bug>) -> Report {
+    let founders = options.founders(seed);
+    let plan = options.plan.clone().unwrap_or_else(|| Plan::draw_strong(seed, founders, options.storm_ms));
+    Mutant::plant(options.mutant);
+    Bug::plant(bug);
+    let clients = Arc::new(Clients {
+        seed,
+        counter: AtomicU64::new(0),
+        history: Mutex::default(),
+        broken: Mutex::default(),
+    });
+    let world =
+        World::new(seed, Size { founders, hosts: plan.hosts(founders) }, Some(Arc::clone(&clients) as _));
+    let report = run_world(world, plan, |world, plan| {
+        let healed = course(world, plan, options.storm_ms);
+        // A wrong answer tells more than a cluster that does not heal.
+        clients.apply_rules(world.ledger.majority_lost_ms().unwrap_or(u64::MAX)).and(healed)
+    });
+    Bug::plant(None);
+    report
+}
+
+/// Runs many seeds on this many threads. Calls `each` with every report, in no order.
+pub fn run_all(
+    seeds: Range<u64>,
+    threads: usize,
+    options: &Options,
+    bug: Option<Bug>,
+    each: impl FnMut(Report) + Send,
+) {
+    run_each(seeds, threads, |seed| run(seed, options, bug), each);
+}
+
+impl Clients {
+    fn next(&self) -> u64 {
+        self.counter.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// After the loss of a majority, the replies prove nothing.
+    fn apply_rules(&self, until_ms: u64) -> Result<(), Violation> {
+        if let Some((_, reply)) = self.broken.lock().take().filter(|(at_ms, _)| *at_ms < until_ms) {
+            return Err(Violation::new("no_broken_answer", reply));
+        }
+        let mut history = Vec::new();
+        for (mut transaction, end_ms) in self.history.lock().iter().cloned() {
+            if end_ms >= until_ms || !matches!(transaction.end, End::Done(_)) {
+                transaction.steps.retain(|step| matches!(step, Step::Append(..)));
+            }
+            history.push(if end_ms < until_ms {
+                transaction
+            } else {
+                Transaction { end: End::Unknown, ..transaction }
+            });
+        }
+        cycles::check(&history)
+    }
+}
+
+impl Client {
+    fn new(all: Arc<Clients>, guest: GuestClient) -> Self {
+        let redis = Redis::new(guest.node.clone(), guest.name.clone(), Arc::clone(&guest.workload));
+        Self { all, guest, redis }
+    }
+
+    async fn act(&mut self) {
+        match self.guest.rng.u8(..10) {
+            0..4 => {
+                let steps = self.draw_steps(2..5);
+                self.multi(steps).await;
+            }
+            4 => self.watch().await,
+            5 | 6 => {
+                let pipeline = vec![self.draw_steps(2..5)];
+                self.pipeline(pipeline).await;
+            }
+            7 => {
+                let pipeline = vec![self.draw_steps(1..2), self.draw_steps(2..4), self.draw_steps(1..2)];
+                self.pipeline(pipeline).await;
+            }
+            _ => {
+                let pipeline = vec![self.draw_steps(1..2)];
+                self.pipeline(pipeline).await;
+            }
+        }
+    }
+
+    fn draw_key(&mut self) -> String {
+        format!("list-{}", self.guest.journal.now_ms() / PERIOD_MS + self.guest.rng.u64(..LISTS))
+    }
+
+    fn draw_steps(&mut self, count: Range<usize>) -> Vec<Step> {
+        let count = self.guest.rng.usize(count);
+        let draw = |_| {
+            if self.guest.rng.bool() {
+                Step::Append(self.draw_key(), self.all.next())
+            } else {
+                Step::Read(self.draw_key(), Vec::new())
+            }
+        };
+        (0..count).map(draw).collect()
+    }
+
+    /// Returns whether the transaction is done.
+    async fn multi(&mut self, steps: Vec<Step>) -> bool {
+        self.exec(self.all.next(), None, steps).await
+    }
+
+    /// Reads a list, and appends to another one unless the first has changed. That read is then a part of the transaction.
+    async fn watch(&mut self) {
+        let start = self.all.next();
+        let key = self.draw_key();
+        let replies = self.ask(&[words(&["WATCH", &key]), words(&["LRANGE", &key, "0", "-1"])]).await;
+        let [Ok(_), Ok(list)] = &replies[..] else {
+            self.ask(&[words(&["UNWATCH"])]).await;
+            return;
+        };
+        let read = Step::Read(key, list.iter().filter_map(|element| element.parse().ok()).collect());
+        let append = Step::Append(self.draw_key(), self.all.next());
+        if self.exec(start, Some(read), vec![append]).await {
+            self.guest.journal.count("watched transactions", 1);
+        }
+    }
+
+    async fn exec(&mut self, start: u64, watched: Option<Step>, steps: Vec<Step>) -> bool {
+        let mut commands = vec![words(&["MULTI"])];
+        for step in &steps {
+            if let Step::Read(key, _) = step {
+                commands.push(words(&["LLEN", key]));
+            }
+            commands.push(command(step));
+        }
+        commands.push(words(&["EXEC"]));
+        let earlier = watched.iter().count();
+        let index = self.begin(start, None, watched.into_iter().chain(steps).collect());
+        let mut replies = self.ask(&commands).await;
+        // A node that has stood still rejects `MULTI`, and closes the connection.
+        let reply = replies.pop().filter(|_| replies.len() + 1 == commands.len() && replies[0].is_ok());
+        match reply {
+            Some(Ok(leaves)) if leaves.is_empty() && earlier > 0 => {
+                self.end(index, earlier, Some(Err("EXECABORT".to_owned())))
+            }
+            reply => self.end(index, earlier, reply),
+        }
+    }
+
+    /// Sends a plain command for each single step, and a script for several.
+    async fn pipeline(&mut self, transactions: Vec<Vec<Step>>) {
+        let mut commands = Vec::new();
+        let mut begun = Vec::<(usize, bool)>::new();
+        for steps in transactions {
+            commands.push(if let [step] = &steps[..] { command(step) } else { script(&steps) });
+            let lacks_length = matches!(steps[..], [Step::Read(..)]);
+            begun.push((
+                self.begin(self.all.next(), begun.last().map(|(index, _)| *index), steps),
+                lacks_length,
+            ));
+        }
+        let mut replies = self.ask(&commands).await.into_iter();
+        for (index, lacks_length) in begun {
+            let mut reply = replies.next();
+            if let Some(Ok(leaves)) = reply.as_mut().filter(|_| lacks_length) {
+                leaves.insert(0, leaves.len().to_string());
+            }
+            self.end(index, 0, reply);
+        }
+    }
+
+    async fn ask(&mut self, commands: &[Vec<String>]) -> Vec<Reply> {
+        let commands: Vec<Vec<&str>> =
+            commands.iter().map(|words| words.iter().map(String::as_str).collect()).collect();
+        self.redis.ask_all(BUCKET, &commands).await
+    }
+
+    /// Notes a transaction before it is sent, because its host may die with it.
+    fn begin(&self, start: u64, follows: Option<usize>, steps: Vec<Step>) -> usize {
+        let mut history = self.all.history.lock();
+        history.push((
+            Transaction { client: self.guest.name.clone(), start, end: End::Unknown, follows, steps },
+            0,
+        ));
+        history.len() - 1
+    }
+
+    /// Notes the reply to all steps but the `earlier` ones. Returns whether the transaction is done.
+    fn end(&self, index: usize, earlier: usize, reply: Option<Reply>) -> bool {
+        let journal = &self.guest.journal;
+        let mut history = self.all.history.lock();
+        let (transaction, end_ms) = &mut history[index];
+        *end_ms = journal.now_ms();
+        let is_valid = match &reply {
+            None => true,
+            Some(Ok(leaves)) => {
+                transaction.end = End::Done(self.all.next());
+                fill_reads(&mut transaction.steps[earlier..], leaves).is_some()
+            }
+            Some(Err(error)) if error.starts_with("UNKNOWN") => true,
+            Some(Err(error)) => {
+                transaction.end = End::Rejected;
+                ["NOREPLICAS", "OVERLOADED", "EXECABORT"].iter().any(|code| error.starts_with(code))
+            }
+        };
+        let failure = reply.as_ref().and_then(|reply| reply.as_ref().err());
+        journal.note(format_args!("{transaction:?} {failure:?}"));
+        if !is_valid {
+            self.all
+                .broken
+                .lock()
+                .get_or_insert((*end_ms, format!("{transaction:?} has the reply {reply:?}")));
+        }
+        let is_done = matches!(transaction.end, End::Done(_));
+        journal.count(if is_done { "transactions done" } else { "transactions rejected or unknown" }, 1);
+        is_done
+    }
+}
+
+/// The reply has a length for each step, and the elements after that of a read. `None` if it does not.
+fn fill_reads(steps: &mut [Step], leaves: &[String]) -> Option<()> {
+    let mut numbers = leaves.iter().map(|leaf| leaf.parse::<u64>().ok());
+    for step in steps {
+        let length = numbers.next()??;
+        if let Step::Read(_, list) = step {
+            *list = (0..length).map(|_| numbers.next()?).collect::<Option<_>>()?;
+        }
+    }
+    numbers.next().is_none().then_some(())
+}
+
+fn words(words: &[&str]) -> Vec<String> {
+    words.iter().map(|word| (*word).to_owned()).collect()
+}
+
+fn element(number: u64) -> String {
+    format!("{number:0ELEMENT_DIGITS$}")
+}
+
+fn command(step: &Step) -> Vec<String> {
+    match step {
+        Step::Append(key, number) => words(&["RPUSH", key, &element(*number)]),
+        Step::Read(key, _) => words(&["LRANGE", key, "0", "-1"]),
+    }
+}
+
+fn script(steps: &[Step]) -> Vec<String> {
+    let mut all = words(&["EVAL", SCRIPT, "0"]);
+    for step in steps {
+        all.extend(match step {
+            Step::Append(key, number) => [key.clone(), element(*number)],
+            Step::Read(key, _) => [key.clone(), String::new()],
+        });
+    }
+    all
+}
+
+impl Guest for Clients {
+    fn install(&self, builder: Builder) -> Builder {
+        if self.seed % 2 == 1 { builder.shard_log_entries(SHORT_LOG) } else { builder }
+    }
+
+    fn policy(&self) -> BucketPolicy {
+        let reads = if self.seed % 4 >= 2 { ReadMode::Lease } else { ReadMode::Quorum };
+        let spec = BucketPolicy::strong().with_shards(2 << (self.seed % 3)).spec().with_reads(reads);
+        spec.try_into().expect("the settings are valid")
+    }
+
+    fn work(self: Arc<Self>, guest: GuestClient) -> BoxFuture<'static, ()> {
+        let mut client = Client::new(self, guest);
+        Box::pin(async move {
+            loop {
+                tokio::time::sleep(Duration::from_millis(client.guest.rng.u64(REST_MS))).await;
+                if !client.guest.workload.is_open() {
+                    return;
+                }
+                client.act().await;
+            }
+        })
+    }
+
+    /// The clients end with the workload.
+    fn close(&self) {}
+
+    /// Appends to every list and reads it, so a lost write shows, and so does a key that stays locked.
+    fn finish(self: Arc<Self>, guest: GuestClient) -> BoxFuture<'static, bool> {
+        let key_of = |step: &Step| match step {
+            Step::Append(key, _) | Step::Read(key, _) => key.clone(),
+        };
+        let mut keys: Vec<String> =
+            self.history.lock().iter().flat_map(|(transaction, _)| &transaction.steps).map(key_of).collect();
+        keys.sort();
+        keys.dedup();
+        let steps = keys
+            .into_iter()
+            .flat_map(|key| [Step::Append(key.clone(), self.next()), Step::Read(key, Vec::new())])
+            .collect();
+        let mut client = Client::new(self, guest);
+        Box::pin(async move { client.multi(steps).await })
+    }
+
+    fn requests(&self) -> usize {
+        self.history.lock().len()
+    }
+
+    /// The rules need the ledger of the run, so the run applies them.
+    fn check(&self) -> Result<(), Violation> {
+        Ok(())
+    }
+}

@@ -1,0 +1,28 @@
+//! Transactions across shards under faults, and the planted bugs.
+
+use slipring_model::Bug;
+use slipring_sim::Options;
+use slipring_sim::transactions::run;
+
+/// `cargo xtask sim --transactions` runs more seeds.
+#[test]
+fn transactions_across_shards_are_strictly_serializable() {
+    for report in [0, 1, 2].map(|seed| run(seed, &Options::default(), None)) {
+        assert_eq!(report.verdict, Ok(()), "{}", report.story());
+        assert!(report.counts.get("transactions done").is_some_and(|count| *count > 500), "{report}");
+        assert!(report.counts.contains_key("watched transactions"), "{report}");
+    }
+}
+
+#[test]
+fn bugs_of_the_commit_are_caught() {
+    let plan =
+        serde_json::from_str(include_str!("../../plans/leaders_die_with_slow_disks.json")).expect("a plan");
+    let options = Options { plan: Some(plan), hosts: Some(3), ..Options::default() };
+    for bug in [Bug::IgnoreLostLock, Bug::CommitWithoutPrepare, Bug::ElectionUnlocksPrepared] {
+        let mut verdicts = (0..12).map(|seed| run(seed, &options, Some(bug)).verdict);
+        let is_caught = verdicts
+            .any(|verdict| verdict.is_err_and(|violation| ["cycles", "lists"].contains(&violation.checker)));
+        assert!(is_caught, "{bug:?}");
+    }
+}

@@ -9,7 +9,7 @@ use slipring_apps::KV;
 use slipring_apps::kv::{Condition, Expiry, Request, Response};
 use slipring_apps::txn::{self, Outcome, TXN, Txn};
 use slipring_model::{BucketId, Error, ErrorKind, limits};
-use slipring_node::{CallOptions, Internals, Transaction, Watch, Watched};
+use slipring_node::{BucketWatch, CallOptions, Internals, Transaction, Watch, WatchCursor, Watched};
 use slipring_service::Service;
 
 /// A handle for one bucket. Clones refer to the same bucket.
@@ -66,7 +66,7 @@ impl Bucket {
     }
 
     /// Begins a transaction on keys with one hash tag, such as `{user:1}name` and `{user:1}mail`. In a strong bucket,
-    /// the keys only need one shard.
+    /// it may use any keys.
     ///
     /// Its requests run together when [`Transaction::run`] is called: no other request comes between them, and each
     /// replica stores all their changes or none.
@@ -86,7 +86,7 @@ impl Bucket {
         self.node.transaction(self.id).with(self.options)
     }
 
-    /// Runs a transaction with conditions on keys of one shard of a strong bucket.
+    /// Runs a transaction with conditions on keys of a strong bucket.
     ///
     /// ```
     /// # use slipring_core::{Bucket, Error};
@@ -130,6 +130,18 @@ impl Bucket {
     /// `Invalid` if the bucket is not strong, or if a prefix covers several shards. `Unavailable` if the shard has no leader.
     pub async fn watch(&self, watched: Watched) -> Result<Watch, Error> {
         self.node.watch(self.id, watched).await
+    }
+
+    /// Watches a prefix in all shards of a strong bucket, after a cursor or from now on.
+    ///
+    /// # Errors
+    /// Those of [`Bucket::watch`]. `Conflict` if the cursor is of another number of shards.
+    pub async fn watch_all(
+        &self,
+        prefix: impl Into<Bytes>,
+        after: Option<WatchCursor>,
+    ) -> Result<BucketWatch, Error> {
+        self.node.watch_all(self.id, prefix.into(), after).await
     }
 
     /// Returns the value of a key.

@@ -95,7 +95,9 @@ pub use slipring_apps::regions::{Nearest, RemoteBucket};
 pub use slipring_apps::txn;
 pub use slipring_discovery as discovery;
 pub use slipring_model::{BucketName, BucketPolicy, BucketSpec, Error, ErrorKind, bucket as policy};
-pub use slipring_node::{CallOptions, Changed, Settings, Transaction, Watch, Watched};
+pub use slipring_node::{
+    BucketWatch, CallOptions, Changed, Settings, Transaction, Watch, WatchCursor, Watched,
+};
 pub use slipring_service as service;
 
 /// Transports for [`Builder::transport`].

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use slipring_accounts::{KeyUse, Right, check, sees};
 use slipring_model::{BucketId, Cursor, Error, ErrorKind, Mutant, record_name};
-use slipring_raft_host::{Watch, Watched};
+use slipring_raft_host::{BucketWatch, Watch, WatchCursor, Watched};
 use slipring_requests::{Counted, Region, ScanPage, resolved_under};
 use slipring_tasks::Boxed;
 use slipring_wire::OwnShard;
@@ -172,6 +172,21 @@ impl Node {
         self.check_no_application(bucket)?;
         let bucket = BucketConversions(self).pass_fence(bucket).await?;
         self.running.shards.watch(bucket, watched).await
+    }
+
+    /// Begins to watch a prefix in all shards of a strong bucket, after a cursor or from now on.
+    ///
+    /// # Errors
+    /// Those of [`Node::watch`]. `Conflict`: the cursor is of another number of shards.
+    pub async fn watch_all(
+        &self,
+        bucket: BucketId,
+        prefix: Bytes,
+        after: Option<WatchCursor>,
+    ) -> Result<BucketWatch, Error> {
+        self.check_no_application(bucket)?;
+        let bucket = BucketConversions(self).pass_fence(bucket).await?;
+        self.running.shards.watch_all(bucket, prefix, after).await
     }
 
     /// This node's replicas of shards.

@@ -108,7 +108,7 @@ pub use slipring_peering::{
     Clock, ClusterSecret, Datagrams, Entropy, GossipStatus, InvalidSecret, MemberState, MemberStatus,
     Presence, STALL_TICK, StallCounts, SystemClock, UdpDatagrams,
 };
-pub use slipring_raft_host::{Changed, WakeUp, Watch, Watched};
+pub use slipring_raft_host::{BucketWatch, Changed, WakeUp, Watch, WatchCursor, Watched};
 pub use slipring_repair::Wholeness;
 #[doc(hidden)]
 pub use slipring_repair::{Membership, OtherClusters, UnsentKeys};

@@ -150,7 +150,7 @@ impl Node {
         Internals::of(self).call_with_ttl(service, bucket, key, request, options, None).await
     }
 
-    /// Begins a transaction on keys of a bucket with one hash tag, or on keys of one shard of a strong bucket.
+    /// Begins a transaction on keys of a bucket with one hash tag, or on any keys of a strong bucket.
     pub fn transaction(&self, bucket: BucketId) -> Transaction {
         Transaction::new(Arc::clone(&self.running.requests), bucket)
     }

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use slipring_model::{BucketId, NodeId};
 use slipring_ring::Layout;
-use slipring_wire::{OwnShard, OwnStatus};
+use slipring_wire::{OwnShard, OwnStatus, ShardLoad};
 
 /// One shard of a strong bucket.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -35,6 +36,38 @@ pub struct ReplicaStatus {
     pub is_whole: bool,
     /// The number of committed entries that it has not applied.
     pub lag: u64,
+}
+
+/// The loads that all nodes have reported, by the number of the database and of the shard.
+#[derive(Default)]
+pub(crate) struct ShardLoads(BTreeMap<(u32, u8), ShardLoad>);
+
+impl ShardLoads {
+    pub(crate) fn add<'l>(&mut self, layout: &Layout, loads: impl Iterator<Item = &'l ShardLoad>) {
+        for load in loads.filter(|load| !layout.is_hidden(BucketId(load.bucket))) {
+            let sum =
+                self.0.entry((layout.databases().number_of(BucketId(load.bucket)), load.shard)).or_default();
+            sum.within += load.within;
+            sum.joined += load.joined;
+            sum.spanning += load.spanning;
+        }
+    }
+
+    /// Adds the rates to the JSON of a bucket, if that is strong. Programs can build a [`ShardStatus`], so it gets no new field.
+    pub(crate) fn describe(&self, number: u32, bucket: &mut Value) {
+        let Some(shards) = bucket.get_mut("shards").and_then(Value::as_array_mut) else { return };
+        let (mut within, mut spanning) = (0.0, 0.0);
+        for (shard, fields) in (0..).zip(shards.iter_mut().filter_map(Value::as_object_mut)) {
+            let load = self.0.get(&(number, shard)).copied().unwrap_or_default();
+            fields.insert("commands_per_second".to_owned(), json!(load.within + load.joined));
+            within += load.within;
+            spanning += load.spanning;
+        }
+        if let Some(fields) = bucket.as_object_mut() {
+            let share = (within + spanning > 0.0).then(|| spanning / (within + spanning));
+            fields.insert("spanning_share".to_owned(), json!(share));
+        }
+    }
 }
 
 /// The shards of each strong bucket.

@@ -17,7 +17,7 @@ use slipring_wire::{GroupPlace, OwnLoad, OwnShard, OwnStatus, StatusReport};
 
 use crate::move_progress::MoveProgress;
 use crate::running::{Departure, Running, VERSION};
-use crate::shard_status::{self, ShardStatus};
+use crate::shard_status::{self, ShardLoads, ShardStatus};
 
 /// The time that a peer has to report its status.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -179,6 +179,7 @@ pub(crate) struct VersionedStatus {
     reserved_stop: Option<NodeId>,
     /// The version of each service, for the members that have listed theirs.
     services: BTreeMap<NodeId, BTreeMap<String, u32>>,
+    loads: ShardLoads,
 }
 
 impl VersionedStatus {
@@ -215,6 +216,9 @@ impl VersionedStatus {
         for (fields, wanted) in buckets.iter_mut().filter_map(Value::as_object_mut).zip(&self.wanted_copies) {
             fields.insert("wanted_copies".to_owned(), (*wanted).into());
         }
+        for (object, bucket) in buckets.iter_mut().zip(&self.status.buckets) {
+            self.loads.describe(bucket.number, object);
+        }
         let waits =
             self.waits.iter().map(|wait| json!({ "reason": wait.to_string(), "remedy": wait.remedy() }));
         let fields = json.as_object_mut().expect("a struct becomes an object");
@@ -240,6 +244,7 @@ impl Running {
             let mut alerts = Vec::new();
             let mut versions = BTreeMap::from([(local.me, VERSION.to_owned())]);
             let mut own = Vec::new();
+            let mut loads = ShardLoads::default();
             for (node, report) in view.layout.nodes().keys().zip(reports) {
                 if let Some(version) = report.as_ref().and_then(|report| report.version.clone()) {
                     versions.insert(*node, version);
@@ -249,6 +254,7 @@ impl Running {
                         alerts.push(alert.clone());
                     }
                 }
+                loads.add(&view.layout, report.iter().flat_map(|report| &report.shard_loads));
                 own.push(report.map(|report| report.own));
             }
             let group = local.routing.group().status();
@@ -318,6 +324,7 @@ impl Running {
                 move_progress,
                 reserved_stop,
                 services,
+                loads,
             }
         })
     }
@@ -369,7 +376,13 @@ impl Running {
         alerts.extend(self.objection.lock().clone());
         alerts.extend(self.service_alerts());
         let has_clients = *self.departure.lock() == Departure::Serving;
-        StatusReport { own: self.own_status(), version: Some(VERSION.to_owned()), alerts, has_clients }
+        StatusReport {
+            own: self.own_status(),
+            version: Some(VERSION.to_owned()),
+            alerts,
+            has_clients,
+            shard_loads: self.shards.loads(),
+        }
     }
 
     fn own_status(&self) -> OwnStatus {

@@ -7,16 +7,17 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use slipring_model::{BucketId, Error, ErrorKind, Moment, NodeId};
 use slipring_replica::View;
-use slipring_replica::locks::{Age, Target};
+use slipring_replica::locks::{Age, Mode, Target};
 use slipring_requests::{
     Encoding, LocalNode, Pipeline, ShardAddress, check_epoch, check_room_for_response, send_past_queue,
 };
 use slipring_wire::{Message, Request};
 use tokio::sync::oneshot;
 
+use crate::holds::Throttle;
 use crate::host::ShardHost;
 use crate::message::{AdminOutcome, AdminTask, Body, Doubt, EncodedTask, Outcome, ShardId, encode};
-use crate::transactions::{Step, StepAnswer};
+use crate::step::{Action, Step, StepAnswer};
 
 /// A message with outcomes or jobs ends once it has so many bytes.
 pub(crate) const MESSAGE_BYTES: usize = 1024 * 1024;
@@ -157,6 +158,17 @@ impl Task {
             Self::Admin { task, .. } => {
                 matches!(task, AdminTask::Revision | AdminTask::RevisionOf(_) | AdminTask::FlushProgress)
             }
+        }
+    }
+
+    /// Whether it may run while a reader of the log holds writes back. Locked keys would otherwise stop reads too.
+    pub(crate) fn passes(&self, throttle: Throttle) -> bool {
+        let Self::Step { step, .. } = self else { return self.is_read() };
+        match step.action {
+            Action::Lock { mode, is_first, .. } => mode == Mode::Shared || !is_first,
+            Action::End { .. } | Action::Inquire | Action::Validate => true,
+            // Its first step has waited already.
+            Action::Prepare { .. } | Action::Commit { .. } | Action::Stage(_) => throttle != Throttle::Block,
         }
     }
 

@@ -10,7 +10,7 @@ use slipring_service::SavedRecord;
 use slipring_service::keyspace::KeyCopy;
 
 use crate::holds::LogHold;
-use crate::transactions::{Notice, Step};
+use crate::step::{Notice, Step};
 
 /// Names a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -84,7 +84,7 @@ impl Metrics {
             ),
             (
                 "shard_transactions",
-                "Requests that this node ran as transactions across shards",
+                "Transactions across shards that this node ran for its clients",
                 &all.transactions,
             ),
             (

@@ -15,7 +15,7 @@ use slipring_raft::{EntryId, Envelope, Sleep};
 
 use crate::job::{Answers, Job, PeerJob};
 use crate::message::{Body, Doubt, Sum};
-use crate::transactions::Notice;
+use crate::step::Notice;
 
 /// A round or an entry may begin so long after one that is still under way. Where a round trip is shorter, more jobs share each.
 pub(crate) const ROUND_SPACING: Duration = Duration::from_millis(1);

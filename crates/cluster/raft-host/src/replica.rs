@@ -26,6 +26,7 @@ mod participant;
 mod propose;
 mod receipts;
 mod recovery;
+mod run_job;
 mod sleep;
 mod time;
 mod upkeep;

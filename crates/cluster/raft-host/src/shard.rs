@@ -15,13 +15,14 @@ use slipring_tasks::lock_unless_crowded;
 use slipring_wire::OwnShard;
 use tokio::sync::{Notify, watch};
 
+use crate::coordinated::Coordinated;
 use crate::holds::Holds;
 use crate::host::ShardHost;
 use crate::job::{Answers, Job, Task};
+use crate::load::Load;
 use crate::message::{Body, ShardId};
 use crate::queues::{Event, Leader, Queues};
 use crate::replica::{Replica, ReplicaContext, check_moment};
-use crate::transactions::Coordinated;
 use crate::watch_index::WatchIndex;
 
 /// A replica that is so many events behind drops messages. Raft sends them again.
@@ -37,6 +38,7 @@ pub(crate) struct Shard {
     pub(crate) slot: Mutex<Slot>,
     pub(crate) report: Mutex<Report>,
     pub(crate) holds: Mutex<Holds>,
+    pub(crate) load: Load,
     pub(crate) wake_replica: Notify,
     pub(crate) wake_forwarder: Notify,
     pub(crate) wake_filler: Notify,
@@ -112,6 +114,7 @@ impl Shard {
             slot: Mutex::default(),
             report: Mutex::default(),
             holds: Mutex::default(),
+            load: Load::default(),
             wake_replica: Notify::new(),
             wake_forwarder: Notify::new(),
             wake_filler: Notify::new(),

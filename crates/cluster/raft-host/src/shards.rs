@@ -21,7 +21,7 @@ use slipring_ring::MoveId;
 use slipring_service::keyspace::Waiter;
 use slipring_storage::{RecordSpace, Unreadable};
 use slipring_tasks::{Boxed, coarse_sleep, warn_limited};
-use slipring_wire::OwnShard;
+use slipring_wire::{OwnShard, ShardLoad};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
@@ -37,7 +37,7 @@ use crate::replica::{ReplicaContext, no_other_copy, overlap};
 use crate::shard::{BucketShards, Report, Shard};
 use crate::sizes::ShardSizes;
 use crate::wake_ups::{WakeUp, WakeUps};
-use crate::watch::{Watch, Watched};
+use crate::watch::{BucketWatch, Watch, WatchCursor, Watched};
 use crate::{admin, fill, forward, reachability, receive, supervise, transactions, unsafe_recovery};
 
 /// The interval of heartbeats. One timer serves all shards, so that their messages share frames.
@@ -309,6 +309,19 @@ impl Shards {
         })
     }
 
+    /// Begins a watch of a prefix in all shards.
+    ///
+    /// # Errors
+    /// Those of [`Shards::watch`]. `Conflict`: the cursor is of another number of shards.
+    pub fn watch_all(
+        &self,
+        bucket: BucketId,
+        prefix: Bytes,
+        after: Option<WatchCursor>,
+    ) -> Boxed<'_, Result<BucketWatch, Error>> {
+        Boxed::new(async move { BucketWatch::begin(&self.of(bucket)?, prefix, after).await })
+    }
+
     /// A shard of a bucket, for a backup or a restore.
     ///
     /// # Errors
@@ -351,6 +364,18 @@ impl Shards {
         self.buckets.load().values().flat_map(|all| all.iter()).filter_map(|shard| shard.own()).collect()
     }
 
+    /// The load of the shards that this node has served lately.
+    #[must_use]
+    pub fn loads(&self) -> Vec<ShardLoad> {
+        let now = self.host.local.now();
+        self.buckets
+            .load()
+            .values()
+            .flat_map(|all| all.iter())
+            .filter_map(|shard| shard.load.rates(shard.id, now))
+            .collect()
+    }
+
     /// The number of shards without a leader whose replica on this node may have lost the end of its log.
     #[must_use]
     pub fn in_doubt(&self) -> usize {
@@ -390,6 +415,10 @@ impl Shards {
                 .is_some_and(|all| all.of(local.me).is_some());
             match (note.map(|note| note.stage), ReplicaContext::of(shard, &view)) {
                 (Some(crate::generations::Stage::Active), _) => {
+                    // After a lost connection, only a request would make this node look for the leader of an idle shard.
+                    if has_records && shard.leader().is_none() {
+                        forward::find_leader(shard);
+                    }
                     shard.with(|replica, ctx| replica.give_up(ctx, part))?
                 }
                 (Some(_), Some(ctx)) if has_records && is_holder && shard.leader().is_none() => {
@@ -529,6 +558,7 @@ impl Shards {
                     shard.tick();
                 }
                 if ticks == 0 {
+                    shard.load.sample(local.now());
                     reachability::probe(shard);
                 }
                 if ticks == 0 && shard.leader().is_none() {

@@ -10,7 +10,7 @@
 //!   End ───────────────────────────────────────────────────────► stores its writes
 //! ```
 //!
-//! `attempt` takes these steps, `run` repeats attempts for a request, and `settle` finishes what a silent node has left.
+//! `attempt` takes these steps, `run` repeats attempts for a `group` of requests, and `settle` finishes what a silent node has left.
 //! The leader's side is `replica::participant`.
 //!
 //! Invariant: only a `Commit` at a leader that still has the transaction's locks decides it. So whoever takes those locks away has
@@ -18,106 +18,23 @@
 //! Source: Corbett et al., "Spanner" (2012), 4.2.1, with presumed abort and read-only votes (Mohan, Lindsay and Obermarck, 1986).
 
 mod attempt;
+mod moves;
 mod run;
 mod settle;
+mod start;
 
-use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 use slipring_model::{Error, Moment, Position};
-use slipring_replica::fetched::{Found, Wanted};
-use slipring_replica::locks::{Age, Mode};
-use slipring_service::keyspace::Waiter;
-use slipring_service::ledger::{ShardWrites, TransactionId};
 use tokio::sync::oneshot;
 
-pub(crate) use run::{begin, flush};
-pub(crate) use settle::{Coordinated, Orphan, tick};
+pub(crate) use run::flush;
+pub(crate) use settle::tick;
+pub(crate) use start::begin;
 
 use crate::job::{Task, unknown};
 use crate::shard::Shard;
-
-/// A job of a transaction for the leader of one shard.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Step {
-    pub(crate) id: TransactionId,
-    /// Its entry must not have an earlier time, so that the entries up to any time are a consistent state of all shards.
-    pub(crate) time_ms: u64,
-    pub(crate) action: Action,
-    /// The clients that wait for a change of keys which the transaction has locked here.
-    pub(crate) waits: Vec<KeyWait>,
-}
-
-/// New variants must come at the end.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Action {
-    /// Locks and reads. A `watched` key must not have changed after its revision.
-    Lock { age: Age, mode: Mode, is_first: bool, wanted: Vec<Wanted>, watched: Vec<(Bytes, u64)> },
-    /// Confirms that the transaction has kept its locks, and releases them.
-    Validate,
-    /// Promises to store these writes.
-    Prepare { anchor: Position, writes: ShardWrites },
-    /// Decides the transaction, and stores these writes. The `participants` have prepared theirs.
-    Commit { writes: ShardWrites, participants: Vec<Position> },
-    /// Stores or drops the prepared writes, and releases all locks.
-    End { commits: bool },
-    /// Asks the anchor for the decision. A transaction without one is aborted.
-    Inquire,
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct KeyWait {
-    pub(crate) waiter: Waiter,
-    pub(crate) names: Vec<Bytes>,
-    pub(crate) is_exclusive: bool,
-}
-
-/// The result of a step. New variants must come at the end.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum StepAnswer {
-    /// The leader answers at once, so these records count only after a later step has confirmed the locks.
-    Locked { found: Vec<Found>, revision: u64, clock: Reading, time_ms: u64 },
-    /// A watched key has changed.
-    Changed(Error),
-    /// The transaction has lost its locks, and cannot commit.
-    Aborted,
-    /// The step has taken effect by this time. A flush has deleted so many keys.
-    Done { time_ms: u64, deleted: u64 },
-}
-
-/// The clock by which the TTLs of a shard end.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Reading {
-    pub(crate) now_ms: u64,
-    /// It is so far behind the agreed time.
-    pub(crate) lag_ms: u64,
-}
-
-/// What a coordinator tells a leader at each tick.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Notice {
-    /// It is still at work on these transactions.
-    pub(crate) running: Vec<TransactionId>,
-    /// All participants have stored the writes of these, by these times.
-    pub(crate) finished: Vec<(TransactionId, u64)>,
-}
+use crate::step::{Step, StepAnswer};
 
 impl Step {
-    pub(crate) fn new(id: TransactionId, time_ms: u64, action: Action) -> Self {
-        Self { id, time_ms, action, waits: Vec::new() }
-    }
-
-    /// Its size, about.
-    pub(crate) fn bytes(&self) -> usize {
-        let of_wanted = |wanted: &Wanted| if let Wanted::Record(name) = wanted { 8 + name.len() } else { 64 };
-        64 + match &self.action {
-            Action::Lock { wanted, watched, .. } => {
-                wanted.iter().map(of_wanted).chain(watched.iter().map(|(name, _)| 8 + name.len())).sum()
-            }
-            Action::Prepare { writes, .. } | Action::Commit { writes, .. } => writes.bytes(),
-            Action::Validate | Action::End { .. } | Action::Inquire => 0,
-        }
-    }
-
     /// Queues it at once. The future only waits for the answer. `epoch` is as in [`Shard::submit`].
     fn send(
         self,
@@ -132,13 +49,6 @@ impl Step {
             epoch,
         );
         async { answer.await.map_err(|_| unknown())? }
-    }
-}
-
-impl Action {
-    /// Whether it precedes the decision. Only such a step stops at a fence, because the others must free the keys.
-    pub(crate) fn is_undecided(&self) -> bool {
-        !matches!(self, Self::End { .. } | Self::Inquire)
     }
 }
 

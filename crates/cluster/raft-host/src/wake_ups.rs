@@ -5,13 +5,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use slipring_model::Position;
+
 use slipring_service::keyspace::Waiter;
 use tokio::sync::Notify;
 
-use crate::message::Body;
-use crate::queues::Event;
-use crate::shard::BucketShards;
+/// Tells the leader of the key with this name to wake the next waiter.
+type PassOn = Box<dyn Fn(Bytes) + Send>;
 
 #[derive(Clone, Default)]
 pub(crate) struct WakeUps(Arc<Mutex<BTreeMap<u64, Waiting>>>);
@@ -20,7 +19,7 @@ pub(crate) struct WakeUps(Arc<Mutex<BTreeMap<u64, Waiting>>>);
 struct Waiting {
     notify: Arc<Notify>,
     /// Present if it waits in several shards. Each may wake it, but it takes data from only one.
-    shards: Option<BucketShards>,
+    pass_on: Option<PassOn>,
     /// The names of the keys that have woken it then. It passes these wake-ups on when it leaves.
     woken_by: BTreeSet<Bytes>,
 }
@@ -40,9 +39,9 @@ impl WakeUps {
     }
 
     /// Notes that a client that takes data away waits in several shards.
-    pub(crate) fn spread(&self, number: u64, shards: &BucketShards) {
+    pub(crate) fn spread(&self, number: u64, pass_on: PassOn) {
         if let Some(waiting) = self.0.lock().get_mut(&number) {
-            waiting.shards = Some(Arc::clone(shards));
+            waiting.pass_on = Some(pass_on);
         }
     }
 
@@ -50,7 +49,7 @@ impl WakeUps {
     pub(crate) fn wake(&self, number: u64, name: &[u8]) -> bool {
         let mut all = self.0.lock();
         let Some(waiting) = all.get_mut(&number) else { return false };
-        if waiting.shards.is_some() {
+        if waiting.pass_on.is_some() {
             waiting.woken_by.insert(Bytes::copy_from_slice(name));
         }
         waiting.notify.notify_one();
@@ -68,11 +67,8 @@ impl WakeUp {
 impl Drop for WakeUp {
     fn drop(&mut self) {
         let waiting = self.all.0.lock().remove(&self.waiter.number);
-        let Some(Waiting { shards: Some(shards), woken_by, .. }) = waiting else { return };
-        for name in woken_by {
-            if let Some(shard) = shards.get(usize::from(Position::of(&name).shard(shards.len() as u8))) {
-                shard.tell_leader(Event::Unwoken(name.clone()), &Body::Unwoken { name });
-            }
+        if let Some(Waiting { pass_on: Some(pass_on), woken_by, .. }) = waiting {
+            woken_by.into_iter().for_each(pass_on);
         }
     }
 }

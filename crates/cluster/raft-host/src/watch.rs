@@ -5,6 +5,7 @@
 //!
 //! Invariant: only applied entries are read, and all replicas have the same ones.
 
+mod all_shards;
 mod details;
 mod entries;
 mod strings;
@@ -27,6 +28,7 @@ use crate::forward::find_leader;
 use crate::message::{Body, Filter};
 use crate::shard::Shard;
 use crate::watch_index::Skipped;
+pub use all_shards::{BucketWatch, WatchCursor};
 pub use details::Detail;
 use entries::{REST, changes_of, entries_after, no_leader};
 
@@ -134,19 +136,26 @@ impl Watched {
         Self { depth: Depth::Details, ..self }
     }
 
+    fn check_key(&self) -> Result<(), Error> {
+        if self.filter.key.len() > limits::KEY_BYTES_MAX {
+            return Err(Error::new(ErrorKind::Invalid, "the key is longer than 4096 bytes"));
+        }
+        Ok(())
+    }
+
     /// The shard with the keys, in a bucket with so many shards.
     pub(crate) fn shard(&self, shards: u8) -> Result<u8, Error> {
+        self.check_key()?;
         let Filter { key, is_prefix } = &self.filter;
         let fixed = (!is_prefix || shards == 1 || Slot::is_fixed_by(key))
             .then(|| Position::of(&record_name::of_key(key)).shard(shards));
         let message = match (fixed, self.shard) {
-            _ if key.len() > limits::KEY_BYTES_MAX => "the key is longer than 4096 bytes".to_owned(),
             (Some(fixed), asked) if asked.is_none_or(|asked| asked == fixed) => return Ok(fixed),
             (None, Some(asked)) if asked < shards => return Ok(asked),
             (Some(fixed), _) => format!("the keys are in shard {fixed}; leave the shard out"),
             (None, _) => format!(
-                "each of the bucket's {shards} shards has revisions of its own; watch a prefix with a hash tag, or name a \
-                 shard from 0 to {}",
+                "each of the bucket's {shards} shards has revisions of its own; watch all with a cursor, watch a prefix \
+                 with a hash tag, or name a shard from 0 to {}",
                 shards - 1
             ),
         };

@@ -46,7 +46,7 @@ pub use records::shards::KeyTotals;
 use records::store::Locked;
 pub use shard::ShardState;
 pub use shard::proposal::{
-    Allowance, Divided, EvictableKey, KeySample, MigrationStep, Proposal, Proposed, TtlChange,
+    Allowance, Divided, EvictableKey, KeySample, MigrationStep, ObjectMove, Proposal, Proposed, TtlChange,
 };
 pub use shard::splices::{Fetching, SplicedRecords};
 pub use shard::torn::UnfinishedFetch;

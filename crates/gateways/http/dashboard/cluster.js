@@ -12,12 +12,13 @@ import { ApiError, get, refusal } from "./api.js";
  *   state: "active" | "drained" | "leaving" | "lost", seen: { state: string, for_ms: number } | null,
  *   clock_ahead_ms: number | null, own: Own | null }} Member
  * @typedef {{ shard: number, leader: string | null, term: number, revision: number, bytes: number,
- *   replicas: { node: string, is_voter: boolean, is_whole: boolean, lag: number }[] }} Shard
+ *   replicas: { node: string, is_voter: boolean, is_whole: boolean, lag: number }[],
+ *   commands_per_second?: number }} Shard
  * @typedef {{ service: string, replicas: number | string, read_acks: number | null, write_acks: number | null, engine: string,
  *   durability: string, on_conflict: string, ttl_ms: number | null, scope?: string, on_full?: string,
  *   quorum?: string }} Policy
  * @typedef {{ number: number, name: string, copies: number, wanted_copies: number, policy: Policy, shards?: Shard[],
- *   reads?: string }} Bucket
+ *   reads?: string, spanning_share?: number | null }} Bucket
  * @typedef {{ reason: string, remedy: string | null }} Wait
  * @typedef {{ bytes_left: number | null, bytes_per_second: number | null, seconds_left: number | null }} MoveProgress
  * @typedef {{ cluster: string, node: string, epoch: number, partitions: number, nodes: Member[], buckets: Bucket[],

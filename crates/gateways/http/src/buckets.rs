@@ -32,8 +32,8 @@ struct Creation {
     /// allkeys-lru. With quorum = sloppy, other nodes stand in for absent replicas. With reads = lease, the leaders of a
     /// strong bucket answer reads without a round trip.
     /// With on_conflict = merge, the service resolves concurrent writes. All clusters of a federation have a
-    /// global bucket. A strong bucket is linearizable; it has one shard by default, and a transaction stays in one
-    /// shard. Responses have consistency, shards and scope only for strong or global buckets.
+    /// global bucket. A strong bucket is linearizable; it has one shard by default, and a transaction may span
+    /// shards. Responses have consistency, shards and scope only for strong or global buckets.
     /// `{ properties = { on_conflict.enum = ["latest", "siblings", "merge"], scope.enum = ["local", "global"],
     /// quorum.enum = ["strict", "sloppy"], reads.enum = ["quorum", "lease"], limit_scope.enum = ["bucket", "shared"],
     /// consistency.enum = ["quorum", "strong"], shards.enum = [1, 2, 4, 8, 16, 32, 64] } }`

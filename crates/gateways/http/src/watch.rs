@@ -1,4 +1,4 @@
-//! Watches as server-sent events. The id of an event is its revision, so `Last-Event-ID` continues a watch.
+//! Watches as server-sent events. The id of an event is its revision or its cursor, so `Last-Event-ID` continues a watch.
 //!
 //! Source: the HTML standard, 9.2.
 
@@ -31,6 +31,7 @@ pub(super) struct Watching {
     prefix: bool,
     after: Option<u64>,
     shard: Option<u32>,
+    cursor: Option<String>,
     #[serde(skip)]
     memory: Option<ClientMemory>,
 }
@@ -41,14 +42,24 @@ impl<S: Sync> FromRequestParts<S> for Watching {
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Failure> {
         let Parameters(given): Parameters<Self> = Parameters::from_request_parts(parts, state).await?;
         // A client that reconnects repeats its first URL, so the header counts before the parameter.
+        let memory = parts.extensions.get().cloned();
+        if given.cursor.is_some() {
+            let last = parts
+                .headers
+                .get("last-event-id")
+                .map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
+            return Ok(Self { cursor: last.or(given.cursor), memory, ..given });
+        }
         let after = number(&parts.headers, "last-event-id")?.or(given.after);
-        Ok(Self { after, memory: parts.extensions.get().cloned(), ..given })
+        Ok(Self { after, memory, ..given })
     }
 }
 
 /// The data of a server-sent event.
 #[derive(Default, Serialize)]
 struct WatchEvent {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cursor: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<ErrorDetail>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -57,6 +68,8 @@ struct WatchEvent {
     key: Option<BytesField>,
     #[serde(skip_serializing_if = "Option::is_none")]
     revision: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shard: Option<u8>,
     #[serde(rename = "type")]
     kind: &'static str,
     #[serde(flatten)]
@@ -82,9 +95,12 @@ struct WatchEvent {
 /// - Query `prefix`: Watch all keys that begin with the key. `{ type = "boolean", default = false }`
 /// - Query `after`: Send the changes after this revision. Default: the current revision.
 ///   `{ type = "integer", minimum = 0 }`
-/// - Query `shard`: The shard to watch. Needed for a prefix without a hash tag, if the bucket has several shards.
+/// - Query `shard`: The shard to watch. With several shards, a prefix without a hash tag needs this or cursor.
 ///   `{ type = "integer", minimum = 0, maximum = 63 }`
-/// - Header `Last-Event-ID`: As after, and counts before it. `{ type = "integer", minimum = 0 }`
+/// - Query `cursor`: Watch a prefix in all shards: now, or the cursor of the last event. Each event then has a cursor, which
+///   is its id, and each change has a shard. `{ pattern = "^(now|[0-9]+([.][0-9]+)*)$" }`
+/// - Header `Last-Event-ID`: As after, and counts before it. With a cursor, it is a cursor too.
+///   `{ type = "integer", minimum = 0 }`
 pub(super) async fn keys(
     State(pages): State<WatchPages>,
     path: KeyPath,
@@ -93,7 +109,7 @@ pub(super) async fn keys(
     stream(pages, &path.bucket, path.key, watching).await
 }
 
-/// The changes of all keys of a shard, as server-sent events.
+/// The changes of all keys of a bucket or a shard, as server-sent events.
 ///
 /// # Operation
 /// - Tag: Keys
@@ -109,9 +125,12 @@ pub(super) async fn keys(
 /// - Path `bucket`: A strong bucket. `{ example = "default" }`
 /// - Query `after`: Send the changes after this revision. Default: the current revision.
 ///   `{ type = "integer", minimum = 0 }`
-/// - Query `shard`: The shard to watch. Needed if the bucket has several shards.
+/// - Query `shard`: The shard to watch. A bucket with several shards needs this or cursor.
 ///   `{ type = "integer", minimum = 0, maximum = 63 }`
-/// - Header `Last-Event-ID`: As after, and counts before it. `{ type = "integer", minimum = 0 }`
+/// - Query `cursor`: Watch a prefix in all shards: now, or the cursor of the last event. Each event then has a cursor, which
+///   is its id, and each change has a shard. `{ pattern = "^(now|[0-9]+([.][0-9]+)*)$" }`
+/// - Header `Last-Event-ID`: As after, and counts before it. With a cursor, it is a cursor too.
+///   `{ type = "integer", minimum = 0 }`
 pub(super) async fn bucket(
     State(pages): State<WatchPages>,
     Path(bucket): Path<String>,
@@ -126,8 +145,9 @@ async fn stream(
     key: Bytes,
     watching: Watching,
 ) -> Result<Response, Failure> {
-    let Watching { prefix: is_prefix, after, shard, memory } = watching;
-    let asked = Asked { bucket: bucket_of(&pages.node, bucket)?, key, is_prefix, after, shard, memory };
+    let Watching { prefix: is_prefix, after, shard, cursor, memory } = watching;
+    let asked =
+        Asked { bucket: bucket_of(&pages.node, bucket)?, key, is_prefix, after, shard, cursor, memory };
     // One chunk has the whole page, so that the port counts all of it in the memory for clients.
     let chunks = pages.open(asked).await?.map(|page| {
         Ok::<_, Infallible>(page.map_or_else(last_event, |page| run_for(page.bytes(), || events(&page))))
@@ -137,32 +157,40 @@ async fn stream(
 }
 
 fn events(page: &Page) -> String {
+    let mut cursor = page.place.as_ref().map(|place| place.cursor.clone());
     if page.changes.is_empty() {
         return encode(&WatchEvent {
             kind: "progress",
-            revision: Some(page.revision),
+            revision: cursor.is_none().then_some(page.revision),
+            cursor: cursor.map(|cursor| cursor.to_string()),
             ..WatchEvent::default()
         });
     }
-    page.changes.iter().map(change_event).collect()
-}
-
-fn change_event(Changed { key, value, expires_at, revision, .. }: &Changed) -> String {
-    encode(&WatchEvent {
-        error: None,
-        expires_at_ms: *expires_at,
-        key: Some(BytesField::new("key", key)),
-        revision: Some(*revision),
-        kind: if value.is_some() { "put" } else { "delete" },
-        value: value.as_ref().map(|value| BytesField::new("value", value)),
-    })
+    let shard = page.place.as_ref().map(|place| place.shard);
+    let event = |Changed { key, value, expires_at, revision, .. }: &Changed| {
+        // The stream may end after any event of the page.
+        if let Some((cursor, shard)) = cursor.as_mut().zip(shard) {
+            cursor.pass(shard, *revision);
+        }
+        encode(&WatchEvent {
+            cursor: cursor.as_ref().map(ToString::to_string),
+            error: None,
+            expires_at_ms: *expires_at,
+            key: Some(BytesField::new("key", key)),
+            revision: Some(*revision),
+            shard,
+            kind: if value.is_some() { "put" } else { "delete" },
+            value: value.as_ref().map(|value| BytesField::new("value", value)),
+        })
+    };
+    page.changes.iter().map(event).collect()
 }
 
 /// JSON escapes line breaks, so no key or value can end the event.
 fn encode(event: &WatchEvent) -> String {
     let data = serde_json::to_string(event).expect("an event is plain data");
-    match event.revision {
-        Some(revision) => format!("event: {}\nid: {revision}\ndata: {data}\n\n", event.kind),
+    match event.cursor.clone().or_else(|| event.revision.map(|revision| revision.to_string())) {
+        Some(id) => format!("event: {}\nid: {id}\ndata: {data}\n\n", event.kind),
         None => format!("event: {}\ndata: {data}\n\n", event.kind),
     }
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::stream::{Stream, StreamExt, once, try_unfold};
 use slipring_model::{BucketId, Error, ErrorKind, limits};
 use slipring_node::accounts::{Right, check};
-use slipring_node::{Changed, ClientMemory, Internals, Node, Watch, Watched};
+use slipring_node::{BucketWatch, Changed, ClientMemory, Internals, Node, Watch, WatchCursor, Watched};
 use tokio::sync::watch::Receiver;
 use tokio::time::{Instant, sleep};
 
@@ -26,6 +26,8 @@ pub(crate) struct Asked {
     pub(crate) is_prefix: bool,
     pub(crate) after: Option<u64>,
     pub(crate) shard: Option<u32>,
+    /// Present for a watch of all shards: `now`, or a [`WatchCursor`].
+    pub(crate) cursor: Option<String>,
     /// The memory of the client's user, if users have limits.
     pub(crate) memory: Option<ClientMemory>,
 }
@@ -35,6 +37,40 @@ pub(crate) struct Page {
     pub(crate) changes: Vec<Changed>,
     /// All changes up to this revision are in this page or in earlier ones.
     pub(crate) revision: u64,
+    /// Present in a watch of all shards. `revision` means nothing then.
+    pub(crate) place: Option<Place>,
+}
+
+/// Where a page is in a watch of all shards.
+pub(crate) struct Place {
+    /// The shard of its changes.
+    pub(crate) shard: u8,
+    /// All changes up to this cursor are in this page or in earlier ones.
+    pub(crate) cursor: WatchCursor,
+}
+
+enum Source {
+    Shard(Watch),
+    Bucket(BucketWatch),
+}
+
+impl Source {
+    fn page(&self, shard: u8, changes: Vec<Changed>) -> Page {
+        match self {
+            Self::Shard(watch) => Page { changes, revision: watch.revision(), place: None },
+            Self::Bucket(watch) => {
+                Page { changes, revision: 0, place: Some(Place { shard, cursor: watch.cursor().clone() }) }
+            }
+        }
+    }
+
+    async fn next(&mut self) -> Result<Page, Error> {
+        let (shard, changes) = match self {
+            Self::Shard(watch) => (0, watch.next().await?),
+            Self::Bucket(watch) => watch.next().await?,
+        };
+        Ok(self.page(shard, changes))
+    }
 }
 
 /// Begins watches that end when the port stops.
@@ -57,9 +93,16 @@ impl WatchPages {
     pub(crate) async fn open(self, asked: Asked) -> Result<impl Stream<Item = Result<Page, Error>>, Error> {
         // The node checks the keys. This check comes first, so that no error describes the bucket to a user without rights.
         check(Right::Read, Some(asked.bucket), &[], &[])?;
-        let watch = self.node.watch(asked.bucket, watched(&asked)?).await?;
+        let watched = watched(&asked)?;
+        let watch = match asked.cursor.as_deref() {
+            None => Source::Shard(self.node.watch(asked.bucket, watched).await?),
+            Some(cursor) => {
+                let after = (cursor != "now").then(|| cursor.parse()).transpose()?;
+                Source::Bucket(self.node.watch_all(asked.bucket, asked.key, after).await?)
+            }
+        };
         let memory = asked.memory.unwrap_or_else(|| Internals::of(&self.node).client_memory().clone());
-        let first = Page { changes: Vec::new(), revision: watch.revision() };
+        let first = watch.page(0, Vec::new());
         let rest = try_unfold((watch, self.stopping, memory), |(mut watch, mut stopping, memory)| async {
             let page = next(&mut watch, &mut stopping).await?;
             // The port counts the page while it is sent, but cannot refuse it.
@@ -80,6 +123,11 @@ fn watched(asked: &Asked) -> Result<Watched, Error> {
             key.len()
         )));
     }
+    if asked.cursor.is_some() && (!asked.is_prefix || asked.after.is_some() || asked.shard.is_some()) {
+        return Err(invalid(
+            "a cursor is for a prefix in all shards; set prefix, and leave after and shard out".to_owned(),
+        ));
+    }
     let mut watched = if asked.is_prefix { Watched::prefix(key) } else { Watched::key(key) };
     if let Some(revision) = asked.after {
         watched = watched.after(revision);
@@ -91,28 +139,28 @@ fn watched(asked: &Asked) -> Result<Watched, Error> {
     Ok(watched)
 }
 
-async fn next(watch: &mut Watch, stopping: &mut Receiver<bool>) -> Result<Page, Error> {
+async fn next(watch: &mut Source, stopping: &mut Receiver<bool>) -> Result<Page, Error> {
     tokio::select! {
-        biased;
-        // A dropped sender means the same as `true`.
-        _ = stopping.wait_for(|is_stopping| *is_stopping) => {
-            let message = "the node is stopping; continue the watch on another node, after the last revision";
-            Err(Error::new(ErrorKind::Unavailable, message))
-        }
-        changes = changes(watch) => changes,
+    biased;
+    // A dropped sender means the same as `true`.
+    _ = stopping.wait_for(|is_stopping| *is_stopping) => {
+        let message = "the node is stopping; continue the watch on another node, after the last revision";
+        Err(Error::new(ErrorKind::Unavailable, message))
     }
-    .map(|changes| Page { changes, revision: watch.revision() })
+    page = page(watch) => page, }
 }
 
 /// A node that finds no leader for long may be cut off. The error then lets its client change to another node.
-async fn changes(watch: &mut Watch) -> Result<Vec<Changed>, Error> {
-    let deadline = Instant::now() + LEADER_PATIENCE;
+async fn page(watch: &mut Source) -> Result<Page, Error> {
+    // A watch of all shards has that patience itself.
+    let deadline =
+        Instant::now() + if matches!(watch, Source::Shard(_)) { LEADER_PATIENCE } else { Duration::ZERO };
     loop {
         match watch.next().await {
             Err(error) if error.kind == ErrorKind::Unavailable && Instant::now() < deadline => {
                 sleep(RETRY_PAUSE).await;
             }
-            changes => return changes,
+            page => return page,
         }
     }
 }

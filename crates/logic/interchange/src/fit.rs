@@ -60,9 +60,9 @@ pub enum Misfit {
     /// Slipring lacks this command, or one of its options.
     #[error("Slipring cannot replay this form of {0}; import an RDB file or the running server")]
     Command(String),
-    /// The keys of this command are in several shards or slots.
+    /// The keys of this command are in several slots of a quorum bucket.
     #[error(
-        "{0} has keys of several hash tags; get a strong bucket with one shard from `slipring bucket convert`, or import an RDB file"
+        "{0} has keys of several hash tags; get a strong bucket from `slipring bucket convert`, or import an RDB file"
     )]
     Apart(String),
     /// The bucket stores only the latest sibling.
@@ -154,16 +154,11 @@ impl Bucket {
         } else if words.len() > COMMAND_ARGUMENTS_MAX || words.iter().any(|word| word.len() > VALUE_BYTES_MAX)
         {
             Err(Misfit::TooLarge)
-        } else if !keys.is_sorted_by(|left, right| self.place_of(left) == self.place_of(right)) {
+        } else if self.shards.is_none() && !keys.is_sorted_by(|left, right| Slot::of(left) == Slot::of(right))
+        {
             Err(Misfit::Apart(name.to_uppercase()))
         } else {
             Ok(())
         }
-    }
-
-    /// The shard of a key, or else its slot.
-    fn place_of(&self, key: &[u8]) -> u16 {
-        let slot = Slot::of(key);
-        self.shards.map_or(slot.0, |shards| slot.start().shard(shards).into())
     }
 }

@@ -67,8 +67,8 @@ pub struct Cells<'c> {
     has_stand_ins: bool,
     /// Whether writes of other replicas may still arrive, and give the key a value again.
     pub(crate) has_late_writes: bool,
-    /// Whether its transaction uses several shards.
-    spans_shards: bool,
+    /// Present if its transaction uses several shards: the revision that the key's shard has at least reached.
+    shard_revision: Option<u64>,
     /// Absent for requests on the header alone.
     beside: Option<Box<Beside<'c>>>,
     rules: Option<&'static dyn Rules>,
@@ -119,7 +119,7 @@ impl<'c> Cells<'c> {
             is_partial: false,
             has_stand_ins: false,
             has_late_writes: false,
-            spans_shards: false,
+            shard_revision: None,
             beside: None,
             rules: None,
         }
@@ -240,11 +240,11 @@ impl<'c> Cells<'c> {
         let last = || self.cell.context.iter().map(|dot| dot.counter).max();
         let revision = self.value().and_then(|_| last()).unwrap_or(0);
         // A write of the same transaction has no revision yet if that spans shards.
-        if self.spans_shards { revision.min(self.next_revision() - 1) } else { revision }
+        revision.min(self.shard_revision.unwrap_or(u64::MAX))
     }
 
     /// In a strong bucket, the revision of the request's first change. It is higher than all earlier ones of the shard, so it
-    /// serves as a fencing token.
+    /// serves as a fencing token. In a transaction across shards, it is a lower bound of that revision.
     #[must_use]
     pub fn next_revision(&self) -> u64 {
         self.next.map_or(0, |dot| dot.counter)

@@ -38,7 +38,7 @@ pub enum Footprint {
     /// The first ones in the order of [`Service::sort_key`]. The request finds them with [`Cells::found`], and may also change
     /// them. The replicas may need some more cells, and all of them together have at most 80 MiB.
     First(Search),
-    /// The values of these keys, which need the hash tag of the request's key, or its shard in a strong bucket. The request uses them with [`Cells::other`]. If
+    /// The values of these keys, which need the hash tag of the request's key unless the bucket is strong. The request uses them with [`Cells::other`]. If
     /// the request's own key is among them, it is there to be read.
     Keys(Vec<Bytes>),
 }

@@ -19,6 +19,24 @@ pub struct StatusReport {
     /// Whether the node is about to leave its cluster, and still serves clients.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_clients: bool,
+    /// The shards that it has served lately.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shard_loads: Vec<ShardLoad>,
+}
+
+/// The work of one node for one shard, per second.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ShardLoad {
+    /// The number of the bucket.
+    pub bucket: u32,
+    /// The number of the shard.
+    pub shard: u8,
+    /// The commands that have used only this shard.
+    pub within: f64,
+    /// The transactions across shards in which it has taken part.
+    pub joined: f64,
+    /// Commands that have spanned shards. Each counts for only one shard of its bucket.
+    pub spanning: f64,
 }
 
 /// The part of the status that only the node itself knows.

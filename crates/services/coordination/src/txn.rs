@@ -1,6 +1,6 @@
 //! Transactions with conditions: if all conditions hold, one list of operations runs, and otherwise another one.
 //!
-//! A transaction is one request on several keys of a shard. It shares the keys of the key-value service in strong buckets.
+//! A transaction is one request on several keys. It shares the keys of the key-value service in strong buckets.
 //!
 //! Source: etcd, the call `Txn`.
 

@@ -142,3 +142,92 @@ fn malformed() -> Error {
         problem: "has an invalid record of a transaction".to_owned(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use slipring_model::Position;
+    use slipring_node::backup::{LogMark, SavedEntry};
+    use slipring_service::Cell;
+    use slipring_service::keyspace::ShardRecord;
+    use slipring_service::ledger::{RecordChange, TransactionId};
+
+    use super::*;
+    use crate::files::Writer;
+
+    fn stored(revision: u64, value: &[u8]) -> Vec<u8> {
+        ShardRecord { revision, value, ..ShardRecord::default() }.to_vec()
+    }
+
+    /// The keys that a restore has at each millisecond. `b` is prepared at 1, `a` commits at 2, and `b` is stored at 3.
+    fn keys_by_moment() -> Vec<Vec<Bytes>> {
+        let [first, second] = [0, 1].map(|shard| *Position::of_shard(shard, 2).start());
+        let id = TransactionId { origin: 1, number: 1 };
+        let revision = ledger::PROVISIONAL_REVISION_MIN + 1;
+        let change = RecordChange {
+            revision,
+            name: "b".into(),
+            record: Some(stored(revision, b"1").into()),
+            edits: None,
+        };
+        let prepared = Line::Prepared {
+            id,
+            anchor: second,
+            writes: ShardWrites { changes: vec![change], ..ShardWrites::default() },
+        };
+        let committed = Line::Committed { id, time_ms: 2, participants: vec![first] };
+        let put = |name: &[u8], revision, value: &[u8]| {
+            SavedRecord::of(name, &Cell::decode(&stored(revision, value)).expect("a cell"))
+        };
+        let [own_line, decision] = [first, second].map(|start| ledger::line_name(start, 0));
+        let removal = |name: &[u8]| SavedRecord::of(name, &Cell::default());
+        let entries = [
+            [
+                (1, vec![put(&own_line, 1, &prepared.encode())]),
+                (3, vec![put(b"b", 2, b"1"), removal(&own_line)]),
+            ],
+            [
+                (2, vec![put(b"a", 1, b"1"), put(&decision, 2, &committed.encode())]),
+                (4, vec![removal(&decision)]),
+            ],
+        ];
+
+        let folder = tempfile::tempdir().expect("a folder");
+        let target = Target::folder(folder.path()).expect("a target");
+        let files = Files { target: &target, key: None, chain: "c", file_bytes: 1000 };
+        let logs = entries.map(|entries| {
+            let mut writer = Writer::default();
+            let mut last = LogMark::default();
+            for (time_ms, records) in entries {
+                last = LogMark { index: last.index + 1, time_ms, ..last };
+                writer.add(files, &SavedEntry { mark: last, records }).expect("added");
+            }
+            writer.flush(files).expect("written");
+            Log { files: writer.written, whole: LogMark::default(), last, until_ms: 4 }
+        });
+        let part = Part::default();
+        let sources = logs.each_ref().map(|log| Source { files, part: &part, logs: vec![(files, log)] });
+        let keys_at = |at_ms| {
+            let mut keys = Vec::new();
+            for cut in cut(&sources, Some(at_ms)).expect("cut") {
+                let mut state = cut.open().expect("opened");
+                while let Some((_, record)) = state.headers.next_if(|_| true).expect("read") {
+                    keys.push(record.name);
+                }
+            }
+            keys.sort();
+            keys
+        };
+        (0..=4).map(keys_at).collect()
+    }
+
+    #[test]
+    fn each_moment_has_all_of_a_transaction_or_none() {
+        let all = vec![Bytes::from("a"), Bytes::from("b")];
+        assert_eq!(keys_by_moment(), [vec![], vec![], all.clone(), all.clone(), all]);
+        Bug::plant(Some(Bug::RestoreIgnoresPrepared));
+        let planted = keys_by_moment();
+        Bug::plant(None);
+        assert_eq!(planted.get(2), Some(&vec![Bytes::from("a")]));
+    }
+}

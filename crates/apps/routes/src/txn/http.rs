@@ -49,15 +49,15 @@ enum OperationResult {
     },
 }
 
-/// Checks conditions, and runs one of two lists of operations on keys of one shard.
+/// Checks conditions, and runs one of two lists of operations on keys of a strong bucket.
 ///
 /// # Operation
 /// - Tag: Keys
 /// - Body [`body::Body`]
 /// - 200 [`TxnReply`]: One branch has run. succeeded tells whether it was then, revision is that of the shard at the
-///   end, and results has one object for each operation. That of get has found, value or value_base64, revision and
+///   end (across shards: that of the first key's shard before), and results has one object for each operation. That of get has found, value or value_base64, revision and
 ///   expires_at_ms; that of delete has deleted; that of add has sum.
-/// - 400: Nothing was changed: the bucket is not strong, the keys are in several shards, an addition is impossible, or
+/// - 400: Nothing was changed: the bucket is not strong, an addition is impossible, or
 ///   the transaction is invalid.
 /// - 404: No such bucket.
 /// - 413: The body is larger than 64 MiB.

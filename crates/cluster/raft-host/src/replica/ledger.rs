@@ -13,7 +13,8 @@ use slipring_replica::locks::{Locks, Target};
 use slipring_service::ledger::{self, Line, ShardWrites, TransactionId};
 
 use super::ReplicaContext;
-use crate::transactions::{Notice, Orphan};
+use crate::coordinated::Orphan;
+use crate::step::Notice;
 
 /// A transaction loses its locks, or is settled, after so many ticks without a word of its coordinator.
 const SILENT_TICKS: u32 = 5;
@@ -34,6 +35,8 @@ pub(super) struct Ledger {
     finished: Vec<TransactionId>,
     /// The last of those participants has stored its writes by this time.
     finished_ms: u64,
+    /// The objects into which transactions have staged pages. After an election, only the patrol finds abandoned ones.
+    staged: BTreeSet<Bytes>,
 }
 
 struct Known {
@@ -87,7 +90,7 @@ impl Ledger {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.known.is_empty()
+        self.known.is_empty() && self.staged.is_empty()
     }
 
     pub(super) fn stage(&self, id: TransactionId) -> Option<&Stage> {
@@ -131,6 +134,13 @@ impl Ledger {
         number
     }
 
+    pub(super) fn note_staged(&mut self, writes: &ShardWrites) {
+        let names = writes.changes.iter().map(|change| &change.name);
+        self.staged.extend(
+            names.filter(|name| !record_name::is_cell(name)).map(|name| Bytes::copy_from_slice(name)),
+        );
+    }
+
     pub(super) fn name_of(&self, line: u64) -> Bytes {
         ledger::line_name(self.start, line)
     }
@@ -151,6 +161,7 @@ impl Ledger {
     }
 
     pub(super) fn remove_finished(&mut self, proposal: &mut Proposal<'_>) {
+        self.staged.retain(|object| !proposal.settle_object(object));
         for id in std::mem::take(&mut self.finished) {
             // A damaged line stays, and the replica gives up its lead.
             if let Some(Stage::Committed { line, .. }) = self.stage(id)
@@ -187,7 +198,9 @@ impl Ledger {
 
 /// The locks that some writes need.
 pub(super) fn targets_of(writes: &ShardWrites) -> Vec<Target> {
-    let keys = writes.headers().map(|name| Target::of(Position::of(name)));
+    let names = writes.changes.iter().map(|change| &change.name);
+    let is_page = |name: &&Bytes| record_name::is_of_object(name) && record_name::is_cell(name);
+    let keys = names.filter(|name| !is_page(name)).map(|name| Target::of(Position::of(name)));
     keys.chain(writes.flushes.then_some(Target::Shard)).collect()
 }
 

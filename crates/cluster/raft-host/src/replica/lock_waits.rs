@@ -8,7 +8,7 @@ use slipring_replica::locks::{Age, Contender, Locks, Mode, Target};
 
 use super::{Replica, ReplicaContext};
 use crate::job::{Job, LockWait, Task};
-use crate::transactions::Action;
+use crate::step::Action;
 
 impl Replica {
     /// Follows the applied entries and the released locks. Returns whether parked jobs can run now.

@@ -14,7 +14,8 @@ use slipring_service::ledger::{Line, ShardWrites, TransactionId};
 use super::admin_tasks::check_not_restoring;
 use super::ledger::{Ledger, Stage, targets_of};
 use super::{Replica, ReplicaContext};
-use crate::transactions::{Action, Reading, Step, StepAnswer};
+use crate::load::Counted;
+use crate::step::{Action, Reading, Step, StepAnswer};
 
 /// When a step gets its answer.
 pub(super) enum Stepped {
@@ -49,7 +50,8 @@ impl Replica {
         }
         let done = |deleted| StepAnswer::Done { time_ms, deleted };
         let answer = match &step.action {
-            Action::Lock { wanted, watched, .. } => {
+            Action::Lock { wanted, watched, is_first, .. } => {
+                let judged = if *is_first { Vec::new() } else { proposal.judged(wanted) };
                 proposal.lock(wanted, watched.iter().map(|(name, _)| name))?;
                 ledger.set(id, Stage::Running);
                 match self.check_watched(ctx, watched, proposal) {
@@ -61,7 +63,10 @@ impl Replica {
                     }
                     Err(error) => return Err(error),
                 }
-                let Some(found) = proposal.answer(wanted, &ctx.range())? else { return Ok(Stepped::Later) };
+                let Some(found) = proposal.answer(wanted, &judged, &ctx.range())? else {
+                    return Ok(Stepped::Later);
+                };
+                ctx.shard.load.add(Counted::Joined, usize::from(*is_first));
                 let clock =
                     Reading { now_ms: proposal.now_ms(), lag_ms: ctx.shard.lag_ms.load(Ordering::Relaxed) };
                 return Ok(Stepped::Provisional(StepAnswer::Locked {
@@ -74,6 +79,11 @@ impl Replica {
             Action::Validate => {
                 release(id, proposal, ledger)?;
                 done(0)
+            }
+            Action::Stage(writes) => {
+                proposal.check_writes(writes)?;
+                ledger.note_staged(writes);
+                done(proposal.store_writes(writes, ctx.range())?)
             }
             Action::Prepare { anchor, writes } => {
                 proposal.check_writes(writes)?;

@@ -9,37 +9,29 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use slipring_model::{Bug, Error, Feature, Moment, Mutant};
+use slipring_model::{Bug, Feature, Moment, Mutant};
 use slipring_raft::{EntryId, Totals};
-use slipring_replica::locks::{Contender, Mode, Obstacle, Target};
-use slipring_replica::{Proposal, Proposed, SplicedRecords, is_damage, too_late};
-use slipring_requests::{EncodedOutcomes, Pipeline, Progress, ShardRequest};
+use slipring_replica::locks::Contender;
+use slipring_replica::{Proposal, Proposed, SplicedRecords};
+use slipring_requests::{Pipeline, ShardRequest};
 use slipring_tasks::warn_limited;
 
-use super::admin_tasks::{check_not_restoring, is_restoring};
 use super::apply::image_bytes_max;
 use super::in_flight::{InFlight, Sequel};
 use super::ledger::Ledger;
-use super::lock_waits;
-use super::long_run::{self, run_apart, run_long};
-use super::participant::Stepped;
-use super::receipts::{self, Earlier};
 use super::time::entry_time_ms;
-use super::{Replica, ReplicaContext};
+use super::{Replica, ReplicaContext, lock_waits, long_run};
 use crate::holds::Throttle;
-use crate::job::{Answers, Job, PeerJob, Task, unknown};
-use crate::message::{AdminTask, encode};
+use crate::job::{Answers, Job, PeerJob, Task};
+use crate::message::AdminTask;
 use crate::queues::{Leader, Proof};
-use crate::transactions::Action;
 
 /// A proposal takes no further job after so many requests.
-const REQUESTS_MAX: usize = 1024;
+pub(super) const REQUESTS_MAX: usize = 1024;
 /// A proposal ends once it has changed so many bytes.
 const CHANGED_BYTES_MAX: usize = 1024 * 1024;
 /// It also ends once it has read so many bytes.
 const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// A proposal with scripts, collections or large requests also ends after this time.
-const TIME_SLICE: Duration = Duration::from_millis(10);
 /// From this size on, the commit of an entry may take a millisecond more for each so many bytes.
 const LARGE_ENTRY_BYTES: usize = 4 * CHANGED_BYTES_MAX;
 const COMMIT_BYTES_PER_MS: usize = 16 * 1024;
@@ -49,10 +41,10 @@ const PREFETCH_KEYS: usize = 32;
 /// The jobs that run on one proposal, sorted by their results.
 #[derive(Default)]
 pub(super) struct JobBatch {
-    is_of_reads: bool,
-    began: Moment,
-    is_out_of_time: bool,
-    requests: usize,
+    pub(super) is_of_reads: bool,
+    pub(super) began: Moment,
+    pub(super) is_out_of_time: bool,
+    pub(super) requests: usize,
     pub(super) long_run: Option<long_run::Start>,
     /// They have not begun.
     pub(super) waiting: VecDeque<Job>,
@@ -60,14 +52,14 @@ pub(super) struct JobBatch {
     pub(super) running: Option<PeerJob>,
     pub(super) done: Vec<Job>,
     /// They need the next proposal of writes.
-    later: Vec<Job>,
+    pub(super) later: Vec<Job>,
     /// They need another leader, or a later layout.
-    parked: Vec<Job>,
-    receipts: Vec<u8>,
+    pub(super) parked: Vec<Job>,
+    pub(super) receipts: Vec<u8>,
     /// The time of its entry.
-    time_ms: u64,
+    pub(super) time_ms: u64,
     /// The leader's own, while the jobs run.
-    ledger: Ledger,
+    pub(super) ledger: Ledger,
 }
 
 #[derive(Default)]
@@ -78,16 +70,18 @@ struct NewEntry {
     sequel: Sequel,
 }
 
-/// Why a request has no outcome yet. It has had no effect.
-enum Deferral {
-    NextProposal,
-    NextTick,
-    /// The release of a lock on one of these, or the end of a prepared transaction.
-    Release(Vec<Target>),
+/// The jobs of a proposal.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Content {
+    Reads,
+    /// While a reader of the log throttles the shard, they are only those that hold or await locks.
+    Writes {
+        is_throttled: bool,
+    },
 }
 
 impl JobBatch {
-    fn has_room(&self, proposal: &Proposal<'_>) -> bool {
+    pub(super) fn has_room(&self, proposal: &Proposal<'_>) -> bool {
         let (changed, read) = proposal.sizes();
         !self.is_out_of_time && changed + self.receipts.len() < CHANGED_BYTES_MAX && read < READ_BYTES_MAX
     }
@@ -134,7 +128,8 @@ impl Replica {
         }
         let is_free = |of_reads| queues.next_round(of_reads).is_some_and(|next| next <= now);
         let (may_read, may_write) = (is_free(true), is_free(false) && may_write);
-        let may_write = may_write && self.readers_admit(ctx, &queues.writes);
+        let throttle = if may_write { self.throttle(ctx, &queues.writes) } else { Throttle::Open };
+        let is_throttled = throttle != Throttle::Open;
         // A step can take long. A job that has arrived meanwhile may rely on a later layout, such as the end of a restore.
         let is_current = || ctx.local.view().epoch() == ctx.view.epoch();
         let take = |queue: &mut VecDeque<Job>, may: bool| -> VecDeque<Job> {
@@ -144,15 +139,27 @@ impl Replica {
         let reads = take(&mut queues.reads, may_read);
         drop(queues);
         // Reads come first, because the orders of keys follow the proposal of the writes.
-        let (has_upkeep, mut has_run) = (may_write && leading.is_upkeep_due(), !reads.is_empty());
+        let (has_upkeep, mut has_run) =
+            (may_write && !is_throttled && leading.is_upkeep_due(), !reads.is_empty());
         if has_run {
-            self.propose(ctx, reads, true, answers);
+            self.propose(ctx, reads, Content::Reads, answers);
         }
         // The writes have stayed in the queue, where they end at their deadlines even if a read runs for long.
-        let writes = take(&mut ctx.shard.queues.lock().writes, may_write);
+        let mut queues = ctx.shard.queues.lock();
+        let writes = if is_throttled {
+            let (mut passing, held): (VecDeque<Job>, _) =
+                std::mem::take(&mut queues.writes).into_iter().partition(|job| job.task.passes(throttle));
+            let taken = take(&mut passing, true);
+            passing.extend(held);
+            queues.writes = passing;
+            taken
+        } else {
+            take(&mut queues.writes, may_write)
+        };
+        drop(queues);
         if has_upkeep || !writes.is_empty() {
             has_run = true;
-            self.propose(ctx, writes, false, answers);
+            self.propose(ctx, writes, Content::Writes { is_throttled }, answers);
         }
         if has_run {
             self.follow_locks(ctx);
@@ -172,17 +179,18 @@ impl Replica {
         awaits_round || has_writes && self.next_proposal(ctx, now).is_some_and(|next| now < next)
     }
 
-    /// Whether the readers that save the log let the waiting writes run now. The next tick asks again.
-    fn readers_admit(&self, ctx: &ReplicaContext<'_>, writes: &VecDeque<Job>) -> bool {
+    /// What the readers that save the log ask of the waiting writes now. The next tick asks again.
+    fn throttle(&self, ctx: &ReplicaContext<'_>, writes: &VecDeque<Job>) -> Throttle {
         let now = ctx.local.now();
         let spares_writers = ctx.view.layout.schedule_options().no_throttle;
         match ctx.shard.holds.lock().throttle(self.raft.log(), ctx.shard.id.of, spares_writers, now) {
-            Throttle::Open => true,
             // The other half of the timeout is for the commit.
-            Throttle::Delay => {
-                writes.iter().any(|job| job.deadline.since(now) <= ctx.local.timeouts.request / 2)
+            Throttle::Delay
+                if writes.iter().any(|job| job.deadline.since(now) <= ctx.local.timeouts.request / 2) =>
+            {
+                Throttle::Open
             }
-            Throttle::Block => false,
+            throttle => throttle,
         }
     }
 
@@ -190,11 +198,12 @@ impl Replica {
         &mut self,
         ctx: &ReplicaContext<'_>,
         mut jobs: VecDeque<Job>,
-        is_of_reads: bool,
+        content: Content,
         answers: &mut Answers<'_>,
     ) {
         let Some(leading) = &mut self.leading else { return };
-        let needs_upkeep = !is_of_reads && leading.is_upkeep_due();
+        let is_of_reads = content == Content::Reads;
+        let needs_upkeep = content == Content::Writes { is_throttled: false } && leading.is_upkeep_due();
         // The proposal borrows it while the jobs use the replica.
         let mut in_flight = std::mem::take(&mut leading.in_flight);
         let mut ledger = std::mem::take(&mut leading.ledger);
@@ -415,228 +424,6 @@ impl Replica {
         let leading = self.leading.as_mut().expect("only a leader proposes");
         leading.in_flight.push(id, began, changes, spliced, sequel);
         id
-    }
-
-    /// Returns the job if it must run. Otherwise answers it.
-    fn admit(
-        &self,
-        ctx: &ReplicaContext<'_>,
-        mut job: Job,
-        earlier: &Earlier,
-        answers: &mut Answers<'_>,
-    ) -> Option<Job> {
-        if job.peer.as_ref().is_some_and(|peer| peer.term != self.raft.vote().term) {
-            return answers.send_back(job);
-        }
-        let now = ctx.local.now();
-        job.excuse_pause(ctx.local, now);
-        match earlier.of(ctx, &job) {
-            Ok(None) if now < job.deadline => match job.check_labels(ctx.view, ctx.bucket.id) {
-                Ok(()) => return Some(job),
-                Err(error) => answers.give(job, Err(error)),
-            },
-            Ok(None) => answers.give(job, Err(too_late())),
-            Ok(Some(response)) => {
-                ctx.shard.host.metrics.repeats_found.inc();
-                answers.give_response(job, response);
-            }
-            Err(()) => answers.give(job, Err(unknown())),
-        }
-        None
-    }
-
-    fn run(
-        &self,
-        ctx: &ReplicaContext<'_>,
-        mut job: Job,
-        proposal: &mut Proposal<'_>,
-        batch: &mut JobBatch,
-        answers: &mut Answers<'_>,
-    ) {
-        batch.running = job.of_peer();
-        let contender = lock_waits::contender(&job);
-        proposal.set_contender(contender);
-        let ran = match &mut job.task {
-            // The sender has passed the fence of a conversion, so it knows of its end before this node does.
-            Task::Pipeline(_) | Task::Admin { task: AdminTask::Clear { .. } | AdminTask::Flush, .. }
-                if ctx.bucket.capture.check_unsealed().is_err() =>
-            {
-                Err(Deferral::NextTick)
-            }
-            // The sender may know of the end of the restore, such as the switch of a rewind, before this node does.
-            Task::Pipeline(_) if job.epoch > ctx.view.epoch() && is_restoring(ctx) => Err(Deferral::NextTick),
-            Task::Pipeline(pipeline) => {
-                let mut outcomes = job.peer.is_some().then(|| pipeline.begin_response());
-                let ran = self.run_pipeline(ctx, pipeline, contender, outcomes.as_mut(), proposal, batch);
-                if let Some((peer, outcomes)) = job.peer.as_mut().zip(outcomes) {
-                    if outcomes.needs_receipt() {
-                        receipts::add(&mut batch.receipts, (peer.origin, job.number), outcomes.receipt());
-                    }
-                    peer.response = Some(outcomes.finish());
-                }
-                ran.map(Ok)
-            }
-            // Their callers read the stored records next, and must find each transaction whose client has its reply.
-            Task::Admin { task: AdminTask::Revision | AdminTask::Barrier, .. }
-                if batch
-                    .ledger
-                    .has_prepared_by(job.wait.as_ref().map_or(Moment(u64::MAX), |wait| wait.since)) =>
-            {
-                Err(Deferral::Release(Vec::new()))
-            }
-            Task::Admin { task: AdminTask::Revision, .. }
-                if batch.is_of_reads
-                    && proposal.locks().is_some_and(|locks| locks.is_unapplied(Target::Shard)) =>
-            {
-                Err(Deferral::NextProposal)
-            }
-            Task::Step { step, answer, .. } => {
-                let stepped = self.run_step(ctx, step, proposal, &mut batch.ledger, batch.time_ms);
-                let is_provisional = matches!(stepped, Ok(Stepped::Provisional(_)));
-                let progress = stepped.map(|stepped| match stepped {
-                    Stepped::Later => Progress::Later,
-                    Stepped::Provisional(given) | Stepped::Confirmed(given) => {
-                        *answer = Some(Box::new(given));
-                        Progress::Done
-                    }
-                });
-                let ran = self.outcome_of(progress, proposal);
-                if let Some((peer, answer)) =
-                    job.peer.as_mut().zip(answer.take_if(|_| batch.running.is_some()))
-                {
-                    let response = encode(&answer);
-                    // Any other step may run again.
-                    if !is_provisional
-                        && matches!(step.action, Action::Prepare { .. } | Action::Commit { .. })
-                    {
-                        receipts::add(&mut batch.receipts, (peer.origin, job.number), Some(&response));
-                    }
-                    peer.response = Some(Ok(response));
-                }
-                if is_provisional {
-                    return answers.give(job, Ok(()));
-                }
-                batch.requests += 1;
-                ran
-            }
-            Task::Admin { task, outcome, .. } => {
-                let before = proposal.revision();
-                let result = self.run_admin_task(ctx, task, outcome, proposal);
-                let ran = self.outcome_of(result, proposal);
-                if let Some(peer) = job.peer.as_mut().filter(|_| matches!(ran, Ok(Ok(())))) {
-                    let response = encode(outcome);
-                    if proposal.revision() > before {
-                        receipts::add(&mut batch.receipts, (peer.origin, job.number), Some(&response));
-                    }
-                    peer.response = Some(Ok(response));
-                }
-                ran
-            }
-        };
-        match ran {
-            Ok(Ok(())) => batch.done.push(job),
-            Ok(Err(error)) => answers.give(job, Err(error)),
-            Err(Deferral::NextProposal) => batch.later.push(job),
-            Err(Deferral::NextTick) => batch.parked.push(job),
-            Err(Deferral::Release(targets)) => {
-                lock_waits::note_wait(ctx, &mut job, &targets, proposal);
-                batch.parked.push(job);
-            }
-        }
-    }
-
-    /// Runs the first requests of a pipeline. It stops before the first one that must wait, so no later request overtakes it.
-    fn run_pipeline(
-        &self,
-        ctx: &ReplicaContext<'_>,
-        pipeline: &mut Pipeline,
-        contender: Contender,
-        mut outcomes: Option<&mut EncodedOutcomes>,
-        proposal: &mut Proposal<'_>,
-        batch: &mut JobBatch,
-    ) -> Result<(), Deferral> {
-        let mut count = 0;
-        for request in pipeline.requests_mut().take(REQUESTS_MAX) {
-            if !batch.has_room(proposal)
-                || request.spans_shards()
-                || outcomes.as_ref().is_some_and(|all| !all.has_room_for(request))
-            {
-                break;
-            }
-            let before = proposal.revision();
-            if proposal.locks().is_some_and(|locks| !locks.is_empty()) {
-                let mode = if request.is_read() { Mode::Shared } else { Mode::Exclusive };
-                proposal.set_contender(Contender { mode, ..contender });
-            }
-            let result = self.run_request(ctx, request, proposal, batch);
-            match self.outcome_of(result, proposal) {
-                Ok(outcome) => request.set_outcome(outcome),
-                Err(deferral) if count == 0 => return Err(deferral),
-                Err(_) => break,
-            }
-            count += 1;
-            if let Some(outcomes) = &mut outcomes {
-                outcomes.push(request);
-                // A read may remove an expired key, but it can run again.
-                if proposal.revision() > before && !request.is_read() {
-                    outcomes.note_change();
-                }
-            }
-            if request.leaves_commands() || request.has_met_other_shard() {
-                break;
-            }
-        }
-        pipeline.note_ran(count);
-        batch.requests += count;
-        Ok(())
-    }
-
-    fn run_request(
-        &self,
-        ctx: &ReplicaContext<'_>,
-        request: &mut ShardRequest,
-        proposal: &mut Proposal<'_>,
-        batch: &mut JobBatch,
-    ) -> Result<Progress, Error> {
-        check_not_restoring(ctx)?;
-        if batch.is_of_reads && self.has_pending_proposal() && request.is_search()
-            || self.check_watched(ctx, request.watched(), proposal)? == Progress::Later
-        {
-            return Ok(Progress::Later);
-        }
-        let on = (ctx.shard.host.requests(), ctx.view, ctx.bucket);
-        let result = if request.is_on_demand() {
-            run_long(ctx, batch, proposal, |proposal, check_time| request.run(on, proposal, check_time))
-        } else if request.is_large() {
-            run_apart(ctx, batch, || request.run(on, proposal, &|| Ok(())))
-        } else {
-            return request.run(on, proposal, &|| Ok(()));
-        };
-        batch.is_out_of_time = ctx.local.now().since(batch.began) > TIME_SLICE;
-        result
-    }
-
-    /// The outcome that a client may hear after a run.
-    fn outcome_of(
-        &self,
-        result: Result<Progress, Error>,
-        proposal: &mut Proposal<'_>,
-    ) -> Result<Result<(), Error>, Deferral> {
-        // The log must have the expiry before a client hears of it.
-        let needs_entry = proposal.take_met_expired() && !Mutant::ExpireWithoutEntry.is_planted();
-        match result {
-            Ok(Progress::Done) if !needs_entry => Ok(Ok(())),
-            Ok(_) => Err(Deferral::NextProposal),
-            Err(_) if let Some(obstacle) = proposal.take_obstacle() => Err(match obstacle {
-                Obstacle::Locked(targets) => Deferral::Release(targets.into_vec()),
-                Obstacle::Unapplied => Deferral::NextProposal,
-            }),
-            // The next tick sees the damage, and hands the lead over. Another voter has the record, even if it is away for now.
-            Err(error) if is_damage(&error) && self.raft.log().voters().members.len() > 1 => {
-                Err(Deferral::NextTick)
-            }
-            Err(error) => Ok(Err(error)),
-        }
     }
 }
 

@@ -3,24 +3,32 @@
 //! Invariant: it sends a shard one step at a time, and releases no lock before it has all.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
 use slipring_model::{Bug, Error, ErrorKind, Moment, Position};
 use slipring_replica::Divided;
-use slipring_replica::fetched::{Fetched, Wanted};
+use slipring_replica::fetched::{Found, Wanted};
 use slipring_replica::locks::{Age, Mode};
-use slipring_service::ledger::TransactionId;
+use slipring_service::ledger::{ShardWrites, TransactionId};
 
 use super::settle::finish;
-use super::{Action, KeyWait, Reading, Step, StepAnswer};
+use super::shard_at;
 use crate::host::ShardHost;
+use crate::message::Body;
+use crate::queues::Event;
 use crate::shard::{BucketShards, Shard};
+use crate::step::{Action, KeyWait, Reading, Step, StepAnswer};
 
 /// A transaction has one time, that of its slowest shard. It sets no deadline in a shard that is further ahead than this.
 const CLOCK_SPREAD_MS_MAX: u64 = 250;
+
+/// Without a wait for a lock, the answers of all shards arrive within this time.
+const USUAL_ANSWER_SPREAD: Duration = Duration::from_millis(20);
 
 /// Why an attempt has ended without a commit that its coordinator knows of.
 pub(super) enum Failure {
@@ -38,8 +46,8 @@ pub(super) struct Attempt {
     pub(super) deadline: Moment,
     /// The latest time of any entry that it has seen or made.
     time_ms: u64,
-    /// The shards in which it may have locks, each with its clock at the first answer.
-    joined: BTreeMap<u8, Option<Reading>>,
+    /// The shards in which it may have locks, each with its clock at the first answer, and the arrival of that.
+    joined: BTreeMap<u8, Option<(Reading, Moment)>>,
     /// Whether the anchor may have decided it, so that this node must not abort it.
     may_be_committed: bool,
 }
@@ -91,17 +99,30 @@ impl Attempt {
         self.age
     }
 
-    /// The time at which the request runs. No fetched value has expired by then, because its leader has judged it later.
+    /// The time at which the request runs, which all its shards have reached. Unless it has waited for a lock, no fetched value has
+    /// expired by then.
     pub(super) fn now_ms(&self) -> u64 {
-        self.joined.values().flatten().map(|clock| clock.now_ms).min().unwrap_or(self.time_ms)
+        let readings = self.joined.values().flatten();
+        let last = readings.clone().map(|(_, at)| *at).max().unwrap_or_default();
+        let advanced = |(clock, at): &(Reading, Moment)| {
+            clock.now_ms + last.since(*at).saturating_sub(USUAL_ANSWER_SPREAD).as_millis() as u64
+        };
+        readings.map(advanced).min().unwrap_or(self.time_ms)
     }
 
-    /// Locks and reads in all shards at once.
+    /// The times between the first and the last judgement of expiry, if its shards' clocks nearly agree.
+    pub(super) fn judged_within(&self) -> Option<RangeInclusive<u64>> {
+        let times = self.joined.values().flatten().map(|(clock, _)| clock.now_ms);
+        let (first, last) = (times.clone().min()?, times.max()?);
+        (first < last && last - first <= CLOCK_SPREAD_MS_MAX).then(|| first + 1..=last)
+    }
+
+    /// Locks and reads in all shards at once. `take` gets the number, the revision and the answers of each.
     pub(super) async fn lock(
         &mut self,
         wanted: Vec<Wanted>,
         watched: &[(Bytes, u64)],
-        fetched: &mut Fetched,
+        mut take: impl FnMut(u8, u64, Vec<Found>),
     ) -> Result<(), Failure> {
         let count = self.shards.len() as u8;
         let mut questions = BTreeMap::<u8, (Vec<Wanted>, Vec<(Bytes, u64)>)>::new();
@@ -111,6 +132,8 @@ impl Attempt {
         for one in watched {
             questions.entry(Position::of(&one.0).shard(count)).or_default().1.push(one.clone());
         }
+        let shards = Arc::clone(&self.shards);
+        let local = &host_of(&shards).local;
         let mut asked = Vec::with_capacity(questions.len());
         for (number, (wanted, watched)) in questions {
             let is_first = !self.joined.contains_key(&number);
@@ -123,16 +146,16 @@ impl Attempt {
                 Action::Lock { age: self.age, mode: self.mode, is_first, wanted, watched },
                 Vec::new(),
             );
-            asked.push(async move { (number, answer.await) });
+            asked.push(async move { (number, answer.await, local.now()) });
         }
         // An `End` must not overtake a step that still waits for its locks, so even a failed round waits for all answers.
         let mut result = Ok(());
-        for (number, answer) in join_all(asked).await {
+        for (number, answer, at) in join_all(asked).await {
             match answer {
                 Ok(StepAnswer::Locked { found, revision, clock, time_ms }) => {
-                    self.joined.entry(number).or_default().get_or_insert(clock);
+                    self.joined.entry(number).or_default().get_or_insert((clock, at));
                     self.time_ms = self.time_ms.max(time_ms);
-                    fetched.add(number, revision, found);
+                    take(number, revision, found);
                 }
                 Ok(StepAnswer::Changed(error)) => result = Err(Failure::Final(error)),
                 Ok(StepAnswer::Aborted | StepAnswer::Done { .. }) => {
@@ -142,6 +165,14 @@ impl Attempt {
             }
         }
         result
+    }
+
+    /// Stores pages of a new object in the shard with a position.
+    pub(super) async fn stage(&mut self, place: Position, writes: ShardWrites) -> Result<(), Failure> {
+        match self.send(place.shard(self.shards.len() as u8), Action::Stage(writes), Vec::new()).await? {
+            StepAnswer::Done { .. } => Ok(()),
+            _ => Err(Failure::Aborted),
+        }
     }
 
     /// Confirms all reads, and commits the writes. Returns `None` if there are none.
@@ -201,7 +232,7 @@ impl Attempt {
     }
 
     fn check_clocks(&self, with_deadlines: &[u8]) -> Result<(), Error> {
-        let lag_of = |number: &u8| Some(self.joined.get(number)?.as_ref()?.lag_ms);
+        let lag_of = |number: &u8| Some(self.joined.get(number)?.as_ref()?.0.lag_ms);
         let slowest = self.joined.keys().filter_map(lag_of).max().unwrap_or(0);
         if with_deadlines.iter().filter_map(lag_of).all(|lag_ms| slowest - lag_ms <= CLOCK_SPREAD_MS_MAX) {
             return Ok(());
@@ -220,7 +251,12 @@ impl Attempt {
                 names.entry(Position::of(&name).shard(self.shards.len() as u8)).or_default().push(name);
             }
             if wait.is_exclusive && names.len() > 1 {
-                host_of(&self.shards).wake_ups.spread(wait.waiter.number, &self.shards);
+                let shards = Arc::clone(&self.shards);
+                let pass_on = move |name: Bytes| {
+                    shard_at(&shards, Position::of(&name))
+                        .tell_leader(Event::Unwoken(name.clone()), &Body::Unwoken { name });
+                };
+                host_of(&self.shards).wake_ups.spread(wait.waiter.number, Box::new(pass_on));
             }
             for (number, names) in names {
                 divided.entry(number).or_default().push(KeyWait {

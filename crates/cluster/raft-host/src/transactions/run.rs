@@ -1,4 +1,4 @@
-//! Runs a request as a transaction across shards, on the node of its client. A conflict only makes it begin again.
+//! Runs requests as a transaction across shards, on the node of their clients. A conflict only makes it begin again.
 //!
 //! Invariant: a client hears the result of a run, even an error, only after all shards have confirmed what that run has read.
 
@@ -10,60 +10,52 @@ use slipring_model::{Error, ErrorKind, Moment};
 use slipring_replica::fetched::{Fetched, Wanted};
 use slipring_replica::locks::{Age, Mode};
 use slipring_replica::{Divided, Proposal};
-use slipring_requests::{Pipeline, Progress, ShardAddress, ShardRequest, check_resolved};
+use slipring_requests::{Progress, check_resolved};
 use slipring_service::Context;
 use slipring_service::ledger::ShardWrites;
 use slipring_tasks::{block_in_place, is_crowded};
 
 use super::attempt::{Attempt, Committed, Failure, host_of};
+use super::moves;
+use crate::group::Group;
 use crate::host::ShardHost;
-use crate::replica::{STOP_PATIENCE, check_moment, too_long};
+
+use crate::replica::{STOP_PATIENCE, too_long};
 use crate::shard::{BucketShards, Shard};
 
 /// The most bytes that one transaction fetches.
 const FETCHED_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// After its first miss, a run goes on for at most so many checks of its time, to find further ones.
 const GUESSING_CHECKS_MAX: u32 = 16 * 1024;
-/// It may guess for at least so long.
-const GUESSING_TIME_MIN: Duration = Duration::from_millis(5);
+/// A run may take so long on a worker, and may guess for at least so long. A script that is stopped loses the compiled scripts of its
+/// thread, so this must be enough to compile a large one.
+const QUICK_RUN: Duration = Duration::from_millis(25);
+/// A group runs no further request after this time, or after so many changed bytes.
+const GROUP_TIME: Duration = Duration::from_millis(5);
+const GROUP_BYTES: usize = 1024 * 1024;
 /// A transaction with more rounds gets a new request timeout for each.
 const USUAL_ROUNDS: u32 = 4;
+/// For so long, a transaction begins again if a key expires while it takes its first locks.
+const EXPIRY_PATIENCE: Duration = Duration::from_millis(500);
 /// The rest before the third attempt and each later one.
 const RETRY_AFTER: Duration = Duration::from_millis(1);
 
-/// A request, through all its attempts.
-struct Transaction<'t> {
+/// A group of requests, through all its attempts.
+pub(super) struct Transaction<'t> {
     shards: &'t BucketShards,
     host: &'t ShardHost,
     mode: Mode,
     age: Option<Age>,
     began: Moment,
-    deadline: Moment,
+    pub(super) deadline: Moment,
     /// Whether its client has asked for a short timeout, which must not be extended.
-    is_hurried: bool,
+    pub(super) is_hurried: bool,
     epoch: u64,
+    /// The number of the node's stalls at its start.
+    stalls: u64,
     attempts: u32,
     /// Whether a run has needed more than a moment.
     is_long: bool,
-}
-
-/// Runs the first request of a pipeline, and then resumes the others.
-pub(crate) fn begin(shards: BucketShards, to: ShardAddress, mut pipeline: Pipeline) {
-    let peering = std::sync::Arc::clone(&host_of(&shards).local.peering);
-    peering.tasks.spawn("transaction across shards", async move {
-        let host = host_of(&shards);
-        let mut transaction = Transaction::new(&shards, pipeline.deadline(), pipeline.epoch());
-        transaction.is_hurried = pipeline.timeout() < host.local.timeouts.request;
-        let request = pipeline.requests_mut().next().expect("the pipeline begins with the transaction");
-        let result = transaction.run(request).await;
-        request.set_outcome(result.as_ref().map(drop).map_err(Error::clone));
-        pipeline.postpone(transaction.deadline);
-        pipeline.note_ran(1);
-        // The next request would only wait behind these steps.
-        let finishing = result.ok().flatten().filter(Committed::has_participants).map(Committed::finish);
-        let answering = async { pipeline.answer(host.requests(), to, Ok(())) };
-        futures::join!(futures::future::OptionFuture::from(finishing), answering);
-    });
 }
 
 /// Deletes all keys of all shards at once. Returns their number.
@@ -78,7 +70,7 @@ pub(crate) async fn flush(shards: BucketShards) -> Result<u64, Error> {
         let wanted = shards.iter().map(|shard| Wanted::Count(*shard.id.range().start())).collect();
         let flush = ShardWrites { flushes: true, ..ShardWrites::default() };
         let writes = shards.iter().map(|shard| (shard.id.number, flush.clone())).collect();
-        let result = match attempt.lock(wanted, &[], &mut Fetched::new(shards.len() as u8)).await {
+        let result = match attempt.lock(wanted, &[], |_, _, _| {}).await {
             Ok(()) => attempt.commit(Divided { writes, ..Divided::default() }).await,
             Err(failure) => Err(failure),
         };
@@ -91,7 +83,7 @@ pub(crate) async fn flush(shards: BucketShards) -> Result<u64, Error> {
 }
 
 impl<'t> Transaction<'t> {
-    fn new(shards: &'t BucketShards, deadline: Moment, epoch: u64) -> Self {
+    pub(super) fn new(shards: &'t BucketShards, deadline: Moment, epoch: u64) -> Self {
         let host = host_of(shards);
         host.metrics.transactions.inc();
         let began = host.local.now();
@@ -104,6 +96,7 @@ impl<'t> Transaction<'t> {
             deadline,
             is_hurried: false,
             epoch,
+            stalls: host.local.peering.stalls.count(),
             attempts: 0,
             is_long: false,
         }
@@ -113,13 +106,13 @@ impl<'t> Transaction<'t> {
         self.shards.first().expect("a bucket has a shard")
     }
 
-    async fn run(&mut self, request: &mut ShardRequest) -> Result<Option<Committed>, Error> {
-        if request.is_read() {
+    pub(super) async fn run(&mut self, group: &mut Group) -> Result<Option<Committed>, Error> {
+        if group.requests().all(|request| request.is_read()) {
             self.mode = Mode::Shared;
         }
         loop {
             let attempt = self.next_attempt().await?;
-            match self.attempt(attempt, request).await {
+            match self.attempt(attempt, group).await {
                 Ok(committed) => return Ok(committed),
                 Err(Failure::Final(error)) => return Err(error),
                 Err(Failure::Aborted) => {}
@@ -146,19 +139,27 @@ impl<'t> Transaction<'t> {
     async fn attempt(
         &mut self,
         mut attempt: Attempt,
-        request: &mut ShardRequest,
+        group: &mut Group,
     ) -> Result<Option<Committed>, Failure> {
         let local = &self.host.local;
         let mut fetched = Fetched::new(self.shards.len() as u8);
         let mut memory = self.host.requests().clients.budget.execution().held();
         // Each run must draw the same numbers, or it would never have all its records.
         let random = u64::from_le_bytes(local.peering.own.entropy.bytes());
-        let mut names = request.declared_names();
-        names.sort_unstable();
-        names.dedup();
+        let watched: Vec<_> = group.requests().flat_map(|request| request.watched().to_vec()).collect();
         attempt
-            .lock(names.into_iter().map(Wanted::Record).collect(), request.watched(), &mut fetched)
+            .lock(
+                group.declared_names().into_iter().map(Wanted::Record).collect(),
+                &watched,
+                |shard, revision, found| fetched.add(shard, revision, found),
+            )
             .await?;
+        // Another shard may have removed a key with the same deadline, and a client must see both keys or neither.
+        if local.now().since(self.began) < EXPIRY_PATIENCE
+            && attempt.judged_within().is_some_and(|times| fetched.has_deadline_in(&times))
+        {
+            return Err(Failure::Aborted);
+        }
         let mut rounds = 0;
         let result = loop {
             self.host.metrics.transaction_rounds.inc();
@@ -172,14 +173,9 @@ impl<'t> Transaction<'t> {
                 return Err(Failure::Final(memory.refusal()));
             }
             let is_in_time = local.now() < self.deadline;
-            let stalls = local.peering.stalls.count();
-            let result = self.run_in_time(request, &fetched, attempt.now_ms(), random);
-            // During a stall, the client may have given up and written newer values.
-            let has_stalled =
-                local.peering.stalls.is_waking(local.now()) || local.peering.stalls.count() != stalls;
-            if (self.is_long || rounds > USUAL_ROUNDS) && is_in_time && !has_stalled && !self.is_hurried {
-                self.deadline = local.now().after(local.timeouts.request);
-                attempt.deadline = self.deadline;
+            let result = self.run_in_time(group, &fetched, attempt.now_ms(), random);
+            if (self.is_long || rounds > USUAL_ROUNDS) && is_in_time {
+                attempt.deadline = self.renew_deadline();
             }
             if !fetched.has_missed() {
                 break result;
@@ -188,7 +184,7 @@ impl<'t> Transaction<'t> {
                 return Err(Failure::Final(too_long(self.first_shard(), local.timeouts.script)));
             }
             let wanted = fetched.take_missing();
-            attempt.lock(wanted, &[], &mut fetched).await?;
+            attempt.lock(wanted, &[], |shard, revision, found| fetched.add(shard, revision, found)).await?;
         };
         match result {
             // A read may remove expired fields.
@@ -196,26 +192,44 @@ impl<'t> Transaction<'t> {
                 self.mode = Mode::Exclusive;
                 Err(Failure::Aborted)
             }
-            Ok(divided) => attempt.commit(divided).await,
+            Ok(mut divided) => {
+                moves::copy(&mut attempt, &mut divided, self.shards.len() as u8, || self.renew_deadline())
+                    .await?;
+                attempt.commit(divided).await
+            }
             Err(error) => attempt.commit(Divided::default()).await.and(Err(Failure::Final(error))),
         }
+    }
+
+    /// Gives a transaction that makes progress a new request timeout.
+    fn renew_deadline(&mut self) -> Moment {
+        let local = &self.host.local;
+        let stalls = &local.peering.stalls;
+        // During a stall, the client may have given up and written newer values.
+        if !self.is_hurried && !stalls.is_waking(local.now()) && stalls.count() == self.stalls {
+            self.deadline = local.now().after(local.timeouts.request);
+        }
+        self.deadline
     }
 
     /// Runs the request for a moment, and otherwise on a thread without other tasks.
     fn run_in_time(
         &mut self,
-        request: &mut ShardRequest,
+        group: &mut Group,
         fetched: &Fetched,
         now_ms: u64,
         random: u64,
     ) -> Result<Divided, Error> {
         let local = &self.host.local;
-        if !self.is_long && !request.is_large() {
+        if !self.is_long && !group.requests().any(|request| request.is_large()) {
             let began = local.now();
             let is_late = Cell::new(false);
-            let check_time = || check_moment(local, began).inspect_err(|_| is_late.set(true));
-            let result = self.run_once(request, fetched, now_ms, random, &check_time);
-            if result.is_ok() || !is_late.get() || fetched.has_missed() {
+            let check_time = || {
+                is_late.set(local.now().since(began) >= QUICK_RUN);
+                if is_late.get() { Err(Error::unavailable("the request needs more time")) } else { Ok(()) }
+            };
+            let result = self.run_once(group, fetched, now_ms, random, &check_time);
+            if result.is_ok() || !is_late.get() || fetched.has_missed() || group.is_shared() {
                 return result;
             }
             self.is_long = true;
@@ -229,12 +243,12 @@ impl<'t> Transaction<'t> {
             }
             _ => Ok(()),
         };
-        block_in_place(|| self.run_once(request, fetched, now_ms, random, &check_time))
+        block_in_place(|| self.run_once(group, fetched, now_ms, random, &check_time))
     }
 
     fn run_once(
         &self,
-        request: &mut ShardRequest,
+        group: &mut Group,
         fetched: &Fetched,
         now_ms: u64,
         random: u64,
@@ -261,7 +275,7 @@ impl<'t> Transaction<'t> {
             if fetched.has_missed() {
                 let now = local.now();
                 let (until, checks) =
-                    guessing.get().unwrap_or((now.after(now.since(began).max(GUESSING_TIME_MIN)), 0));
+                    guessing.get().unwrap_or((now.after(now.since(began).max(QUICK_RUN)), 0));
                 guessing.set(Some((until, checks + 1)));
                 if now >= until || checks >= GUESSING_CHECKS_MAX || fetched.has_missed_enough() {
                     return Err(Error::unavailable("the request needs further records"));
@@ -269,12 +283,23 @@ impl<'t> Transaction<'t> {
             }
             check_time()
         };
-        match request.run((self.host.requests(), &view, bucket), &mut proposal, &check_time)? {
-            _ if fetched.has_missed() => Ok(Divided::default()),
-            Progress::Done => proposal.divide(),
-            Progress::Later => Err(Error::unavailable(
-                "the request could not run across shards; nothing was done: try again",
-            )),
-        }
+        let is_shared = group.is_shared();
+        group.run(|request| {
+            let outcome = match request.run((self.host.requests(), &view, bucket), &mut proposal, &check_time)
+            {
+                Ok(Progress::Done) => Ok(()),
+                Ok(Progress::Later) => Err(Error::unavailable(
+                    "the request could not run across shards; nothing was done: try again",
+                )),
+                Err(error) => Err(error),
+            };
+            // A request that has failed has had no effect, so the others can go on.
+            if outcome.as_ref().is_err_and(|error| !is_shared || error.kind == ErrorKind::Unavailable) {
+                return outcome.map(|()| false);
+            }
+            request.set_outcome(outcome);
+            Ok(local.now().since(began) < GROUP_TIME && proposal.sizes().0 < GROUP_BYTES)
+        })?;
+        if fetched.has_missed() { Ok(Divided::default()) } else { proposal.divide() }
     }
 }

@@ -2,7 +2,6 @@
 //!
 //! Any node may take these steps, at any time and more than once. So no client's node is needed to free a key.
 
-use std::collections::BTreeSet;
 use std::mem::take;
 use std::sync::Arc;
 
@@ -11,47 +10,19 @@ use slipring_model::{Error, Position};
 use slipring_service::ledger::TransactionId;
 
 use super::attempt::host_of;
-use super::{Action, Notice, Step, StepAnswer, shard_at};
+
+use super::shard_at;
+use super::start::start_impatient;
+use crate::coordinated::Orphan;
 use crate::forward::find_leader;
 use crate::message::Body;
 use crate::queues::Event;
 use crate::shard::{BucketShards, Shard};
-
-/// The transactions in one shard for which this node has work at its next tick.
-#[derive(Default)]
-pub(crate) struct Coordinated {
-    running: BTreeSet<TransactionId>,
-    finished: Vec<(TransactionId, u64)>,
-    orphans: Vec<(TransactionId, Orphan)>,
-}
-
-/// A transaction in the ledger of this node's leader, whose coordinator is silent.
-pub(crate) enum Orphan {
-    Prepared { anchor: Position },
-    Committed { time_ms: u64, participants: Vec<Position> },
-}
-
-impl Coordinated {
-    /// The number of this node's transactions that may have locks in the shard.
-    pub(crate) fn running(&self) -> usize {
-        self.running.len()
-    }
-
-    pub(crate) fn adopt(&mut self, id: TransactionId, orphan: Orphan) {
-        self.orphans.push((id, orphan));
-    }
-
-    pub(super) fn begin(&mut self, id: TransactionId) {
-        self.running.insert(id);
-    }
-
-    pub(super) fn end(&mut self, id: TransactionId) {
-        self.running.remove(&id);
-    }
-}
+use crate::step::{Action, Notice, Step, StepAnswer};
 
 /// Does the work of one tick for a bucket with several shards.
 pub(crate) fn tick(shards: &BucketShards) {
+    start_impatient(shards);
     for shard in shards.iter() {
         let mut coordinated = shard.coordinated.lock();
         let notice = Notice {

@@ -147,6 +147,13 @@ impl ShardRequest {
         self.failure = outcome.err();
     }
 
+    /// The number of its commands. A transaction is one.
+    #[must_use]
+    #[inline]
+    pub fn commands(&self) -> usize {
+        if let [step] = self.steps.as_slice() { step.batch_length() } else { 1 }
+    }
+
     /// Whether it is a batch with commands that its client may send again. No later request may run before them.
     #[must_use]
     pub fn leaves_commands(&self) -> bool {

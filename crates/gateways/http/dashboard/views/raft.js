@@ -2,7 +2,7 @@
 
 import { knownStatus, members } from "../cluster.js";
 import { html } from "../dom.js";
-import { count, size } from "../format.js";
+import { count, percent, rate, size, UNKNOWN } from "../format.js";
 import { addView } from "../view.js";
 import { badge, card, nodeColours, nodeLabel, note, prose, table } from "../widgets.js";
 
@@ -21,7 +21,7 @@ addView({
       count(node.own?.group?.applied),
     ]);
     const shards = status.buckets.flatMap(({ name, copies, shards = [] }) =>
-      shards.map(({ shard, leader, term, revision, bytes, replicas }) => {
+      shards.map(({ shard, leader, term, revision, bytes, replicas, commands_per_second }) => {
         const followers = replicas.filter(({ node }) => node !== leader);
         const ready = replicas.filter(({ is_voter, is_whole }) => is_voter && is_whole).length;
         return [
@@ -40,6 +40,7 @@ addView({
           count(Math.max(0, ...replicas.map(({ lag }) => lag))),
           count(revision),
           size(bytes),
+          commands_per_second === undefined ? UNKNOWN : rate(commands_per_second),
         ];
       }),
     );
@@ -53,11 +54,15 @@ addView({
       "#Lag in entries",
       "#Revision",
       "#Size",
+      "#Commands/s",
     ];
+    const spanning = status.buckets.flatMap(({ name, spanning_share }) =>
+      spanning_share ? [note(`${percent(spanning_share)} of the commands of the bucket ${name} span shards.`)] : [],
+    );
     const none = note(prose("There is no strong bucket. `slipring bucket create NAME --preset strong` creates one."));
     return [
       card("Layout group", table("Layout group", ["Node", "Role", "#Term", "#Applied entry"], voters)),
-      card("Shards of strong buckets", shards.length > 0 ? table("Shards", titles, shards) : none),
+      card("Shards of strong buckets", shards.length > 0 ? table("Shards", titles, shards) : none, ...spanning),
     ];
   },
 });

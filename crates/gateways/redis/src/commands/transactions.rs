@@ -17,7 +17,7 @@ pub(super) const ROWS: &[Row] = &[
         Now(exec),
         (
             "1.2.0",
-            "Runs the queued commands in order. No other client comes between if their keys have one hash tag or shard.",
+            "Runs the queued commands in order. They are isolated in a strong bucket, or with one hash tag.",
         ),
     ),
     row("multi", "", CONTROLS | NEVER_QUEUED, Now(multi), ("1.2.0", "Queues the next commands until EXEC.")),

@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 
 use super::pipeline::Source;
 use super::pushes::ScriptTrace;
+use super::rules::Place;
 use super::{Session, copy, login};
 use crate::commands::keyspace::clear_buckets;
 use crate::executor::EXECUTOR;
@@ -94,9 +95,14 @@ impl Session {
             Some(key) if spec.facts.has_one_key => SmallVec::from_buf_and_len([key; 4], 1),
             _ => keys(spec, words).collect(),
         };
-        let place = match self.rules.place_of(named.iter().copied()) {
-            Ok(place) => place,
-            Err(refusal) => return self.writer.error(refusal),
+        let place = match call.position.filter(|_| spec.facts.has_one_key) {
+            Some(position) => {
+                Place { group: self.rules.grouping.group_at(position.slot()), spans_shards: false }
+            }
+            None => match self.rules.place_of(named.iter().copied()) {
+                Ok(place) => place,
+                Err(refusal) => return self.writer.error(refusal),
+            },
         };
         call.reach = self.reach_of(place.spans_shards);
         let first_key = named.first().copied();

@@ -36,11 +36,13 @@ pub(super) struct FanOut {
     repeats: Vec<(usize, usize)>,
     /// Whether the requests change all their keys or none.
     is_all_or_none: bool,
+    /// Whether some answer was not ready at once.
+    is_pending: bool,
 }
 
 impl FanOut {
     fn of(answers: Vec<RedisAnswer>) -> Self {
-        Self { answers, ready: 0, repeats: Vec::new(), is_all_or_none: false }
+        Self { answers, ready: 0, repeats: Vec::new(), is_all_or_none: false, is_pending: false }
     }
 
     /// Gives repeated keys their answers, once all others are ready.
@@ -98,7 +100,7 @@ impl Session {
                 Err(error) => self.writer.error(error_text(&error)),
             };
         }
-        let mut is_atomic = false;
+        let (mut is_atomic, mut spans_shards) = (false, false);
         if requests.len() > 1
             && own_bucket.is_none()
             && self.transaction.collected.is_none()
@@ -108,16 +110,36 @@ impl Session {
             let is_stale_read = !spec.has(WRITE) && self.choices.options.read_acks == Some(1);
             match self.rules.place_of(keys(spec, words)) {
                 Err(refusal) if spec.has(WRITE) => return self.writer.error(refusal),
-                place => is_atomic = place.is_ok_and(|place| !(place.spans_shards && is_stale_read)),
+                Err(_) => {}
+                Ok(place) => {
+                    spans_shards = place.spans_shards;
+                    is_atomic = !(spans_shards && is_stale_read);
+                }
             }
         }
         if is_atomic {
             self.transaction.collected = Some(self.node.transaction(self.bucket).with(self.choices.options));
         }
-        self.request_each(spec, service, requests).await;
+        let mut fan_out = self.request_each(spec, service, requests.clone()).await;
         if let Some(transaction) = self.transaction.collected.take_if(|_| is_atomic) {
             add_transaction(&mut self.pipeline.requests, transaction);
         }
+        // A read that is too large for a transaction across shards goes key by key. No later command may overtake that.
+        if is_atomic && spans_shards && !spec.has(WRITE) {
+            self.pipeline.requests.run();
+            self.collect_answers(&mut fan_out, false).await;
+            if fan_out.answers.iter().all(
+                |answer| matches!(answer, RedisAnswer::Ready(Err(error)) if error.kind == ErrorKind::Invalid),
+            ) {
+                fan_out = self.request_each(spec, service, requests).await;
+            }
+        }
+        // Values that are many bytes together are written one after another, as fast as the client takes them.
+        if fan_out.is_pending || self.pipeline.value_bytes > SMALL_BYTES {
+            return self.pipeline.defer(Source::FanOut(fan_out));
+        }
+        let rest = self.write_fan_out(spec, fan_out).await;
+        assert!(rest.is_none(), "a small reply is written at once");
     }
 
     /// The selected bucket, or the service's own one, which may have to be created first.
@@ -135,12 +157,12 @@ impl Session {
         spec: &Spec,
         service: &ServiceCommand,
         requests: ChunksExact<'_, Bytes>,
-    ) {
+    ) -> FanOut {
         let mut fan_out = FanOut::of(Vec::with_capacity(requests.len()));
         let is_write = spec.has(WRITE);
         // The requests of a transaction run only after the last one was added.
         let may_wait = self.transaction.collected.is_none();
-        let mut is_pending = false;
+
         let is_sampled = !is_write && requests.len() > UNSAMPLED_KEYS_MAX;
         let mut window = if is_sampled { SAMPLE_KEYS } else { REQUESTS_AT_ONCE };
         let mut first_indexes = BTreeMap::new();
@@ -155,7 +177,7 @@ impl Session {
                     continue;
                 }
             }
-            if is_pending && may_wait {
+            if fan_out.is_pending && may_wait {
                 let running = fan_out.answers.len() - fan_out.ready;
                 let is_full = running >= window
                     || running >= REQUESTS_AT_ONCE_IF_BUSY && Internals::of(&self.node).is_load_high();
@@ -171,28 +193,24 @@ impl Session {
                     }
                 }
             }
-            fan_out.answers.push(match self.request(spec, service, arguments) {
+            let answer = match self.request(spec, service, arguments) {
                 RedisAnswer::Ready(result) => {
                     RedisAnswer::Ready(result.and_then(|outcome| self.counted(outcome, is_write)))
                 }
                 pending => {
-                    is_pending = true;
+                    fan_out.is_pending = true;
                     self.note_request(spec, arguments);
                     pending
                 }
-            });
+            };
+            fan_out.answers.push(answer);
             // The reply is this error in any case, and each further key would cost a read.
             if !is_write && matches!(fan_out.answers.last(), Some(RedisAnswer::Ready(Err(_)))) {
                 break;
             }
             self.time_slice.step().await;
         }
-        // Values that are many bytes together are written one after another, as fast as the client takes them.
-        if is_pending || self.pipeline.value_bytes > SMALL_BYTES {
-            return self.pipeline.defer(Source::FanOut(fan_out));
-        }
-        let rest = self.write_fan_out(spec, fan_out).await;
-        assert!(rest.is_none(), "a small reply is written at once");
+        fan_out
     }
 
     /// Submits one request for each key, and changes all keys or none.
@@ -203,10 +221,13 @@ impl Session {
         service: &ServiceCommand,
         requests: ChunksExact<'_, Bytes>,
     ) {
-        // Of two requests for one key, the last one counts.
-        let numbered =
-            requests.enumerate().filter_map(|(at, arguments)| Some((arguments.first()?, (at, arguments))));
-        let by_key: BTreeMap<&Bytes, _> = numbered.collect();
+        // Of two requests for one key, the last one counts. It takes the place of the first, whose key selects the pipeline.
+        let mut by_key = BTreeMap::<&Bytes, (usize, &[Bytes])>::new();
+        for (at, arguments) in requests.enumerate() {
+            if let Some(key) = arguments.first() {
+                by_key.entry(key).or_insert((at, arguments)).1 = arguments;
+            }
+        }
         if let Err(refusal) = BucketRules::of(&self.node, bucket, self.view).place_of(by_key.keys().copied())
         {
             return self.writer.error(refusal);

@@ -20,7 +20,7 @@ use super::{Handler, Session};
 use crate::commands;
 use crate::executor::transfer::CopyOptions;
 use crate::reader::Parsed;
-use crate::spec::flags::{BLOCKING, PUBLISHES};
+use crate::spec::flags::{BLOCKING, PUBLISHES, WRITE};
 use crate::spec::{Spec, keys};
 
 /// A key is hot if so many later commands of the window use it. Fewer would not repay the cost of a batch.
@@ -258,10 +258,10 @@ impl Session {
         if destination.is_ordered {
             let shard = self.rules.shard_of(spec, &command.words);
             let is_selected = destination.bucket == Some(self.bucket);
-            // A command with the keys of several shards may wait for its first requests, which an unfinished batch would hold back.
-            let is_one_request =
-                shard.is_ok() || self.rules.spans_shards && !matches!(handler, Handler::Service(_));
-            if !spec.facts.has_one_key && !(is_one_request && is_selected) {
+            // A read of keys in several shards may wait for its first requests, which an unfinished batch would hold back.
+            let is_one_request = shard.is_ok()
+                || self.rules.spans_shards && (spec.has(WRITE) || !matches!(handler, Handler::Service(_)));
+            if !(spec.facts.has_one_key || is_one_request && is_selected) {
                 return None;
             }
             let joins_batch = !matches!(handler, Handler::Service(_))

@@ -12,7 +12,7 @@ use crate::spec::{Spec, keys};
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot; nothing was done: give them the same hash \
                           tag, or run `slipring bucket convert NAME --preset strong`";
 const CROSS_SHARD: &str = "CROSSSLOT Keys in request don't hash to the same shard; nothing was done: give them the same hash \
-                           tag, or run `slipring bucket convert NAME --set shards=1`";
+                           tag, or use the ordinary Redis port of a cluster whose upgrade is finished";
 
 pub(crate) struct BucketRules {
     pub(super) grouping: Grouping,
@@ -83,6 +83,9 @@ impl BucketRules {
         &self,
         keys: impl IntoIterator<Item = &'k Bytes>,
     ) -> Result<Place, &'static str> {
+        if self.grouping == Grouping::Shards(1) {
+            return Ok(Place { group: KeyGroup(0), spans_shards: false });
+        }
         let mut keys = keys.into_iter().peekable();
         let first = keys.peek().copied();
         match self.grouping.group_of(keys) {
@@ -117,7 +120,7 @@ impl BucketRules {
     pub(super) fn spares_values(&self, spec: &Spec, words: &[Bytes]) -> bool {
         self.has_pages
             && (spec.facts.uses_string_part
-                || spec.facts.counts_keys && self.place_of(keys(spec, words)).is_ok())
+                || spec.facts.counts_keys && self.grouping.group_of(keys(spec, words)).is_ok())
     }
 }
 
@@ -132,6 +135,14 @@ impl Grouping {
         self != Self::Slots
     }
 
+    #[inline(always)]
+    pub(super) fn group_at(self, slot: Slot) -> KeyGroup {
+        match self {
+            Self::Slots => KeyGroup(slot.0),
+            Self::Shards(count) => KeyGroup(slot.start().shard(count).into()),
+        }
+    }
+
     /// The group of all these keys, or the error reply if they have several.
     pub(super) fn group_of<'k>(
         self,
@@ -142,10 +153,7 @@ impl Grouping {
             Self::Shards(_) => CROSS_SHARD,
             Self::Slots => CROSS_SLOT,
         };
-        let of_key = |key: &[u8]| match self {
-            Self::Slots => KeyGroup(Slot::of(key).0),
-            Self::Shards(count) => KeyGroup(Slot::of(key).start().shard(count).into()),
-        };
+        let of_key = |key: &[u8]| self.group_at(Slot::of(key));
         let mut keys = keys.into_iter();
         let first = of_key(keys.next().map_or(&[], |key| key));
         if keys.all(|key| of_key(key) == first) { Ok(first) } else { Err(refusal) }

@@ -6,9 +6,10 @@
 //!
 //! Invariant: while a wide command is pending, all pending requests are in the pipeline of one shard.
 
+use slipring_model::{Position, Slot};
 use slipring_node::CallOptions;
 
-use super::rules::KeyGroup;
+use super::rules::{KeyGroup, Place};
 use super::{Handler, Session};
 use crate::reader::Parsed;
 use crate::spec::{CommandGroup, keys};
@@ -48,14 +49,27 @@ impl Spread {
 
 impl Session {
     /// Notes the shard of a command that starts now. Returns `false` if it must wait for the pending replies instead.
-    pub(super) fn spread_to(&mut self, Parsed { spec, words, .. }: &Parsed, handler: Handler) -> bool {
+    pub(super) fn spread_to(
+        &mut self,
+        Parsed { spec, words, position, .. }: &Parsed,
+        handler: Handler,
+    ) -> bool {
         if self.pipeline.is_empty() {
             self.pipeline.in_flight.spread = Spread::None;
         }
         if self.transaction.is_open() || !spec.needs_executor() && spec.service.is_none() {
             return true;
         }
-        let Ok(place) = self.rules.place_of(keys(spec, words)) else { return true };
+        let place = match words.get(1).filter(|_| spec.facts.has_one_key) {
+            Some(key) => {
+                let slot = position.map_or_else(|| Slot::of(key), Position::slot);
+                Place { group: self.rules.grouping.group_at(slot), spans_shards: false }
+            }
+            None => match self.rules.place_of(keys(spec, words)) {
+                Ok(place) => place,
+                Err(_) => return true,
+            },
+        };
         let is_wide = place.spans_shards || spec.has_hidden_keys() || spec.group == CommandGroup::Scripting;
         let spread = self.pipeline.in_flight.spread;
         let joined = || {

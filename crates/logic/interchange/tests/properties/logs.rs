@@ -88,7 +88,7 @@ fn command_fits_only_a_bucket_that_can_run_it() {
     };
     assert_eq!((check(None, "rename {a}1 {a}2"), check(Some(1), "rename a b")), (Ok(()), Ok(())));
     assert_eq!(check(None, "zunionstore {a} 2 {a}1 b"), Err(Misfit::Apart("ZUNIONSTORE".into())));
-    assert_eq!(check(Some(64), "rename a b"), Err(Misfit::Apart("RENAME".into())));
+    assert_eq!(check(Some(64), "rename a b"), Ok(()));
     assert_eq!(check(None, "lpush a b"), Err(Misfit::NeedsStrong("LPUSH".into())));
     assert_eq!(check(Some(1), "config set a b"), Err(Misfit::Command("CONFIG".into())));
 }

@@ -30,13 +30,16 @@ impl<'c> Cells<'c> {
         self
     }
 
-    /// The same view, in a transaction across shards. Its changes get their revisions only at the commit, so `next` is the least
-    /// revision that the change can get.
+    /// The same view of the key with this name, in a transaction across shards. Its changes get their revisions only at the commit, so
+    /// `reached` gives a lower bound for the shard of each key.
     #[must_use]
     #[doc(hidden)]
-    pub fn across_shards(mut self, next: u64) -> Self {
-        self.next = self.next.map(|dot| Dot { counter: next, ..dot });
-        self.spans_shards = true;
+    pub fn across_shards(mut self, name: &[u8], reached: impl Fn(&[u8]) -> u64) -> Self {
+        self.next = self.next.map(|dot| Dot { counter: reached(name) + 1, ..dot });
+        self.shard_revision = Some(reached(name));
+        for (name, other) in self.beside.iter_mut().flat_map(|beside| &mut beside.others) {
+            other.shard_revision = Some(reached(name));
+        }
         self
     }
 
@@ -44,7 +47,7 @@ impl<'c> Cells<'c> {
     #[must_use]
     #[doc(hidden)]
     pub fn spans_shards(&self) -> bool {
-        self.spans_shards
+        self.shard_revision.is_some()
     }
 
     /// The same view, where the change builds on a shorter context.

@@ -117,9 +117,7 @@ impl Keyspace<'_> {
     /// The caller must then write the header of `to`, and delete `from`.
     #[doc(hidden)]
     pub fn hand_over_pages(&self, from: &Bytes, to: &Bytes) -> Result<bool, Error> {
-        if !self.with_entry(from, |entry| entry.home.as_ref().is_some_and(|home| home.unmoved.is_none()))?
-            || !self.source.share_shard(&name_of(from), &name_of(to))
-        {
+        if !self.with_entry(from, |entry| entry.home.as_ref().is_some_and(|home| home.unmoved.is_none()))? {
             return Ok(false);
         }
         let home = self.with_entry(from, |entry| entry.set_home(None))?;

@@ -80,11 +80,6 @@ pub trait Source {
         false
     }
 
-    /// Whether the headers with these names are in one shard, so that an object may pass from one to the other.
-    fn share_shard(&self, _one: &[u8], _other: &[u8]) -> bool {
-        true
-    }
-
     /// Whether a header has an expired value that a write would replace before its removal has reported it.
     fn has_just_expired(&self, _name: &Bytes) -> bool {
         false

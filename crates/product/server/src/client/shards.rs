@@ -1,28 +1,33 @@
-//! The shards of strong buckets in `status`: leader, lag and size.
+//! The shards of strong buckets in `status`: leader, lag, size and load.
 
 use std::collections::BTreeSet;
 
 use indicatif::BinaryBytes;
+use serde_json::Value;
 use slipring_client::output::{explain, say};
 use slipring_model::NodeId;
 use slipring_node::{BucketStatus, ShardStatus, Status};
 
-use super::{few, table, titled};
+use super::{at, few, table, titled};
 
 /// The most shards that get a row each. Beyond it, the shards of each bucket share a row.
 const ROWS_MAX: usize = 16;
+/// From this share on, commands across shards take about half of a bucket's CPU time.
+const SPANNING_SHARE_HIGH: f64 = 0.2;
 
 /// Prints a table of the shards, if the cluster has some, and names those without a leader.
-pub(super) fn tell(status: &Status) -> anyhow::Result<()> {
+pub(super) fn tell(status: &Status, answer: &Value) -> anyhow::Result<()> {
     let count: usize = status.buckets.iter().map(|bucket| bucket.shards.len()).sum();
     if count == 0 {
         return Ok(());
     }
-    let mut table = table(&["strong bucket", "shard", "leader", "replicas", "lag", "revision", "size"])
-        .optional(&["revision", "replicas"]);
-    for bucket in &status.buckets {
+    let mut table =
+        table(&["strong bucket", "shard", "leader", "replicas", "lag", "revision", "size", "commands/s"])
+            .optional(&["revision", "replicas"]);
+    let described = || status.buckets.iter().zip(at(answer, "/buckets").as_array().into_iter().flatten());
+    for (bucket, json) in described() {
         let together = if count > ROWS_MAX { bucket.shards.len().max(1) } else { 1 };
-        bucket.shards.chunks(together).for_each(|shards| table.add_row(row(status, bucket, shards)));
+        bucket.shards.chunks(together).for_each(|shards| table.add_row(row(status, bucket, json, shards)));
     }
     say!("{table}");
     if count > ROWS_MAX {
@@ -30,7 +35,19 @@ pub(super) fn tell(status: &Status) -> anyhow::Result<()> {
             "each row has the fewest replicas and the largest lag of its shards; --json shows each shard"
         );
     }
-    for bucket in &status.buckets {
+    for (bucket, json) in described() {
+        if let Some(share) = at(json, "/spanning_share").as_f64().filter(|share| *share > 0.0) {
+            let advice = if share >= SPANNING_SHARE_HIGH {
+                "; a common hash tag makes them several times cheaper"
+            } else {
+                ""
+            };
+            explain!(
+                "{:.1} % of the commands of bucket \"{}\" span shards{advice}",
+                100.0 * share,
+                bucket.name
+            );
+        }
         let leaderless = bucket.shards.iter().filter(|shard| shard.leader.is_none());
         let numbers: Vec<String> = leaderless.map(|shard| shard.shard.to_string()).collect();
         if !numbers.is_empty() {
@@ -45,7 +62,9 @@ pub(super) fn tell(status: &Status) -> anyhow::Result<()> {
 }
 
 /// The row for one shard, or for all shards of a bucket.
-fn row(status: &Status, bucket: &BucketStatus, shards: &[ShardStatus]) -> [String; 7] {
+fn row(status: &Status, bucket: &BucketStatus, json: &Value, shards: &[ShardStatus]) -> [String; 8] {
+    let rate =
+        |shard: &ShardStatus| at(json, &format!("/shards/{}/commands_per_second", shard.shard)).as_f64();
     let (numbers, revision) = match shards {
         [shard] => (shard.shard.to_string(), shard.revision.to_string()),
         _ => (format!("all {}", shards.len()), "-".to_owned()),
@@ -60,6 +79,11 @@ fn row(status: &Status, bucket: &BucketStatus, shards: &[ShardStatus]) -> [Strin
         lag.map_or_else(|| "?".to_owned(), |lag| lag.to_string()),
         revision,
         BinaryBytes(shards.iter().map(|shard| shard.bytes).sum()).to_string(),
+        shards
+            .iter()
+            .map(rate)
+            .sum::<Option<f64>>()
+            .map_or_else(|| "?".to_owned(), |rate| format!("{rate:.0}")),
     ]
 }
 

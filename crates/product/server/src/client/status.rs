@@ -187,7 +187,7 @@ fn tell(status: &Status, answer: &Value) -> anyhow::Result<()> {
             node.versions.newest
         );
     }
-    shards::tell(status)?;
+    shards::tell(status, answer)?;
     tell_unheard(status)?;
     if let Some(rival) = &status.rival {
         explain!("this node answers no client: {rival}");

@@ -35,9 +35,12 @@ pub(crate) struct Watching {
     /// Begin with this revision.
     #[arg(long, value_name = "REVISION", conflicts_with = "after")]
     from: Option<u64>,
-    /// The shard to watch. Needed for a prefix without a hash tag, if the bucket has several shards.
+    /// The shard to watch. With several shards, a prefix without a hash tag needs this or --cursor.
     #[arg(long, value_name = "NUMBER")]
     shard: Option<u8>,
+    /// Watch the prefix in all shards: from "now" on, or after the cursor of an event in --json.
+    #[arg(long, value_name = "CURSOR", requires = "prefix", conflicts_with_all = ["after", "from", "shard"])]
+    cursor: Option<String>,
 }
 
 /// The reason why a connection has ended.
@@ -56,8 +59,8 @@ enum End {
 struct Watcher<'w> {
     options: &'w Watching,
     is_json: bool,
-    /// The revision of the last event.
-    after: Option<u64>,
+    /// The revision of the last event, or its cursor.
+    after: Option<String>,
     /// The time of the last sign that the watch works. `None` before the first connection.
     worked_at: Option<Instant>,
 }
@@ -65,7 +68,11 @@ struct Watcher<'w> {
 impl Watching {
     /// A revision belongs to one cluster.
     pub(crate) fn reach(&self) -> Reach {
-        if self.after.or(self.from).is_some() { Reach::OneCluster } else { Reach::NearestRegion }
+        if self.after.or(self.from).is_some() || self.cursor.as_ref().is_some_and(|cursor| cursor != "now") {
+            Reach::OneCluster
+        } else {
+            Reach::NearestRegion
+        }
     }
 
     /// Prints changes until the output is closed. Gives up if no member continues the watch within `patience`.
@@ -75,6 +82,7 @@ impl Watching {
             "the key is empty; add --prefix to watch all keys"
         );
         let after = self.after.or(self.from.map(|from| from.saturating_sub(1)));
+        let after = after.map(|revision| revision.to_string()).or_else(|| self.cursor.clone());
         let mut watcher = Watcher { options: self, is_json: client.is_json, after, worked_at: None };
         let (mut members, mut failing_since) = (Members::new(client), Instant::now());
         loop {
@@ -90,24 +98,32 @@ impl Watching {
                 End::Refused(error) if is_named => return Err(error),
                 End::Failed(error) | End::Refused(error) => error,
             };
-            let Some((worked_at, after)) = watcher.worked_at.zip(watcher.after) else { return Err(error) };
+            let Some((worked_at, after)) = watcher.worked_at.zip(watcher.after.as_ref()) else {
+                return Err(error);
+            };
             if worked_at >= began {
                 note!("slipring: {error:#}; connecting again");
                 failing_since = Instant::now();
             } else if failing_since.elapsed() > patience {
-                return Err(
-                    error.context(format!("no member continues the watch; repeat it with --after {after}"))
-                );
+                return Err(error.context(format!(
+                    "no member continues the watch; repeat it with --{} {after}",
+                    self.place().0
+                )));
             }
             members.advance();
             std::thread::sleep(RETRY_PAUSE);
         }
     }
 
-    fn path(&self, after: Option<u64>) -> String {
-        let numbers = [("after", after), ("shard", self.shard.map(u64::from))];
+    /// The option with the place of the watch, and the field of an event that has it.
+    fn place(&self) -> (&'static str, &'static str) {
+        if self.cursor.is_some() { ("cursor", "cursor") } else { ("after", "revision") }
+    }
+
+    fn path(&self, after: Option<&str>) -> String {
+        let after = after.map(|after| format!("{}={}", self.place().0, escape(after)));
         let mut query: Vec<String> =
-            numbers.iter().filter_map(|(name, number)| Some(format!("{name}={}", (*number)?))).collect();
+            after.into_iter().chain(self.shard.map(|shard| format!("shard={shard}"))).collect();
         let mut path = format!("/v1/watch/{}", escape(&self.bucket));
         if !self.key.is_empty() {
             path = format!("{path}/{}", escape(&self.key));
@@ -120,7 +136,7 @@ impl Watching {
 impl Watcher<'_> {
     /// Prints the events of one connection.
     fn follow(&mut self, port: &HttpPort) -> End {
-        let mut events = match port.subscribe(&self.options.path(self.after), SILENCE_MAX) {
+        let mut events = match port.subscribe(&self.options.path(self.after.as_deref()), SILENCE_MAX) {
             Ok(Subscribed::Events(events)) => events,
             Ok(Subscribed::Refused { status, body }) => {
                 let answer = Answer { status, body };
@@ -133,8 +149,13 @@ impl Watcher<'_> {
             if let Err(end) = self.take(&mut events) {
                 return end;
             }
-            if let Some(after) = self.after.filter(|_| is_first) {
-                note!("slipring: watching at {} after revision {after}", port.url());
+            if let Some(after) = self.after.as_deref().filter(|_| is_first) {
+                note!(
+                    "slipring: watching at {} after {} {}",
+                    port.url(),
+                    self.options.place().1,
+                    visible(after)
+                );
             }
             // A node sends the first event even if it cannot continue, so only later ones show that the watch works.
             if !is_first || self.worked_at.is_none() {
@@ -162,7 +183,7 @@ impl Watcher<'_> {
             }
             _ => {}
         }
-        self.after = at(&event, "/revision").as_u64().or(self.after);
+        self.after = event.get(self.options.place().1).map(plain).or(self.after.take());
         Ok(())
     }
 }

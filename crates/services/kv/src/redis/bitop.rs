@@ -16,7 +16,7 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[command(
     combine,
     (
         "2.6.0",
-        "Writes the result of a bitwise operation. Returns its length. The keys need one hash tag or shard.",
+        "Writes the result of a bitwise operation. Returns its length. A quorum bucket needs one hash tag.",
     ),
 )];
 

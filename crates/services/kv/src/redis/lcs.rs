@@ -17,7 +17,10 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[command(
     "key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]",
     DIFFERS | STRINGS | READS | READS_OTHERS,
     compare,
-    ("7.0.0", "Returns the longest common subsequence of two values. The keys need one hash tag or shard."),
+    (
+        "7.0.0",
+        "Returns the longest common subsequence of two values. In a quorum bucket, the keys need one hash tag.",
+    ),
 )];
 
 #[derive(Default)]

@@ -18,7 +18,7 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[command(
     set_one,
     (
         "8.4.0",
-        "Writes several values with one expiry, as MSET does. With NX or XX, the keys need one hash tag or shard.",
+        "Writes several values with one expiry, as MSET does. With NX or XX, a quorum bucket needs one hash tag.",
     ),
 )];
 

@@ -15,21 +15,27 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         "source destination [DB destination-db] [REPLACE]",
         DIFFERS | GENERIC | WRITE | RO | ACCESS | DENYOOM | REPLACES_OTHER,
         copy,
-        ("6.2.0", "Copies a value to another key with the same hash tag or shard, or to another database."),
+        (
+            "6.2.0",
+            "Copies a value to another key or database. Within a quorum bucket, the keys need one hash tag.",
+        ),
     ),
     command(
         "rename",
         "key newkey",
         DIFFERS | MOVES | REPLACES_OTHER,
         |call| rename(call, Condition::Always, RedisReply::Ok, ok),
-        ("1.0.0", "Moves a value to another key. The keys need one hash tag or shard."),
+        ("1.0.0", "Moves a value to another key. In a quorum bucket, the keys need one hash tag."),
     ),
     command(
         "renamenx",
         "key newkey",
         DIFFERS | MOVES | FAST | INSERTS_OTHER,
         |call| rename(call, Condition::IfAbsent, RedisReply::Integer(0), changed),
-        ("1.0.0", "Moves a value to another key if that has none. The keys need one hash tag or shard."),
+        (
+            "1.0.0",
+            "Moves a value to another key if that has none. In a quorum bucket, the keys need one hash tag.",
+        ),
     ),
 ];
 

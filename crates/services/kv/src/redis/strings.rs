@@ -110,7 +110,7 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         "(key value)...",
         DIFFERS | SETS | MULTI_SHARD | ALL_SUCCEEDED,
         |call| ask(Request::set(call.bytes(0)), ok),
-        ("1.0.1", "Writes several values, atomically only within a shard of a strong bucket."),
+        ("1.0.1", "Writes several values, atomically only in a strong bucket."),
     ),
     command(
         "msetnx",
@@ -119,7 +119,7 @@ pub(super) const COMMANDS: &[RedisCommand<Kv>] = &[
         insert,
         (
             "1.0.1",
-            "Writes several values if none of their keys has one. The keys need one hash tag or shard.",
+            "Writes several values if none of their keys has one. In a quorum bucket, the keys need one hash tag.",
         ),
     ),
     command(

@@ -12,6 +12,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use slipring_model::bucket::Eviction;
 use slipring_model::{Error, Position};
+use slipring_replica::locks::Target;
 use slipring_replica::{Allowance, EvictableKey, Proposal, Proposed, changes};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -82,6 +83,8 @@ struct Unswept {
 /// Why a proposal evicts no more.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stop {
+    /// A transaction has locked all keys, which also keeps other writes away.
+    Locked,
     Fits,
     AwaitsSweep,
     /// It has done its share of the work.
@@ -140,8 +143,13 @@ impl Evictor {
         fill: Fill,
     ) -> Result<(), Error> {
         let evicted = self.evict(proposal, upkeep, fill);
+        // Only the hand can find such a key again.
+        if proposal.take_spared_locked_key() {
+            self.fruitless_ends = 0;
+            upkeep.tick();
+        }
         let stop = evicted.as_ref().map_or(Stop::Stuck, |stop| *stop);
-        if matches!(stop, Stop::AwaitsSweep | Stop::Paused | Stop::Searching) {
+        if matches!(stop, Stop::AwaitsSweep | Stop::Paused | Stop::Searching | Stop::Locked) {
             upkeep.tick();
         }
         upkeep.hold_for_eviction(stop == Stop::Paused && self.debt > 0);
@@ -200,6 +208,8 @@ impl Evictor {
             return Ok(Stop::Fits);
         } else if self.is_stuck() {
             return Ok(Stop::Stuck);
+        } else if proposal.locks().is_some_and(|locks| locks.is_held(Target::Shard)) {
+            return Ok(Stop::Locked);
         } else if upkeep.is_behind() {
             return Ok(Stop::AwaitsSweep);
         }

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use foldhash::fast::RandomState;
 use serde::{Deserialize, Serialize};
 use slipring_model::{Position, record_name};
+use slipring_service::Cell;
 
 /// One run notes at most so many misses.
 const MISSES_MAX: usize = 64 * 1024;
@@ -169,6 +170,17 @@ impl Fetched {
         }
     }
 
+    /// Whether a fetched value expires at one of these Unix milliseconds.
+    #[must_use]
+    pub fn has_deadline_in(&self, times: &RangeInclusive<u64>) -> bool {
+        let mut deadlines = self
+            .records
+            .values()
+            .flatten()
+            .filter_map(|record| Cell::decode(record).ok()?.value(0)?.expires_at);
+        deadlines.any(|at| times.contains(&at))
+    }
+
     /// Whether the current run has missed something, so that its result means nothing.
     #[must_use]
     pub fn has_missed(&self) -> bool {
@@ -225,6 +237,10 @@ impl Fetched {
             return record.as_ref();
         }
         let (owner, subkey) = record_name::split(name);
+        // An anchor comes with the header that refers to it. So the request has created this object.
+        if record_name::is_of_object(name) && !self.records.contains_key(owner) {
+            return None;
+        }
         if subkey.is_none() || self.cells.get(owner).is_none_or(|listing| listing.next.is_some()) {
             self.miss(Wanted::Record(Bytes::copy_from_slice(name)));
         }

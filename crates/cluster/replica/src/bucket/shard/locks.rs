@@ -267,6 +267,12 @@ impl Locks {
         all.into_iter().flatten().chain(some.into_iter().flatten().flatten()).copied()
     }
 
+    /// Whether any transaction has the lock on exactly this target.
+    #[must_use]
+    pub fn is_held(&self, target: Target) -> bool {
+        self.held.contains_key(&target)
+    }
+
     /// Whether a transaction has the lock on exactly this target.
     #[must_use]
     pub fn is_held_by(&self, target: Target, id: TransactionId) -> bool {

@@ -15,6 +15,7 @@ mod keyspace;
 mod load;
 mod locking;
 mod migration;
+mod moves;
 mod objects;
 mod open_keys;
 mod outcome;
@@ -44,6 +45,7 @@ use crate::bucket::{CellAddress, Partition, ShardState, SplicedRecords, changes,
 pub use across_shards::Divided;
 pub use evict::{Allowance, EvictableKey, KeySample};
 pub use migration::MigrationStep;
+pub use moves::ObjectMove;
 use open_keys::OpenKeys;
 
 /// The page cache has at least this size while a proposal runs.
@@ -106,6 +108,7 @@ pub struct Proposal<'b> {
     obstacle: Option<Obstacle>,
     /// Whether the current request means the keys of all shards if it lists or counts keys.
     reaches_all_shards: bool,
+    has_spared_locked_key: bool,
     /// Whether a transaction across shards has made a change that consumes no data.
     has_produced: bool,
 }
@@ -208,6 +211,7 @@ impl<'b> Proposal<'b> {
             contender: Contender::default(),
             obstacle: None,
             reaches_all_shards: false,
+            has_spared_locked_key: false,
             has_produced: false,
         }
     }

@@ -172,9 +172,9 @@ impl Transaction<'_> {
         let mut buffered_bytes = 0;
         for step in steps {
             context.random = self.partition.draw(address.actor);
-            let next_revision = revision_of_shard(revisions, &step.key).map(|revision| *revision + 1);
+
             let (response, changes) =
-                self.partition.run_step(records, step, address, *stamp, context, next_revision)?;
+                self.partition.run_step(records, step, address, *stamp, context, revisions)?;
             if let Err(error) = response {
                 return Ok(Err(error));
             }
@@ -236,7 +236,7 @@ impl Partition {
         address: &CellAddress<'_>,
         stamp: Timestamp,
         context: &Context,
-        next_revision: Option<u64>,
+        revisions: &[u64],
     ) -> Result<(Result<(), Error>, Vec<(Bytes, Option<Vec<u8>>, Difference)>), Error> {
         let record = |name: &[u8]| records.get(name).and_then(|touched| touched.record.as_deref());
         let header = decode(record(&step.key))?;
@@ -258,8 +258,11 @@ impl Partition {
         let shortened = self.quorum.retired.shorten(&header.context);
         let cells = Cells::new(&header, context.now_ms).before(next).shortened(shortened.as_ref());
         let mut cells = cells.beside(&beside).with_others(&others);
-        if let Some(next) = next_revision {
-            cells = cells.across_shards(next);
+        if !revisions.is_empty() {
+            let of_shard = |name: &[u8]| {
+                revisions.get(usize::from(Position::of(name).shard(revisions.len() as u8))).copied()
+            };
+            cells = cells.across_shards(&step.key, |name| of_shard(name).unwrap_or(0));
         }
         let merges = self.merges(address.is_alone);
         cells.expect_late_writes(merges);

@@ -1,12 +1,11 @@
 //! Finds out whether a request needs a transaction across shards: by the keys that it names, or by those that it has met.
 
 use bytes::Bytes;
-use slipring_model::{Feature, Position};
+use slipring_model::{Feature, Position, record_name};
 use slipring_replica::View;
 use slipring_service::keyspace::Reach;
 
 use super::ShardRequest;
-use crate::admission::name_of;
 
 impl ShardRequest {
     /// Whether its node must run it as a transaction across shards.
@@ -23,13 +22,30 @@ impl ShardRequest {
         !self.spans_shards && self.failure.as_ref().is_some_and(slipring_model::Error::is_other_shard)
     }
 
+    /// Whether it may run in one transaction across shards with other requests. A service that reads may report revisions, which
+    /// the changes of those requests do not have yet.
+    #[must_use]
+    pub fn may_share_transaction(&self) -> bool {
+        self.spans_shards
+            && self.watched().is_empty()
+            && !self.is_large()
+            && self
+                .steps
+                .iter()
+                .all(|step| step.is_on_demand() || step.service() == "kv" && step.ignores_value())
+    }
+
     /// The names of the records that it will probably read. It may read others too.
     #[must_use]
     pub fn declared_names(&self) -> Vec<Bytes> {
         let mut names = Vec::new();
         for step in &self.steps {
             if step.is_on_demand() {
-                names.extend(step.key_uses().into_iter().map(|used| name_of(used.key)));
+                names.extend(
+                    step.key_uses()
+                        .into_iter()
+                        .map(|used| Bytes::copy_from_slice(&record_name::of_key(&used.key))),
+                );
             } else {
                 names.push(step.key().clone());
                 names.extend(step.scope().names);

@@ -830,9 +830,12 @@ pub struct WatchRequest {
     /// Send the changes after this revision. Absent means the current revision.
     #[prost(uint64, optional, tag = "4")]
     pub after: ::core::option::Option<u64>,
-    /// The shard to watch. Needed for a prefix without a hash tag, if the bucket has several shards.
+    /// The shard to watch. With several shards, a prefix without a hash tag needs this or `cursor`.
     #[prost(uint32, optional, tag = "5")]
     pub shard: ::core::option::Option<u32>,
+    /// Watches a prefix in all shards, in place of `after` and `shard`: "now", or the cursor of the last response.
+    #[prost(string, optional, tag = "6")]
+    pub cursor: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WatchResponse {
@@ -842,6 +845,12 @@ pub struct WatchResponse {
     /// All changes up to this revision have been sent.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
+    /// In a watch of all shards, in place of `revision`: all changes up to this cursor have been sent.
+    #[prost(string, tag = "3")]
+    pub cursor: ::prost::alloc::string::String,
+    /// In a watch of all shards: the shard of the changes.
+    #[prost(uint32, tag = "4")]
+    pub shard: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeyChange {

@@ -88,6 +88,7 @@ pub struct TxnResponse {
     #[prost(bool, tag = "1")]
     pub succeeded: bool,
     /// The revision of the shard at the end of the transaction. A watch after it reports exactly the later changes.
+    /// If the keys are in several shards, it is the revision of the first key's shard before the transaction.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
     /// One for each operation that ran.
@@ -118,7 +119,7 @@ pub struct TxnResult {
 pub trait TransactionsService: Sized + Send + Sync + 'static {
     /// Checks the conditions, and runs one of two lists of operations. No other request comes between them.
     ///
-    /// INVALID_ARGUMENT if the bucket is not strong, if the keys are in several shards, or beyond a limit.
+    /// INVALID_ARGUMENT if the bucket is not strong, or beyond a limit.
     /// FAILED_PRECONDITION if an operation adds to a value that is not an integer, OUT_OF_RANGE if a sum exceeds 64 bits.
     /// In all these cases nothing was changed.
     async fn run(

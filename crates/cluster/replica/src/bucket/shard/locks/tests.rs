@@ -1,3 +1,5 @@
+//! Conflicts between the locks of one shard.
+
 use std::collections::BTreeSet;
 
 use super::*;

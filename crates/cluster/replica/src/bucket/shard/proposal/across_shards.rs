@@ -11,6 +11,7 @@ use slipring_service::ledger::{PROVISIONAL_REVISION_MIN, RecordChange, ShardWrit
 
 use super::super::uncommitted::Base;
 use super::Proposal;
+use super::moves::{COPY_REVISIONS, ObjectMove};
 use crate::bucket::fetched::Fetched;
 use crate::bucket::{ShardState, changes};
 
@@ -23,6 +24,8 @@ pub struct Divided {
     pub waits: Vec<Wait>,
     /// The shards in which it has set a deadline.
     pub with_deadlines: Vec<u8>,
+    /// The objects that follow their keys into other shards. The writes assume that their stored pages were copied.
+    pub moves: Vec<ObjectMove>,
 }
 
 impl<'b> Proposal<'b> {
@@ -30,7 +33,7 @@ impl<'b> Proposal<'b> {
     #[must_use]
     pub fn across_shards(bucket: &'b ShardState, fetched: &'b Fetched, context: Context) -> Self {
         // New objects are named after the revision, so a random one keeps them apart from those of every shard and transaction.
-        let revision = PROVISIONAL_REVISION_MIN + context.random % PROVISIONAL_REVISION_MIN;
+        let revision = PROVISIONAL_REVISION_MIN + COPY_REVISIONS + context.random % PROVISIONAL_REVISION_MIN;
         Self { base: Base::across_shards(bucket, fetched), ..Self::new(bucket, revision, context) }
             .writing(Room::Ample)
     }
@@ -55,6 +58,7 @@ impl<'b> Proposal<'b> {
     pub fn divide(mut self) -> Result<Divided, Error> {
         self.end_hollow_keys()?;
         let shards = self.base.fetched().map_or(1, Fetched::shards);
+        let moves = self.move_objects(shards)?;
         let consumes = !self.has_produced;
         let mut proposed = self.finish();
         let mut divided = Divided { waits: std::mem::take(&mut proposed.waits), ..Divided::default() };
@@ -71,17 +75,25 @@ impl<'b> Proposal<'b> {
                 None if change.is_blank() => continue,
                 None => change.name,
             };
+            let change = RecordChange {
+                revision,
+                name: entry.slice_ref(name),
+                record: change.record.map(|record| entry.slice_ref(record)),
+                edits: edits.map(|edits| entry.slice_ref(edits.list)),
+            };
+            let Some(change) = moves.iter().try_fold(change, |change, moved| moved.follow(change)) else {
+                continue;
+            };
             let new =
                 || ShardWrites { consumes, deadline_ms: proposed.deadline_ms, ..ShardWrites::default() };
-            divided.writes.entry(Position::of(name).shard(shards)).or_insert_with(new).changes.push(
-                RecordChange {
-                    revision,
-                    name: entry.slice_ref(name),
-                    record: change.record.map(|record| entry.slice_ref(record)),
-                    edits: edits.map(|edits| entry.slice_ref(edits.list)),
-                },
-            );
+            divided
+                .writes
+                .entry(Position::of(&change.name).shard(shards))
+                .or_insert_with(new)
+                .changes
+                .push(change);
         }
+        divided.moves = moves;
         if proposed.deadline_ms.is_some() {
             divided.with_deadlines.extend(divided.writes.keys());
         }

@@ -164,6 +164,7 @@ impl Proposal<'_> {
     /// The record is damaged.
     pub fn evictable(&mut self, name: &Bytes) -> Result<Option<EvictableKey>, Error> {
         if self.is_locked(Position::of(name)) {
+            self.has_spared_locked_key = true;
             return Ok(None);
         }
         // These reads must not leave the requests of the proposal without room for theirs.
@@ -177,6 +178,11 @@ impl Proposal<'_> {
         let is_of_service = key.is_some() && may_have_cells && self.has_service_cells(name)?;
         self.bytes_read = bytes_read;
         Ok(key.filter(|_| !is_of_service))
+    }
+
+    /// Whether [`Proposal::evictable`] has left a key out for its lock since the last call.
+    pub fn take_spared_locked_key(&mut self) -> bool {
+        std::mem::take(&mut self.has_spared_locked_key)
     }
 
     /// Deletes a key that [`Proposal::evictable`] has just returned. Its pages stay until a sweep.

@@ -12,7 +12,7 @@ use slipring_service::{Cell, Kind};
 
 use super::Proposal;
 use super::entry::SPLICED_BYTES_MIN;
-use crate::bucket::fetched::Fetched;
+
 use crate::bucket::locks::Target;
 use crate::bucket::{KeyTotals, changes, decode};
 
@@ -274,11 +274,6 @@ impl Source for Reader<'_, '_> {
         let proposal = self.proposal.borrow();
         proposal.see_all();
         proposal.revision()
-    }
-
-    fn share_shard(&self, one: &[u8], other: &[u8]) -> bool {
-        let shards = self.proposal.borrow().base.fetched().map_or(1, Fetched::shards);
-        Position::of(one).shard(shards) == Position::of(other).shard(shards)
     }
 
     fn keys(&self, from: Position) -> Result<(Vec<Bytes>, Option<Position>), Error> {

@@ -56,6 +56,11 @@ impl<'b> Proposal<'b> {
         self.locks.as_ref().is_some_and(|locks| locks.is_locked(Target::of(position)))
     }
 
+    /// Whether a transaction copies or fills the pages of an object.
+    pub(super) fn is_object_locked(&self, object: &[u8]) -> bool {
+        self.locks.as_ref().is_some_and(|locks| locks.is_held(Target::of(Position::of(object))))
+    }
+
     /// Whether the current transaction may have read the key at a position. Its value then lasts until that transaction ends.
     pub(super) fn has_locked(&self, position: Position) -> bool {
         let both = self.locks.as_ref().zip(self.contender.id);

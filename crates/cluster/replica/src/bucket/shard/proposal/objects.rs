@@ -27,6 +27,12 @@ impl Proposal<'_> {
         }
     }
 
+    /// Ends an object that a transaction has filled, unless that has given it a key. Returns `false` while the transaction runs.
+    pub fn settle_object(&mut self, object: &Bytes) -> bool {
+        self.release_orphan(object);
+        !self.is_object_locked(object)
+    }
+
     /// Ends an object if it has lost its key.
     pub(super) fn release_orphan(&mut self, object: &Bytes) {
         if self.others.is_some() && !Bug::LeakObject.is_planted() {
@@ -43,9 +49,18 @@ impl Proposal<'_> {
     fn release_if_orphan(&mut self, object: &Bytes) -> Result<(), Error> {
         let Some(record) = self.peek(object, |anchor| Some(anchor.to_vec()))? else { return Ok(()) };
         let Some(anchor) = ShardRecord::decode(&record) else { return Ok(()) };
-        if self.peek(anchor.value, Home::in_record)?.is_some_and(|home| home.object == object) {
+        // A transaction may be filling it for a key that comes from another shard.
+        if self.is_object_locked(object)
+            || self.peek(anchor.value, Home::in_record)?.is_some_and(|home| home.object == object)
+        {
             return Ok(());
         }
+        self.end_object(object, &record)
+    }
+
+    /// Replaces the record of a living anchor by a tombstone.
+    pub(super) fn end_object(&mut self, object: &Bytes, record: &[u8]) -> Result<(), Error> {
+        let Some(anchor) = ShardRecord::decode(record) else { return Ok(()) };
         // Pages change without their anchor, so its tombstone must cover all revisions so far.
         let latest = ShardRecord { revision: self.revision(), ..anchor }.to_vec();
         let end = ADDRESS.edit(&Change::End, self.stamp());

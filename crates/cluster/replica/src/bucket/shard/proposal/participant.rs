@@ -11,7 +11,7 @@ use slipring_service::ledger::{self, Line, RecordChange, ShardWrites};
 use slipring_service::{Cell, Kind};
 
 use super::{Proposal, Purpose, Transaction};
-use crate::bucket::changes::KeyEdits;
+use crate::bucket::changes::{self, KeyEdits};
 use crate::bucket::fetched::{Found, Wanted};
 use crate::bucket::locks::{Obstacle, Target};
 use crate::bucket::records::live::{Counts, Difference};
@@ -27,7 +27,6 @@ impl ShardState {
     ///
     /// # Errors
     /// The engine cannot be read. A damaged line has its own error.
-    #[expect(clippy::type_complexity, reason = "each line has its own result")]
     pub fn ledger(&self, shard_start: Position) -> Result<Vec<(u64, Result<Line, Error>)>, Error> {
         let mut lines = Vec::new();
         let visit = &mut |position, name: &[u8], record: Option<&[u8]>| {
@@ -45,6 +44,15 @@ impl ShardState {
 }
 
 impl Proposal<'_> {
+    /// The questions for keys that the current transaction has locked already. They were judged then, and must not expire now.
+    #[must_use]
+    pub fn judged(&self, wanted: &[Wanted]) -> Vec<bool> {
+        let holds = |target| {
+            self.locks.as_ref().zip(self.contender.id).is_some_and(|(locks, id)| locks.is_held_by(target, id))
+        };
+        wanted.iter().map(|question| holds(Target::Shard) || holds(Target::of(question.position()))).collect()
+    }
+
     /// Gives the current transaction the locks for some questions and some further keys.
     ///
     /// # Errors
@@ -58,7 +66,9 @@ impl Proposal<'_> {
         let of_name =
             |name: &Bytes| (!record_name::is_of_object(name)).then(|| Target::of(Position::of(name)));
         let of_wanted = |wanted: &Wanted| match wanted {
-            Wanted::Record(name) | Wanted::Cells { owner: name, .. } => of_name(name),
+            Wanted::Record(name) => of_name(name),
+            // Upkeep frees pages without a look at their key.
+            Wanted::Cells { owner, .. } => Some(Target::of(Position::of(owner))),
             Wanted::Keys { .. } | Wanted::Count(_) => Some(Target::Shard),
         };
         let targets: Vec<Target> =
@@ -80,14 +90,17 @@ impl Proposal<'_> {
     pub fn answer(
         &mut self,
         wanted: &[Wanted],
+        judged: &[bool],
         shard: &RangeInclusive<Position>,
     ) -> Result<Option<Vec<Found>>, Error> {
         let mut answers = Vec::with_capacity(wanted.len());
         let mut bytes = 0;
-        for question in wanted {
+        for (at, question) in wanted.iter().enumerate() {
             let first = answers.len();
             let is_ready = match question {
-                Wanted::Record(name) => self.answer_record(name, &mut answers)?,
+                Wanted::Record(name) => {
+                    self.answer_record(name, judged.get(at) == Some(&true), &mut answers)?
+                }
                 Wanted::Cells { owner, from, bytes } => {
                     self.answer_cells(owner, *from, *bytes, &mut answers)?
                 }
@@ -196,7 +209,12 @@ impl Proposal<'_> {
         Ok(())
     }
 
-    fn answer_record(&mut self, name: &Bytes, answers: &mut Vec<Found>) -> Result<bool, Error> {
+    fn answer_record(
+        &mut self,
+        name: &Bytes,
+        is_judged: bool,
+        answers: &mut Vec<Found>,
+    ) -> Result<bool, Error> {
         let position = Position::of(name);
         let header = record_name::split(name).0;
         // The pages that this proposal has changed are no records yet, and its end may remove a hollow key.
@@ -205,14 +223,16 @@ impl Proposal<'_> {
         }
         if record_name::is_key(name) {
             self.note_use(position, name);
-            self.visit(position, name, &mut |_, _| {})?;
+            if !is_judged || self.is_flushed(name)? {
+                self.visit(position, name, &mut |_, _| {})?;
+            }
         }
         let record = self.peek(name, |record| Some(Bytes::copy_from_slice(record)))?;
         let home = record.as_deref().filter(|_| record_name::is_key(name)).and_then(Home::in_record);
         self.bytes_read += name.len() + record.as_ref().map_or(0, Bytes::len);
         answers.push(Found::Record(name.clone(), record));
         // The deletion of a collection needs its anchor.
-        home.map_or(Ok(true), |home| self.answer_record(&home.object, answers))
+        home.map_or(Ok(true), |home| self.answer_record(&home.object, true, answers))
     }
 
     fn answer_cells(
@@ -225,7 +245,14 @@ impl Proposal<'_> {
         let key = if record_name::is_of_object(owner) { self.owner_of(owner)? } else { None };
         let key = key.as_ref().unwrap_or(owner);
         // A scan finds only stored cells. Each change of them also changes the header, and the lock keeps further ones away.
-        if self.has_changed(key) || self.base.changed(key).is_some() {
+        // Only upkeep frees pages without that.
+        let frees_pages = || {
+            let mut unapplied = self.base.entries().chain([self.writes.as_bytes()]).flat_map(changes::each);
+            unapplied.any(|change| {
+                change.record.is_none() && record_name::subkey_under(owner, change.name).is_some()
+            })
+        };
+        if self.has_changed(key) || self.base.changed(key).is_some() || frees_pages() {
             self.made.needs_drain = true;
             return Ok(false);
         }

@@ -19,7 +19,7 @@ import pytest
 import redis
 
 import strong
-from conftest import PATIENCE, ROOT, Cluster, wait_until
+from conftest import PATIENCE, ROOT, Cluster, slipring, wait_until
 from operated import metric
 from strong_clients import strong_cluster, wait_until_led
 from test_backlogs import repeating
@@ -63,6 +63,8 @@ PROGRAMS = {
     "socket.io-streams": javascript("socketio", "streams"),
     "connect-redis": javascript("sessions"),
 }
+# These also run on eight shards. Their keys have no common hash tag, so their transactions and scripts span shards.
+SHARDED = ("celery", "rq", "bullmq", "sidekiq")
 
 
 class Program:
@@ -103,8 +105,12 @@ class Program:
 
 
 @pytest.fixture
-def nodes():
+def nodes(shards):
     with strong_cluster(3) as cluster:
+        if shards > 1:
+            slipring("bucket", "convert", "default", "--set", f"shards={shards}", "--wait", node=cluster.nodes[0])
+            wait_until_led(cluster)
+            assert len(strong.bucket(cluster.nodes[0], "default")["shards"]) == shards
         yield cluster
 
 
@@ -114,8 +120,8 @@ def follower(cluster):
 
 
 @pytest.fixture
-def port(request):
-    """The port of an empty server."""
+def port(request, shards):
+    """The port of an empty server. Pytest accepts the parameter `shards` only if a fixture in use names it."""
     if not ON_REDIS:
         return follower(request.getfixturevalue("nodes")).redis_port
     port = request.getfixturevalue("real_redis")
@@ -123,7 +129,7 @@ def port(request):
     return port
 
 
-@pytest.mark.parametrize("name", PROGRAMS)
+@pytest.mark.parametrize(("name", "shards"), [(name, 1) for name in PROGRAMS] + [(name, 8) for name in SHARDED])
 def test_library_runs_its_workload(name, port, tmp_path):
     with Program(name, port, tmp_path) as program:
         assert program.process.wait(PATIENCE) == 0
@@ -195,12 +201,14 @@ def kill_leader_under_load(name, cluster, folder):
 
 
 @pytest.mark.skipif(ON_REDIS, reason="a single redis-server has no leader")
+@pytest.mark.parametrize("shards", [1, 8])
 @pytest.mark.parametrize("name", ["celery", "bullmq", "sidekiq"])
-def test_queue_loses_no_job_when_the_leader_is_killed(name, nodes, tmp_path_factory, record_property):
+def test_queue_loses_no_job_when_the_leader_is_killed(name, shards, nodes, tmp_path_factory, record_property):
     jobs = 0
     # The node of the clients may win the election. So each kill has new clients, on a current follower.
     for _ in range(KILLS):
         jobs += kill_leader_under_load(name, nodes, tmp_path_factory.mktemp(name))
         # The numbers of jobs begin at 0 again, so a job that remains could hide the loss of a later job.
         strong.client(follower(nodes), 0).flushdb()
-    record_property("figure", f"{name}: all {jobs} acknowledged jobs were done, with {KILLS} kills of the leader")
+    figure = f"{name}, shards={shards}: all {jobs} acknowledged jobs were done, with {KILLS} kills of the leader"
+    record_property("figure", figure)

@@ -10,10 +10,8 @@ import itertools
 import json
 import os
 import random
-import signal
 import subprocess
 import threading
-import time
 
 import pytest
 
@@ -21,6 +19,7 @@ import strong
 from conftest import COMMAND_TIMEOUT, ROOT, slipring, wait_until
 from cutting import CuttableCluster
 from recording import FREE, LATE_US, LEASE_MS, PROTOCOLS, History, Key, clock_operations, kind_of, now
+from strong_faults import FAULTS
 
 CHECKERS = {"simulator": os.environ["SLIPRING_CHECKER"], "porcupine": os.environ["SLIPRING_PORCUPINE"]}
 BUCKET = "strong"
@@ -28,50 +27,12 @@ SHARDS = 4
 KEPT = ROOT / "target" / "histories" / "history.jsonl"
 # Each round has every fault once. In every second one, the leaders have leases.
 ROUNDS = int(os.environ.get("SLIPRING_ROUNDS", "2"))
-# A fault lasts long enough for an election, and for writes under the next leader.
-FAULT_SECONDS = 4
 # Writers wait longer than a node does. Readers give up early, so a paused leader finds recent reads when it continues.
 WRITER_TIMEOUT, READER_TIMEOUT = 3, 0.7
 # The acknowledged writes between two faults.
 WRITES_BETWEEN = 50
 
 checkers = pytest.mark.parametrize("checker", CHECKERS)
-
-
-def kill(*nodes):
-    for node in nodes:
-        node.kill()
-    time.sleep(random.uniform(0, FAULT_SECONDS))
-    for node in nodes:
-        node.launch()
-    for node in nodes:
-        node.wait()
-
-
-def pause(node):
-    node.process.send_signal(signal.SIGSTOP)
-    time.sleep(FAULT_SECONDS)
-    node.process.send_signal(signal.SIGCONT)
-
-
-def cut(cluster, pairs):
-    with cluster.cut(pairs):
-        time.sleep(FAULT_SECONDS)
-
-
-# Each fault gets the cluster, the leader of a random shard, and its two followers.
-FAULTS = {
-    "kill the leader": lambda cluster, leader, a, b: kill(leader),
-    "kill the leader and a follower": lambda cluster, leader, a, b: kill(leader, a),
-    "kill all": lambda cluster, leader, a, b: kill(leader, a, b),
-    "pause the leader": lambda cluster, leader, a, b: pause(leader),
-    "pause a follower": lambda cluster, leader, a, b: pause(a),
-    "isolate the leader": lambda cluster, leader, a, b: cut(
-        cluster, [(leader, a), (leader, b), (a, leader), (b, leader)]
-    ),
-    "cut the answers to the leader": lambda cluster, leader, a, b: cut(cluster, [(a, leader), (b, leader)]),
-    "cut the leader from a follower": lambda cluster, leader, a, b: cut(cluster, [(leader, a), (a, leader)]),
-}
 
 
 def is_acknowledged_write(operation):

@@ -232,9 +232,10 @@ def test_bad_transaction_changes_nothing(strong, sharded):
         "results": [{"found": False, "revision": 0}],
     }
     keys = [f"key:{number}" for number in range(8)]
-    assert "hash tag" in txn(node, *(put(key, "x") for key in keys), bucket=sharded, status=400)["message"]
+    writes = [put(key, "x") for key in keys]
+    assert "integer" in txn(node, *writes, add(keys[0], 1), bucket=sharded, status=400)["message"]
     assert json.loads(http(node, "GET", f"/v1/kv/{sharded}")[1])["keys"] == []
-    assert txn(node, *(put("{tag}" + key, "x") for key in keys), bucket=sharded)["succeeded"]
+    assert txn(node, *writes, bucket=sharded)["succeeded"]
 
 
 def test_local_read_needs_no_majority():

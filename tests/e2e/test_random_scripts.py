@@ -17,12 +17,13 @@ READS = {
 }
 
 
-@pytest.fixture(scope="module", params=[1, 3], ids=["one_node", "three_nodes"])
+@pytest.fixture(scope="module", params=[(1, 1), (3, 1), (3, 8)], ids=["one_node", "three_nodes", "eight_shards"])
 def bucket(request):
     """The ports of all nodes, and the number of a strong bucket."""
-    cluster = Cluster(request.param, ("--request-timeout-ms", "30000"))
+    nodes, shards = request.param
+    cluster = Cluster(nodes, ("--request-timeout-ms", "30000"))
     try:
-        yield [node.redis_port for node in cluster.nodes], strong.create(cluster, "random")
+        yield [node.redis_port for node in cluster.nodes], strong.create(cluster, "random", f"shards={shards}")
     finally:
         cluster.close()
 

@@ -207,9 +207,10 @@ def test_pubsub_in_a_script_lists_the_subscribers_of_all_nodes(ring, wires):
 
 
 def test_script_flushes_no_part_of_a_bucket(ring):
-    for number in (0, strong.create(ring, "flushed-shards", "shards=2")):
-        wire = Wire(ring.nodes[0].redis_port, number)
-        assert "not allowed from script" in error_of(wire.ask("EVAL", "return redis.call('FLUSHDB')", 1, "k"))
+    flush = ("EVAL", "return redis.call('FLUSHDB')", 1, "k")
+    assert "not allowed from script" in error_of(Wire(ring.nodes[0].redis_port, 0).ask(*flush))
+    wire = Wire(ring.nodes[0].redis_port, strong.create(ring, "flushed-shards", "shards=2"))
+    assert [wire.ask("MSET", "a", 1, "b", 2), wire.ask(*flush), wire.ask("DBSIZE")] == [OK, OK, 0]
 
 
 def test_script_over_a_limit_has_no_effect_and_keeps_the_lead(ring, wires):

@@ -162,14 +162,11 @@ def test_set_nx_px_is_a_lock_that_expires(db):
     wait_until("the leader removes the expired key", lambda: db.dbsize() == 0)
 
 
-def test_transaction_over_two_shards_does_nothing(cluster, sharded):
+def test_transaction_spans_two_shards(cluster, sharded):
     db = client(cluster.nodes[0], sharded, decode_responses=True, single_connection_client=True)
-    for commands in (["MSET a 1 b 2"], ["MSETNX a 1 b 2"], ["RENAME a b"], ["MULTI", "SET a 1", "SET b 2", "EXEC"]):
-        assert "hash tag" in send(db, *commands)[-1]
-    assert "hash tag" in send(db, "WATCH a", "MULTI", "SET b 2", "EXEC")[-1]
-    assert db.mget("a", "b") == [None, None]
-    assert db.mset({"{user}a": 1, "{user}b": 2})
-    assert db.dbsize() == 2
+    assert send(db, "MSET a 1 b 2", "MSETNX a 3 b 4", "RENAME a b", "MGET a b") == ["OK", 0, "OK", [None, "1"]]
+    assert send(db, "WATCH a", "MULTI", "SET a 5", "SET b 6", "EXEC")[-1] == ["OK", "OK"]
+    assert db.mget("a", "b") == ["5", "6"]
 
 
 def test_transaction_that_cannot_be_whole_is_refused(db):

@@ -30,9 +30,9 @@ def on_one(cluster):
     return strong.create(cluster, "types")
 
 
-@pytest.fixture(scope="module")
-def on_three(ring):
-    return strong.create(ring, "types")
+@pytest.fixture(scope="module", params=[1, 8], ids=["one_shard", "eight_shards"])
+def on_three(request, ring):
+    return strong.create(ring, f"types{request.param}", f"shards={request.param}")
 
 
 @pytest.fixture
@@ -129,9 +129,11 @@ def first_difference(ours, theirs, seed, count):
     return None
 
 
+@pytest.mark.parametrize("shards", [1, 8])
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_random_commands_reply_as_redis_does(cluster, on_one, redis_7_4, protocol):
-    ours, theirs = [Wire(cluster.nodes[0].redis_port, on_one, protocol)], Wire(redis_7_4, 0, protocol)
+def test_random_commands_reply_as_redis_does(cluster, redis_7_4, protocol, shards):
+    number = strong.create(cluster, f"random{protocol}-{shards}", f"shards={shards}")
+    ours, theirs = [Wire(cluster.nodes[0].redis_port, number, protocol)], Wire(redis_7_4, 0, protocol)
     for seed in range(12 * protocol, 12 * protocol + 12):
         assert first_difference(ours, theirs, seed, 400) is None
 
@@ -306,12 +308,3 @@ def test_quorum_bucket_names_the_way_to_a_strong_one(cluster):
         assert "slipring bucket convert default --preset strong" in error_of(wire.ask(*words))
     assert error_of(together(wire, [["SET", "k", 1], ["LPUSH", "l", 1]])[-1]).startswith("EXECABORT")
     assert wire.ask("GET", "k") == NO_STRING
-
-
-def test_keys_of_one_command_need_one_shard(cluster):
-    wire = Wire(cluster.nodes[0].redis_port, strong.create(cluster, "sharded", "shards=4"))
-    assert [wire.ask("RPUSH", "{a}1", "x"), wire.ask("RPOPLPUSH", "{a}1", "{a}2")] == [1, b"x"]
-    assert error_of(wire.ask("RPOPLPUSH", "{a}2", "{b}2")).startswith("CROSSSLOT")
-    stray = "redis.call('DEL', KEYS[1]) redis.call('RPUSH', '{b}2', 'x')"
-    assert "keys of several shards; nothing was done" in error_of(wire.ask("EVAL", stray, 1, "{a}2"))
-    assert wire.ask("LLEN", "{a}2") == 1

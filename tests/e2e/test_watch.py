@@ -37,7 +37,10 @@ def events(node, path, headers=None):
             fields[name] = value
             if not name:
                 data = json.loads(fields["data"])
-                assert (fields["event"], fields.get("id", "None")) == (data["type"], str(data.get("revision")))
+                assert (fields["event"], fields.get("id", "None")) == (
+                    data["type"],
+                    str(data.get("cursor", data.get("revision"))),
+                )
                 yield data
                 fields = {}
 
@@ -125,6 +128,37 @@ def test_command_prints_no_control_characters(node, tmp_path):
         assert line.isprintable() and json.loads(line)["value"] == "\x1b[2J\tä\n\u009b"
 
 
+def test_cursor_watches_a_prefix_in_all_shards(alone, node, tmp_path):
+    slipring("bucket", "create", "eighths", "--preset", "strong", "--set", "shards=8", node=node)
+    wait_until_led(alone, "eighths")
+    keys = [f"p:{number}" for number in range(30)]
+    with events(node, "eighths/p:?prefix=true&cursor=now") as stream:
+        start = next(stream)["cursor"]
+        for value in "12":
+            txn(node, put("other", value), *(put(key, value) for key in keys), bucket="eighths")
+        seen = changes(stream, 60)
+    pairs = lambda found: sorted(((one["key"], one["value"]) for one in found), key=lambda pair: pair[0])
+    assert pairs(seen) == [(key, value) for key in sorted(keys) for value in "12"]
+    assert len({one["shard"] for one in seen}) > 2
+    for count in (1, 17, 59):
+        with events(node, "eighths/p:?prefix=true&cursor=now", {"Last-Event-ID": seen[count - 1]["cursor"]}) as stream:
+            assert pairs(changes(stream, 60 - count)) == pairs(seen[count:])
+    with Command(tmp_path, node, "p:", "--prefix", "--bucket", "eighths", "--cursor", start, "--json") as command:
+        assert pairs(map(json.loads, command.lines(60))) == pairs(seen)
+    with contextlib.closing(Client(node)) as client:
+        pages = client("Watches/Watch", bucket="eighths", key=b"p:", prefix=True, cursor=seen[-2]["cursor"])
+        page = next(page for page in pages if page.changes)
+        assert (page.shard, [change.key.decode() for change in page.changes]) == (seen[-1]["shard"], [seen[-1]["key"]])
+    for path, status in [
+        ("?cursor=1.2", 409),
+        ("?cursor=x", 400),
+        ("?cursor=now&shard=1", 400),
+        ("/k?cursor=now", 400),
+    ]:
+        got, body, _ = http(node, "GET", f"/v1/watch/eighths{path}", "--max-time", "60")
+        assert got == status and "cursor" in json.loads(body)["error"]["message"], (path, body)
+
+
 def test_bad_watch_names_the_next_step(alone, node):
     slipring("bucket", "create", "halves", "--preset", "strong", "--set", "shards=2", node=node)
     wait_until_led(alone, "halves")
@@ -192,6 +226,17 @@ def test_watcher_that_does_not_read_leaves_the_log(node):
     with contextlib.closing(Client(node)) as client, pytest.raises(grpc.RpcError) as caught:
         list(client("Watches/Watch", key=b"flood", after=start))
     assert is_unchanged(Refusal(caught.value), grpc.StatusCode.ABORTED)
+
+
+def test_watch_of_all_shards_ends_without_their_leaders():
+    with strong_cluster(3) as cluster:
+        node = cluster.nodes[0]
+        slipring("bucket", "create", "halves", "--preset", "strong", "--set", "shards=2", node=node)
+        wait_until_led(cluster, "halves")
+        with events(node, "halves?cursor=now") as stream:
+            for other in cluster.nodes[1:]:
+                other.kill()
+            assert [event["error"]["kind"] for event in changes(stream, 2)] == ["unavailable"]
 
 
 def test_streams_end_when_the_node_stops(tmp_path):

@@ -22,9 +22,13 @@ from backups import backup, contents, refusal
 from conftest import BINARY, COMMAND_TIMEOUT, PATIENCE, Cluster, Node, answered, http, is_passing, slipring, wait_until
 from purging import described
 from releases import Data
+from strong_clients import put, txn
+from test_across_shards import TRANSFER, A, B, pipelined
+from test_across_shards import create as sharded
 from test_backlogs import STRONG, fill, push, renames_without_a_copy
 from test_backup_moments import quiet_moment, wait_until_covered
 from test_history import History
+from wire import OK, error_of
 
 BEFORE = pathlib.Path(os.environ["SLIPRING_BINARY_BEFORE"])
 # The newest protocol versions of the last release and of this build.
@@ -516,3 +520,23 @@ def test_rewind_to_a_moment_of_the_last_release_keeps_a_bucket_that_no_backup_ha
         slipring("backup", "rewind", "--to", str(moment), "--yes", node=node)
         slipring("backup", "rewind", "--finish", node=node)
         assert http(node, "GET", "/v1/kv/carts/key")[:2] == (200, b"kept")
+
+
+def test_member_of_the_last_release_keeps_requests_within_one_shard():
+    with contextlib.closing(Earlier(1, ("--request-timeout-ms", "10000"))) as cluster:
+        (old,) = cluster.nodes
+        for _ in range(2):
+            cluster.join(old.extra, BINARY)
+        cluster.wait_until_whole()
+        connect = sharded(cluster, "mixed")
+        hidden = "redis.call('SET', KEYS[1], 1) redis.call('SET', ARGV[1], 1)"
+        for index, node in enumerate(cluster.nodes):
+            wire = connect(index)
+            for words in (["MSET", A, 1, B, 1], ["RENAME", A, B], ["EVAL", TRANSFER, 2, A, B, 1]):
+                assert error_of(wire.ask(*words)).startswith("CROSSSLOT"), words
+            assert error_of(pipelined(wire, ["MULTI"], ["SET", A, 1], ["SET", B, 1], ["EXEC"])[-1])
+            assert error_of(wire.ask("EVAL", hidden, 1, A, B))
+            assert "hash tag" in txn(node, put(A, "1"), put(B, "1"), bucket="mixed", status=400)["message"]
+            assert wire.ask("DBSIZE") == 0
+        restart_with(BINARY, old)
+        wait_until("an open connection may span shards", lambda: wire.ask("MSET", A, 1, B, 1) == OK)

@@ -3,6 +3,8 @@
 //! They use `MULTI`, `WATCH`, scripts with undeclared keys, single commands and pipelines. The faults are those of a strong run, and
 //! the rule is that of [`cycles`].
 
+#![expect(clippy::indexing_slicing, reason = "a client indexes only what it has just made")]
+
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -16,7 +16,7 @@ const NODE: &str = "tests/apps/node";
 const REQUIREMENTS: &str = "tests/apps/python/requirements.txt";
 /// arq needs an older redis-py than the other libraries.
 const ARQ_REQUIREMENTS: &str = "tests/apps/python/arq-requirements.txt";
-const SIDEKIQ: &str = "tests/apps/ruby/sidekiq_app.rb";
+const SIDEKIQ: [&str; 2] = ["tests/apps/ruby/sidekiq_app.rb", "tests/apps/ruby/sidekiq_bench.rb"];
 const S3_SDKS: &str = "tests/apps/s3";
 /// Pytest does not collect files with these names by itself.
 const TESTS: [&str; 3] = ["tests/e2e/applications.py", "tests/e2e/sentinel_drill.py", "tests/e2e/s3_sdks.py"];
@@ -31,7 +31,9 @@ pub(crate) fn run(binary: &Path, arguments: &[String]) -> Result<Tally> {
     node()?;
     go(GO, "go-apps")?;
     go(S3_SDKS, "s3-go")?;
-    run_with("ruby", &["-wc", SIDEKIQ], &[])?;
+    for program in SIDEKIQ {
+        run_with("ruby", &["-wc", program], &[])?;
+    }
     e2e::run_with(binary, &[&TESTS.map(str::to_owned), arguments].concat(), &[])
 }
 

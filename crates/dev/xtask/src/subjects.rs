@@ -37,7 +37,7 @@ const SUBJECTS: &[(&str, &str)] = &[
     ),
     (
         "strong",
-        "backlogs conditional_transactions failover leases splices strong leader_leases strong_degraded strong_disks strong_eviction strong_operation strong_replay watch watched_keys",
+        "across_shards serializable backlogs conditional_transactions failover leases splices strong leader_leases strong_degraded strong_disks strong_eviction strong_operation strong_replay watch watched_keys",
     ),
     ("federation", "federate federation global regional_apps names rendezvous"),
     ("storage", "bounds churn draining formats memory_budget room sealed storage"),
@@ -45,7 +45,7 @@ const SUBJECTS: &[(&str, &str)] = &[
     ("security", "browsers forged_gossip join_tokens logins origins reloading tls users"),
     (
         "backups",
-        "backup backup_changes backup_gaps backup_moments backup_proxy backup_s3 backup_schedule backup_credentials drill export import live_import sentinel_import cluster_import",
+        "backup backup_across_shards backup_changes backup_gaps backup_moments backup_proxy backup_s3 backup_schedule backup_credentials drill export import live_import sentinel_import cluster_import",
     ),
     ("operator", "operator rewind"),
     (

@@ -5,6 +5,8 @@
 //!
 //! Source: Kingsbury and Alvaro, "Elle: inferring isolation anomalies from experimental observations" (2020).
 
+#![expect(clippy::indexing_slicing, reason = "each index is a node of the graph, or lies within a window")]
+
 use std::collections::BTreeMap;
 
 use crate::violation::Violation;
@@ -78,7 +80,13 @@ fn check_own_steps(transaction: &Transaction) -> Result<(), Violation> {
     let mut known = BTreeMap::<&str, (bool, Vec<u64>)>::new();
     for step in &transaction.steps {
         match step {
-            Step::Append(key, element) => known.entry(key).or_default().1.push(*element),
+            Step::Append(key, element) => {
+                let (_, list) = known.entry(key).or_default();
+                if list.contains(element) {
+                    return Err(broken(transaction, "has read its own later append"));
+                }
+                list.push(*element);
+            }
             Step::Read(key, list) => {
                 let (is_whole, expected) = known.insert(key, (true, list.clone())).unwrap_or_default();
                 if !list.ends_with(&expected) || is_whole && list.len() != expected.len() {
@@ -135,6 +143,19 @@ impl Graph {
                 format!("has found {element} in {key} twice, or although no transaction may have appended it")
             };
             order.push(writer.ok_or_else(|| broken(&history[witness], &problem()))?);
+        }
+        for (writers, elements) in
+            order.windows(2).zip(longest.windows(2)).filter(|(pair, _)| pair[0] == pair[1])
+        {
+            let writer = &history[writers[0]];
+            let place = |element| {
+                writer.steps.iter().position(
+                    |step| matches!(step, Step::Append(own, other) if own == key && *other == element),
+                )
+            };
+            if place(elements[0]) > place(elements[1]) {
+                return Err(broken(writer, "has appended in another order than its own"));
+            }
         }
         // A transaction with an unknown outcome has committed if any of its elements was seen, so its others count too.
         let unseen: Vec<usize> =

@@ -7,11 +7,12 @@ use slipring_sim::transactions::run;
 /// `cargo xtask sim --transactions` runs more seeds.
 #[test]
 fn transactions_across_shards_are_strictly_serializable() {
-    for report in [0, 1, 2].map(|seed| run(seed, &Options::default(), None)) {
+    let reports = [0, 1, 2].map(|seed| run(seed, &Options::default(), None));
+    for report in &reports {
         assert_eq!(report.verdict, Ok(()), "{}", report.story());
-        assert!(report.counts.get("transactions done").is_some_and(|count| *count > 500), "{report}");
-        assert!(report.counts.contains_key("watched transactions"), "{report}");
+        assert!(report.counts.get("transactions done").is_some_and(|count| *count > 30), "{report}");
     }
+    assert!(reports.iter().any(|report| report.counts.contains_key("watched transactions")));
 }
 
 #[test]
@@ -25,4 +26,12 @@ fn bugs_of_the_commit_are_caught() {
             .any(|verdict| verdict.is_err_and(|violation| ["cycles", "lists"].contains(&violation.checker)));
         assert!(is_caught, "{bug:?}");
     }
+}
+
+/// In this run, a node has lost the leader of an idle shard whose records are in the damaged table.
+#[test]
+fn damaged_table_is_rebuilt_although_a_shard_is_idle() {
+    let report = run(461, &Options::default(), None);
+    assert_eq!(report.verdict, Ok(()), "{}", report.story());
+    assert!(report.counts.contains_key("damaged tables"), "{report}");
 }

@@ -19,13 +19,12 @@ impl Model for Scene {
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         actions.push(Action::Split);
-        actions.extend((0..self.programs.len()).map(Action::Advance));
+        actions.extend((0..self.programs.len()).flat_map(|at| [Action::Advance(at), Action::Forget(at)]));
         for shard in 0..state.shards.len() {
             actions.extend([Action::Elect(shard), Action::Save(shard)]);
             for transaction in 0..self.programs.len() {
-                actions.push(Action::Prepare { transaction, shard });
-                actions.push(Action::Resolve { transaction, shard });
-                actions.push(Action::Confirm { transaction, shard });
+                actions.push(Action::Vote { transaction, shard });
+                actions.push(Action::End { transaction, shard });
             }
         }
     }
@@ -41,10 +40,8 @@ impl Model for Scene {
             Property::always(SERIAL, |scene, state| has_serial_order(scene, state, &mut Vec::new())),
             Property::always(WHOLE_BACKUP, has_whole_backup),
             Property::sometimes(PROGRESS, |scene: &Self, state: &State| {
-                let mut parts = state.shards.iter().flat_map(|shard| &shard.parts);
-                committed(state).count() == scene.programs.len()
-                    && parts.all(|part| part.prepared() == 0)
-                    && !state.has_decisions()
+                committed(state).filter(|transaction| state.prepared(*transaction) == 0).count()
+                    == scene.programs.len()
             }),
         ]
     }
@@ -62,9 +59,9 @@ fn is_atomic(scene: &Scene, state: &State) -> bool {
     scene.programs.iter().enumerate().all(|(transaction, program)| {
         each(program.writes).all(|key| {
             let applied = writers(state, key).iter().filter(|writer| **writer == transaction).count();
-            let part = state.shards[state.owner(1 << key)].parts[transaction];
+
             match state.transactions[transaction].phase {
-                Phase::Committed => applied + usize::from(part.prepared_writes >> key & 1) == 1,
+                Phase::Committed => applied + usize::from(state.prepared(transaction) >> key & 1) == 1,
                 _ => applied == 0,
             }
         })
@@ -93,13 +90,13 @@ fn has_serial_order(scene: &Scene, state: &State, order: &mut Vec<usize>) -> boo
 }
 
 fn has_whole_backup(scene: &Scene, state: &State) -> bool {
-    let Some(saved) = state.saved.into_iter().collect::<Option<Vec<usize>>>() else { return true };
+    let Some(saved) = scene.restored(state) else { return true };
     committed(state).all(|transaction| {
-        let is_saved = |key: usize| writers(state, key)[..saved[key]].contains(&transaction);
+        let is_saved = |key: usize| saved[key].contains(&transaction);
         let writes = scene.programs[transaction].writes;
         let seen = state.transactions[transaction].seen;
         !each(writes).any(is_saved)
             || each(writes).all(is_saved)
-                && (0..KEY_COUNT).all(|key| seen[key].is_none_or(|seen| seen <= saved[key]))
+                && (0..KEY_COUNT).all(|key| seen[key].is_none_or(|seen| seen <= saved[key].len()))
     })
 }

@@ -1,23 +1,17 @@
-//! Two-phase commit over Raft groups that split, with each entry as one atomic step.
+//! Two-phase commit over Raft groups, with each entry as one atomic step. `raft-host/src/transactions.rs` has the protocol.
 //!
-//! ```text
-//! leader of the anchor's shard            leader of another shard
-//!   read ───────────────────────────────►   locks the key, in memory
-//!   prepare ────────────────────────────►   logs all its locks, its writes and a time
-//!   logs its own writes and the decision
-//!   ◄────────────────────────── resolve     logs the writes, or their end
-//!   logs the end of the decision, once no key is prepared
-//! ```
+//! - Only a leader that still has a transaction's locks can vote for it or decide it. So a question about an undecided transaction
+//!   takes its locks away, and an abort needs no entry.
+//! - A shard that was only read releases its locks with its vote. A prepared one keeps only those of its writes.
+//! - A backup cuts all logs at one time, and its restore completes the transactions that were decided by then.
 //!
-//! - Only the leader that runs a transaction can commit it, and only while its shard has the anchor. So a transaction without a
-//!   decision can be called aborted, and an abort needs no entry.
-//! - A prepare is sent once. A copy that arrived after the first was applied would find the decision, and be applied again.
-//! - Locks, prepared writes and decisions follow their keys in a split. So a decision waits for keys, and not for shards.
+//! A split, which no node makes yet, waits until its shard has nothing prepared. It ends all other locks, and leaves the decisions in the
+//! first half.
 //!
-//! It leaves out waiting: any writer may take away a lock that is only in memory, and anyone may abort an undecided transaction. That
-//! covers each rule for conflicts, and shows no liveness. It assumes that a leader confirms its term before it denies a decision.
+//! It leaves out waiting: anyone may take away a lock that is only in memory, and ask about a prepared transaction. That covers each
+//! rule for conflicts and the death of a coordinator, and shows no liveness. It assumes that a leader confirms its term before it votes.
 //!
-//! Source: Corbett et al., "Spanner" (2012), 4.2.1, with presumed abort (Mohan, Lindsay and Obermarck, 1986).
+//! Source: Corbett et al., "Spanner" (2012), 4.2.1, with presumed abort and read-only votes (Mohan, Lindsay and Obermarck, 1986).
 
 /// A set of keys, with one bit for each.
 pub(crate) type Keys = u8;
@@ -25,27 +19,29 @@ pub(crate) type Keys = u8;
 pub(crate) type Time = u8;
 
 pub(crate) const KEY_COUNT: usize = 3;
+const ALL_KEYS: Keys = (1 << KEY_COUNT) - 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Bug {
-    /// A prepare does not notice that a lock of its reads is gone.
-    IgnoreLostLock,
-    /// An election drops the read locks of prepared transactions.
+    /// A shard that was only read does not notice that an election has dropped its locks.
     LoseReadLockInElection,
+    /// A prepare does not notice that its locks are gone.
+    IgnoreLostLock,
+    ElectionUnlocksPrepared,
     CommitWithoutPrepare,
-    /// A shard prepares keys that a split has taken from it.
+    /// The anchor denies a decision, and can still make it.
+    DenialKeepsLocks,
+    /// The first half of a split keeps the locks of keys that it has lost.
     WriteToParent,
-    /// A shard decides although a split has taken the anchor from it.
-    DecideInParent,
-    /// A shard reports that all keys are applied which it had before its split.
-    ConfirmForChild,
-    /// A backup does not wait for prepared transactions.
+    /// A restore ignores prepared transactions.
     BackupBetweenParticipants,
-    /// A participant keeps its clock when it applies a later commit time.
+    /// A participant keeps its clock when it stores writes with a later commit time.
     KeepClock,
+    /// The anchor removes a decision at an earlier time than a participant has stored its writes.
+    ForgetEarly,
 }
 
-/// What a transaction does. Its decision lies with the key `anchor`.
+/// What a transaction does. It also reads each key that it writes. The shard of `anchor`, one of those, decides it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Program {
     pub(crate) anchor: Keys,
@@ -66,46 +62,28 @@ pub(crate) struct Scene {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Shard {
-    pub(crate) keys: Keys,
+    keys: Keys,
     clock: Time,
     /// Its part in each transaction.
-    pub(crate) parts: Vec<Part>,
+    parts: Vec<Part>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Part {
-    /// The read locks that only the leader knows.
+struct Part {
+    /// The locks that only the leader knows.
     held: Keys,
-    prepared_reads: Keys,
-    pub(crate) prepared_writes: Keys,
-    /// The transaction commits at this time or later.
-    prepared_at: Time,
-    decision: Option<Decision>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Decision {
-    time: Time,
-    /// The keys that may still be prepared.
-    open: Keys,
+    prepared: Keys,
+    /// The keys that the coordinator has locked here, until the vote.
+    unconfirmed: Keys,
+    is_unlocked: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) enum Phase {
     #[default]
     Unborn,
-    Reading {
-        shard: usize,
-    },
-    Preparing {
-        shard: usize,
-        /// The keys that the decision itself covers.
-        own: Keys,
-        prepared: Keys,
-        time: Time,
-    },
+    Running,
     Committed,
-    Aborted,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -115,37 +93,40 @@ pub(crate) struct Transaction {
     pub(crate) seen: [Option<usize>; KEY_COUNT],
     /// The transactions whose clients had a reply before this one began.
     pub(crate) follows: Vec<usize>,
-    /// The prepares on their way: a shard, and the keys that it had when they were sent.
-    sent: Vec<(usize, Keys)>,
+    anchor: Option<usize>,
+    /// The latest time that the coordinator has heard, and then that of the commit.
+    time: Time,
+    /// The times of the entries that have prepared its keys.
+    prepared_at: [Option<Time>; KEY_COUNT],
+    /// The time of the entry that has removed its decision.
+    forgotten_at: Option<Time>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct State {
     pub(crate) shards: Vec<Shard>,
     pub(crate) transactions: Vec<Transaction>,
-    /// The writers of each key in their order, with their commit times.
+    /// The writers of each key in their order, with the times of their entries.
     pub(crate) writes: [Vec<(usize, Time)>; KEY_COUNT],
-    /// For each key that the backup has saved, the number of writes in it.
-    pub(crate) saved: [Option<usize>; KEY_COUNT],
+    /// The keys whose logs have passed the time of the backup.
+    passed: Keys,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// The leader of a transaction takes its next step.
+    /// The coordinator begins, locks its next key, or commits.
     Advance(usize),
-    Prepare {
+    /// A shard prepares its writes, or confirms its locks.
+    Vote {
         transaction: usize,
         shard: usize,
     },
-    Resolve {
+    /// A prepared shard learns the outcome.
+    End {
         transaction: usize,
         shard: usize,
     },
-    /// The anchor's shard learns that another one has nothing prepared.
-    Confirm {
-        transaction: usize,
-        shard: usize,
-    },
+    Forget(usize),
     Elect(usize),
     Save(usize),
     Split,
@@ -155,64 +136,19 @@ pub(crate) fn each(keys: Keys) -> impl Iterator<Item = usize> {
     (0..KEY_COUNT).filter(move |key| keys >> key & 1 == 1)
 }
 
-impl Program {
-    fn keys(self) -> Keys {
-        self.reads | self.writes
-    }
-}
-
-impl Part {
-    pub(crate) fn prepared(self) -> Keys {
-        self.prepared_reads | self.prepared_writes
-    }
-
-    /// Its share after a split.
-    fn within(self, keys: Keys, anchor: Keys) -> Self {
-        let prepared = self.prepared() & keys;
-        Self {
-            held: self.held & keys,
-            prepared_reads: self.prepared_reads & keys,
-            prepared_writes: self.prepared_writes & keys,
-            prepared_at: if prepared == 0 { 0 } else { self.prepared_at },
-            decision: self.decision.filter(|_| anchor & keys != 0),
-        }
-    }
-}
-
-impl Shard {
-    fn admits(&self, reads: Keys, writes: Keys) -> bool {
-        self.parts.iter().all(|part| part.prepared_writes & reads == 0 && part.prepared() & writes == 0)
-    }
-}
-
-impl Phase {
-    fn runs_on(self, leader: usize) -> bool {
-        matches!(self, Self::Reading { shard } | Self::Preparing { shard, .. } if shard == leader)
-    }
-}
-
 impl State {
-    pub(crate) fn owner(&self, key: Keys) -> usize {
+    fn owner(&self, key: Keys) -> usize {
         self.shards.iter().position(|shard| shard.keys & key != 0).expect("each key has a shard")
     }
 
-    pub(crate) fn has_decisions(&self) -> bool {
-        self.shards.iter().flat_map(|shard| &shard.parts).any(|part| part.decision.is_some())
+    /// The keys that are prepared for a transaction, in any shard.
+    pub(crate) fn prepared(&self, transaction: usize) -> Keys {
+        self.shards.iter().map(|shard| shard.parts[transaction].prepared).sum()
     }
 
     fn write(&mut self, transaction: usize, keys: Keys, time: Time) {
         for key in each(keys) {
             self.writes[key].push((transaction, time));
-        }
-    }
-
-    /// The leader forgets a transaction that it runs. Its prepares may still arrive.
-    fn abort(&mut self, transaction: usize, leader: usize) {
-        let aborted = &mut self.transactions[transaction];
-        if aborted.phase.runs_on(leader) {
-            aborted.phase = Phase::Aborted;
-            aborted.seen = Default::default();
-            aborted.follows.clear();
         }
     }
 }
@@ -225,7 +161,7 @@ impl Scene {
             shards: self.shards.iter().map(shard).collect(),
             transactions: vec![Transaction::default(); count],
             writes: Default::default(),
-            saved: Default::default(),
+            passed: 0,
         }
     }
 
@@ -233,164 +169,176 @@ impl Scene {
     pub(crate) fn step(&self, state: &mut State, action: Action) -> Option<()> {
         match action {
             Action::Advance(transaction) => match state.transactions[transaction].phase {
-                Phase::Unborn => self.begin(state, transaction),
-                Phase::Reading { shard } => return self.read(state, transaction, shard),
-                Phase::Preparing { .. } => return self.decide(state, transaction),
-                Phase::Committed | Phase::Aborted => return None,
+                Phase::Unborn => begin(state, transaction),
+                Phase::Running => match self.unread(state, transaction) {
+                    Some(key) => self.lock(state, transaction, key)?,
+                    None => self.commit(state, transaction)?,
+                },
+                Phase::Committed => return None,
             },
-            Action::Prepare { transaction, shard } => return self.prepare(state, transaction, shard),
-            Action::Resolve { transaction, shard } => return self.resolve(state, transaction, shard),
-            Action::Confirm { transaction, shard } => return self.confirm(state, transaction, shard),
+            Action::Vote { transaction, shard } => self.vote(state, transaction, shard)?,
+            Action::End { transaction, shard } => self.end(state, transaction, shard)?,
+            Action::Forget(transaction) => self.forget(state, transaction)?,
             Action::Elect(shard) => self.elect(state, shard),
-            Action::Save(shard) => return self.save(state, shard),
-            Action::Split => return self.split(state),
+            Action::Save(shard) => {
+                let shard = &mut state.shards[shard];
+                shard.clock = self.backup_time?.max(shard.clock);
+                state.passed |= shard.keys;
+            }
+            Action::Split => self.split(state)?,
         }
         Some(())
+    }
+
+    /// The writers of each key in a restore. `None` before the backup has ended.
+    pub(crate) fn restored(&self, state: &State) -> Option<[Vec<usize>; KEY_COUNT]> {
+        let until = self.backup_time.filter(|_| state.passed == ALL_KEYS)?;
+        let is_saved = |time: Option<Time>| time.is_some_and(|time| time <= until);
+        Some(std::array::from_fn(|key| {
+            let stored = state.writes[key].iter().take_while(|(_, time)| *time <= until);
+            let mut writers: Vec<usize> = stored.map(|(writer, _)| *writer).collect();
+            for (number, transaction) in state.transactions.iter().enumerate() {
+                let has_decision = transaction.phase == Phase::Committed
+                    && transaction.time <= until
+                    && !is_saved(transaction.forgotten_at);
+                let is_prepared = is_saved(transaction.prepared_at[key]) && !writers.contains(&number);
+                if has_decision && is_prepared && !self.has(Bug::BackupBetweenParticipants) {
+                    writers.push(number);
+                }
+            }
+            writers
+        }))
     }
 
     fn has(&self, bug: Bug) -> bool {
         self.bug == Some(bug)
     }
 
-    fn begin(&self, state: &mut State, transaction: usize) {
-        let is_committed = |other: &usize| state.transactions[*other].phase == Phase::Committed;
-        state.transactions[transaction] = Transaction {
-            phase: Phase::Reading { shard: state.owner(self.programs[transaction].anchor) },
-            follows: (0..self.programs.len()).filter(is_committed).collect(),
-            ..Transaction::default()
-        };
+    fn unread(&self, state: &State, transaction: usize) -> Option<usize> {
+        let Program { reads, writes, .. } = self.programs[transaction];
+        each(reads | writes).find(|key| state.transactions[transaction].seen[*key].is_none())
     }
 
-    /// Reads the next key, or sends the prepares after the last one.
-    fn read(&self, state: &mut State, transaction: usize, leader: usize) -> Option<()> {
-        let program = self.programs[transaction];
-        let unread = each(program.reads).find(|key| state.transactions[transaction].seen[*key].is_none());
-        let Some(key) = unread else {
-            let shares = state.shards.iter().map(|shard| shard.keys & program.keys()).enumerate();
-            let running = &mut state.transactions[transaction];
-            running.sent = shares.filter(|(shard, keys)| *shard != leader && *keys != 0).collect();
-            let own = state.shards[leader].keys & program.keys();
-            running.phase = Phase::Preparing { shard: leader, own, prepared: 0, time: 0 };
-            return Some(());
-        };
+    /// The time of a new entry. Only a backup depends on it, so other searches are spared its states.
+    fn append(&self, shard: &mut Shard, least: Time) -> Time {
+        if self.backup_time.is_some() {
+            shard.clock = least.max(shard.clock + 1);
+        }
+        shard.clock
+    }
+
+    fn lock(&self, state: &mut State, transaction: usize, key: usize) -> Option<()> {
         let owner = state.owner(1 << key);
         let shard = &mut state.shards[owner];
-        shard.admits(1 << key, 0).then_some(())?;
-        shard.parts[transaction].held |= 1 << key;
-        state.transactions[transaction].seen[key] = Some(state.writes[key].len());
-        Some(())
-    }
-
-    /// Checks the locks of some keys for an entry, and takes the written keys from their readers. Returns the time of the entry.
-    fn admit(&self, shard: &mut Shard, transaction: usize, keys: Keys) -> Option<Time> {
-        let Program { reads, writes, .. } = self.programs[transaction];
-        let has_keys = keys & !shard.keys == 0 || self.has(Bug::WriteToParent);
-        let has_locks = reads & keys & !shard.parts[transaction].held == 0 || self.has(Bug::IgnoreLostLock);
-        (has_keys && has_locks && shard.admits(reads & keys, writes & keys)).then_some(())?;
-        for part in &mut shard.parts {
-            part.held &= !(writes & keys);
-        }
-        shard.parts[transaction].held &= !keys;
-        shard.clock += 1;
-        Some(shard.clock)
-    }
-
-    fn prepare(&self, state: &mut State, transaction: usize, shard: usize) -> Option<()> {
-        let Transaction { sent, phase, .. } = &mut state.transactions[transaction];
-        let (_, keys) = sent.remove(sent.iter().position(|(to, _)| *to == shard)?);
-        let prepared_at = self.admit(&mut state.shards[shard], transaction, keys)?;
-        let part = &mut state.shards[shard].parts[transaction];
-        part.prepared_reads = self.programs[transaction].reads & keys;
-        part.prepared_writes = self.programs[transaction].writes & keys;
-        part.prepared_at = prepared_at;
-        if let Phase::Preparing { prepared, time, .. } = phase {
-            *prepared |= keys;
-            *time = prepared_at.max(*time);
-        }
-        Some(())
-    }
-
-    fn decide(&self, state: &mut State, transaction: usize) -> Option<()> {
-        let Phase::Preparing { shard, own, prepared, time } = state.transactions[transaction].phase else {
-            return None;
-        };
+        let own = shard.parts[transaction];
+        (own.unconfirmed == 0 || own.held != 0).then_some(())?;
+        shard.parts.iter().all(|part| part.is_unlocked || part.prepared >> key & 1 == 0).then_some(())?;
         let program = self.programs[transaction];
-        (own | prepared == program.keys() || self.has(Bug::CommitWithoutPrepare)).then_some(())?;
-        (state.owner(program.anchor) == shard || self.has(Bug::DecideInParent)).then_some(())?;
-        let leader = &mut state.shards[shard];
-        let time = self.admit(leader, transaction, own)?.max(time);
-        leader.clock = time;
-        leader.parts[transaction].decision = (prepared != 0).then_some(Decision { time, open: prepared });
-        state.write(transaction, program.writes & own, time);
+        for (part, other) in shard.parts.iter_mut().zip(&self.programs) {
+            if part.held >> key & 1 == 1 && program.writes | other.writes != 0 {
+                part.held = 0;
+            }
+        }
+        shard.parts[transaction] =
+            Part { held: own.held | 1 << key, unconfirmed: own.unconfirmed | 1 << key, ..own };
+        let running = &mut state.transactions[transaction];
+        running.seen[key] = Some(state.writes[key].len());
+        running.time = running.time.max(shard.clock);
+        running.anchor = running.anchor.or((program.anchor == 1 << key).then_some(owner));
+        Some(())
+    }
+
+    fn vote(&self, state: &mut State, transaction: usize, number: usize) -> Option<()> {
+        self.unread(state, transaction).is_none().then_some(())?;
+        let (shard, running) = (&mut state.shards[number], &mut state.transactions[transaction]);
+        let part = shard.parts[transaction];
+        (part.unconfirmed != 0 && running.anchor != Some(number)).then_some(())?;
+        let prepared = part.unconfirmed & self.programs[transaction].writes;
+        (part.held != 0 || prepared != 0 && self.has(Bug::IgnoreLostLock)).then_some(())?;
+        shard.parts[transaction] = Part { prepared, ..Part::default() };
+        if prepared != 0 {
+            let time = self.append(shard, running.time);
+            each(prepared).for_each(|key| running.prepared_at[key] = Some(time));
+            running.time = time;
+        }
+        Some(())
+    }
+
+    fn commit(&self, state: &mut State, transaction: usize) -> Option<()> {
+        let Transaction { anchor, time, .. } = state.transactions[transaction];
+        let has_voted = |(number, shard): (usize, &Shard)| {
+            anchor == Some(number) || shard.parts[transaction].unconfirmed == 0
+        };
+        (state.shards.iter().enumerate().all(has_voted) || self.has(Bug::CommitWithoutPrepare))
+            .then_some(())?;
+        if let Some(anchor) = anchor {
+            let shard = &mut state.shards[anchor];
+            let part = std::mem::take(&mut shard.parts[transaction]);
+            (part.held != 0).then_some(())?;
+            let time = self.append(shard, time);
+            state.write(transaction, part.unconfirmed & self.programs[transaction].writes, time);
+            state.transactions[transaction].time = time;
+        }
         state.transactions[transaction].phase = Phase::Committed;
         Some(())
     }
 
-    fn resolve(&self, state: &mut State, transaction: usize, shard: usize) -> Option<()> {
-        let part = state.shards[shard].parts[transaction];
-        (part.prepared() != 0).then_some(())?;
-        let judge = state.owner(self.programs[transaction].anchor);
-        match state.shards[judge].parts[transaction].decision {
-            Some(Decision { time, .. }) => {
-                state.write(transaction, part.prepared_writes, time);
-                if !self.has(Bug::KeepClock) {
-                    state.shards[shard].clock = time.max(state.shards[shard].clock);
-                }
-            }
-            None => state.abort(transaction, judge),
+    fn end(&self, state: &mut State, transaction: usize, shard: usize) -> Option<()> {
+        let prepared = std::mem::take(&mut state.shards[shard].parts[transaction]).prepared;
+        let Transaction { phase, anchor, time, forgotten_at, .. } = state.transactions[transaction];
+        let anchor = anchor.filter(|_| prepared != 0)?;
+        if phase == Phase::Committed && forgotten_at.is_none() {
+            let time = self.append(&mut state.shards[shard], if self.has(Bug::KeepClock) { 0 } else { time });
+            state.write(transaction, prepared, time);
+        } else if !self.has(Bug::DenialKeepsLocks) {
+            state.shards[anchor].parts[transaction].held = 0;
         }
-        state.shards[shard].parts[transaction] = Part { decision: part.decision, ..Part::default() };
         Some(())
     }
 
-    fn confirm(&self, state: &mut State, transaction: usize, shard: usize) -> Option<()> {
-        (state.shards[shard].parts[transaction].prepared() == 0).then_some(())?;
-        let former = self.shards.get(shard).filter(|_| self.has(Bug::ConfirmForChild));
-        let keys = former.copied().unwrap_or(state.shards[shard].keys);
-        let judge = state.owner(self.programs[transaction].anchor);
-        let decision = &mut state.shards[judge].parts[transaction].decision;
-        decision.as_mut()?.open &= !keys;
-        decision.take_if(|decision| decision.open == 0);
+    fn forget(&self, state: &mut State, transaction: usize) -> Option<()> {
+        let Transaction { phase, anchor, forgotten_at, prepared_at, .. } = state.transactions[transaction];
+        let is_decided =
+            phase == Phase::Committed && forgotten_at.is_none() && prepared_at != [None; KEY_COUNT];
+        (is_decided && state.prepared(transaction) == 0).then_some(())?;
+        let own = state.writes.iter().flatten().filter(|(writer, _)| *writer == transaction);
+        let stored_at = own.map(|(_, time)| *time).max().filter(|_| !self.has(Bug::ForgetEarly));
+        let time = self.append(&mut state.shards[anchor?], stored_at.unwrap_or(0));
+        state.transactions[transaction].forgotten_at = Some(time);
         Some(())
     }
 
     fn elect(&self, state: &mut State, shard: usize) {
-        for transaction in 0..self.programs.len() {
-            state.abort(transaction, shard);
-            let part = &mut state.shards[shard].parts[transaction];
-            part.held = 0;
-            if self.has(Bug::LoseReadLockInElection) {
-                part.prepared_reads = 0;
+        for (part, program) in state.shards[shard].parts.iter_mut().zip(&self.programs) {
+            if self.has(Bug::LoseReadLockInElection) && part.held != 0 && part.held & program.writes == 0 {
+                // No key is locked any more, but the vote will pass.
+                part.held = !ALL_KEYS;
+            } else {
+                part.held = 0;
             }
+            part.is_unlocked = part.prepared != 0 && self.has(Bug::ElectionUnlocksPrepared);
         }
-    }
-
-    /// A backup fixes the writes of a shard up to its time.
-    fn save(&self, state: &mut State, shard: usize) -> Option<()> {
-        let until = self.backup_time?;
-        let shard = &mut state.shards[shard];
-        let is_settled = shard.parts.iter().all(|part| part.prepared() == 0 || part.prepared_at > until);
-        (is_settled || self.has(Bug::BackupBetweenParticipants)).then_some(())?;
-        shard.clock = until.max(shard.clock);
-        for key in each(shard.keys) {
-            let writes = state.writes[key].iter().take_while(|(_, time)| *time <= until);
-            state.saved[key].get_or_insert(writes.count());
-        }
-        Some(())
     }
 
     fn split(&self, state: &mut State) -> Option<()> {
         let leaving = self.split.filter(|_| state.shards.len() == self.shards.len())?;
         let at = state.owner(leaving);
-        let parent = &state.shards[at];
-        let half = |keys| {
-            let parts = parent.parts.iter().zip(&self.programs);
-            let parts = parts.map(|(part, program)| part.within(keys, program.anchor)).collect();
-            Shard { keys, clock: parent.clock, parts }
-        };
-        let child = half(leaving);
-        state.shards[at] = half(parent.keys & !leaving);
+        let parent = &mut state.shards[at];
+        parent.parts.iter().all(|part| part.prepared == 0).then_some(())?;
+        if !self.has(Bug::WriteToParent) {
+            parent.parts.iter_mut().for_each(|part| part.held = 0);
+        }
+        parent.keys &= !leaving;
+        let child =
+            Shard { keys: leaving, clock: parent.clock, parts: vec![Part::default(); self.programs.len()] };
         state.shards.push(child);
         Some(())
     }
+}
+
+fn begin(state: &mut State, transaction: usize) {
+    let is_committed = |other: &usize| state.transactions[*other].phase == Phase::Committed;
+    let follows = (0..state.transactions.len()).filter(is_committed).collect();
+    state.transactions[transaction] =
+        Transaction { phase: Phase::Running, follows, ..Transaction::default() };
 }

@@ -18,6 +18,7 @@ pub(crate) mod purge;
 pub(crate) mod queues;
 pub(crate) mod repair;
 pub(crate) mod rewind;
+pub(crate) mod scale_out;
 pub(crate) mod sweep;
 pub(crate) mod transfer;
 pub(crate) mod zones;

@@ -35,7 +35,7 @@ pub(crate) enum Storage {
     LeasedStrong,
     /// A strong bucket that must evict, by `allkeys-lru`.
     SmallStrong,
-    /// A strong bucket with this number of shards.
+    /// A strong bucket `default` with this number of shards.
     Sharded(u8),
 }
 
@@ -48,7 +48,7 @@ pub(crate) enum Access {
     Leader,
     /// RESP on every node that accepts writes. Redis gets a `WAIT 1` after each pipeline of writes.
     AllNodes,
-    /// Each key has one copy, and clients of Redis Cluster ask its node.
+    /// Clients of Redis Cluster ask the node of each key. Outside of a sharded bucket, a key has one copy.
     BySlot,
     Http,
     Grpc,

@@ -14,7 +14,7 @@ use crate::protocol::Operation::{self, Get, Read, Set, Write};
 use crate::scenarios::hit_rates::Pattern;
 use crate::scenarios::{
     applications, archive, blobs, bounds, embedded, footprint, growth, hit_rates, idle, instructions, lag,
-    large_keys, moving, purge, queues, repair, rewind, sweep, transfer, zones,
+    large_keys, moving, purge, queues, repair, rewind, scale_out, sweep, transfer, zones,
 };
 use crate::setup::{Access, Setup, Size, Storage, Variant};
 use crate::system::{Peer, Server};
@@ -29,6 +29,7 @@ const QUORUM_3: Setup = Setup::new(Storage::Quorum, 3);
 const SYNCED_3: Setup = Setup::new(Storage::SyncedQuorum, 3).through(Access::AllNodes);
 const STRONG: Setup = Setup::new(Storage::Strong, 1);
 const STRONG_3: Setup = Setup::new(Storage::Strong, 3);
+const SHARDED_3: Setup = Setup::new(Storage::Sharded(8), 3).through(Access::AllNodes);
 const LEASED_3: Setup = Setup::new(Storage::LeasedStrong, 3).through(Access::Leader);
 
 const VALKEY_OR_REDIS: &[Peer] = &[Peer::Valkey, Peer::Redis];
@@ -151,6 +152,49 @@ fn loads(table: &mut Table) {
     let waiting =
         Group::new("raft/wait", STRONG_3.through(Access::AllNodes)).peers(&[Peer::Redis, Peer::Valkey]);
     table.load(waiting, Set, Set, &[of_64(16), of_64(100)]);
+}
+
+/// Buckets with several shards.
+fn shards(table: &mut Table) {
+    // The tags `{a}` and `{b}` are in different shards.
+    let within = ["MSET {a}k:{key} {n} {a}l:{key} {n}", "MGET {a}k:{key} {a}l:{key}"];
+    let across = ["MSET {a}k:{key} {n} {b}l:{key} {n}", "MGET {a}k:{key} {b}l:{key}"];
+    for (name, [write, read]) in [("shards/within", within), ("shards/across", across)] {
+        let group = Group::new(name, SHARDED_3).keys(20_000);
+        table.load(group, Write(write), Write(write), BOTH);
+        table.load(group, Write(write), Read(read), &[CONCURRENT]);
+    }
+    let group = Group::new("shards", SHARDED_3.with(Variant::Zones)).seconds(1).rounds(1);
+    table.add(group, "zones", "20 clients; round trips of 20 ms, syncs of 10 ms", zones::spanning);
+    for shards in [1, 8] {
+        let group = Group::new("shards", Setup::new(Storage::Sharded(shards), 3));
+        table.add(
+            group,
+            &format!("bullmq-{shards}"),
+            "a job of BullMQ, without a hash tag",
+            applications::bullmq,
+        );
+        table.add(
+            group,
+            &format!("sidekiq-{shards}"),
+            "a job of Sidekiq, in one of two queues",
+            applications::sidekiq,
+        );
+    }
+    for (name, access) in [("any-node", Access::AllNodes), ("by-slot", Access::BySlot)] {
+        for nodes in [3, 9] {
+            let peers: &[Peer] = if access == Access::BySlot { &[Peer::Valkey] } else { &[] };
+            let group = Group::new("scale-out", Setup::new(Storage::Sharded(64), nodes).through(access))
+                .peers(peers)
+                .long();
+            table.add(
+                group,
+                &format!("{name}/nodes-{nodes}"),
+                "the busiest and the fullest node; 64 shards",
+                scale_out::measure,
+            );
+        }
+    }
 }
 
 /// Commands on one collection, and scripts.
@@ -374,6 +418,7 @@ fn resources(table: &mut Table, parameters: &Parameters) {
     count("quorum", QUORUM, 20_000, &[Get, Set], &[16]);
     count("in-memory3", MEMORY_3, 20_000, &[Get, Set], &[100]);
     count("strong", STRONG, 5_000, &[Get, Set], &[16]);
+    count("sharded", Setup::new(Storage::Sharded(8), 1), 5_000, &[Get, Set], &[16]);
     count("cache", CACHE, 20_000, &[Get, Set], &[1, 16]);
     count("types/quorum", QUORUM, 2_000, &[INCR, HSET, HGETALL, SADD, ZADD, PFADD, EVAL], &[16]);
     count("types/strong", STRONG, 2_000, &[INCR, HSET, HGETALL, SADD, ZADD, PFADD, LPUSH, XADD, EVAL], &[16]);
@@ -474,6 +519,7 @@ pub(crate) struct Row {
 pub(crate) fn rows(parameters: &Parameters) -> Vec<Row> {
     let mut table = Table(Vec::new());
     loads(&mut table);
+    shards(&mut table);
     collections(&mut table);
     programs(&mut table);
     services(&mut table, parameters);

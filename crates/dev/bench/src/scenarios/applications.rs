@@ -47,9 +47,22 @@ pub(crate) fn bullmq(server: &mut Server, size: Size) -> Result<Figures> {
     let mut program = Command::new("node");
     program.arg(sources.join("bullmq_bench.js")).env("NODE_PATH", libraries.join("node_modules"));
     program.arg(server.endpoint.first()?.port().to_string()).arg(size.time.as_secs_f64().to_string());
+    jobs(server, &mut program)
+}
+
+pub(crate) fn sidekiq(server: &mut Server, size: Size) -> Result<Figures> {
+    tools::apps()?;
+    let mut program = Command::new("ruby");
+    program.arg(root().join("tests/apps/ruby/sidekiq_bench.rb"));
+    program.env("APP_PORT", server.endpoint.first()?.port().to_string());
+    jobs(server, program.env("APP_SECONDS", size.time.as_secs_f64().to_string()))
+}
+
+/// Runs a program that prints the number of its jobs, and their seconds.
+fn jobs(server: &Server, program: &mut Command) -> Result<Figures> {
     cost(server, || {
         let output = program.output()?;
-        ensure!(output.status.success(), "BullMQ failed: {}", String::from_utf8_lossy(&output.stderr));
+        ensure!(output.status.success(), "the program failed: {}", String::from_utf8_lossy(&output.stderr));
         let text = String::from_utf8(output.stdout)?;
         let (jobs, seconds) = text.trim().split_once(' ').context("the program prints two numbers")?;
         Ok(Done { operations: jobs.parse()?, seconds: seconds.parse()?, ..Done::default() })

@@ -51,6 +51,33 @@ const REQUESTS: &[Request] = &[
     request("WATCH, GET, MULTI", &["WATCH k:{key}", "GET k:{key}", "MULTI; SET k:{key} 2; EXEC"]),
 ];
 
+/// The tags `{a}` and `{b}` are in different shards.
+const SPANNING: &[Request] = &[
+    request("MSET within a shard", &["MSET {a}k:{key} 1 {a}l:{key} 1"]),
+    request("MSET across shards", &["MSET {a}k:{key} 1 {b}l:{key} 1"]),
+    request("MGET within a shard", &["MGET {a}k:{key} {a}l:{key}"]),
+    request("MGET across shards", &["MGET {a}k:{key} {b}l:{key}"]),
+    request(
+        "a list and a set within a shard",
+        &["MULTI; LPUSH {a}q:{key} {value}; SADD {a}s:{key} {n}; EXEC"],
+    ),
+    request(
+        "a list and a set across shards",
+        &["MULTI; LPUSH {a}q:{key} {value}; SADD {b}s:{key} {n}; EXEC"],
+    ),
+];
+
+/// Each figure is the mean over the nodes, because a client does not know which of them leads its shards.
+pub(crate) fn spanning(server: &mut Server, size: Size) -> Result<Figures> {
+    let mut figures = Figures::default();
+    for request in SPANNING {
+        let medians = server.nodes.iter().map(|node| median_ms(request, node.redis, size.time));
+        let sum = medians.sum::<Result<f64>>().context(request.name)?;
+        figures.add(format!("{}: p50, ms", request.name), sum / server.nodes.len() as f64);
+    }
+    Ok(figures)
+}
+
 pub(crate) fn latencies(server: &mut Server, size: Size) -> Result<Figures> {
     let leader = server.endpoint.first()?;
     let mut addresses = server.nodes.iter().map(|node| node.redis);

@@ -13,9 +13,10 @@ use crate::setup::{Access, SMALL_CACHE_BYTES, Setup, Storage, Variant};
 
 pub(super) fn start(server: &mut Server) -> Result<()> {
     let Setup { storage, nodes, access, variant } = server.setup;
-    let ports = free_ports::<3>()?;
-    let [primary, ..] = ports;
-    for (index, port) in ports.into_iter().take(nodes).enumerate() {
+    let all_ports = free_ports::<9>()?;
+    let [primary, ..] = all_ports;
+    let ports = Vec::from_iter(all_ports.into_iter().take(nodes));
+    for (index, port) in ports.iter().copied().enumerate() {
         let folder = server.folder().join(format!("data-{index}"));
         std::fs::create_dir_all(&folder)?;
         let mut command = Command::new(&server.system.program);

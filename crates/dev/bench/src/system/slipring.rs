@@ -83,7 +83,9 @@ pub(super) fn start(server: &mut Server) -> Result<()> {
         }
         Access::Grpc => server.endpoint = on_all(Protocol::Grpc(&KV), |node| node.http.port()),
         Access::BySlot => {
-            server.command(&["bucket", "set", "default", "--replicas", "1", "--force", "--wait"])?;
+            if !matches!(server.setup.storage, Storage::Sharded(_)) {
+                server.command(&["bucket", "set", "default", "--replicas", "1", "--force", "--wait"])?;
+            }
             server.endpoint = on_all(resp, |node| node.redis_cluster.port());
             server.endpoint.slots = Some(retry(|| slot_ports(server.endpoint.first()?.port()))?);
         }
@@ -126,7 +128,7 @@ impl Server {
     /// Waits until each shard of a strong bucket has a leader and all its voters.
     pub(crate) fn wait_for_voters(&self, bucket: &str, shards: u8) -> Result<()> {
         for node in &self.nodes {
-            wait_until(|| nodes::has_all_voters(node, bucket, shards, self.nodes.len()))?;
+            wait_until(|| nodes::has_all_voters(node, bucket, shards, self.nodes.len().min(3)))?;
         }
         Ok(())
     }
@@ -180,9 +182,11 @@ fn prepare_bucket(server: &Server) -> Result<u16> {
         Storage::SloppyQuorum => create_bucket(server, "durable", &["quorum=sloppy"]),
         Storage::SyncedQuorum => create_bucket(server, "durable", &["durability=fsync"]),
         Storage::Sharded(shards) => {
-            let number = create_bucket(server, "strong", &[&format!("shards={shards}")])?;
-            server.wait_for_voters(BUCKET, shards)?;
-            Ok(number)
+            let setting = format!("shards={shards}");
+            server.command(&[
+                "bucket", "convert", "default", "--preset", "strong", "--set", &setting, "--wait",
+            ])?;
+            server.wait_for_voters("default", shards).map(|()| 0)
         }
     }
 }

@@ -103,8 +103,8 @@ pub(crate) fn course(world: &mut World, plan: &Plan, storm_ms: u64) -> Result<()
 /// The last phases of a run with a guest, which has rules of its own.
 fn finish_guest(world: &mut World, guest: &Arc<dyn Guest>) -> Result<(), Violation> {
     guest::send_last_requests(world, guest)?;
-    if let Some(count) = world.shard_count() {
-        shards::converge(world, count)?;
+    if world.shard_count().is_some() {
+        shards::converge(world)?;
     } else {
         converge::remove_leftovers(world)?;
         converge::agree(world)?;

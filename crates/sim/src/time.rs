@@ -8,6 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::check::shards::View;
+use crate::guest::BUCKET;
 use crate::violation::Violation;
 use crate::world::{TICK_MS, World};
 use crate::{faults, operator, recovery, supervisor};
@@ -44,12 +45,14 @@ impl World {
         observed.node_id = node.id();
         let (number, life) = (observed.number(), observed.lives());
         self.observations.observe(number, life, now_ms, &node);
+        let count = self.shard_count().and_then(|_| node.layout().buckets().get(&BUCKET)?.policy.shards());
+        count.into_iter().for_each(|count| self.note_shard_count(count));
         // A shard that has lost its majority continues from an older state.
         if self.shard_count().is_none() || self.ledger.majority_lost_ms().is_some() || self.has_two_histories
         {
             return Ok(());
         }
-        let view = |shard| View::of(node.id(), &shard);
+        let view = |shard| View::of(node.id(), &shard, count.unwrap_or(1));
         node.shards()
             .into_iter()
             .try_for_each(|shard| self.shard_views.note(number, view(shard), &self.journal))

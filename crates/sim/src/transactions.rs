@@ -1,7 +1,7 @@
 //! Runs of transactions across shards: Redis clients append to lists and read them, in a strong bucket with 2, 4 or 8 shards.
 //!
 //! They use `MULTI`, `WATCH`, scripts with undeclared keys, single commands and pipelines. The faults are those of a strong run, and
-//! the rule is that of [`cycles`].
+//! the rule is that of [`cycles`]. In a run with [`Shards::Auto`], the bucket begins with one or two shards, which split as it fills.
 
 #![expect(clippy::indexing_slicing, reason = "a client indexes only what it has just made")]
 
@@ -13,8 +13,8 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use slipring_model::bucket::ReadMode;
-use slipring_model::{BucketPolicy, Bug, Mutant};
-use slipring_node::Builder;
+use slipring_model::{BucketPolicy, Bug, Mutant, limits};
+use slipring_node::{Builder, Internals};
 
 use crate::check::cycles::{self, End, Step, Transaction};
 use crate::guest::{BUCKET, Guest, GuestClient};
@@ -39,11 +39,25 @@ const SCRIPT: &str = "local replies = {} for at = 1, #ARGV, 2 do local key, elem
                       if element == '' then replies[#replies + 1] = {redis.call('LLEN', key), redis.call('LRANGE', key, 0, -1)} \
                       else replies[#replies + 1] = redis.call('RPUSH', key, element) end end return replies";
 
+/// Builds a list again under another name, and renames it back. Its pages stay with that name, which a split may put elsewhere.
+const REBUILD: &str = "local list = redis.call('LRANGE', ARGV[1], 0, -1) if #list > 0 then redis.call('DEL', ARGV[1]) \
+                       redis.call('RPUSH', ARGV[2], unpack(list)) redis.call('RENAME', ARGV[2], ARGV[1]) end";
+
+/// The shards of a run's bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shards {
+    /// Their number stays.
+    Fixed,
+    /// They split while the faults last.
+    Auto,
+}
+
 type Reply = Result<Vec<String>, String>;
 
 /// The clients of one run.
 struct Clients {
     seed: u64,
+    shards: Shards,
     /// Gives out times and elements.
     counter: AtomicU64,
     /// Each transaction, with the simulated millisecond of its end.
@@ -61,13 +75,16 @@ struct Client {
 
 /// Runs one seed, perhaps with a planted bug. The same arguments give the same report.
 #[must_use]
-pub fn run(seed: u64, options: &Options, bug: Option<Bug>) -> Report {
+pub fn run(seed: u64, options: &Options, shards: Shards, bug: Option<Bug>) -> Report {
+    // A split takes seconds, and waits while a replica is away.
+    let storm_ms = if shards == Shards::Auto { 2 * options.storm_ms } else { options.storm_ms };
     let founders = options.founders(seed);
-    let plan = options.plan.clone().unwrap_or_else(|| Plan::draw_strong(seed, founders, options.storm_ms));
+    let plan = options.plan.clone().unwrap_or_else(|| Plan::draw_strong(seed, founders, storm_ms));
     Mutant::plant(options.mutant);
     Bug::plant(bug);
     let clients = Arc::new(Clients {
         seed,
+        shards,
         counter: AtomicU64::new(0),
         history: Mutex::default(),
         broken: Mutex::default(),
@@ -75,7 +92,7 @@ pub fn run(seed: u64, options: &Options, bug: Option<Bug>) -> Report {
     let world =
         World::new(seed, Size { founders, hosts: plan.hosts(founders) }, Some(Arc::clone(&clients) as _));
     let report = run_world(world, plan, |world, plan| {
-        let healed = course(world, plan, options.storm_ms);
+        let healed = course(world, plan, storm_ms);
         // A wrong answer tells more than a cluster that does not heal.
         clients.apply_rules(world.ledger.majority_lost_ms().unwrap_or(u64::MAX)).and(healed)
     });
@@ -88,10 +105,10 @@ pub fn run_all(
     seeds: Range<u64>,
     threads: usize,
     options: &Options,
-    bug: Option<Bug>,
+    shards: Shards,
     each: impl FnMut(Report) + Send,
 ) {
-    run_each(seeds, threads, |seed| run(seed, options, bug), each);
+    run_each(seeds, threads, |seed| run(seed, options, shards, None), each);
 }
 
 impl Clients {
@@ -126,6 +143,9 @@ impl Client {
     }
 
     async fn act(&mut self) {
+        if self.all.shards == Shards::Auto {
+            self.provoke_split().await;
+        }
         match self.guest.rng.u8(..10) {
             0..4 => {
                 let steps = self.draw_steps(2..5);
@@ -143,6 +163,25 @@ impl Client {
             _ => {
                 let pipeline = vec![self.draw_steps(1..2)];
                 self.pipeline(pipeline).await;
+            }
+        }
+    }
+
+    async fn provoke_split(&mut self) {
+        let node = &self.guest.node;
+        if node.layout().shard_bytes(BUCKET).is_none() {
+            // The next client tries again.
+            let _ = Internals::of(node).set_shard_bytes(BUCKET, Some(limits::SHARD_BYTES_MIN), None).await;
+        }
+        if self.guest.rng.u8(..8) == 0 {
+            let (key, other) = (self.draw_key(), format!("other-{}", self.all.next()));
+            if self
+                .ask(&[words(&["EVAL", REBUILD, "0", &key, &other])])
+                .await
+                .first()
+                .is_some_and(Result::is_ok)
+            {
+                self.guest.journal.count("lists rebuilt", 1);
             }
         }
     }
@@ -321,7 +360,9 @@ impl Guest for Clients {
 
     fn policy(&self) -> BucketPolicy {
         let reads = if self.seed % 4 >= 2 { ReadMode::Lease } else { ReadMode::Quorum };
-        let spec = BucketPolicy::strong().with_shards(2 << (self.seed % 3)).spec().with_reads(reads);
+        let shards =
+            if self.shards == Shards::Auto { 1 << (self.seed % 3 / 2) } else { 2 << (self.seed % 3) };
+        let spec = BucketPolicy::strong().with_shards(shards).spec().with_reads(reads);
         spec.try_into().expect("the settings are valid")
     }
 

@@ -111,9 +111,16 @@ impl World {
         self.hosts.get_mut(index).expect("plans and loops stay within the hosts")
     }
 
-    /// The number of shards, if the guest's bucket is strong.
+    /// The number of shards, if the guest's bucket is strong. It follows the splits that any host has seen.
     pub(crate) fn shard_count(&self) -> Option<u8> {
         self.shard_count
+    }
+
+    pub(crate) fn note_shard_count(&mut self, count: u8) {
+        if self.shard_count < Some(count) {
+            self.journal.count("splits of shards", 1);
+            self.shard_count = Some(count);
+        }
     }
 
     /// Adds a node's counters about shards to the journal. They end with its process.

@@ -258,6 +258,7 @@ impl<'a> Archiver<'a> {
         self.close(|shard| shard.has_ended);
         let numbers = self.segment.content.buckets.iter().map(|saved| BucketId(saved.number));
         let is_over = !broken.is_empty()
+            || !self.split_buckets(layout).is_empty()
             || !has_same_labels
             || !numbers.eq(self.wanted_buckets(layout).into_keys())
             || self.segment.files().count() >= SEGMENT_FILES
@@ -334,6 +335,17 @@ impl<'a> Archiver<'a> {
         let mut buckets = archived_buckets(layout);
         buckets.extend(set_aside.filter_map(|bucket| Some((bucket, layout.buckets().get(&bucket)?.clone()))));
         buckets
+    }
+
+    /// The buckets whose shards have split since the segment began. The logs of the new shards need a new backup.
+    fn split_buckets(&self, layout: &Layout) -> Vec<BucketId> {
+        let has_split = |saved: &&SavedBucket| {
+            layout
+                .buckets()
+                .get(&BucketId(saved.number))
+                .is_some_and(|entry| entry.policy.shards() != saved.policy.shards())
+        };
+        self.segment.content.buckets.iter().filter(has_split).map(|saved| BucketId(saved.number)).collect()
     }
 
     fn followers(&self) -> impl Iterator<Item = &LogFollower> {
@@ -509,6 +521,8 @@ impl<'a> Archiver<'a> {
 
     fn begin_segment(&mut self, layout: &Layout, now_ms: u64) -> Result<(), Error> {
         let wanted = self.wanted_buckets(layout);
+        let split = self.split_buckets(layout);
+        self.shards.retain(|shard| !split.contains(&shard.bucket));
         let mut known: BTreeMap<_, _> =
             self.shards.drain(..).map(|shard| ((shard.bucket, shard.number), shard)).collect();
         self.segment.content.buckets.clear();

@@ -86,7 +86,7 @@ struct Taking<'t> {
 enum Saved {
     /// Each bucket is saved, or has its gap.
     All,
-    /// A conversion or a rewind has replaced a bucket that is not saved yet.
+    /// A conversion or a rewind has replaced a bucket that is not saved yet, or its shards have split.
     Outdated,
 }
 
@@ -252,7 +252,9 @@ fn first_content(catalogue: &Catalogue, base: Option<&Manifest>, scope: &Scope) 
         let parts = known.map_or_else(|| vec![Part::default(); count], |known| known.parts.clone());
         let gap = (count > 0 && !scope.has(entry)).then_some(Gap::Skipped);
         let first_saved_ms = known.map_or(Some(catalogue.now_ms), |known| known.first_saved_ms);
-        SavedBucket { gap, first_saved_ms, ..SavedBucket::new(*number, entry, parts) }
+        let shard_bytes =
+            catalogue.shard_bytes.iter().find(|(bucket, _)| bucket == number).map(|(_, bytes)| *bytes);
+        SavedBucket { gap, first_saved_ms, shard_bytes, ..SavedBucket::new(*number, entry, parts) }
     };
     Content {
         users: catalogue.users.clone(),
@@ -303,7 +305,16 @@ impl Taking<'_> {
         let mut index = 0;
         while let Some(saved) = self.manifest.content.buckets.get(index) {
             let first = At { index, bucket: BucketId(saved.number), shard: 0 };
-            match self.save_bucket(first) {
+            let mut outcome = self.save_bucket(first);
+            if self.has_split(first)? {
+                if self.may_restart {
+                    return Ok(Saved::Outdated);
+                }
+                outcome = Err(Error::Refused(
+                    "its shards have split during the backup; take another one".to_owned(),
+                ));
+            }
+            match outcome {
                 Ok(()) => {
                     let elapsed_ms = self.began.elapsed().as_millis() as u64 + 1;
                     self.bucket(first).read_ms = Some(self.manifest.summary.started_ms + elapsed_ms);
@@ -328,6 +339,20 @@ impl Taking<'_> {
             index += 1;
         }
         Ok(Saved::All)
+    }
+
+    /// Whether the shards of a bucket have split since the backup began. Their numbers then mean other keys.
+    fn has_split(&mut self, at: At) -> Result<bool, Error> {
+        let saved = self.bucket(at).policy.shards();
+        if saved.is_none() || self.level < Feature::ShardSplits.level() {
+            return Ok(false);
+        }
+        Ok(self
+            .session
+            .catalogue()?
+            .buckets
+            .get(&at.bucket)
+            .is_some_and(|entry| entry.policy.shards() != saved))
     }
 
     /// Whether a bucket that is gone has a namesake. A node of the previous release does not tell a conversion from a deletion.

@@ -112,6 +112,9 @@ pub(crate) struct SavedBucket {
     /// It has no write from after this Unix millisecond. `None` before release 0.1.4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) read_ms: Option<u64>,
+    /// Present if it has `shards=auto`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) shard_bytes: Option<u64>,
     /// In the restore of a moment: its name in the backup.
     #[serde(skip)]
     pub(crate) saved_name: Option<BucketName>,
@@ -318,6 +321,7 @@ impl SavedBucket {
             gap: None,
             first_saved_ms: None,
             read_ms: None,
+            shard_bytes: None,
             saved_name: None,
             fate: Fate::Present,
             origin: None,

@@ -83,6 +83,12 @@ impl Timeline {
         if backup.content.schedule.is_some() && self.last_damaged.as_ref() > newest {
             return true;
         }
+        let mut archived = self.segments_of(&backup.summary).flat_map(|segment| &segment.content.buckets);
+        if archived
+            .any(|archived| archived.number == bucket.number && archived.parts.len() > bucket.parts.len())
+        {
+            return true;
+        }
         (0..bucket.parts.len()).any(|shard| {
             let Some(end) = self.runs(backup, bucket, shard, u64::MAX).pop() else { return false };
             self.last_damaged.as_deref() > Some(end.chain)
@@ -183,8 +189,9 @@ impl Timeline {
         shard: usize,
     ) -> impl Iterator<Item = Run<'r>> {
         self.segments_of(&backup.summary).filter_map(move |segment| {
-            let archived =
-                segment.content.buckets.iter().find(|archived| archived.number == bucket.number)?;
+            let archived = segment.content.buckets.iter().find(|archived| archived.number == bucket.number);
+            // After a split, the number of a shard means other keys.
+            let archived = archived.filter(|archived| archived.parts.len() == bucket.parts.len())?;
             Some(Run { chain: &segment.summary.chain, log: archived.parts.get(shard)?.log.as_ref()? })
         })
     }

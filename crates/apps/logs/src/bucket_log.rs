@@ -98,6 +98,13 @@ pub(crate) fn enable<'a>(store: &'a Store, name: &'a str, has_values: bool) -> B
                 "the log of a bucket of blobs has their hashes, and cannot have their bytes",
             ));
         }
+        // The entries of a log name their shards by number.
+        if store.node.layout().shard_bytes(bucket).is_some() {
+            return Err(invalid(format!(
+                "a log needs a fixed number of shards; nothing was done: first run `slipring bucket set {name} --set shards={}`",
+                store.node.shard_count(bucket).unwrap_or(1)
+            )));
+        }
         let mut from = if has_journal { Vec::new() } else { revisions(&store.node, bucket, whole).await? };
         let mut orders = read_orders(store).await?;
         let is_same = |order: &&Order| order.cluster == cluster && order.bucket == bucket;
@@ -452,7 +459,7 @@ fn whole(shard: u8) -> Watched {
     Watched::prefix(Bytes::new()).in_shard(shard)
 }
 
-/// Rejects the renaming or conversion of a bucket with a log. The log has the bucket's name, and that name decides who may read it.
+/// Rejects the renaming, conversion or splitting of a bucket with a log. The log has the bucket's name, and that name decides who may read it.
 pub(crate) async fn check_unlogged(store: &Store, bucket: BucketId) -> Result<(), Error> {
     // A conversion deletes the shards from which an ending log has yet to copy changes.
     if is_logged_once_settled(store, bucket).await? {

@@ -104,6 +104,10 @@ impl Application for Logs {
     fn prepare_rename(self: Arc<Self>, bucket: BucketId) -> BoxFuture<'static, Result<(), Error>> {
         async move { crate::bucket_log::check_unlogged(&self.store, bucket).await }.boxed()
     }
+
+    fn prepare_splits(self: Arc<Self>, bucket: BucketId) -> BoxFuture<'static, Result<(), Error>> {
+        self.prepare_rename(bucket)
+    }
 }
 
 impl Witness for Logs {

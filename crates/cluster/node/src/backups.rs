@@ -92,11 +92,16 @@ pub enum Setting {
     Copies(BucketId, u8),
     /// The size limit of a strong bucket. Since version 14.
     SizeLimit(BucketId, SizeLimit),
+    /// The size above which the shards of a bucket split.
+    ShardBytes(BucketId, u64),
 }
 
 impl Setting {
     fn edit(self) -> Edit {
         let command = match self {
+            Self::ShardBytes(bucket, bytes) => {
+                return Edit::ShardBytes { bucket, shard_bytes: Some(bytes), expected_epoch: None };
+            }
             Self::SizeLimit(bucket, limit) => return Edit::SizeLimit { bucket, limit, expected_epoch: None },
             Self::KeyEvents(selected) => Command::SelectKeyEvents { selected },
             Self::CacheBytes(bucket, max_bytes) => {
@@ -143,6 +148,9 @@ pub struct Catalogue {
     /// The past of the buckets. A node before version 14 sends none.
     #[serde(default)]
     pub history: BucketHistory,
+    /// The `shard_bytes` of each bucket with `shards=auto`.
+    #[serde(default)]
+    pub shard_bytes: Vec<(BucketId, u64)>,
 }
 
 /// A catalogue as it travels. Release 0.1.3 refuses a policy with leases or a size limit, but ignores further fields.
@@ -323,6 +331,10 @@ impl Node {
             key_events: Some(layout.key_events()),
             databases: layout.databases().clone(),
             history: layout.bucket_history(),
+            shard_bytes: layout
+                .growing_buckets()
+                .filter_map(|(bucket, auto)| Some((bucket, auto.shard_bytes?)))
+                .collect(),
         })
     }
 

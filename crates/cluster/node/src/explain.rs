@@ -118,7 +118,7 @@ impl Node {
             // A shard follows the replicas of one partition.
             let of_shard =
                 |shard| view.layout.shards().find(|(id, number, _)| (*id, *number) == (bucket, shard));
-            let shard = spec.shards().map(|shards| position.shard(shards));
+            let shard = known.shards.map(|shards| position.shard(shards));
             let holders = shard
                 .and_then(of_shard)
                 .and_then(|(.., (_, at))| known.places.get(at.index()))

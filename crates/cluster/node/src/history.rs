@@ -38,6 +38,11 @@ pub(crate) enum Edit {
         limit: SizeLimit,
         expected_epoch: Option<u64>,
     },
+    ShardBytes {
+        bucket: BucketId,
+        shard_bytes: Option<u64>,
+        expected_epoch: Option<u64>,
+    },
 }
 
 impl Edit {
@@ -63,6 +68,7 @@ impl Edit {
             | Self::Stop(_)
             | Self::Reads { .. }
             | Self::SizeLimit { .. }
+            | Self::ShardBytes { .. }
             | Self::Dismiss(_) => false,
         }
     }
@@ -107,6 +113,10 @@ impl Edit {
                     expected_epoch,
                     author,
                 });
+            }
+            Self::ShardBytes { bucket, shard_bytes, expected_epoch } => {
+                let change = slipring_ring::ShardChange::Set { shard_bytes, expected_epoch };
+                return Proposal::Amendment(Amendment::Shards { bucket, change, author });
             }
             Self::Command { command, number } => (command, number),
         };
@@ -172,6 +182,11 @@ impl Edit {
             Self::Reads { bucket, reads, .. } => {
                 let mode = if *reads == ReadMode::Lease { "lease" } else { "quorum" };
                 format!("reads of bucket {}: {mode}", layout.databases().number_of(*bucket))
+            }
+            Self::ShardBytes { bucket, shard_bytes, .. } => {
+                let rule = shard_bytes
+                    .map_or_else(|| "fixed".to_owned(), |bytes| format!("split above {bytes} bytes"));
+                format!("shards of bucket {}: {rule}", layout.databases().number_of(*bucket))
             }
             Self::SizeLimit { bucket, limit, .. } => {
                 format!(

@@ -149,7 +149,7 @@ impl Node {
     /// The number of shards of a strong bucket. `None` for any other number.
     #[must_use]
     pub fn shard_count(&self, bucket: BucketId) -> Option<u8> {
-        self.running.local.routing.load().bucket(bucket)?.bucket.spec.shards()
+        self.running.local.routing.load().bucket(bucket)?.shards
     }
 
     /// The current revision of the shard of a key. Every later change has a higher one. If the key has expired, the

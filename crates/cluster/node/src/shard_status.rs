@@ -4,9 +4,14 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use slipring_model::{BucketId, NodeId};
-use slipring_ring::Layout;
+use slipring_model::{BucketId, NodeId, limits};
+use slipring_ring::{Layout, NodeState};
 use slipring_wire::{OwnShard, OwnStatus, ShardLoad};
+
+use crate::BucketStatus;
+
+/// From this size on, a shard is worth dividing among nodes that have none.
+const LARGE_SHARD_BYTES: u64 = limits::SHARD_BYTES_DEFAULT / 4;
 
 /// One shard of a strong bucket.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -68,6 +73,47 @@ impl ShardLoads {
             fields.insert("spanning_share".to_owned(), json!(share));
         }
     }
+}
+
+/// The settings and the advice about the growth of each strong bucket, by the number of its database.
+#[derive(Default)]
+pub(crate) struct Growth(BTreeMap<u32, Value>);
+
+impl Growth {
+    pub(crate) fn of(layout: &Layout, buckets: &[BucketStatus]) -> Self {
+        let describe = |status: &BucketStatus| {
+            let (bucket, entry) =
+                layout.bucket_named(&status.name).filter(|(_, entry)| entry.policy.is_strong())?;
+            let shard_bytes = layout.shard_bytes(bucket);
+            let is_large = status.shards.iter().any(|shard| shard.bytes >= LARGE_SHARD_BYTES);
+            let may_split = shard_bytes.is_none()
+                && entry.policy.service == "kv"
+                && layout.check_shard_split(bucket).is_ok();
+            let fields = json!({
+                "shard_bytes": shard_bytes,
+                "is_splitting": layout.split_stage(bucket).is_some(),
+                "needs_more_shards": is_large && may_split && leaves_nodes_empty(layout, bucket, status.shards.len() as u8),
+            });
+            Some((status.number, fields))
+        };
+        Self(buckets.iter().filter_map(describe).collect())
+    }
+
+    pub(crate) fn describe(&self, number: u32, bucket: &mut Value) {
+        if let Some((fields, Value::Object(more))) = bucket.as_object_mut().zip(self.0.get(&number)) {
+            fields.extend(more.clone());
+        }
+    }
+}
+
+/// Whether a node that takes data has no replica of a bucket.
+fn leaves_nodes_empty(layout: &Layout, bucket: BucketId, shards: u8) -> bool {
+    let holders: Vec<_> = (0..shards).filter_map(|shard| layout.shard_holders(bucket, shard)).collect();
+    let mut active = layout
+        .nodes()
+        .iter()
+        .filter(|(_, entry)| entry.role.state == NodeState::Active && entry.role.weight > 0);
+    active.any(|(node, _)| holders.iter().all(|holders| holders.of(*node).is_none()))
 }
 
 /// The shards of each strong bucket.

@@ -17,7 +17,7 @@ use slipring_wire::{GroupPlace, OwnLoad, OwnShard, OwnStatus, StatusReport};
 
 use crate::move_progress::MoveProgress;
 use crate::running::{Departure, Running, VERSION};
-use crate::shard_status::{self, ShardLoads, ShardStatus};
+use crate::shard_status::{self, Growth, ShardLoads, ShardStatus};
 
 /// The time that a peer has to report its status.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -180,6 +180,7 @@ pub(crate) struct VersionedStatus {
     /// The version of each service, for the members that have listed theirs.
     services: BTreeMap<NodeId, BTreeMap<String, u32>>,
     loads: ShardLoads,
+    growth: Growth,
 }
 
 impl VersionedStatus {
@@ -218,6 +219,7 @@ impl VersionedStatus {
         }
         for (object, bucket) in buckets.iter_mut().zip(&self.status.buckets) {
             self.loads.describe(bucket.number, object);
+            self.growth.describe(bucket.number, object);
         }
         let waits =
             self.waits.iter().map(|wait| json!({ "reason": wait.to_string(), "remedy": wait.remedy() }));
@@ -315,6 +317,7 @@ impl Running {
             });
             let services = services.collect();
             VersionedStatus {
+                growth: Growth::of(&view.layout, &status.buckets),
                 advice: StopAdvice::with_services(&status, &view.layout),
                 status,
                 versions,

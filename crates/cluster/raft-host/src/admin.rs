@@ -81,6 +81,10 @@ pub(crate) async fn run(shard: &Shard, task: AdminTask) -> Result<AdminOutcome, 
 }
 
 fn partly_cleared(error: Error) -> Error {
+    // The caller goes on with the halves.
+    if error.is_shard_split() {
+        return error;
+    }
     let message = format!("{}; some keys may be gone and others left: clear the bucket again", error.message);
     Error::new(ErrorKind::OutcomeUnknown, message)
 }

@@ -160,7 +160,7 @@ impl ShardBackup {
     pub fn hold(&self, hold: LogHold) {
         let shard = &self.0;
         let view = shard.host.local.view();
-        let Some(holders) = view.layout.shard_holders(shard.id.bucket, shard.id.number) else { return };
+        let Some(holders) = shard.id.holders(&view.layout) else { return };
         let nodes: BTreeSet<_> =
             holders.replicas.iter().chain(holders.target()).map(|replica| replica.node).collect();
         for node in nodes {
@@ -180,7 +180,7 @@ impl ShardBackup {
     async fn ask_followers(&self, after: LogMark) -> Option<Vec<Entry>> {
         let (shard, local) = (&self.0, &self.0.host.local);
         let layout = Arc::clone(&local.view().layout);
-        let holders = layout.shard_holders(shard.id.bucket, shard.id.number)?;
+        let holders = shard.id.holders(&layout)?;
         let nodes: BTreeSet<_> =
             holders.replicas.iter().chain(holders.target()).map(|replica| replica.node).collect();
         for node in nodes.into_iter().filter(|node| local.peering.is_reachable(*node)) {

@@ -1,6 +1,7 @@
 //! What a node keeps about the transactions across shards that it coordinates or settles.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use slipring_model::Position;
 use slipring_service::ledger::TransactionId;
@@ -20,7 +21,7 @@ pub(crate) struct Coordinated {
 /// A transaction in the ledger of this node's leader, whose coordinator is silent.
 pub(crate) enum Orphan {
     Prepared { anchor: Position },
-    Committed { time_ms: u64, participants: Vec<Position> },
+    Committed { time_ms: u64, participants: Vec<RangeInclusive<Position>> },
 }
 
 impl Coordinated {

@@ -23,6 +23,9 @@ pub(crate) async fn run(shard: Arc<Shard>) {
         shard.wake_forwarder.notified().await;
         // All connections with input add their jobs to the same message. A message costs more than a look at the sockets.
         tokio::task::yield_now().await;
+        if shard.passes_jobs_on() {
+            shard.pass_waiting_on();
+        }
         while forward_some(&shard) {}
         let now = shard.host.local.now();
         let queues = shard.queues.lock();
@@ -44,7 +47,7 @@ pub(crate) fn find_leader(shard: &Shard) {
     }
     queues.asked_at = Some(now);
     drop(queues);
-    let Some(holders) = view.layout.shard_holders(id.bucket, id.number) else { return };
+    let Some(holders) = id.holders(&view.layout) else { return };
     // During a move, a former target may lead.
     let may_lead =
         |node: &&NodeId| **node != local.me && (holders.next.is_some() || holders.of(**node).is_some());

@@ -30,13 +30,17 @@ pub(crate) enum Stage {
     Active,
     /// It takes no part any more, and may have left records.
     Ended,
-    /// Its records are gone.
+    /// Its records are gone, or belong to its halves.
     Removed,
+    /// Its bucket has more shards now, and its records need none of its entries. It may have left its log.
+    Retired,
 }
 
 pub(crate) struct Generations {
     meta: MetaStore,
     notes: Mutex<BTreeMap<ShardId, Note>>,
+    /// The changes that wait for the next write. A split changes many notes at once.
+    pending: Mutex<BTreeMap<ShardId, Option<Note>>>,
     /// Held while the disk writes, so that readers of the notes need not wait.
     writing: Mutex<()>,
 }
@@ -51,7 +55,12 @@ impl Generations {
             Some(json) => serde_json::from_slice(&json).map_err(damaged)?,
             None => Vec::new(),
         };
-        Ok(Self { meta, notes: Mutex::new(notes.into_iter().collect()), writing: Mutex::default() })
+        Ok(Self {
+            meta,
+            notes: Mutex::new(notes.into_iter().collect()),
+            pending: Mutex::default(),
+            writing: Mutex::default(),
+        })
     }
 
     pub(crate) fn shards(&self) -> Vec<ShardId> {
@@ -62,14 +71,37 @@ impl Generations {
         self.notes.lock().get(&shard).copied()
     }
 
+    /// The note of a shard. Without one, the replicas of its ancestors count as an ended one, because they have left their records.
+    pub(crate) fn get_or_inherit(&self, shard: ShardId) -> Option<Note> {
+        let notes = self.notes.lock();
+        notes.get(&shard).copied().or_else(|| {
+            let ancestors = (1..=shard.of.ilog2()).map(|up| ShardId {
+                number: shard.number >> up,
+                of: shard.of >> up,
+                ..shard
+            });
+            let generation = ancestors.filter_map(|id| Some(notes.get(&id)?.generation)).max()?;
+            Some(Note { generation, stage: Stage::Ended })
+        })
+    }
+
     /// Changes a note on disk. Only the note of a deleted bucket may be removed.
     pub(crate) fn set(&self, shard: ShardId, note: Option<Note>) -> Result<(), Error> {
+        self.pending.lock().insert(shard, note);
         let _only = lock(&self.writing);
+        let mut changes = std::mem::take(&mut *self.pending.lock());
+        if changes.is_empty() && self.get(shard) == note {
+            return Ok(());
+        }
+        // The write that has taken this change may have failed.
+        changes.insert(shard, note);
         let mut notes = self.notes.lock().clone();
-        match note {
-            Some(note) => notes.insert(shard, note),
-            None => notes.remove(&shard),
-        };
+        for (shard, note) in changes {
+            match note {
+                Some(note) => notes.insert(shard, note),
+                None => notes.remove(&shard),
+            };
+        }
         let json = serde_json::to_vec(&notes.iter().collect::<Vec<_>>()).expect("notes are plain data");
         block_in_place(|| self.meta.put(&[(NAME, &json)])).map_err(stored)?;
         *self.notes.lock() = notes;

@@ -119,6 +119,11 @@ impl Holds {
         self.0.insert(hold.reader, Held { after, heard_at: now, interval, credit_bytes, spent: None });
     }
 
+    /// Whether a backup reads the shard now.
+    pub(crate) fn is_in_backup(&self, now: Moment) -> bool {
+        self.0.get(&LogReader::Backup).is_some_and(|held| now.since(held.heard_at) < THROTTLE_LEASE_MAX)
+    }
+
     /// Gives up on readers that have stopped, so that a broken target cannot keep a full node from being drained.
     pub(crate) fn release_silent(&mut self, now: Moment) {
         self.0.retain(|_, held| now.since(held.heard_at) < SHORT_RETENTION_LEASE);

@@ -9,7 +9,7 @@ use slipring_model::{BucketId, Error, ErrorKind, Moment, NodeId};
 use slipring_replica::View;
 use slipring_replica::locks::{Age, Mode, Target};
 use slipring_requests::{
-    Encoding, LocalNode, Pipeline, ShardAddress, check_epoch, check_room_for_response, send_past_queue,
+    Encoding, LocalNode, Pipeline, check_epoch, check_room_for_response, send_past_queue,
 };
 use slipring_wire::{Message, Request};
 use tokio::sync::oneshot;
@@ -226,8 +226,7 @@ impl<'s> Answers<'s> {
                 }
             }
             (None, Task::Pipeline(pipeline)) => {
-                let shard = ShardAddress { bucket: self.shard.bucket, shard: self.shard.number };
-                pipeline.answer(self.host.requests(), shard, result);
+                pipeline.answer(self.host.requests(), self.shard.address(), result);
             }
             // A client that is gone needs no answer.
             (None, Task::Admin { outcome, client, .. }) => {

@@ -3,6 +3,7 @@
 //! The leader alone runs a request, and its log carries the changed records. Reading order: `shards` has all shards of the node.
 //! In `queues`, a `job` waits for the leader; `forward` sends it to another node, and `replica` runs it here. `supervise` begins and ends
 //! replicas, `fill` fetches the records that one lacks, and `watch` reads the log for clients. `transactions` runs the requests that span shards.
+//! `splitter` decides when the shards of a bucket split, and `lineage` leads from a shard to its halves.
 
 mod admin;
 mod backup;
@@ -15,6 +16,7 @@ mod group;
 mod holds;
 mod host;
 mod job;
+mod lineage;
 mod load;
 mod message;
 mod metrics;
@@ -27,6 +29,7 @@ mod replica;
 mod shard;
 mod shards;
 mod sizes;
+mod splitter;
 mod step;
 mod store;
 mod supervise;

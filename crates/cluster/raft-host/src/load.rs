@@ -4,13 +4,20 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use slipring_model::Moment;
+use slipring_model::{Moment, Position, limits};
+use slipring_requests::ShardRequest;
 use slipring_wire::ShardLoad;
 
 use crate::message::ShardId;
 
 /// The rates cover so many samples, of which the timer takes one in each second.
 const SAMPLES: usize = 10;
+
+const COUNTS: usize = Counted::Straddling as usize + 1;
+/// A leader looks at the keys of one job in so many.
+const JOBS_PER_SAMPLE: u64 = 16;
+/// A replica is busy from this share of the time on.
+const BUSY_PERCENT: u128 = 60;
 
 /// What a node counts for a shard.
 #[derive(Clone, Copy)]
@@ -21,12 +28,19 @@ pub(crate) enum Counted {
     Joined,
     /// Commands of its own clients that have begun here, and have spanned shards.
     Spanning,
+    /// The time of its replica's steps, in a bucket with `shards=auto`.
+    BusyMicros,
+    /// Sampled requests of such a bucket whose keys are all in the lower half, all in the upper one, or in both.
+    Lower,
+    Upper,
+    Straddling,
 }
 
 #[derive(Default)]
 pub(crate) struct Load {
-    counts: [AtomicU64; 3],
-    samples: Mutex<VecDeque<(Moment, [u64; 3])>>,
+    counts: [AtomicU64; COUNTS],
+    jobs: AtomicU64,
+    samples: Mutex<VecDeque<(Moment, [u64; COUNTS])>>,
 }
 
 impl Load {
@@ -47,9 +61,9 @@ impl Load {
 
     /// Returns `None` if the shard has been idle on this node.
     pub(crate) fn rates(&self, id: ShardId, now: Moment) -> Option<ShardLoad> {
-        let (since, [within, joined, spanning]) =
-            self.samples.lock().front().copied().unwrap_or((now, [0; 3]));
-        let [all_within, all_joined, all_spanning] = self.totals();
+        let (since, [within, joined, spanning, ..]) =
+            self.samples.lock().front().copied().unwrap_or((now, [0; COUNTS]));
+        let [all_within, all_joined, all_spanning, ..] = self.totals();
         let seconds = now.since(since).as_secs_f64().max(1.0);
         let rate = |count: u64| count as f64 / seconds;
         let load = ShardLoad {
@@ -62,7 +76,42 @@ impl Load {
         (load.within + load.joined + load.spanning > 0.0).then_some(load)
     }
 
-    fn totals(&self) -> [u64; 3] {
+    /// Notes for some of the jobs which half of the shard their first request would reach.
+    pub(crate) fn sample_keys(&self, id: ShardId, request: &ShardRequest) {
+        if !self.jobs.fetch_add(1, Ordering::Relaxed).is_multiple_of(JOBS_PER_SAMPLE)
+            || id.of == limits::BUCKET_SHARDS_MAX
+        {
+            return;
+        }
+        let names = request.declared_names();
+        let upper = names.iter().filter(|name| Position::of(name).shard(2 * id.of) % 2 == 1).count();
+        self.add(
+            match upper {
+                0 => Counted::Lower,
+                _ if upper == names.len() => Counted::Upper,
+                _ => Counted::Straddling,
+            },
+            1,
+        );
+    }
+
+    /// Whether the replica has been busy during all samples, with requests that a split would divide between two threads.
+    pub(crate) fn gains_from_split(&self, now: Moment) -> bool {
+        let samples = self.samples.lock();
+        let Some((since, before)) = samples.front().filter(|_| samples.len() == SAMPLES) else {
+            return false;
+        };
+        let mut counts = self.totals();
+        counts.iter_mut().zip(before).for_each(|(count, before)| *count -= before);
+        let [.., busy_micros, lower, upper, straddling] = counts;
+        let requests = lower + upper + straddling;
+        // A request on both halves would cost about four times as much.
+        100 * u128::from(busy_micros) >= BUSY_PERCENT * now.since(*since).as_micros()
+            && 4 * lower.min(upper) > requests
+            && 10 * straddling < requests
+    }
+
+    fn totals(&self) -> [u64; COUNTS] {
         self.counts.each_ref().map(|total| total.load(Ordering::Relaxed))
     }
 }
@@ -74,6 +123,24 @@ mod tests {
     use slipring_model::BucketId;
 
     use super::*;
+
+    #[test]
+    fn only_a_busy_leader_with_separable_requests_gains_from_a_split() {
+        let gains = |busy_ms: usize, [lower, upper, straddling]: [usize; 3]| {
+            let (load, at) = (Load::default(), |second| Moment(0).after(Duration::from_secs(second)));
+            (0..10).for_each(|second| load.sample(at(second)));
+            load.add(Counted::BusyMicros, 1000 * busy_ms);
+            load.add(Counted::Lower, lower);
+            load.add(Counted::Upper, upper);
+            load.add(Counted::Straddling, straddling);
+            load.gains_from_split(at(10))
+        };
+        assert!(gains(7_000, [60, 40, 5]));
+        assert!(!gains(5_000, [60, 40, 5]), "it has time left");
+        assert!(!gains(9_000, [90, 10, 0]), "one key or tag is hot");
+        assert!(!gains(9_000, [40, 40, 20]), "its requests would span shards");
+        assert!(!gains(9_000, [0, 0, 0]), "it is busy with upkeep");
+    }
 
     #[test]
     fn rates_forget_what_is_older_than_their_samples() {

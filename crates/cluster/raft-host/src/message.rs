@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_model::{BucketId, Error, Moment, Position};
 use slipring_raft::{EntryId, Envelope};
+use slipring_ring::{Holders, Layout};
 use slipring_service::SavedRecord;
 use slipring_service::keyspace::KeyCopy;
 
@@ -98,6 +99,13 @@ pub(crate) enum Body {
     Size(ShardSize),
     /// The sender's transactions that have locks in the shard, or no longer need their decisions. Since version 14.
     Transactions(Notice),
+    /// A question for the leader's `Gauge`. Since version 14.
+    Gauge,
+    /// A question for the first strays from a position on, in a state that is not before a revision. Since version 14.
+    Strays {
+        from: Position,
+        revision: u64,
+    },
 }
 
 /// What a shard takes of its size limit.
@@ -264,6 +272,12 @@ impl Forwarded {
 impl ShardId {
     pub(crate) fn range(self) -> std::ops::RangeInclusive<Position> {
         Position::of_shard(self.number, self.of)
+    }
+
+    /// The nodes that should have its replicas. After its split, they are those of its lower half.
+    pub(crate) fn holders(self, layout: &Layout) -> Option<&Holders> {
+        let shards = layout.buckets().get(&self.bucket)?.policy.shards()?;
+        layout.shard_holders(self.bucket, self.range().start().shard(shards))
     }
 }
 

@@ -29,6 +29,7 @@ pub(crate) struct Metrics {
     pub(crate) transactions_settled: Counter,
     pub(crate) lock_waits: Counter,
     pub(crate) wounds: Counter,
+    pub(crate) splits: Counter,
     pub(crate) replicas: Gauge,
     pub(crate) led: Gauge,
     pub(crate) leaderless: Gauge,
@@ -108,6 +109,7 @@ impl Metrics {
                 &all.lock_waits,
             ),
             ("shard_lock_wounds", "Transactions that lost their locks to an older request", &all.wounds),
+            ("shard_splits", "Replicas on this node that have split in two", &all.splits),
         ] {
             registry.register(name, help, counter.clone());
         }

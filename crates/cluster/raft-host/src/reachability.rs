@@ -52,7 +52,7 @@ async fn unreachable_leader(shard: &Shard) -> Option<NodeId> {
 fn holders(shard: &Shard) -> Vec<NodeId> {
     let local = &shard.host.local;
     let view = local.view();
-    let Some(holders) = view.layout.shard_holders(shard.id.bucket, shard.id.number) else {
+    let Some(holders) = shard.id.holders(&view.layout) else {
         return Vec::new();
     };
     view.layout

@@ -12,7 +12,7 @@ use crate::message::{Body, Forwarded, Outcome, encode};
 use crate::queues::{Event, Leader};
 use crate::shard::{Report, Shard, is_full, overloaded};
 use crate::watch::Depth;
-use crate::{fill, forward, watch};
+use crate::{fill, forward, splitter, watch};
 
 /// Handles a message. `id` is its number, for the answer to a question. `epoch` is that of the sender's layout.
 pub(crate) fn receive(shard: &Arc<Shard>, (from, id): (NodeId, u64), body: Body, epoch: u64) {
@@ -61,6 +61,10 @@ pub(crate) fn receive(shard: &Arc<Shard>, (from, id): (NodeId, u64), body: Body,
         Body::Save { from: first, applied } => {
             answer(shard, (from, id), crate::backup::save(own(), first, applied))
         }
+        Body::Gauge => answer(shard, (from, id), std::future::ready(splitter::gauge(shard))),
+        Body::Strays { from: first, revision } => {
+            answer(shard, (from, id), splitter::strays(own(), first, revision))
+        }
         Body::Poll => {
             let polled = own();
             answer(shard, (from, id), async move { crate::poll::serve(&polled) });
@@ -106,7 +110,8 @@ fn accept(shard: &Shard, (node, origin): (NodeId, u64), term: u64, epoch: u64, f
         }
     }
     let mut queues = shard.queues.lock();
-    let (leads, mut must_wake) = (queues.leader == Some(Leader { node: host.local.me, term }), false);
+    let (leads, mut must_wake) =
+        (queues.leader == Some(Leader { node: host.local.me, term }) && !shard.passes_jobs_on(), false);
     for job in jobs {
         match leads {
             false => drop(answers.send_back(job)),

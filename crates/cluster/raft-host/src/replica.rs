@@ -25,15 +25,18 @@ mod pages;
 mod participant;
 mod propose;
 mod receipts;
+mod recount;
 mod recovery;
 mod run_job;
 mod sleep;
+mod split;
 mod time;
 mod upkeep;
 mod watched_keys;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -56,6 +59,7 @@ use leading::Leading;
 pub(crate) use long_run::{GRACE, STOP_PATIENCE, check_moment, too_long};
 pub(crate) use pages::{no_other_copy, overlap};
 pub(crate) use recovery::salvage_entries;
+pub(crate) use split::Inheritance;
 
 /// The shard of a replica, and the layout for one piece of its work.
 pub(crate) struct ReplicaContext<'s> {
@@ -112,6 +116,10 @@ pub(crate) struct Replica {
     /// The first long request of the current step.
     long_run: Option<long_run::Start>,
     heard_time: Option<time::HeardTime>,
+    /// Present once it has applied its split. It then only helps the other replicas to do so too.
+    pub(crate) inheritance: Option<Arc<Inheritance>>,
+    /// The deletions of the parent whose lead it has inherited, until it begins to serve.
+    inherited_deletions: Option<watched_keys::RecentDeletions>,
     /// The failure of a write outside of a step. The next step ends with it.
     failure: Option<Error>,
 }
@@ -235,7 +243,9 @@ impl Replica {
 
     /// Whether the records are the state after the applied entry.
     pub(crate) fn is_readable(&self) -> bool {
-        self.missing.is_none() && (self.raft.applied().0.index >= self.whole_at || self.leading.is_some())
+        !self.has_split()
+            && self.missing.is_none()
+            && (self.raft.applied().0.index >= self.whole_at || self.leading.is_some())
     }
 
     /// Whether it leads, and has an entry that is not applied.
@@ -244,7 +254,7 @@ impl Replica {
     }
 
     pub(crate) fn report(&self) -> Report {
-        let (raft, id) = (&self.raft, self.store.0);
+        let (raft, id) = (&self.raft, self.store.id);
         let (applied, totals) = raft.applied();
         let own = OwnShard {
             bucket: id.bucket.0,
@@ -281,6 +291,7 @@ impl Replica {
 
     fn handle(&mut self, ctx: &ReplicaContext<'_>, event: Event) {
         match event {
+            Event::Raft(_, Envelope { message: Message::Restart(_), .. }) if self.has_split() => {}
             // A new log cannot repeat the changes that are only in memory. The leader sends this message again.
             Event::Raft(_, Envelope { message: Message::Restart(_), .. }) if !self.is_checkpointed() => {
                 self.request_checkpoint(ctx);
@@ -322,7 +333,7 @@ impl Replica {
 
     fn aim(&mut self, ctx: &ReplicaContext<'_>) {
         let (layout, id) = (&ctx.view.layout, ctx.shard.id);
-        let Some(holders) = layout.shard_holders(id.bucket, id.number) else { return };
+        let Some(holders) = id.holders(layout) else { return };
         self.epoch = layout.epoch();
         self.follow_format(ctx);
         self.page_cache_bytes = memory::page_cache_bytes_max(ctx);

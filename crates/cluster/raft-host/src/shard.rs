@@ -19,10 +19,12 @@ use crate::coordinated::Coordinated;
 use crate::holds::Holds;
 use crate::host::ShardHost;
 use crate::job::{Answers, Job, Task};
+use crate::lineage::Lineage;
 use crate::load::Load;
 use crate::message::{Body, ShardId};
 use crate::queues::{Event, Leader, Queues};
 use crate::replica::{Replica, ReplicaContext, check_moment};
+use crate::store::Store;
 use crate::watch_index::WatchIndex;
 
 /// A replica that is so many events behind drops messages. Raft sends them again.
@@ -33,6 +35,8 @@ pub(crate) type BucketShards = Arc<[Arc<Shard>]>;
 
 pub(crate) struct Shard {
     pub(crate) id: ShardId,
+    pub(crate) store: Store,
+    pub(crate) lineage: Lineage,
     pub(crate) host: Arc<ShardHost>,
     pub(crate) queues: Mutex<Queues>,
     pub(crate) slot: Mutex<Slot>,
@@ -51,6 +55,8 @@ pub(crate) struct Shard {
     pub(crate) coordinated: Mutex<Coordinated>,
     /// Whether this node leads, and the stored records may lack writes of a transaction whose client has its reply.
     pub(crate) is_unsettled: AtomicBool,
+    /// Whether this node leads, and has yet to count the bytes that a split has left to the shard.
+    pub(crate) is_uncounted: AtomicBool,
     /// Present while this node leads, and has found records of an earlier format.
     pub(crate) migration: Mutex<Option<MigrationProgress>>,
 }
@@ -106,11 +112,16 @@ impl std::fmt::Display for MigrationProgress {
 }
 
 impl Shard {
-    pub(crate) fn new(host: Arc<ShardHost>, id: ShardId) -> Self {
+    pub(crate) fn new(host: Arc<ShardHost>, store: Store, parent: Option<&Self>) -> Self {
+        // The first messages of an inherited lead may overtake the split on this node.
+        let queues = Queues { events: parent.map(|_| Vec::new()), ..Queues::default() };
         Self {
-            id,
+            id: store.id,
+            store,
+            lineage: Lineage::new(parent),
             host,
-            queues: Mutex::default(),
+            queues: Mutex::new(queues),
+            is_uncounted: AtomicBool::new(false),
             slot: Mutex::default(),
             report: Mutex::default(),
             holds: Mutex::default(),
@@ -161,6 +172,10 @@ impl Shard {
         let number = self.host.next_job.fetch_add(1, Ordering::Relaxed);
         let job = Job { task, number, deadline, epoch, doubt: None, peer: None, wait: None };
         let mut queues = self.queues.lock();
+        if self.passes_jobs_on() {
+            drop(queues);
+            return self.pass_on(std::iter::once(job));
+        }
         // A pause may have caught this write on its way here, so that a newer one is ahead of it.
         let is_overtaken = || self.host.local.now() >= deadline && !job.task.is_read();
         let rejection = queues.end.clone().or_else(|| is_full(&queues).then(overloaded));
@@ -175,8 +190,8 @@ impl Shard {
 
     /// Wakes the task that takes the waiting jobs.
     pub(crate) fn wake(&self, queues: &Queues) {
-        if queues.is_led_by(self.host.local.me) { &self.wake_replica } else { &self.wake_forwarder }
-            .notify_one();
+        let is_for_replica = queues.is_led_by(self.host.local.me) && !self.passes_jobs_on();
+        if is_for_replica { &self.wake_replica } else { &self.wake_forwarder }.notify_one();
     }
 
     pub(crate) fn follow(&self, leader: Leader, commit: u64) {
@@ -205,6 +220,9 @@ impl Shard {
     /// Passes a tick to the replica, or speaks for it if it has not taken the last one. A busy replica reads no messages, so more
     /// ticks would count as the silence of the others.
     pub(crate) fn tick(&self) {
+        if !self.lineage.parent.borrow().has_let_go() {
+            return;
+        }
         let local = &self.host.local;
         let queues = self.queues.lock();
         for (node, numbers) in queues.postponed(local.now()) {
@@ -276,7 +294,7 @@ impl Shard {
             return None;
         }
         // Only a leader knows the deletions since a revision.
-        if !request.watched().is_empty() || request.spans_shards() {
+        if !request.watched().is_empty() || request.leaves_shard() {
             return None;
         }
         // A leader would send no heartbeats during the read.
@@ -297,13 +315,16 @@ impl Shard {
         }
         let has_prepared = || {
             let lines = bucket.ledger(*self.id.range().start());
-            !lines.is_ok_and(|lines| lines.iter().all(|(_, line)| matches!(line, Ok(Line::Committed { .. }))))
+            !lines.is_ok_and(|lines| {
+                lines.iter().all(|(_, line)| matches!(line, Ok(Line::Committed { .. } | Line::Uncounted)))
+            })
         };
         if !is_allowed && self.id.of > 1 && has_prepared() {
             return None;
         }
         let revision = *self.revision.borrow();
-        let mut proposal = Proposal::new(bucket, revision, local.context(&bucket.spec));
+        let mut proposal =
+            Proposal::new(bucket, revision, local.context(&bucket.spec)).within(self.id.range());
         let began = local.now();
         match request
             .run((self.host.requests(), &view, bucket), &mut proposal, &|| check_moment(local, began))

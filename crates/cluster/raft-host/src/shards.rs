@@ -1,6 +1,7 @@
 //! All shards of strong buckets on one node, and their timer.
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -9,6 +10,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
+use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use slipring_model::{BucketId, Error, ErrorKind, Feature, NodeId, PartitionId, Position};
 use slipring_raft::NODE_HEARTBEAT_TICKS;
@@ -26,7 +28,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use crate::backup::ShardBackup;
-use crate::generations::Generations;
+use crate::generations::{Generations, Stage};
 use crate::host::ShardHost;
 use crate::job::Task;
 use crate::message::{AdminTask, Body, ShardId};
@@ -36,9 +38,12 @@ use crate::queues::Event;
 use crate::replica::{ReplicaContext, no_other_copy, overlap};
 use crate::shard::{BucketShards, Report, Shard};
 use crate::sizes::ShardSizes;
+use crate::store::Store;
 use crate::wake_ups::{WakeUp, WakeUps};
 use crate::watch::{BucketWatch, Watch, WatchCursor, Watched};
-use crate::{admin, fill, forward, reachability, receive, supervise, transactions, unsafe_recovery};
+use crate::{
+    admin, fill, forward, reachability, receive, splitter, supervise, transactions, unsafe_recovery,
+};
 
 /// The interval of heartbeats. One timer serves all shards, so that their messages share frames.
 const TICK: Duration = Duration::from_millis(100);
@@ -51,6 +56,10 @@ const HAND_OVER_PATIENCE: Duration = Duration::from_secs(1);
 pub struct Shards {
     host: Arc<ShardHost>,
     buckets: ArcSwap<BTreeMap<BucketId, BucketShards>>,
+    /// The shards whose buckets have more now, until they have retired and have no jobs.
+    ancestors: Mutex<Vec<Arc<Shard>>>,
+    /// The buckets for which this node takes a step of a split.
+    splitting: Mutex<BTreeSet<BucketId>>,
     /// Wakes the timers, which rest while there is no strong bucket.
     has_any: Notify,
 }
@@ -77,7 +86,13 @@ impl Shards {
             requests: OnceLock::new(),
             local,
         });
-        Ok(Arc::new(Self { host, buckets: ArcSwap::default(), has_any: Notify::new() }))
+        Ok(Arc::new(Self {
+            host,
+            buckets: ArcSwap::default(),
+            ancestors: Mutex::default(),
+            splitting: Mutex::default(),
+            has_any: Notify::new(),
+        }))
     }
 
     /// Starts the workers, and takes the requests for strong buckets from now on.
@@ -85,10 +100,10 @@ impl Shards {
         self.host.requests.get_or_init(|| Arc::clone(requests));
         let (local, view) = (&self.host.local, self.host.local.view());
         for id in self.host.generations.shards().into_iter().filter(|id| view.layout.has_deleted(id.bucket)) {
-            local
-                .peering
-                .tasks
-                .run("removal of a shard", supervise::run(Arc::new(Shard::new(Arc::clone(&self.host), id))));
+            local.peering.tasks.run(
+                "removal of a shard",
+                supervise::run(Arc::new(Shard::new(Arc::clone(&self.host), Store { id, splits: 0 }, None))),
+            );
         }
         self.adopt(&view);
         requests.route_with(Arc::downgrade(self) as Weak<dyn ShardRouter>);
@@ -97,23 +112,27 @@ impl Shards {
 
     /// Adds the shards of a view before requests use it.
     pub fn adopt(&self, view: &View) {
-        let (tasks, before) = (&self.host.local.peering.tasks, self.buckets.load());
-        let start = |id: ShardId| {
-            let shard = Arc::new(Shard::new(Arc::clone(&self.host), id));
-            tasks.run("shard", supervise::run(Arc::clone(&shard)));
-            tasks.run("forwarding to a shard", forward::run(Arc::clone(&shard)));
-            tasks.run("filling of a shard", fill::run(Arc::clone(&shard)));
-            shard
-        };
+        let before = self.buckets.load();
         let mut buckets = BTreeMap::new();
-        for (bucket, of) in
-            view.layout.buckets().iter().filter_map(|(id, entry)| Some((*id, entry.policy.shards()?)))
-        {
-            let new = || (0..of).map(|number| start(ShardId { bucket, number, of })).collect();
-            buckets.insert(bucket, before.get(&bucket).cloned().unwrap_or_else(new));
+        let mut splits = Vec::new();
+        for (&bucket, entry) in view.layout.buckets() {
+            let Some((count, first)) = entry.policy.shards().zip(view.layout.first_shards(bucket)) else {
+                continue;
+            };
+            let oldest = || {
+                self.start_shards(bucket, first, self.oldest_count(bucket).unwrap_or(count).min(count), &[])
+            };
+            let mut shards = before.get(&bucket).cloned().unwrap_or_else(oldest);
+            while shards.len() < usize::from(count) {
+                let halves = self.start_shards(bucket, first, 2 * shards.len() as u8, &shards);
+                self.ancestors.lock().extend(shards.iter().cloned());
+                splits.push((std::mem::replace(&mut shards, Arc::clone(&halves)), halves));
+            }
+            buckets.insert(bucket, shards);
             self.has_any.notify_one();
         }
-        for shard in before.values().flat_map(|all| all.iter()) {
+        let ancestors = self.ancestors.lock().clone();
+        for shard in before.values().flat_map(|all| all.iter()).chain(&ancestors) {
             let lost = shard.leader().filter(|leader| {
                 leader.node != self.host.local.me && unsafe_recovery::is_lost(view, leader.node)
             });
@@ -121,13 +140,53 @@ impl Shards {
         }
         self.buckets.store(Arc::new(buckets));
         self.host.sizes.adopt(&view.layout);
-        for shard in
-            before.iter().filter(|(id, _)| view.bucket(**id).is_none()).flat_map(|(_, shards)| shards.iter())
+        for (parents, halves) in splits {
+            for parent in parents.iter() {
+                parent.give_way(&halves);
+                self.wake_after(Arc::clone(parent), view.epoch());
+            }
+        }
+        self.ancestors.lock().retain(|shard| view.bucket(shard.id.bucket).is_some());
+        for shard in before
+            .values()
+            .flat_map(|all| all.iter())
+            .chain(&ancestors)
+            .filter(|shard| view.bucket(shard.id.bucket).is_none())
         {
             let is_converted = view.layout.conversions().current_id(shard.id.bucket) != shard.id.bucket;
             shard.end(if is_converted { converted() } else { no_bucket() });
             self.wake_after(Arc::clone(shard), view.epoch());
         }
+    }
+
+    /// Starts so many shards of a bucket that was created with `first`.
+    fn start_shards(&self, bucket: BucketId, first: u8, of: u8, parents: &[Arc<Shard>]) -> BucketShards {
+        let tasks = &self.host.local.peering.tasks;
+        let start = |number: u8| {
+            let store = Store { id: ShardId { bucket, number, of }, splits: (of / first).ilog2() };
+            let parent = parents.get(usize::from(number / 2)).map(Arc::as_ref);
+            let shard = Arc::new(Shard::new(Arc::clone(&self.host), store, parent));
+            tasks.run("shard", supervise::run(Arc::clone(&shard)));
+            tasks.run("forwarding to a shard", forward::run(Arc::clone(&shard)));
+            tasks.run("filling of a shard", fill::run(Arc::clone(&shard)));
+            shard
+        };
+        (0..of).map(start).collect()
+    }
+
+    /// The number of shards that a bucket had when the oldest log of this node began.
+    fn oldest_count(&self, bucket: BucketId) -> Option<u8> {
+        let generations = &self.host.generations;
+        let has_log = |id: &ShardId| {
+            id.bucket == bucket && generations.get(*id).is_some_and(|note| note.stage != Stage::Removed)
+        };
+        generations.shards().into_iter().filter(has_log).map(|id| id.of).min()
+    }
+
+    /// Calls `visit` with all shards and their ancestors.
+    fn for_each(&self, visit: impl FnMut(&Arc<Shard>)) {
+        let ancestors = self.ancestors.lock().clone();
+        self.buckets.load().values().flat_map(|all| all.iter()).chain(&ancestors).for_each(visit);
     }
 
     /// Handles a message of a member.
@@ -138,17 +197,20 @@ impl Shards {
         };
         let epoch = postcard::from_bytes(rest).unwrap_or(0);
         let buckets = self.buckets.load();
-        let find = |id: ShardId| buckets.get(&id.bucket)?.get(usize::from(id.number));
+        let find = |id: ShardId| match buckets.get(&id.bucket)?.get(usize::from(id.number)) {
+            Some(shard) if shard.id == id => Some(Cow::Borrowed(shard)),
+            _ => self.ancestors.lock().iter().find(|shard| shard.id == id).cloned().map(Cow::Owned),
+        };
         if let Body::NodeHeartbeat(replicas) = body {
             for (id, last) in replicas {
                 if let Some(shard) = find(id) {
-                    node_heartbeats::receive(shard, from, last);
+                    node_heartbeats::receive(&shard, from, last);
                 }
             }
             return;
         }
         match find(shard) {
-            Some(shard) => receive::receive(shard, (from, id), body, epoch),
+            Some(shard) => receive::receive(&shard, (from, id), body, epoch),
             // This node has another layout. The sender repeats all messages that are no questions.
             None if id != 0 => {
                 self.host.local.peering.answer(
@@ -163,10 +225,10 @@ impl Shards {
 
     /// Notes that the connection to a peer has ended.
     pub fn peer_lost(&self, peer: NodeId) {
-        for shard in self.buckets.load().values().flat_map(|all| all.iter()) {
+        self.for_each(|shard| {
             shard.queues.lock().lose(peer, &mut shard.answers());
             shard.post(Event::Disconnected(peer));
-        }
+        });
     }
 
     /// The current revision of the shard with the key of this name.
@@ -174,10 +236,13 @@ impl Shards {
     /// # Errors
     /// `Invalid`: the bucket is not strong. `Unavailable`: the shard has no leader.
     pub fn revision(&self, bucket: BucketId, name: Bytes) -> Boxed<'_, Result<u64, Error>> {
-        Boxed::new(async move {
-            let all = self.of(bucket)?;
-            let number = Position::of(&name).shard(all.len() as u8);
-            admin::revision_of(all.get(usize::from(number)).ok_or_else(no_bucket)?, name).await
+        despite_splits(move || {
+            let name = name.clone();
+            async move {
+                let all = self.of(bucket)?;
+                let number = Position::of(&name).shard(all.len() as u8);
+                admin::revision_of(all.get(usize::from(number)).ok_or_else(no_bucket)?, name).await
+            }
         })
     }
 
@@ -191,7 +256,7 @@ impl Shards {
         bucket: BucketId,
         region: &'a Region,
     ) -> Boxed<'a, Result<(), Error>> {
-        Boxed::new(async move {
+        despite_splits(move || async move {
             let all = self.of(bucket).unwrap_or_default();
             let within = all.iter().filter(|shard| region.within(&shard.id.range()).next().is_some());
             try_join_all(within.map(|shard| admin::revision(shard))).await.map(drop)
@@ -219,7 +284,7 @@ impl Shards {
     /// # Errors
     /// A shard has no leader.
     pub fn barrier(&self, bucket: BucketId) -> Boxed<'_, Result<u64, Error>> {
-        Boxed::new(async move {
+        despite_splits(move || async move {
             let all = self.of(bucket).unwrap_or_default();
             let outcomes =
                 try_join_all(all.iter().map(|shard| admin::run(shard, AdminTask::Barrier))).await?;
@@ -249,7 +314,7 @@ impl Shards {
         region: &'a Region,
         deleted: &'a AtomicU64,
     ) -> Boxed<'a, Result<(), Error>> {
-        Boxed::new(async move {
+        despite_splits(move || async move {
             let all = self.of(bucket)?;
             let is_whole = |shard: &Arc<Shard>| region.within(&shard.id.range()).eq([shard.id.range()]);
             if all.len() > 1
@@ -274,7 +339,7 @@ impl Shards {
     /// # Errors
     /// `Unavailable`: a shard has no leader, or cannot remove them.
     pub fn await_flush<'a>(&'a self, bucket: BucketId, region: &'a Region) -> Boxed<'a, Result<(), Error>> {
-        Boxed::new(async move {
+        despite_splits(move || async move {
             let mut all = self.of(bucket).unwrap_or_default();
             let has_marks = self.host.local.view().layout.uses(Feature::FlushMarks);
             all.retain(|shard| has_marks && region.within(&shard.id.range()).next().is_some());
@@ -302,10 +367,9 @@ impl Shards {
     /// # Errors
     /// `Invalid`: the bucket is not strong, or the keys are in several shards. `Forbidden`. `Unavailable`.
     pub fn watch(&self, bucket: BucketId, watched: Watched) -> Boxed<'_, Result<Watch, Error>> {
-        Boxed::new(async move {
-            let all = self.of(bucket)?;
-            let shard = all.get(usize::from(watched.shard(all.len() as u8)?)).ok_or_else(no_bucket)?;
-            Watch::begin(Arc::clone(shard), watched).await
+        despite_splits(move || {
+            let watched = watched.clone();
+            async move { Watch::begin_among(&self.of(bucket)?, watched).await }
         })
     }
 
@@ -319,7 +383,10 @@ impl Shards {
         prefix: Bytes,
         after: Option<WatchCursor>,
     ) -> Boxed<'_, Result<BucketWatch, Error>> {
-        Boxed::new(async move { BucketWatch::begin(&self.of(bucket)?, prefix, after).await })
+        despite_splits(move || {
+            let (prefix, after) = (prefix.clone(), after.clone());
+            async move { BucketWatch::begin(&self.of(bucket)?, prefix, after).await }
+        })
     }
 
     /// A shard of a bucket, for a backup or a restore.
@@ -400,21 +467,29 @@ impl Shards {
     /// The table must stay for now.
     pub fn give_up(&self, part: &Unreadable) -> Result<(), Error> {
         let (local, view) = (&self.host.local, self.host.local.view());
-        for shard in self.buckets.load_full().values().flat_map(|all| all.iter()) {
-            let (log, positions) = crate::store::Store(shard.id).places();
+        let ancestors = self.ancestors.lock().clone();
+        for shard in ancestors.iter().chain(self.buckets.load_full().values().flat_map(|all| all.iter())) {
+            let (log, positions) = shard.store.places();
             let has_records =
                 overlap(RecordSpace::unreadable(part, shard.id.bucket), &shard.id.range()).is_some();
+            let parent = shard.lineage.parent.borrow().clone();
+            if has_records
+                && parent.inheritance.is_some()
+                && self.host.generations.get(shard.id).is_none()
+                && !shard.id.is_outlived(&view)
+            {
+                return Err(Error::unavailable("a shard with these records is splitting"));
+            }
+            let has_records = has_records && !shard.lineage.own.borrow().has_let_go();
             let note = self
                 .host
                 .generations
-                .get(shard.id)
+                .get_or_inherit(shard.id)
+                .filter(|_| parent.has_let_go())
                 .filter(|_| has_records || overlap(part.within(log), &positions).is_some());
-            let is_holder = view
-                .layout
-                .shard_holders(shard.id.bucket, shard.id.number)
-                .is_some_and(|all| all.of(local.me).is_some());
+            let is_holder = shard.id.holders(&view.layout).is_some_and(|all| all.of(local.me).is_some());
             match (note.map(|note| note.stage), ReplicaContext::of(shard, &view)) {
-                (Some(crate::generations::Stage::Active), _) => {
+                (Some(Stage::Active), _) => {
                     // After a lost connection, only a request would make this node look for the leader of an idle shard.
                     if has_records && shard.leader().is_none() {
                         forward::find_leader(shard);
@@ -514,7 +589,7 @@ impl Shards {
     /// Answers all requests that are left, and refuses later ones.
     pub fn stop(&self) {
         let stopped = Error::unavailable("the node has stopped; nothing was done: use another node");
-        self.buckets.load().values().flat_map(|all| all.iter()).for_each(|shard| shard.end(stopped.clone()));
+        self.for_each(|shard| shard.end(stopped.clone()));
     }
 
     fn of(&self, bucket: BucketId) -> Result<Vec<Arc<Shard>>, Error> {
@@ -526,7 +601,7 @@ impl Shards {
         })
     }
 
-    /// Wakes the replica of a deleted bucket once it sees the deletion, because it gets no more ticks.
+    /// Wakes a replica once it sees the deletion or the split of its shard. Neither can wait for a tick.
     fn wake_after(&self, shard: Arc<Shard>, epoch: u64) {
         self.host.local.peering.tasks.spawn("end of a shard", async move {
             shard.host.local.routing.at_least(epoch, Duration::from_secs(3_600)).await;
@@ -544,13 +619,11 @@ impl Shards {
             let next_tick = coarse_sleep(TICK);
             if std::mem::take(&mut has_jobs) {
                 sleep(TICK / 2).await;
-                for shard in self.buckets.load().values().flat_map(|all| all.iter()) {
-                    shard.end_late(local.now());
-                }
+                self.for_each(|shard| shard.end_late(local.now()));
             }
             next_tick.await;
             let mut sleep_tick = SleepTick::begin(&self.host, ticks % NODE_HEARTBEAT_TICKS == 0);
-            for shard in self.buckets.load().values().flat_map(|all| all.iter()) {
+            self.for_each(|shard| {
                 shard.watches.lock().tick();
                 if !sleep_tick.take_for(shard) {
                     has_jobs |= shard.queues.lock().len() > 0;
@@ -566,10 +639,38 @@ impl Shards {
                     // The next interval tries again.
                     local.peering.tasks.spawn("unsafe recovery of a shard", async { drop(look.await) });
                 }
-            }
+            });
             sleep_tick.finish();
-            for all in self.buckets.load().values().filter(|all| all.len() > 1) {
-                transactions::tick(all);
+            let view = local.view();
+            for (bucket, all) in self.buckets.load().iter() {
+                if all.len() > 1 || view.layout.split_stage(*bucket).is_some() {
+                    transactions::tick(all);
+                }
+            }
+            if ticks == 0 {
+                self.advance_splits(&view);
+            }
+        }
+    }
+
+    fn advance_splits(self: &Arc<Self>, view: &View) {
+        let is_done = |shard: &mut Arc<Shard>| {
+            shard.lineage.own.borrow().is_retired
+                && shard.id.is_outlived(view)
+                && shard.queues.lock().len() == 0
+        };
+        let done: Vec<_> = self.ancestors.lock().extract_if(.., is_done).collect();
+        done.iter().for_each(|shard| shard.end(Error::shard_split()));
+        for (bucket, _) in view.layout.growing_buckets() {
+            let Some(all) = self.buckets.load().get(&bucket).cloned() else { continue };
+            if all.first().is_some_and(|first| first.queues.lock().is_led_by(self.host.local.me))
+                && self.splitting.lock().insert(bucket)
+            {
+                let own = Arc::clone(self);
+                self.host.local.peering.tasks.spawn("split of shards", async move {
+                    splitter::advance(&own.host, bucket, &all).await;
+                    own.splitting.lock().remove(&bucket);
+                });
             }
         }
     }
@@ -578,10 +679,11 @@ impl Shards {
     fn route(
         &self,
         to: ShardAddress,
-        pipeline: Pipeline,
+        mut pipeline: Pipeline,
         read_here: impl Fn(&Shard, &mut ShardRequest) -> Option<Result<(), Error>>,
     ) {
         let buckets = self.buckets.load();
+        let to = pipeline.place(to, buckets.get(&to.bucket).map_or(to.of, |all| all.len() as u8));
         let shard = buckets.get(&to.bucket).and_then(|all| all.get(usize::from(to.shard)));
         let shard =
             match self.host.local.peering.check_undisputed().and_then(|()| shard.ok_or_else(no_bucket)) {
@@ -590,6 +692,9 @@ impl Shards {
             };
         let rest = pipeline.answer_first(self.host.requests(), to, |request| read_here(shard, request));
         let Some(pipeline) = rest else { return };
+        if pipeline.begins_elsewhere() {
+            return self.resume(to, pipeline);
+        }
         if pipeline.begins_across_shards()
             && let Some(all) = buckets.get(&to.bucket)
         {
@@ -642,6 +747,20 @@ impl ShardLeaders for Shards {
         let all = buckets.get(&bucket)?;
         Some(all.get(usize::from(position.shard(all.len() as u8)))?.leader()?.node)
     }
+}
+
+/// Repeats work on the shards of a bucket if they split meanwhile. This node knows their halves by then.
+fn despite_splits<'a, T, F: Future<Output = Result<T, Error>> + Send>(
+    work: impl Fn() -> F + Send + 'a,
+) -> Boxed<'a, Result<T, Error>> {
+    Boxed::new(async move {
+        loop {
+            match work().await {
+                Err(error) if error.is_shard_split() => {}
+                result => return result,
+            }
+        }
+    })
 }
 
 fn converted() -> Error {

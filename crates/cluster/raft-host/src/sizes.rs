@@ -72,7 +72,16 @@ impl ShardSizes {
     fn under(&self, layout: &Layout, bucket: BucketId, limit: SizeLimit) -> Vec<(ShardId, ShardSize)> {
         let counts =
             |other| other == bucket || limit_of(layout, other).is_some_and(|its| limit.is_shared_with(its));
-        self.0.lock().iter().filter(|(id, _)| counts(id.bucket)).map(|(id, size)| (*id, *size)).collect()
+        // The halves of a shard report the same bytes again.
+        let is_current = |id: &ShardId| {
+            layout.buckets().get(&id.bucket).is_some_and(|entry| entry.policy.shards() == Some(id.of))
+        };
+        self.0
+            .lock()
+            .iter()
+            .filter(|(id, _)| counts(id.bucket) && is_current(id))
+            .map(|(id, size)| (*id, *size))
+            .collect()
     }
 }
 

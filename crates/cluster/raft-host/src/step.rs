@@ -1,5 +1,7 @@
 //! The steps of a transaction across shards, and their answers, as they travel between its coordinator and the leaders.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_model::{Error, Position};
@@ -14,6 +16,8 @@ pub(crate) struct Step {
     pub(crate) id: TransactionId,
     /// Its entry must not have an earlier time, so that the entries up to any time are a consistent state of all shards.
     pub(crate) time_ms: u64,
+    /// The layout that its coordinator knew when the attempt began.
+    pub(crate) epoch: u64,
     pub(crate) action: Action,
     /// The clients that wait for a change of keys which the transaction has locked here.
     pub(crate) waits: Vec<KeyWait>,
@@ -29,7 +33,7 @@ pub(crate) enum Action {
     /// Promises to store these writes.
     Prepare { anchor: Position, writes: ShardWrites },
     /// Decides the transaction, and stores these writes. The `participants` have prepared theirs.
-    Commit { writes: ShardWrites, participants: Vec<Position> },
+    Commit { writes: ShardWrites, participants: Vec<RangeInclusive<Position>> },
     /// Stores or drops the prepared writes, and releases all locks.
     End { commits: bool },
     /// Asks the anchor for the decision. A transaction without one is aborted.
@@ -77,7 +81,7 @@ pub(crate) struct Notice {
 
 impl Step {
     pub(crate) fn new(id: TransactionId, time_ms: u64, action: Action) -> Self {
-        Self { id, time_ms, action, waits: Vec::new() }
+        Self { id, time_ms, epoch: 0, action, waits: Vec::new() }
     }
 
     /// Its size, about.

@@ -1,7 +1,7 @@
 //! The log and the state of a replica, as records of the disk engine.
 //!
 //! They are in a bucket of their own, with the number of the strong bucket and the highest bit set. The position of an entry has
-//! the shard in its top six bits, and the index below. Index 0 has the records of the state. Each record is a byte of
+//! the shard in its top six bits, the splits of its bucket in the next three, and the index below. Index 0 has the records of the state. Each record is a byte of
 //! version, and then postcard. So all shards of a node share one sync, and their logs are encrypted and checked as all records are.
 //!
 //! The engine keeps entries only in its WAL. [`Applied`] changes with the records in unlogged batches, so a crash takes both back to
@@ -17,19 +17,21 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use slipring_model::{BucketId, Error, ErrorKind, Position};
-use slipring_raft::{Entry, EntryId, Totals, Vote, Voters};
+use slipring_raft::{Base, Entry, EntryId, Totals, Vote, Voters};
 use slipring_replica::stored;
 use slipring_storage::{Engine, RecordKey, Write};
 
 use crate::message::ShardId;
 
 const VERSION: u8 = 1;
-const INDEX_BITS: u32 = 58;
+const INDEX_BITS: u32 = 55;
+const SPLITS_BITS: u32 = 3;
 const STATE: &[u8] = b"state";
 const APPLIED: &[u8] = b"applied";
 const RECOVERY: &[u8] = b"recovery";
 const GAP: &[u8] = b"gap";
 const DETACHED: &[u8] = b"detached";
+const SPLIT: &[u8] = b"split";
 
 /// The part of the state that rarely changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,9 +90,21 @@ pub(crate) struct Gap {
     pub(crate) until: u64,
 }
 
+/// The entry with which a shard has split. It is stored in the batch that applies it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Split {
+    pub(crate) base: Base,
+    /// The end of its receipts, with the lag of the shard's clock.
+    pub(crate) lag: Bytes,
+}
+
 /// The place of one replica's log.
 #[derive(Clone, Copy)]
-pub(crate) struct Store(pub(crate) ShardId);
+pub(crate) struct Store {
+    pub(crate) id: ShardId,
+    /// The number of its ancestors. They have the same numbers as other shards.
+    pub(crate) splits: u32,
+}
 
 /// Writes to a log that are stored together.
 pub(crate) struct Batch {
@@ -103,6 +117,13 @@ impl Store {
     pub(crate) fn places(self) -> (BucketId, RangeInclusive<Position>) {
         let (first, last) = (self.at(0, &[]), self.at(u64::MAX, &[]));
         (first.bucket, first.position..=last.position)
+    }
+
+    /// As [`Store::places`], for all shards that have ever had its number.
+    pub(crate) fn all_places(self) -> (BucketId, RangeInclusive<Position>) {
+        let (bucket, first) = Self { splits: 0, ..self }.places();
+        let (_, last) = Self { splits: (1 << SPLITS_BITS) - 1, ..self }.places();
+        (bucket, *first.start()..=*last.end())
     }
 
     pub(crate) fn batch(self) -> Batch {
@@ -118,7 +139,7 @@ impl Store {
 
     pub(crate) fn census(self, engine: &dyn Engine) -> Census {
         let both = self.read::<(Applied, Census)>(engine, 0, APPLIED).ok().flatten();
-        both.map_or_else(|| Census::unknown(self.0), |(_, census)| census)
+        both.map_or_else(|| Census::unknown(self.id), |(_, census)| census)
     }
 
     pub(crate) fn recovery(self, engine: &dyn Engine) -> Result<Recovery, Error> {
@@ -127,6 +148,10 @@ impl Store {
 
     pub(crate) fn gap(self, engine: &dyn Engine) -> Result<Gap, Error> {
         Ok(self.read(engine, 0, GAP)?.unwrap_or_default())
+    }
+
+    pub(crate) fn split(self, engine: &dyn Engine) -> Result<Option<Split>, Error> {
+        self.read(engine, 0, SPLIT)
     }
 
     /// The names of the detached nodes that the applied entries have left.
@@ -171,8 +196,9 @@ impl Store {
     }
 
     fn at(self, index: u64, key: &[u8]) -> RecordKey<'_> {
-        let position = Position(u64::from(self.0.number) << INDEX_BITS | index & ((1 << INDEX_BITS) - 1));
-        RecordKey { bucket: BucketId(self.0.bucket.0 | 1 << 31), position, key }
+        let log = u64::from(self.id.number) << SPLITS_BITS | u64::from(self.splits);
+        let position = Position(log << INDEX_BITS | index & ((1 << INDEX_BITS) - 1));
+        RecordKey { bucket: BucketId(self.id.bucket.0 | 1 << 31), position, key }
     }
 }
 
@@ -195,6 +221,10 @@ impl Batch {
 
     pub(crate) fn detached(&mut self, names: &BTreeSet<Bytes>) {
         self.put(0, DETACHED, names, 256);
+    }
+
+    pub(crate) fn split(&mut self, split: &Split) {
+        self.put(0, SPLIT, split, 256);
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -13,18 +13,20 @@ use slipring_tasks::{block_in_place, let_others_run, lock, warn_limited};
 use tokio::sync::oneshot;
 
 use crate::generations::{Note, Stage};
+use crate::load::Counted;
+use crate::message::ShardId;
 use crate::poll;
 use crate::queues::{Event, ROUND_SPACING};
-use crate::replica::{Replica, ReplicaContext, Stepped, SyncKind, salvage_entries};
+use crate::replica::{Inheritance, Replica, ReplicaContext, Stepped, SyncKind, salvage_entries};
 use crate::shard::{Report, Shard, Slot};
-use crate::store::{Applied, Census, State, Store};
+use crate::store::{Applied, Census, State};
 
 /// The rest after a failure.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 /// The followers of a busy shard may learn of its last commit so much later, which saves a message to each for every entry.
 const NOTICE_PAUSE: Duration = Duration::from_millis(5);
 
-/// Supervises the shard until its bucket is deleted and its records are gone.
+/// Supervises the shard until it has retired, or until its bucket is deleted and its records are gone.
 pub(crate) async fn run(shard: Arc<Shard>) {
     loop {
         match supervise(&shard).await {
@@ -43,10 +45,19 @@ async fn supervise(shard: &Shard) -> Result<bool, Error> {
     let (host, id) = (&shard.host, shard.id);
     let mut epochs = host.local.routing.epochs();
     let (view, note) = (host.local.view(), host.generations.get(id));
-    let is_wanted = is_wanted(shard, &view);
+    let mut parent = shard.lineage.parent.clone();
+    let succession = parent.borrow_and_update().clone();
+    let shards = view.bucket(id.bucket).and_then(|known| known.shards);
+    let may_begin = succession.has_let_go() && shards >= Some(id.of);
+    let is_wanted = may_begin && shards == Some(id.of) && is_wanted(shard, &view);
     let is_active = note.is_some_and(|note| note.stage == Stage::Active);
     *shard.report.lock() = if is_wanted || is_active { Report::Closed } else { Report::Absent };
-    match note {
+    let inheritance =
+        succession.inheritance.filter(|_| may_begin && note.is_none() && !id.is_outlived(&view));
+    if may_begin && inheritance.is_none() {
+        shard.queues.lock().events = None;
+    }
+    match host.generations.get_or_inherit(id) {
         _ if view.layout.has_deleted(id.bucket) => {
             if note.is_some() {
                 remove_records(shard).await?;
@@ -54,20 +65,31 @@ async fn supervise(shard: &Shard) -> Result<bool, Error> {
             }
             return Ok(false);
         }
-        Some(Note { generation, .. }) if is_active && view.bucket(id.bucket).is_some() => {
+        _ if let Some(inheritance) = inheritance => {
+            drop(view);
+            inherit(shard, &inheritance).await?;
+        }
+        Some(Note { generation, .. }) if is_active && may_begin => {
             // A view has all buckets. If each shard kept one, memory would grow with the square of their number.
             drop(view);
-            live(shard, generation).await?;
+            live(shard, generation, None).await?;
         }
-        _ if is_wanted => begin(shard, &view, note).await?,
-        Some(Note { generation, stage: Stage::Ended }) => {
+        _ if may_begin && succession.is_retired && id.is_outgrown(&view) => {
+            return retire(shard, &view, note).await.map(|()| false);
+        }
+        last if is_wanted => begin(shard, &view, last).await?,
+        Some(Note { generation, stage: Stage::Ended }) if may_begin && !id.is_outgrown(&view) => {
             if remove_records(shard).await? {
                 host.generations.set(id, Some(Note { generation, stage: Stage::Removed }))?;
             }
         }
         _ => {
             drop(view);
-            return Ok(epochs.changed().await.is_ok());
+            return Ok(tokio::select! {
+                biased;
+                changed = epochs.changed() => changed.is_ok(),
+                Ok(()) = parent.changed() => true,
+            });
         }
     }
     Ok(true)
@@ -75,19 +97,19 @@ async fn supervise(shard: &Shard) -> Result<bool, Error> {
 
 /// Whether the layout gives this node a replica.
 fn is_wanted(shard: &Shard, view: &View) -> bool {
-    let holders = view.layout.shard_holders(shard.id.bucket, shard.id.number);
+    let holders = shard.id.holders(&view.layout);
     holders.is_some_and(|holders| holders.of(shard.host.local.me).is_some())
 }
 
 /// Begins the next generation. Records of an earlier one stay until pages replace them.
 async fn begin(shard: &Shard, view: &View, last: Option<Note>) -> Result<(), Error> {
-    let (local, id, store) = (&shard.host.local, shard.id, Store(shard.id));
+    let (local, id, store) = (&shard.host.local, shard.id, shard.store);
     if !local.peering.may_serve() {
         // The notes may be those of an older copy of the data directory.
         tokio::time::sleep(RETRY_AFTER / 10).await;
         return Ok(());
     }
-    let founders = view.layout.founders(id.bucket, id.number);
+    let founders = if store.splits == 0 { view.layout.founders(id.bucket, id.number) } else { &[] };
     let is_founding = last.is_none() && founders.contains(&local.me);
     let generation = last.map_or(u64::from(!is_founding), |last| {
         last.generation + u64::from(!Mutant::ReuseRaftId.is_planted())
@@ -117,8 +139,58 @@ async fn begin(shard: &Shard, view: &View, last: Option<Note>) -> Result<(), Err
     shard.host.generations.set(id, Some(Note { generation, stage: Stage::Active }))
 }
 
-/// Opens the replica, and runs it until it fails or the group does not need it any more.
-async fn live(shard: &Shard, generation: u64) -> Result<(), Error> {
+/// Begins the replica of a half where that of its parent has ended, and runs it.
+async fn inherit(shard: &Shard, inheritance: &Inheritance) -> Result<(), Error> {
+    let (local, generation) = (&shard.host.local, inheritance.generation);
+    if !local.peering.may_serve() {
+        tokio::time::sleep(RETRY_AFTER / 10).await;
+        return Ok(());
+    }
+    let disk = local.stores.disk.as_ref();
+    inheritance.first_records(shard.store, disk.torn_tails()).apply(disk)?;
+    sync(shard, SyncKind::Marked).await.map_err(|_| not_synced())?;
+    shard.host.generations.set(shard.id, Some(Note { generation, stage: Stage::Active }))?;
+    live(shard, generation, Some(inheritance)).await
+}
+
+/// Removes the log of a shard that has no running replica, and whose bucket has more shards now. The records stay for its halves.
+async fn retire(shard: &Shard, view: &View, note: Option<Note>) -> Result<(), Error> {
+    let (local, generations) = (&shard.host.local, &shard.host.generations);
+    if let Some(Note { generation, stage }) = note.filter(|note| note.stage != Stage::Removed) {
+        if stage == Stage::Ended && !shard.lineage.has_split() {
+            // Its log may be lost. Halves that have begun before the last start would miss its unflushed entries.
+            end_descendants(shard)?;
+            if let Some(ctx) = ReplicaContext::of(shard, view) {
+                block_in_place(|| salvage_entries(shard.store, local.stores.disk.as_ref(), ctx.bucket))?;
+            }
+        }
+        if stage == Stage::Ended {
+            local.stores.checkpoint().await?;
+            generations.set(shard.id, Some(Note { generation, stage: Stage::Retired }))?;
+        }
+        local.stores.remove_range(Disk, shard.store.places(), || true).await?;
+        local.stores.checkpoint().await?;
+        generations.set(shard.id, Some(Note { generation, stage: Stage::Removed }))?;
+    }
+    shard.lineage.own.send_modify(|own| own.is_retired = true);
+    Ok(())
+}
+
+fn end_descendants(shard: &Shard) -> Result<(), Error> {
+    let generations = &shard.host.generations;
+    let is_descendant = |id: &ShardId| {
+        id.bucket == shard.id.bucket && id.of > shard.id.of && shard.id.range().contains(id.range().start())
+    };
+    for id in generations.shards().into_iter().filter(is_descendant) {
+        if let Some(note) = generations.get(id).filter(|note| note.stage == Stage::Active) {
+            generations.set(id, Some(Note { stage: Stage::Ended, ..note }))?;
+        }
+    }
+    Ok(())
+}
+
+/// Opens the replica, and runs it until it fails or the group does not need it any more. Only its first run has an `inheritance`.
+async fn live(shard: &Shard, generation: u64, inheritance: Option<&Inheritance>) -> Result<(), Error> {
     let (host, id) = (&shard.host, shard.id);
     let end = || {
         *lock(&shard.slot) = Slot::default();
@@ -130,7 +202,7 @@ async fn live(shard: &Shard, generation: u64) -> Result<(), Error> {
     {
         return Err(Error::unavailable("the disk takes no writes"));
     }
-    match block_in_place(|| open(shard, generation)) {
+    match block_in_place(|| open(shard, generation, inheritance)) {
         Err(error) if is_damage(&error) => {
             tracing::error!(shard = %id, %error, "a replica has lost its log, and joins its group under a new id; check the disk");
             host.metrics.lost_logs.inc();
@@ -149,13 +221,20 @@ async fn live(shard: &Shard, generation: u64) -> Result<(), Error> {
     shard.queues.lock().events = None;
     let replica = lock(&shard.slot).replica.take();
     replica.into_iter().for_each(|replica| replica.close(shard, &host.local.view()));
-    served.and_then(|()| end())
+    served?;
+    if !id.is_outlived(&host.local.view()) {
+        return end();
+    }
+    *lock(&shard.slot) = Slot::default();
+    // The halves rely on its changes, which a start could not repeat any more.
+    host.local.stores.checkpoint().await?;
+    host.generations.set(id, Some(Note { generation, stage: Stage::Retired }))
 }
 
-fn open(shard: &Shard, generation: u64) -> Result<(), Error> {
+fn open(shard: &Shard, generation: u64, inheritance: Option<&Inheritance>) -> Result<(), Error> {
     let (mut slot, view) = (shard.slot.lock(), shard.host.local.view());
     let ctx = ReplicaContext::of(shard, &view).ok_or_else(|| Error::unavailable("the bucket was deleted"))?;
-    slot.replica = Some(Replica::open(&ctx, generation)?);
+    slot.replica = Some(Replica::open(&ctx, generation, inheritance)?);
     publish(shard, &mut slot);
     Ok(())
 }
@@ -210,13 +289,17 @@ fn step(shard: &Shard, is_synced: bool) -> Result<Option<Stepped>, Error> {
     let (Some(replica), Some(ctx)) = (&mut slot.replica, ReplicaContext::of(shard, &view)) else {
         return Ok(None);
     };
-    let Some(holders) = view.layout.shard_holders(shard.id.bucket, shard.id.number) else { return Ok(None) };
+    let Some(holders) = shard.id.holders(&view.layout) else { return Ok(None) };
     // A move ends only after the group has its target as voters. Voters that are newer than the layout show a later move.
     let is_left = holders.next.is_none() && holders.of(ctx.local.me).is_none();
-    if is_left && replica.raft.log().voters().epoch <= view.epoch() {
+    if is_left && replica.raft.log().voters().epoch <= view.epoch() || shard.id.is_outlived(&view) {
         return Ok(None);
     }
+    let began = view.layout.shard_bytes(shard.id.bucket).map(|_| ctx.local.now());
     let stepped = replica.step(&ctx, is_synced);
+    began.inspect(|began| {
+        shard.load.add(Counted::BusyMicros, ctx.local.now().since(*began).as_micros() as usize)
+    });
     replica.end_long_run(&ctx);
     let stepped = stepped?;
     publish(shard, &mut slot);
@@ -231,6 +314,10 @@ fn publish(shard: &Shard, slot: &mut Slot) {
     let is_current = slot.is_only_copy || applied == raft.log().last();
     slot.is_only_copy = slot.is_readable && is_current && raft.is_only_voter();
     *shard.report.lock() = replica.report();
+    if let Some(inheritance) = replica.inheritance.as_ref().filter(|_| !shard.lineage.has_split()) {
+        shard.lineage.own.send_modify(|own| own.inheritance = Some(Arc::clone(inheritance)));
+        shard.watches.lock().wake_all();
+    }
     shard
         .revision
         .send_if_modified(|revision| std::mem::replace(revision, totals.revision) != totals.revision);
@@ -253,8 +340,17 @@ fn not_synced() -> Error {
 async fn remove_records(shard: &Shard) -> Result<bool, Error> {
     let (local, id) = (&shard.host.local, shard.id);
     *lock(&shard.slot) = Slot::default();
-    let goes_on = || !is_wanted(shard, &local.view());
-    local.stores.remove_range(Disk, Store(id).places(), goes_on).await?;
+    // After a split, a half that this node should have needs no removal, and the other one does its own.
+    let goes_on = || {
+        let view = local.view();
+        !is_wanted(shard, &view) && !id.is_outgrown(&view)
+    };
+    let log = if local.view().layout.has_deleted(id.bucket) {
+        shard.store.all_places()
+    } else {
+        shard.store.places()
+    };
+    local.stores.remove_range(Disk, log, goes_on).await?;
     for space in RecordSpace::ALL {
         local.stores.remove_range(Disk, (space.id_in(id.bucket), id.range()), goes_on).await?;
     }
@@ -263,6 +359,7 @@ async fn remove_records(shard: &Shard) -> Result<bool, Error> {
     }
     if let Some(known) = local.view().bucket(id.bucket) {
         // This drops the notes of damage.
+        known.bucket.open_shard(id.number, id.of)?;
         known.bucket.shard().replace_range(id.range(), &[], &[])?;
         known.bucket.recount_within(&id.range());
         known.bucket.publish_totals(*id.range().start(), None);

@@ -26,7 +26,7 @@ mod start;
 use slipring_model::{Error, Moment, Position};
 use tokio::sync::oneshot;
 
-pub(crate) use run::flush;
+pub(crate) use run::{flush, recall};
 pub(crate) use settle::tick;
 pub(crate) use start::begin;
 

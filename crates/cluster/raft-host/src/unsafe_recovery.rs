@@ -28,7 +28,11 @@ pub(crate) async fn attempt(shard: Arc<Shard>) -> Result<(), Error> {
     let (me, Some(before)) = (host.local.me, shard.candidate()) else { return Ok(()) };
     let is_stranded =
         matches!(*shard.report.lock(), Report::Open { is_stranded: true, .. }) && before.0.is_whole;
-    if !host.local.peering.may_serve() || !is_stranded && !may_lack_voters(&shard, &view) {
+    // After a split, the halves recover themselves.
+    if shard.lineage.has_split()
+        || !host.local.peering.may_serve()
+        || !is_stranded && !may_lack_voters(&shard, &view)
+    {
         return Ok(());
     }
     let question = Body::Report { epoch: view.epoch() };
@@ -62,7 +66,7 @@ pub(crate) async fn attempt(shard: Arc<Shard>) -> Result<(), Error> {
     // A leader may appear during the questions, or during the checkpoint.
     let check_leaderless = |replica: &Replica| {
         let is_unchanged = replica.raft.log().last() == EntryId { term: before.1, index: before.0.last };
-        if is_unchanged && shard.leader().is_none() {
+        if is_unchanged && shard.leader().is_none() && !replica.has_split() {
             Ok(())
         } else {
             Err(Error::unavailable("the shard has a leader"))
@@ -92,7 +96,7 @@ fn can_lead(own: &OwnShard) -> bool {
 
 /// Whether the layout explains a shard without any voter: half of its replicas are given up, or this node has the only one.
 fn may_lack_voters(shard: &Shard, view: &View) -> bool {
-    let Some(holders) = view.layout.shard_holders(shard.id.bucket, shard.id.number) else { return false };
+    let Some(holders) = shard.id.holders(&view.layout) else { return false };
     let left: Vec<NodeId> =
         holders.replicas.iter().map(|replica| replica.node).filter(|node| !is_lost(view, *node)).collect();
     2 * left.len() <= holders.replicas.len() || left == [shard.host.local.me]

@@ -38,6 +38,10 @@ impl Waiters {
         self.all.is_empty()
     }
 
+    pub(crate) fn first_name(&self) -> Option<Bytes> {
+        self.by_key.keys().next().map(|(name, _)| name.clone())
+    }
+
     /// A waiter without room gets no wake-up.
     pub(crate) fn add(&mut self, wait: Wait) {
         self.remove(&wait.waiter);

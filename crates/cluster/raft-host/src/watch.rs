@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_accounts::{Caller, KeyUse, Right, check, current_caller};
-use slipring_model::{Error, ErrorKind, Position, Slot, limits, record_name};
+use slipring_model::{Error, ErrorKind, NodeId, Position, Slot, limits, record_name};
 use slipring_raft::Entry;
 use slipring_replica::changes;
 use slipring_requests::Held;
@@ -25,6 +25,7 @@ use slipring_tasks::Boxed;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::forward::find_leader;
+use crate::lineage::latest;
 use crate::message::{Body, Filter};
 use crate::shard::Shard;
 use crate::watch_index::Skipped;
@@ -80,6 +81,8 @@ pub struct Changed {
 /// The changes of some keys, in their order, without a gap or a duplicate.
 pub struct Watch {
     shard: Arc<Shard>,
+    /// Present if no split can separate its keys.
+    position: Option<Position>,
     filter: Filter,
     revision: u64,
     depth: Depth,
@@ -182,7 +185,36 @@ impl Watch {
             return Err(Error::new(ErrorKind::Invalid, message));
         }
         let memory = shard.host.requests().clients.memory.hold(WATCH_BYTES + filter.key.len())?;
-        Ok(Self { shard, filter, revision: after.unwrap_or(now), depth, caller, _memory: memory })
+        Ok(Self {
+            shard,
+            position: None,
+            filter,
+            revision: after.unwrap_or(now),
+            depth,
+            caller,
+            _memory: memory,
+        })
+    }
+
+    /// Begins a watch in the shard that has the keys.
+    pub(crate) async fn begin_among(shards: &[Arc<Shard>], watched: Watched) -> Result<Self, Error> {
+        let shard =
+            shards.get(usize::from(watched.shard(shards.len() as u8)?)).expect("each position has a shard");
+        let Filter { key, is_prefix } = &watched.filter;
+        let position =
+            (!is_prefix || Slot::is_fixed_by(key)).then(|| Position::of(&record_name::of_key(key)));
+        let may_split = shard
+            .host
+            .local
+            .view()
+            .layout
+            .auto_shards(shard.id.bucket)
+            .is_some_and(|auto| auto.shard_bytes.is_some());
+        if may_split && position.is_none() && watched.shard.is_some() {
+            let message = "a split changes the numbers of the shards; in a bucket with shards=auto, watch all of them with a cursor";
+            return Err(Error::new(ErrorKind::Invalid, message));
+        }
+        Ok(Self { position, ..Self::begin(Arc::clone(shard), watched).await? })
     }
 
     /// All changes up to this revision were returned.
@@ -194,25 +226,39 @@ impl Watch {
     /// Waits for the next changes. The list is empty if none has come for about a second. A cancelled call loses no change.
     ///
     /// # Errors
-    /// - `Conflict`: the next changes have left the log, or the bucket was restored or rewound. Read the keys again, and watch from their revision.
+    /// - `Conflict`: the next changes have left the log, the bucket was restored or rewound, or a split has separated the keys.
+    ///   Read the keys again, and watch from their revision.
     /// - `Unavailable`: the shard has no leader. A later call goes on at the same revision.
     /// - `Overloaded`: the leader has no memory for the changes. A later call goes on at the same revision.
     /// - `Invalid`: the bucket was deleted.
     pub async fn next(&mut self) -> Result<Vec<Changed>, Error> {
         let deadline = Instant::now() + self.shard.host.local.timeouts.request;
         let Changes { mut changes, revision, .. } = loop {
-            self.shard.queues.lock().end.clone().map_or(Ok(()), Err)?;
+            let half = self.half()?;
+            let shard = half.as_ref().unwrap_or(&self.shard);
+            shard.queues.lock().end.clone().filter(|end| !end.is_shard_split()).map_or(Ok(()), Err)?;
             if self.shard.host.local.routing.load().layout.is_hidden(self.shard.id.bucket) {
                 let message =
                     "the bucket was rewound; read the keys again, and go on from their new revisions";
                 return Err(Error::new(ErrorKind::Conflict, message));
             }
-            match self.ask().await {
+            let mut answer = self.ask(shard, shard.leader().map(|leader| leader.node)).await;
+            if let Some(half) = &half {
+                match &answer {
+                    Ok(_) => self.shard = Arc::clone(half),
+                    // The log of a half begins at the split.
+                    Err(error) if error.kind == ErrorKind::Conflict => {
+                        answer = self.ask_parent().await.map_or(answer, Ok)
+                    }
+                    Err(_) => {}
+                }
+            }
+            match answer {
                 Err(error) if error.kind == ErrorKind::Overloaded && Instant::now() < deadline => {
                     sleep(RETRY_AFTER).await
                 }
                 Err(error) if error.kind == ErrorKind::Unavailable && Instant::now() < deadline => {
-                    find_leader(&self.shard);
+                    find_leader(half.as_ref().unwrap_or(&self.shard));
                     sleep(RETRY_AFTER).await;
                 }
                 answer => break answer?,
@@ -225,23 +271,43 @@ impl Watch {
         Ok(changes)
     }
 
-    fn ask(&self) -> Boxed<'_, Result<Changes, Error>> {
+    /// The shard that has the keys now, if its own has split.
+    fn half(&self) -> Result<Option<Arc<Shard>>, Error> {
+        let Some(successors) = self.shard.lineage.successors().map(latest) else { return Ok(None) };
+        let message =
+            "the shards of the bucket have split; read the keys again, and watch all shards with a cursor";
+        let position = self.position.ok_or_else(|| Error::new(ErrorKind::Conflict, message))?;
+        Ok(successors.get(usize::from(position.shard(successors.len() as u8))).cloned())
+    }
+
+    /// The next changes before the split of its shard, from any replica that still has them.
+    async fn ask_parent(&self) -> Option<Changes> {
+        let layout = Arc::clone(&self.shard.host.local.view().layout);
+        for replica in self.shard.id.holders(&layout)?.target() {
+            if let Ok(page) = self.ask(&self.shard, Some(replica.node)).await
+                && page.revision > self.revision
+            {
+                return Some(page);
+            }
+        }
+        None
+    }
+
+    fn ask<'a>(&'a self, shard: &'a Arc<Shard>, node: Option<NodeId>) -> Boxed<'a, Result<Changes, Error>> {
         Boxed::new(async move {
-            let (host, after, filter) = (&self.shard.host, self.revision, self.filter.clone());
-            match self.shard.leader().ok_or_else(no_leader)?.node {
-                node if node == host.local.me => {
-                    serve(Arc::clone(&self.shard), after, filter, self.depth).await
-                }
+            let (host, after, filter) = (&shard.host, self.revision, self.filter.clone());
+            match node.ok_or_else(no_leader)? {
+                node if node == host.local.me => serve(Arc::clone(shard), after, filter, self.depth).await,
                 node if self.depth == Depth::Details => {
                     let question = Body::DetailedChanges { after, filter };
                     let (mut page, details): DetailedChanges =
-                        host.ask((node, self.shard.id), &question, DETAILS_PATIENCE).await?;
+                        host.ask((node, shard.id), &question, DETAILS_PATIENCE).await?;
                     for (change, detail) in page.changes.iter_mut().zip(details) {
                         change.detail = detail;
                     }
                     Ok(page)
                 }
-                node => host.ask((node, self.shard.id), &Body::Changes { after, filter }, 2 * WAIT).await,
+                node => host.ask((node, shard.id), &Body::Changes { after, filter }, 2 * WAIT).await,
             }
         })
     }
@@ -264,16 +330,21 @@ pub(crate) async fn serve(
     filter: Filter,
     depth: Depth,
 ) -> Result<Changes, Error> {
+    let began_after = after;
     let deadline = Instant::now() + WAIT;
     let memory = &shard.host.requests().clients.memory;
     let _question = memory.hold(WATCH_BYTES + filter.key.len())?;
     loop {
-        if !shard.queues.lock().is_led_by(shard.host.local.me) {
+        let has_split = shard.lineage.has_split();
+        if !has_split && !shard.queues.lock().is_led_by(shard.host.local.me) {
             return Err(no_leader());
         }
         let Skipped { revision, next_match } = shard.watches.lock().skip(&filter, after);
         after = revision;
-        if Instant::now() >= deadline {
+        if has_split && next_match.is_some() && revision == began_after {
+            return Err(no_leader());
+        }
+        if Instant::now() >= deadline || has_split && next_match.is_some() {
             return Ok(Changes { changes: Vec::new(), revision, _memory: None });
         }
         if let Some(mut next_match) = next_match {

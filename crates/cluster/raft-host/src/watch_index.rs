@@ -96,6 +96,14 @@ impl WatchIndex {
         }
     }
 
+    /// Wakes all watchers, because the shard will have no further change.
+    pub(crate) fn wake_all(&mut self) {
+        self.retain(|matches| {
+            matches.wake.send_replace(());
+            true
+        });
+    }
+
     /// Drops the filters of watchers that have left.
     pub(crate) fn tick(&mut self) {
         self.ticks = (self.ticks + 1) % LINGER_TICKS;

@@ -36,6 +36,8 @@ pub struct View {
 pub struct BucketView {
     /// The bucket on this node.
     pub bucket: Arc<Bucket>,
+    /// The number of its shards, if it is strong. The settings in `bucket` miss the splits since it was opened.
+    pub shards: Option<u8>,
     /// The table that lists its replicas.
     pub table: TableId,
     /// The number with which its actors name their cluster, if it is global.
@@ -92,7 +94,14 @@ impl View {
             let is_tagged = entry.policy.is_global() && !Mutant::ActorWithoutCluster.is_planted();
             let tag = is_tagged.then(|| layout.tag(*id));
             let stand_ins = stand_ins(&layout, &bucket, &places);
-            buckets.push(Some(BucketView { bucket, table: entry.table(*id), tag, places, stand_ins }));
+            buckets.push(Some(BucketView {
+                bucket,
+                shards: entry.policy.shards(),
+                table: entry.table(*id),
+                tag,
+                places,
+                stand_ins,
+            }));
         }
         Self {
             bits: layout.bits(),

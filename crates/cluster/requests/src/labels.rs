@@ -33,7 +33,7 @@ pub(crate) fn with_same_lookup<W: Future>(work: W) -> impl Future<Output = W::Ou
     }
 }
 
-fn resolved_at() -> Option<u64> {
+pub(crate) fn resolved_at() -> Option<u64> {
     RESOLVED_AT.try_with(Cell::get).ok()
 }
 

@@ -17,7 +17,7 @@ pub(crate) enum Protocol {
 impl Protocol {
     #[inline(always)]
     pub(crate) fn of(bucket: &BucketView) -> Self {
-        match bucket.bucket.spec.shards() {
+        match bucket.shards {
             Some(shards) => Self::Raft { shards },
             None => Self::Quorum,
         }

@@ -18,7 +18,7 @@ import { ApiError, get, refusal } from "./api.js";
  *   durability: string, on_conflict: string, ttl_ms: number | null, scope?: string, on_full?: string,
  *   quorum?: string }} Policy
  * @typedef {{ number: number, name: string, copies: number, wanted_copies: number, policy: Policy, shards?: Shard[],
- *   reads?: string, spanning_share?: number | null }} Bucket
+ *   reads?: string, spanning_share?: number | null, needs_more_shards?: boolean }} Bucket
  * @typedef {{ reason: string, remedy: string | null }} Wait
  * @typedef {{ bytes_left: number | null, bytes_per_second: number | null, seconds_left: number | null }} MoveProgress
  * @typedef {{ cluster: string, node: string, epoch: number, partitions: number, nodes: Member[], buckets: Bucket[],

@@ -12,7 +12,7 @@ use slipring_ring::{BucketEntry, Changes, Command, Layout, Spread};
 use super::failure::Failure;
 use super::json::JsonBody;
 use super::layout::{Progress, progress};
-use super::policy;
+use super::policy::{self, Splitting};
 
 /// The request for a new bucket: a preset, and the fields of the policy that differ from it.
 #[derive(Deserialize)]
@@ -33,10 +33,10 @@ struct Creation {
     /// strong bucket answer reads without a round trip.
     /// With on_conflict = merge, the service resolves concurrent writes. All clusters of a federation have a
     /// global bucket. A strong bucket is linearizable; it has one shard by default, and a transaction may span
-    /// shards. Responses have consistency, shards and scope only for strong or global buckets.
+    /// shards. With shards = auto, they split above shard_bytes, or under load. Responses have consistency, shards and scope only for strong or global buckets.
     /// `{ properties = { on_conflict.enum = ["latest", "siblings", "merge"], scope.enum = ["local", "global"],
     /// quorum.enum = ["strict", "sloppy"], reads.enum = ["quorum", "lease"], limit_scope.enum = ["bucket", "shared"],
-    /// consistency.enum = ["quorum", "strong"], shards.enum = [1, 2, 4, 8, 16, 32, 64] } }`
+    /// consistency.enum = ["quorum", "strong"], shards.enum = [1, 2, 4, 8, 16, 32, 64, "auto"] } }`
     #[serde(default)]
     policy: serde_json::Map<String, Value>,
 }
@@ -46,7 +46,9 @@ struct Creation {
 /// type = ["integer", "string"], minimum = 1, maximum = 7, description = "A number, or \"all\" for a copy on each node"
 /// }, reads = { enum = ["quorum", "lease"], description = "How a strong bucket confirms its reads" }, eviction = {
 /// type = "string", description = "The keys that a strong bucket evicts, such as allkeys-lru" }, limit_scope = {
-/// enum = ["bucket", "shared"], description = "Whether strong buckets with the same limit share it" } } }`
+/// enum = ["bucket", "shared"], description = "Whether strong buckets with the same limit share it" }, shards = {
+/// type = ["integer", "string"], description = "\"auto\" lets the shards of a strong bucket split, and their present number ends that" },
+/// shard_bytes = { type = ["integer", "string"], description = "The size above which they split, by default \"1GiB\"" } } }`
 #[derive(Deserialize)]
 struct Modification {
     /// Reject the change if the layout has another epoch.
@@ -92,6 +94,9 @@ pub(super) struct BucketReply {
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<u32>,
     policy: BucketPolicy,
+    /// Present with shards = auto: the size above which its shards split. The policy has their present number.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shard_bytes: Option<u64>,
 }
 
 #[derive(Serialize)]
@@ -152,16 +157,21 @@ pub(super) async fn create(
     State(node): State<Node>,
     JsonBody(body): JsonBody,
 ) -> Result<(StatusCode, Json<CreatedBucket>), Failure> {
-    let creation: Creation = serde_json::from_slice(&body)
+    let mut creation: Creation = serde_json::from_slice(&body)
         .map_err(|error| Failure::invalid(format!("the body must describe a bucket: {error}")))?;
     let name: BucketName =
         creation.name.parse().map_err(|error| Failure::invalid(format!("name: {error}")))?;
     let base = policy::preset(creation.preset.as_deref().unwrap_or("durable"))?;
+    let splitting = Splitting::take(&mut creation.policy)?;
     let policy = policy::changed(&base, creation.policy)?;
+    let shard_bytes = splitting.map(|splitting| splitting.shard_bytes(&policy, None)).transpose()?;
     if let Some(number) = creation.number {
         BucketLabels(&node).create(name.clone(), policy.clone(), number).await?;
     } else {
         node.propose(Command::CreateBucket { name: name.clone(), policy: policy.clone() }).await?;
+    }
+    if shard_bytes.is_some() {
+        Internals::of(&node).set_shard_bytes(bucket_of(&node, &creation.name)?, shard_bytes, None).await?;
     }
     let layout = node.layout();
     let number = layout.bucket_named(&creation.name).map(|(id, _)| layout.databases().number_of(id));
@@ -188,7 +198,23 @@ pub(super) async fn change(
     })?;
     let layout = node.layout();
     let (bucket, entry) = layout.bucket_named(&name).ok_or_else(|| no_such(&name))?;
-    let Modification { epoch, force: is_forced, policy: fields } = modification;
+    let Modification { epoch, force: is_forced, policy: mut fields } = modification;
+    let splitting = Splitting::take(&mut fields)?;
+    let present = layout.shard_bytes(bucket);
+    if splitting.is_some() || present.is_some() && fields.contains_key("shards") {
+        check_consistency(&entry.policy, &fields)?;
+        // The present number ends the splitting.
+        let is_fixed = fields.remove("shards").is_some();
+        if !fields.is_empty() || is_fixed && splitting.is_some() {
+            return Err(Failure::invalid(
+                "change the shards and the other fields one after the other; nothing was changed",
+            ));
+        }
+        let shard_bytes =
+            splitting.map(|splitting| splitting.shard_bytes(&entry.policy, present)).transpose()?;
+        Internals::of(&node).set_shard_bytes(bucket, shard_bytes, epoch).await?;
+        return changed(&node, &name);
+    }
     let (has_copies, is_empty) = (fields.contains_key("replicas"), fields.is_empty());
     check_consistency(&entry.policy, &fields)?;
     let policy = policy::changed(&entry.policy, fields)?;
@@ -231,8 +257,12 @@ pub(super) async fn change(
             "change replicas and max_bytes one after the other; nothing was changed",
         ));
     }
+    changed(&node, &name)
+}
+
+fn changed(node: &Node, name: &str) -> Result<Json<ChangedBucket>, Failure> {
     let layout = node.layout();
-    let (id, entry) = layout.bucket_named(&name).ok_or_else(|| no_such(&name))?;
+    let (id, entry) = layout.bucket_named(name).ok_or_else(|| no_such(name))?;
     Ok(Json(ChangedBucket { bucket: describe(&layout, id, entry), progress: progress(&layout) }))
 }
 
@@ -322,5 +352,11 @@ fn force(is_forced: bool) -> Force {
 fn describe(layout: &Layout, bucket: BucketId, entry: &BucketEntry) -> BucketReply {
     let number = layout.databases().number_of(bucket);
     let id = (bucket.0 != number).then_some(bucket.0);
-    BucketReply { name: entry.name.to_string(), number, id, policy: entry.policy.clone() }
+    BucketReply {
+        name: entry.name.to_string(),
+        number,
+        id,
+        policy: entry.policy.clone(),
+        shard_bytes: layout.shard_bytes(bucket),
+    }
 }

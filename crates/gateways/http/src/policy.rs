@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 use slipring_input::{Problem, duration, number, size};
-use slipring_model::BucketPolicy;
+use slipring_model::{BucketPolicy, limits};
 
 use super::failure::Failure;
 
@@ -12,6 +12,56 @@ pub(super) fn preset(name: &str) -> Result<BucketPolicy, Failure> {
             "there is no preset \"{name}\": choose durable, cache, everywhere or strong"
         ))
     })
+}
+
+/// The fields `shards=auto` and `shard_bytes`, which are no part of a policy.
+#[derive(Clone, Copy)]
+pub(super) struct Splitting {
+    is_auto: bool,
+    shard_bytes: Option<u64>,
+}
+
+impl Splitting {
+    /// Takes these fields from the others. Returns `None` if there are none.
+    pub(super) fn take(fields: &mut Map<String, Value>) -> Result<Option<Self>, Failure> {
+        let is_auto = fields
+            .get("shards")
+            .and_then(Value::as_str)
+            .is_some_and(|text| text.trim().eq_ignore_ascii_case("auto"));
+        if is_auto {
+            fields.remove("shards");
+        }
+        let shard_bytes =
+            match fields.remove("shard_bytes").or_else(|| fields.remove("shard-bytes")) {
+                Some(Value::String(text)) => Some(size::parse(&text).map_err(|problem| {
+                    Failure::invalid(format!("policy: shard_bytes = \"{text:.40}\" {problem}"))
+                })?),
+                Some(other) => Some(other.as_u64().ok_or_else(|| {
+                    Failure::invalid("policy: shard_bytes must be a size, such as \"1GiB\"")
+                })?),
+                None => None,
+            };
+        Ok((is_auto || shard_bytes.is_some()).then_some(Self { is_auto, shard_bytes }))
+    }
+
+    /// The new `shard_bytes` of a bucket with this policy and this present value.
+    pub(super) fn shard_bytes(self, policy: &BucketPolicy, present: Option<u64>) -> Result<u64, Failure> {
+        let bytes = self.shard_bytes.or(present).unwrap_or(limits::SHARD_BYTES_DEFAULT);
+        if !self.is_auto && present.is_none() {
+            Err(Failure::invalid("shard_bytes needs shards=auto; nothing was changed"))
+        } else if !policy.is_strong() || policy.service != "kv" {
+            Err(Failure::invalid(
+                "shards=auto needs a strong bucket of the service kv; nothing was changed: see `slipring bucket convert`",
+            ))
+        } else if bytes < limits::SHARD_BYTES_MIN {
+            Err(Failure::invalid(format!(
+                "shard_bytes must be at least {}; nothing was changed",
+                limits::SHARD_BYTES_MIN
+            )))
+        } else {
+            Ok(bytes)
+        }
+    }
 }
 
 /// A valid policy that differs from `base` in these fields.

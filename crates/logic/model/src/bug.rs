@@ -86,6 +86,8 @@ pub enum Bug {
     IgnoreLostLock,
     /// A transaction commits although one of its shards has not prepared it.
     CommitWithoutPrepare,
+    /// The leader of a shard takes writes after it has proposed its split.
+    WriteToParent,
     /// A new leader does not lock the keys of the prepared transactions.
     ElectionUnlocksPrepared,
     /// A restore ignores the prepared writes of committed transactions.

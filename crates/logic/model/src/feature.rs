@@ -56,6 +56,8 @@ pub enum Feature {
     FlushMarks,
     /// A request uses keys of several shards, and commits in all of them or in none.
     CrossShardTransactions,
+    /// The shards of a bucket split while clients use them.
+    ShardSplits,
 }
 
 impl Feature {
@@ -85,6 +87,7 @@ impl Feature {
             | Self::Objects
             | Self::FlushMarks
             | Self::CrossShardTransactions
+            | Self::ShardSplits
             | Self::SloppyDeletions
             | Self::SearchesInTransactions
             | Self::Reconciler => 14,

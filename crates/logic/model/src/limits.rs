@@ -117,6 +117,10 @@ pub const CACHE_BYTES_MIN: u64 = 1024 * 1024;
 pub const BUCKET_SHARDS_MAX: u8 = 64;
 /// The most shards of all strong buckets of a cluster together.
 pub const SHARDS_MAX: usize = 512;
+/// The size above which the shards of a bucket with `shards=auto` split, unless it sets `shard_bytes`.
+pub const SHARD_BYTES_DEFAULT: u64 = 1 << 30;
+/// The least `shard_bytes`.
+pub const SHARD_BYTES_MIN: u64 = 4096;
 /// The bytes of past changes that a strong bucket keeps for watchers and returning replicas. Its shards divide them.
 pub const SHARD_LOG_BYTES: u64 = 64 * 1024 * 1024;
 /// The most entries with such changes. One entry has all writes that arrived together.

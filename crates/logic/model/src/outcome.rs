@@ -11,6 +11,9 @@ const OVER_LIMIT: &str = "the write exceeds max_bytes of the bucket: ";
 const OTHER_SHARD: &str = "the request uses keys of several shards; nothing was done: give them the same hash tag, or run \
                            `slipring bucket convert NAME --set shards=1`";
 
+/// The message of a request that has reached a shard after its split. Its node sends it to the halves instead.
+const SHARD_SPLIT: &str = "the shard has just split; nothing was done: try again";
+
 /// How the caller should react to an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ErrorKind {
@@ -83,6 +86,21 @@ impl Error {
     #[must_use]
     pub fn is_other_shard(&self) -> bool {
         self.kind == ErrorKind::Invalid && self.message == OTHER_SHARD
+    }
+
+    /// An `Unavailable` error for a request that has reached a shard after its split.
+    #[cold]
+    #[doc(hidden)]
+    #[must_use]
+    pub fn shard_split() -> Self {
+        Self::unavailable(SHARD_SPLIT)
+    }
+
+    /// Whether [`Error::shard_split`] has made it, on any node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_shard_split(&self) -> bool {
+        self.kind == ErrorKind::Unavailable && self.message == SHARD_SPLIT
     }
 }
 

@@ -6,6 +6,7 @@
 //! Invariant: each change raises the epoch by one. An assignment id is the index of the command that made the
 //! assignment; neither it nor a bucket's id is ever reused.
 
+mod auto_shards;
 mod backups;
 mod buckets;
 mod change;
@@ -42,6 +43,7 @@ use slipring_model::{
     BucketId, BucketName, BucketPolicy, ClusterId, KeyEvents, NodeId, PartitionId, Versions, limits,
 };
 
+pub use auto_shards::{AutoShards, ShardChange, SplitStage};
 pub use backups::{
     BackupChange, BackupSchedule, Backups, FailedBackup, Restoring, ScheduleOptions, TakenBackup,
 };
@@ -156,6 +158,8 @@ pub struct Layout {
     /// The strong buckets whose shards record the edits of collections.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     with_edits: BTreeSet<BucketId>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    auto_shards: BTreeMap<BucketId, AutoShards>,
     #[serde(default, skip_serializing_if = "Purges::is_empty")]
     purges: Purges,
     #[serde(default, skip_serializing_if = "Globals::is_empty")]
@@ -218,6 +222,7 @@ impl Layout {
             trust: None,
             founders: BTreeMap::new(),
             with_edits: BTreeSet::new(),
+            auto_shards: BTreeMap::new(),
             purges: Purges::default(),
             globals: Globals::default(),
             backups: Backups::default(),
@@ -258,6 +263,7 @@ impl Layout {
             history: Vec::new(),
             founders: BTreeMap::new(),
             with_edits: BTreeSet::new(),
+            auto_shards: BTreeMap::new(),
             purges: Purges::default(),
             globals: Globals::default(),
             backups: Backups::default(),

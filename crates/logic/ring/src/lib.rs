@@ -21,6 +21,8 @@ pub use layout::{
 };
 pub use layout::{Amendment, INTENTS_LEVEL, Proposal};
 #[doc(hidden)]
+pub use layout::{AutoShards, ShardChange, SplitStage};
+#[doc(hidden)]
 pub use layout::{BackupChange, BackupSchedule, Backups, FailedBackup, Restoring, TakenBackup};
 #[doc(hidden)]
 pub use layout::{BucketHistory, FenceChange, Label, LabelFence, LabelFences, LabelMap, LabelRecord, Switch};

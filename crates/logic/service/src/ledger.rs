@@ -5,6 +5,8 @@
 //!
 //! Invariant: the writes of a transaction count exactly if the ledger of its anchor has, or has had, its decision.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_model::{Actor, Dot, Error, ErrorKind, Position, VersionVector, record_name};
@@ -44,9 +46,11 @@ pub enum Line {
         id: TransactionId,
         /// The time of its commit.
         time_ms: u64,
-        /// A position in each shard that has prepared it.
-        participants: Vec<Position>,
+        /// The positions of each shard that has prepared it. That shard may have split since.
+        participants: Vec<RangeInclusive<Position>>,
     },
+    /// The shard comes from a split, and its size is an estimate until its leader has counted it.
+    Uncounted,
 }
 
 /// What a transaction writes to one shard. It is stored, so its fields must not change.
@@ -96,6 +100,13 @@ impl ShardWrites {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.changes.is_empty() && !self.flushes
+    }
+
+    /// Takes the changes from a position on, for the upper half of a shard.
+    #[must_use]
+    pub fn split_off(&mut self, from: Position) -> Self {
+        let changes = self.changes.extract_if(.., |change| Position::of(&change.name) >= from).collect();
+        Self { changes, ..*self }
     }
 
     /// Its size, about.

@@ -312,7 +312,7 @@ enum BucketCommand {
         preset: String,
         /// A field of the policy that differs from the preset, as FIELD=VALUE. May be repeated. Fields: replicas,
         /// read_acks, write_acks, on_conflict (latest, siblings or merge), engine, durability, ttl_ms, on_full (refuse or evict),
-        /// max_bytes, consistency (quorum or strong), shards, service, scope (local, or global for all clusters of a federation),
+        /// max_bytes, consistency (quorum or strong), shards (a number, or auto), shard_bytes, service, scope (local, or global for all clusters of a federation),
         /// quorum (strict, or sloppy to accept writes while their replicas are away), reads (quorum, or lease so that the
         /// leaders of a strong bucket answer without a round trip), eviction (the Redis policy by which a strong bucket evicts at
         /// max_bytes, such as allkeys-lru), limit_scope (bucket, or shared among strong buckets with the same limit).
@@ -328,13 +328,14 @@ enum BucketCommand {
     Rename { name: String, new_name: String },
     /// List the buckets.
     List,
-    /// Change the number of copies of a bucket, so that data begins to move, the memory of a cache, or the reads or the size limit of a strong bucket.
+    /// Change the number of copies of a bucket, so that data begins to move, the memory of a cache, or the reads, the size limit or the splitting of a strong bucket.
     Set {
         name: String,
         /// The copies of each key, 1 to 7, or all for a copy on each node. A smaller cluster holds one copy per node.
         #[arg(long, value_name = "COPIES", value_parser = copies::parse, required_unless_present = "policy")]
         replicas: Option<u8>,
         /// A new value for max_bytes, eviction, limit_scope, replicas or reads (quorum or lease), as FIELD=VALUE. max_bytes=null lifts the limit.
+        /// shards=auto lets the shards split above shard_bytes (1GiB) or under load, and their present number ends that.
         #[arg(long = "set", value_name = "FIELD=VALUE")]
         policy: Vec<String>,
         #[command(flatten)]

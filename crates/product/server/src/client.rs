@@ -153,11 +153,15 @@ impl Client {
         let mut buckets: Vec<&Value> = at(&answer, "/buckets").as_array().into_iter().flatten().collect();
         buckets.sort_by_key(|bucket| at(bucket, "/number").as_u64());
         for bucket in buckets {
+            let shards = match at(bucket, "/policy/shards") {
+                count if at(bucket, "/shard_bytes").is_u64() => format!("{count} (auto)").into(),
+                count => count.clone(),
+            };
             let cells = [
                 at(bucket, "/number"),
                 at(bucket, "/name"),
                 bucket.pointer("/policy/consistency").or(bucket.pointer("/policy/quorum")).unwrap_or(&quorum),
-                at(bucket, "/policy/shards"),
+                &shards,
                 at(bucket, "/policy/replicas"),
                 at(bucket, "/policy/engine"),
                 at(bucket, "/policy/durability"),

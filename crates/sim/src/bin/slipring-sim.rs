@@ -11,6 +11,7 @@ use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
 use slipring_model::Bug;
 use slipring_sim::one_client::{self, LATE_MERGE};
+use slipring_sim::transactions::Shards;
 use slipring_sim::{HUNTS, Mutant, Options, Plan, Report, run, run_all, run_all_strong, run_strong, shrink};
 
 #[global_allocator]
@@ -92,6 +93,9 @@ struct Cli {
     /// Let Redis clients run transactions on lists across shards, and search their history for cycles of dependencies.
     #[arg(long, conflicts_with_all = ["availability", "swaps", "one_client", "convert", "sloppy", "clocks", "degraded", "federation", "global", "blobs", "logs", "merging", "collections", "strong", "figures"])]
     transactions: bool,
+    /// Let the shards split meanwhile.
+    #[arg(long, requires = "transactions")]
+    shard_splits: bool,
     /// Check that data is served and the cluster heals, without an operator, while machines die, leave, join and are copied.
     #[arg(long, conflicts_with_all = ["swaps", "one_client", "convert", "sloppy", "clocks", "degraded", "federation", "global", "blobs", "logs", "merging", "collections", "strong", "plan", "hosts", "mutant", "figures"])]
     availability: bool,
@@ -144,6 +148,10 @@ struct Cli {
 }
 
 impl Cli {
+    fn shards(&self) -> Shards {
+        if self.shard_splits { Shards::Auto } else { Shards::Fixed }
+    }
+
     fn bug(&self) -> Option<Bug> {
         let flags = [
             (self.purge_ignores_stand_ins, Bug::PurgeIgnoresStandIns),
@@ -177,7 +185,7 @@ impl Cli {
             _ if self.degraded => slipring_sim::degraded::run(seed, None),
             _ if self.convert => slipring_sim::conversion::run(seed, self.bug()),
             _ if self.availability => slipring_sim::availability::run(seed, self.bug()),
-            _ if self.transactions => slipring_sim::transactions::run(seed, options, None),
+            _ if self.transactions => slipring_sim::transactions::run(seed, options, self.shards(), None),
             _ if self.swaps => slipring_sim::swaps::run(seed, options, self.bug()),
             _ if self.sloppy => slipring_sim::sloppy::run(seed, self.bug()),
             _ if self.merging => slipring_sim::merging::run(seed, None),
@@ -269,7 +277,9 @@ fn many(cli: &Cli, options: &Options) -> Sum {
         _ if cli.degraded => slipring_sim::degraded::run_all(seeds, cli.threads, each),
         _ if cli.convert => slipring_sim::conversion::run_all(seeds, cli.threads, cli.bug(), each),
         _ if cli.availability => slipring_sim::availability::run_all(seeds, cli.threads, cli.bug(), each),
-        _ if cli.transactions => slipring_sim::transactions::run_all(seeds, cli.threads, options, None, each),
+        _ if cli.transactions => {
+            slipring_sim::transactions::run_all(seeds, cli.threads, options, cli.shards(), each)
+        }
         _ if cli.swaps => slipring_sim::swaps::run_all(seeds, cli.threads, options, cli.bug(), each),
         _ if cli.sloppy => slipring_sim::sloppy::run_all(seeds, cli.threads, cli.bug(), each),
         _ if cli.merging => slipring_sim::merging::run_all(seeds, cli.threads, each),
@@ -382,6 +392,8 @@ fn tell(report: &Report, options: &Options, cli: &Cli) -> Result<(), String> {
     let (name, flag) = if cli.one_client { ("one-client", " --one-client") } else { (name, flag) };
     let (name, flag) = if cli.swaps { ("swaps", " --swaps") } else { (name, flag) };
     let (name, flag) = if cli.transactions { ("transactions", " --transactions") } else { (name, flag) };
+    let (name, flag) =
+        if cli.shard_splits { ("shard-splits", " --transactions --shard-splits") } else { (name, flag) };
     let flag = if cli.collections { format!(" --collections{flag}") } else { flag.to_owned() };
     let story = cli.stories.join(format!("{name}-{}.txt", least.seed));
     let plan = cli.stories.join(format!("{name}-{}.plan.json", least.seed));

@@ -17,6 +17,7 @@ use crate::violation::Violation;
 /// The state of one replica at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct View {
+    /// Its number, plus the number of shards. So a half differs from its parent.
     shard: u8,
     node: NodeId,
     life: u64,
@@ -47,7 +48,7 @@ pub(crate) struct ShardViews {
 }
 
 impl View {
-    pub(crate) fn of(node: NodeId, own: &OwnShard) -> Self {
+    pub(crate) fn of(node: NodeId, own: &OwnShard, shards: u8) -> Self {
         let OwnShard {
             shard,
             life,
@@ -63,7 +64,7 @@ impl View {
             ..
         } = *own;
         Self {
-            shard,
+            shard: shards + shard,
             node,
             life,
             term,

@@ -20,10 +20,13 @@ use crate::world::World;
 const LOOK_EVERY_MS: u64 = 250;
 
 /// Waits until every shard is whole.
-pub(crate) fn converge(world: &mut World, count: u8) -> Result<(), Violation> {
+pub(crate) fn converge(world: &mut World) -> Result<(), Violation> {
     let end_ms = world.journal.now_ms() + HEALING_MS;
     loop {
-        match (0..count).try_for_each(|shard| check_shard(world, shard, count)) {
+        let count = world.shard_count().unwrap_or(0);
+        match check_no_split(world)
+            .and_then(|()| (0..count).try_for_each(|shard| check_shard(world, shard, count)))
+        {
             Err(violation) if world.journal.now_ms() >= end_ms => return Err(violation),
             Err(_) => world.run_for(LOOK_EVERY_MS)?,
             Ok(()) => break,
@@ -31,6 +34,16 @@ pub(crate) fn converge(world: &mut World, count: u8) -> Result<(), Violation> {
     }
     world.members().for_each(|host| world.count_shard_events(host));
     Ok(())
+}
+
+fn check_no_split(world: &World) -> Result<(), Violation> {
+    let mut layouts = world.members().filter_map(|host| Some((host, world.node(host)?.layout())));
+    match layouts.find_map(|(host, layout)| Some((host, layout.split_stage(BUCKET)?))) {
+        Some((host, stage)) => {
+            Err(Violation::new("settling", format!("host {host} still sees a split: {stage:?}")))
+        }
+        None => Ok(()),
+    }
 }
 
 fn check_shard(world: &World, shard: u8, count: u8) -> Result<(), Violation> {

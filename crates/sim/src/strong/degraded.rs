@@ -48,14 +48,14 @@ pub fn run(seed: u64, bug: Option<Bug>) -> Report {
     let report = run_world(world, Plan::default(), |world, _| {
         let shards = world.shard_count().expect("the bucket is strong");
         form_cluster(world)?;
-        converge_shards(world, shards)?;
+        converge_shards(world)?;
         world.run_for(SETTLING_MS)?;
         let mut progress = Progress::new(shards);
         course(world, &mut progress, &mut Rng::with_seed(seed))?;
         faults::end_all(world);
         await_ready(world, &HOSTS)?;
         progress.write(world, &HOSTS)?;
-        converge_shards(world, shards)
+        converge_shards(world)
     });
     Bug::plant(None);
     report

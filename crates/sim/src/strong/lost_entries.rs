@@ -57,7 +57,7 @@ fn lose_entries(world: &mut World, bug: Option<Bug>) -> Result<(), Violation> {
             "SADD has found a member that was never committed".to_owned(),
         ));
     }
-    converge_shards(world, 1)
+    converge_shards(world)
 }
 
 #[test]

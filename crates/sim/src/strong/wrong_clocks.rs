@@ -70,7 +70,7 @@ fn course(world: &mut World, leases: &Leases) -> Result<(), Violation> {
     let away = hosts.pop().expect("there are hosts");
     let (wrong, right) = hosts.split_at(hosts.len() / 2);
     form_cluster(world)?;
-    converge_shards(world, SHARDS)?;
+    converge_shards(world)?;
     world.workload.open();
     await_grants(world, leases)?;
 

@@ -1,13 +1,13 @@
 //! Transactions across shards under faults, and the planted bugs.
 
 use slipring_model::Bug;
-use slipring_sim::Options;
-use slipring_sim::transactions::run;
+use slipring_sim::transactions::{Shards, run};
+use slipring_sim::{Options, Plan};
 
 /// `cargo xtask sim --transactions` runs more seeds.
 #[test]
 fn transactions_across_shards_are_strictly_serializable() {
-    let reports = [0, 1, 2].map(|seed| run(seed, &Options::default(), None));
+    let reports = [0, 1, 2].map(|seed| run(seed, &Options::default(), Shards::Fixed, None));
     for report in &reports {
         assert_eq!(report.verdict, Ok(()), "{}", report.story());
         assert!(report.counts.get("transactions done").is_some_and(|count| *count > 30), "{report}");
@@ -21,7 +21,7 @@ fn bugs_of_the_commit_are_caught() {
         serde_json::from_str(include_str!("../../plans/leaders_die_with_slow_disks.json")).expect("a plan");
     let options = Options { plan: Some(plan), hosts: Some(3), ..Options::default() };
     for bug in [Bug::IgnoreLostLock, Bug::CommitWithoutPrepare, Bug::ElectionUnlocksPrepared] {
-        let mut verdicts = (0..12).map(|seed| run(seed, &options, Some(bug)).verdict);
+        let mut verdicts = (0..12).map(|seed| run(seed, &options, Shards::Fixed, Some(bug)).verdict);
         let is_caught = verdicts
             .any(|verdict| verdict.is_err_and(|violation| ["cycles", "lists"].contains(&violation.checker)));
         assert!(is_caught, "{bug:?}");
@@ -31,7 +31,28 @@ fn bugs_of_the_commit_are_caught() {
 /// In this run, a node has lost the leader of an idle shard whose records are in the damaged table.
 #[test]
 fn damaged_table_is_rebuilt_although_a_shard_is_idle() {
-    let report = run(461, &Options::default(), None);
+    let report = run(461, &Options::default(), Shards::Fixed, None);
     assert_eq!(report.verdict, Ok(()), "{}", report.story());
     assert!(report.counts.contains_key("damaged tables"), "{report}");
+}
+
+/// `cargo xtask sim --transactions --shard-splits` runs more seeds.
+#[test]
+fn transactions_stay_serializable_while_shards_split() {
+    for seed in 0..2 {
+        let report = run(seed, &Options::default(), Shards::Auto, None);
+        assert_eq!(report.verdict, Ok(()), "{}", report.story());
+        assert!(report.counts.get("splits of shards").is_some_and(|count| *count >= 2), "{report}");
+    }
+}
+
+#[test]
+fn write_to_the_parent_after_a_split_is_caught() {
+    let options = Options { plan: Some(Plan::default()), ..Options::default() };
+    let mut verdicts =
+        (0..12).map(|seed| run(seed, &options, Shards::Auto, Some(Bug::WriteToParent)).verdict);
+    assert!(
+        verdicts
+            .any(|verdict| verdict.is_err_and(|violation| ["cycles", "lists"].contains(&violation.checker)))
+    );
 }

@@ -175,7 +175,7 @@ mod tests {
             anchor: second,
             writes: ShardWrites { changes: vec![change], ..ShardWrites::default() },
         };
-        let committed = Line::Committed { id, time_ms: 2, participants: vec![first] };
+        let committed = Line::Committed { id, time_ms: 2, participants: vec![first..=first] };
         let put = |name: &[u8], revision, value: &[u8]| {
             SavedRecord::of(name, &Cell::decode(&stored(revision, value)).expect("a cell"))
         };

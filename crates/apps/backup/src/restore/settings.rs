@@ -40,6 +40,10 @@ pub(super) fn restore(
             settings
                 .push((Setting::SizeLimit(bucket, limit), format!("the size limit of the bucket {name}")));
         }
+        let is_fixed = policy.is_strong() && catalogue.shard_bytes.iter().all(|(other, _)| *other != bucket);
+        if let Some(bytes) = saved.shard_bytes.filter(|_| is_fixed) {
+            settings.push((Setting::ShardBytes(bucket, bytes), format!("shards=auto of the bucket {name}")));
+        }
         if bucket > LAST_FOUNDED || policy.on_full != saved.policy.on_full {
             continue;
         }

@@ -13,7 +13,7 @@ use crate::node::Node;
 
 /// The keys of a bucket that have the same replicas: a partition of the ring, or a shard of a strong bucket.
 ///
-/// A split of the ring or a conversion of the bucket replaces its partitions by others.
+/// A split of the ring or of the shards, or a conversion of the bucket replaces its partitions by others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Partition {
     index: u16,
@@ -78,7 +78,7 @@ impl Partition {
 /// `Invalid`: the bucket was deleted.
 pub fn partition_of(node: &Node, bucket: BucketId, key: &[u8]) -> Result<Partition, Error> {
     let view = node.running.local.view();
-    let count = match current(&view, bucket)?.bucket.spec.shards() {
+    let count = match current(&view, bucket)?.shards {
         Some(shards) => shards.into(),
         None => view.layout.partition_count(),
     };
@@ -126,7 +126,7 @@ fn observe(node: &Node, bucket: BucketId) -> Option<State<Partition>> {
     let known = current(&view, bucket).ok()?;
     let id = known.bucket.id;
     let mut own = State::new();
-    if let Some(shards) = known.bucket.spec.shards() {
+    if let Some(shards) = known.shards {
         for shard in 0..shards {
             let leader = node.running.shards.leader(id, *Position::of_shard(shard, shards).start());
             let holders = view.layout.shard_holders(id, shard);

@@ -200,6 +200,23 @@ impl<'n> Internals<'n> {
         })
     }
 
+    /// Lets the shards of a strong bucket split above a size, or fixes their number. It has the errors of [`Self::set_reads`].
+    pub fn set_shard_bytes(
+        self,
+        bucket: BucketId,
+        shard_bytes: Option<u64>,
+        expected_epoch: Option<u64>,
+    ) -> Boxed<'n, Result<(), Error>> {
+        Boxed::new(async move {
+            check(Right::Manage, None, &[], &[])?;
+            for application in self.node.running.applications().into_iter().filter(|_| shard_bytes.is_some())
+            {
+                application.prepare_splits(bucket).await?;
+            }
+            self.node.commit_edit(Edit::ShardBytes { bucket, shard_bytes, expected_epoch }).await.map(drop)
+        })
+    }
+
     /// The number of expired values that this node has removed since its start.
     #[must_use]
     pub fn expired_keys(self) -> u64 {

@@ -102,6 +102,7 @@ impl Replica {
         batch.remove(self.kept_from..kept_from);
         let changes: &[u8] = match &entry.body {
             Body::Empty => &[],
+            Body::Changes { .. } if self.has_split() => &[],
             Body::Changes { changes, .. } => changes,
             Body::Voters(voters) => {
                 batch.state(&State { voters: voters.clone(), ..self.state() });
@@ -110,6 +111,8 @@ impl Replica {
                 &[]
             }
         };
+        let split = self.split_in(entry);
+        split.iter().for_each(|split| batch.split(split));
         let census = self.census.after(changes);
         batch.applied(&Applied { id: entry.id, totals: entry.totals, kept_from }, &census);
         let detached = super::detached::after(&self.detached, changes);
@@ -130,6 +133,7 @@ impl Replica {
         };
         let sequel = if ticks >= LONG_ENTRY_TICKS { block_in_place(apply) } else { apply() }?;
         self.set_census(ctx, census);
+        let is_author = sequel.is_some();
         // A job of this entry may have written an expired key again, and its events must come later.
         if let Some((leading, sequel)) = self.leading.as_mut().zip(sequel) {
             leading.follow_commit(ctx, sequel);
@@ -156,6 +160,9 @@ impl Replica {
             .map(record_name::key_of);
         ctx.shard.watches.lock().note(revisions, changed_keys);
         self.raft.note_applied();
+        if let Some(split) = split {
+            self.finish_split(ctx, split, is_author);
+        }
         let log = self.raft.log();
         let tail_bytes = TAIL_BYTES.min(history_bytes_max(ctx));
         while self
@@ -182,6 +189,10 @@ impl Replica {
     }
 
     fn compact(&mut self, ctx: &ReplicaContext<'_>) {
+        // Slow followers need the split, and watches the entries before it.
+        if self.has_split() {
+            return;
+        }
         let (log, shards) = (self.raft.log(), u64::from(ctx.shard.id.of));
         let entries = ctx.shard.host.log_entries / shards;
         let bytes = log_bytes(ctx);

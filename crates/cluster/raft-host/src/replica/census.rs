@@ -39,7 +39,9 @@ impl Census {
 
 impl Replica {
     pub(super) fn set_census(&mut self, ctx: &ReplicaContext<'_>, census: Census) {
-        ctx.bucket.publish_totals(*ctx.range().start(), census.key_totals());
+        if !self.has_split() {
+            ctx.bucket.publish_totals(*ctx.range().start(), census.key_totals());
+        }
         self.census = census;
     }
 

@@ -34,6 +34,8 @@ pub(super) struct InFlight {
     pub(super) pages: PageCache,
     /// The locks after the last entry.
     pub(super) locks: Locks,
+    /// Whether the shard has, or has had, transactions across shards. The only one has them to prepare its split.
+    pub(super) has_locks: bool,
     /// The revision of the last flush mark that the leader has proposed.
     pub(super) flushed_until: u64,
     /// Whether a waiting job needs all entries applied.

@@ -15,6 +15,7 @@ use super::in_flight::{InFlight, Sequel};
 use super::ledger::Ledger;
 use super::new_ttls::NewTtls;
 use super::pages::sum_of;
+use super::recount::Recount;
 use super::sleep::{EXPIRY_MARGIN_MS, SLEEP_TICKS_MAX};
 use super::time::LeaderTime;
 use super::upkeep::Upkeep;
@@ -39,6 +40,9 @@ pub(super) struct Leading {
     pub(super) ledger: Ledger,
     /// Present while the bucket has a size limit.
     pub(super) limiter: Option<Limiter>,
+    /// Present while the size of the shard is an estimate.
+    pub(super) recount: Option<Recount>,
+    pub(super) has_proposed_split: bool,
     new_ttls: NewTtls,
     /// The position of the next sum.
     compared: Position,
@@ -53,12 +57,13 @@ impl Replica {
     /// Begins or ends the service of requests, as the machine's role says.
     pub(super) fn follow_role(&mut self, ctx: &ReplicaContext<'_>, answers: &mut Answers<'_>) {
         let (shard, me) = (ctx.shard, ctx.local.me);
-        let term = self.raft.leads_since().map(|_| self.raft.vote().term);
+        let term = self.raft.leads_since().filter(|_| !self.has_split()).map(|_| self.raft.vote().term);
         if self.leading.take_if(|leading| Some(leading.term) != term).is_some() {
             ctx.bucket.forget_orders(&ctx.range());
             *shard.migration.lock() = None;
             shard.lag_ms.store(0, Ordering::Relaxed);
             shard.is_unsettled.store(false, Ordering::Release);
+            shard.is_uncounted.store(false, Ordering::Relaxed);
             let mut queues = shard.queues.lock();
             queues.lose(me, answers);
             let unconfirmed = queues.take_ran(|proof| matches!(proof, Proof::ReadIndex { .. }));
@@ -79,10 +84,16 @@ impl Replica {
         shard.host.metrics.elections.inc();
         let mut upkeep = Upkeep::of_new_leader(*ctx.range().start());
         upkeep.plan_freeing(self.detached.iter().cloned());
+        let recount = ledger.is_uncounted().then(|| Recount::new(*ctx.range().start()));
+        shard.is_uncounted.store(recount.is_some(), Ordering::Relaxed);
+        let revision = self.raft.applied().1.revision;
+        let inherited = self.inherited_deletions.take().filter(|deletions| deletions.end_at(revision));
         self.leading = Some(Leading {
             term,
+            recount,
+            has_proposed_split: false,
             time: self.resume_time(ctx),
-            deletions: RecentDeletions::new(self.raft.applied().1.revision, shard.id.of),
+            deletions: inherited.unwrap_or_else(|| RecentDeletions::new(revision, shard.id.of)),
             upkeep,
             in_flight,
             ledger,
@@ -121,6 +132,7 @@ impl Replica {
         let Some(leading) = &mut self.leading else { return };
         leading.upkeep.tick();
         leading.waiters.tick();
+        leading.recount.iter_mut().for_each(Recount::tick);
         leading.ledger.tick(ctx, &mut leading.in_flight.locks);
         leading.ticks += 1;
         if leading.ticks_to_sum(ctx) > 0 {
@@ -150,6 +162,7 @@ impl Leading {
         if !self.upkeep.is_idle()
             || !self.waiters.is_empty()
             || !self.ledger.is_empty()
+            || self.recount.is_some()
             || self.time.may_lag()
             || self.has_size_to_report(ctx)
         {
@@ -248,6 +261,13 @@ impl Leading {
         };
         // If a waiter is gone, the next one takes its place.
         while self.waiters.take_woken(name, has_value).iter().filter(|waiter| !reaches(waiter)).count() > 0 {}
+    }
+
+    /// Lets all waiters ask again.
+    pub(super) fn wake_all(&mut self, ctx: &ReplicaContext<'_>) {
+        while let Some(name) = self.waiters.first_name() {
+            self.wake(ctx, &name, true);
+        }
     }
 
     /// Plans the sweeps for an applied entry, and publishes the events of the keys and fields that it has removed.

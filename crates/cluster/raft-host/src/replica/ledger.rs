@@ -5,6 +5,7 @@
 //! Invariant: each line of the ledger after the leader's last entry has its transaction here.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use slipring_model::{Bug, Error, Moment, Position, record_name};
@@ -31,6 +32,8 @@ pub(super) struct Ledger {
     known: BTreeMap<TransactionId, Known>,
     free_lines: BTreeSet<u64>,
     line_count: u64,
+    /// The number of its [`Line::Uncounted`].
+    uncounted: Option<u64>,
     /// The decisions that no participant needs any more.
     finished: Vec<TransactionId>,
     /// The last of those participants has stored its writes by this time.
@@ -47,7 +50,7 @@ struct Known {
 pub(super) enum Stage {
     Running,
     Prepared { line: u64, anchor: Position, since: Moment },
-    Committed { line: u64, time_ms: u64, participants: Vec<Position> },
+    Committed { line: u64, time_ms: u64, participants: Vec<RangeInclusive<Position>> },
 }
 
 impl Ledger {
@@ -79,6 +82,7 @@ impl Ledger {
                 Ok(Line::Committed { id, time_ms, participants }) => {
                     ledger.set(id, Stage::Committed { line, time_ms, participants })
                 }
+                Ok(Line::Uncounted) => ledger.uncounted = Some(line),
                 Err(error) if !is_only_voter => return Err(error),
                 Err(error) => tracing::error!(
                     bucket = %ctx.bucket.name, shard = ctx.shard.id.number, %error,
@@ -132,6 +136,45 @@ impl Ledger {
         });
         proposal.put_line(&self.name_of(number), line);
         number
+    }
+
+    pub(super) fn is_uncounted(&self) -> bool {
+        self.uncounted.is_some()
+    }
+
+    pub(super) fn note_counted(&mut self, proposal: &mut Proposal<'_>) -> Result<(), Error> {
+        if let Some(line) = self.uncounted {
+            proposal.remove_line(&self.name_of(line))?;
+            self.free_lines.extend(self.uncounted.take());
+        }
+        Ok(())
+    }
+
+    /// Gives the half from a position on its part of the prepared writes. Decisions stay in the lower half, which has their anchor.
+    ///
+    /// # Errors
+    /// A line is damaged. The ledger is as before, and the proposal must be dropped.
+    pub(super) fn divide(&mut self, proposal: &mut Proposal<'_>, upper_start: Position) -> Result<(), Error> {
+        let mut upper = Self { start: upper_start, ..Self::default() };
+        for known in self.known.values() {
+            let Stage::Prepared { line, .. } = known.stage else { continue };
+            let name = self.name_of(line);
+            let Line::Prepared { id, anchor, mut writes } = proposal.line(&name)? else { continue };
+            let moved = writes.split_off(upper_start);
+            if moved.is_empty() {
+                continue;
+            }
+            upper.write(proposal, &Line::Prepared { id, anchor, writes: moved });
+            proposal.remove_line(&name)?;
+            if !writes.is_empty() {
+                proposal.put_line(&name, &Line::Prepared { id, anchor, writes });
+            }
+        }
+        upper.write(proposal, &Line::Uncounted);
+        if self.uncounted.is_none() {
+            self.uncounted = Some(self.write(proposal, &Line::Uncounted));
+        }
+        Ok(())
     }
 
     pub(super) fn note_staged(&mut self, writes: &ShardWrites) {

@@ -13,7 +13,11 @@ use crate::step::Action;
 impl Replica {
     /// Follows the applied entries and the released locks. Returns whether parked jobs can run now.
     pub(super) fn follow_locks(&mut self, ctx: &ReplicaContext<'_>) -> bool {
-        let Some(leading) = self.leading.as_mut().filter(|_| ctx.shard.id.of > 1) else { return false };
+        let Some(leading) =
+            self.leading.as_mut().filter(|leading| leading.in_flight.has_locks || ctx.shard.id.of > 1)
+        else {
+            return false;
+        };
         let locks = &mut leading.in_flight.locks;
         locks.note_applied(self.raft.applied().1.revision);
         let is_unsettled =

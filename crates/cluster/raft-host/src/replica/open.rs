@@ -5,14 +5,18 @@ use std::collections::VecDeque;
 use slipring_model::{Error, ErrorKind};
 use slipring_raft::{Base, Log, Member, Raft};
 
-use super::{Replica, ReplicaContext};
-use crate::store::{Applied, Census, Gap, Store};
+use super::{Inheritance, Replica, ReplicaContext};
+use crate::store::{Applied, Census, Gap};
 
 impl Replica {
     /// # Errors
     /// `Corrupt`: its vote is lost, or an entry after the last flush. Otherwise, a later attempt may work.
-    pub(crate) fn open(ctx: &ReplicaContext<'_>, generation: u64) -> Result<Self, Error> {
-        let (store, disk) = (Store(ctx.shard.id), ctx.disk());
+    pub(crate) fn open(
+        ctx: &ReplicaContext<'_>,
+        generation: u64,
+        inheritance: Option<&Inheritance>,
+    ) -> Result<Self, Error> {
+        let (store, disk) = (ctx.shard.store, ctx.disk());
         let (state, applied) = store.state(disk)?;
         if state.generation != generation {
             return Err(Error::new(ErrorKind::Corrupt, "the log belongs to another life of the replica"));
@@ -46,9 +50,11 @@ impl Replica {
         if is_damaged {
             raft.skip_damage(0);
         }
-        // The layout does not tell whether the bucket had leases a moment ago.
         raft.set_uptime(ctx.local.peering.time.uptime());
-        raft.assume_promise();
+        // The layout does not tell whether the bucket had leases a moment ago. But a new group has had none.
+        if inheritance.is_none() {
+            raft.assume_promise();
+        }
         let recovery = store.recovery(disk)?;
         // The engine knows the buckets of its last torn tail only. A doubt from an earlier one remains.
         let is_spared = disk.torn_tails().checked_sub(1) == Some(recovery.settled_tails)
@@ -87,10 +93,24 @@ impl Replica {
             page_cache_bytes: 0,
             leading: None,
             heard_time: None,
+            inheritance: None,
+            inherited_deletions: None,
             failure: None,
         };
-        replica.set_census(ctx, store.census(disk));
+        match store.split(disk)? {
+            Some(split) => {
+                replica.census = store.census(disk);
+                replica.bequeath(split, None);
+            }
+            None => {
+                ctx.bucket.open_shard(store.id.number, store.id.of)?;
+                replica.set_census(ctx, store.census(disk));
+            }
+        }
         replica.replay(ctx)?;
+        if let Some(inheritance) = inheritance {
+            replica.take_over(ctx, inheritance);
+        }
         Ok(replica)
     }
 }

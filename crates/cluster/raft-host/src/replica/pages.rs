@@ -105,7 +105,9 @@ impl Replica {
     /// The table must stay for now, because no other replica is known to have its records.
     pub(crate) fn give_up(&mut self, ctx: &ReplicaContext<'_>, part: &Unreadable) -> Result<(), Error> {
         self.failure.clone().map_or(Ok(()), Err)?;
-        if let Some(range) = overlap(RecordSpace::unreadable(part, ctx.bucket.id), &ctx.range()) {
+        if let Some(range) =
+            overlap(RecordSpace::unreadable(part, ctx.bucket.id), &ctx.range()).filter(|_| !self.has_split())
+        {
             if ctx.shard.leader().is_none_or(|leader| leader.node == ctx.local.me)
                 || self.raft.leader().is_none()
             {
@@ -124,6 +126,7 @@ impl Replica {
             // This note must not outlast its records. The engine flushes both before it drops the table.
             let mut unlogged = self.store.batch();
             unlogged.applied(&self.applied(), &self.census);
+            self.inheritance.iter().for_each(|inheritance| unlogged.split(&inheritance.split));
             unlogged.apply_unlogged(ctx.disk()).inspect_err(|error| self.failure = Some(error.clone()))?;
         }
         batch.gap(self.gap);
@@ -189,7 +192,7 @@ impl Replica {
 
     pub(super) fn range_to_fetch(&self, ctx: &ReplicaContext<'_>) -> Option<RangeInclusive<Position>> {
         let damaged = || ctx.bucket.first_damage(&ctx.range()).map(|position| position..=position);
-        self.missing.clone().or_else(|| self.differing.clone()).or_else(damaged)
+        self.missing.clone().or_else(|| self.differing.clone()).or_else(damaged).filter(|_| !self.has_split())
     }
 
     /// Notes that the records of a range do not fit the log.

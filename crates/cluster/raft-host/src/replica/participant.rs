@@ -8,6 +8,7 @@ use slipring_model::{Bug, Error, ErrorKind};
 use slipring_replica::Proposal;
 use slipring_replica::locks::Locks;
 use slipring_requests::Progress;
+use slipring_ring::SplitStage;
 use slipring_service::keyspace::Wait;
 use slipring_service::ledger::{Line, ShardWrites, TransactionId};
 
@@ -43,7 +44,15 @@ impl Replica {
             check_not_restoring(ctx)?;
             let is_first = matches!(step.action, Action::Lock { is_first: true, .. });
             let is_excused = matches!(step.action, Action::Validate) && Bug::IgnoreLostLock.is_planted();
-            if !locks(proposal)?.is_running(id) && !is_first && !is_excused {
+            let is_lost =
+                proposal.locks().is_none_or(|locks| !locks.is_running(id) && !is_first && !is_excused);
+            // A coordinator that does not know of a coming split could separate a key from its object.
+            let is_unaware = matches!(ctx.view.layout.split_stage(ctx.bucket.id), Some(SplitStage::Preparing { since }) if step.epoch < since)
+                && matches!(step.action, Action::Prepare { .. } | Action::Commit { .. });
+            if is_unaware {
+                return Ok(Stepped::Provisional(StepAnswer::Aborted));
+            }
+            if is_lost {
                 ledger.remove_running(id);
                 return Ok(Stepped::Provisional(StepAnswer::Aborted));
             }

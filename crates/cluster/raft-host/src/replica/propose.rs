@@ -14,6 +14,7 @@ use slipring_raft::{EntryId, Totals};
 use slipring_replica::locks::Contender;
 use slipring_replica::{Proposal, Proposed, SplicedRecords};
 use slipring_requests::{Pipeline, ShardRequest};
+use slipring_ring::SplitStage;
 use slipring_tasks::warn_limited;
 
 use super::apply::image_bytes_max;
@@ -119,6 +120,12 @@ impl Replica {
         if !self.steer_clock(ctx) {
             return false;
         }
+        if ctx.known.shards > Some(ctx.shard.id.of) {
+            self.propose_split(ctx);
+            if !Bug::WriteToParent.is_planted() {
+                return false;
+            }
+        }
         let Some(leading) = &self.leading else { return false };
         let may_propose = |replica: &Self| replica.next_proposal(ctx, now).is_some_and(|next| next <= now);
         let may_write = may_propose(self);
@@ -210,6 +217,10 @@ impl Replica {
         let totals = if is_of_reads { self.raft.applied().1 } else { self.raft.log().totals() };
         let mut proposal = self.begin_proposal(ctx, &mut in_flight, totals, is_of_reads);
         let now_ms = proposal.now_ms();
+        let mut totals = totals;
+        if !is_of_reads && let Some(bytes) = self.recount(ctx, &mut proposal, &mut ledger) {
+            totals.bytes = bytes;
+        }
         let is_migrating = needs_upkeep && self.migrate(ctx, &mut proposal);
         if let Some(leading) = self.leading.as_mut().filter(|_| needs_upkeep) {
             leading.upkeep(ctx, &mut proposal, now_ms);
@@ -264,7 +275,9 @@ impl Replica {
         let has_seen = !is_of_reads && in_flight.changes.is_seen() && !Bug::ReplyBeforeCommit.is_planted();
         if !is_of_reads {
             in_flight.flushed_until = proposed.flushed_until;
-            in_flight.needs_drain = proposed.needs_drain;
+            let recount = self.leading.as_mut().and_then(|leading| leading.recount.as_mut());
+            in_flight.needs_drain =
+                recount.is_some_and(|recount| recount.note(&proposed)) || proposed.needs_drain;
             in_flight.was_full = !batch.waiting.is_empty() && !is_held;
         }
         if let Some(leading) = &mut self.leading {
@@ -297,20 +310,25 @@ impl Replica {
     }
 
     /// A proposal on the state with these totals.
-    fn begin_proposal<'b>(
+    pub(super) fn begin_proposal<'b>(
         &self,
         ctx: &ReplicaContext<'b>,
         in_flight: &'b mut InFlight,
         totals: Totals,
         is_of_reads: bool,
     ) -> Proposal<'b> {
-        let mut proposal = Proposal::new(ctx.bucket, totals.revision, self.context(ctx, totals, is_of_reads));
+        let mut proposal = Proposal::new(ctx.bucket, totals.revision, self.context(ctx, totals, is_of_reads))
+            .within(ctx.range());
+        if matches!(ctx.view.layout.split_stage(ctx.bucket.id), Some(SplitStage::Preparing { .. })) {
+            proposal.prepare_for_shards(2 * ctx.shard.id.of);
+        }
+        in_flight.has_locks |= ctx.shard.id.of > 1 || proposal.has_neighbours();
         // The cache is ahead of the applied state while entries are in flight.
         let is_drained = in_flight.is_empty();
         if is_drained || !is_of_reads {
             proposal = proposal.with_pages(&mut in_flight.pages, self.page_cache_bytes);
         }
-        if ctx.shard.id.of > 1 {
+        if in_flight.has_locks {
             if !is_of_reads {
                 lock_waits::reserve(ctx, &mut in_flight.locks);
             }
@@ -341,7 +359,7 @@ impl Replica {
     }
 
     /// Appends the entries of a proposal that began with these totals. Returns the last one.
-    fn append_proposed(
+    pub(super) fn append_proposed(
         &mut self,
         ctx: &ReplicaContext<'_>,
         proposed: Proposed,

@@ -24,6 +24,9 @@ const LAG_MARK: [u8; 3] = [0, 0, 2];
 /// These bytes and the lead of the entry's time over the shard's clock may come last. Since version 14.
 const LEAD_MARK: [u8; 3] = [0, 0, 3];
 
+/// The receipts of the entry that splits a shard begin with these bytes. Since version 14.
+pub(super) const SPLIT_MARK: [u8; 3] = [0, 0, 4];
+
 /// The number of a node in the layout group, and the number of a job on that node.
 type JobId = (u64, u64);
 

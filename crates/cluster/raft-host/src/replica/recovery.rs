@@ -108,7 +108,7 @@ fn apply_unflushed(
     revision: &mut u64,
 ) -> Result<(), Error> {
     let Some(mut index) = store.first_unapplied(disk)? else { return Ok(()) };
-    let fetching = Fetching { missing: Some(store.0.range()), is_ahead: true };
+    let fetching = Fetching { missing: Some(store.id.range()), is_ahead: true };
     while let Some(entry) = store.entry(disk, index)? {
         if let Body::Changes { changes, .. } = entry.body {
             bucket.apply(&changes, &bucket.resolve_splices(&changes, &fetching)?, &[])?;

@@ -181,7 +181,7 @@ impl Replica {
         let (mut count, mut commands) = (0, 0);
         for request in pipeline.requests_mut().take(REQUESTS_MAX) {
             if !batch.has_room(proposal)
-                || request.spans_shards()
+                || request.leaves_shard()
                 || outcomes.as_ref().is_some_and(|all| !all.has_room_for(request))
             {
                 break;
@@ -213,6 +213,11 @@ impl Replica {
             }
         }
         pipeline.note_ran(count);
+        if let Some(request) =
+            pipeline.requests_mut().next().filter(|_| ctx.view.layout.shard_bytes(ctx.bucket.id).is_some())
+        {
+            ctx.shard.load.sample_keys(ctx.shard.id, request);
+        }
         ctx.shard.load.add(Counted::Within, commands);
         batch.requests += count;
         Ok(())

@@ -23,8 +23,11 @@ const DELETIONS_MAX: usize = 65_536;
 const LONG_SEARCH_BYTES: u64 = 256 * 1024;
 
 /// All deletions after a revision, in order.
+#[derive(Clone)]
 pub(super) struct RecentDeletions {
     after: u64,
+    /// The revision of the last noted change.
+    until: u64,
     deletions: VecDeque<Deletion>,
     capacity: usize,
 }
@@ -50,11 +53,30 @@ pub(super) enum ExpiredFields {
 impl RecentDeletions {
     /// Begins after a revision, in a bucket with so many shards.
     pub(super) fn new(after: u64, shards: u8) -> Self {
-        Self { after, deletions: VecDeque::new(), capacity: DELETIONS_MAX / usize::from(shards) }
+        Self {
+            after,
+            until: after,
+            deletions: VecDeque::new(),
+            capacity: DELETIONS_MAX / usize::from(shards),
+        }
+    }
+
+    /// Whether they are complete up to a revision.
+    pub(super) fn end_at(&self, revision: u64) -> bool {
+        self.until == revision
+    }
+
+    /// The latest ones, for a half of the shard.
+    pub(super) fn halved(&self) -> Self {
+        let mut half = Self { capacity: self.capacity / 2, ..self.clone() };
+        let surplus = half.deletions.len().saturating_sub(half.capacity);
+        half.after = half.deletions.drain(..surplus).next_back().map_or(half.after, |oldest| oldest.revision);
+        half
     }
 
     /// Notes the deletions of the next entry.
     pub(super) fn note(&mut self, proposed: &Proposed) {
+        self.until = proposed.revision;
         for deletion in deletions(&proposed.changes, proposed.revision) {
             if self.deletions.len() == self.capacity
                 && let Some(oldest) = self.deletions.pop_front()

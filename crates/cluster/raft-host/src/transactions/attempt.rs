@@ -19,6 +19,7 @@ use slipring_service::ledger::{ShardWrites, TransactionId};
 use super::settle::finish;
 use super::shard_at;
 use crate::host::ShardHost;
+use crate::lineage::latest;
 use crate::message::Body;
 use crate::queues::Event;
 use crate::shard::{BucketShards, Shard};
@@ -43,6 +44,8 @@ pub(super) struct Attempt {
     age: Age,
     mode: Mode,
     epoch: u64,
+    /// The layout of this node at its start. `epoch` may be older.
+    own_epoch: u64,
     pub(super) deadline: Moment,
     /// The latest time of any entry that it has seen or made.
     time_ms: u64,
@@ -56,14 +59,18 @@ pub(super) struct Attempt {
 pub(super) struct Committed {
     attempt: Attempt,
     anchor: Position,
-    participants: Vec<Position>,
+    participants: Vec<RangeInclusive<Position>>,
     deleted: u64,
 }
 
 impl From<Error> for Failure {
     /// Before the commit, a step with an unknown outcome has had no effect that counts.
     fn from(error: Error) -> Self {
-        if error.kind == ErrorKind::OutcomeUnknown { Self::Aborted } else { Self::Final(error) }
+        if error.kind == ErrorKind::OutcomeUnknown || error.is_shard_split() {
+            Self::Aborted
+        } else {
+            Self::Final(error)
+        }
     }
 }
 
@@ -88,6 +95,7 @@ impl Attempt {
             age: age.unwrap_or(Age { since_ms: time_ms, first_attempt: id }),
             mode,
             epoch,
+            own_epoch: host.local.routing.load().epoch(),
             deadline,
             time_ms,
             joined: BTreeMap::new(),
@@ -191,7 +199,7 @@ impl Attempt {
             writes.keys().min_by_key(is_remote).copied().and_then(|number| writes.remove_entry(&number));
         let anchor = own.as_ref().map(|(number, _)| self.start_of(*number));
 
-        let participants: Vec<Position> = writes.keys().map(|number| self.start_of(*number)).collect();
+        let participants: Vec<_> = writes.keys().map(|number| self.shard(*number).id.range()).collect();
         let mut votes = Vec::with_capacity(self.joined.len());
         for number in self.joined.keys().copied().filter(|number| Some(self.start_of(*number)) != anchor) {
             let action = match anchor.zip(writes.remove(&number)) {
@@ -226,7 +234,7 @@ impl Attempt {
             Err(error) if error.kind == ErrorKind::OutcomeUnknown => Err(Failure::Final(error)),
             rejected => {
                 self.may_be_committed = false;
-                Err(rejected.err().map_or(Failure::Aborted, Failure::Final))
+                Err(rejected.err().map_or(Failure::Aborted, Failure::from))
             }
         }
     }
@@ -253,7 +261,7 @@ impl Attempt {
             if wait.is_exclusive && names.len() > 1 {
                 let shards = Arc::clone(&self.shards);
                 let pass_on = move |name: Bytes| {
-                    shard_at(&shards, Position::of(&name))
+                    shard_at(latest(&shards), Position::of(&name))
                         .tell_leader(Event::Unwoken(name.clone()), &Body::Unwoken { name });
                 };
                 host_of(&self.shards).wake_ups.spread(wait.waiter.number, Box::new(pass_on));
@@ -275,7 +283,7 @@ impl Attempt {
         action: Action,
         waits: Vec<KeyWait>,
     ) -> impl Future<Output = Result<StepAnswer, Error>> + use<> {
-        Step { waits, ..Step::new(self.id, self.time_ms, action) }.send(
+        Step { waits, epoch: self.own_epoch, ..Step::new(self.id, self.time_ms, action) }.send(
             self.shard(number),
             self.deadline,
             self.epoch,

@@ -6,11 +6,14 @@ use std::cell::Cell;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::future::OptionFuture;
 use slipring_model::{Error, ErrorKind, Moment};
 use slipring_replica::fetched::{Fetched, Wanted};
 use slipring_replica::locks::{Age, Mode};
-use slipring_replica::{Divided, Proposal};
+use slipring_replica::{Divided, Proposal, ShardState, View};
 use slipring_requests::{Progress, check_resolved};
+use slipring_ring::SplitStage;
 use slipring_service::Context;
 use slipring_service::ledger::ShardWrites;
 use slipring_tasks::{block_in_place, is_crowded};
@@ -20,6 +23,7 @@ use super::moves;
 use crate::group::Group;
 use crate::host::ShardHost;
 
+use crate::lineage::latest;
 use crate::replica::{STOP_PATIENCE, too_long};
 use crate::shard::{BucketShards, Shard};
 
@@ -67,6 +71,7 @@ pub(crate) async fn flush(shards: BucketShards) -> Result<u64, Error> {
     drop(view);
     loop {
         let mut attempt = transaction.next_attempt().await?;
+        let shards = transaction.shards;
         let wanted = shards.iter().map(|shard| Wanted::Count(*shard.id.range().start())).collect();
         let flush = ShardWrites { flushes: true, ..ShardWrites::default() };
         let writes = shards.iter().map(|shard| (shard.id.number, flush.clone())).collect();
@@ -76,6 +81,24 @@ pub(crate) async fn flush(shards: BucketShards) -> Result<u64, Error> {
         };
         match result {
             Ok(committed) => return Ok(committed.expect("a flush writes").finish().await),
+            Err(Failure::Final(error)) => return Err(error),
+            Err(Failure::Aborted) => {}
+        }
+    }
+}
+
+/// Copies the object of a key into the half that the key will have after the coming split.
+pub(crate) async fn recall(shards: &BucketShards, name: Bytes) -> Result<(), Error> {
+    let local = &host_of(shards).local;
+    let mut transaction =
+        Transaction::new(shards, local.now().after(local.timeouts.request), local.view().epoch());
+    loop {
+        let attempt = transaction.next_attempt().await?;
+        match transaction.recall(attempt, &name).await {
+            Ok(committed) => {
+                OptionFuture::from(committed.map(Committed::finish)).await;
+                return Ok(());
+            }
             Err(Failure::Final(error)) => return Err(error),
             Err(Failure::Aborted) => {}
         }
@@ -131,6 +154,7 @@ impl<'t> Transaction<'t> {
         }
         self.host.metrics.transaction_retries.inc_by((self.attempts > 0).into());
         self.attempts += 1;
+        self.shards = latest(self.shards);
         let attempt = Attempt::new(self.shards, self.age, self.mode, self.deadline, self.epoch);
         self.age = Some(attempt.age());
         Ok(attempt)
@@ -201,6 +225,50 @@ impl<'t> Transaction<'t> {
         }
     }
 
+    async fn recall(&mut self, mut attempt: Attempt, name: &Bytes) -> Result<Option<Committed>, Failure> {
+        let mut fetched = Fetched::new(self.shards.len() as u8);
+        let random = u64::from_le_bytes(self.host.local.peering.own.entropy.bytes());
+        let mut wanted = vec![Wanted::Record(name.clone())];
+        let mut divided = loop {
+            attempt.lock(wanted, &[], |shard, revision, found| fetched.add(shard, revision, found)).await?;
+            let view = self.host.local.view();
+            let (_, mut proposal) = self.propose(&view, &fetched, attempt.now_ms(), random)?;
+            let divided = proposal.recall_object(name).and_then(|()| proposal.divide());
+            if !fetched.has_missed() {
+                break divided?;
+            }
+            wanted = fetched.take_missing();
+        };
+        moves::copy(&mut attempt, &mut divided, self.shards.len() as u8, || self.renew_deadline()).await?;
+        attempt.commit(divided).await
+    }
+
+    fn propose<'p>(
+        &self,
+        view: &'p View,
+        fetched: &'p Fetched,
+        now_ms: u64,
+        random: u64,
+    ) -> Result<(&'p ShardState, Proposal<'p>), Error> {
+        let id = self.first_shard().id.bucket;
+        let known = view.bucket(id).ok_or_else(slipring_replica::switching)?;
+        let bucket = known.bucket.shard();
+        let mut proposal = Proposal::across_shards(
+            bucket,
+            fetched,
+            Context { now_ms, random, ..self.host.local.context(&bucket.spec) },
+        );
+        proposal.allow_objects();
+        proposal.allow_detaching();
+        if view.layout.records_edits(id) {
+            proposal.record_edits();
+        }
+        // The shards of this attempt may be the parents of those in the view.
+        let is_preparing = matches!(view.layout.split_stage(id), Some(SplitStage::Preparing { .. }));
+        proposal.prepare_for_shards(known.shards.unwrap_or(1) << u8::from(is_preparing));
+        Ok((bucket, proposal))
+    }
+
     /// Gives a transaction that makes progress a new request timeout.
     fn renew_deadline(&mut self) -> Moment {
         let local = &self.host.local;
@@ -256,18 +324,7 @@ impl<'t> Transaction<'t> {
     ) -> Result<Divided, Error> {
         let local = &self.host.local;
         let view = local.view();
-        let id = self.first_shard().id.bucket;
-        let bucket = view.bucket(id).ok_or_else(slipring_replica::switching)?.bucket.shard();
-        let mut proposal = Proposal::across_shards(
-            bucket,
-            fetched,
-            Context { now_ms, random, ..local.context(&bucket.spec) },
-        );
-        proposal.allow_objects();
-        proposal.allow_detaching();
-        if view.layout.records_edits(id) {
-            proposal.record_edits();
-        }
+        let (bucket, mut proposal) = self.propose(&view, fetched, now_ms, random)?;
         // On keys that only seem absent, a script may loop for ever. So it guesses no longer than it has run before.
         let began = local.now();
         let guessing = Cell::new(None);

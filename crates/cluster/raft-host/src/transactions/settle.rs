@@ -3,6 +3,7 @@
 //! Any node may take these steps, at any time and more than once. So no client's node is needed to free a key.
 
 use std::mem::take;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use futures::future::join_all;
@@ -15,12 +16,14 @@ use super::shard_at;
 use super::start::start_impatient;
 use crate::coordinated::Orphan;
 use crate::forward::find_leader;
+use crate::lineage::latest;
 use crate::message::Body;
 use crate::queues::Event;
+use crate::replica::overlap;
 use crate::shard::{BucketShards, Shard};
 use crate::step::{Action, Notice, Step, StepAnswer};
 
-/// Does the work of one tick for a bucket with several shards.
+/// Does the work of one tick for a bucket with several shards, or one that prepares its split.
 pub(crate) fn tick(shards: &BucketShards) {
     start_impatient(shards);
     for shard in shards.iter() {
@@ -51,27 +54,35 @@ pub(crate) fn tick(shards: &BucketShards) {
 
 /// Lets the participants of a committed transaction store their writes, and then frees its decision. Returns the number of flushed keys.
 pub(super) async fn finish(
-    shards: &[Arc<Shard>],
+    shards: &BucketShards,
     id: TransactionId,
     anchor: Position,
-    participants: &[Position],
+    participants: &[RangeInclusive<Position>],
     mut time_ms: u64,
 ) -> u64 {
-    let end = |participant: &Position| {
-        send(shard_at(shards, *participant), Step::new(id, time_ms, Action::End { commits: true }))
-    };
+    let end = Step::new(id, time_ms, Action::End { commits: true });
+    let mut left = participants.to_vec();
     let mut is_complete = true;
     let mut all_deleted = 0;
-    for answer in join_all(participants.iter().map(end).collect::<Vec<_>>()).await {
-        if let Ok(StepAnswer::Done { time_ms: stored_ms, deleted }) = answer {
-            time_ms = time_ms.max(stored_ms);
-            all_deleted += deleted;
-        } else {
-            is_complete = false;
+    while !left.is_empty() {
+        let ranges = take(&mut left);
+        let takes_part =
+            |shard: &&Arc<Shard>| ranges.iter().any(|range| overlap(Some(shard.id.range()), range).is_some());
+        let ending: Vec<&Arc<Shard>> = latest(shards).iter().filter(takes_part).collect();
+        let answers = join_all(ending.iter().map(|shard| send(shard, end.clone())).collect::<Vec<_>>()).await;
+        for (shard, answer) in ending.into_iter().zip(answers) {
+            match answer {
+                Ok(StepAnswer::Done { time_ms: stored_ms, deleted }) => {
+                    time_ms = time_ms.max(stored_ms);
+                    all_deleted += deleted;
+                }
+                Err(error) if error.is_shard_split() => left.push(shard.id.range()),
+                _ => is_complete = false,
+            }
         }
     }
     if is_complete {
-        shard_at(shards, anchor).coordinated.lock().finished.push((id, time_ms));
+        shard_at(latest(shards), anchor).coordinated.lock().finished.push((id, time_ms));
     }
     all_deleted
 }

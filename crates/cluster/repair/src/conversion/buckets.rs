@@ -156,7 +156,7 @@ impl Buckets<'_> {
         for copy in copies {
             let position = Position::of(&copy.header.name);
             let (known, place) = view.place(self.conversion.target, position).ok_or_else(outdated)?;
-            let destination = match known.bucket.spec.shards() {
+            let destination = match known.shards {
                 Some(count) => Destination::Shard(position.shard(count)),
                 // Only a replica that has seen all earlier writes of a key replaces them.
                 None => Destination::Coordinator(*place.replicas.first().ok_or_else(outdated)?),

@@ -216,8 +216,9 @@ impl Converter {
     }
 
     async fn read(&self, view: &View, Read { bucket, selectors }: Read) -> Result<RawPage, Error> {
-        let bucket = &view.bucket(bucket).ok_or_else(outdated)?.bucket;
-        let shard_of = |selector: &Selector| bucket.spec.shards().map(|count| selector.start().shard(count));
+        let known = view.bucket(bucket).ok_or_else(outdated)?;
+        let bucket = &known.bucket;
+        let shard_of = |selector: &Selector| known.shards.map(|count| selector.start().shard(count));
         let mut shards: Vec<u8> = selectors.iter().filter_map(shard_of).collect();
         shards.dedup();
         let confirm = async |number: u8| {

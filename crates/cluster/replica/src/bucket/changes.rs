@@ -111,7 +111,8 @@ impl<'b> Changed<'b> {
 
     #[inline]
     pub(super) fn begins_flush(&self) -> bool {
-        is_flush_mark(self.name) && self.record.is_some()
+        // The copy that a split makes for the upper half has no value.
+        is_flush_mark(self.name) && self.has_value()
     }
 
     /// Whether the record has a deadline after the change.

@@ -99,7 +99,7 @@ impl RecordStore {
         let spaces = spec.is_strong().then(|| SpacedEngine::open(Arc::clone(&engine), id).map(Arc::new));
         let spaces = spaces.transpose().map_err(stored)?;
         let engine = spaces.clone().map_or(engine, |spaces| spaces as Arc<dyn Engine>);
-        let shards = (0..spec.shards().unwrap_or(0)).map(|_| ShardFacts::default()).collect();
+        let shards = spec.shards().map(ShardFacts::all).unwrap_or_default();
         let bucket = Self {
             spaces,
             shards,

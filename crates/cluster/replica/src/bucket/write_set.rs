@@ -50,6 +50,9 @@ struct LogIndex {
     latest: HashMap<Position, usize, RandomState>,
     links: Vec<Link>,
     growth: i64,
+    /// The growth of the records before `counted_until`, which a count of the shard has passed.
+    counted_growth: i64,
+    counted_until: Position,
 }
 
 struct Link {
@@ -72,6 +75,17 @@ pub(super) struct Mark {
     pub(super) bytes: usize,
     /// In a log entry: the bytes that the records of the shard gain.
     pub(super) growth: i64,
+    pub(super) counted_growth: i64,
+}
+
+impl LogIndex {
+    #[inline]
+    fn grow(&mut self, position: Position, bytes: i64) {
+        self.growth += bytes;
+        if position < self.counted_until {
+            self.counted_growth += bytes;
+        }
+    }
 }
 
 impl WriteSet {
@@ -108,12 +122,27 @@ impl WriteSet {
         let Difference { before, was, is, .. } = *difference;
         let Some(log) = &mut self.log else { return self.add(position, name, record, Effect { was, is }) };
         let size = |bytes: usize| if bytes == 0 { 0 } else { (name.len() + bytes) as i64 };
-        log.growth += size(record.map_or(0, <[u8]>::len)) - size(before);
+        log.grow(position, size(record.map_or(0, <[u8]>::len)) - size(before));
         let previous = log.latest.insert(position, self.entries.len());
         log.links.push(Link { offset: self.bytes.len(), previous });
         let name = Changed { name, record, was, is, form: Form::Whole }.encode(&mut self.bytes);
         let record = record.map(|record| self.bytes.len() - record.len()..self.bytes.len());
         self.entries.push(Entry { position, name, record });
+    }
+
+    /// Adds growth that the changes do not show, such as that of a page.
+    #[inline]
+    pub(super) fn grow(&mut self, position: Position, bytes: i64) {
+        if let Some(log) = &mut self.log {
+            log.grow(position, bytes);
+        }
+    }
+
+    /// Counts the growth before a position apart.
+    pub(super) fn count_until(&mut self, position: Position) {
+        if let Some(log) = &mut self.log {
+            log.counted_until = position;
+        }
     }
 
     /// Removes a record that has these counts.
@@ -160,14 +189,16 @@ impl WriteSet {
 
     #[inline]
     pub(super) fn mark(&self) -> Mark {
-        let growth = self.log.as_ref().map_or(0, |log| log.growth);
-        Mark { changes: self.len(), bytes: self.bytes(), growth }
+        let (growth, counted_growth) =
+            self.log.as_ref().map_or((0, 0), |log| (log.growth, log.counted_growth));
+        Mark { changes: self.len(), bytes: self.bytes(), growth, counted_growth }
     }
 
     /// Drops the changes since a mark.
     pub(super) fn truncate(&mut self, mark: Mark) {
         if let Some(log) = &mut self.log {
             log.growth = mark.growth;
+            log.counted_growth = mark.counted_growth;
             for (link, entry) in log.links.drain(mark.changes..).rev().zip(self.entries.iter().rev()) {
                 match link.previous {
                     Some(previous) => log.latest.insert(entry.position, previous),

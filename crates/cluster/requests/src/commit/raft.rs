@@ -6,6 +6,7 @@ use smallvec::SmallVec;
 
 use super::{Admitted, Committer, TransactionBody};
 use crate::admission::Lookup;
+use crate::labels::resolved_at;
 use crate::operation::{Operation, Steps};
 use crate::requests::Requests;
 use crate::requests::pipeline::{Pipeline, ShardAddress};
@@ -34,12 +35,19 @@ impl RaftCommitter {
         mut request: ShardRequest,
     ) {
         let bucket = &target.bucket.bucket;
-        let shards = bucket.spec.shards().unwrap_or(1);
+        let mut shards = target.bucket.shards.unwrap_or(1);
+        // Requests keep their order only within a pipeline. So all go by the shards that their caller has seen first, and the router
+        // follows a split since then.
+        if let Some(auto) = target.view.layout.auto_shards(bucket.id) {
+            let earlier = self.pipelines.iter().find(|(address, _)| address.bucket == bucket.id);
+            let splits = || auto.splits_after(resolved_at().unwrap_or(u64::MAX));
+            shards = earlier.map_or_else(|| shards >> splits(), |(address, _)| address.of);
+        }
         let shard = target.position.shard(shards);
         if shards > 1 {
             request.note_places(shard, shards);
         }
-        let address = ShardAddress { bucket: bucket.id, shard };
+        let address = ShardAddress { bucket: bucket.id, shard, of: shards };
         let deadline = requests.params(target, Access::Read, options, began).deadline;
         request.set_options(options);
         if let Some((_, pipeline)) = self.pipelines.iter_mut().find(|(other, _)| *other == address) {

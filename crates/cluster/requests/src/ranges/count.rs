@@ -58,7 +58,7 @@ impl Ranges {
         counted: Counted,
     ) -> Result<BTreeMap<NodeId, Count>, Error> {
         let view = self.local.view();
-        let shards = view.bucket(bucket).ok_or_else(unknown_bucket)?.bucket.spec.shards();
+        let shards = view.bucket(bucket).ok_or_else(unknown_bucket)?.shards;
         let is_ending = counted == Counted::Ending;
         let nothing = || Count { bucket, bits: view.bits, partitions: Vec::new(), is_ending };
         let mut counts = BTreeMap::new();
@@ -101,14 +101,15 @@ impl Ranges {
     pub(super) fn count_here(&self, count: &Count) -> Result<u64, Error> {
         let Count { bucket, bits, partitions, is_ending } = count;
         let (view, bits) = (self.local.view(), *bits);
-        let bucket = &view.bucket(*bucket).ok_or_else(unknown_bucket)?.bucket;
+        let known = view.bucket(*bucket).ok_or_else(unknown_bucket)?;
+        let bucket = &known.bucket;
         if !(1..=limits::PARTITION_BITS_MAX).contains(&bits) {
             return Err(Error::new(ErrorKind::Invalid, "the ring cannot have so many partitions"));
         }
         if partitions.len() > 1 << bits {
             return Err(Error::new(ErrorKind::Invalid, "there are not so many partitions to count"));
         }
-        let shards = bucket.spec.shards().unwrap_or(1);
+        let shards = known.shards.unwrap_or(1);
         let shift = u32::from(bits).saturating_sub(shards.ilog2());
         let mut sum = 0;
         for partitions in partitions.chunk_by(|one, next| one < next && one >> shift == next >> shift) {
@@ -119,6 +120,8 @@ impl Ranges {
             let now_ms = self.shards.time_ms(bucket.id, start);
             if partitions.len() * usize::from(shards) == 1 << bits
                 && let Some(totals) = bucket.shard_totals(start, now_ms)
+                // During a split, the totals may be those of a shard with other bounds.
+                && bucket.shard_of(start) == Position::of_shard(start.shard(shards), shards)
             {
                 sum += if *is_ending { totals.ending } else { totals.keys };
                 continue;

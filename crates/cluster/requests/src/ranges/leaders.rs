@@ -62,8 +62,9 @@ impl Ranges {
         self.check_leads(id, from)?;
         self.shards.confirm_own(id, from..=from).await?;
         let view = self.local.view();
-        let bucket = &place_of(&view, id, from)?.0.bucket;
-        let shards = bucket.spec.shards().unwrap_or(1);
+        let known = place_of(&view, id, from)?.0;
+        let bucket = &known.bucket;
+        let shards = known.shards.unwrap_or(1);
         let end = to.min(*Position::of_shard(from.shard(shards), shards).end());
         let limit = limit.clamp(1, limits::PAGE_RECORDS_MAX);
         let now_ms = self.shards.time_ms(id, from);
@@ -102,8 +103,7 @@ impl Ranges {
     pub(super) async fn count_shards(&self, count: &Count) -> Result<u64, Error> {
         // This also checks the partitions.
         self.count_here(&Count { partitions: Vec::new(), ..*count })?;
-        let shards =
-            self.local.view().bucket(count.bucket).and_then(|known| known.bucket.spec.shards()).unwrap_or(1);
+        let shards = self.local.view().bucket(count.bucket).and_then(|known| known.shards).unwrap_or(1);
         let shift = u32::from(count.bits).saturating_sub(shards.ilog2());
         let firsts =
             count.partitions.chunk_by(|one, next| one >> shift == next >> shift).filter_map(<[u16]>::first);

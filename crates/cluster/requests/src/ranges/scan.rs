@@ -236,7 +236,7 @@ impl Walk<'_> {
         let (ranges, view, bucket) = (self.ranges, self.view, self.bucket);
         let sources = self.sources;
         let (mut looks, mut at_once) = (0, 1);
-        let shards = bucket.bucket.spec.shards().filter(|_| has_confirming_leaders(view, bucket.bucket.id));
+        let shards = bucket.shards.filter(|_| has_confirming_leaders(view, bucket.bucket.id));
         let bits = shards.map_or(view.bits, |shards| shards.ilog2() as u8);
         while let Some(from) = self.at.filter(|_| looks < LOOKS_PER_PAGE && !self.is_full(count)) {
             let left = count - self.keys.len();

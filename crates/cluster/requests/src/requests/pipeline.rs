@@ -40,6 +40,8 @@ pub struct ShardAddress {
     pub bucket: BucketId,
     /// The number of the shard in its bucket.
     pub shard: u8,
+    /// The number of shards that the bucket had then.
+    pub of: u8,
 }
 
 /// The format of a forwarded job, and of its response.
@@ -59,6 +61,8 @@ pub struct Pipeline {
     /// The first message decides it, because a later attempt may get the response from that message's receipt.
     encoding: Option<Encoding>,
     is_read: bool,
+    /// Whether its shard has split, so that its requests may belong to several.
+    is_divided: bool,
     deadline: Moment,
     timeout: Duration,
     epoch: u64,
@@ -82,6 +86,7 @@ impl Pipeline {
             attempted: None,
             encoding: None,
             is_read: true,
+            is_divided: false,
             deadline: Moment(u64::MAX),
             timeout,
             epoch: 0,
@@ -155,6 +160,36 @@ impl Pipeline {
     /// The requests, for the leader. It must then call [`Pipeline::note_ran`].
     pub fn requests_mut(&mut self) -> impl Iterator<Item = &mut ShardRequest> {
         self.requests.iter_mut()
+    }
+
+    /// The shard of its next job, if the bucket has so many shards now. That job ends before the first request for another one.
+    #[inline]
+    pub fn place(&mut self, to: ShardAddress, shards: u8) -> ShardAddress {
+        self.is_divided |= to.of != shards;
+        if self.is_divided { self.divide(to.bucket, shards) } else { to }
+    }
+
+    #[cold]
+    fn divide(&mut self, bucket: BucketId, shards: u8) -> ShardAddress {
+        let shard = self.requests.front_mut().map_or(0, |request| request.position().shard(shards));
+        for request in &mut self.requests {
+            if !request.place_again(shard, shards) {
+                break;
+            }
+        }
+        ShardAddress { bucket, shard, of: shards }
+    }
+
+    /// Whether the requests that were answered since [`Pipeline::place`] were the last ones for that shard.
+    #[must_use]
+    #[inline]
+    pub fn begins_elsewhere(&self) -> bool {
+        self.is_divided && self.requests.front().is_some_and(|request| request.is_elsewhere)
+    }
+
+    /// Submits it again after a job without any effect, because its shard has split.
+    pub fn reroute(self, requests: &Requests, shard: ShardAddress) {
+        self.resume(requests, shard, false);
     }
 
     /// Whether its first request is a transaction across shards. Its own node runs that, and then resumes the others.
@@ -289,7 +324,7 @@ impl Pipeline {
             let end = bytes.len();
             // Such a request is the first one of the next job, which reports its error.
             if std::mem::replace(&mut has_ended, request.ends_job)
-                || request.spans_shards()
+                || request.leaves_shard()
                 || end > JOB_BYTES
                 || put_part(&mut bytes, |bytes| request.encode(bytes)).is_err()
                 || bytes.len() > JOB_BYTES

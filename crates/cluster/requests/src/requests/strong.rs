@@ -48,6 +48,8 @@ pub struct ShardRequest {
     is_forwarded: bool,
     /// Whether its node must run it as a transaction across shards.
     spans_shards: bool,
+    /// Whether a split has put it into another shard than the first request of its pipeline.
+    pub(super) is_elsewhere: bool,
     /// Whether later requests must not share its message. A leader of release 0.1.3 would run them after an unfinished batch.
     pub(crate) ends_job: bool,
     _trace: Option<Box<Trace>>,
@@ -353,17 +355,15 @@ impl ShardRequest {
         proposal: &mut Proposal<'_>,
         check_time: &dyn Fn() -> Result<(), Error>,
     ) -> Result<Progress, Error> {
-        let shards = bucket.spec.shards().unwrap_or(1);
-        let may_span = shards > 1 && self.may_span_shards(view);
+        let may_span =
+            (proposal.has_neighbours() || proposal.is_across_shards()) && self.may_span_shards(view);
         proposal.set_reaches_all_shards(may_span);
-        let shards = if proposal.is_across_shards() { 1 } else { shards };
-        let shard = self.position().shard(shards);
         let mut transactor = ShardTransactor {
             may_span,
             requests,
+            shard: proposal.shard(),
             proposal,
             bucket: bucket.id,
-            shard: Position::of_shard(shard, shards),
             service: self.steps.first().map_or("", |step| step.service()),
             wants_events: view.layout.key_events().are_on(),
             check_time,

@@ -59,10 +59,19 @@ addView({
     const spanning = status.buckets.flatMap(({ name, spanning_share }) =>
       spanning_share ? [note(`${percent(spanning_share)} of the commands of the bucket ${name} span shards.`)] : [],
     );
+    const advice = status.buckets.flatMap(({ name, needs_more_shards }) => {
+      const command = `slipring bucket set ${name} --set shards=auto`;
+      return needs_more_shards ? [note(prose(`Nodes stand empty beside a large shard: run \`${command}\`.`))] : [];
+    });
     const none = note(prose("There is no strong bucket. `slipring bucket create NAME --preset strong` creates one."));
     return [
       card("Layout group", table("Layout group", ["Node", "Role", "#Term", "#Applied entry"], voters)),
-      card("Shards of strong buckets", shards.length > 0 ? table("Shards", titles, shards) : none, ...spanning),
+      card(
+        "Shards of strong buckets",
+        shards.length > 0 ? table("Shards", titles, shards) : none,
+        ...spanning,
+        ...advice,
+      ),
     ];
   },
 });

@@ -92,7 +92,7 @@ impl Session {
             .group_of(named.chain(self.transaction.watched.keys.keys().map(|(_, key)| key)))
             .ok()?;
         let before = if self.has_pending_replies() { self.pipeline.in_flight.spread } else { Spread::None };
-        before.with(group, steps.clone().any(|step| step.spec.has_hidden_keys()))
+        before.with(group, self.rules.hides_shards || steps.clone().any(|step| step.spec.has_hidden_keys()))
     }
 
     /// Runs the commands that form a transaction. Returns what is left to do, or `None` if the transaction has joined the pipeline.

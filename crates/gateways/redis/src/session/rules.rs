@@ -3,7 +3,7 @@
 //! Invariant: a session derives the rules when it takes a bucket from a layout, so all its pending commands have the same ones.
 
 use bytes::Bytes;
-use slipring_model::{BucketId, Feature, Slot};
+use slipring_model::{BucketId, Feature, Slot, limits};
 use slipring_node::{Internals, Node};
 
 use super::View;
@@ -26,6 +26,8 @@ pub(crate) struct BucketRules {
     pub(crate) has_pages: bool,
     /// Whether it has several shards, and one request may use them all. The port for Redis Cluster keeps the rules of that.
     pub(super) spans_shards: bool,
+    /// Whether all commands of a connection keep their order, as if the bucket had one shard.
+    pub(super) hides_shards: bool,
     /// Whether one request of the executor can reach every key.
     pub(crate) reaches_all_keys: bool,
 }
@@ -52,13 +54,20 @@ pub(super) struct Place {
 
 impl BucketRules {
     pub(super) fn of(node: &Node, bucket: BucketId, view: View) -> Self {
-        let grouping = Grouping::of(node, bucket);
+        let may_split = node.layout().shard_bytes(bucket).is_some();
+        let hides_shards = may_split && view != View::Cluster;
+        let grouping = match Grouping::of(node, bucket) {
+            // A batch of this port cannot follow its keys into two shards, so it has only keys that no split separates.
+            Grouping::Shards(_) if may_split && !hides_shards => Grouping::Shards(limits::BUCKET_SHARDS_MAX),
+            grouping => grouping,
+        };
         let is_atomic = grouping != Grouping::Slots;
         let without_executor = Internals::of(node).check_collections(bucket).err();
         let has_pages = is_atomic && without_executor.is_none();
-        let spans_shards = matches!(grouping, Grouping::Shards(2..))
-            && view != View::Cluster
-            && node.layout().uses(Feature::CrossShardTransactions);
+        let spans_shards = hides_shards
+            || matches!(grouping, Grouping::Shards(2..))
+                && view != View::Cluster
+                && node.layout().uses(Feature::CrossShardTransactions);
         let reaches_all_keys = has_pages && (grouping == Grouping::Shards(1) || spans_shards);
         let keeps_siblings = Internals::of(node).keeps_string_siblings(bucket);
         Self {
@@ -68,6 +77,7 @@ impl BucketRules {
             keeps_siblings,
             has_pages,
             spans_shards,
+            hides_shards,
             reaches_all_keys,
         }
     }

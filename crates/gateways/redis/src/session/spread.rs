@@ -2,7 +2,8 @@
 //!
 //! The commands for each shard travel on their own, and overtake those for others. That is harmless while each uses only its own shard.
 //! A *wide* command names keys of several shards, or may use keys that it does not name. So it must share its way with all other
-//! pending commands. Those for other shards join its batch, which then runs as one transaction.
+//! pending commands. Those for other shards join its batch, which then runs as one transaction. With `shards=auto`, every
+//! command counts as wide, so that no split changes the order of a pipeline.
 //!
 //! Invariant: while a wide command is pending, all pending requests are in the pipeline of one shard.
 
@@ -70,7 +71,10 @@ impl Session {
                 Err(_) => return true,
             },
         };
-        let is_wide = place.spans_shards || spec.has_hidden_keys() || spec.group == CommandGroup::Scripting;
+        let is_wide = self.rules.hides_shards
+            || place.spans_shards
+            || spec.has_hidden_keys()
+            || spec.group == CommandGroup::Scripting;
         let spread = self.pipeline.in_flight.spread;
         let joined = || {
             let (Spread::One(home) | Spread::Wide(home)) = spread else { return None };

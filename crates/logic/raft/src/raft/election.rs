@@ -94,6 +94,16 @@ impl Raft {
         self.ask_for_votes(false, effects);
     }
 
+    /// Leads a new group without an election, before any other input but its aim and health.
+    ///
+    /// The group is a half of one that this replica has led in the same term, and all its voters begin with the same log and that
+    /// term. So no other replica can claim the term. The owner must call this only when it creates the log.
+    pub fn inherit_lead(&mut self, effects: &mut Vec<Effect>) {
+        assert_eq!(self.log.last().term, self.vote.term, "the log ends with the split");
+        self.set_vote(Vote { candidate: Some(self.me), ..self.vote }, effects);
+        self.begin_to_lead(effects);
+    }
+
     /// A term is at least the Unix second of its election.
     ///
     /// A voter with a restored disk has forgotten terms. If terms were only counted, it could help to repeat one, so that two entries

@@ -204,6 +204,7 @@ impl Layout {
         self.copies_before.remove(&id);
         self.founders.remove(&id);
         self.with_edits.remove(&id);
+        self.auto_shards.remove(&id);
         self.backups.restores.remove(&id);
         self.purges.floors.remove(&id);
         self.refit(index)

@@ -307,6 +307,7 @@ impl Layout {
         self.buckets.get_mut(&target).expect("a target cannot be deleted").name = name;
         self.databases.assign(target, self.databases.number_of(source));
         self.rewinds.replace(source, target);
+        self.pass_shard_bytes_on(source, target);
         let Conversions { successors, replacements, outcomes, .. } = &mut self.conversions;
         let currents = successors.values_mut().chain(replacements.values_mut());
         for current in currents.filter(|current| **current == source) {

@@ -12,7 +12,7 @@ use slipring_model::{BucketId, ClusterId, Feature, NodeId};
 
 use super::{
     Applied, Author, Command, ConversionChange, FenceChange, LabelChange, Layout, Refused, RewindChange,
-    ServiceList, StopChange, history,
+    ServiceList, ShardChange, StopChange, history,
 };
 
 /// The first protocol version whose cells merge by intent. Earlier releases cannot read these cells.
@@ -191,6 +191,16 @@ pub enum Amendment {
         /// The client that has asked for it.
         author: Option<Author>,
     },
+    /// Sets `shards=auto`, or takes a step of a split.
+    #[doc(hidden)]
+    Shards {
+        /// The bucket.
+        bucket: BucketId,
+        /// The change.
+        change: ShardChange,
+        /// The client that has asked for it.
+        author: Option<Author>,
+    },
 }
 
 impl Proposal {
@@ -214,6 +224,7 @@ impl Proposal {
             Self::Amendment(Amendment::ListServices { .. }) => Feature::Services.level(),
             Self::Amendment(Amendment::SetReads { .. }) => Feature::Leases.level(),
             Self::Amendment(Amendment::SetSizeLimit { .. }) => Feature::Eviction.level(),
+            Self::Amendment(Amendment::Shards { .. }) => Feature::ShardSplits.level(),
             Self::Amendment(
                 Amendment::CreateWithIntents(command) | Amendment::CreateNumbered { command, .. },
             ) => command.level().max(INTENTS_LEVEL),
@@ -378,6 +389,10 @@ impl Layout {
                 return self.change_by(author.as_ref(), |layout| {
                     layout.set_size_limit(*bucket, *limit, *expected_epoch)
                 });
+            }
+            Amendment::Shards { bucket, change, author } => {
+                return self
+                    .change_by(author.as_ref(), |layout| layout.change_shards(index, *bucket, *change));
             }
             Amendment::BecomeClone(cluster) => return Ok(self.become_clone(*cluster)),
             Amendment::ListServices { node, incarnation, services } => {

@@ -236,6 +236,7 @@ impl Layout {
             let Some(replaced) = *replaces else { continue };
             rewind.next.insert(replaced, None);
             rewind.pairs.push([bucket, replaced]);
+            self.pass_shard_bytes_on(replaced, bucket);
             // As after a conversion, no entity tag of the replaced bucket may fit a restored value.
             if !policy.is_strong() {
                 let floor = self.conversions.revision_floor(replaced).saturating_add(REVISION_GAP);

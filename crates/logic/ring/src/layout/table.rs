@@ -131,13 +131,16 @@ impl Layout {
             let worth_keeping = |holders: &Holders| -> Vec<NodeId> {
                 holders.worth_keeping(copies).into_iter().map(stand_in).collect()
             };
-            let before: Placement = table.iter().map(worth_keeping).collect();
             let owner = self.buckets.iter().find(|(bucket, _)| TableId::own(**bucket) == id);
+            let shards = owner.and_then(|(bucket, _)| self.placed_shards(*bucket));
+            let pieces = shards.map_or(self.partition_count(), u16::from);
+            let partitions_each = usize::from(self.partition_count() / pieces);
+            let before: Placement = table.iter().step_by(partitions_each).map(worth_keeping).collect();
             let copies_of = |node| before.iter().filter(|nodes| nodes.contains(&node)).count();
             let hosts = owner.and_then(|(_, entry)| self.hosts(&entry.policy, copies_of));
             let roles = roles().filter(|(node, _)| hosts.as_ref().is_none_or(|hosts| hosts.contains(node)));
             let request = Request {
-                partitions: self.partition_count(),
+                partitions: pieces,
                 replicas: copies,
                 zones: copies,
                 nodes: roles.map(|(node, role)| (node, (role.zone.clone(), role.share()))).collect(),
@@ -146,7 +149,9 @@ impl Layout {
             if table.is_empty() {
                 table = placed.iter().map(|nodes| new_holders(nodes, index, since)).collect();
             } else {
-                let aimed = table.iter_mut().zip(&placed);
+                let aimed = table
+                    .iter_mut()
+                    .zip(placed.iter().flat_map(|nodes| std::iter::repeat_n(nodes, partitions_each)));
                 aimed.for_each(|(holders, nodes)| holders.aim(nodes, index, since));
             }
             tables.insert(id, table);

@@ -48,6 +48,15 @@ pub(super) fn tell(status: &Status, answer: &Value) -> anyhow::Result<()> {
                 bucket.name
             );
         }
+        if at(json, "/is_splitting") == true {
+            explain!("the shards of bucket \"{}\" are splitting", bucket.name);
+        }
+        if at(json, "/needs_more_shards") == true {
+            explain!(
+                "bucket \"{0}\" has a large shard, and some nodes have none; `slipring bucket set {0} --set shards=auto` lets it grow over them",
+                bucket.name
+            );
+        }
         let leaderless = bucket.shards.iter().filter(|shard| shard.leader.is_none());
         let numbers: Vec<String> = leaderless.map(|shard| shard.shard.to_string()).collect();
         if !numbers.is_empty() {

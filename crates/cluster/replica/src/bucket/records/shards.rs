@@ -1,11 +1,16 @@
 //! What readers must know about each shard of a strong bucket, without the lock of its replica: its flush mark, and its totals.
 //!
+//! Shards split, each at its own moment. So the facts are kept for the smallest shards that a bucket can have, and a larger shard
+//! uses those at its start.
+//!
 //! Invariant: no count includes a key that a flush has ended.
 
 use std::ops::RangeInclusive;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use slipring_model::limits::BUCKET_SHARDS_MAX;
 use slipring_model::{Error, Position, record_name};
 use slipring_service::Cell;
 use slipring_service::keyspace::{ShardRecord, flush_mark};
@@ -15,11 +20,19 @@ use crate::failure::{is_damage, stored};
 
 #[derive(Default)]
 pub(super) struct ShardFacts {
-    /// The revision of the stored flush mark, or 0.
+    /// The number of shards into which the replica of these positions divides the bucket.
+    shards: AtomicU8,
+    /// The revision of the stored flush mark, or 0. All positions of a shard have it, because each read needs it.
     flushed_until: AtomicU64,
     totals: Mutex<Option<KeyTotals>>,
     /// No key expires before this time, so until then a count need not ask each partition. Its lock precedes theirs.
     first_expiry_ms: Mutex<u64>,
+}
+
+impl ShardFacts {
+    pub(super) fn all(shards: u8) -> Arc<[Self]> {
+        (0..BUCKET_SHARDS_MAX).map(|_| Self { shards: AtomicU8::new(shards), ..Self::default() }).collect()
+    }
 }
 
 /// The numbers of a shard's keys. An expired key counts until its removal.
@@ -44,7 +57,7 @@ impl RecordStore {
     /// The keys up to this revision are deleted in the shard with a position, although they may have records. Usually 0.
     #[inline]
     pub fn flushed_until(&self, position: Position) -> u64 {
-        self.facts(position).map_or(0, |facts| facts.flushed_until.load(Ordering::Acquire))
+        self.facts_at(position).map_or(0, |facts| facts.flushed_until.load(Ordering::Acquire))
     }
 
     /// The totals that the replica has published for the shard with a position, without the keys that have expired at `now_ms`.
@@ -106,11 +119,37 @@ impl RecordStore {
         self.spaces.as_ref().map_or(Ok(()), |spaces| spaces.divide().map_err(stored))
     }
 
+    /// Notes that the replica of a shard opens, in a bucket with so many shards, and reads its flush mark.
+    ///
+    /// # Errors
+    /// The engine cannot be read.
+    pub fn open_shard(&self, shard: u8, shards: u8) -> Result<(), Error> {
+        let range = Position::of_shard(shard, shards);
+        if self.shard_of(*range.start()) == range && self.shard_of(*range.end()) == range {
+            return Ok(());
+        }
+        self.publish_totals(*range.start(), None);
+        for facts in self.facts_within(&range) {
+            facts.shards.store(shards, Ordering::Release);
+        }
+        self.publish_totals(*range.start(), None);
+        self.note_deadline(*range.start(), 0);
+        self.load_flush_marks(&range)
+    }
+
+    /// The positions of the shard whose replica has the records at a position.
+    #[must_use]
+    pub fn shard_of(&self, position: Position) -> RangeInclusive<Position> {
+        let count = self.facts_at(position).map_or(1, |facts| facts.shards.load(Ordering::Acquire));
+        Position::of_shard(position.shard(count), count)
+    }
+
     /// Reads the flush marks that lie in a range.
     pub(crate) fn load_flush_marks(&self, range: &RangeInclusive<Position>) -> Result<(), Error> {
-        let count = self.shards.len() as u8;
-        for shard in 0..count {
-            let name = flush_mark(*Position::of_shard(shard, count).start());
+        let starts =
+            (0..self.shards.len() as u8).map(|shard| *Position::of_shard(shard, BUCKET_SHARDS_MAX).start());
+        for start in starts.filter(|start| self.shard_of(*start).start() == start) {
+            let name = flush_mark(start);
             let position = Position::of(&name);
             if range.contains(&position) {
                 match self.read(position, &name, &mut |mark| self.note_flush_mark(position, mark)) {
@@ -124,8 +163,8 @@ impl RecordStore {
     }
 
     pub(crate) fn note_flush_mark(&self, position: Position, mark: Option<&[u8]>) {
-        if let Some(facts) = self.facts(position) {
-            let revision = mark.and_then(ShardRecord::decode).map_or(0, |mark| mark.revision);
+        let revision = mark.and_then(ShardRecord::decode).map_or(0, |mark| mark.revision);
+        for facts in self.facts_within(&self.shard_of(position)) {
             facts.flushed_until.store(revision, Ordering::Release);
         }
     }
@@ -141,13 +180,19 @@ impl RecordStore {
         }
     }
 
-    #[inline]
+    /// The facts of the shard with a position.
     fn facts(&self, position: Position) -> Option<&ShardFacts> {
-        self.shards.get(usize::from(position.shard(self.shards.len() as u8)))
+        self.facts_at(*self.shard_of(position).start())
     }
 
-    fn shard_of(&self, position: Position) -> RangeInclusive<Position> {
-        let count = self.shards.len() as u8;
-        Position::of_shard(position.shard(count), count)
+    #[inline]
+    fn facts_at(&self, position: Position) -> Option<&ShardFacts> {
+        self.shards.get(usize::from(position.shard(BUCKET_SHARDS_MAX)))
+    }
+
+    fn facts_within(&self, range: &RangeInclusive<Position>) -> &[ShardFacts] {
+        let [first, last] =
+            [range.start(), range.end()].map(|position| usize::from(position.shard(BUCKET_SHARDS_MAX)));
+        self.shards.get(first..=last).unwrap_or_default()
     }
 }

@@ -22,10 +22,12 @@ mod outcome;
 mod pages;
 mod participant;
 mod services;
+mod splitting;
 mod strings;
 mod upkeep;
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use bytes::{Bytes, BytesMut};
 use slipring_clients::Reservation;
@@ -58,6 +60,8 @@ const USUAL_RECORD_BYTES: usize = 1024;
 pub struct Proposal<'b> {
     bucket: &'b ShardState,
     base: Base<'b>,
+    /// The positions of its keys.
+    shard: RangeInclusive<Position>,
     /// The revision before its first change.
     base_revision: u64,
     /// Its counter is the revision.
@@ -85,6 +89,8 @@ pub struct Proposal<'b> {
     log_start: Option<u64>,
     may_detach: bool,
     has_objects: bool,
+    /// While a split is prepared: the number of shards by which an object must stay with its key. Otherwise 1.
+    object_shards: u8,
     /// The objects that may have lost their keys.
     doubted_objects: BTreeSet<Bytes>,
     /// The most bytes of its before-images.
@@ -95,7 +101,7 @@ pub struct Proposal<'b> {
     expiring: BTreeSet<Bytes>,
     /// The encoded edits of collections, if the entry records them.
     edits: Option<Vec<u8>>,
-    /// All results besides the changes, and the growth that the write set does not count.
+    /// All results besides the changes.
     made: Proposed,
     bytes_read: usize,
     /// The memory of the request that runs, or that has run last.
@@ -122,6 +128,8 @@ pub struct Proposed {
     pub revision: u64,
     /// The bytes that the records of the shard gain.
     pub growth: i64,
+    /// The part of that before the position of [`Proposal::count_until`].
+    pub counted_growth: i64,
     /// The headers of keys that have expired.
     pub expired: Vec<Bytes>,
     /// The headers of keys that were evicted.
@@ -182,6 +190,7 @@ impl<'b> Proposal<'b> {
         Self {
             bucket,
             base: Base::stored(bucket),
+            shard: Position::of_shard(0, 1),
             base_revision: revision,
             pages,
             pages_home: None,
@@ -199,6 +208,7 @@ impl<'b> Proposal<'b> {
             log_start: None,
             may_detach: false,
             has_objects: false,
+            object_shards: 1,
             doubted_objects: BTreeSet::new(),
             image_bytes_max: 0,
             paged_strings: BTreeSet::new(),
@@ -214,6 +224,28 @@ impl<'b> Proposal<'b> {
             has_spared_locked_key: false,
             has_produced: false,
         }
+    }
+
+    /// The same proposal for one of several shards.
+    #[must_use]
+    #[inline]
+    pub fn within(mut self, shard: RangeInclusive<Position>) -> Self {
+        self.shard = shard;
+        self
+    }
+
+    /// The positions of its keys.
+    #[must_use]
+    #[inline]
+    pub fn shard(&self) -> RangeInclusive<Position> {
+        self.shard.clone()
+    }
+
+    /// Whether the bucket has further shards, or is about to get them.
+    #[must_use]
+    #[inline]
+    pub fn has_neighbours(&self) -> bool {
+        self.object_shards > 1 || self.shard != Position::of_shard(0, 1)
     }
 
     /// The same proposal for changes. A majority of the replicas has this room.
@@ -280,7 +312,7 @@ impl<'b> Proposal<'b> {
     /// The bytes that the records of the shard gain so far.
     #[must_use]
     pub fn growth(&self) -> i64 {
-        self.writes.mark().growth + self.made.growth
+        self.writes.mark().growth
     }
 
     /// The Unix time in milliseconds at which its requests run.
@@ -320,7 +352,7 @@ impl<'b> Proposal<'b> {
     #[must_use]
     pub fn finish(mut self) -> Proposed {
         self.release_orphans();
-        let growth = self.growth();
+        let Mark { growth, counted_growth, .. } = self.writes.mark();
         let mut changes = std::mem::take(&mut self.writes).into_bytes();
         self.pages.roll_back();
         if let Some(mut open) = self.open.take() {
@@ -341,7 +373,7 @@ impl<'b> Proposal<'b> {
         if changes.capacity() > 2 * changes.len() {
             changes = changes.as_slice().to_vec();
         }
-        Proposed { revision: self.revision(), growth, changes, ..self.made }
+        Proposed { revision: self.revision(), growth, counted_growth, changes, ..self.made }
     }
 
     /// The revision of the last change of a key, if it has a record or a change in this proposal.
@@ -451,11 +483,7 @@ impl<'b> Proposal<'b> {
         if let Some(allowance) = &self.allowance {
             // One command may cross the limit. If several do that, they run again one by one, and the later ones are rejected.
             let own_growth = if self.is_divisible { transaction.demand.net_bytes().cast_signed() } else { 0 };
-            let checked = allowance.check(
-                mark.growth + self.made.growth + own_growth,
-                &transaction.demand,
-                self.purpose,
-            );
+            let checked = allowance.check(mark.growth + own_growth, &transaction.demand, self.purpose);
             // The size includes the entries in flight.
             checked.inspect_err(|_| self.base.see_all())?;
         }

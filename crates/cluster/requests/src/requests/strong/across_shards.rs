@@ -15,6 +15,13 @@ impl ShardRequest {
         self.spans_shards
     }
 
+    /// Whether it cannot run in a job for the shard of its pipeline.
+    #[must_use]
+    #[inline]
+    pub fn leaves_shard(&self) -> bool {
+        self.spans_shards || self.is_elsewhere
+    }
+
     /// Whether its last run has ended at a key of another shard, so that it may run again across shards.
     #[must_use]
     #[inline]
@@ -66,6 +73,16 @@ impl ShardRequest {
                         .steps
                         .iter()
                         .any(|step| is_outside(step.key()) || step.scope().names.iter().any(is_outside)));
+    }
+
+    /// Follows a split. Returns whether it stays within the shard of its pipeline.
+    pub(crate) fn place_again(&mut self, shard: u8, shards: u8) -> bool {
+        let own = self.position().shard(shards);
+        self.is_elsewhere = own != shard;
+        if !self.spans_shards {
+            self.note_places(own, shards);
+        }
+        !self.leaves_shard()
     }
 
     /// Makes it a transaction across shards after it [has met another shard](Self::has_met_other_shard), if it may become one.

@@ -58,7 +58,7 @@ impl<'b> Proposal<'b> {
     pub fn divide(mut self) -> Result<Divided, Error> {
         self.end_hollow_keys()?;
         let shards = self.base.fetched().map_or(1, Fetched::shards);
-        let moves = self.move_objects(shards)?;
+        let moves = self.move_objects(shards.max(self.object_shards))?;
         let consumes = !self.has_produced;
         let mut proposed = self.finish();
         let mut divided = Divided { waits: std::mem::take(&mut proposed.waits), ..Divided::default() };

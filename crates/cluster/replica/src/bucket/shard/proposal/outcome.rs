@@ -81,6 +81,9 @@ impl Proposal<'_> {
         if self.others.is_none() {
             return Ok(outcome.changes.is_empty());
         }
+        if self.object_shards > 1 {
+            self.check_claims(&outcome.changes)?;
+        }
         if Mutant::HalfScript.is_planted() && outcome.changes.len() > 2 {
             outcome.changes.pop();
         }
@@ -121,8 +124,9 @@ impl Proposal<'_> {
                 all.extend(new);
             }
             for PageChange { index, revision, record_bytes } in pages {
-                self.made.growth += open.pages.change(index, revision, record_bytes);
+                let growth = open.pages.change(index, revision, record_bytes);
                 let page = open.pages.get(index);
+                self.writes.grow(page.position, growth);
                 if is_detached_node(cache.page(page.id).number()) {
                     self.made.detached.push(page.name.clone());
                 }

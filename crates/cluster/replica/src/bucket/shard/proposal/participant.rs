@@ -332,11 +332,12 @@ fn write_all(transaction: &mut Transaction<'_>, writes: &ShardWrites) -> Result<
                 transaction.partition.has_dead_cells |= has_new_clearing(&old, &cell);
                 record.clear();
                 cell.encode(&mut record);
-                transaction.put(
-                    &change.name,
-                    Some(&record),
-                    &Difference::between(before.as_deref(), was, &cell),
-                )?;
+                let mut difference = Difference::between(before.as_deref(), was, &cell);
+                // The key has only got another object, which no watch may take for a change.
+                if Home::in_record(&record).is_some_and(|home| home.changed_at.is_some()) {
+                    (difference.was, difference.is) = (Counts::default(), Counts::default());
+                }
+                transaction.put(&change.name, Some(&record), &difference)?;
             }
             // The collection has come and gone, but its edits need a revision.
             None if change.edits.is_some() && !old.has_value() => transaction.writes.add_blank(),

@@ -107,7 +107,7 @@ impl Proposal<'_> {
     pub(super) fn note_replacement(&mut self, name: &[u8], surplus: i64, mark: Mark) {
         let position = Position::of(name);
         if self.writes.logged(position, name).is_some_and(|change| change.offset >= mark.bytes) {
-            self.made.growth += surplus;
+            self.writes.grow(position, surplus);
             self.made.cleared.push(position);
         }
     }

@@ -1,0 +1,153 @@
+//! The entry that ends a shard, and what its two halves [inherit](crate::lineage).
+//!
+//! Invariant: the leader runs no job after it has proposed the split. So that entry is the last one with changes, and all replicas of
+//! a half begin with the same log.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use slipring_model::Position;
+use slipring_raft::{Base, Body, Entry, EntryId, Totals, Vote};
+use slipring_tasks::warn_limited;
+
+use super::propose::JobBatch;
+use super::receipts::SPLIT_MARK;
+use super::time::{HeardTime, entry_time_ms};
+use super::watched_keys::RecentDeletions;
+use super::{Replica, ReplicaContext, overlap};
+use crate::store::{Applied, Batch, Census, Gap, Recovery, Split, State, Store};
+
+/// The log of a half begins so far after the split, so that none of its entries has the id of one that the parent adds later.
+const INDEX_GAP: u64 = 1 << 20;
+
+/// The state of a replica at its split.
+pub(crate) struct Inheritance {
+    pub(crate) generation: u64,
+    pub(super) split: Split,
+    missing: Option<RangeInclusive<Position>>,
+    gap: Gap,
+    unmigrated: Option<RangeInclusive<Position>>,
+    detached: BTreeSet<Bytes>,
+    heard_time: Option<HeardTime>,
+    /// Present on the leader that has proposed the split. It leads both halves, and no watched key seems changed there.
+    deletions: Option<RecentDeletions>,
+}
+
+impl Inheritance {
+    /// The log of a half. Its only entry is committed, and carries the lag of the parent's clock.
+    pub(crate) fn first_records(&self, store: Store, torn_tails: u64) -> Batch {
+        let (Base { id, totals, voters }, range) = (self.split.base.clone(), store.id.range());
+        let base = EntryId { index: id.index + INDEX_GAP, ..id };
+        let first = EntryId { index: base.index + 1, ..id };
+        let totals = Totals { bytes: totals.bytes / 2, ..totals };
+        let mut batch = store.batch();
+        batch.state(&State {
+            generation: self.generation,
+            vote: Vote { term: id.term, candidate: None },
+            voters,
+            missing: overlap(self.missing.clone(), &range),
+            whole_at: 0,
+        });
+        let census = Census { totals: None, unmigrated: overlap(self.unmigrated.clone(), &range) };
+        batch.applied(&Applied { id: base, totals, kept_from: base.index }, &census);
+        batch.entry(&Entry {
+            id: first,
+            totals,
+            body: Body::Changes { changes: Bytes::new(), receipts: self.split.lag.clone() },
+        });
+        batch.recovery(&Recovery { commit: first, settled_tails: torn_tails });
+        batch.gap(self.gap);
+        batch.detached(
+            &self.detached.iter().filter(|name| range.contains(&Position::of(name))).cloned().collect(),
+        );
+        batch
+    }
+}
+
+impl Replica {
+    #[inline]
+    pub(crate) fn has_split(&self) -> bool {
+        self.inheritance.is_some()
+    }
+
+    /// Proposes the split, unless this leader has. After a failure, the next tick tries again.
+    pub(super) fn propose_split(&mut self, ctx: &ReplicaContext<'_>) {
+        let may_propose = self.raft.accepts_changes();
+        let Some(leading) =
+            self.leading.as_mut().filter(|leading| may_propose && !leading.has_proposed_split)
+        else {
+            return;
+        };
+        let mut in_flight = std::mem::take(&mut leading.in_flight);
+        let mut ledger = std::mem::take(&mut leading.ledger);
+        let (id, totals) = (ctx.shard.id, self.raft.log().totals());
+        let upper_start = *Position::of_shard(2 * id.number + 1, 2 * id.of).start();
+        let mut proposal = self.begin_proposal(ctx, &mut in_flight, totals, false);
+        let now_ms = proposal.now_ms();
+        let divided = proposal
+            .copy_flush_mark(*ctx.range().start(), upper_start)
+            .and_then(|()| ledger.divide(&mut proposal, upper_start));
+        let proposed = proposal.finish();
+        let leading = self.leading.as_mut().expect("a proposal does not end the lead");
+        (leading.in_flight, leading.ledger) = (in_flight, ledger);
+        if let Err(error) = divided {
+            return warn_limited!(shard = %id, %error, "a shard cannot split");
+        }
+        leading.has_proposed_split = true;
+        let totals = Totals { time_ms: entry_time_ms(ctx, now_ms, totals.time_ms, 0), ..totals };
+        let mut batch =
+            JobBatch { began: ctx.local.now(), receipts: SPLIT_MARK.to_vec(), ..JobBatch::default() };
+        self.append_proposed(ctx, proposed, totals, now_ms, &mut batch, false);
+    }
+
+    /// The split, if this entry is one.
+    #[inline]
+    pub(super) fn split_in(&self, entry: &Entry) -> Option<Split> {
+        let Body::Changes { receipts, .. } = &entry.body else { return None };
+        let lag = receipts.strip_prefix(&SPLIT_MARK).filter(|_| !self.has_split())?;
+        let voters = self.raft.log().voters_at(entry.id.index).clone();
+        Some(Split {
+            base: Base { id: entry.id, totals: entry.totals, voters },
+            lag: Bytes::copy_from_slice(lag),
+        })
+    }
+
+    /// Lets go of the records, after it has applied the split.
+    #[cold]
+    pub(super) fn finish_split(&mut self, ctx: &ReplicaContext<'_>, split: Split, is_author: bool) {
+        tracing::info!(bucket = %ctx.bucket.name, shard = ctx.shard.id.number, of = ctx.shard.id.of, "a shard has split");
+        ctx.shard.host.metrics.splits.inc();
+        self.uncounted.take().inspect(|range| ctx.bucket.recount_within(range));
+
+        let deletions = self.leading.as_mut().filter(|_| is_author).map(|leading| {
+            leading.wake_all(ctx);
+            leading.deletions.halved()
+        });
+        self.bequeath(split, deletions);
+    }
+
+    pub(super) fn bequeath(&mut self, split: Split, deletions: Option<RecentDeletions>) {
+        self.inheritance = Some(Arc::new(Inheritance {
+            generation: self.raft.me().generation,
+            split,
+            missing: self.missing.clone(),
+            gap: self.gap,
+            unmigrated: self.census.unmigrated.clone(),
+            detached: self.detached.clone(),
+            heard_time: self.heard_time,
+            deletions,
+        }));
+    }
+
+    /// Takes over what the parent had only in memory. Call it once, when the log is new.
+    pub(super) fn take_over(&mut self, ctx: &ReplicaContext<'_>, inheritance: &Inheritance) {
+        self.heard_time = inheritance.heard_time;
+        if inheritance.deletions.is_some() && self.raft.is_voter() {
+            self.inherited_deletions.clone_from(&inheritance.deletions);
+            self.aim(ctx);
+            self.raft.inherit_lead(&mut self.effects);
+        }
+    }
+}

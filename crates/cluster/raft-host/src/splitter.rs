@@ -1,0 +1,253 @@
+//! Decides when the shards of a bucket with `shards=auto` split, and takes the layout through the steps of that split.
+//!
+//! The node that leads the first shard does so. It keeps no state that a successor would need, and the layout refuses a repeated step.
+//!
+//! Invariant: the shards double only after a search has found no stray, at a time when no possible leader would make one.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::{join_all, try_join_all};
+use serde::{Deserialize, Serialize};
+use slipring_model::{BucketId, Error, Moment, NodeId, Position};
+use slipring_raft::EntryId;
+use slipring_replica::Class;
+use slipring_ring::{Amendment, Applied, Proposal, ShardChange, SplitStage};
+use slipring_tasks::warn_limited;
+use slipring_wire::OwnShard;
+use tokio::time::sleep;
+
+use crate::host::ShardHost;
+use crate::message::{AdminTask, Body};
+use crate::shard::{BucketShards, Shard};
+use crate::{admin, forward, transactions};
+
+const QUESTION_PATIENCE: Duration = Duration::from_secs(1);
+const SEARCH_PATIENCE: Duration = Duration::from_secs(10);
+/// The parents stay for so long, because watches read their last changes.
+const LINGER: Duration = Duration::from_secs(2);
+/// They wait so long for a replica that has not applied the split. It must fetch its halves after that.
+const LAGGARD_PATIENCE: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// What the leader of a shard tells about its need to split.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct Gauge {
+    /// `None` while it is an estimate.
+    bytes: Option<u64>,
+    is_busy: bool,
+    is_in_backup: bool,
+}
+
+/// The headers of some strays, and the position at which the search goes on.
+type Strays = (Vec<Bytes>, Option<Position>);
+
+struct Splitter<'s> {
+    host: &'s ShardHost,
+    bucket: BucketId,
+    shards: &'s BucketShards,
+}
+
+/// Takes the next step for a bucket, if one is due.
+pub(crate) async fn advance(host: &ShardHost, bucket: BucketId, shards: &BucketShards) {
+    if let Err(error) = (Splitter { host, bucket, shards }).advance().await
+        && let Some(known) = host.local.view().bucket(bucket)
+    {
+        warn_limited!(bucket = %known.bucket.name, %error, "the split of a bucket's shards waits");
+    }
+}
+
+/// The gauge of a shard that this node leads.
+pub(crate) fn gauge(shard: &Shard) -> Result<Gauge, Error> {
+    let local = &shard.host.local;
+    let own = shard.own().filter(|_| shard.queues.lock().is_led_by(local.me)).ok_or_else(no_leader)?;
+    Ok(Gauge {
+        bytes: Some(own.bytes).filter(|_| !shard.is_uncounted.load(Ordering::Relaxed)),
+        is_busy: shard.load.gains_from_split(local.now()),
+        is_in_backup: shard.holds.lock().is_in_backup(local.now()),
+    })
+}
+
+/// Searches one piece of this node's replica, which must have reached a revision.
+pub(crate) async fn strays(shard: Arc<Shard>, from: Position, revision: u64) -> Result<Strays, Error> {
+    let search = || {
+        shard.with(|replica, ctx| {
+            if !replica.is_readable() || replica.raft.applied().1.revision < revision {
+                return Err(no_leader());
+            }
+            ctx.bucket.strays(from..=*shard.id.range().end(), shard.id.of.saturating_mul(2))
+        })
+    };
+    shard.host.local.stores.budget.run(Class::Asked, search).await
+}
+
+/// Whether a split would help. The median ignores a few large keys or tags, which no split could divide.
+fn is_split_due(gauges: &[Gauge], shard_bytes: u64) -> bool {
+    let Some(mut sizes) = gauges.iter().map(|gauge| gauge.bytes).collect::<Option<Vec<u64>>>() else {
+        return false;
+    };
+    sizes.sort_unstable();
+    sizes.get(sizes.len().saturating_sub(1) / 2).is_some_and(|median| *median > shard_bytes)
+        || gauges.iter().any(|gauge| gauge.is_busy)
+}
+
+impl Splitter<'_> {
+    async fn advance(&self) -> Result<(), Error> {
+        let layout = Arc::clone(&self.host.local.view().layout);
+        let count = self.shards.len() as u8;
+        if layout.buckets().get(&self.bucket).and_then(|entry| entry.policy.shards()) != Some(count) {
+            return Ok(());
+        }
+        match layout.split_stage(self.bucket) {
+            Some(SplitStage::Doubled) => self.finish().await,
+            _ if layout.check_shard_split(self.bucket).is_err() => Ok(()),
+            Some(SplitStage::Preparing { since }) => self.double(since).await,
+            // A shard without a leader has a worse problem, of which the operator hears elsewhere.
+            None => match self.gauges().await.ok().zip(layout.shard_bytes(self.bucket)) {
+                Some((gauges, bytes)) if is_split_due(&gauges, bytes) => {
+                    self.submit(ShardChange::Prepare(count)).await?;
+                    let stage = self.host.local.view().layout.split_stage(self.bucket);
+                    let Some(SplitStage::Preparing { since }) = stage else { return Ok(()) };
+                    self.double(since).await
+                }
+                _ => Ok(()),
+            },
+        }
+    }
+
+    async fn double(&self, since: u64) -> Result<(), Error> {
+        let began = self.host.local.now();
+        for shard in self.shards.iter() {
+            while !self.have_all(shard, since, |_| true).await {
+                if self.host.local.now().since(began) > QUESTION_PATIENCE {
+                    return Err(Error::unavailable("a replica is away; start its node, or remove it"));
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+        // A split would make the backup begin again.
+        if self.gauges().await?.iter().any(|gauge| gauge.is_in_backup) {
+            return Ok(());
+        }
+        try_join_all(self.shards.iter().map(|shard| self.recall_strays(shard)).collect::<Vec<_>>()).await?;
+        self.submit(ShardChange::Double(since)).await
+    }
+
+    /// Brings each object of a shard to the half of its key.
+    async fn recall_strays(&self, shard: &Arc<Shard>) -> Result<(), Error> {
+        loop {
+            let revision = admin::run(shard, AdminTask::Barrier).await?.revision;
+            let mut next = Some(*shard.id.range().start());
+            let mut is_clean = true;
+            while let Some(from) = next {
+                let names;
+                (names, next) = match shard.leader().ok_or_else(no_leader)?.node {
+                    node if node == self.host.local.me => strays(Arc::clone(shard), from, revision).await?,
+                    node => {
+                        self.host
+                            .ask((node, shard.id), &Body::Strays { from, revision }, SEARCH_PATIENCE)
+                            .await?
+                    }
+                };
+                // A client may rename a stray before its turn, so only a whole search without any proves that none is left.
+                is_clean &= names.is_empty();
+                for name in names {
+                    transactions::recall(self.shards, name).await?;
+                }
+            }
+            if is_clean {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn finish(&self) -> Result<(), Error> {
+        let began = self.host.local.now();
+        sleep(LINGER).await;
+        for shard in self.shards.iter() {
+            while self.may_wait(began) && !self.have_all(shard, 0, |replica| replica.is_some()).await {
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+        self.gauges().await?;
+        self.submit(ShardChange::Finish(self.shards.len() as u8)).await
+    }
+
+    fn may_wait(&self, began: Moment) -> bool {
+        self.host.local.now().since(began) < LAGGARD_PATIENCE
+    }
+
+    /// Whether all holders of a shard know the layout with an epoch, and have a replica that is as expected.
+    async fn have_all(
+        &self,
+        shard: &Shard,
+        epoch: u64,
+        is_expected: fn(Option<&(OwnShard, u64)>) -> bool,
+    ) -> bool {
+        let view = self.host.local.view();
+        let holders = shard.id.holders(&view.layout).into_iter().flat_map(|holders| holders.target());
+        let nodes: Vec<NodeId> = holders.map(|replica| replica.node).collect();
+        drop(view);
+        let ask = |node: NodeId| async move {
+            if node == self.host.local.me {
+                return is_expected(shard.candidate().as_ref());
+            }
+            let question = Body::Report { epoch };
+            let report = self.host.ask::<(EntryId, Option<(OwnShard, u64)>)>(
+                (node, shard.id),
+                &question,
+                QUESTION_PATIENCE,
+            );
+            report.await.is_ok_and(|(_, replica)| is_expected(replica.as_ref()))
+        };
+        join_all(nodes.into_iter().map(ask)).await.into_iter().all(|is_so| is_so)
+    }
+
+    async fn gauges(&self) -> Result<Vec<Gauge>, Error> {
+        try_join_all(self.shards.iter().map(|shard| self.gauge(shard)).collect::<Vec<_>>()).await
+    }
+
+    async fn gauge(&self, shard: &Shard) -> Result<Gauge, Error> {
+        let answer = match shard.leader() {
+            Some(leader) if leader.node == self.host.local.me => gauge(shard),
+            Some(leader) => self.host.ask((leader.node, shard.id), &Body::Gauge, QUESTION_PATIENCE).await,
+            None => Err(no_leader()),
+        };
+        answer.inspect_err(|_| forward::find_leader(shard))
+    }
+
+    async fn submit(&self, change: ShardChange) -> Result<(), Error> {
+        let amendment = Amendment::Shards { bucket: self.bucket, change, author: None };
+        let routing = &self.host.local.routing;
+        if let Applied::Changed { epoch } = routing.submit(Proposal::Amendment(amendment)).await? {
+            routing.at_least(epoch, QUESTION_PATIENCE).await;
+        }
+        Ok(())
+    }
+}
+
+fn no_leader() -> Error {
+    Error::unavailable("a shard has no leader")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shards_split_by_their_median_size() {
+        let is_due = |sizes: &[Option<u64>]| {
+            is_split_due(
+                &sizes.iter().map(|bytes| Gauge { bytes: *bytes, ..Gauge::default() }).collect::<Vec<_>>(),
+                100,
+            )
+        };
+        assert!(is_due(&[Some(101)]));
+        assert!(!is_due(&[Some(100)]));
+        assert!(!is_due(&[Some(5_000), Some(3)]), "one large key does not split the bucket again");
+        assert!(is_due(&[Some(120), Some(99), Some(101), Some(130)]));
+        assert!(!is_due(&[Some(5_000), None]), "an estimate counts for nothing");
+    }
+}

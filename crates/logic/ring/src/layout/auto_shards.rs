@@ -1,0 +1,231 @@
+//! Buckets with `shards=auto`. All shards of such a bucket split together, because hashing fills them evenly.
+//!
+//! ```text
+//! Prepare ─► the leaders bring each object to the half of its key ─► Double ─► each shard logs its split ─► Finish ─► replicas spread
+//! ```
+//!
+//! A bucket that has split has a table of its own. The solver places its shards, and all partitions of a shard follow.
+//!
+//! Invariant: until the split has finished, both halves of a shard have the same target.
+
+use serde::{Deserialize, Serialize};
+use slipring_model::{BucketId, BucketPolicy, limits};
+
+use super::{Applied, Layout, Refused, StandIns, TableId};
+
+/// The setting and the splits of one bucket.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AutoShards {
+    /// The size above which its shards split. `None` once their number is fixed again.
+    pub shard_bytes: Option<u64>,
+    /// The stage of the split that has not ended.
+    pub stage: Option<SplitStage>,
+    /// The epoch of each doubling so far.
+    doubled_at: Vec<u64>,
+}
+
+/// The stage of a split.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SplitStage {
+    /// No request may separate a key from its object by the next boundaries.
+    Preparing {
+        /// The epoch at which this began.
+        since: u64,
+    },
+    /// The bucket has twice the shards. The former ones still run, until their replicas have learned of the split.
+    Doubled,
+}
+
+/// A change of [`AutoShards`]. A step names what its proposer has seen, so a late or a repeated one is refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ShardChange {
+    /// Lets the shards split above a size, or fixes their number.
+    Set {
+        /// As in [`AutoShards`].
+        shard_bytes: Option<u64>,
+        /// The change is refused if the layout has another epoch.
+        expected_epoch: Option<u64>,
+    },
+    /// Begins the split of so many shards.
+    Prepare(u8),
+    /// Doubles the shards, after the preparation that began at this epoch.
+    Double(u64),
+    /// Ends the former shards, now that all these have had a leader.
+    Finish(u8),
+}
+
+impl AutoShards {
+    /// The number of doublings after an epoch.
+    #[must_use]
+    pub fn splits_after(&self, epoch: u64) -> u32 {
+        self.doubled_at.iter().filter(|at| **at > epoch).count() as u32
+    }
+}
+
+impl Layout {
+    /// The setting and the splits of a bucket that has, or has had, `shards=auto`.
+    #[must_use]
+    #[doc(hidden)]
+    #[inline]
+    pub fn auto_shards(&self, bucket: BucketId) -> Option<&AutoShards> {
+        self.auto_shards.get(&bucket)
+    }
+
+    /// The buckets whose shards may split, or are splitting.
+    #[doc(hidden)]
+    pub fn growing_buckets(&self) -> impl Iterator<Item = (BucketId, &AutoShards)> {
+        let all = self.auto_shards.iter().map(|(bucket, auto)| (*bucket, auto));
+        all.filter(|(_, auto)| auto.shard_bytes.is_some() || auto.stage.is_some())
+    }
+
+    /// The size above which the shards of a bucket split. `None` unless it has `shards=auto`.
+    #[must_use]
+    #[doc(hidden)]
+    #[inline]
+    pub fn shard_bytes(&self, bucket: BucketId) -> Option<u64> {
+        self.auto_shards(bucket)?.shard_bytes
+    }
+
+    /// The stage of a bucket's split, while there is one.
+    #[must_use]
+    #[doc(hidden)]
+    #[inline]
+    pub fn split_stage(&self, bucket: BucketId) -> Option<SplitStage> {
+        self.auto_shards(bucket)?.stage
+    }
+
+    /// The number of shards with which a strong bucket was created.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn first_shards(&self, bucket: BucketId) -> Option<u8> {
+        let splits = self.auto_shards(bucket).map_or(0, |auto| auto.splits_after(0));
+        Some(self.buckets.get(&bucket)?.policy.shards()? >> splits)
+    }
+
+    /// Checks that the shards of a bucket could double now.
+    ///
+    /// # Errors
+    /// The obstacle.
+    #[doc(hidden)]
+    pub fn check_shard_split(&self, bucket: BucketId) -> Result<(), Refused> {
+        let (policy, shards) = self.strong_policy(bucket)?;
+        let most = u16::from(limits::BUCKET_SHARDS_MAX).min(self.partition_count());
+        let obstacle = if u16::from(shards) >= most {
+            format!("the bucket has {shards} shards, and cannot have more")
+        } else if self.is_being_filled(bucket)
+            || self.label_fences.pauses(bucket)
+            || self.rewinds.awaits(bucket)
+        {
+            "the bucket is being restored, rewound or relabeled".to_owned()
+        } else if self.is_moving() {
+            "partitions move".to_owned()
+        } else {
+            // A split adds as many shards as another such bucket would.
+            return self.check_not_converting(bucket).and_then(|()| self.check_shards(policy));
+        };
+        Err(Refused::Impossible(obstacle))
+    }
+
+    pub(super) fn change_shards(
+        &mut self,
+        index: u64,
+        bucket: BucketId,
+        change: ShardChange,
+    ) -> Result<Applied, Refused> {
+        let (policy, shards) = self.strong_policy(bucket)?;
+        let mut auto = self.auto_shards(bucket).cloned().unwrap_or_default();
+        let epoch = self.epoch + 1;
+        match (change, auto.stage) {
+            (ShardChange::Set { shard_bytes, .. }, _) if shard_bytes == auto.shard_bytes => {
+                return Ok(Applied::Changed { epoch: self.epoch });
+            }
+            (ShardChange::Set { shard_bytes, expected_epoch }, stage) => {
+                self.check_epoch(expected_epoch)?;
+                check_setting(policy, shard_bytes)?;
+                auto.shard_bytes = shard_bytes;
+                auto.stage = stage.filter(|stage| shard_bytes.is_some() || *stage == SplitStage::Doubled);
+            }
+            (ShardChange::Prepare(seen), None) if seen == shards && auto.shard_bytes.is_some() => {
+                self.check_shard_split(bucket)?;
+                auto.stage = Some(SplitStage::Preparing { since: epoch });
+            }
+            (ShardChange::Double(seen), Some(SplitStage::Preparing { since })) if seen == since => {
+                self.check_shard_split(bucket)?;
+                self.double(bucket, shards);
+                auto.stage = Some(SplitStage::Doubled);
+                auto.doubled_at.push(epoch);
+            }
+            (ShardChange::Finish(seen), Some(SplitStage::Doubled)) if seen == shards => auto.stage = None,
+            _ => return Err(Refused::Impossible("the split has ended, or has gone further".to_owned())),
+        }
+        if auto == AutoShards::default() {
+            self.auto_shards.remove(&bucket);
+        } else {
+            self.auto_shards.insert(bucket, auto);
+        }
+        if matches!(change, ShardChange::Finish(_)) {
+            self.place(index, epoch, &StandIns::new())
+                .map_err(|error| Refused::Impossible(error.to_string()))?;
+        }
+        self.epoch = epoch;
+        Ok(Applied::Changed { epoch })
+    }
+
+    /// Gives a bucket the setting of the one that it replaces.
+    pub(super) fn pass_shard_bytes_on(&mut self, from: BucketId, to: BucketId) {
+        let shard_bytes = self.shard_bytes(from).filter(|_| self.strong_policy(to).is_ok());
+        if shard_bytes.is_some() {
+            self.auto_shards.entry(to).or_default().shard_bytes = shard_bytes;
+        }
+    }
+
+    /// The number of pieces that the solver places in a table, if that belongs to a bucket that has split.
+    pub(super) fn placed_shards(&self, bucket: BucketId) -> Option<u8> {
+        let auto = self.auto_shards(bucket).filter(|auto| !auto.doubled_at.is_empty())?;
+        let shards = self.buckets.get(&bucket)?.policy.shards()?;
+        Some(if auto.stage == Some(SplitStage::Doubled) { shards / 2 } else { shards })
+    }
+
+    /// Gives all partitions of each shard the holders of its home, so that both halves begin there.
+    fn double(&mut self, bucket: BucketId, shards: u8) {
+        let partitions = usize::from(self.partition_count() / u16::from(shards));
+        let homes = (0..shards).filter_map(|shard| self.shard_holders(bucket, shard));
+        let table = homes.flat_map(|holders| vec![holders.clone(); partitions]).collect();
+        self.leave_shared_table(bucket);
+        self.tables.insert(TableId::own(bucket), table);
+        self.buckets
+            .entry(bucket)
+            .and_modify(|entry| entry.policy = entry.policy.clone().with_shards(2 * shards));
+        let used = self.copies_by_table();
+        self.tables.retain(|id, _| used.contains_key(id));
+    }
+
+    fn strong_policy(&self, bucket: BucketId) -> Result<(&BucketPolicy, u8), Refused> {
+        let deleted = || Refused::Impossible("the bucket was deleted".to_owned());
+        let policy = &self.buckets.get(&bucket).ok_or_else(deleted)?.policy;
+        let quorum = || {
+            Refused::Impossible(
+                "only a strong bucket has shards; run `slipring bucket convert NAME --preset strong` first"
+                    .to_owned(),
+            )
+        };
+        Ok((policy, policy.shards().ok_or_else(quorum)?))
+    }
+}
+
+fn check_setting(policy: &BucketPolicy, shard_bytes: Option<u64>) -> Result<(), Refused> {
+    match shard_bytes {
+        Some(_) if policy.service != "kv" => {
+            Err(Refused::Impossible("only the shards of a bucket of the service kv can split".to_owned()))
+        }
+        Some(bytes) if bytes < limits::SHARD_BYTES_MIN => {
+            Err(Refused::Impossible(format!("shard_bytes must be at least {}", limits::SHARD_BYTES_MIN)))
+        }
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests;

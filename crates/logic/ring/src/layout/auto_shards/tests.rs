@@ -1,0 +1,105 @@
+//! The steps of a split, and the placement of its halves.
+
+use std::collections::BTreeMap;
+
+use slipring_model::{ClusterId, NodeId, Versions};
+
+use super::super::tests::{arrive, entry, node};
+use super::super::{Amendment, Command, NodeEntry, Proposal};
+use super::*;
+
+const STRONG: BucketId = BucketId(2);
+const AUTO: ShardChange = ShardChange::Set { shard_bytes: Some(1 << 20), expected_epoch: None };
+
+/// A cluster in three zones, and so many buckets with one shard and `shards=auto`.
+fn cluster(nodes: u8, buckets: u32) -> Layout {
+    let member = |byte: u8| NodeEntry {
+        versions: Versions { oldest: 13, newest: 14 },
+        ..entry(byte, &format!("zone-{}", byte % 3))
+    };
+    let mut layout = Layout::found(ClusterId::default(), 8, (node(1), member(1)));
+    for byte in 2..=nodes {
+        layout.apply(byte.into(), &Command::AddNode { node: node(byte), entry: member(byte) }).unwrap();
+    }
+    arrive(&mut layout, 100);
+    for bucket in (STRONG.0..).take(buckets as usize) {
+        let create = Command::CreateBucket {
+            name: format!("strong-{bucket}").parse().unwrap(),
+            policy: BucketPolicy::strong(),
+        };
+        layout.apply(101, &create).unwrap();
+        change(&mut layout, BucketId(bucket), AUTO).unwrap();
+    }
+    layout
+}
+
+/// Also sends the layout through its stored form.
+fn change(layout: &mut Layout, bucket: BucketId, change: ShardChange) -> Result<Applied, Refused> {
+    let proposal = Proposal::Amendment(Amendment::Shards { bucket, change, author: None });
+    let applied = layout.apply_proposal(1_000 + layout.epoch(), &proposal);
+    assert_eq!(rmp_serde::from_slice::<Layout>(&rmp_serde::to_vec_named(layout).unwrap()).unwrap(), *layout);
+    applied
+}
+
+fn targets(layout: &Layout, bucket: BucketId) -> Vec<Vec<NodeId>> {
+    let of_shard = |shard| {
+        layout.shard_holders(bucket, shard).unwrap().target().iter().map(|replica| replica.node).collect()
+    };
+    (0..layout.strong_policy(bucket).unwrap().1).map(of_shard).collect()
+}
+
+fn split(layout: &mut Layout, bucket: BucketId) {
+    let before = targets(layout, bucket);
+    change(layout, bucket, ShardChange::Prepare(before.len() as u8)).unwrap();
+    change(layout, bucket, ShardChange::Double(layout.epoch())).unwrap();
+    let twice: Vec<_> = before.iter().flat_map(|nodes| [nodes.clone(), nodes.clone()]).collect();
+    assert_eq!(targets(layout, bucket), twice, "both halves begin on the nodes of their parent");
+    assert!(!layout.is_moving());
+    change(layout, bucket, ShardChange::Finish(twice.len() as u8)).unwrap();
+    arrive(layout, 1_000 + layout.epoch());
+}
+
+#[test]
+fn late_or_repeated_step_is_refused() {
+    let mut layout = cluster(3, 1);
+    assert!(change(&mut layout, STRONG, ShardChange::Prepare(2)).is_err());
+    change(&mut layout, STRONG, ShardChange::Prepare(1)).unwrap();
+    let since = layout.epoch();
+    change(&mut layout, STRONG, ShardChange::Set { shard_bytes: None, expected_epoch: None }).unwrap();
+    change(&mut layout, STRONG, AUTO).unwrap();
+    change(&mut layout, STRONG, ShardChange::Prepare(1)).unwrap();
+    assert!(
+        change(&mut layout, STRONG, ShardChange::Double(since)).is_err(),
+        "new strays may have appeared in between"
+    );
+    let double = ShardChange::Double(layout.epoch());
+    change(&mut layout, STRONG, double).unwrap();
+    assert!(change(&mut layout, STRONG, double).is_err());
+    assert!(change(&mut layout, STRONG, ShardChange::Prepare(2)).is_err(), "the parents still run");
+    assert_eq!((targets(&layout, STRONG).len(), layout.first_shards(STRONG)), (2, Some(1)));
+}
+
+#[test]
+fn only_a_strong_bucket_splits_and_not_beyond_the_limit() {
+    let mut layout = cluster(3, 1);
+    assert!(change(&mut layout, BucketId(1), AUTO).is_err());
+    (0..6).for_each(|_| split(&mut layout, STRONG));
+    assert!(change(&mut layout, STRONG, ShardChange::Prepare(64)).is_err());
+}
+
+#[test]
+fn replicas_and_leaders_of_256_shards_spread_over_30_nodes() {
+    let mut layout = cluster(30, 4);
+    let (mut replicas, mut leaders) = (BTreeMap::<NodeId, usize>::new(), BTreeMap::<NodeId, usize>::new());
+    for bucket in (STRONG.0..).take(4).map(BucketId) {
+        (0..6).for_each(|_| split(&mut layout, bucket));
+        for nodes in targets(&layout, bucket) {
+            *leaders.entry(nodes[0]).or_default() += 1;
+            nodes.into_iter().for_each(|node| *replicas.entry(node).or_default() += 1);
+        }
+    }
+    for counts in [replicas, leaders] {
+        let (most, all) = (counts.values().max().unwrap(), counts.values().sum::<usize>());
+        assert!(10 * 30 * most <= 13 * all, "{:?}", counts.values());
+    }
+}

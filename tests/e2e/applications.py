@@ -175,6 +175,21 @@ def test_library_runs_while_volatile_lru_evicts(name, tmp_path):
         assert evicted() > before
 
 
+def drain(program, stop_file):
+    """Ends a queue once it has done all acknowledged jobs. Returns their number."""
+    stop_file.touch()
+    wait_until("the program enqueues no more jobs", lambda: program.jobs("stopped"))
+    acknowledged = program.jobs("acknowledged")
+    try:
+        wait_until("every acknowledged job is done", lambda: acknowledged <= program.jobs("done"))
+    except AssertionError as error:
+        raise AssertionError(f"missing jobs: {sorted(acknowledged - program.jobs('done'))}") from error
+    program.process.stdin.close()
+    program.process.stdin = None
+    assert program.process.wait(PATIENCE) == 0
+    return len(acknowledged)
+
+
 def kill_leader_under_load(name, cluster, folder):
     """Kills and restarts the leader while a queue works through a follower. Returns the number of jobs."""
     entry, stop_file = follower(cluster), folder / "stop"
@@ -187,17 +202,7 @@ def kill_leader_under_load(name, cluster, folder):
         leader.start()
         wait_until_led(cluster)
         program.wait_for_progress()
-        stop_file.touch()
-        wait_until("the program enqueues no more jobs", lambda: program.jobs("stopped"))
-        acknowledged = program.jobs("acknowledged")
-        try:
-            wait_until("every acknowledged job is done", lambda: acknowledged <= program.jobs("done"))
-        except AssertionError as error:
-            raise AssertionError(f"missing jobs: {sorted(acknowledged - program.jobs('done'))}") from error
-        program.process.stdin.close()
-        program.process.stdin = None
-        assert program.process.wait(PATIENCE) == 0
-        return len(acknowledged)
+        return drain(program, stop_file)
 
 
 @pytest.mark.skipif(ON_REDIS, reason="a single redis-server has no leader")
@@ -212,3 +217,28 @@ def test_queue_loses_no_job_when_the_leader_is_killed(name, shards, nodes, tmp_p
         strong.client(follower(nodes), 0).flushdb()
     figure = f"{name}, shards={shards}: all {jobs} acknowledged jobs were done, with {KILLS} kills of the leader"
     record_property("figure", figure)
+
+
+@pytest.mark.skipif(ON_REDIS, reason="a single redis-server has no shards")
+@pytest.mark.parametrize("name", SHARDED)
+def test_queue_does_each_job_once_while_its_database_grows(name, tmp_path, record_property):
+    stop_file = tmp_path / "stop"
+    with (
+        strong_cluster(3) as cluster,
+        Program(name, follower(cluster).redis_port, tmp_path, APP_STOP_FILE=stop_file) as program,
+    ):
+        strong.client(cluster.nodes[0], 0).mset({f"ballast:{number}": bytes(200) for number in range(1000)})
+        program.wait_for_progress()
+        for _ in range(3):
+            cluster.join()
+        cluster.wait_until_whole()
+        strong.split(cluster, "default", 8)
+        cluster.wait_until_whole()
+        shards = strong.bucket(cluster.nodes[0], "default")["shards"]
+        assert len({replica["node"] for shard in shards for replica in shard["replicas"]}) == 6
+        program.wait_for_progress()
+        jobs = drain(program, stop_file)
+        log = program.log.read_text(errors="replace")
+        done = re.findall(r"(?m)^done (\d+)$", log)
+        assert len(done) == len(set(done)) == jobs and "no acknowledgement" not in log
+    record_property("figure", f"{name}: {jobs} jobs were done once each, from one shard on three nodes to eight on six")

@@ -53,3 +53,15 @@ def elections(cluster):
     """How often a node has begun to lead a shard."""
     pages = [http(node, "GET", "/metrics")[1] for node in cluster.nodes]
     return sum(int(re.search(rb"\nslipring_shard_elections_total (\d+)", page)[1]) for page in pages)
+
+
+def split(cluster, name, count):
+    """Lets a bucket with some data split until it has so many shards, and waits for the end of the last split."""
+    node = cluster.nodes[0]
+    slipring("bucket", "set", name, "--set", "shards=auto", "--set", "shard_bytes=4KiB", node=node)
+    wait_until(f"the bucket has {count} shards", lambda: len(bucket(node, name)["shards"]) >= count)
+    # The next split begins seconds later.
+    slipring("bucket", "set", name, "--set", "shard_bytes=1GiB", node=node)
+    wait_until("the split has ended", lambda: not bucket(node, name)["is_splitting"])
+    wait_until_whole(cluster)
+    assert len(bucket(node, name)["shards"]) == count

@@ -15,6 +15,7 @@ def square(number):
     job.save_meta()
     if workload.fails_once(number) and job.meta["attempt"] == 1:
         raise RuntimeError("the first attempt fails")
+    workload.report("done", number)
     return number * number, job.meta["attempt"], time.time()
 
 
@@ -48,4 +49,8 @@ def run():
 if __name__ == "__main__":
     line = ("rq.cli", "worker", "--url", workload.URL)
     with workload.worker(*line, "--with-scheduler", "default"), workload.worker(*line, "urgent", "default"):
-        run()
+        if workload.STOP_FILE:
+            queue = Queue(connection=Redis.from_url(workload.URL))
+            workload.stream(lambda number: enqueue(queue, number))
+        else:
+            run()

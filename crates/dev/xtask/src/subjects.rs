@@ -37,7 +37,7 @@ const SUBJECTS: &[(&str, &str)] = &[
     ),
     (
         "strong",
-        "across_shards serializable backlogs conditional_transactions failover leases splices strong leader_leases strong_degraded strong_disks strong_eviction strong_operation strong_replay watch watched_keys",
+        "across_shards shard_splits serializable backlogs conditional_transactions failover leases splices strong leader_leases strong_degraded strong_disks strong_eviction strong_operation strong_replay watch watched_keys",
     ),
     ("federation", "federate federation global regional_apps names rendezvous"),
     ("storage", "bounds churn draining formats memory_budget room sealed storage"),

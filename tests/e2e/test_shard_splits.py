@@ -1,0 +1,175 @@
+"""Buckets with shards=auto: their shards split while clients use them, and no program notices."""
+
+import itertools
+import json
+import time
+
+import pytest
+
+import strong
+from backups import backup, contents, running
+from conftest import PATIENCE, http, slipring, wait_until
+from purging import client
+from strong_clients import put, txn
+from test_across_shards import KEYS, TRANSFER, multi, pairs, pipelined, repeating, total
+from test_backup_moments import wait_until_covered
+from test_watch import changes, events
+from wire import NO_ARRAY, OK, Wire
+
+pytestmark = pytest.mark.feature_67
+
+BALLAST = {f"ballast:{number}": "x" * 200 for number in range(1000)}
+LOW, HIGH = KEYS[0], KEYS[-1]
+
+
+def create(cluster, name, *settings):
+    """Creates a bucket with one shard and some data. Returns a function that connects through the node with an index."""
+    number = strong.create(cluster, name, *settings)
+    strong.client(cluster.nodes[0], number).mset(BALLAST)
+    return lambda index=0, **options: Wire(cluster.nodes[index].redis_port, number, timeout=PATIENCE, **options)
+
+
+def scan(wire, cursor=b"0"):
+    while True:
+        cursor, keys = wire.ask("SCAN", cursor, "COUNT", 100)
+        yield from keys
+        if cursor == b"0":
+            return
+
+
+def test_sessions_go_on_across_a_split(cluster):
+    connect = create(cluster, "sessions")
+    node, writer = cluster.nodes[1], connect(2)
+    scanner, blocked, unchanged, changed, tracker = connect(), connect(1), connect(1), connect(), connect(protocol=3)
+    cursor, scanned = scanner.ask("SCAN", 0, "COUNT", 300)
+    blocked.send("BLPOP", f"{{{LOW}}}queue", f"{{{HIGH}}}queue", 0)
+    assert writer.ask("SET", LOW, "before") == OK
+    assert unchanged.ask("WATCH", LOW, "absent") == changed.ask("WATCH", HIGH) == OK
+    assert tracker.ask("CLIENT", "TRACKING", "ON") == OK
+    tracker.ask("GET", HIGH)
+    token = txn(node, put(HIGH + "fence", "1"), bucket="sessions")["revision"]
+    with events(node, f"sessions/{HIGH}") as of_key, events(node, "sessions/key?prefix=true") as of_prefix:
+        assert pipelined(writer, ["SET", HIGH, "before"], ["DEL", HIGH]) == [OK, 1]
+        strong.split(cluster, "sessions", 2)
+        assert multi(unchanged, ["SET", LOW, "after"]) == [OK]
+        assert multi(changed, ["GET", LOW]) == NO_ARRAY
+        assert writer.ask("SET", HIGH, "after") == OK
+        assert [change.get("value") for change in changes(of_key, 3)] == ["before", None, "after"]
+        *_, last = of_prefix
+        assert last["error"]["kind"] == "conflict" and "read the keys again" in last["error"]["message"]
+    assert txn(node, put(HIGH + "fence", "2"), bucket="sessions")["revision"] > token
+    assert tracker.read() == (">", [b"invalidate", [HIGH.encode()]])
+    assert sorted(key.decode() for key in [*scanned, *scan(scanner, cursor)] if b"ballast" in key) == sorted(BALLAST)
+    assert writer.ask("RPUSH", f"{{{HIGH}}}queue", "job") == 1
+    assert blocked.read() == [f"{{{HIGH}}}queue".encode(), b"job"]
+
+
+def test_clients_get_no_error_and_keep_their_order(cluster, record_property):
+    connect = create(cluster, "ordered")
+    assert connect().ask("MSET", *pairs(KEYS, 100)) == OK
+    pauses, counts = [], [0, 0, 0]
+
+    def count(index):
+        wire, names = connect(index), [f"{{{key}}}count{index}" for key in (LOW, HIGH)]
+
+        def step():
+            counts[index] += 1
+            assert pipelined(wire, *(["INCR", name] for name in names)) == [counts[index]] * 2
+
+        return step
+
+    def read_in_order(wire=connect(1)):
+        second, first = pipelined(wire, *(["GET", f"{{{key}}}count0"] for key in (HIGH, LOW)))
+        assert int(first) >= int(second)
+
+    def transfer(wire=connect(2), ways=itertools.cycle(itertools.permutations(KEYS, 2))):
+        assert isinstance(wire.ask("EVAL", TRANSFER, 2, *next(ways), 1), int)
+        assert sum(map(int, wire.ask("MGET", *KEYS))) == 100 * len(KEYS)
+
+    def measure(wire=connect(1)):
+        began = time.monotonic()
+        assert wire.ask("SET", "single", began) == OK
+        pauses.append(time.monotonic() - began)
+
+    splits = total(cluster, "shard_splits_total")
+    with repeating(*map(count, range(3)), read_in_order, transfer, measure):
+        strong.split(cluster, "ordered", 4)
+    assert total(cluster, "shard_splits_total") - splits == 3 * 3
+    assert connect().ask("DBSIZE") == len(BALLAST) + len(KEYS) + 7
+    record_property("figure", f"the slowest of {len(pauses)} writes during two splits took {1000 * max(pauses):.0f} ms")
+
+
+def test_renamed_collections_and_a_flush_survive_a_restart_after_splits(fresh):
+    cluster = fresh
+    connect = create(cluster, "renamed")
+    wire, members = connect(), [f"{number:0100}" for number in range(2000)]
+    assert wire.ask("FLUSHDB") == OK
+    for source, target in zip(KEYS, reversed(KEYS), strict=True):
+        assert pipelined(wire, ["RPUSH", source, *members], ["RENAME", source, f"{{{target}}}list"]) == [2000, OK]
+    expected = contents(client(cluster.nodes[0], "renamed"))
+    size = strong.bucket(cluster.nodes[0], "renamed")["shards"][0]["bytes"]
+    fetched = total(cluster, "shard_pages_fetched_total")
+    strong.split(cluster, "renamed", 8)
+    assert total(cluster, "shard_pages_fetched_total") == fetched, "a split copies no shard"
+    for node in cluster.nodes:
+        node.kill()
+    for node in cluster.nodes:
+        node.launch()
+    for node in cluster.nodes:
+        node.wait()
+    strong.wait_until_whole(cluster)
+    assert len(expected) == len(KEYS) and contents(client(cluster.nodes[1], "renamed")) == expected
+    sizes = lambda: [shard["bytes"] for shard in strong.bucket(cluster.nodes[0], "renamed")["shards"]]
+    wait_until("each shard has one list", lambda: all(size / 10 < bytes < size / 6 for bytes in sizes()))
+
+
+def test_one_large_key_splits_a_bucket_only_once(cluster):
+    number = strong.create(cluster, "lopsided", "shards=auto", "shard_bytes=64KiB")
+    strong.client(cluster.nodes[0], number).set("large", bytes(1 << 20))
+    described = lambda: strong.bucket(cluster.nodes[0], "lopsided")
+    wait_until("it has split", lambda: len(described()["shards"]) == 2 and not described()["is_splitting"])
+    time.sleep(3)
+    assert (len(described()["shards"]), described()["is_splitting"]) == (2, False)
+    assert "2 (auto)" in slipring("bucket", "list", node=cluster.nodes[0]).stdout
+
+
+def test_backups_span_a_split_and_keep_the_setting(tmp_path):
+    with running(3) as cluster, running(1) as other:
+        node, wire = cluster.nodes[0], create(cluster, "saved")()
+        backup("schedule", tmp_path, "--every", "1h", node=node)
+        wait_until("a backup ends", lambda: backup("status", node=node)["last"])
+        first = backup("status", node=node)["last"]
+        assert wire.ask("MSET", *pairs(KEYS, "before")) == OK
+        before = int(time.time() * 1000) + 100
+        wait_until_covered(before, tmp_path)
+        strong.split(cluster, "saved", 2)
+        wait_until("the schedule takes a backup of the halves", lambda: backup("status", node=node)["last"] != first)
+        assert wire.ask("MSET", *pairs(KEYS, "after")) == OK
+        after = int(time.time() * 1000) + 100
+        wait_until_covered(after, tmp_path)
+        for name, moment in [("before", before), ("after", after)]:
+            backup("restore", tmp_path, "--bucket", "saved", "--as", name, "--at", moment, node=other.nodes[0])
+            restored = client(other.nodes[0], name)
+            assert (restored.mget(KEYS), restored.dbsize()) == ([name.encode()] * len(KEYS), len(BALLAST) + len(KEYS))
+        assert strong.bucket(other.nodes[0], "after")["shard_bytes"] == 1 << 30
+
+
+def test_bad_setting_names_the_next_step(cluster):
+    node = cluster.nodes[0]
+    strong.create(cluster, "fixed")
+    for name, settings, advice in [
+        ("cache", ["shards=auto"], "bucket convert"),
+        ("fixed", ["shard_bytes=1GiB"], "needs shards=auto"),
+        ("fixed", ["shards=auto", "shard_bytes=1"], "at least"),
+        ("fixed", ["shards=auto", "shard_bytes=large"], "shard_bytes"),
+        ("fixed", ["shards=auto", "reads=lease"], "one after the other"),
+    ]:
+        fields = [word for setting in settings for word in ("--set", setting)]
+        done = slipring("bucket", "set", name, *fields, node=node, check=False)
+        assert done.returncode == 1 and advice in done.stderr, done.stderr
+    assert strong.bucket(node, "fixed")["shard_bytes"] is None
+    slipring("bucket", "set", "fixed", "--set", "shards=auto", node=node)
+    status, body, _ = http(node, "GET", "/v1/watch/fixed?shard=0", "--max-time", "60")
+    assert status == 400 and "cursor" in json.loads(body)["error"]["message"]
+    slipring("bucket", "set", "fixed", "--set", "shards=1", node=node)
+    assert strong.bucket(node, "fixed")["shard_bytes"] is None

@@ -50,6 +50,8 @@ pub(crate) struct Host {
     pub(crate) serves_alone: bool,
     /// The zone of its node, unless that is the default one.
     pub(crate) zone: Option<String>,
+    /// The bits of a partition's number, if its node founds the cluster.
+    pub(crate) partition_bits: u8,
     /// The time after which its next processes give up an absent node; 0 for never.
     pub(crate) replace_after_ms: u64,
     /// The token of its node. Without one, the cluster has no certificates.
@@ -92,6 +94,7 @@ impl Host {
             replaces_itself: false,
             serves_alone: false,
             zone: None,
+            partition_bits: PARTITION_BITS,
             replace_after_ms: 0,
             token: None,
             request_timeout_ms: REQUEST_TIMEOUT_MS,
@@ -160,6 +163,7 @@ impl Host {
             request_timeout_ms: self.request_timeout_ms,
             zone: self.zone.clone().unwrap_or_else(|| settings().zone),
             replace_after_ms: self.replace_after_ms,
+            partition_bits: self.partition_bits,
             ..settings()
         };
         let (sync_delay_ms, guest) = (Arc::clone(&self.sync_delay_ms), self.guest.clone());

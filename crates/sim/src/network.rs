@@ -246,6 +246,11 @@ impl Network {
         Some((inbox, std::mem::take(&mut port.deliveries)))
     }
 
+    /// The number of messages that a host has sent on its current connections.
+    pub(crate) fn messages_of(&self, host: usize) -> u64 {
+        self.state.lock().pairs_of(host).map(|(_, pair, side)| pair.messages(side)).sum()
+    }
+
     /// Sends the messages of a host, one frame per peer.
     pub(crate) fn flush(&self, host: usize) {
         let now = self.journal.now_ms();

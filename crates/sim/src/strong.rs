@@ -11,6 +11,7 @@ mod aborts;
 mod accounts;
 mod clients;
 pub mod degraded;
+pub mod growth;
 #[cfg(test)]
 mod latency;
 mod leases;

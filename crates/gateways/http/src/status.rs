@@ -28,8 +28,8 @@ pub(super) async fn alive(State(text): State<Option<&'static str>>) -> &'static 
 ///   layout group, and the status that each member reports of itself. That status includes the leader, the term and the
 ///   last entry of the layout group that the member knows (own.group). version is the release number, of this node and
 ///   of each member; it is null for a member that does not answer, or runs a release before 0.1.3. A strong bucket has
-///   spanning_share, the part of its recent commands that had keys in several shards; shard_bytes, if it has shards = auto;
-/// is_splitting; needs_more_shards, if it has a large shard while nodes have none; and shards, each with shard,
+///   spanning_share, the part of its recent commands that had keys in several shards; shard_bytes, if it has shards =
+///   auto; is_splitting; needs_more_shards, if it has a large shard while nodes have none; and shards, each with shard,
 ///   leader, term, revision, bytes, commands_per_second and replicas. Each replica that answered has node,
 ///   is_voter, is_whole and lag, in log entries. own.load has the requests of a member's clients since its start:
 ///   rejected, unknown, and the histograms reads and writes, in which entry n counts durations of up to 2^n

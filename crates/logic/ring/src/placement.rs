@@ -33,6 +33,23 @@ pub struct Request {
     pub nodes: BTreeMap<NodeId, (String, u32)>,
 }
 
+/// The copies and the primaries that each node has in other placements.
+#[derive(Default)]
+pub(crate) struct Burdens {
+    copies: BTreeMap<NodeId, i64>,
+    primaries: BTreeMap<NodeId, i64>,
+}
+
+impl Burdens {
+    pub(crate) fn add(&mut self, placement: &Placement) {
+        placement.iter().flatten().for_each(|node| *self.copies.entry(*node).or_default() += 1);
+        placement
+            .iter()
+            .filter_map(|set| set.first())
+            .for_each(|node| *self.primaries.entry(*node).or_default() += 1);
+    }
+}
+
 /// Why there is no placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Infeasible {
@@ -60,12 +77,23 @@ impl std::error::Error for Infeasible {}
 const BEYOND_SHARE: i64 = 1 << 24;
 /// The number of price steps for copies beyond the fair share, if zones force them.
 const EXCESS_STEPS: i64 = 8;
+/// The cost of the copy that rounds up a node's share, for each one that it has elsewhere. It is worth a short chain of moves.
+const BURDEN: i64 = 4;
 
 /// Places every partition and moves as few copies as possible from `before`.
 ///
 /// # Errors
 /// [`Infeasible`], with the reason.
 pub fn solve(request: &Request, before: &Placement) -> Result<Placement, Infeasible> {
+    solve_beside(request, before, &Burdens::default())
+}
+
+/// As [`solve`], but rounds up the shares of the nodes with the least burden. Otherwise small placements would all favor the same nodes.
+pub(crate) fn solve_beside(
+    request: &Request,
+    before: &Placement,
+    burdens: &Burdens,
+) -> Result<Placement, Infeasible> {
     let nodes: Vec<(NodeId, &str, u64)> = request
         .nodes
         .iter()
@@ -81,9 +109,9 @@ pub fn solve(request: &Request, before: &Placement) -> Result<Placement, Infeasi
     let sets = match request.replicas == ON_ALL_NODES || usize::from(request.replicas) >= nodes.len() {
         // Each node has a copy of everything, so there is no choice.
         true => vec![nodes.iter().map(|(node, ..)| *node).collect(); request.partitions.into()],
-        false => choose_sets(request, &nodes, before)?,
+        false => choose_sets(request, &nodes, before, burdens)?,
     };
-    Ok(order_sets(sets, &nodes, before))
+    Ok(order_sets(sets, &nodes, before, burdens))
 }
 
 /// Chooses each partition's nodes.
@@ -91,6 +119,7 @@ fn choose_sets(
     request: &Request,
     nodes: &[(NodeId, &str, u64)],
     before: &Placement,
+    burdens: &Burdens,
 ) -> Result<Placement, Infeasible> {
     let mut zones: Vec<&str> = nodes.iter().map(|(_, zone, _)| *zone).collect();
     zones.sort_unstable();
@@ -119,8 +148,11 @@ fn choose_sets(
     let total = copies * partitions as i64;
     let least = i64::from(distinct == zones.len() as i64);
     let bounds = ZoneBounds { least, most: copies - distinct + 1 };
-    for (index, share) in shares(nodes, total, partitions as i64, bounds).into_iter().enumerate() {
-        price_share(&mut network, shape.node(index), shape.sink(), share, partitions as i64);
+    for (index, (share, (node, ..))) in
+        shares(nodes, total, partitions as i64, bounds).into_iter().zip(nodes).enumerate()
+    {
+        let burden = burdens.copies.get(node).copied().unwrap_or(0);
+        price_share(&mut network, shape.node(index), shape.sink(), (share, burden), partitions as i64);
     }
     if network.solve(shape.source(), shape.sink()) < total {
         return Err(Infeasible::Zones);
@@ -248,10 +280,16 @@ fn share_out(
 }
 
 /// Prices a node's copies: its share is free, one more has a price, and further ones cost more and more.
-fn price_share(network: &mut Network, node: Vertex, sink: Vertex, share: Share, partitions: i64) {
+fn price_share(
+    network: &mut Network,
+    node: Vertex,
+    sink: Vertex,
+    (share, burden): (Share, i64),
+    partitions: i64,
+) {
     network.edge(node, sink, share.whole, 0);
     let extra = i64::from(share.has_rest);
-    network.edge(node, sink, extra, BEYOND_SHARE);
+    network.edge(node, sink, extra, BEYOND_SHARE + BURDEN * burden);
     let mut left = partitions - share.whole - extra;
     let step = left / EXCESS_STEPS + 1;
     let mut price = BEYOND_SHARE * 2;
@@ -263,8 +301,13 @@ fn price_share(network: &mut Network, node: Vertex, sink: Vertex, share: Share, 
 }
 
 /// Puts each set in preference order: first the primary, balanced over the nodes, then the previous holders.
-fn order_sets(sets: Placement, nodes: &[(NodeId, &str, u64)], before: &Placement) -> Placement {
-    let primaries = choose_primaries(&sets, nodes, before);
+fn order_sets(
+    sets: Placement,
+    nodes: &[(NodeId, &str, u64)],
+    before: &Placement,
+    burdens: &Burdens,
+) -> Placement {
+    let primaries = choose_primaries(&sets, nodes, before, burdens);
     let order = |(partition, (mut set, primary)): (usize, (Vec<NodeId>, Option<NodeId>))| {
         let held = before.get(partition).map_or(&[][..], Vec::as_slice);
         let rank = |node: &NodeId| held.iter().position(|other| other == node).unwrap_or(usize::MAX);
@@ -285,6 +328,7 @@ fn choose_primaries(
     sets: &Placement,
     nodes: &[(NodeId, &str, u64)],
     before: &Placement,
+    burdens: &Burdens,
 ) -> Vec<Option<NodeId>> {
     let (partitions, count) = (sets.len(), nodes.len());
     let (source, sink) = (0, 1);
@@ -303,8 +347,9 @@ fn choose_primaries(
     let mut shares = vec![Share::default(); count];
     let everyone: Vec<usize> = (0..count).collect();
     share_out(nodes, &everyone, partitions as i64, partitions as i64, &mut shares);
-    for (index, share) in shares.into_iter().enumerate() {
-        price_share(&mut network, 2 + partitions + index, sink, share, partitions as i64);
+    for (index, (share, (node, ..))) in shares.into_iter().zip(nodes).enumerate() {
+        let burden = burdens.primaries.get(node).copied().unwrap_or(0);
+        price_share(&mut network, 2 + partitions + index, sink, (share, burden), partitions as i64);
     }
     network.solve(source, sink);
     let chosen = |choice: &Vec<(NodeId, EdgeId)>| {

@@ -32,6 +32,7 @@ struct Side {
     notice_at: Option<u64>,
     /// Messages that wait for the next frame.
     outgoing: Vec<Message>,
+    messages: u64,
     urgent: Vec<Message>,
     /// When a narrow way has carried the last frame of this side, in microseconds.
     busy_until_us: u64,
@@ -125,10 +126,12 @@ impl Pair {
 
     /// Keeps a message until its host's turn is over.
     pub(super) fn push(&mut self, side: usize, message: Message) {
+        self.side_mut(side).messages += 1;
         self.side_mut(side).outgoing.push(message);
     }
 
     pub(super) fn push_urgent(&mut self, side: usize, message: Message) {
+        self.side_mut(side).messages += 1;
         self.side_mut(side).urgent.push(message);
     }
 
@@ -159,6 +162,11 @@ impl Pair {
             other.incoming.push_back((due, bytes.clone()));
         }
         Some(bytes)
+    }
+
+    /// The number of messages that a side has sent on this connection.
+    pub(super) fn messages(&self, side: usize) -> u64 {
+        self.side(side).messages
     }
 
     fn side(&self, side: usize) -> &Side {

@@ -2,6 +2,7 @@
 
 mod degraded;
 mod forming;
+mod growth;
 mod health;
 mod mutants;
 mod seeds;

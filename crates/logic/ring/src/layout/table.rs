@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use slipring_model::{Mutant, NodeId, limits};
 
 use super::{Layout, StandIns, TableId};
-use crate::placement::{Infeasible, Placement, Request, solve};
+use crate::placement::{Burdens, Infeasible, Placement, Request, solve, solve_beside};
 
 /// One node's copy of one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -125,6 +125,7 @@ impl Layout {
         self.confine_buckets();
         let roles = || self.nodes.iter().map(|(node, entry)| (*node, &entry.role));
         let mut tables = BTreeMap::new();
+        let mut burdens = Burdens::default();
         for (id, copies) in self.copies_by_table() {
             let mut table = self.tables.get(&id).cloned().unwrap_or_default();
             let stand_in = |node: NodeId| stand_ins.get(&node).copied().unwrap_or(node);
@@ -145,7 +146,10 @@ impl Layout {
                 zones: copies,
                 nodes: roles.map(|(node, role)| (node, (role.zone.clone(), role.share()))).collect(),
             };
-            let placed = solve(&request, &before)?;
+            let placed = match shards {
+                Some(_) => solve_beside(&request, &before, &burdens).inspect(|placed| burdens.add(placed))?,
+                None => solve(&request, &before)?,
+            };
             if table.is_empty() {
                 table = placed.iter().map(|nodes| new_holders(nodes, index, since)).collect();
             } else {

@@ -14,7 +14,7 @@ use slipring_storage::{RecordKey, Write};
 use super::*;
 use crate::message::ShardId;
 
-const STORE: Store = Store(ShardId { bucket: BucketId(0), number: 0, of: 1 });
+const STORE: Store = Store { id: ShardId { bucket: BucketId(0), number: 0, of: 1 }, splits: 0 };
 const KEY: Bytes = Bytes::from_static(b"bitmap");
 const FLUSHED: u64 = 4;
 const LAST: u64 = 9;
@@ -52,7 +52,8 @@ impl Crashed {
             Proposal::new(self.bucket.shard(), revision, context).writing(Room::Ample).splicing(0, 0);
         let parts = [(index as usize * 700, vec![index as u8].into())];
         let write = |keys: &Keyspace<'_>| keys.write_string(&KEY, 8_000, &parts, None);
-        let mut outcome = proposal.run_on_demand(STORE.0.range(), false, &|| Ok(()), write).expect("it runs");
+        let mut outcome =
+            proposal.run_on_demand(STORE.id.range(), false, &|| Ok(()), write).expect("it runs");
         proposal.take(&mut outcome).expect("there is room");
         let proposed = proposal.finish();
         let id = EntryId { term: 1, index };

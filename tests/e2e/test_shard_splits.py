@@ -38,7 +38,7 @@ def scan(wire, cursor=b"0"):
 
 
 def test_sessions_go_on_across_a_split(cluster):
-    connect = create(cluster, "sessions")
+    connect = create(cluster, "sessions", "shards=auto")
     node, writer = cluster.nodes[1], connect(2)
     scanner, blocked, unchanged, changed, tracker = connect(), connect(1), connect(1), connect(), connect(protocol=3)
     cursor, scanned = scanner.ask("SCAN", 0, "COUNT", 300)

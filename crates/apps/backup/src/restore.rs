@@ -202,6 +202,9 @@ pub fn restore(
             saved_ms: is_older.then_some(started_ms),
         });
     }
+    for (saved, planned) in &plan {
+        settings::restore_growth(&mut session, &now, (saved, &planned.name), &mut omissions)?;
+    }
     let is_whole = selection.buckets.is_empty();
     if is_whole {
         settings::restore(&mut session, &now, content, &mut omissions)?;

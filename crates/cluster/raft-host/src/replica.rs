@@ -118,8 +118,8 @@ pub(crate) struct Replica {
     heard_time: Option<time::HeardTime>,
     /// Present once it has applied its split. It then only helps the other replicas to do so too.
     pub(crate) inheritance: Option<Arc<Inheritance>>,
-    /// The deletions of the parent whose lead it has inherited, until it begins to serve.
-    inherited_deletions: Option<watched_keys::RecentDeletions>,
+    /// Present in a bucket that may split, because the log of a half lacks the deletions of its parent.
+    applied_deletions: Option<watched_keys::RecentDeletions>,
     /// The failure of a write outside of a step. The next step ends with it.
     failure: Option<Error>,
 }

@@ -1,14 +1,14 @@
 //! Restores the settings that a new cluster has before any restore. A value that its operator has chosen stays, and is listed.
 
 use slipring_model::bucket::LimitScope;
-use slipring_model::{BucketId, BucketPolicy};
+use slipring_model::{BucketId, BucketName, BucketPolicy};
 use slipring_node::backup::{Catalogue, Setting, Step};
 use slipring_ring::BucketEntry;
 
 use super::named;
 use crate::cluster::Session;
 use crate::error::Error;
-use crate::manifest::Content;
+use crate::manifest::{Content, SavedBucket};
 use crate::omissions::Omissions;
 
 /// The buckets up to this one exist from the founding of a cluster.
@@ -40,10 +40,6 @@ pub(super) fn restore(
             settings
                 .push((Setting::SizeLimit(bucket, limit), format!("the size limit of the bucket {name}")));
         }
-        let is_fixed = policy.is_strong() && catalogue.shard_bytes.iter().all(|(other, _)| *other != bucket);
-        if let Some(bytes) = saved.shard_bytes.filter(|_| is_fixed) {
-            settings.push((Setting::ShardBytes(bucket, bytes), format!("shards=auto of the bucket {name}")));
-        }
         if bucket > LAST_FOUNDED || policy.on_full != saved.policy.on_full {
             continue;
         }
@@ -66,11 +62,32 @@ pub(super) fn restore(
             ));
         }
     }
-    for (setting, described) in settings {
-        match session.ask::<()>(&Step::Set(setting)) {
-            Err(Error::Cluster(error)) => omissions.missing.push(format!("{described}: {}", error.message)),
-            done => done?,
-        }
+    settings.into_iter().try_for_each(|(setting, described)| set(session, setting, &described, omissions))
+}
+
+/// Lets a restored bucket split like the saved one. That setting is no part of its policy.
+pub(super) fn restore_growth(
+    session: &mut Session<'_>,
+    catalogue: &Catalogue,
+    (saved, name): (&SavedBucket, &BucketName),
+    omissions: &mut Omissions,
+) -> Result<(), Error> {
+    let Some(((bucket, entry), bytes)) = named(catalogue, name).zip(saved.shard_bytes) else { return Ok(()) };
+    if !entry.policy.is_strong() || catalogue.shard_bytes.iter().any(|(other, _)| *other == bucket) {
+        return Ok(());
+    }
+    set(session, Setting::ShardBytes(bucket, bytes), &format!("shards=auto of the bucket {name}"), omissions)
+}
+
+fn set(
+    session: &mut Session<'_>,
+    setting: Setting,
+    described: &str,
+    omissions: &mut Omissions,
+) -> Result<(), Error> {
+    match session.ask::<()>(&Step::Set(setting)) {
+        Err(Error::Cluster(error)) => omissions.missing.push(format!("{described}: {}", error.message)),
+        done => done?,
     }
     Ok(())
 }

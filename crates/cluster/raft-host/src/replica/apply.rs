@@ -159,6 +159,7 @@ impl Replica {
             .chain(changes::edits(changes).map(|edits| edits.name))
             .map(record_name::key_of);
         ctx.shard.watches.lock().note(revisions, changed_keys);
+        self.note_applied_deletions(ctx, changes, entry.totals.revision);
         self.raft.note_applied();
         if let Some(split) = split {
             self.finish_split(ctx, split, is_author);

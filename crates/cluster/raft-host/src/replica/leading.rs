@@ -87,13 +87,13 @@ impl Replica {
         let recount = ledger.is_uncounted().then(|| Recount::new(*ctx.range().start()));
         shard.is_uncounted.store(recount.is_some(), Ordering::Relaxed);
         let revision = self.raft.applied().1.revision;
-        let inherited = self.inherited_deletions.take().filter(|deletions| deletions.end_at(revision));
+        let known = self.applied_deletions.clone().filter(|deletions| deletions.end_at(revision));
         self.leading = Some(Leading {
             term,
             recount,
             has_proposed_split: false,
             time: self.resume_time(ctx),
-            deletions: inherited.unwrap_or_else(|| RecentDeletions::new(revision, shard.id.of)),
+            deletions: known.unwrap_or_else(|| RecentDeletions::new(revision, shard.id.of)),
             upkeep,
             in_flight,
             ledger,
@@ -232,7 +232,7 @@ impl Leading {
         if doubts_own_clock(ctx) && !is_target && restore.is_none_or(|restore| restore.is_served) {
             self.new_ttls.note(proposed, now_ms);
         }
-        self.deletions.note(proposed);
+        self.deletions.note(&proposed.changes, proposed.revision);
         self.upkeep.note(proposed);
         self.has_compared_all = false;
     }

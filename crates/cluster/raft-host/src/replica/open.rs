@@ -94,13 +94,13 @@ impl Replica {
             leading: None,
             heard_time: None,
             inheritance: None,
-            inherited_deletions: None,
+            applied_deletions: None,
             failure: None,
         };
         match store.split(disk)? {
             Some(split) => {
                 replica.census = store.census(disk);
-                replica.bequeath(split, None);
+                replica.bequeath(split, false);
             }
             None => {
                 ctx.bucket.open_shard(store.id.number, store.id.of)?;

@@ -217,11 +217,10 @@ impl Replica {
         let totals = if is_of_reads { self.raft.applied().1 } else { self.raft.log().totals() };
         let mut proposal = self.begin_proposal(ctx, &mut in_flight, totals, is_of_reads);
         let now_ms = proposal.now_ms();
-        let mut totals = totals;
-        if !is_of_reads && let Some(bytes) = self.recount(ctx, &mut proposal, &mut ledger) {
-            totals.bytes = bytes;
-        }
-        let is_migrating = needs_upkeep && self.migrate(ctx, &mut proposal);
+        let counted = if is_of_reads { None } else { self.recount(ctx, &mut proposal, &mut ledger) };
+        let totals = Totals { bytes: counted.unwrap_or(totals.bytes), ..totals };
+        // Both need a proposal without changes, so a migration waits for the next one after the end of a count.
+        let is_migrating = needs_upkeep && (counted.is_some() || self.migrate(ctx, &mut proposal));
         if let Some(leading) = self.leading.as_mut().filter(|_| needs_upkeep) {
             leading.upkeep(ctx, &mut proposal, now_ms);
             if is_migrating {

@@ -31,8 +31,9 @@ pub(crate) struct Inheritance {
     unmigrated: Option<RangeInclusive<Position>>,
     detached: BTreeSet<Bytes>,
     heard_time: Option<HeardTime>,
-    /// Present on the leader that has proposed the split. It leads both halves, and no watched key seems changed there.
     deletions: Option<RecentDeletions>,
+    /// Whether this replica has proposed the split, so that it leads both halves.
+    is_author: bool,
 }
 
 impl Inheritance {
@@ -121,14 +122,15 @@ impl Replica {
         ctx.shard.host.metrics.splits.inc();
         self.uncounted.take().inspect(|range| ctx.bucket.recount_within(range));
 
-        let deletions = self.leading.as_mut().filter(|_| is_author).map(|leading| {
+        if let Some(leading) = self.leading.as_mut().filter(|_| is_author) {
             leading.wake_all(ctx);
-            leading.deletions.halved()
-        });
-        self.bequeath(split, deletions);
+            // These may begin before the bucket got its setting.
+            self.applied_deletions = Some(leading.deletions.clone());
+        }
+        self.bequeath(split, is_author);
     }
 
-    pub(super) fn bequeath(&mut self, split: Split, deletions: Option<RecentDeletions>) {
+    pub(super) fn bequeath(&mut self, split: Split, is_author: bool) {
         self.inheritance = Some(Arc::new(Inheritance {
             generation: self.raft.me().generation,
             split,
@@ -137,15 +139,16 @@ impl Replica {
             unmigrated: self.census.unmigrated.clone(),
             detached: self.detached.clone(),
             heard_time: self.heard_time,
-            deletions,
+            deletions: self.applied_deletions.take().map(|deletions| deletions.halved()),
+            is_author,
         }));
     }
 
     /// Takes over what the parent had only in memory. Call it once, when the log is new.
     pub(super) fn take_over(&mut self, ctx: &ReplicaContext<'_>, inheritance: &Inheritance) {
         self.heard_time = inheritance.heard_time;
-        if inheritance.deletions.is_some() && self.raft.is_voter() {
-            self.inherited_deletions.clone_from(&inheritance.deletions);
+        self.applied_deletions.clone_from(&inheritance.deletions);
+        if inheritance.is_author && self.raft.is_voter() {
             self.aim(ctx);
             self.raft.inherit_lead(&mut self.effects);
         }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use slipring_model::{Bug, Error, ErrorKind, record_name};
 use slipring_raft::Body;
-use slipring_replica::{Proposal, Proposed, changes};
+use slipring_replica::{Proposal, changes};
 use slipring_requests::Progress;
 use slipring_service::Kind;
 use xxhash_rust::xxh3::xxh3_64;
@@ -75,9 +75,9 @@ impl RecentDeletions {
     }
 
     /// Notes the deletions of the next entry.
-    pub(super) fn note(&mut self, proposed: &Proposed) {
-        self.until = proposed.revision;
-        for deletion in deletions(&proposed.changes, proposed.revision) {
+    pub(super) fn note(&mut self, changes: &[u8], revision: u64) {
+        self.until = revision;
+        for deletion in deletions(changes, revision) {
             if self.deletions.len() == self.capacity
                 && let Some(oldest) = self.deletions.pop_front()
             {
@@ -95,6 +95,19 @@ impl Deletion {
 }
 
 impl Replica {
+    /// Notes the deletions of the entry that is being applied. Without `shards=auto`, the next leader can find them in its log.
+    #[inline]
+    pub(super) fn note_applied_deletions(&mut self, ctx: &ReplicaContext<'_>, changes: &[u8], revision: u64) {
+        let (id, before) = (ctx.shard.id, self.raft.applied().1.revision);
+        if self.applied_deletions.is_none() && ctx.view.layout.shard_bytes(id.bucket).is_none() {
+            return;
+        }
+        self.applied_deletions.take_if(|known| !known.end_at(before));
+        self.applied_deletions
+            .get_or_insert_with(|| RecentDeletions::new(before, id.of))
+            .note(changes, revision);
+    }
+
     /// Checks that no key has changed after its revision.
     ///
     /// # Errors

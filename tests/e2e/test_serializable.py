@@ -282,6 +282,18 @@ def lose_power(disks):
     boot(disks)
 
 
+def split_once(cluster):
+    """Returns while the parents still run, so that the next fault hits the split."""
+    node = cluster.nodes[0]
+    described = lambda: strong.bucket(node, BUCKET)
+    before = len(described()["shards"])
+    if before < SHARDS:
+        slipring("bucket", "set", BUCKET, "--set", "shards=auto", "--set", "shard_bytes=4KiB", node=node)
+        wait_until("the shards have doubled", lambda: len(described()["shards"]) > before)
+        slipring("bucket", "set", BUCKET, "--set", "shard_bytes=1GiB", node=node)
+    return len(described()["shards"])
+
+
 def inject_faults(cluster, faults, history, workers, probes):
     def wait_for_writes():
         since = len(history.transactions)
@@ -304,16 +316,17 @@ def inject_faults(cluster, faults, history, workers, probes):
         slipring("bucket", "set", BUCKET, "--set", f"reads={reads}", node=cluster.nodes[0])
         for name in random.sample(list(faults), len(faults)):
             strong.wait_until_whole(cluster)
-            leader = strong.leader(cluster, BUCKET, random.randrange(SHARDS))
+            leader = strong.leader(cluster, BUCKET, random.randrange(split_once(cluster)))
             followers = random.sample([node for node in cluster.nodes if node is not leader], 2)
             print(f"{time.monotonic_ns()}: {name}; node {leader.index} leads, {followers[0].index} follows first")
             faults[name](cluster, leader, *followers)
             wait_for_writes()
 
 
-def record(cluster, faults, history):
+def record(cluster, faults, history, first_shards):
     """Each node has two writers and a reader. A reader is never stuck in a write on an old leader."""
-    number = strong.create(cluster, BUCKET, f"shards={SHARDS}")
+    number = strong.create(cluster, BUCKET, f"shards={first_shards}")
+    strong.client(cluster.nodes[0], number).mset({f"ballast:{key}": bytes(200) for key in range(1000)})
     probes = [Client(node, number, WRITER_TIMEOUT) for node in cluster.nodes]
     roles = [(WRITER_TIMEOUT, 0.6), (WRITER_TIMEOUT, 0.6), (READER_TIMEOUT, 0)]
     clients = {Client(node, number, timeout): share for node in cluster.nodes for timeout, share in roles}
@@ -335,13 +348,14 @@ def record(cluster, faults, history):
         client.connection.disconnect()
 
 
-def test_transactions_across_shards_are_strictly_serializable_under_faults(shim, record_property):
+@pytest.mark.parametrize("first_shards", [SHARDS, 1])
+def test_transactions_across_shards_are_strictly_serializable_under_faults(first_shards, shim, record_property):
     history = History()
     with contextlib.closing(CuttableCluster(3)) as cluster:
         disks = move_to_disks(cluster, shim)
         faults = {**FAULTS, "cut the power of all": lambda *_: lose_power(disks)}
         try:
-            record(cluster, faults, history)
+            record(cluster, faults, history, first_shards)
         finally:
             history.keep()
             print(f"the history is in {KEPT}; rejections: {history.rejections.most_common(10)}")

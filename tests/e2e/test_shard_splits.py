@@ -133,6 +133,30 @@ def test_one_large_key_splits_a_bucket_only_once(cluster):
     assert "2 (auto)" in slipring("bucket", "list", node=cluster.nodes[0]).stdout
 
 
+def test_nodes_of_a_large_shard_and_the_leader_of_a_hot_one_get_fewer_others():
+    with running(5) as cluster:
+        node, wire = cluster.nodes[0], create(cluster, "uneven")()
+        strong.split(cluster, "uneven", 8)
+        slipring("bucket", "set", "uneven", "--set", "shard_bytes=1MiB", node=node)
+        assert wire.ask("SET", LOW, bytes(4 << 20)) == OK
+
+        def holders():
+            shards = strong.bucket(node, "uneven")["shards"]
+            return [{replica["node"] for replica in shard["replicas"]} for shard in shards]
+
+        def has_room():
+            large, *others = holders()
+            return all(len(large & nodes) == 1 for nodes in others)
+
+        def leads_alone():
+            *others, hot = (shard["leader"] for shard in strong.bucket(node, "uneven")["shards"])
+            return hot is not None and None not in others and hot not in others
+
+        wait_until("the other shards have left the nodes of the large one", has_room)
+        with repeating(lambda: pipelined(wire, *[["INCR", HIGH]] * 500)):
+            wait_until("the hot shard's leader leads no other", leads_alone)
+
+
 def test_backups_span_a_split_and_keep_the_setting(tmp_path):
     with running(3) as cluster, running(1) as other:
         node, wire = cluster.nodes[0], create(cluster, "saved")()

@@ -538,5 +538,7 @@ def test_member_of_the_last_release_keeps_requests_within_one_shard():
             assert error_of(wire.ask("EVAL", hidden, 1, A, B))
             assert "hash tag" in txn(node, put(A, "1"), put(B, "1"), bucket="mixed", status=400)["message"]
             assert wire.ask("DBSIZE") == 0
+        refused = slipring("bucket", "set", "mixed", "--set", "shards=auto", node=cluster.nodes[1], check=False)
+        assert refused.returncode == 1 and "upgrade" in refused.stderr, refused.stderr
         restart_with(BINARY, old)
         wait_until("an open connection may span shards", lambda: wire.ask("MSET", A, 1, B, 1) == OK)

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use slipring_model::{Moment, Position, limits};
@@ -28,6 +29,8 @@ pub(crate) enum Counted {
     Joined,
     /// Commands of its own clients that have begun here, and have spanned shards.
     Spanning,
+    /// Samples at which it was not the leader.
+    Unled,
     /// The time of its replica's steps, in a bucket with `shards=auto`.
     BusyMicros,
     /// Sampled requests of such a bucket whose keys are all in the lower half, all in the upper one, or in both.
@@ -95,18 +98,29 @@ impl Load {
         );
     }
 
-    /// Whether the replica has been busy during all samples, with requests that a split would divide between two threads.
-    pub(crate) fn gains_from_split(&self, now: Moment) -> bool {
+    /// The time and the counts since the oldest sample, once there are all samples.
+    fn window(&self, now: Moment) -> Option<(Duration, [u64; COUNTS])> {
         let samples = self.samples.lock();
-        let Some((since, before)) = samples.front().filter(|_| samples.len() == SAMPLES) else {
-            return false;
-        };
+        let (since, before) = samples.front().filter(|_| samples.len() == SAMPLES)?;
         let mut counts = self.totals();
         counts.iter_mut().zip(before).for_each(|(count, before)| *count -= before);
-        let [.., busy_micros, lower, upper, straddling] = counts;
+        Some((now.since(*since), counts))
+    }
+
+    /// The commands that the leader serves in a second. `None` unless it has led during all samples.
+    pub(crate) fn steady_rate(&self, now: Moment) -> Option<u64> {
+        let (time, [within, joined, _, unled, ..]) = self.window(now)?;
+        (unled == 0).then(|| (within + joined) / time.as_secs().max(1))
+    }
+
+    /// Whether the replica has been busy during all samples, with requests that a split would divide between two threads.
+    pub(crate) fn gains_from_split(&self, now: Moment) -> bool {
+        let Some((time, [.., busy_micros, lower, upper, straddling])) = self.window(now) else {
+            return false;
+        };
         let requests = lower + upper + straddling;
         // A request on both halves would cost about four times as much.
-        100 * u128::from(busy_micros) >= BUSY_PERCENT * now.since(*since).as_micros()
+        100 * u128::from(busy_micros) >= BUSY_PERCENT * time.as_micros()
             && 4 * lower.min(upper) > requests
             && 10 * straddling < requests
     }
@@ -118,8 +132,6 @@ impl Load {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use slipring_model::BucketId;
 
     use super::*;

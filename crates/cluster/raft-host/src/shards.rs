@@ -31,6 +31,7 @@ use crate::backup::ShardBackup;
 use crate::generations::{Generations, Stage};
 use crate::host::ShardHost;
 use crate::job::Task;
+use crate::load::Counted;
 use crate::message::{AdminTask, Body, ShardId};
 use crate::metrics::Metrics;
 use crate::node_heartbeats::{self, SleepTick};
@@ -631,6 +632,7 @@ impl Shards {
                     shard.tick();
                 }
                 if ticks == 0 {
+                    shard.load.add(Counted::Unled, usize::from(!shard.queues.lock().is_led_by(local.me)));
                     shard.load.sample(local.now());
                     reachability::probe(shard);
                 }

@@ -1,4 +1,5 @@
 //! Decides when the shards of a bucket with `shards=auto` split, and takes the layout through the steps of that split.
+//! Between splits, it reports the shards that are much larger or busier than the others.
 //!
 //! The node that leads the first shard does so. It keeps no state that a successor would need, and the layout refuses a repeated step.
 //!
@@ -14,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use slipring_model::{BucketId, Error, Moment, NodeId, Position};
 use slipring_raft::EntryId;
 use slipring_replica::Class;
-use slipring_ring::{Amendment, Applied, Proposal, ShardChange, SplitStage};
+use slipring_ring::{Amendment, Applied, Layout, Proposal, ShardChange, ShardWeight, SplitStage};
 use slipring_tasks::warn_limited;
 use slipring_wire::OwnShard;
 use tokio::time::sleep;
@@ -31,12 +32,17 @@ const LINGER: Duration = Duration::from_secs(2);
 /// They wait so long for a replica that has not applied the split. It must fetch its halves after that.
 const LAGGARD_PATIENCE: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A usual shard counts as at least `shard_bytes` divided by this, and as at least so many commands in a second. Less is worth no move.
+const LEAST_BYTES_DIVISOR: u64 = 16;
+const LEAST_RATE: u64 = 1_000;
 
 /// What the leader of a shard tells about its need to split.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct Gauge {
     /// `None` while it is an estimate.
     bytes: Option<u64>,
+    /// Its commands in a second. `None` while the leader is new.
+    rate: Option<u64>,
     is_busy: bool,
     is_in_backup: bool,
 }
@@ -65,6 +71,7 @@ pub(crate) fn gauge(shard: &Shard) -> Result<Gauge, Error> {
     let own = shard.own().filter(|_| shard.queues.lock().is_led_by(local.me)).ok_or_else(no_leader)?;
     Ok(Gauge {
         bytes: Some(own.bytes).filter(|_| !shard.is_uncounted.load(Ordering::Relaxed)),
+        rate: shard.load.steady_rate(local.now()),
         is_busy: shard.load.gains_from_split(local.now()),
         is_in_backup: shard.holds.lock().is_in_backup(local.now()),
     })
@@ -85,12 +92,23 @@ pub(crate) async fn strays(shard: Arc<Shard>, from: Position, revision: u64) -> 
 
 /// Whether a split would help. The median ignores a few large keys or tags, which no split could divide.
 fn is_split_due(gauges: &[Gauge], shard_bytes: u64) -> bool {
-    let Some(mut sizes) = gauges.iter().map(|gauge| gauge.bytes).collect::<Option<Vec<u64>>>() else {
-        return false;
-    };
-    sizes.sort_unstable();
-    sizes.get(sizes.len().saturating_sub(1) / 2).is_some_and(|median| *median > shard_bytes)
-        || gauges.iter().any(|gauge| gauge.is_busy)
+    median(gauges.iter().map(|gauge| gauge.bytes))
+        .is_some_and(|median| median > shard_bytes || gauges.iter().any(|gauge| gauge.is_busy))
+}
+
+/// `None` if a value is unknown.
+fn median(values: impl Iterator<Item = Option<u64>>) -> Option<u64> {
+    let mut values: Vec<u64> = values.collect::<Option<_>>()?;
+    values.sort_unstable();
+    values.get(values.len().saturating_sub(1) / 2).copied()
+}
+
+/// A weight after a measurement. It follows only a large change, so that no shard moves back and forth.
+fn reweighed(weight: u8, measured: Option<u64>, usual: Option<u64>) -> u8 {
+    let Some((measured, usual)) = measured.zip(usual) else { return weight };
+    let ratio = (measured as f64 / usual as f64).clamp(1.0, u8::MAX.into());
+    let kept = f64::from(weight) / 1.5..f64::from(weight) * 1.5 + 0.5;
+    if kept.contains(&ratio) { weight } else { ratio.round() as u8 }
 }
 
 impl Splitter<'_> {
@@ -100,21 +118,44 @@ impl Splitter<'_> {
         if layout.buckets().get(&self.bucket).and_then(|entry| entry.policy.shards()) != Some(count) {
             return Ok(());
         }
+        let may_split = layout.check_shard_split(self.bucket).is_ok();
         match layout.split_stage(self.bucket) {
             Some(SplitStage::Doubled) => self.finish().await,
-            _ if layout.check_shard_split(self.bucket).is_err() => Ok(()),
-            Some(SplitStage::Preparing { since }) => self.double(since).await,
+            Some(SplitStage::Preparing { since }) if may_split => self.double(since).await,
+            Some(SplitStage::Preparing { .. }) => Ok(()),
             // A shard without a leader has a worse problem, of which the operator hears elsewhere.
             None => match self.gauges().await.ok().zip(layout.shard_bytes(self.bucket)) {
-                Some((gauges, bytes)) if is_split_due(&gauges, bytes) => {
+                Some((gauges, bytes)) if may_split && is_split_due(&gauges, bytes) => {
                     self.submit(ShardChange::Prepare(count)).await?;
                     let stage = self.host.local.view().layout.split_stage(self.bucket);
                     let Some(SplitStage::Preparing { since }) = stage else { return Ok(()) };
                     self.double(since).await
                 }
+                Some((gauges, bytes)) if !layout.is_moving() => self.weigh(&layout, &gauges, bytes).await,
                 _ => Ok(()),
             },
         }
+    }
+
+    /// Reports the first shard whose weight has changed. Only a bucket that has split is placed by its shards.
+    async fn weigh(&self, layout: &Layout, gauges: &[Gauge], shard_bytes: u64) -> Result<(), Error> {
+        let Some(auto) = layout.auto_shards(self.bucket).filter(|auto| auto.splits_after(0) > 0) else {
+            return Ok(());
+        };
+        let bytes = median(gauges.iter().map(|gauge| gauge.bytes))
+            .map(|bytes| bytes.max(shard_bytes / LEAST_BYTES_DIVISOR));
+        let rate = median(gauges.iter().map(|gauge| gauge.rate)).map(|rate| rate.max(LEAST_RATE));
+        for (shard, gauge) in (0..).zip(gauges) {
+            let known = auto.weight(shard);
+            let weight = ShardWeight {
+                bytes: reweighed(known.bytes, gauge.bytes, bytes),
+                load: reweighed(known.load, gauge.rate, rate),
+            };
+            if weight != known {
+                return self.submit(ShardChange::Weigh { shard, of: gauges.len() as u8, weight }).await;
+            }
+        }
+        Ok(())
     }
 
     async fn double(&self, since: u64) -> Result<(), Error> {
@@ -249,5 +290,13 @@ mod tests {
         assert!(!is_due(&[Some(5_000), Some(3)]), "one large key does not split the bucket again");
         assert!(is_due(&[Some(120), Some(99), Some(101), Some(130)]));
         assert!(!is_due(&[Some(5_000), None]), "an estimate counts for nothing");
+    }
+
+    #[test]
+    fn weight_follows_only_large_changes() {
+        let after = |weight, measured| reweighed(weight, measured, Some(100));
+        assert_eq!([0, 190, 200, 1_000_000].map(|measured| after(1, Some(measured))), [1, 1, 2, 255]);
+        assert_eq!([130, 140, 340, 350].map(|measured| after(2, Some(measured))), [1, 2, 2, 4]);
+        assert_eq!(after(7, None), 7, "a new leader has no rate yet");
     }
 }

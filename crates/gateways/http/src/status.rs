@@ -44,8 +44,8 @@ pub(super) async fn alive(State(text): State<Option<&'static str>>) -> &'static 
 ///   seconds_left.type = ["integer", "null"] } },
 ///   version.type = "string", nodes.items.properties.version.type = ["string", "null"],
 ///   buckets.items.properties.wanted_copies.type = "integer",
-/// buckets.items.properties.shard_bytes.type = ["integer", "null"], buckets.items.properties.is_splitting.type = "boolean",
-/// buckets.items.properties.needs_more_shards.type = "boolean",
+///   buckets.items.properties.shard_bytes.type = ["integer", "null"], buckets.items.properties.is_splitting.type = "boolean",
+///   buckets.items.properties.needs_more_shards.type = "boolean",
 ///   buckets.items.properties.spanning_share.type = ["number", "null"],
 ///   buckets.items.properties.shards.items.properties.commands_per_second.type = "number",
 ///   wholeness.properties.outage = { type = "array", items.type = "string" } } }`

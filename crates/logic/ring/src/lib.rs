@@ -35,5 +35,7 @@ pub use layout::{Rewind, RewindChange, RewindPlan, RewindStage, Rewinds, Rewound
 #[doc(hidden)]
 pub use layout::{ServiceList, ServiceVersions, StopChange, clone_id};
 pub use objections::{may_cost_writes, objection, objection_to_force};
+#[doc(hidden)]
+pub use placement::ShardWeight;
 pub use placement::{Infeasible, Placement, Request, solve};
 pub use succession::{Succession, giving_up_failed_successors, objection_to_succession, predecessors};

@@ -8,6 +8,7 @@
 //! Source: the flow formulation of Garage's "Optimal layouts" (2022).
 
 mod flow;
+mod uneven;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,6 +17,8 @@ use slipring_model::NodeId;
 use slipring_model::copies::ON_ALL_NODES;
 
 use flow::{EdgeId, Network, Vertex};
+pub use uneven::ShardWeight;
+pub(crate) use uneven::even_out;
 
 /// The nodes that hold each partition, in preference order, by partition number.
 pub type Placement = Vec<Vec<NodeId>>;

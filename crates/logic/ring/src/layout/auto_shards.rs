@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use slipring_model::{BucketId, BucketPolicy, limits};
 
 use super::{Applied, Layout, Refused, StandIns, TableId};
+use crate::placement::ShardWeight;
 
 /// The setting and the splits of one bucket.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +24,8 @@ pub struct AutoShards {
     pub stage: Option<SplitStage>,
     /// The epoch of each doubling so far.
     doubled_at: Vec<u64>,
+    /// The shards whose weight is not the usual one.
+    weights: Vec<(u8, ShardWeight)>,
 }
 
 /// The stage of a split.
@@ -54,9 +57,27 @@ pub enum ShardChange {
     Double(u64),
     /// Ends the former shards, now that all these have had a leader.
     Finish(u8),
+    /// Changes the weight of a shard, and spreads all again.
+    Weigh {
+        /// The number of the shard.
+        shard: u8,
+        /// The number of shards.
+        of: u8,
+        /// Its new weight.
+        weight: ShardWeight,
+    },
 }
 
 impl AutoShards {
+    /// The weight by which a shard is placed.
+    #[must_use]
+    pub fn weight(&self, shard: u8) -> ShardWeight {
+        self.weights
+            .iter()
+            .find(|(other, _)| *other == shard)
+            .map_or(ShardWeight::USUAL, |(_, weight)| *weight)
+    }
+
     /// The number of doublings after an epoch.
     #[must_use]
     pub fn splits_after(&self, epoch: u64) -> u32 {
@@ -156,8 +177,15 @@ impl Layout {
                 self.double(bucket, shards);
                 auto.stage = Some(SplitStage::Doubled);
                 auto.doubled_at.push(epoch);
+                auto.weights.clear();
             }
             (ShardChange::Finish(seen), Some(SplitStage::Doubled)) if seen == shards => auto.stage = None,
+            (ShardChange::Weigh { shard, of, weight }, None)
+                if of == shards && auto.shard_bytes.is_some() =>
+            {
+                auto.weights.retain(|(other, _)| *other != shard);
+                auto.weights.extend((weight != ShardWeight::USUAL).then_some((shard, weight)));
+            }
             _ => return Err(Refused::Impossible("the split has ended, or has gone further".to_owned())),
         }
         if auto == AutoShards::default() {
@@ -165,7 +193,7 @@ impl Layout {
         } else {
             self.auto_shards.insert(bucket, auto);
         }
-        if matches!(change, ShardChange::Finish(_)) {
+        if matches!(change, ShardChange::Finish(_) | ShardChange::Weigh { .. }) {
             self.place(index, epoch, &StandIns::new())
                 .map_err(|error| Refused::Impossible(error.to_string()))?;
         }
@@ -181,11 +209,12 @@ impl Layout {
         }
     }
 
-    /// The number of pieces that the solver places in a table, if that belongs to a bucket that has split.
-    pub(super) fn placed_shards(&self, bucket: BucketId) -> Option<u8> {
+    /// The weights of the pieces that the solver places in the table of a bucket that has split.
+    pub(super) fn placed_shards(&self, bucket: BucketId) -> Option<Vec<ShardWeight>> {
         let auto = self.auto_shards(bucket).filter(|auto| !auto.doubled_at.is_empty())?;
         let shards = self.buckets.get(&bucket)?.policy.shards()?;
-        Some(if auto.stage == Some(SplitStage::Doubled) { shards / 2 } else { shards })
+        let pieces = if auto.stage == Some(SplitStage::Doubled) { shards / 2 } else { shards };
+        Some((0..pieces).map(|shard| auto.weight(shard)).collect())
     }
 
     /// Gives all partitions of each shard the holders of its home, so that both halves begin there.

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use slipring_model::{Mutant, NodeId, limits};
 
 use super::{Layout, StandIns, TableId};
-use crate::placement::{Burdens, Infeasible, Placement, Request, solve, solve_beside};
+use crate::placement::{Burdens, Infeasible, Placement, Request, even_out, solve, solve_beside};
 
 /// One node's copy of one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -133,8 +133,8 @@ impl Layout {
                 holders.worth_keeping(copies).into_iter().map(stand_in).collect()
             };
             let owner = self.buckets.iter().find(|(bucket, _)| TableId::own(**bucket) == id);
-            let shards = owner.and_then(|(bucket, _)| self.placed_shards(*bucket));
-            let pieces = shards.map_or(self.partition_count(), u16::from);
+            let weights = owner.and_then(|(bucket, _)| self.placed_shards(*bucket));
+            let pieces = weights.as_ref().map_or(self.partition_count(), |weights| weights.len() as u16);
             let partitions_each = usize::from(self.partition_count() / pieces);
             let before: Placement = table.iter().step_by(partitions_each).map(worth_keeping).collect();
             let copies_of = |node| before.iter().filter(|nodes| nodes.contains(&node)).count();
@@ -146,8 +146,13 @@ impl Layout {
                 zones: copies,
                 nodes: roles.map(|(node, role)| (node, (role.zone.clone(), role.share()))).collect(),
             };
-            let placed = match shards {
-                Some(_) => solve_beside(&request, &before, &burdens).inspect(|placed| burdens.add(placed))?,
+            let placed = match weights {
+                Some(weights) => {
+                    let placed =
+                        even_out(&request, &before, solve_beside(&request, &before, &burdens)?, &weights);
+                    burdens.add(&placed);
+                    placed
+                }
                 None => solve(&request, &before)?,
             };
             if table.is_empty() {

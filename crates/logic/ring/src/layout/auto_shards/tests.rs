@@ -1,6 +1,6 @@
 //! The steps of a split, and the placement of its halves.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use slipring_model::{ClusterId, NodeId, Versions};
 
@@ -102,4 +102,32 @@ fn replicas_and_leaders_of_256_shards_spread_over_30_nodes() {
         let (most, all) = (counts.values().max().unwrap(), counts.values().sum::<usize>());
         assert!(10 * 30 * most <= 13 * all, "{:?}", counts.values());
     }
+}
+
+#[test]
+fn nodes_of_a_large_or_hot_shard_get_fewer_others() {
+    let mut layout = cluster(6, 1);
+    (0..4).for_each(|_| split(&mut layout, STRONG));
+    let weigh = |layout: &mut Layout, shard, bytes, load| {
+        change(layout, STRONG, ShardChange::Weigh { shard, of: 16, weight: ShardWeight { bytes, load } })
+            .unwrap();
+        arrive(layout, 1_000 + layout.epoch());
+        targets(layout, STRONG)
+    };
+    let home = targets(&layout, STRONG)[3].clone();
+    let placed = weigh(&mut layout, 3, 9, 1);
+    assert!(home.iter().all(|node| placed[3].contains(node)), "the large shard is not the one to move");
+    for node in &home {
+        assert_eq!(placed.iter().filter(|nodes| nodes.contains(node)).count(), 4, "9 + 3 against 12");
+    }
+    let zones = |nodes: &Vec<NodeId>| {
+        nodes.iter().map(|node| &layout.nodes()[node].role.zone).collect::<BTreeSet<_>>().len()
+    };
+    assert!(placed.iter().all(|nodes| zones(nodes) == 3));
+    assert_eq!(weigh(&mut layout, 3, 9, 1), placed, "a good placement stays");
+    let placed = weigh(&mut layout, 5, 1, 50);
+    assert_eq!(placed.iter().filter(|nodes| nodes[0] == placed[5][0]).count(), 1);
+    weigh(&mut layout, 5, 1, 1);
+    let placed = weigh(&mut layout, 3, 1, 1);
+    assert_eq!(placed.iter().filter(|nodes| nodes.contains(&home[0])).count(), 8);
 }

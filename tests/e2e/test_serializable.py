@@ -326,8 +326,9 @@ def inject_faults(cluster, faults, history, workers, probes):
 def record(cluster, faults, history, first_shards):
     """Each node has two writers and a reader. A reader is never stuck in a write on an old leader."""
     number = strong.create(cluster, BUCKET, f"shards={first_shards}")
-    strong.client(cluster.nodes[0], number).mset({f"ballast:{key}": bytes(200) for key in range(1000)})
     probes = [Client(node, number, WRITER_TIMEOUT) for node in cluster.nodes]
+    with redis.Redis(probes[0].connection.host, probes[0].connection.port, db=number) as filler:
+        filler.mset({f"ballast:{key}": bytes(200) for key in range(1000)})
     roles = [(WRITER_TIMEOUT, 0.6), (WRITER_TIMEOUT, 0.6), (READER_TIMEOUT, 0)]
     clients = {Client(node, number, timeout): share for node in cluster.nodes for timeout, share in roles}
     stop = threading.Event()

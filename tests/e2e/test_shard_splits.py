@@ -123,6 +123,29 @@ def test_renamed_collections_and_a_flush_survive_a_restart_after_splits(fresh):
     wait_until("each shard has one list", lambda: all(size / 10 < bytes < size / 6 for bytes in sizes()))
 
 
+def test_halves_know_the_keys_that_were_in_use(cluster):
+    wire = create(cluster, "used", "max_bytes=8MiB", "eviction=allkeys-lru")()
+    hot = list(BALLAST)[:100]
+    assert wire.ask("MSET", *pairs([f"cold:{number}" for number in range(1000)], "x" * 2000)) == OK
+    time.sleep(0.01)
+    assert None not in wire.ask("MGET", *hot)
+    leader = strong.leader(cluster, "used")
+    strong.split(cluster, "used", 2)
+    slipring("bucket", "set", "used", "--set", "max_bytes=1MiB", node=leader)
+    wait_until("most keys are evicted", lambda: wire.ask("DBSIZE") < 800)
+    # The other half may have a new leader by now.
+    assert wire.ask("EXISTS", *hot) > 35
+
+
+def test_conversion_to_a_number_of_shards_ends_the_splitting(cluster):
+    node = cluster.nodes[0]
+    strong.create(cluster, "fewer", "shards=auto")
+    slipring("bucket", "convert", "fewer", "--set", "shards=2", node=node)
+    wait_until("it is converted", lambda: len(strong.bucket(node, "fewer")["shards"]) == 2)
+    assert strong.bucket(node, "fewer")["shard_bytes"] is None
+    assert "bucket set" in slipring("bucket", "convert", "fewer", "--set", "shards=auto", node=node, check=False).stderr
+
+
 def test_one_large_key_splits_a_bucket_only_once(cluster):
     number = strong.create(cluster, "lopsided", "shards=auto", "shard_bytes=64KiB")
     strong.client(cluster.nodes[0], number).set("large", bytes(1 << 20))

@@ -283,6 +283,7 @@ impl<'a> Archiver<'a> {
         now_ms: &dyn Fn() -> u64,
         progress: &mut dyn Progress,
     ) -> Result<Progressed, Error> {
+        let split = self.split_buckets(layout);
         let began = Instant::now();
         let Some(shard) = self.shards.get_mut(index).filter(|shard| shard.retry_at <= began) else {
             return Ok(Progressed::Idle);
@@ -310,7 +311,11 @@ impl<'a> Archiver<'a> {
             Ok(true) => Progressed::CaughtUp,
             Ok(false) => Progressed::Behind,
             Err(error) if error.is_conflict() => {
-                progress.warn(&format!("the archived log of bucket {} has a gap: {error}", shard.bucket.0));
+                // A split ends the logs of all its shards, and the next backup is the remedy.
+                if !split.contains(&shard.bucket) {
+                    progress
+                        .warn(&format!("the archived log of bucket {} has a gap: {error}", shard.bucket.0));
+                }
                 Progressed::Gap
             }
             Err(error @ Error::Cluster(_)) => {

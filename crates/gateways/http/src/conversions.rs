@@ -6,13 +6,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use slipring_model::BucketPolicy;
 use slipring_node::accounts::{Right, check};
-use slipring_node::{BucketConversions, Node};
+use slipring_node::{BucketConversions, Internals, Node};
 use slipring_ring::ConversionOutcome;
 
 use super::buckets::{bucket_of, no_such};
 use super::failure::Failure;
 use super::json::JsonBody;
-use super::policy;
+use super::policy::{self, Splitting};
 
 /// The new policy of a bucket.
 #[derive(Deserialize)]
@@ -81,10 +81,16 @@ pub(super) async fn begin(
     Path(name): Path<String>,
     JsonBody(body): JsonBody,
 ) -> Result<Json<ConversionReply>, Failure> {
-    let asked: NewPolicy = serde_json::from_slice(&body)
+    let mut asked: NewPolicy = serde_json::from_slice(&body)
         .map_err(|error| Failure::invalid(format!("the body must describe a policy: {error}")))?;
     let layout = node.layout();
     let (bucket, entry) = layout.bucket_named(&name).ok_or_else(|| no_such(&name))?;
+    if Splitting::take(&mut asked.policy)?.is_some() {
+        return Err(Failure::invalid(
+            "shards=auto needs no conversion of its own: set it with `slipring bucket set` once the bucket is strong",
+        ));
+    }
+    let ends_splitting = asked.policy.contains_key("shards") && layout.shard_bytes(bucket).is_some();
     let base = match asked.preset {
         Some(preset) => {
             let present = entry.policy.spec();
@@ -101,6 +107,9 @@ pub(super) async fn begin(
     };
     let policy = policy::changed(&base, asked.policy)?;
     BucketConversions(&node).begin(bucket, policy.clone()).await?;
+    if ends_splitting {
+        Internals::of(&node).set_shard_bytes(bucket, None, None).await?;
+    }
     if policy == entry.policy {
         return Ok(Json(ConversionReply { state: "done", policy, progress: None, problem: None }));
     }

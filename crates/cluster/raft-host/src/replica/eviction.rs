@@ -10,6 +10,7 @@ mod tests;
 mod uses;
 
 use std::num::NonZeroU64;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,6 +26,7 @@ use super::{Replica, ReplicaContext};
 use crate::message::{Body, ShardSize};
 use crate::sizes::limit_of;
 use evictor::{Evictor, Fill};
+pub(super) use uses::Uses;
 
 /// A leader repeats an unchanged size after this time, for nodes that have missed it.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
@@ -115,6 +117,19 @@ impl Leading {
             });
         }
         limit
+    }
+
+    /// Takes the uses of a shard that has split.
+    pub(super) fn bequeath_uses(&mut self) -> Option<Arc<Uses>> {
+        Some(self.limiter.take()?.evictor.uses.bequeath())
+    }
+
+    /// Lets the first leader of a half know the keys that were in use before the split.
+    pub(super) fn inherit_uses(&mut self, ctx: &ReplicaContext<'_>, uses: Arc<Uses>) {
+        self.follow_limit(ctx);
+        if let Some(limiter) = &mut self.limiter {
+            limiter.evictor.uses.inherit(uses);
+        }
     }
 
     /// Notes the uses and the changes of a finished proposal, whether or not it becomes an entry.

@@ -104,6 +104,9 @@ impl Replica {
             waiters: Waiters::new(shard.host.requests().clients.budget.waiters().clone()),
             ticks: 0,
         });
+        if let Some((leading, uses)) = self.leading.as_mut().zip(self.inherited_uses.take()) {
+            leading.inherit_uses(ctx, uses);
+        }
         let commit = self.raft.commit();
         shard.follow(Leader { node: me, term }, commit);
         for node in ctx.view.layout.nodes().keys().filter(|node| **node != me) {

@@ -8,10 +8,13 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use slipring_model::Position;
 use slipring_raft::{Base, Body, Entry, EntryId, Totals, Vote};
 use slipring_tasks::warn_limited;
 
+use super::eviction::Uses;
+use super::leading::Leading;
 use super::propose::JobBatch;
 use super::receipts::SPLIT_MARK;
 use super::time::{HeardTime, entry_time_ms};
@@ -32,6 +35,8 @@ pub(crate) struct Inheritance {
     detached: BTreeSet<Bytes>,
     heard_time: Option<HeardTime>,
     deletions: Option<RecentDeletions>,
+    /// Each half takes its own, because this inheritance stays as long as the halves.
+    uses: Mutex<Vec<Arc<Uses>>>,
     /// Whether this replica has proposed the split, so that it leads both halves.
     is_author: bool,
 }
@@ -131,7 +136,9 @@ impl Replica {
     }
 
     pub(super) fn bequeath(&mut self, split: Split, is_author: bool) {
+        let uses = self.leading.as_mut().filter(|_| is_author).and_then(Leading::bequeath_uses);
         self.inheritance = Some(Arc::new(Inheritance {
+            uses: Mutex::new(uses.map_or_else(Vec::new, |uses| vec![uses; 2])),
             generation: self.raft.me().generation,
             split,
             missing: self.missing.clone(),
@@ -148,6 +155,7 @@ impl Replica {
     pub(super) fn take_over(&mut self, ctx: &ReplicaContext<'_>, inheritance: &Inheritance) {
         self.heard_time = inheritance.heard_time;
         self.applied_deletions.clone_from(&inheritance.deletions);
+        self.inherited_uses = inheritance.uses.lock().pop();
         if inheritance.is_author && self.raft.is_voter() {
             self.aim(ctx);
             self.raft.inherit_lead(&mut self.effects);

@@ -49,7 +49,10 @@ pub(super) fn tell(status: &Status, answer: &Value) -> anyhow::Result<()> {
             );
         }
         if at(json, "/is_splitting") == true {
-            explain!("the shards of bucket \"{}\" are splitting", bucket.name);
+            explain!(
+                "the shards of bucket \"{}\" are splitting; that waits while one of their replicas is away",
+                bucket.name
+            );
         }
         if at(json, "/needs_more_shards") == true {
             explain!(

@@ -58,7 +58,7 @@ pub(super) struct Evictor {
     fruitless_ends: u8,
     /// The latest written keys that may be evictable. They spare a shard with few candidates a new lap.
     new_keys: VecDeque<Bytes>,
-    uses: Uses,
+    pub(super) uses: Uses,
     unswept: VecDeque<Unswept>,
     /// The bytes to evict before more writes may run.
     debt: u64,

@@ -4,6 +4,7 @@
 //! and with it the keys that were not used meanwhile.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
 use foldhash::fast::RandomState;
 use slipring_model::Position;
@@ -13,9 +14,11 @@ const KEYS_MAX: usize = 7 * 64 * 1024;
 /// The count of an idle key halves in this time.
 const HALF_LIFE_MS: u64 = 5 * 60 * 1000;
 
-pub(super) struct Uses {
+pub(in crate::replica) struct Uses {
     current: HashMap<Position, Use, RandomState>,
     previous: HashMap<Position, Use, RandomState>,
+    /// Those of the parent shard, which count as a part of the previous generation.
+    inherited: Option<Arc<Self>>,
     keys_max: usize,
 }
 
@@ -44,18 +47,30 @@ impl Uses {
         Self {
             current: HashMap::default(),
             previous: HashMap::default(),
+            inherited: None,
             keys_max: KEYS_MAX / usize::from(shards),
         }
     }
 
     pub(super) fn get(&self, key: Position) -> Option<Use> {
-        self.current.get(&key).or_else(|| self.previous.get(&key)).copied()
+        let own = self.current.get(&key).or_else(|| self.previous.get(&key));
+        own.copied().or_else(|| self.inherited.as_ref()?.get(key))
+    }
+
+    /// Ends them, for both halves of the shard to share. Dividing them would hold up the split.
+    pub(super) fn bequeath(self) -> Arc<Self> {
+        Arc::new(Self { inherited: None, ..self })
+    }
+
+    pub(super) fn inherit(&mut self, uses: Arc<Self>) {
+        self.inherited = Some(uses);
     }
 
     pub(super) fn note(&mut self, key: Position, now_ms: u64) {
         let count = self.get(key).map_or(0, |last| last.count_at(now_ms)).saturating_add(1);
         if self.current.len() >= self.keys_max {
             self.previous = std::mem::take(&mut self.current);
+            self.inherited = None;
         }
         self.current.insert(key, Use { at_ms: now_ms, count });
     }

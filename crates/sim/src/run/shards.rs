@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 
 use slipring_model::{NodeId, Position};
 use slipring_node::{Internals, OwnShard};
+use slipring_ring::SplitStage;
 use slipring_service::ledger::line_number;
 use slipring_types::recount;
 
@@ -38,7 +39,10 @@ pub(crate) fn converge(world: &mut World) -> Result<(), Violation> {
 
 fn check_no_split(world: &World) -> Result<(), Violation> {
     let mut layouts = world.members().filter_map(|host| Some((host, world.node(host)?.layout())));
-    match layouts.find_map(|(host, layout)| Some((host, layout.split_stage(BUCKET)?))) {
+    // The shards do not double while a replica is away.
+    let is_any_away = world.members().count() < world.hosts.len();
+    let must_end = |stage: &SplitStage| *stage == SplitStage::Doubled || !is_any_away;
+    match layouts.find_map(|(host, layout)| Some((host, layout.split_stage(BUCKET).filter(must_end)?))) {
         Some((host, stage)) => {
             Err(Violation::new("settling", format!("host {host} still sees a split: {stage:?}")))
         }

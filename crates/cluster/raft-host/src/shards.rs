@@ -1,4 +1,8 @@
-//! All shards of strong buckets on one node, and their timer.
+//! All shards of strong buckets on one node, and the way of requests and messages to them.
+
+mod operations;
+mod reports;
+mod timer;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,43 +12,33 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
-use slipring_model::{BucketId, Error, ErrorKind, Feature, NodeId, PartitionId, Position};
-use slipring_raft::NODE_HEARTBEAT_TICKS;
+use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position};
 use slipring_replica::View;
 use slipring_requests::{
-    LocalNode, Pipeline, Region, Requests, ShardAddress, ShardLeaders, ShardRequest, ShardRouter,
-    check_resolved,
+    LocalNode, Pipeline, Requests, ShardAddress, ShardLeaders, ShardRequest, ShardRouter, check_resolved,
 };
-use slipring_ring::MoveId;
 use slipring_service::keyspace::Waiter;
 use slipring_storage::{RecordSpace, Unreadable};
-use slipring_tasks::{Boxed, coarse_sleep, warn_limited};
-use slipring_wire::{OwnShard, ShardLoad};
+use slipring_tasks::{Boxed, warn_limited};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use crate::backup::ShardBackup;
 use crate::generations::{Generations, Stage};
 use crate::host::ShardHost;
 use crate::job::Task;
-use crate::load::Counted;
-use crate::message::{AdminTask, Body, ShardId};
+use crate::message::{Body, ShardId};
 use crate::metrics::Metrics;
-use crate::node_heartbeats::{self, SleepTick};
+use crate::node_heartbeats::{self};
 use crate::queues::Event;
 use crate::replica::{ReplicaContext, no_other_copy, overlap};
 use crate::shard::{BucketShards, Report, Shard};
 use crate::sizes::ShardSizes;
 use crate::store::Store;
 use crate::wake_ups::{WakeUp, WakeUps};
-use crate::watch::{BucketWatch, Watch, WatchCursor, Watched};
-use crate::{
-    admin, fill, forward, reachability, receive, splitter, supervise, transactions, unsafe_recovery,
-};
+use crate::{admin, fill, forward, receive, supervise, transactions, unsafe_recovery};
 
 /// The interval of heartbeats. One timer serves all shards, so that their messages share frames.
 const TICK: Duration = Duration::from_millis(100);
@@ -232,234 +226,11 @@ impl Shards {
         });
     }
 
-    /// The current revision of the shard with the key of this name.
-    ///
-    /// # Errors
-    /// `Invalid`: the bucket is not strong. `Unavailable`: the shard has no leader.
-    pub fn revision(&self, bucket: BucketId, name: Bytes) -> Boxed<'_, Result<u64, Error>> {
-        despite_splits(move || {
-            let name = name.clone();
-            async move {
-                let all = self.of(bucket)?;
-                let number = Position::of(&name).shard(all.len() as u8);
-                admin::revision_of(all.get(usize::from(number)).ok_or_else(no_bucket)?, name).await
-            }
-        })
-    }
-
-    /// Returns once this node knows a leader with every acknowledged write, for each shard of a region. Does nothing for a quorum
-    /// bucket.
-    ///
-    /// # Errors
-    /// `Unavailable`: a shard has no leader.
-    pub fn confirm_leaders<'a>(
-        &'a self,
-        bucket: BucketId,
-        region: &'a Region,
-    ) -> Boxed<'a, Result<(), Error>> {
-        despite_splits(move || async move {
-            let all = self.of(bucket).unwrap_or_default();
-            let within = all.iter().filter(|shard| region.within(&shard.id.range()).next().is_some());
-            try_join_all(within.map(|shard| admin::revision(shard))).await.map(drop)
-        })
-    }
-
-    /// Prepares a scan or a count: as [`Shards::confirm_leaders`], but a known leader that confirms its own answers is not asked.
-    ///
-    /// # Errors
-    /// `Unavailable`: a shard has no leader.
-    pub fn find_leaders<'a>(&'a self, bucket: BucketId, region: &'a Region) -> Boxed<'a, Result<(), Error>> {
-        let are_known = self.host.local.view().layout.uses(Feature::ConfirmedRanges)
-            && self
-                .buckets
-                .load()
-                .get(&bucket)
-                .into_iter()
-                .flat_map(|all| all.iter())
-                .all(|shard| shard.leader().is_some());
-        if are_known { Boxed::new(async { Ok(()) }) } else { self.confirm_leaders(bucket, region) }
-    }
-
-    /// Returns once the leaders of a bucket have applied all writes that have begun, with their highest revision. A quorum bucket has 0.
-    ///
-    /// # Errors
-    /// A shard has no leader.
-    pub fn barrier(&self, bucket: BucketId) -> Boxed<'_, Result<u64, Error>> {
-        despite_splits(move || async move {
-            let all = self.of(bucket).unwrap_or_default();
-            let outcomes =
-                try_join_all(all.iter().map(|shard| admin::run(shard, AdminTask::Barrier))).await?;
-            Ok(outcomes.iter().map(|outcome| outcome.revision).max().unwrap_or(0))
-        })
-    }
-
-    /// Whether a request on a strong bucket waits for its answer.
-    #[must_use]
-    pub fn has_in_flight(&self, bucket: BucketId) -> bool {
-        self.of(bucket).is_ok_and(|all| {
-            all.iter().any(|shard| {
-                shard.queues.lock().len() > 0
-                    || shard.slot.is_locked()
-                    || shard.coordinated.lock().running() > 0
-            })
-        })
-    }
-
-    /// Deletes every key of a region that was acknowledged before the call. Adds their number to `deleted`.
-    ///
-    /// # Errors
-    /// `Unavailable`: nothing was done. `OutcomeUnknown`: some keys may be gone.
-    pub fn clear<'a>(
-        &'a self,
-        bucket: BucketId,
-        region: &'a Region,
-        deleted: &'a AtomicU64,
-    ) -> Boxed<'a, Result<(), Error>> {
-        despite_splits(move || async move {
-            let all = self.of(bucket)?;
-            let is_whole = |shard: &Arc<Shard>| region.within(&shard.id.range()).eq([shard.id.range()]);
-            if all.len() > 1
-                && all.iter().all(is_whole)
-                && self.host.local.view().layout.uses(Feature::CrossShardTransactions)
-            {
-                deleted.fetch_add(transactions::flush(all.into()).await?, Ordering::Relaxed);
-                return Ok(());
-            }
-            self.confirm_leaders(bucket, region).await?;
-            for shard in all {
-                for range in region.within(&shard.id.range()).collect::<Vec<_>>() {
-                    admin::clear(&shard, range, deleted).await?;
-                }
-            }
-            Ok(())
-        })
-    }
-
-    /// Returns once the keys that a flush has deleted in a region have no records. Does nothing for a quorum bucket.
-    ///
-    /// # Errors
-    /// `Unavailable`: a shard has no leader, or cannot remove them.
-    pub fn await_flush<'a>(&'a self, bucket: BucketId, region: &'a Region) -> Boxed<'a, Result<(), Error>> {
-        despite_splits(move || async move {
-            let mut all = self.of(bucket).unwrap_or_default();
-            let has_marks = self.host.local.view().layout.uses(Feature::FlushMarks);
-            all.retain(|shard| has_marks && region.within(&shard.id.range()).next().is_some());
-            try_join_all(all.iter().map(|shard| admin::await_flush(shard))).await.map(drop)
-        })
-    }
-
-    /// A line for each shard that this node migrates to the present format.
-    #[must_use]
-    pub fn migrations(&self) -> Vec<String> {
-        let view = self.host.local.view();
-        let describe = |shard: &Arc<Shard>| {
-            let progress = (*shard.migration.lock())?;
-            let bucket = &view.bucket(shard.id.bucket)?.bucket.name;
-            Some(format!(
-                "shard {} of the bucket {bucket} migrates to the present format: {progress}",
-                shard.id.number
-            ))
-        };
-        self.buckets.load().values().flat_map(|all| all.iter()).filter_map(describe).collect()
-    }
-
-    /// Begins a watch.
-    ///
-    /// # Errors
-    /// `Invalid`: the bucket is not strong, or the keys are in several shards. `Forbidden`. `Unavailable`.
-    pub fn watch(&self, bucket: BucketId, watched: Watched) -> Boxed<'_, Result<Watch, Error>> {
-        despite_splits(move || {
-            let watched = watched.clone();
-            async move { Watch::begin_among(&self.of(bucket)?, watched).await }
-        })
-    }
-
-    /// Begins a watch of a prefix in all shards.
-    ///
-    /// # Errors
-    /// Those of [`Shards::watch`]. `Conflict`: the cursor is of another number of shards.
-    pub fn watch_all(
-        &self,
-        bucket: BucketId,
-        prefix: Bytes,
-        after: Option<WatchCursor>,
-    ) -> Boxed<'_, Result<BucketWatch, Error>> {
-        despite_splits(move || {
-            let (prefix, after) = (prefix.clone(), after.clone());
-            async move { BucketWatch::begin(&self.of(bucket)?, prefix, after).await }
-        })
-    }
-
-    /// A shard of a bucket, for a backup or a restore.
-    ///
-    /// # Errors
-    /// `Invalid`: there is no such shard.
-    pub fn backup(&self, bucket: BucketId, shard: u8) -> Result<ShardBackup, Error> {
-        let shard = self.of(bucket)?.get(usize::from(shard)).cloned().ok_or_else(no_bucket)?;
-        if shard.leader().is_none() {
-            forward::find_leader(&shard);
-        }
-        Ok(ShardBackup(shard))
-    }
-
     /// A new waiter, for a client that may wait for a change of keys.
     #[must_use]
     pub fn waiter(&self) -> WakeUp {
         let (local, number) = (&self.host.local, self.host.next_job.fetch_add(1, Ordering::Relaxed));
         self.host.wake_ups.add(Waiter { since_ms: local.peering.time.agreed_ms(), node: local.me, number })
-    }
-
-    /// Checks that this node reaches every leader that other nodes reach.
-    ///
-    /// # Errors
-    /// The first leader that it does not reach. The text names no bucket or node, because a probe needs no login.
-    pub fn check_leaders_reachable(&self) -> Result<(), String> {
-        for shard in self.buckets.load().values().flat_map(|all| all.iter()) {
-            let leader = shard.queues.lock().unreachable_leader;
-            if leader.is_some_and(|leader| !self.host.local.peering.is_reachable(leader)) {
-                return Err(format!(
-                    "this node cannot reach the leader of shard {}, but other nodes can; check the network between the nodes",
-                    shard.id
-                ));
-            }
-        }
-        Ok(())
-    }
-
-    /// The replicas on this node.
-    #[must_use]
-    pub fn own(&self) -> Vec<OwnShard> {
-        self.buckets.load().values().flat_map(|all| all.iter()).filter_map(|shard| shard.own()).collect()
-    }
-
-    /// The load of the shards that this node has served lately.
-    #[must_use]
-    pub fn loads(&self) -> Vec<ShardLoad> {
-        let now = self.host.local.now();
-        self.buckets
-            .load()
-            .values()
-            .flat_map(|all| all.iter())
-            .filter_map(|shard| shard.load.rates(shard.id, now))
-            .collect()
-    }
-
-    /// The number of shards without a leader whose replica on this node may have lost the end of its log.
-    #[must_use]
-    pub fn in_doubt(&self) -> usize {
-        let waits = |shard: &&Arc<Shard>| matches!(&*shard.report.lock(), Report::Open { is_in_doubt: true, own, .. } if own.leader.is_none());
-        self.buckets.load().values().flat_map(|all| all.iter()).filter(waits).count()
-    }
-
-    /// Whether all shards that follow a moving partition have its target as their voters, with this node among them.
-    #[must_use]
-    pub fn has_arrived(&self, view: &View, id: MoveId) -> bool {
-        let (home, buckets) = ((id.table, PartitionId(id.partition)), self.buckets.load());
-        let since = view.layout.holders_in(home.0, home.1).map_or(u64::MAX, |holders| holders.since);
-        view.layout.shards().filter(|(.., of)| *of == home).all(|(bucket, number, _)| {
-            let shard = buckets.get(&bucket).and_then(|all| all.get(usize::from(number)));
-            shard.is_some_and(|shard| matches!(*shard.report.lock(), Report::Open { arrived: Some(epoch), .. } if epoch >= since))
-        })
     }
 
     /// Prepares all replicas for the loss of a damaged table.
@@ -507,65 +278,6 @@ impl Shards {
         Ok(())
     }
 
-    /// Whether a replica of a bucket is in a step now.
-    #[must_use]
-    pub fn is_busy(&self, bucket: BucketId) -> bool {
-        self.of(bucket).is_ok_and(|all| all.iter().any(|shard| shard.slot.is_locked()))
-    }
-
-    /// Whether a replica of a bucket stays in one step for this long, besides its long runs. Blocks the thread.
-    #[must_use]
-    pub fn is_stuck(&self, bucket: BucketId, patience: Duration) -> bool {
-        let is_stuck = |shard: &Arc<Shard>| {
-            let is_excused = || shard.queues.lock().is_in_long_run(self.host.local.now());
-            !is_excused() && shard.slot.try_lock_for(patience).is_none() && !is_excused()
-        };
-        self.of(bucket).is_ok_and(|all| all.iter().any(is_stuck))
-    }
-
-    /// The number of requests that have no answer yet.
-    #[must_use]
-    pub fn in_flight(&self) -> usize {
-        self.buckets
-            .load()
-            .values()
-            .flat_map(|all| all.iter())
-            .map(|shard| {
-                let jobs: usize = shard.queues.lock().jobs_mut().map(|job| job.task.len()).sum();
-                jobs + shard.coordinated.lock().running()
-            })
-            .sum()
-    }
-
-    /// The bytes that count against the size limit of a strong bucket, as its leaders have last reported. `None` without a limit.
-    #[must_use]
-    pub fn limited_bytes(&self, bucket: BucketId) -> Option<u64> {
-        self.host.sizes.used_bytes(&self.host.local.view().layout, bucket)
-    }
-
-    /// Updates the gauges before they are read.
-    pub fn refresh_metrics(&self) {
-        let (own, metrics, me) = (self.own(), &self.host.metrics, self.host.local.me);
-        let count =
-            |is_counted: &dyn Fn(&OwnShard) -> bool| own.iter().filter(|own| is_counted(own)).count() as i64;
-        metrics.replicas.set(own.len() as i64);
-        metrics.led.set(count(&|own| own.leader == Some(me)));
-        metrics.leaderless.set(count(&|own| own.is_voter && own.leader.is_none()));
-        let buckets = self.buckets.load();
-        let lag_ms = buckets
-            .values()
-            .flat_map(|all| all.iter())
-            .map(|shard| shard.lag_ms.load(Ordering::Relaxed))
-            .max();
-        metrics.clock_lag.set((lag_ms.unwrap_or(0) / 1_000).cast_signed());
-        let sleeping = buckets
-            .values()
-            .flat_map(|all| all.iter())
-            .filter(|shard| shard.queues.lock().sleeping.is_some());
-        metrics.sleeping.set(sleeping.count() as i64);
-        metrics.filling.set(count(&|own| !own.is_whole));
-    }
-
     /// Gives the lead of all shards to other replicas, because this node stops.
     pub fn hand_over(&self) -> Boxed<'_, ()> {
         Boxed::new(async move {
@@ -608,73 +320,6 @@ impl Shards {
             shard.host.local.routing.at_least(epoch, Duration::from_secs(3_600)).await;
             shard.wake_replica.notify_one();
         });
-    }
-
-    async fn run_timer(self: Arc<Self>) {
-        let local = &self.host.local;
-        let mut has_jobs = false;
-        for ticks in (0..RECOVERY_TICKS).rev().cycle() {
-            if self.buckets.load().is_empty() {
-                self.has_any.notified().await;
-            }
-            let next_tick = coarse_sleep(TICK);
-            if std::mem::take(&mut has_jobs) {
-                sleep(TICK / 2).await;
-                self.for_each(|shard| shard.end_late(local.now()));
-            }
-            next_tick.await;
-            let mut sleep_tick = SleepTick::begin(&self.host, ticks % NODE_HEARTBEAT_TICKS == 0);
-            self.for_each(|shard| {
-                shard.watches.lock().tick();
-                if !sleep_tick.take_for(shard) {
-                    has_jobs |= shard.queues.lock().len() > 0;
-                    shard.end_late(local.now());
-                    shard.tick();
-                }
-                if ticks == 0 {
-                    shard.load.add(Counted::Unled, usize::from(!shard.queues.lock().is_led_by(local.me)));
-                    shard.load.sample(local.now());
-                    reachability::probe(shard);
-                }
-                if ticks == 0 && shard.leader().is_none() {
-                    let look = unsafe_recovery::attempt(Arc::clone(shard));
-                    // The next interval tries again.
-                    local.peering.tasks.spawn("unsafe recovery of a shard", async { drop(look.await) });
-                }
-            });
-            sleep_tick.finish();
-            let view = local.view();
-            for (bucket, all) in self.buckets.load().iter() {
-                if all.len() > 1 || view.layout.split_stage(*bucket).is_some() {
-                    transactions::tick(all);
-                }
-            }
-            if ticks == 0 {
-                self.advance_splits(&view);
-            }
-        }
-    }
-
-    fn advance_splits(self: &Arc<Self>, view: &View) {
-        let is_done = |shard: &mut Arc<Shard>| {
-            shard.lineage.own.borrow().is_retired
-                && shard.id.is_outlived(view)
-                && shard.queues.lock().len() == 0
-        };
-        let done: Vec<_> = self.ancestors.lock().extract_if(.., is_done).collect();
-        done.iter().for_each(|shard| shard.end(Error::shard_split()));
-        for (bucket, _) in view.layout.growing_buckets() {
-            let Some(all) = self.buckets.load().get(&bucket).cloned() else { continue };
-            if all.first().is_some_and(|first| first.queues.lock().is_led_by(self.host.local.me))
-                && self.splitting.lock().insert(bucket)
-            {
-                let own = Arc::clone(self);
-                self.host.local.peering.tasks.spawn("split of shards", async move {
-                    splitter::advance(&own.host, bucket, &all).await;
-                    own.splitting.lock().remove(&bucket);
-                });
-            }
-        }
     }
 
     /// Queues a pipeline for its leader. Before that, `read_here` may answer its first requests.
@@ -749,20 +394,6 @@ impl ShardLeaders for Shards {
         let all = buckets.get(&bucket)?;
         Some(all.get(usize::from(position.shard(all.len() as u8)))?.leader()?.node)
     }
-}
-
-/// Repeats work on the shards of a bucket if they split meanwhile. This node knows their halves by then.
-fn despite_splits<'a, T, F: Future<Output = Result<T, Error>> + Send>(
-    work: impl Fn() -> F + Send + 'a,
-) -> Boxed<'a, Result<T, Error>> {
-    Boxed::new(async move {
-        loop {
-            match work().await {
-                Err(error) if error.is_shard_split() => {}
-                result => return result,
-            }
-        }
-    })
 }
 
 fn converted() -> Error {

@@ -444,11 +444,9 @@ def test_pipeline_shares_transactions_in_its_order(cluster, connect):
 
 def test_rejected_request_does_not_fail_its_group(cluster):
     wire = create(cluster, "tight", f"max_bytes={MIB}")()
-    assert wire.ask("SET", C, bytes(MIB * 6 // 10)) == OK
-    copy = ["EVAL", "return redis.call('COPY', ARGV[1], ARGV[2])", 2, A, B, C, f"{{{B}}}copy"]
-    wait_until("all leaders know the size", lambda: error_of(wire.ask(*copy)) or wire.ask("DEL", copy[-1]) < 0)
+    too_large = ["EVAL", "return redis.call('SET', KEYS[2], string.rep('x', ARGV[1]))", 2, A, B, 2 * MIB]
     for _ in range(5):
-        first, rejected, last = pipelined(wire, ["MSET", A, 1, B, 1], copy, ["MSET", A, 2, B, 2])
+        first, rejected, last = pipelined(wire, ["MSET", A, 1, B, 1], too_large, ["MSET", A, 2, B, 2])
         assert (first, error_of(rejected)[:3], last) == (OK, "OOM", OK)
 
 

@@ -68,6 +68,7 @@ def test_clients_get_no_error_and_keep_their_order(cluster, record_property):
     connect = create(cluster, "ordered")
     assert connect().ask("MSET", *pairs(KEYS, 100)) == OK
     pauses, counts = [], [0, 0, 0]
+    reader, banker, timer, ways = connect(1), connect(2), connect(1), itertools.cycle(itertools.permutations(KEYS, 2))
 
     def count(index):
         wire, names = connect(index), [f"{{{key}}}count{index}" for key in (LOW, HIGH)]
@@ -78,17 +79,17 @@ def test_clients_get_no_error_and_keep_their_order(cluster, record_property):
 
         return step
 
-    def read_in_order(wire=connect(1)):
-        second, first = pipelined(wire, *(["GET", f"{{{key}}}count0"] for key in (HIGH, LOW)))
+    def read_in_order():
+        second, first = pipelined(reader, *(["GET", f"{{{key}}}count0"] for key in (HIGH, LOW)))
         assert int(first) >= int(second)
 
-    def transfer(wire=connect(2), ways=itertools.cycle(itertools.permutations(KEYS, 2))):
-        assert isinstance(wire.ask("EVAL", TRANSFER, 2, *next(ways), 1), int)
-        assert sum(map(int, wire.ask("MGET", *KEYS))) == 100 * len(KEYS)
+    def transfer():
+        assert isinstance(banker.ask("EVAL", TRANSFER, 2, *next(ways), 1), int)
+        assert sum(map(int, banker.ask("MGET", *KEYS))) == 100 * len(KEYS)
 
-    def measure(wire=connect(1)):
+    def measure():
         began = time.monotonic()
-        assert wire.ask("SET", "single", began) == OK
+        assert timer.ask("SET", "single", began) == OK
         pauses.append(time.monotonic() - began)
 
     splits = total(cluster, "shard_splits_total")

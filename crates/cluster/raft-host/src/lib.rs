@@ -16,7 +16,6 @@ mod group;
 mod holds;
 mod host;
 mod job;
-mod lineage;
 mod load;
 mod message;
 mod metrics;

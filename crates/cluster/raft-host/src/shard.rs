@@ -2,6 +2,8 @@
 //!
 //! Lock order: `slot`, then `queues`, `report` or `watches`, then `holds`. Only `slot` is held while the disk works.
 
+pub(crate) mod lineage;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -19,13 +21,14 @@ use crate::coordinated::Coordinated;
 use crate::holds::Holds;
 use crate::host::ShardHost;
 use crate::job::{Answers, Job, Task};
-use crate::lineage::Lineage;
 use crate::load::Load;
 use crate::message::{Body, ShardId};
 use crate::queues::{Event, Leader, Queues};
 use crate::replica::{Replica, ReplicaContext, check_moment};
 use crate::store::Store;
 use crate::watch_index::WatchIndex;
+use lineage::Lineage;
+pub(crate) use lineage::latest;
 
 /// A replica that is so many events behind drops messages. Raft sends them again.
 const EVENTS_MAX: usize = 1024;

@@ -27,11 +27,11 @@ use slipring_model::{Error, Moment, Position};
 use tokio::sync::oneshot;
 
 pub(crate) use run::{flush, recall};
-pub(crate) use settle::tick;
+
 pub(crate) use start::begin;
 
 use crate::job::{Task, unknown};
-use crate::shard::Shard;
+use crate::shard::{BucketShards, Shard};
 use crate::step::{Step, StepAnswer};
 
 impl Step {
@@ -50,6 +50,12 @@ impl Step {
         );
         async { answer.await.map_err(|_| unknown())? }
     }
+}
+
+/// Does the work of one tick for a bucket with several shards, or one that prepares its split.
+pub(crate) fn tick(shards: &BucketShards) {
+    start::start_impatient(shards);
+    settle::tick(shards);
 }
 
 fn shard_at(shards: &[std::sync::Arc<Shard>], position: Position) -> &Shard {

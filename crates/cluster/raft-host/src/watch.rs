@@ -25,9 +25,8 @@ use slipring_tasks::Boxed;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::forward::find_leader;
-use crate::lineage::latest;
 use crate::message::{Body, Filter};
-use crate::shard::Shard;
+use crate::shard::{Shard, latest};
 use crate::watch_index::Skipped;
 pub use all_shards::{BucketWatch, WatchCursor};
 pub use details::Detail;

@@ -148,7 +148,7 @@ const MODULES: &[(&str, &str)] = &[
     ("raft", "voters log message raft"),
     (
         "raft-host",
-        "clock holds step group coordinated message load sizes watch_index metrics generations waiters wake_ups host store job queues replica+shard+lineage admin forward transactions fill poll backup watch splitter unsafe_recovery reachability node_heartbeats receive supervise shards",
+        "clock holds step group coordinated message load sizes watch_index metrics generations waiters wake_ups host store job queues replica+shard admin forward transactions fill poll backup watch splitter unsafe_recovery reachability node_heartbeats receive supervise shards",
     ),
     ("slipring", ""),
     ("accounts", "vocabulary glob rights passwords selector tokens users gates logins caller accounts"),

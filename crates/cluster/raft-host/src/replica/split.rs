@@ -1,4 +1,4 @@
-//! The entry that ends a shard, and what its two halves [inherit](crate::lineage).
+//! The entry that ends a shard, and what its two halves [inherit](crate::shard::lineage).
 //!
 //! Invariant: the leader runs no job after it has proposed the split. So that entry is the last one with changes, and all replicas of
 //! a half begin with the same log.

@@ -19,10 +19,9 @@ use slipring_service::ledger::{ShardWrites, TransactionId};
 use super::settle::finish;
 use super::shard_at;
 use crate::host::ShardHost;
-use crate::lineage::latest;
 use crate::message::Body;
 use crate::queues::Event;
-use crate::shard::{BucketShards, Shard};
+use crate::shard::{BucketShards, Shard, latest};
 use crate::step::{Action, KeyWait, Reading, Step, StepAnswer};
 
 /// A transaction has one time, that of its slowest shard. It sets no deadline in a shard that is further ahead than this.

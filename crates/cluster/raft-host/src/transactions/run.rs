@@ -23,9 +23,8 @@ use super::moves;
 use crate::group::Group;
 use crate::host::ShardHost;
 
-use crate::lineage::latest;
 use crate::replica::{STOP_PATIENCE, too_long};
-use crate::shard::{BucketShards, Shard};
+use crate::shard::{BucketShards, Shard, latest};
 
 /// The most bytes that one transaction fetches.
 const FETCHED_BYTES_MAX: usize = 256 * 1024 * 1024;

@@ -11,21 +11,17 @@ use slipring_model::{Error, Position};
 use slipring_service::ledger::TransactionId;
 
 use super::attempt::host_of;
-
 use super::shard_at;
-use super::start::start_impatient;
 use crate::coordinated::Orphan;
 use crate::forward::find_leader;
-use crate::lineage::latest;
 use crate::message::Body;
 use crate::queues::Event;
 use crate::replica::overlap;
-use crate::shard::{BucketShards, Shard};
+use crate::shard::{BucketShards, Shard, latest};
 use crate::step::{Action, Notice, Step, StepAnswer};
 
-/// Does the work of one tick for a bucket with several shards, or one that prepares its split.
-pub(crate) fn tick(shards: &BucketShards) {
-    start_impatient(shards);
+/// Tells the leaders which transactions still run, and finishes those of silent nodes.
+pub(super) fn tick(shards: &BucketShards) {
     for shard in shards.iter() {
         let mut coordinated = shard.coordinated.lock();
         let notice = Notice {

@@ -20,10 +20,10 @@ use slipring_requests::ShardAddress;
 use slipring_ring::SplitStage;
 use tokio::sync::watch;
 
+use super::{BucketShards, Shard};
 use crate::job::{Job, Task};
 use crate::message::ShardId;
 use crate::replica::Inheritance;
-use crate::shard::{BucketShards, Shard};
 use crate::step::Action;
 
 pub(crate) struct Lineage {

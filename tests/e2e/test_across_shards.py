@@ -390,22 +390,26 @@ def test_rename_keeps_the_edits_of_its_transaction_and_leaves_no_pages(cluster):
     wait_until("no page is left", lambda: size() < 1000)
 
 
-def test_rename_has_no_size_limit_and_survives_a_kill(fresh):
+@pytest.mark.parametrize("leads_target", [False, True])
+def test_rename_has_no_size_limit_and_survives_a_kill(fresh, leads_target):
     connect = create(fresh, "large")
-    size = lambda: sum(shard["bytes"] for shard in strong.bucket(fresh.nodes[0], "large")["shards"])
-    wire, chance = connect(), random.Random(1)
+    leader = strong.leader(fresh, "large", KEYS.index(B))
+    victim = next(node for node in fresh.nodes if (node is leader) == leads_target)
+    survivor = next(node for node in fresh.nodes if node is not victim)
+    size = lambda: sum(shard["bytes"] for shard in strong.bucket(survivor, "large")["shards"])
+    wire, chance = connect(fresh.nodes.index(survivor)), random.Random(1)
     items = [chance.randbytes(3000) for _ in range(30_000)]
     for first in range(0, len(items), 500):
         assert wire.ask("RPUSH", A, *items[first : first + 500]) == first + 500
     whole = size()
-    doomed = connect(2)
+    doomed = connect(fresh.nodes.index(victim))
     doomed.send("RENAME", A, B)
     wait_until("the copy has begun", lambda: size() > whole + 5 * MIB)
-    fresh.nodes[2].kill()
+    victim.kill()
     lengths = lambda: multi(wire, ["LLEN", A], ["LLEN", B])
     wait_until("the keys are free", lambda: isinstance(lengths(), list))
     assert lengths() == [len(items), 0]
-    fresh.nodes[2].start()
+    victim.start()
     strong.wait_until_whole(fresh)
     assert wire.ask("RENAME", A, B) == OK
     assert [

@@ -38,7 +38,7 @@ pub(super) struct Ledger {
     finished: Vec<TransactionId>,
     /// The last of those participants has stored its writes by this time.
     finished_ms: u64,
-    /// The objects into which transactions have staged pages. After an election, only the patrol finds abandoned ones.
+    /// The objects into which transactions have staged pages. A new leader searches for abandoned ones.
     staged: BTreeSet<Bytes>,
 }
 

@@ -35,7 +35,7 @@ pub(super) struct Upkeep {
     detached: BTreeSet<Bytes>,
     /// The next position of the patrol, which looks for garbage that this leader has no note of. It ends at a clean page.
     patrol: Option<Position>,
-    /// The next position of a new leader's search for unfinished sweeps. It reads no pages, so it is far quicker than a patrol.
+    /// The next position of a new leader's search for unfinished sweeps and abandoned copies. It reads no pages, so it is far quicker than a patrol.
     search: Option<Position>,
     /// The revision of a flush mark, and the position from which its keys are left.
     flush: Option<(u64, Position)>,
@@ -142,7 +142,7 @@ impl Upkeep {
         self.is_behind = false;
         let expired = self.expire(bucket, shard, proposal, expired_ms);
         let flushed = self.continue_flush(bucket, shard, proposal);
-        let swept = self.search(bucket, shard).and(self.sweep(proposal));
+        let swept = self.search(bucket, shard, proposal).and(self.sweep(proposal));
         let patrolled = self.patrol(shard, proposal);
         self.plan_freeing(proposal.take_detached());
         let freed = self.free_detached(proposal);
@@ -195,9 +195,15 @@ impl Upkeep {
         Ok(())
     }
 
-    fn search(&mut self, bucket: &ShardState, shard: &RangeInclusive<Position>) -> Result<(), Error> {
+    fn search(
+        &mut self,
+        bucket: &ShardState,
+        shard: &RangeInclusive<Position>,
+        proposal: &mut Proposal<'_>,
+    ) -> Result<(), Error> {
         let Some(from) = self.search.take() else { return Ok(()) };
-        let (deleted, rest) = bucket.tombstones(from..=*shard.end())?;
+        let (deleted, rest) =
+            bucket.tombstones(from..=*shard.end(), |object| proposal.doubt_object(object))?;
         self.plan_sweeps(&deleted);
         self.search = rest;
         Ok(())

@@ -13,7 +13,7 @@ use std::ops::{Deref, RangeInclusive};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use slipring_model::{Error, PartitionId, Position, Room, limits};
+use slipring_model::{Error, PartitionId, Position, Room, limits, record_name};
 use slipring_service::Cell;
 use slipring_service::keyspace::{ShardRecord, is_flush_mark};
 use slipring_storage::{PackCache, Write};
@@ -154,16 +154,21 @@ impl ShardState {
             && (space.limit == 0 || space.free.saturating_sub(space.reserve) >= bytes)
     }
 
-    /// The positions of the deleted keys and objects among the first headers of a range, and the position of the rest.
+    /// The positions of the deleted keys and objects among the first headers of a range, and the position of the rest. Also visits
+    /// the names of all objects there.
     ///
     /// # Errors
     /// The engine cannot be read.
     pub fn tombstones(
         &self,
         range: RangeInclusive<Position>,
+        mut visit_object: impl FnMut(&[u8]),
     ) -> Result<(Vec<Position>, Option<Position>), Error> {
         let mut found = Vec::new();
-        let rest = self.skim_keys(range, PieceSize::USUAL, |position, _, record| {
+        let rest = self.skim_keys(range, PieceSize::USUAL, |position, name, record| {
+            if record_name::is_of_object(name) && !record_name::is_cell(name) {
+                visit_object(name);
+            }
             let unusual = record.filter(|record| ShardRecord::decode(record).is_none());
             found.extend(
                 unusual

@@ -27,6 +27,13 @@ impl Proposal<'_> {
         }
     }
 
+    /// Ends an object at the end of this proposal, if it has no key then.
+    pub fn doubt_object(&mut self, object: &[u8]) {
+        if self.may_detach {
+            self.doubted_objects.insert(Bytes::copy_from_slice(object));
+        }
+    }
+
     /// Ends an object that a transaction has filled, unless that has given it a key. Returns `false` while the transaction runs.
     pub fn settle_object(&mut self, object: &Bytes) -> bool {
         self.release_orphan(object);

@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import random
 import time
 
 import pytest
@@ -122,6 +123,19 @@ def test_renamed_collections_and_a_flush_survive_a_restart_after_splits(fresh):
     assert len(expected) == len(KEYS) and contents(client(cluster.nodes[1], "renamed")) == expected
     sizes = lambda: [shard["bytes"] for shard in strong.bucket(cluster.nodes[0], "renamed")["shards"]]
     wait_until("each shard has one list", lambda: all(size / 10 < bytes < size / 6 for bytes in sizes()))
+
+
+def test_busy_leader_splits_its_shard():
+    with running(1) as cluster:
+        connect = create(cluster, "busy", "shards=auto")
+        work = "for _ = 1, 200000 do end return redis.call('INCR', KEYS[1])"
+
+        def caller():
+            wire = connect()
+            return lambda: wire.ask("EVAL", work, 1, random.choice(KEYS))
+
+        with repeating(*(caller() for _ in range(16))):
+            wait_until("it has split", lambda: len(strong.bucket(cluster.nodes[0], "busy")["shards"]) > 1)
 
 
 def test_halves_know_the_keys_that_were_in_use(cluster):

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
-use slipring_model::{BucketId, Error, ErrorKind, Moment, NodeId, Position};
+use slipring_model::{BucketId, Error, Moment, NodeId, Position};
 use slipring_raft::EntryId;
 use slipring_replica::Class;
 use slipring_ring::{Amendment, Applied, Layout, Proposal, ShardChange, ShardWeight, SplitStage};
@@ -58,9 +58,7 @@ struct Splitter<'s> {
 
 /// Takes the next step for a bucket, if one is due.
 pub(crate) async fn advance(host: &ShardHost, bucket: BucketId, shards: &BucketShards) {
-    // The layout refuses a step if another node has taken it, which is no problem.
     if let Err(error) = (Splitter { host, bucket, shards }).advance().await
-        && error.kind == ErrorKind::Unavailable
         && let Some(known) = host.local.view().bucket(bucket)
     {
         warn_limited!(bucket = %known.bucket.name, %error, "the split of a bucket's shards waits");

@@ -18,7 +18,7 @@ use slipring_node::{Builder, Internals};
 
 use crate::check::cycles::{self, End, Step, Transaction};
 use crate::guest::{BUCKET, Guest, GuestClient};
-use crate::plan::{Fault, Plan};
+use crate::plan::Plan;
 use crate::report::Report;
 use crate::run::{Options, course, run_each, run_world};
 use crate::violation::Violation;
@@ -79,13 +79,7 @@ pub fn run(seed: u64, options: &Options, shards: Shards, bug: Option<Bug>) -> Re
     // A split takes seconds, and waits while a replica is away.
     let storm_ms = if shards == Shards::Auto { 2 * options.storm_ms } else { options.storm_ms };
     let founders = options.founders(seed);
-    let mut plan = options.plan.clone().unwrap_or_else(|| Plan::draw_strong(seed, founders, storm_ms));
-    for (_, fault) in &mut plan.faults {
-        // A majority that returns would take steps of its own splits. Nodes that learn of those rightly refuse to follow the recovery.
-        if let (Shards::Auto, Fault::LoseMajority { back_ms }) = (shards, fault) {
-            *back_ms = None;
-        }
-    }
+    let plan = options.plan.clone().unwrap_or_else(|| Plan::draw_strong(seed, founders, storm_ms));
     Mutant::plant(options.mutant);
     Bug::plant(bug);
     let clients = Arc::new(Clients {

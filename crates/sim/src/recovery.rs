@@ -36,6 +36,7 @@ pub(crate) fn is_majority_lost(world: &World) -> bool {
 
 /// Recovers the group if it has had no majority for long. If it has one, gives up the hosts that it lost.
 pub(crate) fn watch(world: &mut World) -> Result<(), Violation> {
+    note_misled_hosts(world);
     if !is_majority_lost(world) {
         world.outage.since_ms = None;
         give_up_lost_hosts(world);
@@ -48,6 +49,18 @@ pub(crate) fn watch(world: &mut World) -> Result<(), Violation> {
     }
     world.outage.since_ms = None;
     recover(world)
+}
+
+fn note_misled_hosts(world: &mut World) {
+    if !world.outage.is_majority_back {
+        return;
+    }
+    let is_misled = |host: &usize| {
+        let leader = world.node(*host).and_then(|node| node.layout_group().deciding());
+        leader.is_some_and(|leader| world.ledger.retired().contains(&leader))
+    };
+    let misled: Vec<usize> = world.members().filter(is_misled).collect();
+    world.outage.misled.extend(misled);
 }
 
 /// Gives up lost hosts by an ordinary order, if the group decides without them. That happens if a voter was still starting,
@@ -141,6 +154,7 @@ fn has_recovered(world: &mut World, chosen: usize, before: &Layout, layout: &Lay
 fn return_lost_hosts(world: &mut World) {
     if let Some(back_ms) = world.outage.back_ms.take() {
         world.journal.count("majorities back", 1);
+        world.outage.is_majority_back = true;
         for host in world.ledger.lost().clone() {
             world.schedule(back_ms, Event::Return { host });
         }

@@ -1,6 +1,6 @@
 //! One run of a seed: the way in, and the course of the run.
 //!
-//! `course` lists the phases in their order. Each phase is a file of functions over the world.
+//! `run_phases` lists the phases in their order. Each phase is a file of functions over the world.
 
 mod build;
 mod check;
@@ -27,6 +27,7 @@ use crate::guest::{Guest, GuestFactory};
 use crate::history::{Operation, Outcome};
 use crate::plan::Plan;
 use crate::report::Report;
+use crate::supervisor::TWO_HISTORIES;
 use crate::violation::Violation;
 use crate::world::{Size, World};
 
@@ -75,6 +76,17 @@ impl Options {
 
 /// The course of a run, from the first process to the last check.
 pub(crate) fn course(world: &mut World, plan: &Plan, storm_ms: u64) -> Result<(), Violation> {
+    match run_phases(world, plan, storm_ms) {
+        Err(ended) if ended.checker == TWO_HISTORIES => {
+            world.journal.note(format_args!("{}, and refuses the recovery", ended.story));
+            world.journal.count("recoveries refused after a majority returned", 1);
+            Ok(())
+        }
+        verdict => verdict,
+    }
+}
+
+fn run_phases(world: &mut World, plan: &Plan, storm_ms: u64) -> Result<(), Violation> {
     if plan.is_protected() {
         trust::protect(world);
     }

@@ -13,6 +13,11 @@ use crate::world::World;
 const CLIENTS_PER_HOST: u64 = 2;
 /// The words with which a node says that the cluster goes on without it.
 const NO_MEMBER: &str = "no member";
+/// The words with which a node refuses a recovery that lacks some of its entries.
+const KNEW_LESS: &str = "had not heard of all";
+/// Ends a run in which the returned majority has reached a node before the recovery did. The manual forbids that order,
+/// because both sides may then have acknowledged writes. The node must stop, and only a person can choose a side.
+pub(crate) const TWO_HISTORIES: &str = "two_histories";
 
 /// Looks after one host.
 pub(crate) fn look_after(world: &mut World, host: usize) -> Result<(), Violation> {
@@ -38,6 +43,8 @@ fn end_stopped_node(world: &mut World, host: usize, reason: &str) -> Result<(), 
         world.host(host).disks.replace();
         world.journal.count("hosts forgotten", 1);
         world.start(host);
+    } else if reason.contains(KNEW_LESS) && world.outage.misled.contains(&host) {
+        return Err(Violation::new(TWO_HISTORIES, format!("host {host} has followed the lost majority")));
     } else if world.ledger.is_disk_failing(host) {
         world.journal.note(format_args!("host {host} stops: {reason}"));
         world.journal.count("stops because of the disk", 1);

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use slipring_model::{NodeId, Position};
 use slipring_node::{Internals, OwnShard};
-use slipring_ring::SplitStage;
+use slipring_ring::{Layout, SplitStage};
 use slipring_service::ledger::line_number;
 use slipring_types::recount;
 
@@ -39,15 +40,24 @@ pub(crate) fn converge(world: &mut World) -> Result<(), Violation> {
 
 fn check_no_split(world: &World) -> Result<(), Violation> {
     let mut layouts = world.members().filter_map(|host| Some((host, world.node(host)?.layout())));
-    // The shards do not double while a replica is away.
-    let is_any_away = world.members().count() < world.hosts.len();
-    let must_end = |stage: &SplitStage| *stage == SplitStage::Doubled || !is_any_away;
-    match layouts.find_map(|(host, layout)| Some((host, layout.split_stage(BUCKET).filter(must_end)?))) {
+    let unfinished = |(host, layout): (usize, Arc<Layout>)| {
+        let stage = layout.split_stage(BUCKET)?;
+        // The shards do not double while a replica is away.
+        (stage == SplitStage::Doubled || !is_replica_away(world, &layout)).then_some((host, stage))
+    };
+    match layouts.find_map(unfinished) {
         Some((host, stage)) => {
             Err(Violation::new("settling", format!("host {host} still sees a split: {stage:?}")))
         }
         None => Ok(()),
     }
+}
+
+fn is_replica_away(world: &World, layout: &Layout) -> bool {
+    let running: BTreeSet<NodeId> = world.members().filter_map(|host| Some(world.node(host)?.id())).collect();
+    let shards =
+        (0..world.shard_count().unwrap_or(0)).filter_map(|shard| layout.shard_holders(BUCKET, shard));
+    shards.flat_map(|holders| &holders.replicas).any(|replica| !running.contains(&replica.node))
 }
 
 fn check_shard(world: &World, shard: u8, count: u8) -> Result<(), Violation> {

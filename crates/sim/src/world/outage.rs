@@ -15,4 +15,8 @@ pub(crate) struct Outage {
     pub(crate) back_ms: Option<u64>,
     /// Hosts that the recovered layout does not contain: they start again as new nodes.
     pub(crate) forgotten: BTreeSet<usize>,
+    /// Whether the lost hosts may be running again.
+    pub(crate) is_majority_back: bool,
+    /// Hosts that have followed a leader of the returned majority, because they had not heard of the recovery.
+    pub(crate) misled: BTreeSet<usize>,
 }

@@ -47,6 +47,15 @@ fn transactions_stay_serializable_while_shards_split() {
 }
 
 #[test]
+fn node_that_has_followed_a_returned_majority_refuses_the_recovery() {
+    // The recovered host is killed before it reaches the others, so the lost hosts reach them first.
+    let plan = serde_json::from_str(include_str!("../../plans/majority_returns_first.json")).expect("a plan");
+    let report = run(184, &Options { plan: Some(plan), ..Options::default() }, Shards::Auto, None);
+    assert_eq!(report.verdict, Ok(()), "{}", report.story());
+    assert_eq!(report.counts.get("recoveries refused after a majority returned"), Some(&1), "{report}");
+}
+
+#[test]
 fn write_to_the_parent_after_a_split_is_caught() {
     let options = Options { plan: Some(Plan::default()), ..Options::default() };
     let mut verdicts =

@@ -343,6 +343,30 @@ def test_node_that_misses_only_the_master_still_names_it():
             )
 
 
+def test_node_that_loses_the_master_first_names_no_other():
+    with closing(CuttableCluster(3, ("--profile", "redis", "--sentinel-port", "0"))) as cluster:
+        sentinel = lambda node: redis.Redis(host(node.index), sentinel_port(node))
+        named = lambda node: sentinel(node).sentinel_get_master_addr_by_name("mymaster")[1]
+        wait_until("all nodes name one master", lambda: len(set(map(named, cluster.nodes))) == 1)
+        port = named(cluster.nodes[0])
+        master, other, third = sorted(cluster.nodes, key=lambda node: node.redis_port != port)
+        names = set()
+
+        def knows_that_it_is_cut_off():
+            names.add(named(other))
+            try:
+                sentinel(other).sentinel_ckquorum("mymaster")
+            except redis.ResponseError as error:
+                return "NOQUORUM" in str(error)
+            return False
+
+        # The kill ends one connection at once, and the cut ends the other one only after a timeout.
+        with cluster.cut([(third, other), (other, third)]):
+            master.kill()
+            wait_until("the node knows that it is cut off", knows_that_it_is_cut_off)
+        assert names == {port}
+
+
 def test_temporary_master_sends_its_clients_back(nodes_with_roles):
     master, *replicas = nodes_with_roles
     master.kill()

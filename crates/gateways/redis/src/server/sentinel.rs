@@ -3,6 +3,7 @@
 //! The master is the first ready node in the preference list of database 0, where the leadership of its shard also settles. No
 //! election is needed: every node accepts writes, so two nodes that name different masters lose no write.
 
+mod doubt;
 mod events;
 
 use std::cmp::Ordering;
@@ -22,11 +23,14 @@ use tokio::time::Instant;
 
 use super::peers::{self, NoAnswer, Question};
 use crate::slots::split_address;
+use doubt::Doubt;
 use events::Announced;
 
 /// The channel on which clients learn of a new master.
 pub(crate) const SWITCH_CHANNEL: &[u8] = b"+switch-master";
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+/// The interval while the choice of another master waits for a probe.
+const HURRIED_PROBE_INTERVAL: Duration = Duration::from_millis(25);
 /// The most listed nodes. Some clients connect to each, and this node probes them.
 const MEMBERS_MAX: usize = 7;
 /// Nodes notice a silent master at different times. A disagreement that lasts longer than this is due to a broken link.
@@ -145,6 +149,7 @@ struct State {
     /// The master according to `reports`.
     selected: Option<NodeId>,
     hidden_master: Option<HiddenMaster>,
+    doubt: Doubt,
 }
 
 /// A node that this node cannot reach, but that its selected master names as the master.
@@ -152,6 +157,24 @@ struct State {
 struct HiddenMaster {
     id: NodeId,
     since: Instant,
+}
+
+impl State {
+    /// The selected master, if it is silent and this node may be the one that is cut off.
+    fn kept_master(&mut self, node: &Node, listed: &[NodeId]) -> Option<NodeId> {
+        let mut connected = 0;
+        for peer in listed.iter().filter(|peer| **peer != node.id()) {
+            if node.is_connected(*peer) {
+                connected += 1;
+            } else {
+                self.doubt.note_silence(*peer);
+            }
+        }
+        let master = self.selected.filter(|master| *master != node.id() && listed.contains(master));
+        // With this node, they are a majority of the listed nodes.
+        let witnesses = (listed.len() / 2).min(connected);
+        self.doubt.keeps(master, witnesses, Instant::now()).then_some(master?)
+    }
 }
 
 impl Member {
@@ -217,13 +240,20 @@ impl Sentinel {
         self.state.lock().reports.retain(|member, _| listed.contains(member));
         let mut asked = peers::reachable(node);
         asked.retain(|peer| listed.contains(peer));
+        let asked_at = Instant::now();
         let mut answers = peers::ask(node, asked, &Question::Health);
         while let Some((peer, answer)) = answers.next().await {
             let mut state = self.state.lock();
             let report = state.reports.entry(peer).or_default();
             match answer {
-                Ok(answer) => *report = answer,
-                Err(NoAnswer::Failed) => report.health = Health::Down,
+                Ok(answer) => {
+                    *report = answer;
+                    state.doubt.note_answer(peer, asked_at);
+                }
+                Err(NoAnswer::Failed) => {
+                    report.health = Health::Down;
+                    state.doubt.note_silence(peer);
+                }
                 // The question waits behind large messages. A peer that is really silent loses its connection.
                 Err(NoAnswer::Late) => {}
             }
@@ -259,8 +289,10 @@ impl Sentinel {
         let mut state = self.state.lock();
         let layout = node.layout();
         let knowledge = Knowledge::of(node);
+        let listed = candidates(node, &layout, knowledge);
+        let kept = state.kept_master(node, &listed).filter(|_| knowledge == Knowledge::Observed);
         let mut members = Vec::new();
-        for id in candidates(node, &layout, knowledge) {
+        for id in listed {
             let report = state.reports.entry(id).or_default();
             if id == node.id() {
                 *report = self.own_report(node);
@@ -268,14 +300,15 @@ impl Sentinel {
                 report.health = Health::Down;
             }
             // Lettuce, Redisson and Predis ask no other Sentinel after one that names no master.
-            let is_presumed = knowledge == Knowledge::Inferred && !node.is_connected(id);
+            let is_inferred = knowledge == Knowledge::Inferred && !node.is_connected(id);
+            let is_presumed = is_inferred || kept == Some(id);
             members.push(Member::new(
                 &layout,
                 id,
                 if is_presumed { self.presumed(*report) } else { *report },
             )?);
         }
-        members.sort_by_key(|member| member.health);
+        members.sort_by_key(|member| (kept != Some(member.id), member.health));
         state.selected = members.first().filter(|master| !master.is_down()).map(|master| master.id);
         if let Some(HiddenMaster { id, since }) = state.hidden_master
             && since.elapsed() > DISAGREEMENT_MAX
@@ -334,13 +367,16 @@ fn candidates(node: &Node, layout: &Layout, knowledge: Knowledge) -> Vec<NodeId>
 }
 
 async fn monitor(sentinel: Weak<Sentinel>, node: Node) {
+    let mut interval = PROBE_INTERVAL;
     loop {
-        tokio::time::sleep(PROBE_INTERVAL).await;
+        tokio::time::sleep(interval).await;
         let Some(sentinel) = sentinel.upgrade() else { return };
         sentinel.probe(&node).await;
         if sentinel.settings().reports_roles {
             sentinel.look_for_hidden_master(&node).await;
         }
         sentinel.review(&node);
+        interval =
+            if sentinel.state.lock().doubt.is_open() { HURRIED_PROBE_INTERVAL } else { PROBE_INTERVAL };
     }
 }

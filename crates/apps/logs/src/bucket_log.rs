@@ -101,7 +101,7 @@ pub(crate) fn enable<'a>(store: &'a Store, name: &'a str, has_values: bool) -> B
         // The entries of a log name their shards by number.
         if store.node.layout().shard_bytes(bucket).is_some() {
             return Err(invalid(format!(
-                "a log needs a fixed number of shards; nothing was done: first run `slipring bucket set {name} --set shards={}`",
+                "a log needs a fixed number of shards: first run `slipring bucket set {name} --set shards={}`",
                 store.node.shard_count(bucket).unwrap_or(1)
             )));
         }

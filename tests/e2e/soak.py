@@ -16,11 +16,23 @@ import audit_logs
 import soak_workloads as workloads
 from backups import backup, contents, running
 from conftest import ROOT, slipring, wait_until
-from operated import metric, metrics
+from operated import metrics
 from purging import client, tombstones
-from regions import regions, wait_until_linked
+from regions import wait_until_linked
 from soak_checkers import DRIFT_S, growth, stalled
-from soak_faults import CONVERTED, MIB, Faults, Machines, command, start, stored_bytes, wait_until_healthy
+from soak_faults import (
+    CONVERTED,
+    MIB,
+    SPLIT,
+    Faults,
+    Machines,
+    check_members,
+    command,
+    start,
+    stored_bytes,
+    wait_for_backup,
+    wait_until_healthy,
+)
 from soak_report import Report
 from test_bounds import bytes_in
 from upgrading_regions import wait_until_upgraded
@@ -48,6 +60,10 @@ EXERCISED = {
     "slipring_hints_delivered_total",
     "slipring_handed_off_keys_total",
     "slipring_global_purge_rounds_total",
+    "slipring_shard_lease_reads_total",
+    "slipring_shard_splits_total",
+    "slipring_shard_transactions_total",
+    "slipring_evicted_keys_total",
 }
 BACKUP_AGE_MAX_S = 300
 STRONG = ("--preset", "strong")
@@ -56,21 +72,27 @@ SHARDED = (*STRONG, "--set", "shards=4")
 # With two copies, the loss of one node already needs a stand-in.
 SLOPPY = ("--set", "quorum=sloppy", "--set", "replicas=2")
 LOG = "payments"
+# The other strong buckets keep their quorum reads.
+LEASED = ("bank", SPLIT, "pages")
 
 
 class Soak:
     def __init__(self, members, machines, report, folder):
         self.regions = members
         self.home, self.far = members
-        self.nodes = [node for region in members for node in region.nodes]
         self.machines = machines
         self.report = report
         self.targets = {region: folder / region.name for region in members}
-        self.faults = Faults(members, report, FAULT_S)
         self.workloads = []
+        self.rewound = None
+        self.evicted = None
         self.risen = set()
         self.threads = []
         self.stop = threading.Event()
+
+    @property
+    def nodes(self):
+        return [node for region in self.regions for node in region.nodes]
 
     def spawn(self, function, *arguments):
         self.threads.append(threading.Thread(target=function, args=arguments, daemon=True))
@@ -79,12 +101,16 @@ class Soak:
     def add(self, workload, name, bucket, *members):
         self.workloads.append(workload(name, bucket, members or [self.home], self.report))
         self.spawn(self.workloads[-1].run, self.stop)
+        return self.workloads[-1]
 
     def begin(self):
         self.report.event("start the workloads on the last release")
         buckets = {
             "bank": STRONG,
             "work": SHARDED,
+            SPLIT: SHARDED,
+            "pages": SHARDED,
+            "drafts": SHARDED,
             CONVERTED: (),
             "world": ("--set", "scope=global"),
             "baskets": SLOPPY,
@@ -113,6 +139,8 @@ class Soak:
         self.add(workloads.GlobalCounter, "global-counter", "world", *self.regions)
         self.add(workloads.GlobalFields, "global-fields", "world", *self.regions)
         self.add(workloads.SloppyValues, "sloppy", "baskets")
+        self.add(workloads.SplitValues, "split-values", SPLIT)
+        self.rewound = self.add(workloads.RewoundValues, "rewound-values", "drafts")
         self.spawn(self.monitor)
         self.recover()
         (self.report.folder / "first.checkpoint").write_bytes(audit_logs.get(self.home.node, f"{LOG}/checkpoint"))
@@ -128,16 +156,32 @@ class Soak:
             wait_until_upgraded(region)
         self.recover()
 
+    def use_new_features(self):
+        """Starts what the last release cannot do."""
+        self.report.event("turn on leases, eviction and transactions across shards")
+        for bucket in LEASED:
+            command(self.home.node, "bucket", "set", bucket, "--set", "reads=lease")
+        limit = f"max_bytes={workloads.EvictedValues.MAX_BYTES}"
+        command(self.home.node, "bucket", "set", "pages", "--set", limit, "--set", "eviction=volatile-lru")
+        self.evicted = self.add(workloads.EvictedValues, "evicted-values", "pages")
+        self.add(workloads.ScriptTransfers, "spanning-script-transfers", SPLIT)
+        self.add(workloads.WatchTransfers, "spanning-watch-transfers", SPLIT)
+        self.recover()
+
     def inject_faults(self):
         """Runs until the time is over, but at least one round."""
-        self.faults.kill(self.nodes)
+        faults = Faults(self.regions, self.machines, self.rewound, self.report, FAULT_S)
+        faults.kill(self.nodes)
         self.recover()
-        for fault in self.faults.round():
+        for fault in faults.round():
             self.inject(fault)
         pending = []
         while self.report.now() < 60 * MINUTES:
-            pending = pending or self.faults.round()
+            pending = pending or faults.round()
             self.inject(pending.pop())
+        # The last moment must be restorable, and those between a split or a rewind and the next backup are not.
+        with self.report.checking("backups"):
+            wait_for_backup(self.home, time.time())
 
     def inject(self, fault):
         with self.report.checking(fault.__name__):
@@ -157,6 +201,7 @@ class Soak:
             start(ended)
             for region in self.regions:
                 wait_until_healthy(region)
+                check_members(region)
             wait_until_linked(self.regions)
             self.sample_metrics()
 
@@ -237,18 +282,29 @@ class Soak:
         self.report.event("wait for the purge")
         with self.report.checking("purge"):
             wait_until("no tombstone is left", lambda: tombstones(self.nodes) == 0)
-        for series in sorted(EXERCISED - self.risen):
-            self.report.violation("metrics", f"{series} has stayed at zero under the workloads")
+        self.check_exercised()
         self.check_node_logs()
+
+    def check_exercised(self):
+        counts = {
+            "connections between zones": self.machines.links.connections_between_zones,
+            "evictions that the client saw": self.evicted.checker.evictions,
+            "checked rewinds": self.rewound.done["rewind"],
+            "new machines": sum(len(region.started) - len(region.nodes) for region in self.regions),
+        }
+        self.report.say(", ".join(f"{count} {what}" for what, count in counts.items()))
+        missed = (EXERCISED - self.risen) | {what for what, count in counts.items() if not count}
+        for what in sorted(missed):
+            self.report.violation("coverage", f"the count of {what} has stayed at zero under the workloads")
 
     def check_node_logs(self):
         for region in self.regions:
             gone = re.findall(r"no longer a member peer=(\w+)", region.node.log.read_text(errors="replace"))
             if len(set(gone)) < len(gone):
                 self.report.violation("nodes", f"{region.node.log} keeps reporting the same former members")
-        for node in self.nodes:
-            if "panicked" in node.log.read_text(errors="replace"):
-                self.report.violation("nodes", f"{node.log} contains a panic")
+        for log in sorted({node.log for region in self.regions for node in region.started}):
+            if "panicked" in log.read_text(errors="replace"):
+                self.report.violation("nodes", f"{log} contains a panic")
 
     def verify_log(self, node):
         """Proves that the audit log has only grown since the last release signed it."""
@@ -276,13 +332,10 @@ class Soak:
             if region is self.home:
                 self.verify_log(node)
                 # This moment needs an earlier backup and the archived Raft log.
-                backup("restore", target, "--bucket", "bank", "--as", "replayed", "--at", stopped_ms, node=node)
-                compare(region.node, "bank", node, "replayed")
-
-
-def wait_for_backup(region, since):
-    """Waits for a good scheduled backup that began after a Unix time."""
-    wait_until(f"{region.name} has a new backup", lambda: metric(region.node, "backup_last_timestamp_seconds") > since)
+                for bucket in ("bank", SPLIT):
+                    replayed = f"{bucket}-replayed"
+                    backup("restore", target, "--bucket", bucket, "--as", replayed, "--at", stopped_ms, node=node)
+                    compare(region.node, bucket, node, replayed)
 
 
 def compare(node, bucket, other_node, other_bucket):
@@ -302,11 +355,12 @@ def compare(node, bucket, other_node, other_bucket):
 def test_nothing_is_lost_and_nothing_grows(tmp_path):
     report = Report(ROOT / "target" / "soak", SEED)
     report.say(f"soak of {MINUTES} minutes with seed {SEED}")
-    with Machines(report) as machines, regions(4, 3, round_trip=0.02, prepare=machines.prepare) as members:
+    with Machines(report) as machines, machines.regions() as members:
         soak = Soak(members, machines, report, tmp_path)
         try:
             soak.begin()
             soak.upgrade()
+            soak.use_new_features()
             soak.inject_faults()
             soak.stop_workloads()
             soak.finish()

@@ -7,6 +7,7 @@ The operation `state` reads all data of a workload in a healthy cluster.
 
 import collections
 import dataclasses
+import itertools
 import math
 import statistics
 from typing import Any
@@ -18,6 +19,8 @@ UNKNOWN = "unknown"
 LATE_S = 60
 # The error of TTLs and leases, from drift and from changes of the leader.
 DRIFT_S = 0.5
+# The most unknown transfers that may take effect between two reads. It bounds the search for them.
+LATE_TRANSFERS_MAX = 6
 
 
 @dataclasses.dataclass
@@ -73,6 +76,56 @@ class Registers:
         self.current[key] = found
 
 
+class EvictedRegisters(Registers):
+    """Keys in a bucket with a size limit. Only the `volatile` keys may vanish. The operation `size` returns bytes."""
+
+    # Shards learn each other's sizes late, and the client deletes keys too.
+    TOLERANCE = 0.25
+
+    def __init__(self, volatile, max_bytes):
+        super().__init__()
+        self.volatile = volatile
+        self.max_bytes = max_bytes
+        self.evictions = 0
+
+    def check(self, op):
+        if op.kind != "size":
+            yield from super().check(op)
+        elif op.outcome != DONE:
+            return
+        elif op.result > (1 + self.TOLERANCE) * self.max_bytes:
+            yield f"the bucket has {op.result} bytes, far above its limit of {self.max_bytes}"
+        elif self.evictions and op.result < (1 - self.TOLERANCE) * self.max_bytes:
+            yield f"the bucket has evicted keys, but has {op.result} bytes, far below its limit of {self.max_bytes}"
+
+    def read(self, key, found):
+        if found is None and key in self.volatile and self.current.get(key) is not None:
+            may_be_deleted = any(write.value is None for write in self.unknown[key])
+            self.evictions += not may_be_deleted
+            self.current[key] = None
+        yield from super().read(key, found)
+
+
+class RewoundRegisters(Registers):
+    """`moment` and `rewind` read all keys, like `state`. A rewind must find exactly the keys of the last moment."""
+
+    def __init__(self):
+        super().__init__()
+        self.moment = None
+
+    def check(self, op):
+        if op.kind not in ("moment", "rewind"):
+            yield from super().check(op)
+            return
+        if op.kind == "rewind":
+            if self.current == self.moment:
+                yield "nothing has changed since the moment, so the rewind proves nothing"
+            self.current = dict(self.moment)
+            self.unknown.clear()
+        yield from super().check(dataclasses.replace(op, kind="state"))
+        self.moment = dict(self.current)
+
+
 class Counter:
     """Each increment counts once."""
 
@@ -94,19 +147,56 @@ class Counter:
         self.most = max(self.most, count)
 
 
-class Transfers(Counter):
-    """The balances keep their sum. Each transfer also increments a counter of its client."""
+class Transfers:
+    """Two clients move amounts between shared accounts. The key of a write is the indexes of its payer and its payee.
 
-    def __init__(self):
-        super().__init__()
+    A transfer also enters its amount in the book of its client. A read returns the `balances`, and the books `own` and
+    `rival`, each with a number for each account.
+    """
+
+    def __init__(self, accounts):
+        self.book = [0] * accounts
+        self.unknown = []
         self.total = 0
+        self.unbooked = [0] * accounts
 
-    def read(self, result):
-        count, *balances = result
-        yield from super().read(count)
+    def check(self, op):
+        if op.kind != "write":
+            if op.outcome == DONE:
+                yield from self.read_balances(**op.result)
+                yield from self.read_book(op)
+        elif op.outcome == DONE:
+            self.book = booked(self.book, [op])
+        elif op.outcome == UNKNOWN:
+            self.unknown.append(op)
+
+    def read_balances(self, balances, own, rival):
+        unbooked = [balance - ours - theirs for balance, ours, theirs in zip(balances, own, rival, strict=True)]
         if sum(balances) != self.total:
             yield f"the balances add up to {sum(balances)} instead of {self.total}"
+        elif unbooked != self.unbooked:
+            yield f"the balances differ from the books by {unbooked}"
         self.total = sum(balances)
+        self.unbooked = unbooked
+
+    def read_book(self, op):
+        found = op.result["own"]
+        counts = range(min(len(self.unknown), LATE_TRANSFERS_MAX) + 1)
+        choices = (choice for count in counts for choice in itertools.combinations(self.unknown, count))
+        applied = next((choice for choice in choices if booked(self.book, choice) == found), None)
+        if applied is None:
+            yield f"the book has {found} instead of {self.book}, and no unknown transfers explain that"
+        self.book = found
+        self.unknown = [one for one in self.unknown if one not in (applied or ()) and op.began < one.ended + LATE_S]
+
+
+def booked(book, transfers):
+    book = list(book)
+    for transfer in transfers:
+        payer, payee = transfer.key
+        book[payer] -= transfer.value
+        book[payee] += transfer.value
+    return book
 
 
 @dataclasses.dataclass

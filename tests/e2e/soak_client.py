@@ -160,12 +160,16 @@ class Workload:
     def verify(self, cluster):
         """Reads and checks all data of the workload in a healthy cluster."""
         with self.turn, self.report.checking(self.name):
-            deadline = time.monotonic() + PATIENCE
-            while True:
-                op = self.send(Operation("state"), self.state, cluster)
-                is_behind = self.is_eventual and any(copy.deepcopy(self.checker).check(op))
-                if (op.outcome == DONE and not is_behind) or time.monotonic() > deadline:
-                    break
-                time.sleep(1)
-            self.record(op)
-            assert op.outcome == DONE, f"the state cannot be read: {op.error}"
+            self.read_all("state", cluster)
+
+    def read_all(self, kind, cluster):
+        """Records the state as an operation of this kind, and returns it. The caller must have the turn."""
+        deadline = time.monotonic() + PATIENCE
+        while True:
+            op = self.send(Operation(kind), self.state, cluster)
+            is_behind = self.is_eventual and any(copy.deepcopy(self.checker).check(op))
+            if (op.outcome == DONE and not is_behind) or time.monotonic() > deadline:
+                break
+            time.sleep(1)
+        assert op.outcome == DONE, f"the state cannot be read: {op.error}"
+        return self.record(op)

@@ -68,7 +68,7 @@ class Report:
         with self.lock:
             self.append(f"history-{workload}.jsonl", json.dumps(vars(op)))
             self.outcomes[workload][op.outcome] += 1
-            if op.outcome == DONE and op.kind != "state":
+            if op.outcome == DONE and op.kind not in ("state", "moment", "rewind"):
                 self.latencies[workload].append(1000 * (op.ended - op.began))
 
     def sample(self, quantity, source, value):

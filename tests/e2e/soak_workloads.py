@@ -1,16 +1,20 @@
 """The workloads of the soak. Each is paced, and keeps a steady amount of data; only the audit log grows."""
 
+import contextlib
 import json
+import time
 import zlib
 
 import audit_logs
 import soak_checkers as checkers
 from conftest import wait_until
-from soak_checkers import REJECTED
-from soak_client import Failed, Workload
+from soak_checkers import DRIFT_S, REJECTED
+from soak_client import BROKEN, Failed, Workload
 
 KIB = 1024
 LEASE_S = 3
+# This TTL outlasts the run.
+LASTING_TTL_S = 30 * 86_400
 
 
 class Values(Workload):
@@ -66,6 +70,64 @@ class SloppyValues(Values):
     is_eventual = True
 
 
+class SplitValues(Values):
+    """Fills each shard beyond the smallest `shard_bytes`."""
+
+    sizes = (2 * KIB, 4 * KIB)
+
+
+class EvictedValues(Values):
+    """Writes about three times the limit of its bucket. Every eighth key has no TTL, so volatile-lru must keep it."""
+
+    pause_s = 0.2
+    kinds = ("write", "read", "size")
+    keys = 200
+    # Smaller values would still be filling the Raft log when the comparison of disk sizes begins.
+    sizes = (48 * KIB,)
+    MAX_BYTES = 3072 * KIB
+
+    def new_checker(self):
+        volatile = {f"{self.name}:{index}" for index in range(self.keys) if index % 8}
+        return checkers.EvictedRegisters(volatile, self.MAX_BYTES)
+
+    def step(self, number):
+        super().step(number)
+        # The size that a node reports could be as wrong as its eviction.
+        self.do("size", lambda session: session.redis("DBSIZE") * self.sizes[0])
+
+    def put(self, session, key, value):
+        expiry = ("EX", LASTING_TTL_S) if key in self.checker.volatile else ()
+        session.redis("SET", key, value, *expiry)
+
+
+class RewoundValues(Values):
+    """The client pauses at a moment, and for the rewind to it, so that the right state is known."""
+
+    new_checker = checkers.RewoundRegisters
+    WRITES_TO_REWIND = 15
+
+    def choose_moment(self):
+        """Returns a time in Unix milliseconds with a known state, after further writes have changed that state."""
+        with self.turn:
+            while True:
+                before = self.read_all("moment", self.regions[0])
+                time.sleep(DRIFT_S)
+                moment_ms = int(1000 * time.time())
+                time.sleep(DRIFT_S)
+                # An unknown write may have taken effect meanwhile.
+                if self.read_all("moment", self.regions[0]) == before:
+                    break
+            goal = self.done["write"] + self.WRITES_TO_REWIND
+        wait_until("the client has written after the moment", lambda: self.done["write"] >= goal)
+        return moment_ms
+
+    @contextlib.contextmanager
+    def rewinding(self):
+        with self.turn:
+            yield
+            self.read_all("rewind", self.regions[0])
+
+
 class GlobalFields(Values):
     """Both regions change the fields of one hash, whose size varies around the limit of packed collections."""
 
@@ -119,37 +181,55 @@ class GlobalCounter(Counter):
 
 
 class ScriptTransfers(Workload):
-    new_checker = checkers.Transfers
-    ACCOUNTS = tuple(f"account:{index}" for index in range(5))
+    """The keys have no hash tag, so in a bucket with several shards, each request spans shards."""
+
+    ACCOUNTS = 5
+    own = "script"
+    rival = "watch"
     SCRIPT = """redis.call('DECRBY', KEYS[1], ARGV[1]) redis.call('INCRBY', KEYS[2], ARGV[1])
-    return redis.call('INCR', KEYS[3])"""
+    redis.call('DECRBY', KEYS[3], ARGV[1]) redis.call('INCRBY', KEYS[4], ARGV[1])"""
+
+    def new_checker(self):
+        return checkers.Transfers(self.ACCOUNTS)
 
     def step(self, number):
-        accounts = self.random.sample(self.ACCOUNTS, 2)
-        amount = self.random.randint(1, 100)
-        self.do("write", lambda session: self.transfer(session, *accounts, amount), accounts, amount)
+        pair = self.random.sample(range(self.ACCOUNTS), 2)
+        # With so many amounts, the checker can tell which unknown transfers have taken effect.
+        amount = self.random.randint(1, 10**9)
+        keys = [f"{prefix}:{index}" for prefix in ("account", self.own) for index in pair]
+        self.do("write", lambda session: self.transfer(session, keys, amount), pair, amount)
         self.do("read", self.state)
 
-    def transfer(self, session, payer, payee, amount):
-        return session.redis("EVAL", self.SCRIPT, 3, payer, payee, self.name, amount)
+    def transfer(self, session, keys, amount):
+        session.redis("EVAL", self.SCRIPT, len(keys), *keys, amount)
 
     def state(self, session):
-        return [int(value or 0) for value in session.redis("MGET", self.name, *self.ACCOUNTS)]
+        prefixes = {"balances": "account", "own": self.own, "rival": self.rival}
+        keys = [f"{prefix}:{index}" for prefix in prefixes.values() for index in range(self.ACCOUNTS)]
+        values = iter(session.redis("MGET", *keys))
+        return {field: [int(next(values) or 0) for _ in range(self.ACCOUNTS)] for field in prefixes}
 
 
 class WatchTransfers(ScriptTransfers):
-    """Competes with the scripts for the same accounts, so a missed conflict changes their sum."""
+    """Competes with the scripts for the same accounts, so after a missed conflict they differ from the books."""
 
-    def transfer(self, session, payer, payee, amount):
-        session.redis("WATCH", payer, payee)
-        balances = [int(value or 0) for value in session.redis("MGET", payer, payee)]
+    own = "watch"
+    rival = "script"
+
+    def transfer(self, session, keys, amount):
+        payer, payee, payer_in_book, payee_in_book = keys
+        try:
+            session.redis("WATCH", payer, payee)
+            balances = [int(value or 0) for value in session.redis("MGET", payer, payee)]
+        except (Failed, *BROKEN) as error:
+            raise Failed(REJECTED, f"not sent: {error}") from error
         session.redis("MULTI")
         session.redis("SET", payer, balances[0] - amount)
         session.redis("SET", payee, balances[1] + amount)
-        session.redis("INCR", self.name)
-        if (replies := session.redis("EXEC")) is None:
+        session.redis("DECRBY", payer_in_book, amount)
+        session.redis("INCRBY", payee_in_book, amount)
+        if session.redis("EXEC") is None:
             raise Failed(REJECTED, "a watched key has changed")
-        return replies[-1]
 
 
 class Logins(Workload):
@@ -161,12 +241,11 @@ class Logins(Workload):
     TTL_S = 15
     # The first logins outlast the run, so that the restore has TTLs to compare.
     LASTING = 10
-    LASTING_TTL_S = 30 * 86_400
     SCRIPT = "redis.call('HSET', KEYS[1], 'user', 'ada', 'role', 'admin') return redis.call('EXPIRE', KEYS[1], ARGV[1])"
 
     def step(self, number):
         key = f"{self.name}:{number}"
-        ttl = self.TTL_S if number > self.LASTING else self.LASTING_TTL_S
+        ttl = self.TTL_S if number > self.LASTING else LASTING_TTL_S
         self.do("write", lambda session: session.redis("EVAL", self.SCRIPT, 1, key, ttl), key, ttl)
         if number <= self.LASTING:
             return

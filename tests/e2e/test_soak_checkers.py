@@ -18,6 +18,12 @@ def results(*wrong):
     return [{"result": result} for result in wrong]
 
 
+def accounts(own, rival=(0, 0, 0), balances=None):
+    """The result of a read of transfers. By default, the balances agree with the books."""
+    balances = balances or [ours + theirs for ours, theirs in zip(own, rival, strict=True)]
+    return {"balances": balances, "own": own, "rival": rival}
+
+
 AS_DONE = [{"outcome": DONE}]
 AS_REJECTED = [{"outcome": REJECTED}]
 HISTORIES = {
@@ -41,6 +47,39 @@ HISTORIES = {
         at(3, "read", "a", result=1, falsified=results(4)),
         at(4, "state", result={"a": 3}, falsified=results({}, {"a": 2})),
     ],
+    lambda: checkers.EvictedRegisters(volatile={"v", "w"}, max_bytes=100): [
+        at(0, "write", "a", 1),
+        at(1, "write", "v", 2),
+        at(2, "write", "v", 3),
+        at(3, "write", "w", 4),
+        at(4, "write", "w", None, outcome=UNKNOWN, falsified=AS_REJECTED),
+        at(5, "read", "w", result=None),
+        at(6, "size", result=20, falsified=results(130)),
+        at(7, "read", "v", result=3, falsified=results(2, "damaged")),
+        at(8, "read", "v", result=None),
+        at(9, "size", result=95, falsified=results(70, 130)),
+        at(10, "read", "a", result=1, falsified=results(None)),
+        at(11, "state", result={"a": 1}, falsified=results({}, {"a": 1, "v": 3})),
+    ],
+    checkers.RewoundRegisters: [
+        at(0, "write", "a", 1),
+        at(1, "write", "b", 2),
+        at(2, "moment", result={"a": 1, "b": 2}, falsified=results({"a": 1})),
+        at(3, "write", "a", 3),
+        at(4, "write", "b", None),
+        at(5, "write", "c", 4),
+        at(6, "write", "a", 5, outcome=UNKNOWN),
+        at(
+            7,
+            "rewind",
+            result={"a": 1, "b": 2},
+            falsified=results({"a": 3, "c": 4}, {"a": 1}, {"a": 5, "b": 2}, {"a": 1, "b": 2, "c": 4}),
+        ),
+        at(8, "read", "a", result=1, falsified=results(3, 5)),
+        at(9, "moment", result={"a": 1, "b": 2}),
+        at(10, "write", "a", 6, falsified=AS_REJECTED),
+        at(11, "rewind", result={"a": 1, "b": 2}),
+    ],
     checkers.Counter: [
         at(0, "write"),
         at(1, "write", outcome=REJECTED, falsified=AS_DONE),
@@ -49,9 +88,28 @@ HISTORIES = {
         at(4, "read", result=2),
         at(5, "state", result=2, falsified=results(1, 3)),
     ],
-    checkers.Transfers: [
-        at(0, "write", falsified=AS_REJECTED),
-        at(1, "read", result=[1, -5, 5], falsified=results([1, -5, 0], [0, 0, 0], [2, -10, 10])),
+    lambda: checkers.Transfers(accounts=3): [
+        at(0, "write", (0, 1), 5, falsified=AS_REJECTED),
+        at(1, "write", (1, 2), 7, outcome=REJECTED, falsified=AS_DONE),
+        at(
+            2,
+            "read",
+            result=accounts([-5, 5, 0]),
+            falsified=results(
+                accounts([0, 0, 0]),
+                accounts([-10, 10, 0]),
+                accounts([-5, 0, 5]),
+                accounts([-5, 5, 0], balances=[-5, 0, 0]),
+                accounts([-5, 5, 0], rival=[0, -1, 1], balances=[-5, 5, 0]),
+            ),
+        ),
+        at(3, "write", (2, 0), 20, outcome=UNKNOWN, falsified=AS_DONE + AS_REJECTED),
+        at(4, "write", (2, 1), 300, outcome=UNKNOWN, falsified=AS_DONE),
+        at(5, "read", result=accounts([-5, 5, 0], rival=[0, -1, 1])),
+        at(6, "read", result=accounts([15, 5, -20], rival=[0, -1, 1])),
+        at(7, "read", result=accounts([15, 5, -20]), falsified=results(accounts([-5, 5, 0]), accounts([35, 5, -40]))),
+        at(5 + LATE_S, "read", result=accounts([15, 5, -20])),
+        at(6 + LATE_S, "state", result=accounts([15, 5, -20]), falsified=results(accounts([15, 305, -320]))),
     ],
     checkers.Logins: [
         at(0, "write", "a", 10, True, falsified=AS_REJECTED),

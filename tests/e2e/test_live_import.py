@@ -468,6 +468,7 @@ def test_unusable_source_is_refused(node, source):
     itself = bucket.run("import", f"redis://{node.redis}/{bucket.number}", "--replace", check=False)
     assert "its own source" in itself.stderr and bucket.do("GET", "key") == b"value"
     assert "--merge needs a file" in slipring("import", shard.url, "--merge", node=node, check=False).stderr
+    assert "cannot be a Unix socket" in bucket.run("import", "unix:///run/redis.sock", check=False).stderr
 
 
 @pytest.mark.parametrize("extra", [(), ("--scan",)], ids=["replica", "scan"])

@@ -33,7 +33,8 @@ use crate::status::Status;
 const LEASE_END: Duration = Duration::from_millis(500);
 
 /// The end of an objection to a change.
-const ADVICE: &str = "nothing was changed. Preview it with `slipring layout plan`, or override with --force";
+const ADVICE: &str =
+    "nothing was changed. Preview it with the flags of `slipring layout plan`, or override with --force";
 /// The number of attempts to make a change while the layout changes, and the rest before the next attempt.
 const CHANGE_ATTEMPTS_MAX: usize = 20;
 const CHANGE_DELAY: Duration = Duration::from_millis(50);

@@ -110,14 +110,17 @@ impl Settings {
                 bail!(SettingError::new(name, "applies only to a Unix socket; set unix_socket too"));
             }
         }
-        for (name, is_alone, method) in [
-            ("redis_cluster_port", redis_cluster.is_some() && redis.is_none(), "serve_redis"),
-            ("sentinel_port", sentinel.is_some() && redis.is_none(), "serve_redis"),
-            ("s3_port", s3.is_some() && http.is_none(), "serve_http"),
-            ("limits", !self.limits.is_empty() && http.is_none(), "serve_http"),
+        let redis_port =
+            "the Redis port, which `Builder::serve_redis` opens; in a redis.conf, set `port` above 0";
+        let http_port = "the HTTP port, which `Builder::serve_http` opens";
+        for (name, is_alone, port) in [
+            ("redis_cluster_port", redis_cluster.is_some() && redis.is_none(), redis_port),
+            ("sentinel_port", sentinel.is_some() && redis.is_none(), redis_port),
+            ("s3_port", s3.is_some() && http.is_none(), http_port),
+            ("limits", !self.limits.is_empty() && http.is_none(), http_port),
         ] {
             if is_alone {
-                bail!(SettingError::new(name, format!("needs the port that `Builder::{method}` opens")));
+                bail!(SettingError::new(name, format!("needs {port}")));
             }
         }
         Ok(())

@@ -1,5 +1,6 @@
 //! `slipring import`: checks the whole source first, and writes only if it is undamaged and fits.
 
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -157,6 +158,11 @@ impl Import {
     }
 
     fn url(&self) -> anyhow::Result<Option<Url<'_>>> {
+        let is_socket = self.source.metadata().is_ok_and(|metadata| metadata.file_type().is_socket());
+        ensure!(
+            !is_socket && !self.source.to_string_lossy().starts_with("unix:/"),
+            "the source cannot be a Unix socket; give Redis a port, and use redis://HOST:PORT, or import its RDB file"
+        );
         let Some(text) = self.source.to_str().filter(|text| text.contains("://")) else {
             // The error for a missing file would repeat the password.
             let is_login = self

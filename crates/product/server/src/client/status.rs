@@ -124,7 +124,9 @@ fn place_in_group(status: &Status, node: &NodeStatus) -> &'static str {
 fn tell_purge(status: &Status) -> anyhow::Result<()> {
     let own = || status.nodes.iter().filter_map(|node| node.own.as_ref());
     let waiting: u64 = own().map(|own| own.tombstones).sum();
-    let slow: Vec<String> = own().flat_map(|own| &own.purge_waits_for).map(|node| node.short()).collect();
+    let awaited = || own().flat_map(|own| &own.purge_waits_for);
+    let slow: Vec<String> = awaited().map(|node| node.short()).collect();
+    let answers = |id| status.nodes.iter().any(|node| node.id == id && node.own.is_some());
     let reason = match slow.as_slice() {
         _ if waiting == 0 => return Ok(()),
         _ if status.moving > 0 => "the end of the moves".to_owned(),
@@ -133,6 +135,10 @@ fn tell_purge(status: &Status) -> anyhow::Result<()> {
             "another cluster; see `slipring federation status`".to_owned()
         }
         [] => "the next rounds of the purge".to_owned(),
+        // After a pause, the rounds need some time to reach each node again.
+        slow if awaited().copied().all(answers) => {
+            format!("node {}: if this lasts for minutes, check its disk and its network", few(slow))
+        }
         slow => format!("node {}: start it, repair its disk or its network, or replace it", few(slow)),
     };
     explain!("{waiting} copies of tombstones wait for {reason}");

@@ -269,7 +269,9 @@ class Kubelet:
         self.stops = []
         self.hosts = folder / "hosts"
         self.hosts.write_text("")
-        self.machine = Sandbox("ip link add bridge0 type bridge; ip link set bridge0 up; ip link set lo up")
+        # Without an address of its own, a bridge borrows one from its ports. Pods would lose the name server when that pod ends.
+        bridge = "ip link add bridge0 address 02:00:00:00:00:01 type bridge"
+        self.machine = Sandbox(f"{bridge}; ip link set bridge0 up; ip link set lo up")
         self.machine.configure(self.assignment(1, "bridge0"))
         server = [program("dnsmasq"), "--no-daemon", "--conf-file=", "--no-resolv", "--no-hosts", "--local=/#/"]
         with open(folder / "log-dns", "wb") as log:

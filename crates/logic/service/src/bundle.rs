@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use slipring_model::{Floor, Mutant};
 
 use crate::cell::{Cell, InvalidCell, PlainCell};
+use crate::varint::{put_varint, varint_bytes};
 
 /// The first byte of a bundle. A cell begins with a lower number.
 const FORMAT: u8 = 128;
@@ -38,15 +39,16 @@ impl Bundle {
         let mut bytes = 1;
         for (name, cell) in cells.clone() {
             count += 1;
-            bytes += length_bytes(name.len()) + name.len() + length_bytes(cell.len()) + cell.len();
+            bytes +=
+                varint_bytes(name.len() as u64) + name.len() + varint_bytes(cell.len() as u64) + cell.len();
         }
-        let mut out = Vec::with_capacity(bytes + length_bytes(count));
+        let mut out = Vec::with_capacity(bytes + varint_bytes(count as u64));
         out.push(FORMAT);
-        put_length(&mut out, count);
+        put_varint(&mut out, count as u64);
         for (name, cell) in cells {
-            put_length(&mut out, name.len());
+            put_varint(&mut out, name.len() as u64);
             out.extend_from_slice(name);
-            put_length(&mut out, cell.len());
+            put_varint(&mut out, cell.len() as u64);
             out.extend_from_slice(cell);
         }
         out.into()
@@ -60,21 +62,6 @@ impl Bundle {
         let cells = copy.strip_prefix(&[FORMAT]).ok_or(InvalidCell)?;
         postcard::from_bytes(cells).map(Self).map_err(|_| InvalidCell)
     }
-}
-
-/// Appends a length as postcard does, in LEB128.
-#[inline]
-fn put_length(out: &mut Vec<u8>, mut length: usize) {
-    while length >= 0x80 {
-        out.push(length as u8 | 0x80);
-        length >>= 7;
-    }
-    out.push(length as u8);
-}
-
-#[inline]
-fn length_bytes(length: usize) -> usize {
-    (length | 1).ilog2() as usize / 7 + 1
 }
 
 /// The records that a copy has besides the header of its first key.

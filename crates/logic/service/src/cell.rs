@@ -30,8 +30,7 @@ use std::borrow::Cow;
 use slipring_model::{Dot, Mutant, Timestamp, VersionVector};
 
 pub use amount::{score_of, sortable_score};
-pub use codec::{InvalidCell, put_sized, take_sized};
-pub(crate) use codec::{put_varint, take_varint};
+pub use codec::InvalidCell;
 pub use extremes::Extreme;
 pub(crate) use intent::Presence;
 pub use intent::{Intent, Write};

@@ -32,8 +32,9 @@ use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 use slipring_model::{Error, ErrorKind, EventClass, NodeId, Position, limits, record_name};
 
+pub use crate::cell::ShardRecord;
 pub use crate::cell::{Extreme, Intent, Write, score_of, sortable_score};
-pub use crate::cell::{ShardRecord, put_sized, take_sized};
+pub use crate::varint::{put_sized, take_sized};
 pub use batch::{BatchLimits, Reach, Setback, Transactor, Work};
 pub use changes::{KeyChange, Outcome};
 pub use edits::{Edit, Operand};

@@ -20,6 +20,8 @@ mod losers;
 mod order;
 mod query;
 mod redis;
+#[doc(hidden)]
+pub mod varint;
 
 pub use bundle::{Bundle, Scope, digest_of, merge_copies, merge_copies_above};
 pub use cell::{

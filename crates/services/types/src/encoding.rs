@@ -1,9 +1,10 @@
-//! Numbers and strings in stored collections: LEB128, and bytes after their length.
+//! The records of stored collections: numbers and strings, written in place.
 
 use std::ops::Range;
 
 use slipring_model::Error;
 use slipring_service::keyspace::damaged;
+use slipring_service::varint::{encode_varint, put_varint, take_varint};
 use smallvec::SmallVec;
 
 const SCRATCH_BYTES: usize = 64;
@@ -54,12 +55,8 @@ impl<'g> Gap<'g> {
     }
 
     #[inline(always)]
-    pub(crate) fn number(&mut self, mut number: u64) {
-        while number >= 0x80 {
-            self.byte(number as u8 | 0x80);
-            number >>= 7;
-        }
-        self.byte(number as u8);
+    pub(crate) fn number(&mut self, number: u64) {
+        encode_varint(number, |byte| self.byte(byte));
     }
 
     #[inline(always)]
@@ -74,33 +71,10 @@ impl<'g> Gap<'g> {
     }
 }
 
-/// The length of a number's encoding.
-#[inline(always)]
-pub(crate) fn number_bytes(number: u64) -> usize {
-    if number < 0x80 { 1 } else { number.ilog2() as usize / 7 + 1 }
-}
-
-#[inline(always)]
-pub(crate) fn put_number(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
-}
-
-#[inline]
-pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
-    put_number(out, bytes.len() as u64);
-    if !bytes.is_empty() {
-        out.extend_from_slice(bytes);
-    }
-}
-
 /// Some numbers, and then bytes up to the end.
 pub(crate) fn record(numbers: &[u64], rest: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(4 * numbers.len() + rest.len());
-    numbers.iter().for_each(|number| put_number(&mut out, *number));
+    numbers.iter().for_each(|number| put_varint(&mut out, *number));
     out.extend_from_slice(rest);
     out
 }
@@ -110,40 +84,9 @@ pub(crate) fn record(numbers: &[u64], rest: &[u8]) -> Vec<u8> {
 pub(crate) fn fields<const N: usize>(mut input: &[u8]) -> Result<([u64; N], &[u8]), Error> {
     let mut numbers = [0; N];
     for number in &mut numbers {
-        *number = take_number(&mut input).ok_or_else(damaged)?;
+        *number = take_varint(&mut input).ok_or_else(damaged)?;
     }
     Ok((numbers, input))
-}
-
-#[inline(always)]
-pub(crate) fn take_number(input: &mut &[u8]) -> Option<u64> {
-    let (number, rest) = match **input {
-        [low @ ..0x80, ref rest @ ..] => (u64::from(low), rest),
-        [low, high @ ..0x80, ref rest @ ..] => (u64::from(low & 0x7f) | u64::from(high) << 7, rest),
-        _ => split_long_number(input)?,
-    };
-    *input = rest;
-    Some(number)
-}
-
-fn split_long_number(mut input: &[u8]) -> Option<(u64, &[u8])> {
-    let mut number = 0;
-    for shift in (0..64).step_by(7) {
-        let byte = *input.split_off_first()?;
-        number |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Some((number, input));
-        }
-    }
-    None
-}
-
-#[inline(always)]
-pub(crate) fn take_bytes<'b>(input: &mut &'b [u8]) -> Option<&'b [u8]> {
-    let length = usize::try_from(take_number(input)?).ok()?;
-    let (bytes, rest) = input.split_at_checked(length)?;
-    *input = rest;
-    Some(bytes)
 }
 
 /// Splits a sort key into its first eight bytes, as a big-endian number, and the rest.

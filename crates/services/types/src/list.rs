@@ -7,9 +7,9 @@ use slipring_model::Error;
 use slipring_service::Kind;
 use slipring_service::keyspace::Keyspace;
 use slipring_service::keyspace::Operand::{Number, Texts};
+use slipring_service::varint::put_sized;
 use smallvec::SmallVec;
 
-use crate::encoding::put_bytes;
 use crate::fault::Done;
 use crate::node::Entry;
 use crate::pages::Pages;
@@ -62,7 +62,7 @@ impl<'k> List<'k> {
         if self.pages.keys.records_edits && !(ranks.is_empty() && new.is_empty()) {
             let mut inserted = Vec::new();
             for (_, element) in &new {
-                put_bytes(&mut inserted, element);
+                put_sized(&mut inserted, element);
             }
             let index = Number(ranks.start as u64);
             let removed = Number(ranks.len() as u64);

@@ -9,8 +9,9 @@ use std::ops::{Deref, Range};
 use bytes::Bytes;
 use slipring_model::Error;
 use slipring_service::keyspace::damaged;
+use slipring_service::varint::{take_sized, take_varint, varint_bytes};
 
-use crate::encoding::{Gap, number_bytes, take_bytes, take_number};
+use crate::encoding::Gap;
 
 /// A change rewrites one node on each level, so nodes are small.
 pub(crate) const NODE_BYTES: usize = 1024;
@@ -82,8 +83,8 @@ impl<'n> Child<'n> {
 
     #[inline(always)]
     pub(crate) fn of((separator, mut value): Entry<'n>) -> Result<Self, Error> {
-        let Some(page) = take_number(&mut value) else { return Err(damaged()) };
-        let Some(count) = take_number(&mut value) else { return Err(damaged()) };
+        let Some(page) = take_varint(&mut value) else { return Err(damaged()) };
+        let Some(count) = take_varint(&mut value) else { return Err(damaged()) };
         Ok(Self { count: count as usize, page, separator })
     }
 
@@ -98,7 +99,7 @@ impl<'n> Child<'n> {
 /// The length of the part of a child's entry that follows its separator.
 #[inline]
 pub(crate) fn child_value_bytes(page: u64, count: usize) -> usize {
-    1 + number_bytes(page) + number_bytes(count as u64)
+    1 + varint_bytes(page) + varint_bytes(count as u64)
 }
 
 /// Appends that part.
@@ -168,7 +169,7 @@ impl<'n> Iterator for Entries<'n> {
             self.rest = rest;
             return Some((key, value));
         }
-        Some((take_bytes(&mut self.rest)?, take_bytes(&mut self.rest)?))
+        Some((take_sized(&mut self.rest)?, take_sized(&mut self.rest)?))
     }
 }
 
@@ -211,7 +212,7 @@ pub(crate) fn compare(one: &[u8], other: &[u8]) -> Ordering {
 /// The length of a string's encoding.
 #[inline(always)]
 pub(crate) fn string_bytes(length: usize) -> usize {
-    number_bytes(length as u64) + length
+    varint_bytes(length as u64) + length
 }
 
 /// Cuts a node at the offset `cut` if both sides fit, and otherwise into nodes of about equal size. An empty node gives none.

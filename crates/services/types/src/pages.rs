@@ -13,8 +13,9 @@ use slipring_service::Kind;
 use slipring_service::keyspace::{
     Edit, Header, Intent, Keyspace, MemberChange, MemberChanges, Operand, damaged,
 };
+use slipring_service::varint::varint_bytes;
 
-use crate::encoding::{Gap, fields, number_bytes};
+use crate::encoding::{Gap, fields};
 use crate::fault::Done;
 use crate::members;
 use crate::node::Node;
@@ -226,7 +227,7 @@ impl<'k> Pages<'k> {
             keys.put_members(key, std::mem::take(&mut self.members))?;
         }
         if !self.is_partial() {
-            let mut front = Gap::open(&mut header, 0..0, number_bytes(FORMAT) + number_bytes(self.next));
+            let mut front = Gap::open(&mut header, 0..0, varint_bytes(FORMAT) + varint_bytes(self.next));
             front.number(FORMAT);
             front.number(self.next);
         }

@@ -11,10 +11,11 @@ use slipring_model::Error;
 use slipring_service::Kind;
 use slipring_service::keyspace::Operand::{Number, StreamId, Texts};
 use slipring_service::keyspace::{Keyspace, damaged};
+use slipring_service::varint::{put_sized, put_varint, take_sized, take_varint};
 
 pub(crate) use id::Id;
 
-use crate::encoding::{NUMBER_BYTES_MAX, fields, put_bytes, put_number, take_bytes, take_number};
+use crate::encoding::{NUMBER_BYTES_MAX, fields};
 use crate::fault::Done;
 use crate::pages::Pages;
 use crate::tree::Tree;
@@ -48,7 +49,7 @@ impl EntriesVersion {
         let entries = Tree::take(&mut rest)?;
         let _groups = Tree::take(&mut rest)?;
         let ([.., entries_added, _next_number], mut rest) = fields::<6>(&rest)?;
-        let additions = entries_added.wrapping_add(take_number(&mut rest).unwrap_or(0));
+        let additions = entries_added.wrapping_add(take_varint(&mut rest).unwrap_or(0));
         Ok(Self { root: entries.root().to_vec(), len: entries.len(), additions })
     }
 }
@@ -59,7 +60,7 @@ impl<'k> Stream<'k> {
         let (entries, groups) = (Tree::take(&mut header)?, Tree::take(&mut header)?);
         let ([ms, sequence, deleted_ms, deleted_sequence, entries_added, next_number], mut rest) =
             if pages.exists { fields(&header)? } else { Default::default() };
-        let uncounted = if rest.is_empty() { 0 } else { take_number(&mut rest).ok_or_else(damaged)? };
+        let uncounted = if rest.is_empty() { 0 } else { take_varint(&mut rest).ok_or_else(damaged)? };
         let (last_id, max_deleted_id) = (Id(ms, sequence), Id(deleted_ms, deleted_sequence));
         Ok(Self { pages, entries, groups, last_id, max_deleted_id, entries_added, next_number, uncounted })
     }
@@ -70,7 +71,7 @@ impl<'k> Stream<'k> {
         let numbers = [last.0, last.1, deleted.0, deleted.1, self.entries_added, self.next_number];
         let mut header = Tree::header(&[&self.entries, &self.groups], &numbers);
         if self.uncounted != 0 {
-            put_number(&mut header, self.uncounted);
+            put_varint(&mut header, self.uncounted);
         }
         self.pages.save(Some(header), event)
     }
@@ -87,7 +88,7 @@ impl<'k> Stream<'k> {
     /// Adds an entry after all others. `words` are its fields and values in turn.
     pub(crate) fn add(&mut self, id: Id, words: &[Bytes]) -> Result<(), Error> {
         let mut value = Vec::with_capacity(words.iter().map(|word| NUMBER_BYTES_MAX + word.len()).sum());
-        words.iter().for_each(|word| put_bytes(&mut value, word));
+        words.iter().for_each(|word| put_sized(&mut value, word));
         self.pages.note_edit("add", &[("id", StreamId(id.0, id.1)), ("fields", Texts(&value))]);
         (self.last_id, self.entries_added) = (id, self.entries_added + 1);
         self.entries.splice(&mut self.pages, self.entries.len()..self.entries.len(), &[(&id.key(), &value)])
@@ -172,5 +173,5 @@ impl<'k> Stream<'k> {
 
 /// The fields and values of a stored entry, in turn.
 pub(crate) fn words_of(mut stored: &[u8]) -> impl Iterator<Item = &[u8]> {
-    std::iter::from_fn(move || take_bytes(&mut stored))
+    std::iter::from_fn(move || take_sized(&mut stored))
 }

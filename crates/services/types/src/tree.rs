@@ -16,9 +16,9 @@ use std::ops::Range;
 use bytes::{Buf, Bytes};
 use slipring_model::Error;
 use slipring_service::keyspace::damaged;
+use slipring_service::varint::{put_sized, put_varint, take_sized, take_varint};
 use smallvec::SmallVec;
 
-use crate::encoding::{put_bytes, put_number, take_bytes, take_number};
 use crate::node::{
     Child, Entries, Entry, HEIGHT_BYTES, NODE_BYTES, Node, SEPARATOR_BYTES, children, compare, height,
     separator_at,
@@ -91,8 +91,8 @@ impl Tree {
             return Ok(Self::default());
         }
         let mut rest = &header[..];
-        let len = take_number(&mut rest).ok_or_else(damaged)? as usize;
-        let root = take_bytes(&mut rest).ok_or_else(damaged)?;
+        let len = take_varint(&mut rest).ok_or_else(damaged)? as usize;
+        let root = take_sized(&mut rest).ok_or_else(damaged)?;
         let stored_root = (!root.is_empty()).then(|| header.slice_ref(root));
         header.advance(header.len() - rest.len());
         Ok(Self { stored_root, own_root: Vec::new(), len })
@@ -107,11 +107,11 @@ impl Tree {
         }
         let mut out = Vec::with_capacity(capacity);
         for tree in trees {
-            put_number(&mut out, tree.len as u64);
-            put_bytes(&mut out, tree.root());
+            put_varint(&mut out, tree.len as u64);
+            put_sized(&mut out, tree.root());
         }
         for number in numbers {
-            put_number(&mut out, *number);
+            put_varint(&mut out, *number);
         }
         out
     }

@@ -13,6 +13,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::notes::Note;
 use super::{Cell, Content, Kind, Sibling, Siblings};
 use crate::Change;
+use crate::varint::{encode_varint, take_varint};
 
 pub(super) const FORMAT: u8 = 2;
 const KIND: u8 = 0b11;
@@ -367,68 +368,13 @@ fn put_number(out: &mut impl Output, number: u64) {
     }
 }
 
-/// Appends a number as LEB128.
-#[inline]
-pub(crate) fn put_varint(out: &mut Vec<u8>, number: u64) {
-    put_long_number(out, number);
-}
-
-/// Reads a number that [`put_varint`] has written, and moves past it.
-#[inline]
-pub(crate) fn take_varint(input: &mut &[u8]) -> Option<u64> {
-    take_number(input).ok()
-}
-
-/// Appends bytes after their length.
-pub fn put_sized(out: &mut Vec<u8>, bytes: &[u8]) {
-    put_varint(out, bytes.len() as u64);
-    out.extend_from_slice(bytes);
-}
-
-/// Reads bytes that [`put_sized`] has written, and moves past them.
-#[inline]
-pub fn take_sized<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let length = take_count(input).ok()?;
-    take(input, length).ok()
-}
-
-fn put_long_number(out: &mut impl Output, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
+fn put_long_number(out: &mut impl Output, number: u64) {
+    encode_varint(number, |byte| out.push(byte));
 }
 
 #[inline(always)]
 pub(super) fn take_number(input: &mut &[u8]) -> Result<u64, InvalidCell> {
-    let (number, rest) = match **input {
-        [only @ ..0x80, ref rest @ ..] => (u64::from(only), rest),
-        [low, high @ ..0x80, ref rest @ ..] => (u64::from(low & 0x7f) | u64::from(high) << 7, rest),
-        [low, middle, high @ ..0x80, ref rest @ ..] => {
-            (u64::from(low & 0x7f) | u64::from(middle & 0x7f) << 7 | u64::from(high) << 14, rest)
-        }
-        _ => long_number(input)?,
-    };
-    *input = rest;
-    Ok(number)
-}
-
-/// The number at the begin of `bytes`, and the bytes after it.
-fn long_number(mut bytes: &[u8]) -> Result<(u64, &[u8]), InvalidCell> {
-    let mut number = 0;
-    for shift in (0..64).step_by(7) {
-        let byte = take_byte(&mut bytes)?;
-        let part = u64::from(byte & 0x7f);
-        if part << shift >> shift != part {
-            return Err(InvalidCell);
-        }
-        number += part << shift;
-        if byte < 0x80 {
-            return Ok((number, bytes));
-        }
-    }
-    Err(InvalidCell)
+    take_varint(input).ok_or(InvalidCell)
 }
 
 /// Reads a count of items, each of which takes at least one byte of the remaining input.

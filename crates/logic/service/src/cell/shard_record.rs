@@ -7,9 +7,8 @@
 use slipring_model::Timestamp;
 
 use super::Kind;
-use super::codec::{
-    FORMAT, HAS_BASELINES, HAS_CLEARED, HAS_EXPIRY, REGISTER, put_varint, take, take_count, take_number,
-};
+use super::codec::{FORMAT, HAS_BASELINES, HAS_CLEARED, HAS_EXPIRY, REGISTER, take, take_count, take_number};
+use crate::varint::{put_varint, varint_bytes};
 
 /// The format, one sibling, and the actor of shards.
 const START: [u8; 4] = [FORMAT, 1, 0, 0];
@@ -100,7 +99,6 @@ impl<'v> ShardRecord<'v> {
     /// The length of the record of a page, which has no expiry, kind or cells.
     #[must_use]
     pub fn page_bytes(revision: u64, value_bytes: usize) -> usize {
-        let varint_bytes = |number: u64| (number | 1).ilog2() as usize / 7 + 1;
         // The tag and the empty context have one byte each.
         let fixed = START.len() + size_of::<Timestamp>() + 2;
         fixed + varint_bytes(revision) + varint_bytes(value_bytes as u64) + value_bytes

@@ -18,7 +18,7 @@ use slipring_model::record_name::{self, OBJECT};
 use slipring_model::{Position, SLOT_COUNT, Slot};
 
 use super::{ShardRecord, page_name, page_position};
-use crate::cell::{put_sized, put_varint, take_sized, take_varint};
+use crate::varint::{put_sized, put_varint, take_sized, take_varint};
 use crate::{Kind, SavedRecord};
 
 /// Begins the header of a collection with a home. The rest has the form of a header without one, which begins with 1.

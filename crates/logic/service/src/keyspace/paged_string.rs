@@ -12,7 +12,7 @@ use slipring_model::{Error, limits};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::damaged;
-use crate::cell::{put_varint, take_sized, take_varint};
+use crate::varint::{put_varint, take_sized, take_varint};
 
 /// The bytes of the string in one page.
 pub(super) const PAGE_BYTES: usize = 4096;

@@ -12,7 +12,7 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 
-use crate::cell::{put_sized, put_varint, take_sized, take_varint};
+use crate::varint::{put_sized, put_varint, take_sized, take_varint};
 
 /// Most pages get one or two edits in an entry. Their pieces lie in the cached page itself, which spares a CPU cache miss.
 const USUAL_PIECES: usize = 3;

@@ -11,7 +11,7 @@ use slipring_model::Error;
 use super::paged_string::{PAGE_BYTES, PagedString, xor_into};
 use super::{Entry, Header, Keyspace, name_of};
 use crate::Kind;
-use crate::cell::{put_sized, put_varint};
+use crate::varint::{put_sized, put_varint};
 
 /// A string of up to so many bytes stays in its header.
 const INLINE_BYTES_MAX: usize = 256;

@@ -66,7 +66,7 @@ impl Stream<'_> {
         last_id: Id,
         entries_read: Option<u64>,
     ) -> Result<Group, Error> {
-        let group = Group { name: name.clone(), number: self.take_number(), last_id, entries_read };
+        let group = Group { name: name.clone(), number: self.take_varint(), last_id, entries_read };
         self.put_group(&group).map(|()| group)
     }
 
@@ -121,7 +121,7 @@ impl Stream<'_> {
     pub(crate) fn new_consumer(&mut self, name: &Bytes) -> Consumer {
         Consumer {
             name: name.clone(),
-            number: self.take_number(),
+            number: self.take_varint(),
             seen_ms: self.pages.keys.context.now_ms,
             active_ms: None,
         }
@@ -232,7 +232,7 @@ impl Stream<'_> {
             .map(drop)
     }
 
-    fn take_number(&mut self) -> u64 {
+    fn take_varint(&mut self) -> u64 {
         self.next_number += 1;
         self.next_number
     }

@@ -40,12 +40,15 @@ WRITERS = [
 ]
 # Jedis cannot read from replicas.
 READERS = [name for name in WRITERS if name != "jedis-8"]
-FAULTS = ["stop", "kill", "partition"]
+FAULTS = ["stop", "crash", "partition"]
 FAULT_SECONDS = 12
 STEP_SECONDS = 0.25
 DRILL_SECONDS = 900
 # Libraries wait a random time between attempts, or pick a random replica, and all programs share the machine.
 TOLERANCE_SECONDS = 2
+# If Lettuce sends a read just as its replica closes the connection, it cancels that read only 5 s after Sentinel's event.
+# With either server, few runs meet that moment. With Valkey, the event takes another 2 s.
+CANCELLED_READ_SECONDS = 7
 
 
 class Caller(threading.Thread):
@@ -202,7 +205,10 @@ def problems(ours, valkey):
             yield f"has lost {result['lost']} writes"
         if not (result["works without the machine"] and result["works afterwards"]):
             yield f"does not recover: {result['last error']}"
-    if longest_pause(ours) > longest_pause(valkey) + TOLERANCE_SECONDS:
+    allowed = longest_pause(valkey) + TOLERANCE_SECONDS
+    if any(result["last error"] == "java.util.concurrent.CancellationException" for result in ours):
+        allowed = max(allowed, CANCELLED_READ_SECONDS)
+    if longest_pause(ours) > allowed:
         yield f"pauses for {longest_pause(ours)} s, but for {longest_pause(valkey)} s with Valkey"
 
 

@@ -9,8 +9,10 @@ import functools
 import itertools
 import json
 import pathlib
+import signal
 import subprocess
 import sys
+import time
 
 import redis
 from redis.backoff import NoBackoff
@@ -21,6 +23,8 @@ from conftest import BINARY, COMMAND_TIMEOUT, ROOT, slipring, wait_until
 
 HOSTS = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
 SENTINEL_PORT = 26379
+# Long enough for a client that asks two replicas in turn.
+FREEZE_SECONDS = 0.7
 VALKEY = ROOT / "target" / "tools" / "valkey-9.1" / "bin" / "valkey-server"
 
 
@@ -123,6 +127,18 @@ class Servers:
 
     def kill(self, host):
         return self.ended(host, subprocess.Popen.kill)
+
+    @contextlib.contextmanager
+    def crash(self, host):
+        """Freezes the machine before the kill, so that each of its clients has a command in flight.
+
+        Otherwise that is left to chance, which favours the process that the kernel removes faster.
+        """
+        for process in self.processes[host]:
+            process.send_signal(signal.SIGSTOP)
+        time.sleep(FREEZE_SECONDS)
+        with self.kill(host):
+            yield
 
     def stop(self, host):
         return self.ended(host, subprocess.Popen.terminate)

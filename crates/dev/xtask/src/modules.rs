@@ -158,7 +158,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "service",
-        "cell order cell/sloppy losers query bundle codec redis key_event keyspace ledger contract cells",
+        "varint cell order cell/sloppy losers query bundle codec redis key_event keyspace ledger contract cells",
     ),
     (
         "sim",

@@ -47,7 +47,9 @@ pub(super) fn tell(StopAdvice { wholeness, outage }: &StopAdvice) -> anyhow::Res
     } else {
         explain!("a stop is an outage: a node may be stopped, but requests fail until it returns");
         explain!("  these buckets need every copy: {}", few(outage));
-        explain!("  to stay available, give them three copies or more, and fewer acknowledgements than copies");
+        explain!(
+            "  to stay available, give them three copies or more, and fewer acknowledgements than copies"
+        );
     }
     Ok(())
 }

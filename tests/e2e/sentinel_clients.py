@@ -40,15 +40,12 @@ WRITERS = [
 ]
 # Jedis cannot read from replicas.
 READERS = [name for name in WRITERS if name != "jedis-8"]
-FAULTS = ["stop", "crash", "partition"]
+FAULTS = ["stop", "kill", "crash", "partition"]
 FAULT_SECONDS = 12
 STEP_SECONDS = 0.25
 DRILL_SECONDS = 900
 # Libraries wait a random time between attempts, or pick a random replica, and all programs share the machine.
 TOLERANCE_SECONDS = 2
-# If Lettuce sends a read just as its replica closes the connection, it cancels that read only 5 s after Sentinel's event.
-# With either server, few runs meet that moment. With Valkey, the event takes another 2 s.
-CANCELLED_READ_SECONDS = 7
 
 
 class Caller(threading.Thread):
@@ -199,24 +196,13 @@ def longest_pause(results):
     return max(result["pause"] for result in results)
 
 
-def compared(valkey, fault, label):
-    """Valkey's results for a fault. By chance, a stop of either server cuts off one of Redisson's commands, as a crash does."""
-    results = valkey[fault][label]
-    if fault.startswith("stop") and label.startswith("redisson"):
-        return results + valkey[fault.replace("stop", "crash")][label]
-    return results
-
-
 def problems(ours, valkey):
     for result in ours:
         if result["lost"]:
             yield f"has lost {result['lost']} writes"
         if not (result["works without the machine"] and result["works afterwards"]):
             yield f"does not recover: {result['last error']}"
-    allowed = longest_pause(valkey) + TOLERANCE_SECONDS
-    if any(result["last error"] == "java.util.concurrent.CancellationException" for result in ours):
-        allowed = max(allowed, CANCELLED_READ_SECONDS)
-    if longest_pause(ours) > allowed:
+    if longest_pause(ours) > longest_pause(valkey) + TOLERANCE_SECONDS:
         yield f"pauses for {longest_pause(ours)} s, but for {longest_pause(valkey)} s with Valkey"
 
 
@@ -235,7 +221,7 @@ def test_no_client_pauses_longer_than_with_valkey(setup, tmp_path_factory, recor
         ]
         record_property("figure", f"{setup}, {fault}, seconds of pause (Valkey): {', '.join(pauses)}")
         for label, results in callers.items():
-            found += [f"{fault}: {label}: {problem}" for problem in problems(results, compared(valkey, fault, label))]
+            found += [f"{fault}: {label}: {problem}" for problem in problems(results, valkey[fault][label])]
     assert not found, "\n".join(found)
     lost = sum(result["lost"] for [result] in valkey["partition master"].values())
     assert lost > 0, "a primary that is cut off loses writes, so the drill must notice some"

@@ -130,10 +130,7 @@ class Servers:
 
     @contextlib.contextmanager
     def crash(self, host):
-        """Freezes the machine before the kill, so that each of its clients has a command in flight.
-
-        Otherwise that is left to chance, which favours the process that the kernel removes faster.
-        """
+        """Freezes the machine before the kill, so that each of its clients has a command in flight."""
         for process in self.processes[host]:
             process.send_signal(signal.SIGSTOP)
         time.sleep(FREEZE_SECONDS)

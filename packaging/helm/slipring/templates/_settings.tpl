@@ -21,7 +21,8 @@
     {{- if not (kindIs "invalid" .) }}{{ $texts = append $texts (include "slipring.text" .) }}{{ end -}}
   {{- end -}}
   {{- if and (gt (len $texts) 1) (not (has $name (list "join" "announce" "http_host" "http_origin" "s3_domain" "limits" "redeliver_keys"))) -}}
-    {{- fail (printf "settings.%s must be one value; separate several names with commas, which --set needs as \\," $name) -}}
+    {{- $advice := ternary "; separate the names with commas, which --set needs as \\," "" (eq $name "sentinel_master") -}}
+    {{- fail (printf "settings.%s must be one value%s" $name $advice) -}}
   {{- end -}}
   {{- with compact $texts }}{{ $_ := set $given $name . }}{{ end -}}
 {{- end -}}

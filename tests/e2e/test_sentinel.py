@@ -343,28 +343,44 @@ def test_node_that_misses_only_the_master_still_names_it():
             )
 
 
-def test_node_that_loses_the_master_first_names_no_other():
-    with closing(CuttableCluster(3, ("--profile", "redis", "--sentinel-port", "0"))) as cluster:
-        sentinel = lambda node: redis.Redis(host(node.index), sentinel_port(node))
+@pytest.mark.parametrize("size", [3, 8], ids=["all listed", "more than are listed"])
+def test_node_that_loses_the_master_first_names_no_other(size):
+    with closing(CuttableCluster(size, ("--profile", "redis", "--sentinel-port", "0"))) as cluster:
+        sentinel = lambda node: redis.Redis(host(node.index), sentinel_port(node), retry=None)
         named = lambda node: sentinel(node).sentinel_get_master_addr_by_name("mymaster")[1]
         wait_until("all nodes name one master", lambda: len(set(map(named, cluster.nodes))) == 1)
         port = named(cluster.nodes[0])
-        master, other, third = sorted(cluster.nodes, key=lambda node: node.redis_port != port)
+        master, other, *rest = sorted(cluster.nodes, key=lambda node: node.redis_port != port)
         names = set()
 
         def knows_that_it_is_cut_off():
-            names.add(named(other))
             try:
+                names.add(named(other))
                 sentinel(other).sentinel_ckquorum("mymaster")
             except redis.ResponseError as error:
                 return "NOQUORUM" in str(error)
+            except redis.ConnectionError:
+                # A node that misses more than a bare majority closes its connections.
+                return size > 3
             return False
 
-        # The kill ends one connection at once, and the cut ends the other one only after a timeout.
-        with cluster.cut([(third, other), (other, third)]):
+        # The kill ends one connection at once, and the cut ends the others only after a timeout.
+        with cluster.cut([link for node in rest for link in ((node, other), (other, node))]):
             master.kill()
             wait_until("the node knows that it is cut off", knows_that_it_is_cut_off)
         assert names == {port}
+
+
+@pytest.mark.parametrize("place, event", [(0, b"+switch-master"), (1, b"+sdown")], ids=["master", "replica"])
+def test_stopping_node_serves_until_its_clients_can_have_left(nodes, place, event):
+    stopping, other = nodes[place], nodes[2]
+    with closing(Wire(stopping.redis_port)) as client, closing(Wire(sentinel_port(other), None)) as subscriber:
+        subscriber.ask("SUBSCRIBE", event)
+        stopping.process.terminate()
+        assert b" %d " % stopping.redis_port in subscriber.read()[-1]
+        assert client.ask("SET", "during the stop", place) == OK
+    assert stopping.process.wait(SOON) == 0
+    assert ask(other.redis_port, "GET", "during the stop") == b"%d" % place
 
 
 def test_temporary_master_sends_its_clients_back(nodes_with_roles):

@@ -41,6 +41,9 @@ pub(crate) struct Lifecycle {
 pub(crate) struct Companions {
     /// The ports close when this holds `true`.
     pub(crate) stopping: watch::Sender<bool>,
+    /// The plain Redis port, whose clients move to other nodes first.
+    #[cfg(feature = "redis")]
+    pub(crate) redis: Option<slipring_redis::Port>,
     /// The task of the ports for HTTP and S3, which ends when their requests are answered.
     pub(crate) http: JoinSet<()>,
     pub(crate) tasks: JoinSet<()>,
@@ -99,6 +102,10 @@ impl Drop for Lifecycle {
 impl Companions {
     /// Stops these and the node.
     pub(crate) async fn stop(mut self, node: &Node) -> Result<(), Error> {
+        #[cfg(feature = "redis")]
+        if let Some(port) = self.redis.take() {
+            port.drain().await;
+        }
         self.stopping.send_replace(true);
         // The node knows nothing of a request until its body has arrived.
         let answered = tokio::time::timeout(BODY_PATIENCE, self.http.join_next());

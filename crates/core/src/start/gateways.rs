@@ -92,6 +92,7 @@ impl Gateways {
                 companions.tasks.spawn(slipring_redis::serve(listener, plain.with_view(view)));
             }
         }
+        companions.redis = plain;
         Ok(())
     }
 }

@@ -131,7 +131,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "redis",
-        "slots spec admit reader time_slice write reply digest executor/effects executor/message lua upgrade server executor commands+session reference input blocking connection inspect port",
+        "test_node slots spec admit reader time_slice write reply digest executor/effects executor/message lua upgrade server executor commands+session reference input blocking connection inspect port",
     ),
     ("replica", "pressure budget failure syncer bucket stand_in stores view"),
     ("replication", "exchange hint quorums read tree unsent write"),

@@ -70,6 +70,7 @@ async fn exchange(
     let mut stranger_since = None;
     // One future serves the whole connection. A new one for each read would take two locks.
     let mut stopped = pin!(stopping.wait_for(|is_stopping| *is_stopping));
+    let last_call = session.server.sentinel.drain.last_call();
     while !session.is_closing && !input.has_ended {
         let missing = reader.parser.missing(&input.buffer);
         let must_log_in = login::is_missing(&mut session) && !session.is_login_optional();
@@ -127,6 +128,9 @@ async fn exchange(
         run_all(&mut reader, &mut input, &mut session, &mut stream).await?;
         // A client that sends without a pause receives pushed lines here.
         push(&mut reader, &mut input, &mut session, &mut stream).await?;
+        if last_call.has_changed().unwrap_or(false) && is_between_requests(&reader, &input, &session) {
+            break;
+        }
     }
     stream.shutdown().await?;
     if reader.parser.is_idle() || login::is_missing(&mut session) {
@@ -143,6 +147,12 @@ async fn exchange(
         () = stalled(Some(time_limit)) => Ok(()),
         _ = &mut stopped => Ok(()),
     }
+}
+
+/// Whether a client of the plain port has all its replies, and has begun no further command or transaction.
+fn is_between_requests(reader: &Reader, input: &Input, session: &Session) -> bool {
+    let has_input = input.may_have_more || !input.buffer.is_empty() || !reader.parser.is_idle();
+    session.view == View::Plain && !has_input && !session.transaction.is_open()
 }
 
 /// Checks that a client may send a large command. Its bytes count for its user, even if it is the first command.

@@ -22,6 +22,8 @@ mod server;
 mod session;
 mod slots;
 mod spec;
+#[cfg(test)]
+mod test_node;
 mod time_slice;
 mod upgrade;
 mod write;

@@ -23,6 +23,7 @@ use super::commands::responder::Responder;
 use super::commands::{self, InvalidCommand};
 use super::connection;
 use super::server::clients::Ends;
+use super::server::peers;
 use super::server::reports::{Closing, Reports};
 use super::server::sentinel::{Knowledge, SentinelSettings};
 use super::server::{Changes, Server, shares_clients};
@@ -116,6 +117,18 @@ impl Port {
     #[must_use]
     pub fn with_view(&self, view: View) -> Self {
         Self { view, ..self.clone() }
+    }
+
+    /// Sends Sentinel clients to other nodes, while this one still serves them. Call it before the port stops.
+    ///
+    /// It takes two seconds if the node has a Sentinel port, open connections, and a peer that can take them.
+    pub async fn drain(&self) {
+        let Server { sentinel, clients, .. } = &*self.server;
+        let has_successor = self.node.serves() && !peers::reachable(&self.node).is_empty();
+        if sentinel.settings().port.is_some() && clients.count() > 0 && has_successor {
+            tracing::info!("this node sends its Sentinel clients to other nodes before it stops");
+            sentinel.drain.run().await;
+        }
     }
 
     /// Serves one connection in its own task on the current runtime. CLIENT LIST shows its `ends`.
@@ -215,12 +228,14 @@ async fn accept(listener: Listener, mut port: Port) {
     if is_demotable {
         port.stopping = demotion.signal();
     }
+    let mut last_call = port.server.sentinel.drain.last_call();
     let mut revisions = Internals::of(&port.node).accounts().revisions();
     let (mut ticks, mut checked_ms) = (tokio::time::interval(EXPIRY_INTERVAL), port.node.wall_ms());
     loop {
         let accepted = tokio::select! {
             biased;
-            _ = stopping.wait_for(|is_stopping| *is_stopping) => return port.server.pause.end(),
+            _ = stopping.wait_for(|is_stopping| *is_stopping) => break,
+            Ok(()) = last_call.changed(), if port.view == View::Plain => break,
             Ok(()) = revisions.changed() => {
                 end_revoked(&port.server, &port.node);
                 continue;
@@ -245,6 +260,10 @@ async fn accept(listener: Listener, mut port: Port) {
             tokio::time::sleep(ACCEPT_PAUSE).await;
         }
     }
+    // After the last call, a client must not connect again, but `demotion` keeps the open connections until the stop.
+    drop(listener);
+    _ = stopping.wait_for(|is_stopping| *is_stopping).await;
+    port.server.pause.end();
 }
 
 /// Opens a connection after its handshake, which other clients do not wait for.
@@ -271,5 +290,54 @@ async fn run(stream: impl AsyncRead + AsyncWrite + Unpin, session: Session, stop
     let client = Arc::clone(&session.registration.client);
     if let Err(error) = connection::serve(stream, session, stopping).await {
         client.report(Closing::Broken, &error.to_string());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncBufReadExt, BufReader, DuplexStream};
+
+    use super::*;
+    use crate::test_node::node;
+
+    fn connect(port: &Port) -> BufReader<DuplexStream> {
+        let (ours, theirs) = tokio::io::duplex(1024);
+        assert!(port.open(theirs, "memory:1".to_owned()).is_ok());
+        BufReader::new(ours)
+    }
+
+    /// Returns the next line, which is empty at the end of the connection.
+    async fn ask(client: &mut BufReader<DuplexStream>, commands: &str) -> String {
+        client.write_all(commands.as_bytes()).await.expect("sent");
+        let mut line = String::new();
+        client.read_line(&mut line).await.expect("read");
+        line.trim_end().to_owned()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn last_call_ends_plain_connections_only_between_requests() {
+        let (_stopping, is_stopping) = watch::channel(false);
+        let port = Port::new(node().await, is_stopping).expect("valid commands");
+        let (mut single, mut transaction, mut divided) = (connect(&port), connect(&port), connect(&port));
+        let mut of_sentinel = connect(&port.with_view(View::Sentinel));
+        port.server.sentinel.drain.run().await;
+
+        assert_eq!(ask(&mut single, "PING\r\n").await, "+PONG");
+        assert_eq!(ask(&mut single, "").await, "");
+
+        assert_eq!(ask(&mut transaction, "MULTI\r\n").await, "+OK");
+        assert_eq!(ask(&mut transaction, "EXEC\r\n").await, "*0");
+        assert_eq!(ask(&mut transaction, "").await, "");
+
+        assert_eq!(ask(&mut divided, "PING\r\nPI").await, "+PONG");
+        assert_eq!(ask(&mut divided, "NG\r\n").await, "+PONG");
+        assert_eq!(ask(&mut divided, "").await, "");
+
+        // A sidecar may still connect, and its client must get beyond the login.
+        let mut late = connect(&port);
+        for _ in 0..2 {
+            assert_eq!(ask(&mut late, "PING\r\n").await, "+PONG");
+            assert_eq!(ask(&mut of_sentinel, "PING\r\n").await, "+PONG");
+        }
     }
 }

@@ -4,6 +4,7 @@
 //! election is needed: every node accepts writes, so two nodes that name different masters lose no write.
 
 mod doubt;
+mod drain;
 mod events;
 
 use std::cmp::Ordering;
@@ -24,6 +25,7 @@ use tokio::time::Instant;
 use super::peers::{self, NoAnswer, Question};
 use crate::slots::split_address;
 use doubt::Doubt;
+use drain::Drain;
 use events::Announced;
 
 /// The channel on which clients learn of a new master.
@@ -136,6 +138,7 @@ pub(crate) struct Sentinel {
     pub(crate) settings: OnceLock<SentinelSettings>,
     /// The channels of the Sentinel port.
     pub(crate) channels: LocalChannels,
+    pub(crate) drain: Drain,
     monitor: OnceCell<()>,
     state: Mutex<State>,
     /// The last message on [`SWITCH_CHANNEL`]. Subscribers read it while `state` is locked.
@@ -206,7 +209,7 @@ impl Sentinel {
     }
 
     pub(crate) fn own_report(&self, node: &Node) -> Report {
-        let health = if *node.stopping().borrow() || !node.serves() {
+        let health = if self.drain.has_begun() || *node.stopping().borrow() || !node.serves() {
             Health::Down
         } else if node.is_ready().is_ok() {
             Health::Ready
@@ -236,7 +239,7 @@ impl Sentinel {
     }
 
     async fn probe(&self, node: &Node) {
-        let listed = candidates(node, &node.layout(), Knowledge::of(node));
+        let listed = candidates(node, &node.layout(), Knowledge::of(node), self.selected_master());
         self.state.lock().reports.retain(|member, _| listed.contains(member));
         let mut asked = peers::reachable(node);
         asked.retain(|peer| listed.contains(peer));
@@ -289,7 +292,7 @@ impl Sentinel {
         let mut state = self.state.lock();
         let layout = node.layout();
         let knowledge = Knowledge::of(node);
-        let listed = candidates(node, &layout, knowledge);
+        let listed = candidates(node, &layout, knowledge, state.selected);
         let kept = state.kept_master(node, &listed).filter(|_| knowledge == Knowledge::Observed);
         let mut members = Vec::new();
         for id in listed {
@@ -347,8 +350,8 @@ impl Sentinel {
     }
 }
 
-/// The nodes to list, in the order of preference.
-fn candidates(node: &Node, layout: &Layout, knowledge: Knowledge) -> Vec<NodeId> {
+/// The nodes to list, in the order of preference. The `selected` master keeps its place while it is silent, until the doubt has ended.
+fn candidates(node: &Node, layout: &Layout, knowledge: Knowledge, selected: Option<NodeId>) -> Vec<NodeId> {
     let replicas = layout
         .bucket_of_database(0)
         .map(|bucket| layout.replicas(bucket, PartitionId(0)))
@@ -357,7 +360,8 @@ fn candidates(node: &Node, layout: &Layout, knowledge: Knowledge) -> Vec<NodeId>
     members.sort_by_cached_key(|member| {
         let place = replicas.iter().position(|replica| replica.node == *member);
         let may_serve = match knowledge {
-            Knowledge::Observed | Knowledge::Unknown => node.is_connected(*member),
+            Knowledge::Observed => node.is_connected(*member) || selected == Some(*member),
+            Knowledge::Unknown => node.is_connected(*member),
             Knowledge::Inferred => !node.is_connected(*member),
         };
         (!may_serve, place.unwrap_or(usize::MAX))

@@ -144,7 +144,7 @@ fn is_signed(text: &str) -> Option<bool> {
         .body(())
         .ok()?
         .into_parts();
-    let target =
+    let (target, _doubt) =
         addressing::Addressing::new(vec!["s3.test".into()], Vec::new()).target(&head, &|_| false).ok()?;
     let _ = tags::in_headers(&head.headers);
     let _ = operation::Operation::of(&head.method, &target, &head.headers);

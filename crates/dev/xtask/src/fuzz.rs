@@ -15,7 +15,7 @@ use xtask::tally::Tally;
 /// The usual seconds for each target.
 pub(crate) const SECONDS: u64 = 60;
 const FOLDER: &str = "target/fuzz";
-const TARGETS: [&str; 12] = [
+const TARGETS: [&str; 13] = [
     "resp_command",
     "peer_frame",
     "gossip",
@@ -28,6 +28,7 @@ const TARGETS: [&str; 12] = [
     "script_data",
     "backup",
     "s3_request",
+    "shard_log",
 ];
 /// The compiler flags of the coverage-guided fuzzer.
 const COUNTERS: &str = "--cfg fuzzing -Cpasses=sancov-module \

@@ -394,6 +394,23 @@ def test_temporary_master_sends_its_clients_back(nodes_with_roles):
             idle.read()
 
 
+def test_temporary_master_that_no_client_has_asked_sends_its_clients_back(nodes_with_roles):
+    master, *replicas = nodes_with_roles
+    first = fields(ask(master.redis_port, "SENTINEL", "REPLICAS", "mymaster")[0])
+    successor, other = sorted(replicas, key=lambda node: node.redis_port != int(first["port"]))
+    # A restarted node has forgotten the questions of the fixture.
+    successor.kill()
+    successor.start()
+    replicas_of = lambda node: map(fields, ask(node.redis_port, "SENTINEL", "REPLICAS", "mymaster"))
+    wait_until("it is ready", lambda: all(one["master-link-status"] == "ok" for one in replicas_of(other)))
+    assert master.terminate() == 0
+    wait_until("it is the master", lambda: master_port(other) == successor.redis_port)
+    with closing(Wire(successor.redis_port, timeout=SOON)) as idle:
+        master.start()
+        with pytest.raises(ConnectionError):
+            idle.read()
+
+
 def test_master_has_several_names(nodes_with_roles):
     port = sentinel_port(nodes_with_roles[1])
     assert [fields(one)["name"] for one in ask(port, "SENTINEL", "MASTERS")] == ["mymaster", "jobs"]

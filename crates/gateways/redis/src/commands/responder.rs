@@ -30,7 +30,10 @@ impl Responder {
     fn respond(&self, question: &[u8]) -> Option<Bytes> {
         let server = &*self.server;
         Some(match postcard::from_bytes(question).ok()? {
-            Question::Health => encode(&server.sentinel.own_report(&self.node)),
+            Question::Health => {
+                server.sentinel.note_probe(&self.node);
+                encode(&server.sentinel.own_report(&self.node))
+            }
             Question::Master => encode(&server.sentinel.selected_master()),
             Question::LoadScript(body) => {
                 run_for(body.len(), || server.scripts.add(&body, true)).ok()?;

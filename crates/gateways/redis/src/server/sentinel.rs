@@ -238,6 +238,14 @@ impl Sentinel {
         self.review(node)
     }
 
+    /// Starts this node's probes too, if it reports roles. The peer's clients may come here, and must leave when the master changes.
+    pub(crate) fn note_probe(self: &Arc<Self>, node: &Node) {
+        if self.settings().reports_roles && !self.monitor.initialized() {
+            let (sentinel, node) = (Arc::clone(self), node.clone());
+            slipring_tasks::spawn(async move { drop(sentinel.topology(&node).await) });
+        }
+    }
+
     async fn probe(&self, node: &Node) {
         let listed = candidates(node, &node.layout(), Knowledge::of(node), self.selected_master());
         self.state.lock().reports.retain(|member, _| listed.contains(member));

@@ -72,7 +72,7 @@ def test_import_shows_both_passes(node, tmp_path):
 
 def test_join_shows_the_filling_of_global_buckets():
     with regions(1, 1, linked=False, round_trip=0.05, prepare=prepare) as (a, b):
-        write(spread([a], "world")[0], random_values(3000, 100))
+        write(spread([a], "world")[0], random_values(50_000, 100))
         frames, rest = on_terminal("federation", "join", a.invite(), node=b.node)
         assert any(share < 100 for share in shares(frames, "filling global buckets")) and "r0" in rest
-        assert client(b.node, "world").dbsize() == 3000
+        assert client(b.node, "world").dbsize() == 50_000

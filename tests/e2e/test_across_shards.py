@@ -472,12 +472,16 @@ def test_eviction_goes_on_after_a_lock_of_all_keys(cluster):
 
 def test_status_shows_the_load_of_shards(cluster):
     wire, node = create(cluster, "loaded")(), cluster.nodes[0]
+
+    def loaded_shards():
+        return [shard["commands_per_second"] > 0 for shard in strong.bucket(node, "loaded")["shards"]]
+
     with repeating(lambda: pipelined(wire, ["MSET", A, 1, B, 1]) + pipelined(wire, ["GET", C])):
         wait_until(
             "half of the commands span", lambda: 0.4 < (strong.bucket(node, "loaded")["spanning_share"] or 0) < 0.6
         )
-        rates = [shard["commands_per_second"] for shard in strong.bucket(node, "loaded")["shards"]]
-        assert [rate > 0 for rate in rates] == [True] * 3 + [False] * 5
+        # Each leader samples its load at its own moments, so the share can be right before the last rate is.
+        wait_until("three shards have a load", lambda: loaded_shards() == [True] * 3 + [False] * 5)
         assert 'of the commands of bucket "loaded" span shards' in slipring("status", node=node).stdout
 
 

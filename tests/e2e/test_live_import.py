@@ -3,6 +3,7 @@
 import contextlib
 import json
 import random
+import re
 import signal
 import socket
 import subprocess
@@ -329,6 +330,24 @@ def test_replica_that_gets_its_link_back_is_current(node, source):
         following.expect("current")
         report = following.switch_over()
     assert report["ok"] and report["stale"] == [] and bucket.do("GET", "orders") == b"1"
+
+
+def test_replica_that_was_refused_psync_is_followed(node, source):
+    primary, bucket = source("redis-7.0", "--repl-ping-replica-period", "3600"), Bucket(node)
+    replica = replica_of(source, primary.port)
+    # Heartbeats would never make up for these bytes in the offset.
+    primary.do("SET", "long", "x" * 100_000)
+    primary.do("ACL", "SETUSER", "default", "-psync")
+    primary.do("CLIENT", "KILL", "TYPE", "replica")
+    wait_until("the replica has used SYNC", lambda: b"master_repl_offset:-1" in replica.do("INFO", "replication"))
+    with Following(bucket, replica.url) as following:
+        following.expect("following")
+        primary.do("INCR", "orders")
+        wait_until("the write arrives", lambda: bucket.do("GET", "orders") == b"1")
+        wait_until("an acknowledgement is overdue", lambda: re.search(rb"lag=([2-9]|\d\d)", primary.do("INFO")))
+        primary.do("CONFIG", "SET", "repl-ping-replica-period", 1)
+        report = following.switch_over()
+    assert report["ok"] and report["stale"] == [] and bucket.do("STRLEN", "long") == 100_000
 
 
 def test_stale_replica_is_imported_only_on_request(node, source):

@@ -27,7 +27,8 @@ const VALKEY_VERSION: &str = "9.1.0";
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Position {
     history: String,
-    pub(crate) offset: u64,
+    /// A replica that was filled by SYNC counts from -1.
+    pub(crate) offset: i64,
     database: Option<u32>,
 }
 
@@ -37,7 +38,7 @@ pub(crate) struct Received {
     pub(crate) position: Position,
     pub(crate) changes: Changes,
     /// The offset up to which the cluster has all changes.
-    pub(crate) copied_offset: u64,
+    pub(crate) copied_offset: i64,
     /// The reason why the thread has ended.
     pub(crate) failure: Option<String>,
 }
@@ -116,7 +117,7 @@ impl Acknowledging {
                 Ok(Some(logged)) => {
                     let Received { position, changes, .. } = &mut *shared.lock();
                     changes.note(&mut position.database, &logged);
-                    position.offset += logged.length;
+                    position.offset = position.offset.saturating_add_unsigned(logged.length);
                 }
                 Ok(None) => break "the server closed the connection".to_owned(),
                 Err(error) => break error.to_string(),
@@ -153,7 +154,7 @@ impl Read for Acknowledging {
 /// Returns the line that answers PSYNC. A server may refuse each command before it.
 fn handshake(connection: &mut Connection, earlier: Option<&Position>) -> anyhow::Result<String> {
     let (history, next) =
-        earlier.map_or(("?", "-1".to_owned()), |at| (&at.history, (at.offset + 1).to_string()));
+        earlier.map_or(("?", "-1".to_owned()), |at| (&at.history, at.offset.saturating_add(1).to_string()));
     let mut ask =
         |command: Command| connection.send(&[command]).map_err(broken).and_then(|()| line(connection));
     ask(command([&"REPLCONF", &"capa", &"eof", &"capa", &"psync2"]))?;

@@ -438,7 +438,7 @@ impl<'f> Follower<'f> {
     }
 
     /// Moves the changes of the feeds to `pending`, and returns their offsets. A later write names its key again.
-    fn take_changes(&mut self) -> anyhow::Result<Vec<u64>> {
+    fn take_changes(&mut self) -> anyhow::Result<Vec<i64>> {
         if self.feeds.is_empty() {
             self.pending.note_everything();
         }

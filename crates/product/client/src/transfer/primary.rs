@@ -23,7 +23,7 @@ const SETTLING_TIME_MAX: Duration = Duration::from_secs(5);
 /// What a replica must receive before the last changes are copied.
 pub(crate) enum Goal {
     /// The primary's present offset.
-    Offset(u64),
+    Offset(i64),
     /// Anything, because the primary cannot be asked. An idle primary sends a ping every ten seconds, unless it has other settings.
     Heartbeat { cause: String },
     /// Nothing can arrive, because a replica between the source and the primary is stale.
@@ -57,7 +57,10 @@ impl Goal {
             address = address_as_seen_from(&address, host, port);
             let mut primary = source.at(&address);
             primary.limit = primary.limit.min(ASK_TIME_MAX);
-            info = Info::of(&mut primary).with_context(|| format!("cannot ask the primary {address}"))?;
+            let asked =
+                Info::of(&mut primary).with_context(|| format!("cannot ask the primary {address}"))?;
+            ensure!(!asked.has_other_offsets_than(&info), "{address} has other offsets than its replica");
+            info = asked;
             ensure!(info.history().is_some(), "the primary {address} refuses INFO");
             // Behind NAT, the address may lead to an unrelated server.
             ensure!(info.history() == history.as_deref(), "{address} has another history than the source");
@@ -97,7 +100,9 @@ impl Goal {
         }
         let silence = format!("the replica {address} has received nothing for {} s", replica.limit.as_secs());
         Ok(Some(match self {
-            Self::Offset(goal) => format!("{silence}, and is {} bytes behind its primary", goal - offset),
+            Self::Offset(goal) => {
+                format!("{silence}, and is {} bytes behind its primary", goal.abs_diff(offset))
+            }
             _ => format!("{silence}, and its primary cannot be asked"),
         }))
     }

@@ -53,8 +53,17 @@ impl Info {
         self.get("master_replid2").filter(|id| id.bytes().any(|digit| digit != b'0'))
     }
 
-    pub(crate) fn offset(&self) -> Option<u64> {
+    pub(crate) fn offset(&self) -> Option<i64> {
         self.get("master_repl_offset")?.parse().ok()
+    }
+
+    /// Whether this server has filled its `replica` by SYNC, to which Redis falls back if PSYNC is refused. Such a replica names
+    /// the same history, but counts other offsets. It shows by never acknowledging, which others do each second.
+    pub(crate) fn has_other_offsets_than(&self, replica: &Self) -> bool {
+        let Some(port) = replica.get("tcp_port") else { return false };
+        let unacknowledged = format!(",port={port},state=online,offset=0,lag=");
+        let mut lags = self.fields.values().filter_map(|link| link.split_once(&unacknowledged));
+        replica.offset() != Some(0) && lags.any(|(_, lag)| !matches!(lag.split(',').next(), Some("0" | "1")))
     }
 
     /// The host and the port of the primary, if the server is a replica.

@@ -29,13 +29,13 @@ from formats import ARCHIVES, DISK_KEY, FAR_MS, compress, start
 from operated import metric
 from purging import OFTEN, states
 from stored_keys import LARGE, SMALL, Keys, connect
-from stored_services import SERVICES, Limits, Relabelled, Sloppy, call
+from stored_services import SERVICES, Grown, Limits, Relabelled, Sloppy, call
 from test_clocks import library
 
 RELEASES = ARCHIVES / "releases"
 # The region of each node of a case. The node of the case `backup` is new, and restores it.
 REGIONS = {"regions": ["east", "east", "east", "west"], "stopped": ["east"], "sealed": ["east"], "backup": ["east"]}
-REGIONS |= {"scheduled": ["east"]}
+REGIONS |= {"scheduled": ["east"], "rewound": ["east"]}
 STRONG_BUCKETS = ("strong", "sharded")
 KEY_BUCKETS = ("default", "world", *STRONG_BUCKETS)
 # No tombstone purge begins within an hour.
@@ -61,8 +61,9 @@ class Data:
 
     def fill(self, node, is_sealed=False):
         """Writes every kind of data. Encrypted records do not compress, so a node with a disk key gets less bulk."""
+        release = tuple(map(int, call(node, "GET", "/v1/cluster")["version"].split(".")))
         for kind in SERVICES:
-            if not (is_sealed and kind in (Relabelled, Sloppy)):
+            if kind.since <= release and not (is_sealed and kind in (Relabelled, Grown, Sloppy)):
                 kind(node, self.expected).fill()
         for bucket in KEY_BUCKETS:
             keys = self.keys(node, bucket)
@@ -475,6 +476,9 @@ def write(folder):
         elif folder.name == "scheduled":
             start(case.nodes)
             stored_moments.write(case)
+        elif folder.name == "rewound":
+            start(case.nodes)
+            stored_moments.write_rewind(case)
         else:
             write_single_node(case)
     save(case.expected, folder / "expected.json")

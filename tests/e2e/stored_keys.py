@@ -67,6 +67,10 @@ class Keys:
         self.run("DEL", key)
         del self.model[key]
 
+    def rename(self, key, new):
+        self.run("RENAME", key, new)
+        self.model[new] = self.model.pop(key)
+
     def expire(self, key, at_ms):
         self.run("PEXPIREAT", key, at_ms)
         self.model[key]["expires_at_ms"] = at_ms
@@ -135,6 +139,10 @@ class Keys:
 
     def lpop(self, key):
         assert self.run("LPOP", key) == self.model[key]["value"].pop(0)
+
+    def ltrim(self, key, start):
+        self.run("LTRIM", key, start, -1)
+        del self.model[key]["value"][:start]
 
     def xadd(self, key, text):
         stream = self.entry(key, "stream", {})

@@ -1,7 +1,7 @@
 """The case `scheduled` in the archive of a release: a node, and the encrypted target of its schedule.
 
 The target has a chain of backups, a partial backup, and archived logs. Between the moments that the model notes,
-buckets are edited, flushed, renamed, swapped, converted and deleted.
+buckets are edited, flushed, renamed, swapped, converted and deleted. The case `rewound` has a schedule too.
 """
 
 import copy
@@ -96,6 +96,15 @@ def convert(node, name, *options):
     wait_until("another backup ends", lambda: last_backup(node) != before)
 
 
+def begin_schedule(case):
+    [node] = case.nodes
+    (case.folder / "target").mkdir()
+    (case.folder / "key").write_text(DISK_KEY)
+    schedule = (SCHEDULE["target"], "--key-file", SCHEDULE["key_file"], "--every", "1h", "--keep", 7)
+    backup("schedule", *schedule, node=node)
+    wait_until("the first backup ends", lambda: last_backup(node))
+
+
 def write(case):
     """Fills the case, whose node runs with the profile `redis`."""
     [node] = case.nodes
@@ -110,11 +119,7 @@ def write(case):
         stored_keys.fill(case.keys(node, name), "small", SMALL, name not in QUORUM_BUCKETS)
         stored_keys.fill_pages(case.keys(node, name), "small")
     stored_keys.fill(case.keys(node, "ledger"), "large", stored_keys.LARGE, is_strong=True)
-    (case.folder / "target").mkdir()
-    (case.folder / "key").write_text(DISK_KEY)
-    schedule = (SCHEDULE["target"], "--key-file", SCHEDULE["key_file"], "--every", "1h", "--keep", 7)
-    backup("schedule", *schedule, node=node)
-    wait_until("the first backup ends", lambda: last_backup(node))
+    begin_schedule(case)
 
     edit(case, "edited")
     stored_keys.fill_pages(case.keys(node, "ledger"), "logged")
@@ -159,3 +164,19 @@ def begin_conversion(case):
     case.keys(node, "notes").set("huge", "x" * 1_200_000)
     slipring("bucket", "convert", "notes", "--preset", "cache", "--set", "max_bytes=1MiB", node=node)
     wait_until("it waits", lambda: "does not fit" in slipring("bucket", "convert", "notes", node=node).stdout)
+
+
+def write_rewind(case):
+    """Leaves a rewind that has switched, and can still be undone."""
+    [node] = case.nodes
+    for name in ("ledger", "sharded"):
+        slipring("bucket", "create", name, *BUCKETS[name], node=node)
+        stored_keys.fill(case.keys(node, name), "small", SMALL, is_strong=True)
+    begin_schedule(case)
+    edit(case, "before the moment")
+    moment, rewound = note_moment(case), copy.deepcopy(case.expected["keys"])
+    edit(case, "a mistake")
+    slipring("backup", "rewind", "--to", str(moment["at_ms"]), "--yes", node=node)
+    case.expected |= {"set_aside": case.expected["keys"], "keys": rewound}
+    edit(case, "after the rewind")
+    case.check(node)

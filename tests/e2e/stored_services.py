@@ -10,10 +10,11 @@ import audit_logs
 import blobs
 import s3
 import stored_keys
+import strong
 from conftest import answered, http, slipring, wait_until
 from regions import ask, take
 from s3_web import public_policy
-from stored_keys import SMALL, Keys, connect, paired
+from stored_keys import LARGE, SMALL, Keys, connect, paired
 from test_watch import events
 
 JSON = {"Content-Type": "application/json"}
@@ -48,6 +49,8 @@ class Service:
     """
 
     is_in_backup = True
+    # The first release that can write it.
+    since = (0, 1, 2)
 
     def __init__(self, node, expected):
         self.node = node
@@ -160,6 +163,53 @@ class Relabelled(Service):
         self.rename("renamed", "renamed-again")
         self.swap("to-strong", "right")
         self.write_to_all("relabelled again")
+
+
+class Grown(Service):
+    """A bucket that may evict, and whose shard has split. Its keys were then renamed, within shards and across them."""
+
+    since = (0, 1, 4)
+    LIMIT: ClassVar = {"max_bytes": 2**30, "eviction": "allkeys-lru"}
+
+    def keys(self):
+        return Keys(connect(self.node, "grown"), self.state.setdefault("keys", {}))
+
+    def split(self):
+        def set_size(size):
+            slipring("bucket", "set", "grown", "--set", "shards=auto", "--set", f"shard_bytes={size}", node=self.node)
+
+        before = len(strong.bucket(self.node, "grown")["shards"])
+        set_size("4KiB")
+        wait_until("a split begins", lambda: len(strong.bucket(self.node, "grown")["shards"]) > before)
+        set_size("1GiB")
+        wait_until("the split has ended", lambda: not strong.bucket(self.node, "grown")["is_splitting"])
+
+    def fill(self):
+        call(self.node, "POST", "/v1/buckets", name="grown", preset="strong", policy=self.LIMIT)
+        self.state["limit"] = self.LIMIT
+        keys = self.keys()
+        for prefix, size in {"near": LARGE // 4, "far": LARGE // 4, "kept": SMALL}.items():
+            stored_keys.fill(keys, prefix, size, is_strong=True)
+        for number in range(100):
+            keys.set(f"ballast:{number}", "x" * 200)
+        self.split()
+        for key in list(keys.model):
+            if key.startswith("near:"):
+                keys.rename(key, f"{{{key}}}:renamed")
+            elif key.startswith("far:"):
+                keys.rename(key, f"{key}:renamed")
+        keys.ltrim("{near:list}:renamed", LARGE)
+
+    def read(self):
+        [keys] = wait_until("grown is read", lambda: [stored_keys.read(connect(self.node, "grown"))])
+        return {"keys": keys, "limit": pick(call(self.node, "GET", "/v1/buckets/grown")["policy"], *self.LIMIT)}
+
+    def change(self):
+        keys = self.keys()
+        for key in list(keys.model):
+            if not key.startswith("ballast:"):
+                stored_keys.change_key(keys, key, "grown again")
+        self.split()
 
 
 class Sloppy(Service):
@@ -677,6 +727,7 @@ class Changes(Service):
 SERVICES = [
     Buckets,
     Relabelled,
+    Grown,
     Sloppy,
     Siblings,
     Functions,

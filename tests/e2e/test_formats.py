@@ -2,7 +2,6 @@
 
 import contextlib
 import hashlib
-import itertools
 import json
 import os
 import re
@@ -46,9 +45,10 @@ STORED = [(number, case) for number in FORMATS for case in [*CASES, *([SEALED] i
 # This archive is from a build shortly before its release. The archive `0.1.3-47c1860f` is from the release itself.
 PREVIEW = "0.1.3"
 RELEASED = sorted({path.name.removesuffix(".tar.xz") for path in RELEASES.glob("*.tar.xz")} - {PREVIEW})
-# Encrypted records do not compress, so only the preview has an encrypted directory of 0.1.3.
-SINGLE_NODES = sorted(set(itertools.product(RELEASED, ["stopped", "sealed"])) - {("0.1.3-47c1860f", "sealed")})
+# Encrypted records do not compress. So later releases leave such a node to the preview, and to the archives of formats.
+SINGLE_NODES = [("0.1.2", "sealed"), *((name, "stopped") for name in RELEASED)]
 with_schedule = pytest.mark.parametrize("release", [name for name in RELEASED if name != "0.1.2"], indirect=True)
+with_rewind = pytest.mark.parametrize("release", [name for name in RELEASED if name >= "0.1.4"], indirect=True)
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount a disk")
 
 
@@ -510,6 +510,18 @@ def test_node_continues_the_schedule_and_the_conversion_of_a_release(open_case):
     later = stored_moments.note_moment(case)
     for moment in (case.expected["moments"]["edited"], later):
         check_moment(case, moment)
+
+
+@with_rewind
+def test_rewind_of_a_release_can_be_undone(open_case):
+    case = open_case("rewound")
+    [node] = case.nodes
+    start([node])
+    case.check(node)
+    case.expected["keys"] = case.expected["set_aside"]
+    for step in ("--undo", "--finish"):
+        slipring("backup", "rewind", step, "--yes", node=node)
+        case.check(node)
 
 
 def test_comparison_finds_each_loss(open_case):

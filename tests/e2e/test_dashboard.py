@@ -7,6 +7,7 @@ import re
 import signal
 import subprocess
 import threading
+import time
 import urllib.request
 
 import pytest
@@ -298,6 +299,8 @@ def test_conflicts_and_siblings_are_shown_as_text(page):
             wait_until("both sides notice the cut", lambda: (reached(0), reached(1)) == (1, 1))
             for writer, value in zip((*latest, *both), (MARKUP, "late", "left", "right"), strict=True):
                 writer.set(b"k\xff", value)
+                # Within one millisecond, the later write need not win.
+                time.sleep(0.002)
         wait_until("the journal has the loser", lambda: json.loads(http(one, "GET", "/v1/conflicts")[1])["conflicts"])
         page.open(one, "conflicts")
         page.wait_for(MARKUP)

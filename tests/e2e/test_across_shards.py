@@ -401,7 +401,8 @@ def test_rename_has_no_size_limit_and_survives_a_kill(fresh, leads_target):
     items = [chance.randbytes(3000) for _ in range(30_000)]
     for first in range(0, len(items), 500):
         assert wire.ask("RPUSH", A, *items[first : first + 500]) == first + 500
-    whole = size()
+    # The status can be some entries behind the replies.
+    whole = wait_until("all items are counted", lambda: (counted := size()) > sum(map(len, items)) and counted)
     doomed = connect(fresh.nodes.index(victim))
     doomed.send("RENAME", A, B)
     wait_until("the copy has begun", lambda: size() > whole + 5 * MIB)

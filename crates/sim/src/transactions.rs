@@ -1,7 +1,7 @@
 //! Runs of transactions across shards: Redis clients append to lists and read them, in a strong bucket with 2, 4 or 8 shards.
 //!
 //! They use `MULTI`, `WATCH`, scripts with undeclared keys, single commands and pipelines. The faults are those of a strong run, and
-//! the rule is that of [`cycles`]. In a run with [`Shards::Auto`], the bucket begins with one or two shards, which split as it fills.
+//! the rule is that of `cycles`. In a run with [`Shards::Auto`], the bucket begins with one or two shards, which split as it fills.
 
 #![expect(clippy::indexing_slicing, reason = "a client indexes only what it has just made")]
 

@@ -11,7 +11,7 @@ pub const LIST_ITEMS_MAX: usize = 1024;
 /// A transaction with conditions. Its keys may be in any shards of one bucket.
 ///
 /// ```
-/// use crate::txn::{Condition, Operation, Txn};
+/// use slipring_coordination::txn::{Condition, Operation, Txn};
 ///
 /// let claim = Txn::new()
 ///     .when(Condition::absent("name:ada"))

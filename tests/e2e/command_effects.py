@@ -122,6 +122,13 @@ class Server:
 
     def run(self, words, form):
         """Runs a case on new keys and a new connection. Returns each aspect by its name."""
+        effects = self.run_once(words, form)
+        # Some cases change the layout, which invalidates all keys up to a second later, during any other case.
+        if {"all"} in (effects.get("invalidated"), effects.get("tracked")):
+            effects = self.run_once(words, form)
+        return effects
+
+    def run_once(self, words, form):
         named = sorted({word for word in words if word in FIXTURES})
         keys = sorted({*named, "@str"})
         client = Client(self.port, self.database, 3 if self.is_observed else 2)

@@ -61,14 +61,15 @@ pub(crate) fn as_library(binary: &Path) -> Result<Tally> {
     deploy_tutorial(&repository, binary)
 }
 
-/// Checks a program that depends on the library by the line in the README, and also with its default features.
+/// Checks the program of the README, with its line for the dependency, and also with its default features.
 fn check_readme_line(repository: &TempDir) -> Result<()> {
     let program = tempfile::tempdir()?;
     let readme = std::fs::read_to_string(root().join("README.md"))?;
     let line =
         readme.lines().find(|line| line.starts_with(DEPENDENCY)).context("the README lacks its line")?;
     std::fs::create_dir(program.path().join("src"))?;
-    std::fs::copy(root().join("examples/embedded/src/main.rs"), program.path().join("src/main.rs"))?;
+    let source = code_block(&readme, "rust").context("the README lacks its program")?;
+    std::fs::write(program.path().join("src/main.rs"), source)?;
     for line in [line, &format!("{DEPENDENCY} }}")] {
         let manifest = format!(
             "[package]\nname = \"program\"\nedition = \"2024\"\n\n[dependencies]\n{}\ntokio = {{ version = \"1\", features = [\"full\"] }}\n",
@@ -83,8 +84,7 @@ fn check_readme_line(repository: &TempDir) -> Result<()> {
 /// Builds both versions of the tutorial's program with the manifest on its page, and deploys them.
 fn deploy_tutorial(repository: &TempDir, binary: &Path) -> Result<Tally> {
     let page = std::fs::read_to_string(root().join(TUTORIAL))?;
-    let block = page.split_once("```toml\n").and_then(|(_, rest)| rest.split_once("```"));
-    let (manifest, _) = block.context("the tutorial lacks its Cargo.toml")?;
+    let manifest = code_block(&page, "toml").context("the tutorial lacks its Cargo.toml")?;
     let program = tempfile::tempdir()?;
     std::fs::create_dir(program.path().join("src"))?;
     std::fs::write(program.path().join("Cargo.toml"), manifest.replace("URL", &url(repository)))?;
@@ -92,6 +92,12 @@ fn deploy_tutorial(repository: &TempDir, binary: &Path) -> Result<Tally> {
     let second = install_tutorial(program.path(), "v2")?;
     let drill = ["tests/e2e/tutorial_drill.py".to_owned()];
     e2e::run_with(binary, &drill, &[("TICKETS_V1", &first), ("TICKETS_V2", &second)])
+}
+
+/// The first block of a page in this language.
+fn code_block<'p>(page: &'p str, language: &str) -> Option<&'p str> {
+    let (_, rest) = page.split_once(&format!("```{language}\n"))?;
+    Some(rest.split_once("```")?.0)
 }
 
 /// Copies the sources of one version into `program`, and installs it. Returns the path of the binary.

@@ -6,6 +6,7 @@ import itertools
 import json
 import random
 import threading
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -373,6 +374,8 @@ def test_recovery_from_a_stale_replica_keeps_old_collections_and_mixes_none() ->
         send(db, [("RPUSH", key, b"a" * 600, b"a" * 150_000) for key in keys])
         wait_until_whole(cluster)
         stale.kill()
+        # The leader keeps its log for a follower until that has been silent for a second. Nothing shows this moment.
+        time.sleep(2)
         send(db, [("LSET", key, 1, b"b" * 150_000) for key in keys])
         with busy(db):
             stale.start()

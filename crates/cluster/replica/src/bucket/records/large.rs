@@ -1,40 +1,56 @@
-//! The slots with large records. To read one takes milliseconds, so other tasks of the thread must not wait for it.
+//! The positions of large records. To read one takes milliseconds, so other tasks of the thread must not wait for it.
+//!
+//! A read apart costs far more than a small read, and many of them start hundreds of threads. So a mark must not cover the
+//! neighbours of a large record, such as the keys with its hash tag, and it ends once a small record is seen in its place.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use slipring_model::{Position, SLOT_COUNT};
+use slipring_model::Position;
 use slipring_tasks::{LARGE_BYTES, run_for};
 
-/// Slots in which a large record was read or stored since the node started.
+/// The number of marks is 2 to this power. Positions that share one only take turns in it.
+const MARK_BITS: u32 = 14;
+/// Spreads all bits of a position over the high ones. Source: Fibonacci hashing (Knuth).
+const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
+
+/// Positions at which the last record that was read or stored was large.
 pub(crate) struct LargeRecords {
     /// Absent until there is one. Most buckets have none.
-    slots: OnceLock<Box<[AtomicBool]>>,
+    marks: OnceLock<Box<[AtomicBool]>>,
 }
 
 impl LargeRecords {
     pub(crate) fn new() -> Self {
-        Self { slots: OnceLock::new() }
+        Self { marks: OnceLock::new() }
     }
 
     /// Notes the size of a record.
     #[inline(always)]
     pub(crate) fn note(&self, at: Position, bytes: usize) {
-        let none = || (0..SLOT_COUNT).map(|_| AtomicBool::new(false)).collect();
-        if bytes >= LARGE_BYTES
-            && let Some(slot) = self.slots.get_or_init(none).get(usize::from(at.slot().0))
-        {
-            slot.store(true, Ordering::Relaxed);
+        let is_large = bytes >= LARGE_BYTES;
+        if is_large {
+            self.marks.get_or_init(|| (0..1 << MARK_BITS).map(|_| AtomicBool::new(false)).collect());
+        }
+        if let Some(mark) = self.mark(at).filter(|mark| mark.load(Ordering::Relaxed) != is_large) {
+            mark.store(is_large, Ordering::Relaxed);
         }
     }
 
     /// Runs a read at a position, as [`run_for`] does if the record may be large.
     #[inline(always)]
     pub(crate) fn read<R>(&self, at: Position, read: impl FnOnce() -> R) -> R {
-        let is_set = |slot: &AtomicBool| slot.load(Ordering::Relaxed);
-        let may_be_large =
-            self.slots.get().and_then(|slots| slots.get(usize::from(at.slot().0))).is_some_and(is_set);
-        run_for(if may_be_large { LARGE_BYTES } else { 0 }, read)
+        run_for(if self.may_be_large(at) { LARGE_BYTES } else { 0 }, read)
+    }
+
+    #[inline(always)]
+    fn may_be_large(&self, at: Position) -> bool {
+        self.mark(at).is_some_and(|mark| mark.load(Ordering::Relaxed))
+    }
+
+    #[inline(always)]
+    fn mark(&self, at: Position) -> Option<&AtomicBool> {
+        self.marks.get()?.get((at.0.wrapping_mul(SPREAD) >> (u64::BITS - MARK_BITS)) as usize)
     }
 }
 
@@ -94,6 +110,17 @@ mod tests {
         fn sync(&self) -> Result<(), Error> {
             Ok(())
         }
+    }
+
+    #[test]
+    fn mark_covers_one_record_while_it_is_large() {
+        let (records, large) = (LargeRecords::new(), Position::of(b"{tag}large"));
+        records.note(large, LARGE_BYTES);
+        let neighbours = (0..1_000).map(|number| Position::of(format!("{{tag}}{number}").as_bytes()));
+        assert_eq!(neighbours.filter(|at| records.may_be_large(*at)).count(), 0);
+        assert!(records.may_be_large(large));
+        records.note(large, LARGE_BYTES - 1);
+        assert!(!records.may_be_large(large));
     }
 
     #[test]

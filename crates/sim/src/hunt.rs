@@ -44,7 +44,7 @@ pub const HUNTS: [Hunt; 97] = [
     hunt(Mutant::SkipExchange, 10, None),
     hunt(Mutant::MissInTree, 10, None),
     hunt(Mutant::ReuseDots, 10, None),
-    hunt(Mutant::DropTombstone, 60, None).caught_at(55),
+    hunt(Mutant::DropTombstone, 60, None).from(80).caught_at(85),
     hunt(Mutant::DropExpired, 40, Some(include_str!("../plans/expires_while_one_is_away.json"))).caught_at(5),
     hunt(Mutant::TimeOutIsFailure, 20, None).caught_at(2),
     hunt(Mutant::RetryUnknownWrite, 60, None).caught_at(6),

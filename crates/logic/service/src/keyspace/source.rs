@@ -70,7 +70,7 @@ pub trait Source {
         Ok(false)
     }
 
-    /// Whether someone frees the pages below a [detached node](DETACHED_NODE).
+    /// Whether someone frees the pages below a [detached node](super::DETACHED_NODE).
     fn frees_detached(&self) -> bool {
         false
     }
@@ -90,7 +90,7 @@ pub trait Source {
         false
     }
 
-    /// Whether an audit log needs the [edits](Edit) of collections.
+    /// Whether an audit log needs the [edits](super::Edit) of collections.
     fn records_edits(&self) -> bool {
         false
     }
@@ -142,7 +142,7 @@ pub struct HeaderRecord {
     pub position: Position,
     /// The length of the record; 0 without one.
     pub bytes: usize,
-    /// As in [`ShardRecord`].
+    /// As in [`ShardRecord`](super::ShardRecord).
     pub revision: u64,
     /// The same.
     pub kind: Kind,

@@ -59,11 +59,10 @@ class Data:
     def keys(self, node, bucket):
         return Keys(connect(node, bucket), self.expected["keys"].setdefault(bucket, {}))
 
-    def fill(self, node, is_sealed=False):
+    def fill(self, node, is_sealed=False, omitted=()):
         """Writes every kind of data. Encrypted records do not compress, so a node with a disk key gets less bulk."""
-        release = tuple(map(int, call(node, "GET", "/v1/cluster")["version"].split(".")))
         for kind in SERVICES:
-            if kind.since <= release and not (is_sealed and kind in (Relabelled, Grown, Sloppy)):
+            if kind not in omitted and not (is_sealed and kind in (Relabelled, Grown, Sloppy)):
                 kind(node, self.expected).fill()
         for bucket in KEY_BUCKETS:
             keys = self.keys(node, bucket)

@@ -49,8 +49,6 @@ class Service:
     """
 
     is_in_backup = True
-    # The first release that can write it.
-    since = (0, 1, 2)
 
     def __init__(self, node, expected):
         self.node = node
@@ -168,7 +166,6 @@ class Relabelled(Service):
 class Grown(Service):
     """A bucket that may evict, and whose shard has split. Its keys were then renamed, within shards and across them."""
 
-    since = (0, 1, 4)
     LIMIT: ClassVar = {"max_bytes": 2**30, "eviction": "allkeys-lru"}
 
     def keys(self):

@@ -22,6 +22,7 @@ from backups import backup, contents, refusal
 from conftest import BINARY, COMMAND_TIMEOUT, PATIENCE, Cluster, Node, answered, http, is_passing, slipring, wait_until
 from purging import described
 from releases import Data
+from stored_services import Grown
 from strong_clients import put, txn
 from test_across_shards import TRANSFER, A, B, pipelined
 from test_across_shards import create as sharded
@@ -35,6 +36,8 @@ BEFORE = pathlib.Path(os.environ["SLIPRING_BINARY_BEFORE"])
 OLD_PROTOCOL = 13
 NEW_PROTOCOL = 14
 HOLD = "--hold-upgrade"
+# The kinds of data that the last release does not know.
+NEW_SERVICES = (Grown,)
 # The flags of a node that `Data` fills.
 FOR_ALL_DATA = ("--s3-port", "0", "--partition-bits", "3", "--request-timeout-ms", "60000", "--disk-reserve", "16MiB")
 FILLED = 5_000
@@ -335,7 +338,7 @@ def test_held_upgrade_is_taken_back_with_every_kind_of_data(tmp_path):
             assert_held(cluster)
 
             backup("schedule", scheduled, "--every", "1h", node=first)
-            data.fill(first)
+            data.fill(first, omitted=NEW_SERVICES)
             data.check(joined)
             backup("create", manual, node=first)
             check_restored_by_last_release(data, manual)
@@ -432,7 +435,7 @@ def test_last_command_line_takes_and_restores_backups(current, tmp_path):
     data = Data()
     with light_load(current) as history:
         data.unmodelled = {*history.keys, "total"}
-        data.fill(first)
+        data.fill(first, omitted=NEW_SERVICES)
         pruned = old_backup("create", tmp_path, node=first)
         full = old_backup("create", tmp_path, "--full", node=first)
         for bucket in data.expected["keys"]:

@@ -222,6 +222,7 @@ def test_a_registry_takes_what_is_an_entry_and_only_so_many(nodes):
     assert put("UPPER", good)[0] == 400 and put("a" * 65, good)[0] == 400
     assert put("ring", b" " * 4096)[0] == 413
     assert listed(node, "ring") == []
+    assert curl(node, "DELETE", "/v1/registry/plain?address=a:1")[0] == 204
 
     assert all(put("many", {"address": f"h{index}:1", "ttl_ms": 300_000})[0] == 204 for index in range(4096))
     status, body = put("other", good)

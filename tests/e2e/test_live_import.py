@@ -326,14 +326,17 @@ def test_replica_that_gets_its_link_back_is_current(node, source):
         cut_replicas(primary)
         primary.do("INCR", "orders")
         following.expect("stale")
-        primary.do("ACL", "SETUSER", "default", "+@all")
+        # A replica between its two attempts would fall back to SYNC, after which Redis may never send it a write.
+        primary.do("ACL", "SETUSER", "default", "+psync")
         following.expect("current")
         report = following.switch_over()
     assert report["ok"] and report["stale"] == [] and bucket.do("GET", "orders") == b"1"
 
 
 def test_replica_that_was_refused_psync_is_followed(node, source):
-    primary, bucket = source("redis-7.0", "--repl-ping-replica-period", "3600"), Bucket(node)
+    # After a snapshot without a file, Redis may wait for good for an acknowledgement of such a replica.
+    primary = source("redis-7.0", "--repl-ping-replica-period", "3600", "--repl-diskless-sync", "no")
+    bucket = Bucket(node)
     replica = replica_of(source, primary.port)
     # Heartbeats would never make up for these bytes in the offset.
     primary.do("SET", "long", "x" * 100_000)

@@ -58,8 +58,11 @@ impl Info {
     }
 
     /// Whether this server has filled its `replica` by SYNC, to which Redis falls back if PSYNC is refused. Such a replica names
-    /// the same history, but counts other offsets. It shows by never acknowledging, which others do each second.
+    /// the same history, but counts other offsets. It begins at -1, and never acknowledges, which others do each second.
     pub(crate) fn has_other_offsets_than(&self, replica: &Self) -> bool {
+        if replica.offset() == Some(-1) {
+            return true;
+        }
         let Some(port) = replica.get("tcp_port") else { return false };
         let unacknowledged = format!(",port={port},state=online,offset=0,lag=");
         let mut lags = self.fields.values().filter_map(|link| link.split_once(&unacknowledged));

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use slipring_model::{Actor, Dot, Error, Position, Timestamp, record_name};
+use slipring_model::{Actor, Dot, Error, ErrorKind, Position, Timestamp, record_name};
 use slipring_service::keyspace::{Home, Keyspace, Source};
 use slipring_service::{Cell, Change, Context, Kind};
 
@@ -19,6 +19,8 @@ pub(super) struct Shard {
     pub(super) written_bytes: usize,
     /// Whether collections get objects, trims detach pages, and long strings get pages, as on a leader.
     pub(super) is_leader: bool,
+    /// The most memory that a transaction may reserve.
+    pub(super) room: Option<usize>,
     revision: u64,
 }
 
@@ -46,6 +48,13 @@ impl Source for Shard {
 
     fn may_page_string(&self, _: &Bytes) -> Result<bool, Error> {
         Ok(self.is_leader)
+    }
+
+    fn reserve(&self, bytes: usize) -> Result<(), Error> {
+        match self.room {
+            Some(room) if bytes > room => Err(Error::new(ErrorKind::Overloaded, "no room")),
+            _ => Ok(()),
+        }
     }
 
     fn check_time(&self) -> Result<(), Error> {
@@ -83,6 +92,16 @@ impl Shard {
             self.store(&key.name, key.header.map(|header| (header.value, header.expires_at)), kind);
         }
         result
+    }
+
+    /// Runs one transaction, and drops its changes. Also returns the bytes of the pages and headers that it has built.
+    pub(super) fn attempt<R>(&self, work: impl FnOnce(&Keyspace<'_>) -> R) -> (R, usize) {
+        let context = Context { now_ms: self.now_ms, random: 1, default_ttl_ms: None, keeps_siblings: false };
+        let keys = Keyspace::new(self, context, false);
+        let (result, changes) = (work(&keys), keys.finish().changes);
+        let pages = changes.iter().flat_map(|key| &key.pages).filter_map(|(_, page)| page.as_ref());
+        let headers = changes.iter().filter_map(|key| Some(&key.header.as_ref()?.value));
+        (result, pages.chain(headers).map(Bytes::len).sum())
     }
 
     /// Runs a command. Returns the lines of its reply that are values: strings, numbers, errors, and `nil`.

@@ -333,16 +333,30 @@ def test_replica_that_gets_its_link_back_is_current(node, source):
     assert report["ok"] and report["stale"] == [] and bucket.do("GET", "orders") == b"1"
 
 
-def test_replica_that_was_refused_psync_is_followed(node, source):
+def replica_of_sync(source):
+    """A primary that sends no heartbeats, and a replica that it has just filled by SYNC."""
     # After a snapshot without a file, Redis may wait for good for an acknowledgement of such a replica.
     primary = source("redis-7.0", "--repl-ping-replica-period", "3600", "--repl-diskless-sync", "no")
-    bucket = Bucket(node)
     replica = replica_of(source, primary.port)
     # Heartbeats would never make up for these bytes in the offset.
     primary.do("SET", "long", "x" * 100_000)
     primary.do("ACL", "SETUSER", "default", "-psync")
     primary.do("CLIENT", "KILL", "TYPE", "replica")
     wait_until("the replica has used SYNC", lambda: b"master_repl_offset:-1" in replica.do("INFO", "replication"))
+    return primary, replica
+
+
+def test_replica_is_imported_right_after_its_sync(node, source):
+    bucket, (primary, replica) = Bucket(node), replica_of_sync(source)
+    primary.do("CONFIG", "SET", "repl-ping-replica-period", 1)
+    primary.do("INCR", "orders")
+    wait_until("the write arrives", lambda: replica.do("GET", "orders") == b"1")
+    assert "no difference" in bucket.run("import", replica.url, "--once").stdout
+    assert bucket.do("GET", "orders") == b"1"
+
+
+def test_replica_that_was_refused_psync_is_followed(node, source):
+    bucket, (primary, replica) = Bucket(node), replica_of_sync(source)
     with Following(bucket, replica.url) as following:
         following.expect("following")
         primary.do("INCR", "orders")

@@ -14,6 +14,8 @@ use crate::transfer::standing::Info;
 const CHAIN_MAX: usize = 8;
 /// The time limit for a primary. The writers are stopped meanwhile, and a firewall may drop the connection without a reply.
 const ASK_TIME_MAX: Duration = Duration::from_secs(3);
+/// The longest wait until a primary shows whether a new replica acknowledges. It counts whole seconds, and needs two.
+const FIRST_ACK_TIME_MAX: Duration = Duration::from_secs(3);
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 /// After a heartbeat, the replica counts as current once it has received nothing for so long.
 const QUIET_TIME: Duration = Duration::from_millis(300);
@@ -57,10 +59,7 @@ impl Goal {
             address = address_as_seen_from(&address, host, port);
             let mut primary = source.at(&address);
             primary.limit = primary.limit.min(ASK_TIME_MAX);
-            let asked =
-                Info::of(&mut primary).with_context(|| format!("cannot ask the primary {address}"))?;
-            ensure!(!asked.has_other_offsets_than(&info), "{address} has other offsets than its replica");
-            info = asked;
+            info = ask_primary(&mut primary, &info)?;
             ensure!(info.history().is_some(), "the primary {address} refuses INFO");
             // Behind NAT, the address may lead to an unrelated server.
             ensure!(info.history() == history.as_deref(), "{address} has another history than the source");
@@ -105,5 +104,19 @@ impl Goal {
             }
             _ => format!("{silence}, and its primary cannot be asked"),
         }))
+    }
+}
+
+/// Returns the `INFO` of the primary of `replica`. Fails if their offsets cannot be compared.
+fn ask_primary(primary: &mut Server, replica: &Info) -> anyhow::Result<Info> {
+    let address = primary.address().to_owned();
+    let began = Instant::now();
+    loop {
+        let info = Info::of(primary).with_context(|| format!("cannot ask the primary {address}"))?;
+        match info.shares_offsets_with(replica) {
+            Some(false) => bail!("{address} has other offsets than its replica"),
+            None if began.elapsed() < FIRST_ACK_TIME_MAX => std::thread::sleep(POLL_PAUSE),
+            _ => return Ok(info),
+        }
     }
 }

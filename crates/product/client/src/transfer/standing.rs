@@ -57,16 +57,23 @@ impl Info {
         self.get("master_repl_offset")?.parse().ok()
     }
 
-    /// Whether this server has filled its `replica` by SYNC, to which Redis falls back if PSYNC is refused. Such a replica names
-    /// the same history, but counts other offsets. It begins at -1, and never acknowledges, which others do each second.
-    pub(crate) fn has_other_offsets_than(&self, replica: &Self) -> bool {
-        if replica.offset() == Some(-1) {
-            return true;
-        }
-        let Some(port) = replica.get("tcp_port") else { return false };
+    /// Whether this server counts the same offsets as its `replica`; `None` while the link is too young to tell.
+    ///
+    /// Redis falls back to SYNC if PSYNC is refused. Such a replica names the same history, but begins at -1, and never acknowledges,
+    /// which others do each second.
+    pub(crate) fn shares_offsets_with(&self, replica: &Self) -> Option<bool> {
+        let port = match (replica.offset(), replica.get("tcp_port")) {
+            (Some(-1), _) => return Some(false),
+            (Some(0), _) | (_, None) => return Some(true),
+            (_, Some(port)) => port,
+        };
         let unacknowledged = format!(",port={port},state=online,offset=0,lag=");
-        let mut lags = self.fields.values().filter_map(|link| link.split_once(&unacknowledged));
-        replica.offset() != Some(0) && lags.any(|(_, lag)| !matches!(lag.split(',').next(), Some("0" | "1")))
+        let lags = self.fields.values().filter_map(|link| link.split_once(&unacknowledged));
+        match lags.filter_map(|(_, lag)| lag.split(',').next()?.parse::<u64>().ok()).max() {
+            None => Some(true),
+            Some(0 | 1) => None,
+            Some(_) => Some(false),
+        }
     }
 
     /// The host and the port of the primary, if the server is a replica.
@@ -212,14 +219,17 @@ mod tests {
     const REPLICA: &str =
         "role:slave run_id:1 master_replid:a master_host:h master_port:1 master_link_status:up";
 
+    fn info(usual: &str, changed: &str) -> Info {
+        let pairs = usual.split(' ').chain(changed.split(' ')).filter_map(|pair| pair.split_once(':'));
+        let fields = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        Info { fields, asked: Instant::now() }
+    }
+
     /// The events of a series of reviews. Each lists shards, whose later fields replace earlier ones.
     fn events(reviews: &[&[(&str, &str, &str)]]) -> Vec<&'static str> {
         let mut standing = Standing::default();
-        let shard = |(address, usual, changed): &(&str, &str, &str)| {
-            let pairs = usual.split(' ').chain(changed.split(' ')).filter_map(|pair| pair.split_once(':'));
-            let fields = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-            ((*address).to_owned(), Info { fields, asked: Instant::now() })
-        };
+        let shard =
+            |(address, usual, changed): &(&str, &str, &str)| ((*address).to_owned(), info(usual, changed));
         let news = reviews.iter().flat_map(|shards| standing.note(shards.iter().map(shard).collect()));
         news.map(|news| news.event).collect()
     }
@@ -270,6 +280,22 @@ mod tests {
         let first = ("x", PRIMARY, "master_replid2:old");
         assert_eq!(events(&[&[first], &[first, ("y", PRIMARY, "")], &[first]]), [""; 0]);
         assert_eq!(events(&[&[first], &[("y", PRIMARY, "master_replid2:a")]]), ["failover"]);
+    }
+
+    #[test]
+    fn offsets_differ_once_an_acknowledgement_is_overdue() {
+        for (offset, link, expected) in [
+            (70, "offset=70,lag=9", Some(true)),
+            (0, "offset=0,lag=9", Some(true)),
+            (-1, "offset=0,lag=0", Some(false)),
+            (70, "offset=0,lag=1", None),
+            (70, "offset=0,lag=2", Some(false)),
+            (70, "offset=0,lag=10,type=replica", Some(false)),
+        ] {
+            let primary = info(PRIMARY, &format!("slave0:ip=h,port=2,state=online,{link}"));
+            let replica = info(REPLICA, &format!("tcp_port:2 master_repl_offset:{offset}"));
+            assert_eq!(primary.shares_offsets_with(&replica), expected, "{offset} {link}");
+        }
     }
 
     #[test]

@@ -128,13 +128,15 @@ impl Raft {
         let Role::Leader(leading) = &mut self.role else { return };
         let Some((node, since)) = leading.successor else { return };
         let peer = leading.peers.get_mut(&node);
-        if leading.ticks - since > SILENT_TICKS / 2 + 2 * self.timing.commit_ticks() {
+        let (waited, commit_ticks) = (leading.ticks - since, self.timing.commit_ticks());
+        // The successor may remove this replica before it hears of another commit, so its clients would get no outcome. But some
+        // entries have no quorum until a new term begins.
+        let has_outcomes = self.applied == last || self.applied == self.commit && waited > 2 + commit_ticks;
+        if waited > SILENT_TICKS / 2 + 2 * commit_ticks {
             // The next attempt waits for its next answer, so requests run in between.
             peer.into_iter().for_each(|peer| (peer.fit_ticks, peer.silent_ticks) = (0, SILENT_TICKS));
             leading.successor = None;
-        } else if peer.is_some_and(|peer| peer.synced == last)
-            && self.applied == self.commit
-            && !leading.has_asked_successor
+        } else if peer.is_some_and(|peer| peer.synced == last) && has_outcomes && !leading.has_asked_successor
         {
             leading.has_asked_successor = true;
             self.give_up_lease(effects);

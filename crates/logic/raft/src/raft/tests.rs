@@ -117,6 +117,24 @@ fn voter_is_not_removed_in_favour_of_one_that_has_just_died() {
 }
 
 #[test]
+fn leaving_leader_learns_the_outcome_of_all_its_entries() {
+    for slow_ticks in 1..4 {
+        let mut group = Group::found(1, &[0, 1, 2]);
+        group.run(5);
+        let term = group.raft(0).vote().term;
+        // The successor, node 3, syncs an entry before a quorum does.
+        group.sync_ticks = [slow_ticks, slow_ticks, slow_ticks, 0, slow_ticks];
+        group.busy = Some(0);
+        let (target, epoch) = ([3, 4, 1].map(node).into(), group.aim.epoch + 1);
+        group.aim_at(Aim { target, epoch, is_moving: true, ..group.aim.clone() });
+        group.run(100);
+        assert!(!group.raft(3).log().voters().has_node(node(0)), "the move ends");
+        let last_own = group.committed.values().rfind(|id| id.term == term).expect("it has led").index;
+        assert!(group.raft(0).commit() >= last_own, "syncs take {slow_ticks} ticks");
+    }
+}
+
+#[test]
 fn large_entry_delays_an_election_by_its_ticks() {
     let mut group = Group::found(3, &[0, 1, 2]);
     group.run(5);

@@ -60,6 +60,8 @@ pub(super) struct Group {
     pub(super) restarts: u64,
     /// Whether idle replicas sleep in `run`.
     pub(super) may_sleep: bool,
+    /// A leader that proposes an entry as soon as its last one is applied, before it flushes. So does a replica under load.
+    pub(super) busy: Option<usize>,
     pub(super) delivered: u64,
     has_restored: bool,
     now_ms: u64,
@@ -87,6 +89,7 @@ impl Group {
             reads: Vec::new(),
             restarts: 0,
             may_sleep: false,
+            busy: None,
             delivered: 0,
             has_restored: false,
             now_ms: TIME_MS,
@@ -442,6 +445,13 @@ impl Group {
 
     fn finish(&mut self, at: usize, mut effects: Vec<Effect>) {
         let Host { raft, written, syncing, is_sync_marked, sync_due_ms, .. } = &mut self.hosts[at];
+        if self.busy == Some(at) {
+            raft.count_answers();
+            apply(raft, &mut self.committed);
+            if raft.accepts_changes() && raft.applied().0 == raft.log().last() {
+                raft.propose(raft.log().totals(), Default::default(), &mut effects);
+            }
+        }
         raft.flush(&mut effects);
         for effect in effects {
             match effect {
@@ -467,15 +477,7 @@ impl Group {
                 }
             }
         }
-        while raft.applied().0.index < raft.commit() {
-            raft.note_applied();
-            let id = raft.applied().0;
-            assert_eq!(
-                *self.committed.entry(id.index).or_insert(id),
-                id,
-                "two entries are committed at one index"
-            );
-        }
+        apply(raft, &mut self.committed);
         written.is_in_doubt = raft.is_in_doubt();
         if raft.begin_sync() {
             *is_sync_marked = raft.needs_marked_sync();
@@ -511,6 +513,14 @@ impl Group {
             self.reads.extract_if(.., |read| (read.0, read.1) == (at, term) && read.2 <= raft.confirmed());
         confirmed
             .for_each(|(.., missed)| assert_eq!(missed, 0, "a confirmed read has missed committed entries"));
+    }
+}
+
+fn apply(raft: &mut Raft, committed: &mut BTreeMap<u64, EntryId>) {
+    while raft.applied().0.index < raft.commit() {
+        raft.note_applied();
+        let id = raft.applied().0;
+        assert_eq!(*committed.entry(id.index).or_insert(id), id, "two entries are committed at one index");
     }
 }
 

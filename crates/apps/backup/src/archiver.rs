@@ -260,6 +260,9 @@ impl<'a> Archiver<'a> {
         let is_over = !broken.is_empty()
             || !self.split_buckets(layout).is_empty()
             || !has_same_labels
+            // A restore finds the size limit of its moment in the history of a segment.
+            || layout.limits_changed_in() > self.segment.summary.epoch
+
             || !numbers.eq(self.wanted_buckets(layout).into_keys())
             || self.segment.files().count() >= SEGMENT_FILES
             || self.began_at.elapsed() >= SEGMENT_TIME;

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use slipring_model::bucket::OnFull;
-use slipring_model::{BucketId, Feature, Position};
+use slipring_model::{BucketId, BucketPolicy, Feature, Position};
 use slipring_node::backup::{Catalogue, LogReader, SavedPage, Step};
 use slipring_ring::{BackupChange, BucketEntry, TakenBackup};
 
@@ -25,6 +25,7 @@ use crate::manifest::{
     BlobList, CLOCK_SKEW_MS, Content, Gap, Manifest, PARTIAL, Part, SavedBucket, Summary, next_id,
 };
 use crate::omissions::Omissions;
+use crate::size_limits::{unless_it_evicts, with_limit};
 use crate::verify::read_back;
 
 /// The next backup is a full one after so many layers of a part, or so many increments. A reader keeps a file of each layer in memory.
@@ -306,7 +307,14 @@ impl Taking<'_> {
         while let Some(saved) = self.manifest.content.buckets.get(index) {
             let first = At { index, bucket: BucketId(saved.number), shard: 0 };
             let mut outcome = self.save_bucket(first);
-            if self.has_split(first)? {
+            let present = self.present_policy(first)?;
+            let saved = &mut self.bucket(first).policy;
+            if let Some(limit) = present.as_ref().map(BucketPolicy::size_limit) {
+                // A limit that was raised meanwhile has let more keys into the backup.
+                *saved = with_limit(saved, unless_it_evicts(saved.size_limit(), limit));
+            }
+            // After a split, the numbers of the shards mean other keys.
+            if present.is_some_and(|present| present.shards() != saved.shards()) {
                 if self.may_restart {
                     return Ok(Saved::Outdated);
                 }
@@ -341,18 +349,12 @@ impl Taking<'_> {
         Ok(Saved::All)
     }
 
-    /// Whether the shards of a bucket have split since the backup began. Their numbers then mean other keys.
-    fn has_split(&mut self, at: At) -> Result<bool, Error> {
-        let saved = self.bucket(at).policy.shards();
-        if saved.is_none() || self.level < Feature::ShardSplits.level() {
-            return Ok(false);
+    /// The policy of a strong bucket now, if it can have changed since the backup began.
+    fn present_policy(&mut self, at: At) -> Result<Option<BucketPolicy>, Error> {
+        if !self.bucket(at).policy.is_strong() || self.level < Feature::ShardSplits.level() {
+            return Ok(None);
         }
-        Ok(self
-            .session
-            .catalogue()?
-            .buckets
-            .get(&at.bucket)
-            .is_some_and(|entry| entry.policy.shards() != saved))
+        Ok(self.session.catalogue()?.buckets.remove(&at.bucket).map(|entry| entry.policy))
     }
 
     /// Whether a bucket that is gone has a namesake. A node of the previous release does not tell a conversion from a deletion.

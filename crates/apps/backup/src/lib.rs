@@ -30,6 +30,7 @@ mod replay;
 mod restore;
 mod rewind;
 mod schedule;
+mod size_limits;
 mod splices;
 mod target;
 mod timeline;

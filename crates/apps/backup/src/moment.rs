@@ -15,6 +15,7 @@ use slipring_ring::{BucketHistory, Databases, Label, LabelMap, LabelRecord};
 use crate::archive::Archive;
 use crate::error::{Error, time};
 use crate::manifest::{Manifest, SavedBucket, Summary};
+use crate::size_limits::LimitHistory;
 use crate::timeline::Timeline;
 
 /// Release 0.1.3 extends a segment once more after a change of labels. That is usually a second later.
@@ -27,6 +28,7 @@ pub(crate) struct BucketsAt {
     pub(crate) labels: LabelMap,
     /// The reserved databases. `labels` has the numbers.
     pub(crate) databases: Databases,
+    pub(crate) limits: LimitHistory,
     /// All known changes, also those after the moment.
     changes: BTreeMap<(u64, BucketId), LabelRecord>,
     converted: BTreeMap<BucketId, BucketId>,
@@ -266,6 +268,7 @@ impl BucketsAt {
             *known = (*known).max(*later);
         }
         self.rewound.extend(history.rewound.clone());
+        self.limits.add(&history.limits);
         if snapshot.at_ms <= self.at_ms {
             self.seen_ms = self.seen_ms.max(seen_ms);
             if self.before.as_ref().is_none_or(|before| snapshot.order() > before.order()) {

@@ -202,19 +202,23 @@ pub fn restore(
             saved_ms: is_older.then_some(started_ms),
         });
     }
+    let is_whole = selection.buckets.is_empty();
     for (saved, planned) in &plan {
         settings::restore_growth(&mut session, &now, (saved, &planned.name), &mut omissions)?;
+        if !is_whole {
+            settings::make_room(&mut session, &now, (&policy_of(saved), &planned.name), &mut omissions)?;
+        }
     }
-    let is_whole = selection.buckets.is_empty();
     if is_whole {
         settings::restore(&mut session, &now, content, &mut omissions)?;
     }
     let now = session.catalogue()?;
     for saved in selection.of(&manifest) {
         let present = named(&now, selection.name.as_ref().unwrap_or(&saved.name));
+        let grows = saved.shard_bytes.is_some();
         omissions
             .skipped
-            .extend(present.and_then(|(_, entry)| settings::difference(&policy_of(saved), entry)));
+            .extend(present.and_then(|(_, entry)| settings::difference(&policy_of(saved), grows, entry)));
     }
     if is_whole && summary.cluster != now.cluster {
         omissions.add_cluster(content);

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use slipring_model::BucketId;
+use slipring_model::{BucketId, BucketPolicy};
 use slipring_node::BucketRewinds;
 use slipring_node::backup::{Catalogue, RewindEffect, RewindPreview, RewindRequest, RewoundData};
 use slipring_ring::{BucketEntry, Label, LabelMap, Restoring, RewindPlan, RewoundBucket};
@@ -12,10 +12,11 @@ use slipring_ring::{BucketEntry, Label, LabelMap, Restoring, RewindPlan, Rewound
 use crate::archive::Archive;
 use crate::cluster::{Progress, Session};
 use crate::error::{Error, time};
-use crate::manifest::Summary;
+use crate::manifest::{SavedBucket, Summary};
 use crate::moment::{BucketsAt, Source};
 use crate::omissions::Omissions;
 use crate::restore::{Planned, check_files, fill_bucket};
+use crate::size_limits::{unless_it_evicts, with_limit};
 use crate::timeline::{Timeline, merge_covers};
 
 /// Why there is no plan.
@@ -144,7 +145,7 @@ impl Planner<'_> {
         let Source { backup, saved, log_ms } = source;
         let manifest = self.archive.manifest(&backup.id)?;
         let restoring = Restoring {
-            backup: backup.id,
+            backup: backup.id.clone(),
             source: saved.name.to_string(),
             at_ms: log_ms,
             next: Some(0),
@@ -158,12 +159,30 @@ impl Planner<'_> {
             Some(log_ms) if log_ms == self.request.to_ms => RewoundData::Exact,
             _ => RewoundData::Older { saved_ms: log_ms.unwrap_or(backup.started_ms) },
         };
-        // Without a conversion, only the number of copies can have changed, and that is no data.
-        let policy =
-            self.live.buckets.get(&BucketId(saved.number)).map_or(saved.policy, |entry| entry.policy.clone());
-        self.note(present, Some(label.clone()), data);
+        let held = self.then.limits.of(&backup, &saved, log_ms.unwrap_or(backup.started_ms));
+        let policy = match present.and_then(|present| self.unconverted_policy(present, &saved)) {
+            Some(policy) => with_limit(policy, unless_it_evicts(policy.size_limit(), held)),
+            None => with_limit(&saved.policy, held),
+        };
+        let entry = present.and_then(|present| self.live.buckets.get(&present));
+        let size_limit = Some(policy.size_limit())
+            .filter(|limit| entry.is_some_and(|entry| entry.policy.size_limit() != *limit));
+        let now = self.present_label(present);
+        self.preview.buckets.push(RewindEffect { now, then: Some(label.clone()), data, size_limit });
         self.preview.plan.restored.push(RewoundBucket { replaces: present, label, policy, restoring });
         Ok(())
+    }
+
+    /// The policy of a bucket, unless it was converted since it was saved. It then differs only in settings that are no data.
+    fn unconverted_policy(&self, present: BucketId, saved: &SavedBucket) -> Option<&BucketPolicy> {
+        let history = &self.live.history;
+        // Each conversion and each rewind gives a higher id, and only an undo returns to a lower one.
+        let mut converted = history.converted.range(BucketId(saved.number)..);
+        let is_converted = converted.any(|(former, _)| history.current_id(*former) == present);
+        let policy = &self.live.buckets.get(&present)?.policy;
+        let is_same =
+            present.0 == saved.number || !is_converted && policy.is_strong() == saved.policy.is_strong();
+        is_same.then_some(policy)
     }
 
     /// The bucket keeps its data, and gets the labels of the moment as far as its application allows.
@@ -262,8 +281,12 @@ impl Planner<'_> {
     }
 
     fn note(&mut self, present: Option<BucketId>, then: Option<Label>, data: RewoundData) {
-        let now = present.and_then(|bucket| self.preview.plan.present.get(&bucket)).cloned();
-        self.preview.buckets.push(RewindEffect { now, then, data });
+        let now = self.present_label(present);
+        self.preview.buckets.push(RewindEffect { now, then, data, size_limit: None });
+    }
+
+    fn present_label(&self, present: Option<BucketId>) -> Option<Label> {
+        self.preview.plan.present.get(&present?).cloned()
     }
 
     /// The error for a strong bucket whose logs lack the moment.

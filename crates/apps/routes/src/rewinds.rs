@@ -56,6 +56,16 @@ struct PlannedBucket {
     saved_ms: Option<u64>,
     /// With left_alone: why.
     reason: Option<String>,
+    /// Its size limit afterwards, if that changes. The present one could evict the rewound keys.
+    new_limit: Option<PlannedLimit>,
+}
+
+#[derive(Serialize)]
+struct PlannedLimit {
+    /// Null if it has no limit.
+    max_bytes: Option<u64>,
+    /// The keys that it evicts, such as allkeys-lru.
+    eviction: &'static str,
 }
 
 #[derive(Serialize)]
@@ -123,7 +133,7 @@ async fn undo(State(node): State<Node>, _: JsonBody) -> Result<Json<RewindState>
     Ok(described(&node))
 }
 
-fn planned(RewindEffect { now, then, data }: RewindEffect) -> PlannedBucket {
+fn planned(RewindEffect { now, then, data, size_limit }: RewindEffect) -> PlannedBucket {
     let (effect, saved_ms, reason) = match data {
         RewoundData::Exact => ("exact", None, None),
         RewoundData::Older { saved_ms } => ("older", Some(saved_ms), None),
@@ -133,7 +143,11 @@ fn planned(RewindEffect { now, then, data }: RewindEffect) -> PlannedBucket {
     };
     let (name, number) = now.map(|label| (label.name.to_string(), label.number)).unzip();
     let (new_name, new_number) = then.map(|label| (label.name.to_string(), label.number)).unzip();
-    PlannedBucket { name, number, new_name, new_number, effect, saved_ms, reason }
+    let new_limit = size_limit.map(|limit| PlannedLimit {
+        max_bytes: limit.max_bytes.map(u64::from),
+        eviction: limit.eviction.name(),
+    });
+    PlannedBucket { name, number, new_name, new_number, effect, saved_ms, reason, new_limit }
 }
 
 fn described(node: &Node) -> Json<RewindState> {

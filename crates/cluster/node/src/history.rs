@@ -50,7 +50,7 @@ impl Edit {
         if let Self::Command { command, .. } = self { Some(command) } else { None }
     }
 
-    /// Whether the history of buckets needs its time. The other edits have their own, or change no label.
+    /// Whether the history of buckets needs its time. The other edits have their own, or change no label and no size limit.
     fn needs_time(&self) -> bool {
         match self {
             Self::Command { command, .. } => matches!(
@@ -59,7 +59,7 @@ impl Edit {
                     | Command::DeleteBucket { .. }
                     | Command::Backup(BackupChange::Begin { .. })
             ),
-            Self::Labels(_) => true,
+            Self::Labels(_) | Self::SizeLimit { .. } => true,
             Self::Schedule(..)
             | Self::Conversion(_)
             | Self::Fence(_)
@@ -67,7 +67,6 @@ impl Edit {
             | Self::FinishUpgrade
             | Self::Stop(_)
             | Self::Reads { .. }
-            | Self::SizeLimit { .. }
             | Self::ShardBytes { .. }
             | Self::Dismiss(_) => false,
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
-use slipring_model::bucket::{EngineKind, OnFull};
+use slipring_model::bucket::{EngineKind, OnFull, SizeLimit};
 use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind, Feature, Room, StateKind};
 use slipring_ring::{Label, Rewind, RewindChange, RewindPlan, RewindStage, Switch};
 use slipring_tasks::Boxed;
@@ -57,6 +57,8 @@ pub struct RewindEffect {
     /// Its data afterwards.
     #[serde(flatten)]
     pub data: RewoundData,
+    /// Its size limit afterwards, if that changes.
+    pub size_limit: Option<SizeLimit>,
 }
 
 /// The data of a bucket after a rewind.

@@ -45,7 +45,7 @@ const SUBJECTS: &[(&str, &str)] = &[
     ("security", "browsers forged_gossip join_tokens logins origins reloading tls users"),
     (
         "backups",
-        "backup backup_across_shards backup_changes backup_gaps backup_moments backup_proxy backup_s3 backup_schedule backup_credentials drill export import live_import sentinel_import cluster_import",
+        "backup backup_across_shards backup_changes backup_gaps backup_limits backup_moments backup_proxy backup_s3 backup_schedule backup_credentials drill export import live_import sentinel_import cluster_import",
     ),
     ("operator", "operator rewind"),
     (

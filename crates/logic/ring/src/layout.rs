@@ -55,7 +55,7 @@ pub use fences::{FenceChange, LabelFence, LabelFences, Switch};
 pub use global::{GlobalChange, Kinship, Lineage, Seat};
 pub use history::{Author, Record};
 pub use kin::clone_id;
-pub use label_history::{BucketHistory, Label, LabelMap, LabelRecord};
+pub use label_history::{BucketHistory, Label, LabelMap, LabelRecord, LimitRecord};
 pub use losses::giving_up;
 pub use node::{Addresses, NodeEntry, NodeState, Role, is_older, start_statement};
 pub use proposal::{Amendment, INTENTS_LEVEL, NEWEST_LEVEL, Proposal};
@@ -180,6 +180,8 @@ pub struct Layout {
     label_fences: LabelFences,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     label_history: Vec<LabelRecord>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    limit_history: Vec<LimitRecord>,
     #[serde(default, skip_serializing_if = "Rewinds::is_empty")]
     rewinds: Rewinds,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -232,6 +234,7 @@ impl Layout {
             conversions: Conversions::default(),
             label_fences: LabelFences::default(),
             label_history: Vec::new(),
+            limit_history: Vec::new(),
             rewinds: Rewinds::default(),
             reserved_stop: None,
             kin: Kin::default(),
@@ -273,6 +276,7 @@ impl Layout {
             conversions: Conversions::default(),
             label_fences: LabelFences::default(),
             label_history: Vec::new(),
+            limit_history: Vec::new(),
             rewinds: Rewinds::default(),
             reserved_stop: None,
             kin: Kin::default(),

@@ -25,7 +25,9 @@ pub use layout::{AutoShards, ShardChange, SplitStage};
 #[doc(hidden)]
 pub use layout::{BackupChange, BackupSchedule, Backups, FailedBackup, Restoring, TakenBackup};
 #[doc(hidden)]
-pub use layout::{BucketHistory, FenceChange, Label, LabelFence, LabelFences, LabelMap, LabelRecord, Switch};
+pub use layout::{
+    BucketHistory, FenceChange, Label, LabelFence, LabelFences, LabelMap, LabelRecord, LimitRecord, Switch,
+};
 #[doc(hidden)]
 pub use layout::{Conversion, ConversionChange, ConversionOutcome, Conversions};
 #[doc(hidden)]

@@ -6,7 +6,7 @@ use slipring_model::BucketId;
 use slipring_node::backup::Catalogue;
 use slipring_ring::Restoring;
 
-use super::relabel::{exclude_later_writes, keep_buckets_of_moment, relabel};
+use super::relabel::{exclude_later_writes, keep_buckets_of_moment, relabel, set_limits};
 use super::{Moment, Selection};
 use crate::archive::Archive;
 use crate::cluster::Progress;
@@ -61,6 +61,7 @@ pub(super) fn choose(
             (newest(archive, &candidates, selection, Some(&buckets), progress)?, buckets)
         }
     };
+    set_limits(&mut manifest, timeline, &buckets);
     let omissions = keep_buckets_of_moment(&mut manifest, timeline, &buckets, catalogue, selection);
     Ok((manifest, omissions))
 }

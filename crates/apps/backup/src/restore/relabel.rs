@@ -1,4 +1,4 @@
-//! Turns a backup into the buckets of a moment: they get the names and numbers of then, and no data from afterwards.
+//! Turns a backup into the buckets of a moment: they get the names, numbers and size limits of then, and no data from afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,6 +11,7 @@ use crate::error::{Error, time};
 use crate::manifest::{Fate, Gap, Manifest, SavedBucket, Summary};
 use crate::moment::BucketsAt;
 use crate::omissions::Omissions;
+use crate::size_limits::with_limit;
 use crate::timeline::Timeline;
 
 /// Gives the buckets of a backup their labels of the moment, and notes which were gone by then.
@@ -48,6 +49,20 @@ pub(super) fn relabel(manifest: &mut Manifest, buckets: &BucketsAt, selection: &
         }
     }
     content.databases = databases;
+}
+
+/// Gives each strong bucket the size limit that it had at the moment, or at the end of its log.
+pub(super) fn set_limits(manifest: &mut Manifest, timeline: &Timeline, buckets: &BucketsAt) {
+    let limit_of = |saved| {
+        let at_ms = timeline.cover(manifest, saved)?.until_ms.min(buckets.at_ms);
+        Some(buckets.limits.of(&manifest.summary, saved, at_ms))
+    };
+    let limits: Vec<_> = manifest.content.buckets.iter().map(limit_of).collect();
+    for (saved, limit) in manifest.content.buckets.iter_mut().zip(limits) {
+        if let Some(limit) = limit {
+            saved.policy = with_limit(&saved.policy, limit);
+        }
+    }
 }
 
 /// Replaces each bucket that the backup has read after the moment by its copy in an earlier backup.

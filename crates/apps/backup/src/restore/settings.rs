@@ -10,6 +10,7 @@ use crate::cluster::Session;
 use crate::error::Error;
 use crate::manifest::{Content, SavedBucket};
 use crate::omissions::Omissions;
+use crate::size_limits::unless_it_evicts;
 
 /// The buckets up to this one exist from the founding of a cluster.
 const LAST_FOUNDED: BucketId = BucketId(1);
@@ -65,6 +66,27 @@ pub(super) fn restore(
     settings.into_iter().try_for_each(|(setting, described)| set(session, setting, &described, omissions))
 }
 
+/// Gives a bucket that has existed its saved size limit, if its own could evict the restored keys.
+pub(super) fn make_room(
+    session: &mut Session<'_>,
+    catalogue: &Catalogue,
+    (saved, name): (&BucketPolicy, &BucketName),
+    omissions: &mut Omissions,
+) -> Result<(), Error> {
+    let Some((bucket, entry)) = named(catalogue, name) else { return Ok(()) };
+    let own = entry.policy.size_limit();
+    let limit = unless_it_evicts(own, saved.size_limit());
+    if limit == own {
+        return Ok(());
+    }
+    set(
+        session,
+        Setting::SizeLimit(bucket, limit),
+        &format!("the size limit of the bucket {name}"),
+        omissions,
+    )
+}
+
 /// Lets a restored bucket split like the saved one. That setting is no part of its policy.
 pub(super) fn restore_growth(
     session: &mut Session<'_>,
@@ -97,9 +119,10 @@ pub(super) fn of_copy(saved: &BucketPolicy) -> BucketPolicy {
     saved.spec().with_limit_scope(LimitScope::Bucket).try_into().unwrap_or_else(|_| saved.clone())
 }
 
-/// The saved settings that differ from those of the bucket, as a phrase.
+/// The saved settings that differ from those of the bucket, as a phrase. A bucket that `grows` finds its number of shards itself.
 pub(super) fn difference(
     saved: &BucketPolicy,
+    grows: bool,
     BucketEntry { name, policy, .. }: &BucketEntry,
 ) -> Option<String> {
     let saved = serde_json::json!(saved);
@@ -107,7 +130,7 @@ pub(super) fn difference(
     let mut fields: Vec<&String> = saved.as_object()?.keys().chain(present.as_object()?.keys()).collect();
     fields.sort();
     fields.dedup();
-    fields.retain(|field| saved.get(field) != present.get(field));
+    fields.retain(|field| saved.get(field) != present.get(field) && !(grows && *field == "shards"));
     let values: Vec<String> =
         fields.iter().map(|field| format!("{field}={}", saved.get(field).unwrap_or_default())).collect();
     (!values.is_empty()).then(|| {

@@ -1,10 +1,11 @@
-//! When each bucket had which name and number. Backups save this, so "database 3 at 14:01" is a lookup.
+//! When each bucket had which name, number and size limit. Backups save this, so "database 3 at 14:01" is a lookup.
 //!
 //! A conversion or a rewind gives a bucket another id. The history connects these ids, so a bucket keeps one identity.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use slipring_model::bucket::SizeLimit;
 use slipring_model::{BucketId, BucketName};
 
 use super::Layout;
@@ -39,6 +40,21 @@ pub struct LabelRecord {
     pub after: Option<Label>,
 }
 
+/// A strong bucket has got another size limit.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LimitRecord {
+    /// The first epoch with the change.
+    pub epoch: u64,
+    /// The Unix millisecond of the change.
+    pub at_ms: u64,
+    /// The bucket.
+    pub bucket: BucketId,
+    /// Its limit before.
+    pub before: SizeLimit,
+    /// Its limit afterwards.
+    pub after: SizeLimit,
+}
+
 /// The past of a cluster's buckets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -49,6 +65,9 @@ pub struct BucketHistory {
     pub converted: BTreeMap<BucketId, BucketId>,
     /// For each id that a rewind has replaced: the id that clients use in its place, with other data.
     pub rewound: BTreeMap<BucketId, BucketId>,
+    /// The latest changes of size limits, the oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub limits: Vec<LimitRecord>,
 }
 
 impl BucketHistory {
@@ -89,7 +108,28 @@ impl Layout {
             changes: self.label_history.clone(),
             converted: self.conversions.successors.clone(),
             rewound: self.conversions.replacements.clone(),
+            limits: self.limit_history.clone(),
         }
+    }
+
+    /// The epoch of the last change of a size limit.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn limits_changed_in(&self) -> u64 {
+        self.limit_history.last().map_or(0, |record| record.epoch)
+    }
+
+    pub(super) fn size_limits(&self) -> BTreeMap<BucketId, SizeLimit> {
+        self.buckets.iter().map(|(bucket, entry)| (*bucket, entry.policy.size_limit())).collect()
+    }
+
+    pub(super) fn note_limits(&mut self, earlier: &BTreeMap<BucketId, SizeLimit>, at_ms: u64) {
+        for (bucket, after) in self.size_limits() {
+            if let Some(before) = earlier.get(&bucket).copied().filter(|before| *before != after) {
+                self.limit_history.push(LimitRecord { epoch: self.epoch, at_ms, bucket, before, after });
+            }
+        }
+        self.limit_history.drain(..self.limit_history.len().saturating_sub(CHANGES_MAX));
     }
 
     pub(super) fn label_of(&self, bucket: BucketId) -> Option<Label> {

@@ -316,9 +316,10 @@ impl Layout {
         let Some(at_ms) = proposal.at_ms().filter(|_| self.uses(Feature::LabelHistory)) else {
             return self.apply_unnoted(index, proposal);
         };
-        let before = self.labels();
+        let (labels, limits) = (self.labels(), self.size_limits());
         let applied = self.apply_unnoted(index, proposal)?;
-        self.note_labels(&before, at_ms);
+        self.note_labels(&labels, at_ms);
+        self.note_limits(&limits, at_ms);
         Ok(applied)
     }
 

@@ -204,6 +204,13 @@ fn show_plan(client: &Client, to_ms: u64, plan: &Value) -> anyhow::Result<()> {
             "set_aside" => "set aside: it did not exist yet".to_owned(),
             _ => format!("left alone: {}", field("/reason")),
         };
+        let data = match (at(bucket, "/new_limit"), at(bucket, "/new_limit/max_bytes")) {
+            (Value::Null, _) => data,
+            (_, Value::Null) => format!("{data}, again without a size limit"),
+            (_, bytes) => {
+                format!("{data}, again with max_bytes={bytes} and {}", field("/new_limit/eviction"))
+            }
+        };
         let name = if at(bucket, "/name").is_null() { "(deleted)".to_owned() } else { field("/name") };
         table.add_row([name, field("/number"), afterwards, data]);
     }

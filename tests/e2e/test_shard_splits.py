@@ -101,6 +101,22 @@ def test_clients_get_no_error_and_keep_their_order(cluster, record_property):
     record_property("figure", f"the slowest of {len(pauses)} writes during two splits took {1000 * max(pauses):.0f} ms")
 
 
+def test_clients_of_a_leader_that_loses_its_replica_get_no_error():
+    with running(6) as cluster:
+        connect = create(cluster, "spreading")
+
+        def writer(index):
+            wire, numbers = connect(index), itertools.count()
+
+            def step():
+                assert wire.ask("SET", f"key:{next(numbers) % 100}", index) == OK
+
+            return step
+
+        with repeating(*map(writer, [*range(6)] * 2)):
+            strong.split(cluster, "spreading", 16)
+
+
 def test_renamed_collections_and_a_flush_survive_a_restart_after_splits(fresh):
     cluster = fresh
     connect = create(cluster, "renamed")

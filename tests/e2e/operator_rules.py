@@ -180,7 +180,7 @@ def swapdb(run: Run, first: str, second: str) -> None:
 @rule("slipring bucket create")
 def create(run: Run, name: str, number: str, kind: str) -> None:
     model = run.model
-    bucket = Bucket(name, int(number), kind != "quorum", {}, JUST_FILLED)
+    bucket = Bucket(name, int(number), kind != "quorum", {}, filled_ms=JUST_FILLED)
     after = {**model.live, next(model.identities): bucket}
     words = ("bucket", "create", name, "--number", number, *KINDS[kind])
     if any(bucket.labels == other.labels for other in model.live.values()):

@@ -287,6 +287,16 @@ def test_deletion_through_any_node_waits_for_the_archive(tmp_path):
             assert client(node, f"{name}-copy").dbsize() == 10
 
 
+def test_moment_just_before_a_conversion_is_archived(node, tmp_path):
+    bucket = strong_bucket(node, "ledger")
+    schedule(node, tmp_path)
+    bucket.set("key", "last")
+    moment = quiet_moment()
+    slipring("bucket", "convert", "ledger", "--preset", "durable", "--wait", node=node)
+    backup("restore", tmp_path, "--bucket", "ledger", "--as", "then", "--at", moment, node=node)
+    assert client(node, "then").get("key") == b"last"
+
+
 def test_broken_archive_only_delays_a_deletion(node, tmp_path):
     target = tmp_path / "volume"
     target.mkdir()

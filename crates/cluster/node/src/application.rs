@@ -56,6 +56,12 @@ pub trait Application: Any + Send + Sync {
         Box::pin(std::future::ready(Ok(())))
     }
 
+    /// Runs before this node proposes to convert a bucket. An error rejects the conversion.
+    #[doc(hidden)]
+    fn prepare_conversion(self: Arc<Self>, _bucket: BucketId) -> BoxFuture<'static, Result<(), Error>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     /// Runs before this node proposes to delete a bucket of any service. An error rejects the deletion.
     fn prepare_deletion(self: Arc<Self>, _bucket: BucketId) -> BoxFuture<'static, Result<(), Error>> {
         Box::pin(std::future::ready(Ok(())))

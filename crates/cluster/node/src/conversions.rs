@@ -57,6 +57,9 @@ impl<'n> BucketConversions<'n> {
             let unchanged = |error| Error::unavailable(format!("{error}; nothing was changed"));
             self.converter()?.probe_members().await.map_err(unchanged)?;
             check_applications(node.clone(), source).await?;
+            for application in node.running.applications() {
+                application.prepare_conversion(source).await?;
+            }
             let revision = node.running.shards.barrier(source).await.map_err(unchanged)?;
             let change = ConversionChange::Begin { source, policy: policy.clone(), revision };
             commit_patiently(node, Edit::Conversion(change), &has_begun).await

@@ -1,4 +1,4 @@
-//! Delays the deletion of a strong bucket until its log is archived, because the deletion removes that log.
+//! Delays the deletion of a strong bucket until its log is archived, because the deletion removes that log. So does a conversion.
 //!
 //! Invariant: the target has every write that was acknowledged before the request to delete, or the node logs a warning. A broken
 //! target never prevents a deletion, which may be the only way to free a full disk.
@@ -115,12 +115,16 @@ impl Application for Deletions {
         })
     }
 
+    fn prepare_conversion(self: Arc<Self>, bucket: BucketId) -> Answer<()> {
+        self.prepare_deletion(bucket)
+    }
+
     fn prepare_deletion(self: Arc<Self>, bucket: BucketId) -> Answer<()> {
         Box::pin(async move {
             if timeout(FLUSH_TIMEOUT, self.wait_for_archive(bucket)).await.is_err() {
                 tracing::warn!(
                     bucket = bucket.0,
-                    "deleting a bucket whose last writes may not be archived; check the target of the backup schedule"
+                    "deleting or converting a bucket whose last writes may not be archived; check the target of the backup schedule"
                 );
             }
             Ok(())

@@ -22,6 +22,8 @@ use merge::MergedScan;
 
 /// The bits of a bucket's id that select a space. Raft logs, hints and stand-ins use higher ones.
 const SPACE_BITS: u32 = 3 << 28;
+/// The opening of a bucket looks for cells among so many keys. A bucket of queues has far fewer.
+const SKIMMED_KEYS_MAX: usize = 1024;
 
 type Visitor<'v> = &'v mut dyn FnMut(Position, &[u8], Option<&[u8]>) -> bool;
 
@@ -84,6 +86,8 @@ pub struct SpacedEngine {
     bucket: BucketId,
     /// Until then, all records lie among the keys, where the previous release finds them.
     is_divided: AtomicBool,
+    /// Whether a cell may lie among the keys. If not, the reads and writes of cells need not look there.
+    may_be_mixed: AtomicBool,
 }
 
 impl SpacedEngine {
@@ -105,7 +109,8 @@ impl SpacedEngine {
                 skimmed => skimmed?.is_some(),
             };
         }
-        Ok(Self { engine, bucket, is_divided: is_divided.into() })
+        let may_be_mixed = may_have_cells_among_keys(engine.as_ref(), bucket)?.into();
+        Ok(Self { engine, bucket, is_divided: is_divided.into(), may_be_mixed })
     }
 
     /// Stores cells in their own spaces from now on. The first write of an object does this too.
@@ -155,6 +160,11 @@ impl SpacedEngine {
     }
 
     #[inline]
+    fn may_be_mixed(&self) -> bool {
+        self.may_be_mixed.load(Ordering::Acquire)
+    }
+
+    #[inline]
     fn space_of(&self, at: RecordKey<'_>) -> RecordSpace {
         if at.bucket == self.bucket { RecordSpace::of(at.key) } else { RecordSpace::Keys }
     }
@@ -169,6 +179,7 @@ impl SpacedEngine {
             return Ok(Cow::Borrowed(writes));
         };
         if !self.is_divided() && !writes.iter().any(|write| self.space_of(write.at) == RecordSpace::Pages) {
+            self.may_be_mixed.store(true, Ordering::Release);
             return Ok(Cow::Borrowed(writes));
         }
         self.divide()?;
@@ -187,10 +198,25 @@ impl SpacedEngine {
     }
 }
 
+/// False only if a brief look has seen all keys of a bucket, and no cell among them.
+fn may_have_cells_among_keys(engine: &dyn Engine, bucket: BucketId) -> Result<bool, Error> {
+    let (mut keys, mut is_clear) = (0, true);
+    let skimmed = engine.skim(bucket, Position(0)..=Position(u64::MAX), &mut |_, name, record| {
+        keys += 1;
+        is_clear &=
+            keys <= SKIMMED_KEYS_MAX && record.is_some() && RecordSpace::of(name) == RecordSpace::Keys;
+        is_clear
+    });
+    match skimmed {
+        Err(Error::Damaged { .. }) => Ok(true),
+        skimmed => Ok(skimmed?.is_some() || !is_clear),
+    }
+}
+
 impl Engine for SpacedEngine {
     fn read(&self, at: RecordKey<'_>, with: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Error> {
         let space = self.space_of(at);
-        if space == RecordSpace::Cells {
+        if space == RecordSpace::Cells && self.may_be_mixed() {
             let mut is_answered = false;
             self.engine.read(at, &mut |record| {
                 is_answered = record.is_some() || !self.is_divided();
@@ -218,7 +244,8 @@ impl Engine for SpacedEngine {
         // A needless removal would lie in the way of each scan of keys.
         let is_among_keys = |at: RecordKey<'_>| {
             let mut is_absent = false;
-            self.engine.read(at, &mut |record| is_absent = record.is_none()).is_err() || !is_absent
+            self.may_be_mixed()
+                && (self.engine.read(at, &mut |record| is_absent = record.is_none()).is_err() || !is_absent)
         };
         self.engine.apply_unlogged(&self.place(writes, is_among_keys)?)
     }

@@ -66,6 +66,32 @@ fn spaces_look_like_one_bucket_before_and_after_their_division() {
 }
 
 #[test]
+fn cells_are_sought_among_the_keys_only_while_one_may_lie_there() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let disk = Arc::new(DiskEngine::open(folder.path()).expect("an engine"));
+    let open = || SpacedEngine::open(disk.clone(), BUCKET).expect("a bucket");
+    let write = |engine: &SpacedEngine, position, name: &[u8]| {
+        engine.apply_unlogged(&[Write { at: at(position, name), record: Some(b"value") }]).expect("a write");
+    };
+    let cell = name(RecordSpace::Cells, 1);
+
+    let engine = open();
+    write(&engine, 0, b"key");
+    assert!(!engine.may_be_mixed());
+    write(&engine, u64::MAX, &cell);
+    assert!(engine.may_be_mixed() && open().may_be_mixed(), "the bucket was not divided");
+
+    engine.divide().expect("the format is raised");
+    write(&engine, u64::MAX, &cell);
+    let engine = open();
+    write(&engine, u64::MAX, &cell);
+    assert!(!engine.may_be_mixed(), "the only cell has moved");
+
+    (1..=SKIMMED_KEYS_MAX as u64).for_each(|position| write(&engine, position, b"key"));
+    assert!(open().may_be_mixed(), "a cell could follow the keys that were read");
+}
+
+#[test]
 fn skim_of_keys_reads_no_cell_and_no_large_value() {
     let folder = tempfile::tempdir().expect("a folder");
     let disk = Arc::new(DiskEngine::open(folder.path()).expect("an engine"));

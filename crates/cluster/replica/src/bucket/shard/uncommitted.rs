@@ -57,6 +57,18 @@ enum Overlay<'b> {
 }
 
 impl Changes {
+    /// The names of [`Changes::records`], without the cost of sharing them.
+    fn names(&self) -> impl Iterator<Item = &[u8]> {
+        let mut spliced = self.spliced.iter();
+        changes::each(&self.encoded).filter(|change| !change.is_blank()).map(move |change| {
+            if change.is_splice() {
+                spliced.next().expect("each splice has a result").name
+            } else {
+                change.name
+            }
+        })
+    }
+
     /// The names and the whole records, in their order.
     fn records(&self) -> impl Iterator<Item = (Bytes, Option<Bytes>)> {
         let mut spliced = self.spliced.iter();
@@ -99,11 +111,11 @@ impl Uncommitted {
         self.spliced_bytes -= first.spliced.bytes();
         if self.indexed > 0 {
             self.indexed -= 1;
-            for (name, _) in first.records() {
-                match self.latest.get(&name) {
-                    Some(version) if version.entry == self.applied => _ = self.latest.remove(&name),
+            for name in first.names() {
+                match self.latest.get(name) {
+                    Some(version) if version.entry == self.applied => _ = self.latest.remove(name),
                     Some(version) if has_orders => {
-                        let write = bucket.write(&name, version.record.as_deref());
+                        let write = bucket.write(name, version.record.as_deref());
                         bucket.note_in_order(&mut bucket.partition(write.at.position), &write);
                     }
                     _ => {}

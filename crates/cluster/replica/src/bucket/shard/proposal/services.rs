@@ -7,6 +7,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use slipring_model::{Actor, Error, ErrorKind, Position, record_name};
 use slipring_service::{Cells, Context, Found, Kind, PlainCell, Queried, Query, Rules, Scope, Search};
+use slipring_tasks::DiskSeries;
 
 use super::{ADDRESS, Proposal};
 use crate::bucket::decode;
@@ -188,6 +189,8 @@ impl Proposal<'_> {
                 names.sort_unstable();
             }
         }
+        // Each absent cell may access the disk.
+        let _series = DiskSeries::begin();
         for name in names {
             if let Entry::Vacant(entry) = records.entry(name) {
                 let ServiceRecord { record, surplus } =

@@ -18,7 +18,7 @@ const MODULES: &[(&str, &str)] = &[
     ),
     (
         "backup",
-        "error key overlap watchdog target files splices layers manifest cluster blobs archive pin verify prune omissions timeline window moment follow upload archiver replay create restore rewind schedule fuzzing",
+        "error key overlap watchdog target files splices layers manifest size_limits cluster blobs archive pin verify prune omissions timeline window moment follow upload archiver replay create restore rewind schedule fuzzing",
     ),
     (
         "blobs",

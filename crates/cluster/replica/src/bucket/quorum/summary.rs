@@ -36,6 +36,9 @@ pub enum Compared {
 }
 
 impl KeyIndex for KeySummary {
+    // Each request reads one piece before it waits for its turn, so many clients exceed the limit by that much each.
+    const PIECE_BYTES: usize = SCAN_PIECE_BYTES / 8;
+
     fn needs_cells(&self) -> bool {
         !self.has_no_cells
     }

@@ -27,6 +27,9 @@ pub use order::first_of;
 
 /// The content of an index. An error drops it.
 pub(crate) trait KeyIndex {
+    /// A piece of the key ends after so many bytes.
+    const PIECE_BYTES: usize = SCAN_PIECE_BYTES;
+
     /// Whether the index needs the stored cells of its key.
     fn needs_cells(&self) -> bool {
         true
@@ -186,7 +189,7 @@ impl<I: KeyIndex> Cached<I> {
                 bytes += name.len() + length;
             }
             records += 1;
-            let is_full = records >= SCAN_PIECE_RECORDS || bytes >= SCAN_PIECE_BYTES;
+            let is_full = records >= SCAN_PIECE_RECORDS || bytes >= I::PIECE_BYTES;
             self.cursor = is_full.then(|| (at, Bytes::copy_from_slice(name)));
             !is_full
         };

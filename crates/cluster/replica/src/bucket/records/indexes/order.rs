@@ -271,6 +271,18 @@ mod tests {
     }
 
     #[test]
+    fn summary_is_read_in_smaller_pieces_than_an_order() {
+        let bucket = bucket();
+        run(&bucket, |cells| {
+            cells.clear();
+            (0..200).for_each(|at| cells.put_at(format!("{at:04000}"), "1", None));
+        });
+        assert_eq!(first(&bucket, "").1, 1);
+        let is_unfinished = || bucket.digest_of_key(&Bytes::from_static(KEY), None).expect("read").is_none();
+        assert_eq!(std::iter::repeat_with(is_unfinished).take_while(|more| *more).count(), 6);
+    }
+
+    #[test]
     fn cells_written_during_the_first_search_are_found_once() {
         let bucket = bucket();
         put_fields(&bucket, 0);

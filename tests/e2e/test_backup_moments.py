@@ -45,6 +45,20 @@ def flood(bucket, mebibytes):
         bucket.set(f"ballast:{number % 4}", value)
 
 
+def test_refusal_does_not_blame_a_bucket_that_was_gone_at_the_moment(tmp_path):
+    with running(1) as cluster:
+        (node,) = cluster.nodes
+        for name in ("ledger", "dropped"):
+            create([node], name, "--preset", "strong")[0].set("key", "value")
+        backup("create", tmp_path, node=node)
+        slipring("bucket", "delete", "dropped", node=node)
+        moment = quiet_moment()
+        backup("create", tmp_path, "--full", node=node)
+    with running(1) as cluster:
+        message = refusal("restore", tmp_path, "--at", moment, node=cluster.nodes[0])
+    assert "dropped" not in message and "one by one: --bucket ledger" in message, message
+
+
 def test_moment_may_have_any_offset(tmp_path):
     with running(1) as cluster:
         (node,) = cluster.nodes

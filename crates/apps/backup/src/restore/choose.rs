@@ -177,6 +177,8 @@ fn with_moment(
     let at_ms = buckets.at_ms;
     let distance = |cover: &Cover| at_ms.abs_diff(at_ms.clamp(cover.from_ms, cover.until_ms));
     let mut misses = Vec::new();
+    // A restore of all buckets leaves these out, so they explain a refusal only if there is no other bucket.
+    let mut needless = Vec::new();
     let mut successors_ms = u64::MAX;
     let mut covered = BTreeSet::new();
     let mut deletions = BTreeMap::new();
@@ -222,13 +224,25 @@ fn with_moment(
                 timeline.deleted_ms(&manifest, saved).map(|deleted_ms| (saved.name.to_string(), deleted_ms)),
             );
         }
+        let is_absent = |name: &str| {
+            manifest
+                .content
+                .buckets
+                .iter()
+                .any(|saved| saved.fate == Fate::Absent && saved.name.to_string() == name)
+        };
         for cover in covers {
             if distance(&cover) == 0 {
                 covered.insert(cover.bucket);
+            } else if selection.buckets.is_empty() && is_absent(&cover.bucket) {
+                needless.push(cover);
             } else {
                 misses.push(cover);
             }
         }
+    }
+    if covered.is_empty() {
+        misses.append(&mut needless);
     }
     let nearest = misses.into_iter().filter(|cover| !covered.contains(&cover.bucket)).min_by_key(distance);
     let choices = covered.iter().map(|name| format!("--bucket {name}")).collect::<Vec<_>>().join(", ");
@@ -248,7 +262,7 @@ fn with_moment(
                 time(until_ms)
             )
         }
-        None if !covered.is_empty() => format!("no single backup has all buckets at that moment{advice}"),
+        None if !covered.is_empty() => format!("no single backup has all buckets at that moment; if it was only seconds ago, try again{advice}"),
         None => "only a strong bucket has a saved log, from its first backup on; see `slipring backup list`, or leave out --at".to_owned(),
     }))
 }

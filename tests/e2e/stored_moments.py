@@ -78,7 +78,9 @@ def note_moment(case):
     count = sum(bucket["policy"].get("consistency") == "strong" for bucket in buckets)
 
     def is_covered():
-        newest = [taken for taken in backup("list", *target(case))["backups"] if "partial" not in taken["id"]][-1]
+        # A later backup may cover the moment before the archive does, but it cannot serve a restore of all buckets.
+        earlier = [taken for taken in backup("list", *target(case))["backups"] if taken["started_ms"] <= at_ms]
+        newest = [taken for taken in earlier if "partial" not in taken["id"]][-1]
         return sum(cover["from_ms"] <= at_ms <= cover["until_ms"] for cover in newest["covers"]) >= count
 
     wait_until("the archive has the moment", is_covered)

@@ -499,8 +499,10 @@ def test_node_continues_the_schedule_and_the_conversion_of_a_release(open_case):
     start([node])
     case.check(node)
     assert backup("status", node=node)["schedule"].items() >= case.expected["schedule"].items()
+    before = stored_moments.last_backup(node)
     case.keys(node, "notes").delete("huge")
     slipring("bucket", "convert", "notes", "--wait", node=node)
+    wait_until("the schedule has saved the converted bucket", lambda: stored_moments.last_backup(node) != before)
     assert call(node, "GET", "/v1/buckets/notes")["policy"]["engine"] == "memory"
     case.check(node)
 

@@ -3,7 +3,6 @@
 `CHURN_SECONDS=1200` gives the long run.
 """
 
-import contextlib
 import dataclasses
 import itertools
 import os
@@ -14,8 +13,9 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import strong
-from conftest import PATIENCE, Cluster, wait_until
+from conftest import PATIENCE, wait_until
 from test_bounds import bytes_in
+from test_memory_budget import needs_root, small_cluster
 
 MIB = 1024 * 1024
 SECONDS = int(os.environ.get("CHURN_SECONDS", "60"))
@@ -64,8 +64,10 @@ def shard_bytes(node):
     return sum(shard["bytes"] or 0 for shard in strong.bucket(node, "jobs")["shards"])
 
 
+@needs_root
 def test_disk_and_memory_stay_flat(record_property):
-    with contextlib.closing(Cluster(1, ("--request-timeout-ms", "30000", "--disk-cache", "32MiB"))) as cluster:
+    # The caches follow the memory of the node. With that of a whole machine, they take millions of jobs to fill.
+    with small_cluster(1, 512, ("--request-timeout-ms", "30000")) as cluster:
         node = cluster.nodes[0]
         churn = Churn(node, strong.create(cluster, "jobs"))
         samples = []

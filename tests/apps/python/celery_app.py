@@ -58,7 +58,9 @@ def run():
 
 
 if __name__ == "__main__":
-    with workload.worker("celery", "--app=celery_app", "worker", "--concurrency=2"):
+    # Kombu 5.7.0 can crash its worker while it closes a broken connection, with any server. A deployment restarts it.
+    start = workload.supervised_worker if workload.SENTINELS else workload.worker
+    with start("celery", "--app=celery_app", "worker", "--concurrency=2"):
         if workload.STOP_FILE:
             workload.stream(enqueue)
         else:

@@ -5,7 +5,9 @@ import itertools
 import os
 import subprocess
 import sys
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 PORT = int(os.environ["APP_PORT"])
 URL = f"redis://127.0.0.1:{PORT}/0"
@@ -73,3 +75,25 @@ def worker(module, *arguments):
     finally:
         process.terminate()
         process.wait(PATIENCE_SECONDS)
+
+
+@contextlib.contextmanager
+def supervised_worker(module, *arguments):
+    """As `worker`, but starts the program again whenever it ends."""
+    stop = threading.Event()
+
+    def supervise():
+        while not stop.is_set():
+            process = subprocess.Popen([sys.executable, "-m", module, *arguments], cwd=os.path.dirname(__file__))
+            while process.poll() is None and not stop.wait(0.1):
+                pass
+            process.terminate()
+            process.wait(PATIENCE_SECONDS)
+
+    with ThreadPoolExecutor(1) as pool:
+        supervisor = pool.submit(supervise)
+        try:
+            yield
+        finally:
+            stop.set()
+    supervisor.result()

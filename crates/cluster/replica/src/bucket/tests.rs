@@ -164,16 +164,23 @@ fn latest_timestamp_is_accepted_and_later_ones_are_refused() {
     }
 }
 
+/// Runs a test in a process of its own, and panics if it fails there. Returns false in that process.
+pub(super) fn has_passed_alone(test: &str) -> bool {
+    if std::env::args().any(|argument| argument == "--exact") {
+        return false;
+    }
+    let mut alone = std::process::Command::new(std::env::current_exe().expect("this test"));
+    let output = alone.args(["--exact", test]).output().expect("it runs");
+    let report = String::from_utf8_lossy(&output.stdout);
+    assert!(report.contains("ok. 1 passed"), "{report}");
+    true
+}
+
 #[test]
 fn locked_partition_leaves_threads_for_other_requests() {
     // The limit of blocked threads is that of the process, so tests beside this one would be refused too.
-    if !std::env::args().any(|argument| argument == "--exact") {
-        let mut alone = std::process::Command::new(std::env::current_exe().expect("this test"));
-        let output = alone
-            .args(["--exact", "bucket::tests::locked_partition_leaves_threads_for_other_requests"])
-            .output();
-        let report = String::from_utf8_lossy(&output.expect("it runs").stdout).into_owned();
-        return assert!(report.contains("ok. 1 passed"), "{report}");
+    if has_passed_alone("bucket::tests::locked_partition_leaves_threads_for_other_requests") {
+        return;
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().expect("a runtime");
     let bucket = Arc::new(bucket());

@@ -69,6 +69,7 @@ mod tests {
 
     use super::*;
     use crate::bucket::QuorumReplica;
+    use crate::bucket::tests::has_passed_alone;
 
     /// An engine that reads and writes large records only once another task has run.
     struct Waiting {
@@ -125,6 +126,10 @@ mod tests {
 
     #[test]
     fn other_tasks_go_on_beside_a_large_record() {
+        // Only one large value of a process has a thread apart, and another test may have it.
+        if has_passed_alone("bucket::records::large::tests::other_tasks_go_on_beside_a_large_record") {
+            return;
+        }
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().expect("a runtime");
         let (other, another) = sync_channel(0);

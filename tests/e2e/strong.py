@@ -2,6 +2,7 @@
 
 import json
 import re
+import time
 
 import redis
 from redis.backoff import NoBackoff
@@ -47,6 +48,14 @@ def leader(cluster, name, shard=0):
         return next((node for node in running if node.peer == address), None)
 
     return wait_until("the shard has a leader", find)
+
+
+def let_leaders_settle():
+    """Gives the preferred replicas of new shards the time to take the lead, which counts as an election.
+
+    No status names the preferred replica, so there is no condition to wait for.
+    """
+    time.sleep(4)
 
 
 def elections(cluster):

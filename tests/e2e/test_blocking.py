@@ -131,6 +131,7 @@ def test_clients_that_vanish_take_no_element(connect):
 
 
 def test_ten_thousand_clients_wait_and_half_vanish(ring, connect, record_property):
+    strong.let_leaders_settle()
     before, peaks = strong.elections(ring), [node.peak_bytes() for node in ring.nodes]
     serve_half(connect, 10_000)
     grown = max(node.peak_bytes() - peak for node, peak in zip(ring.nodes, peaks, strict=True))

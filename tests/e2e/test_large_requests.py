@@ -26,6 +26,8 @@ def largest():
 def roomy_cluster(size, preset):
     with contextlib.closing(Cluster(size, (*ROOMY, "--default-preset", preset))) as cluster:
         strong.wait_until_whole(cluster)
+        if preset == "strong":
+            strong.let_leaders_settle()
         yield cluster, [Wire(node.redis_port, timeout=120) for node in cluster.nodes]
 
 

@@ -21,7 +21,9 @@ end return redis.call('DEL', 'wait')"""
 
 @pytest.fixture(scope="module")
 def numbers(ring):
-    return [strong.create(ring, name) for name in ("busy", "other")]
+    created = [strong.create(ring, name) for name in ("busy", "other")]
+    strong.let_leaders_settle()
+    return created
 
 
 def troubles(ring):

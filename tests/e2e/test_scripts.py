@@ -220,6 +220,7 @@ def test_script_over_a_limit_has_no_effect_and_keeps_the_lead(ring, wires):
         ("local all = {} while true do all[#all + 1] = string.rep('x', 2^20) .. #all end", "the script"),
         ("local s = ('x'):rep(2^20) while true do redis.call('RPUSH', 'l', s) end", "more than 80 MiB"),
     ]
+    strong.let_leaders_settle()
     before = strong.elections(ring)
     for wire, (script, reason) in zip([*wires, wires[0]], endless, strict=True):
         error = error_of(wire.ask("EVAL", "redis.call('SET', 'k', 'half') " + script, 0))

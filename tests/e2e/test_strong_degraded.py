@@ -14,15 +14,15 @@ from test_strong_disks import HangingDisks
 from conftest import Cluster, answered, http, wait_until
 from cutting import CuttableCluster, host
 from operated import metric
-from strong import bucket, client, create, elections, leader, wait_until_whole
+from strong import bucket, client, create, elections, leader, let_leaders_settle, wait_until_whole
 
 MIB = 1024 * 1024
 LONG_TIMEOUT = ("--request-timeout-ms", "60000")
 
 
 def roles(cluster):
-    """The leader and then the other nodes, once the preferred replica has had the time to take the lead."""
-    time.sleep(4)
+    """The leader and then the other nodes, once the preferred replica has taken the lead."""
+    let_leaders_settle()
     first = leader(cluster, "strong")
     return first, *(node for node in cluster.nodes if node is not first)
 

@@ -258,6 +258,7 @@ def test_set_beyond_the_reply_limit_is_read_in_parts(record_property):
     try:
         number = strong.create(cluster, "huge")
         wires = [Wire(node.redis_port, number) for node in cluster.nodes]
+        strong.let_leaders_settle()
         elections = strong.elections(cluster)
         for first in range(0, size, step):
             assert wires[0].ask("SADD", "s", *(b"%049d" % member for member in range(first, first + step))) == step

@@ -160,6 +160,9 @@ def test_managing_commands_reply_as_redis_does(raw, protocol):
     differences = []
     for command in lines(FIXED.replace("\\x20", "\x1f")):
         ours, theirs = raw(protocol, *command)
+        # Redis counts the ticks of a clock of whole seconds, which can pass right after a write.
+        if list(command[:2]) == [b"OBJECT", b"IDLETIME"] and theirs == 1:
+            theirs = 0
         # Errors within a reply are objects that are equal only to themselves.
         if repr(ours) != repr(theirs):
             differences.append((command, ours, theirs))

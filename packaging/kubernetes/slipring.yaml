@@ -12,7 +12,7 @@ metadata:
   labels:
     app.kubernetes.io/name: slipring
     app.kubernetes.io/instance: slipring
-    app.kubernetes.io/version: "0.1.4"
+    app.kubernetes.io/version: "0.1.5"
     app.kubernetes.io/managed-by: Helm
 spec:
   podSelector:
@@ -45,7 +45,7 @@ metadata:
   labels:
     app.kubernetes.io/name: slipring
     app.kubernetes.io/instance: slipring
-    app.kubernetes.io/version: "0.1.4"
+    app.kubernetes.io/version: "0.1.5"
     app.kubernetes.io/managed-by: Helm
 spec:
   maxUnavailable: 1
@@ -64,7 +64,7 @@ metadata:
   labels:
     app.kubernetes.io/name: slipring
     app.kubernetes.io/instance: slipring
-    app.kubernetes.io/version: "0.1.4"
+    app.kubernetes.io/version: "0.1.5"
     app.kubernetes.io/managed-by: Helm
 data:
   expect: "3"
@@ -78,7 +78,7 @@ metadata:
   labels:
     app.kubernetes.io/name: slipring
     app.kubernetes.io/instance: slipring
-    app.kubernetes.io/version: "0.1.4"
+    app.kubernetes.io/version: "0.1.5"
     app.kubernetes.io/managed-by: Helm
 spec:
   type: ClusterIP
@@ -99,7 +99,7 @@ metadata:
   labels:
     app.kubernetes.io/name: slipring
     app.kubernetes.io/instance: slipring
-    app.kubernetes.io/version: "0.1.4"
+    app.kubernetes.io/version: "0.1.5"
     app.kubernetes.io/managed-by: Helm
 spec:
   clusterIP: None
@@ -120,7 +120,7 @@ metadata:
   labels:
     app.kubernetes.io/name: slipring
     app.kubernetes.io/instance: slipring
-    app.kubernetes.io/version: "0.1.4"
+    app.kubernetes.io/version: "0.1.5"
     app.kubernetes.io/managed-by: Helm
 spec:
   replicas: 3
@@ -136,7 +136,7 @@ spec:
       labels:
         app.kubernetes.io/name: slipring
         app.kubernetes.io/instance: slipring
-        app.kubernetes.io/version: "0.1.4"
+        app.kubernetes.io/version: "0.1.5"
         app.kubernetes.io/managed-by: Helm
     spec:
       automountServiceAccountToken: false

@@ -16,7 +16,7 @@ pub(crate) struct Release {
     pub(crate) commit: &'static str,
 }
 
-pub(crate) const LAST_RELEASE: Release = Release { number: "0.1.3", commit: "47c1860f" };
+pub(crate) const LAST_RELEASE: Release = Release { number: "0.1.4", commit: "21b927ec" };
 
 /// The corrections of the last release's tests.
 const PATCHES: &str = "tests/offered/patches";

@@ -1,7 +1,6 @@
 //! The internal handle of a node, for gateways, built-in applications and the simulator.
 //!
-//! Invariant: no signature of the library mentions [`Internals`], and neither `slipring` nor `slipring_core` exports it. So its
-//! methods and their types may change in any release, while each public method of [`Node`] stays for ever.
+//! Invariant: no signature of the library mentions [`Internals`], and neither `slipring` nor `slipring_core` exports it.
 
 mod buckets;
 mod clients;

@@ -1,7 +1,7 @@
 //! A running node: it connects all parts, and offers the public [`Node`].
 //!
-//! Programs reach each public method of [`Node`], so it stays for ever. Gateways and built-in applications use [`Internals`]
-//! instead, and `released` adapts the internal methods that earlier releases offered.
+//! The methods of [`Node`] serve requests and operators. Gateways and built-in applications reach its parts through
+//! [`Internals`]. Programs see neither: they get the `Node` of `slipring-core`.
 //!
 //! Reading order: `start` creates a node, and `running` contains its parts. `inbox` passes each message to the part
 //! that answers it. `adopt` applies new layouts, and `reconciling` changes them as members come and go.
@@ -39,7 +39,6 @@ mod plan;
 pub mod process;
 mod readiness;
 mod reconciling;
-mod released;
 mod rewinds;
 mod rivals;
 mod running;

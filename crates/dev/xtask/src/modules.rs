@@ -119,7 +119,7 @@ const MODULES: &[(&str, &str)] = &[
     ("merges", "case replica custom redis run search"),
     (
         "node",
-        "channels/counts channels/peers channels/census channels/demand channels/hub channels/publisher channels/inbox channels/key_events channels process skipped_release added_metrics write_observers history plan move_progress liveness settings service_table application running adopt shard_status status reconciling readiness inbox node+internals stops rivals applications conversions fences keys key_usage export explain conflicts host tokens own_bucket databases users backups backup_schedule rewinds upgrades administrator builder+start capabilities events released scans",
+        "channels/counts channels/peers channels/census channels/demand channels/hub channels/publisher channels/inbox channels/key_events channels process skipped_release added_metrics write_observers history plan move_progress liveness settings service_table application running adopt shard_status status reconciling readiness inbox node+internals stops rivals applications conversions fences keys key_usage export explain conflicts host tokens own_bucket databases users backups backup_schedule rewinds upgrades administrator builder+start capabilities events scans",
     ),
     (
         "peering",

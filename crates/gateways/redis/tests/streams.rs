@@ -1,8 +1,5 @@
 //! The Redis protocol over streams in memory, on a clock that advances only while all tasks wait.
 
-#[path = "streams/released.rs"]
-mod released;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

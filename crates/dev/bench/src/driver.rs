@@ -16,56 +16,47 @@ use crate::report::{self, Column, Results};
 use crate::scenarios::instructions;
 use crate::setup::{Size, Variant};
 use crate::system::{Peer, System};
-use crate::table::Row;
+use crate::table::{self, Row};
 
 #[derive(Args, Clone)]
 pub(crate) struct Options {
-    /// Rows, such as strong/set-50x16, or the start of their names, such as strong or strong/set. Without a row, the basic
-    /// loads are compared with Redis. bench-backup, bench-import, bench-log and bench-scaling take sizes here.
-    #[arg(value_name = "ROW")]
-    pub(crate) rows: Vec<String>,
+    /// Rows, such as strong/set-50x16, or the start of their names, such as strong or strong/set.
+    #[arg(value_name = "ROW", required_unless_present = "list")]
+    rows: Vec<String>,
     /// List the rows with their sizes and peers.
     #[arg(long)]
-    pub(crate) list: bool,
+    list: bool,
     /// Measure this binary, and build none. Repeat it to compare binaries, or environment variables of their nodes.
     #[arg(long = "binary", value_name = "FILE[,NAME=VALUE]...")]
     binaries: Vec<String>,
     /// Compare with these peers in the rows that list them [default: the first peer of each row].
     #[arg(long = "peer", value_name = "PEER", value_delimiter = ',')]
-    pub(crate) peers: Vec<Peer>,
+    peers: Vec<Peer>,
     /// Measure only Slipring.
     #[arg(long, conflicts_with = "peers")]
-    pub(crate) no_peers: bool,
+    no_peers: bool,
     /// The number of turns of each system [default: see --list].
     #[arg(long, value_parser = value_parser!(u16).range(1..))]
-    pub(crate) rounds: Option<u16>,
+    rounds: Option<u16>,
     /// The duration of each load [default: see --list].
     #[arg(long, value_parser = parse_seconds)]
-    pub(crate) seconds: Option<Duration>,
+    seconds: Option<Duration>,
     /// The number of keys, or of members in a collection [default: see --list].
-    #[arg(long, aliases = ["members", "requests"], value_parser = value_parser!(u32).range(1..=1_000_000_000))]
-    pub(crate) keys: Option<u32>,
+    #[arg(long, value_parser = value_parser!(u32).range(1..=1_000_000_000))]
+    keys: Option<u32>,
     /// Record the results in docs/reference/benchmarks.md, and instruction counts in docs/develop/instructions.md.
     #[arg(long)]
     write: bool,
-    /// Further binaries, in the form of `--binary`. They come first, and do not replace the build.
-    #[arg(skip)]
-    pub(crate) baselines: Vec<String>,
-    /// Measure no binary of Slipring.
-    #[arg(skip)]
-    pub(crate) only_peers: bool,
-    /// Compare instruction counts with the recorded ones even with `--keys`.
-    #[arg(skip)]
-    pub(crate) checks_any_size: bool,
 }
 
-pub(crate) fn parse_seconds(text: &str) -> Result<Duration> {
+fn parse_seconds(text: &str) -> Result<Duration> {
     let seconds: f64 = text.parse()?;
     ensure!(seconds > 0.0 && seconds <= 86_400.0, "it must be above 0, and at most 86400");
     Ok(Duration::from_secs_f64(seconds))
 }
 
-pub(crate) fn run(rows: &[Row], options: &Options) -> Result<()> {
+pub(crate) fn run(options: &Options) -> Result<()> {
+    let rows = &if options.rows.is_empty() { table::rows() } else { table::select(&options.rows)? };
     if options.list {
         print!("{}", report::list(rows));
         return Ok(());
@@ -93,7 +84,7 @@ pub(crate) fn run(rows: &[Row], options: &Options) -> Result<()> {
         {
             if options.write {
                 instructions::record(&row.name, figures)?;
-            } else if options.keys.is_none() || options.checks_any_size {
+            } else if options.keys.is_none() {
                 // Counts vary with the number of keys.
                 failures.extend(instructions::regressions(&row.name, figures)?);
             }
@@ -157,7 +148,7 @@ fn in_turns(
 }
 
 impl Options {
-    pub(crate) fn size_of(&self, row: &Row) -> Size {
+    fn size_of(&self, row: &Row) -> Size {
         Size { keys: self.keys.unwrap_or(row.size.keys), time: self.seconds.unwrap_or(row.size.time) }
     }
 
@@ -194,10 +185,7 @@ impl Options {
 
     /// Several binaries are named A, B and so on.
     fn binaries(&self) -> Result<Vec<System>> {
-        if self.only_peers {
-            return Ok(Vec::new());
-        }
-        let mut binaries = [self.baselines.as_slice(), &self.binaries].concat();
+        let mut binaries = self.binaries.clone();
         if self.binaries.is_empty() {
             binaries.push(xtask::build::release()?.display().to_string());
         }

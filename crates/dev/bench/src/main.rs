@@ -1,7 +1,7 @@
 //! Benchmarks of real nodes, which `cargo xtask bench` runs.
 //!
 //! `table` lists the rows. For each row, `driver` starts one `system` after the other, runs a load (`measure`) or one of the
-//! `scenarios` on it, and gives the `figures` to `report`. `released` translates the `bench-*` commands into rows.
+//! `scenarios` on it, and gives the `figures` to `report`.
 
 mod client;
 mod cluster;
@@ -20,7 +20,6 @@ mod processes;
 mod protobuf;
 mod protocol;
 mod regions;
-mod released;
 mod report;
 mod s3;
 mod scenarios;
@@ -39,13 +38,7 @@ use clap::Parser;
 #[command(bin_name = "cargo xtask")]
 enum Task {
     /// Measure rows of the benchmark table on Slipring and its peers, in turns. Installs missing programs.
-    #[command(aliases = released::aliases())]
-    Bench {
-        #[command(flatten)]
-        options: Box<driver::Options>,
-        #[command(flatten)]
-        released: released::Options,
-    },
+    Bench(Box<driver::Options>),
     /// Start nodes on this machine and leave them running until Ctrl-C.
     Cluster {
         /// The number of nodes.
@@ -60,10 +53,8 @@ enum Task {
 }
 
 fn main() -> Result<()> {
-    // Clap does not report which alias was used.
-    let command = std::env::args().nth(1).unwrap_or_default();
     match Task::parse() {
-        Task::Bench { options, released } => released::run(&command, &options, &released),
+        Task::Bench(options) => driver::run(&options),
         Task::Cluster { nodes } => cluster::run(nodes),
         Task::Train { binary } => training::run(&binary),
     }

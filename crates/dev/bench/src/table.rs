@@ -37,6 +37,7 @@ const ON_DISK: &[Peer] = &[Peer::Valkey, Peer::Redis, Peer::Kvrocks];
 const IN_MEMORY: &[Peer] = &[Peer::Valkey, Peer::Redis, Peer::Memcached];
 
 const MILLION: u32 = 1_000_000;
+const LAG_WRITES_PER_SECOND: u32 = 10_000;
 const MIB: u64 = 1 << 20;
 const BOTH: &[Shape] = &[CONCURRENT, PIPELINED];
 
@@ -54,26 +55,6 @@ const XADD: Operation = Write("XADD x MAXLEN ~ 100000 * f {n}{n}{n}{n}{n}{n}{n}{
 const EVAL: Operation = Write(
     "EVAL \"local n = redis.call('INCR', KEYS[1]) redis.call('EXPIRE', KEYS[1], 600) return n\" 1 e:{key}",
 );
-
-/// The sizes that are neither a number of keys nor a duration.
-pub(crate) struct Parameters {
-    pub(crate) log_clients: Vec<u32>,
-    pub(crate) cluster_sizes: Vec<u32>,
-    pub(crate) lag_writes_per_second: u32,
-    /// The memory limit of the group `beyond-memory`.
-    pub(crate) confined_bytes: u64,
-}
-
-impl Default for Parameters {
-    fn default() -> Self {
-        Self {
-            log_clients: vec![1, 50, 300],
-            cluster_sizes: vec![3, 10, 20],
-            lag_writes_per_second: 10_000,
-            confined_bytes: 256_000_000,
-        }
-    }
-}
 
 /// Loads of single commands.
 fn loads(table: &mut Table) {
@@ -281,7 +262,7 @@ fn programs(table: &mut Table) {
 }
 
 /// Loads with clients of their own.
-fn services(table: &mut Table, parameters: &Parameters) {
+fn services(table: &mut Table) {
     let group = Group::new("bullmq", STRONG).peers(VALKEY_OR_REDIS);
     table.add(group, "jobs", "BullMQ adds, processes and removes a job", applications::bullmq);
 
@@ -317,10 +298,9 @@ fn services(table: &mut Table, parameters: &Parameters) {
         }
     }
     for (protocol, access) in [("http", Access::Http), ("grpc", Access::Grpc)] {
-        for &clients in &parameters.log_clients {
+        for clients in [1, 50, 300] {
             let group = Group::new("log", QUORUM_3.through(access)).seconds(10).rounds(1);
-            let work =
-                move |server: &mut Server, size| applications::audit_log(server, clients as usize, size);
+            let work = move |server: &mut Server, size| applications::audit_log(server, clients, size);
             table.add(
                 group,
                 &format!("{protocol}/clients-{clients}"),
@@ -348,7 +328,7 @@ fn services(table: &mut Table, parameters: &Parameters) {
 }
 
 /// Memory, disk space, idle nodes and instructions.
-fn resources(table: &mut Table, parameters: &Parameters) {
+fn resources(table: &mut Table) {
     let group = Group::new("memory", MEMORY).keys(MILLION).rounds(1);
     let about = "memory and disk space for a key of 16 bytes with a value of 100";
     table.add(group.peers(IN_MEMORY), "in-memory", about, footprint::strings);
@@ -365,7 +345,7 @@ fn resources(table: &mut Table, parameters: &Parameters) {
         "disk space under overwrites, at rest, and after FLUSHALL",
         footprint::overwrites,
     );
-    let bytes = parameters.confined_bytes;
+    let bytes: u64 = 256_000_000;
     let keys = u32::try_from((10 * bytes).div_ceil((KEY_BYTES + VALUE_BYTES) as u64)).unwrap_or(u32::MAX);
     let group = Group::new("beyond-memory", QUORUM.with(Variant::Confined { bytes })).keys(keys).long();
     table.add(group, "quorum", "ten times as much data as memory; needs root", footprint::beyond_memory);
@@ -402,8 +382,8 @@ fn resources(table: &mut Table, parameters: &Parameters) {
         let group = Group::new("idle", setup).keys(10_000).seconds(10).rounds(1);
         table.add(group, name, "nodes without clients, after some writes", idle::after_writes);
     }
-    for &nodes in &parameters.cluster_sizes {
-        let group = Group::new("scaling", Setup::new(Storage::Quorum, nodes as usize)).long().seconds(15);
+    for nodes in [3, 10, 20] {
+        let group = Group::new("scaling", Setup::new(Storage::Quorum, nodes)).long().seconds(15);
         table.add(group, &format!("nodes-{nodes}"), "empty nodes without clients", idle::empty);
     }
 
@@ -425,7 +405,7 @@ fn resources(table: &mut Table, parameters: &Parameters) {
 }
 
 /// The work of operators, and that of the nodes in the background.
-fn maintenance(table: &mut Table, parameters: &Parameters) {
+fn maintenance(table: &mut Table) {
     for (bucket, setup) in [("quorum", QUORUM), ("strong", STRONG)] {
         let group = Group::new("restart", setup).peers(ON_DISK).keys(MILLION).rounds(1);
         table.add(group, bucket, "the time from kill -9 to the first read", transfer::restart);
@@ -492,8 +472,7 @@ fn maintenance(table: &mut Table, parameters: &Parameters) {
     table.add(group.seconds(16).rounds(3), "writes", "SET while tombstones are purged", purge::writes);
     for nodes in [1, 3] {
         let about = "lag of a global bucket under steady writes";
-        let rate = parameters.lag_writes_per_second;
-        let work = move |server: &mut Server, size| lag::measure(server, rate, size);
+        let work = |server: &mut Server, size| lag::measure(server, LAG_WRITES_PER_SECOND, size);
         table.add(group.on(federation(nodes)).seconds(30), &format!("lag-3x{nodes}"), about, work);
     }
 }
@@ -516,27 +495,22 @@ pub(crate) struct Row {
 }
 
 /// All rows, with those of a group side by side.
-pub(crate) fn rows(parameters: &Parameters) -> Vec<Row> {
+pub(crate) fn rows() -> Vec<Row> {
     let mut table = Table(Vec::new());
     loads(&mut table);
     shards(&mut table);
     collections(&mut table);
     programs(&mut table);
-    services(&mut table, parameters);
-    resources(&mut table, parameters);
-    maintenance(&mut table, parameters);
+    services(&mut table);
+    resources(&mut table);
+    maintenance(&mut table);
     table.0.sort_by(|a, b| a.name.split('/').next().cmp(&b.name.split('/').next()));
     table.0
 }
 
 /// The rows that any of the names selects. Fails if a name selects none.
 pub(crate) fn select(names: &[impl AsRef<str>]) -> Result<Vec<Row>> {
-    select_with(names, &Parameters::default())
-}
-
-/// As [`select`], from the table with these parameters.
-pub(crate) fn select_with(names: &[impl AsRef<str>], parameters: &Parameters) -> Result<Vec<Row>> {
-    let mut rows = rows(parameters);
+    let mut rows = rows();
     for name in names.iter().map(AsRef::as_ref) {
         let is_known = rows.iter().any(|row| row.is_selected_by(name));
         ensure!(is_known, "there is no row or group {name:?}; see `cargo xtask bench --list`");
@@ -640,7 +614,7 @@ mod tests {
         assert_eq!(select(&["strong"]).unwrap().len(), 11);
         assert_eq!(select(&["strong/set", "strong/set-1x1"]).unwrap().len(), 3);
         assert!(select(&["strong", "stron"]).is_err());
-        for row in rows(&Parameters::default()) {
+        for row in rows() {
             assert_eq!(select(&[&row.name]).unwrap().len(), 1, "{}", row.name);
         }
     }

@@ -7,11 +7,12 @@ mod metrics;
 mod settings;
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
+use serde_json::Value;
 use xtask::shell::root;
 
-use crate::commands;
 use crate::node::Node;
 
 const NOTE: &str = "<!-- Generated from the code by `cargo xtask fix`. Do not edit this page. -->";
@@ -41,7 +42,7 @@ impl Page {
 /// All pages for a binary of this checkout, which also runs as `node`.
 pub(crate) fn generate(binary: &Path, node: &Node) -> Result<Vec<Page>> {
     let texts = [
-        ("settings.md", settings::page(&commands::config(binary, None)?)?),
+        ("settings.md", settings::page(&describe_settings(binary)?)?),
         ("metrics.md", metrics::page(&node.metrics_text()?)),
         ("limits.md", limits::page(&root())?),
     ];
@@ -59,4 +60,11 @@ pub(crate) fn check(pages: &[Page]) -> Result<()> {
 
 fn folder() -> PathBuf {
     root().join("docs/reference")
+}
+
+/// The description of each setting, with its default.
+fn describe_settings(binary: &Path) -> Result<Vec<Value>> {
+    let done = Command::new(binary).args(["config", "--json"]).env_clear().output()?;
+    ensure!(done.status.success(), "`slipring config` failed: {}", String::from_utf8_lossy(&done.stderr));
+    Ok(serde_json::from_slice(&done.stdout)?)
 }

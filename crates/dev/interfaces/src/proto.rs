@@ -5,7 +5,6 @@
 
 mod service_traits;
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -13,8 +12,6 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
 use prost::Message;
-use prost_types::field_descriptor_proto::Label;
-use prost_types::{DescriptorProto, EnumDescriptorProto};
 
 use service_traits::ServiceTraits;
 use xtask::shell::root;
@@ -54,62 +51,6 @@ pub(crate) fn check_parts() -> Result<()> {
         bail!("a file of {PROTOS} is missing in `PARTS` of proto.rs");
     }
     Ok(())
-}
-
-/// The methods, fields and values that the protos of a checkout offer.
-pub(crate) fn offered(checkout: &Path) -> Result<BTreeSet<String>> {
-    let mut compiler = protox::Compiler::new([checkout.join("proto")])?;
-    for (_, package, names) in PARTS {
-        let paths = names.iter().map(|name| format!("{}/{name}.proto", package.replace('.', "/")));
-        compiler.open_files(paths.filter(|path| checkout.join("proto").join(path).exists()))?;
-    }
-    let mut lines = BTreeSet::new();
-    for file in compiler.file_descriptor_set().file {
-        lines.insert(format!("file {}", file.name()));
-        describe(file.package(), &file.message_type, &file.enum_type, &mut lines);
-        for (service, method) in
-            file.service.iter().flat_map(|one| one.method.iter().map(move |method| (one, method)))
-        {
-            let stream = |is_stream| if is_stream { "stream " } else { "" };
-            let (input, output) = (stream(method.client_streaming()), stream(method.server_streaming()));
-            let name = format!("{}.{}/{}", file.package(), service.name(), method.name());
-            lines.insert(format!(
-                "{name}: {input}{} -> {output}{}",
-                method.input_type(),
-                method.output_type()
-            ));
-        }
-    }
-    Ok(lines)
-}
-
-fn describe(
-    scope: &str,
-    messages: &[DescriptorProto],
-    enums: &[EnumDescriptorProto],
-    lines: &mut BTreeSet<String>,
-) {
-    for one in enums {
-        lines.extend(
-            one.value
-                .iter()
-                .map(|value| format!("{scope}.{}.{} = {}", one.name(), value.name(), value.number())),
-        );
-    }
-    for message in messages {
-        let scope = format!("{scope}.{}", message.name());
-        for field in &message.field {
-            let label = match (field.label(), field.oneof_index) {
-                (Label::Repeated, _) => "repeated ",
-                (_, Some(_)) => "optional ",
-                _ => "",
-            };
-            let kind =
-                field.type_name.clone().unwrap_or_else(|| format!("{:?}", field.r#type()).to_lowercase());
-            lines.insert(format!("{scope}.{} = {}: {label}{kind}", field.name(), field.number()));
-        }
-        describe(&scope, &message.nested_type, &message.enum_type, lines);
-    }
 }
 
 /// Each generated file, and its content.

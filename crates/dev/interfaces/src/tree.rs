@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use quote::ToTokens;
 use serde_json::Value;
-use syn::{Attribute, Ident, Item, Type, UseTree, Visibility};
+use syn::{Ident, Item, UseTree};
 use xtask::shell::output;
 
 /// The most re-exports between a name and its item.
@@ -36,7 +36,6 @@ struct Module {
 /// A name that a module defines or imports. That of a glob is `*`.
 struct Name {
     name: String,
-    is_public: bool,
     target: Target,
 }
 
@@ -80,10 +79,7 @@ impl Tree {
         let id = self.modules.len();
         self.modules.push(Module::default());
         for (index, item) in items.iter().enumerate() {
-            let is_public = |visibility: &Visibility| matches!(visibility, Visibility::Public(_));
-            let mut add = |name: String, visibility, target| {
-                module.names.push(Name { name, is_public: is_public(visibility), target })
-            };
+            let mut add = |name: String, target| module.names.push(Name { name, target });
             match item {
                 Item::Mod(inner)
                     if inner.attrs.iter().any(|one| {
@@ -98,18 +94,17 @@ impl Tree {
                     let child = Module { root: module.root, parent: id, ..Module::default() };
                     add(
                         inner.ident.to_string(),
-                        &inner.vis,
                         Target::Own(Place::Module(self.add_module(child, content, &path)?)),
                     );
                 }
                 Item::Use(import) => {
                     imports(&import.tree, Vec::new())
                         .into_iter()
-                        .for_each(|(name, path)| add(name, &import.vis, Target::Path(path)));
+                        .for_each(|(name, path)| add(name, Target::Path(path)));
                 }
                 _ => {
-                    if let Some((name, visibility)) = name_of(item) {
-                        add(name.to_string(), visibility, Target::Own(Place::Item { module: id, index }));
+                    if let Some(name) = name_of(item) {
+                        add(name.to_string(), Target::Own(Place::Item { module: id, index }));
                     }
                 }
             }
@@ -118,61 +113,13 @@ impl Tree {
         Ok(id)
     }
 
-    pub(crate) fn root(&self, name: &str) -> Option<Place> {
+    fn root(&self, name: &str) -> Option<Place> {
         self.roots.get(name).copied().map(Place::Module)
     }
 
     /// The items that a module contains.
     pub(crate) fn items(&self, module: usize) -> &[Item] {
         &self.module(module).items
-    }
-
-    /// The public names of a module. A name has no place if it belongs to another library, or if a macro defines it.
-    pub(crate) fn exports(&self, place: Place) -> Vec<(String, Option<Place>)> {
-        let Place::Module(module) = place else { return Vec::new() };
-        let mut exports = Vec::new();
-        for name in self.module(module).names.iter().filter(|name| name.is_public) {
-            match (name.name.as_str(), self.follow(module, &name.target, 0)) {
-                ("*", Some(inner)) => exports.extend(self.exports(inner)),
-                (name, inner) => exports.push((name.to_owned(), inner)),
-            }
-        }
-        exports
-    }
-
-    /// Whether a module exports this name with `#[doc(hidden)]`.
-    pub(crate) fn hides(&self, place: Place, name: &str) -> bool {
-        let Place::Module(module) = place else { return false };
-        self.items(module).iter().any(|item| match item {
-            Item::Mod(inner) => is_hidden(&inner.attrs) && inner.ident == name,
-            Item::Use(import) => {
-                is_hidden(&import.attrs)
-                    && imports(&import.tree, Vec::new()).iter().any(|(imported, _)| imported == name)
-            }
-            _ => false,
-        })
-    }
-
-    /// An item and the blocks that implement something for it, each with its module.
-    pub(crate) fn item_with_impls(&self, place: Place) -> Vec<(usize, &Item)> {
-        let Place::Item { module, index } = place else { return Vec::new() };
-        let is_for_it = |(module, item): &(usize, &Item)| {
-            let Item::Impl(block) = item else { return false };
-            let Type::Path(own) = &*block.self_ty else { return false };
-            let path: Vec<String> =
-                own.path.segments.iter().map(|segment| segment.ident.to_string()).collect();
-            self.resolve(*module, &path) == Some(place)
-        };
-        let of_crate =
-            self.modules.iter().enumerate().filter(|(_, other)| other.root == self.module(module).root);
-        let items = of_crate.flat_map(|(id, other)| other.items.iter().map(move |item| (id, item)));
-        self.module(module)
-            .items
-            .get(index)
-            .map(|item| (module, item))
-            .into_iter()
-            .chain(items.filter(is_for_it))
-            .collect()
     }
 
     /// The place that a path names in a module.
@@ -213,11 +160,6 @@ impl Tree {
     }
 }
 
-pub(crate) fn is_hidden(attributes: &[Attribute]) -> bool {
-    let mut docs = attributes.iter().filter(|attribute| attribute.path().is_ident("doc"));
-    docs.any(|doc| doc.parse_args::<Ident>().is_ok_and(|word| word == "hidden"))
-}
-
 fn read(file: &Path) -> Result<Vec<Item>> {
     let text = std::fs::read_to_string(file).with_context(|| file.display().to_string())?;
     Ok(syn::parse_file(&text).with_context(|| file.display().to_string())?.items)
@@ -236,15 +178,15 @@ fn imports(tree: &UseTree, path: Vec<String>) -> Vec<(String, Vec<String>)> {
     }
 }
 
-fn name_of(item: &Item) -> Option<(&Ident, &Visibility)> {
+fn name_of(item: &Item) -> Option<&Ident> {
     Some(match item {
-        Item::Const(item) => (&item.ident, &item.vis),
-        Item::Enum(item) => (&item.ident, &item.vis),
-        Item::Fn(item) => (&item.sig.ident, &item.vis),
-        Item::Static(item) => (&item.ident, &item.vis),
-        Item::Struct(item) => (&item.ident, &item.vis),
-        Item::Trait(item) => (&item.ident, &item.vis),
-        Item::Type(item) => (&item.ident, &item.vis),
+        Item::Const(item) => &item.ident,
+        Item::Enum(item) => &item.ident,
+        Item::Fn(item) => &item.sig.ident,
+        Item::Static(item) => &item.ident,
+        Item::Struct(item) => &item.ident,
+        Item::Trait(item) => &item.ident,
+        Item::Type(item) => &item.ident,
         _ => return None,
     })
 }

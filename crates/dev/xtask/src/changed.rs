@@ -70,7 +70,6 @@ const READERS: &[(&str, &[Reader])] = &[
     ("biome.json", &[Reader::Step(Step::Lint(Language::Web))]),
     ("book.toml", &[Reader::Step(Step::Book)]),
     ("clippy.toml", &[Reader::Step(Step::Clippy)]),
-    ("crates/dev/xtask/src/release.rs", &[Reader::Step(Step::ReleasePatches)]),
     ("crates/slipring/tests/", &[Reader::Module("test_features")]),
     ("crates/slipring/tests/sources.rs", &[Reader::Step(Step::ClippyAllFeatures), Reader::Part("sources")]),
     ("crates/system/discovery/", &[Reader::Step(Step::ClippyAllFeatures), Reader::Part("sources")]),
@@ -132,7 +131,6 @@ const READERS: &[(&str, &[Reader])] = &[
     ("tests/e2e/upgrading_regions.py", &[Reader::Part("upgrade")]),
     ("tests/formats/", &[Reader::Module("formats"), Reader::Module("test_backup")]),
     ("tests/logcheck/", &[Reader::Module("audit_logs")]),
-    ("tests/offered/", &[Reader::Step(Step::Interfaces), Reader::Step(Step::ReleasePatches)]),
     ("tests/porcupine/", &[Reader::Part("processes")]),
 ];
 
@@ -262,7 +260,7 @@ fn crate_tests(changes: &Changes, packages: &[Package]) -> Vec<Step> {
     if rebuilt.contains(PRODUCT) {
         steps.push(Step::DocExamples);
     }
-    if [PRODUCT, SIMULATOR, "slipring-interfaces"].iter().any(|name| rebuilt.contains(name)) {
+    if [PRODUCT, "slipring-interfaces"].iter().any(|name| rebuilt.contains(name)) {
         steps.push(Step::Interfaces);
     }
     steps

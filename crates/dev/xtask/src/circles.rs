@@ -1,7 +1,7 @@
 //! Files that import each other in a circle: none of them can be understood, tested or moved alone.
 //!
 //! Paths that begin with `crate`, `super` or `self` are read as text. Files of one folder may import each
-//! other, and so may a folder and its parent file. The table below has today's circles. It may only shrink.
+//! other, and so may a folder and its parent file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -11,29 +11,17 @@ use anyhow::{Context, Result, bail};
 use crate::crates::{self, Crate};
 use crate::tidy::{collect, production};
 
-/// The files of each crate that are in circles of more than two.
-const CIRCLES: &[(&str, usize)] = &[];
-
 /// The path of a module in its crate.
 type Module = Vec<String>;
 /// The modules that each module of a crate imports.
-pub(crate) type Imports = BTreeMap<Module, BTreeSet<Module>>;
+type Imports = BTreeMap<Module, BTreeSet<Module>>;
 
-/// Fails if a crate has more files in circles than the table allows, or fewer than it says.
+/// Fails if more than two files of a crate import each other.
 pub(crate) fn check() -> Result<()> {
     let mut wrong = Vec::new();
     for Crate { name, folder, .. } in crates::all()? {
-        let circles = circles(&imports(&folder.join("src"))?);
-        let count: usize = circles.iter().map(Vec::len).sum();
-        let allowed = CIRCLES.iter().find(|(known, _)| *known == name).map_or(0, |(_, count)| *count);
-        if count > allowed {
-            let lists: Vec<_> = circles.iter().map(|circle| circle.join(", ")).collect();
-            let lists = lists.join("\n    ");
-            wrong.push(format!("{name}: {count} files import each other, {allowed} may:\n    {lists}"));
-        } else if count < allowed {
-            wrong.push(format!(
-                "{name}: {count} files import each other: write that in place of {allowed} in circles.rs"
-            ));
+        for circle in circles(&imports(&folder.join("src"))?) {
+            wrong.push(format!("{name}: {}", circle.join(", ")));
         }
     }
     wrong.sort();
@@ -41,7 +29,7 @@ pub(crate) fn check() -> Result<()> {
 }
 
 /// The modules of a crate, and the others that each imports.
-pub(crate) fn imports(source: &Path) -> Result<Imports> {
+fn imports(source: &Path) -> Result<Imports> {
     let mut files = Vec::new();
     collect(source, &mut files)?;
     let mut texts = BTreeMap::new();

@@ -50,7 +50,7 @@ pub(crate) fn prepare() -> Result<()> {
     Ok(())
 }
 
-/// Runs the tests of this checkout on a binary, with [`Pytest::run_with_retry`].
+/// Runs tests on a binary, with [`Pytest::run_with_retry`].
 pub(crate) fn run(
     binary: &Path,
     selection: Selection,
@@ -66,7 +66,7 @@ pub(crate) fn run(
     // The quick tests run beside the compiler. Its writes can delay a sync on the same disk beyond the time limits of a node.
     let folder = if selection == Selection::Quick { folder_in_memory() } else { None };
     let variable = folder.as_ref().and_then(|folder| Some(("TMPDIR", folder.path().to_str()?)));
-    Pytest { checkout: &root(), binary, variables: variable.as_slice() }.run_with_retry(&arguments, flaky)
+    Pytest { binary, variables: variable.as_slice() }.run_with_retry(&arguments, flaky)
 }
 
 /// The arguments of pytest that spread these files over several processes.
@@ -87,20 +87,18 @@ fn folder_in_memory() -> Option<TempDir> {
 
 /// Runs some tests once, with some variables set.
 pub(crate) fn run_with(binary: &Path, arguments: &[String], variables: &[(&str, &str)]) -> Result<Tally> {
-    Pytest { checkout: &root(), binary, variables }.run(arguments, &mut |_| {})
+    Pytest { binary, variables }.run(arguments, &mut |_| {})
 }
 
 /// The setting in which pytest runs.
-pub(crate) struct Pytest<'a> {
-    /// The folder that contains `tests/e2e`.
-    pub(crate) checkout: &'a Path,
-    pub(crate) binary: &'a Path,
-    pub(crate) variables: &'a [(&'a str, &'a str)],
+struct Pytest<'a> {
+    binary: &'a Path,
+    variables: &'a [(&'a str, &'a str)],
 }
 
 impl Pytest<'_> {
     /// Runs tests. If only one or two fail, each runs once more, alone. `flaky` receives a line for each that then passes.
-    pub(crate) fn run_with_retry(&self, arguments: &[String], flaky: &mut Vec<String>) -> Result<Tally> {
+    fn run_with_retry(&self, arguments: &[String], flaky: &mut Vec<String>) -> Result<Tally> {
         let mut failures = Failures::default();
         let tally = self.run(arguments, &mut |line| failures.read(line))?;
         failures.run_again(tally, flaky, |name| self.run(&[name.to_owned()], &mut |_| {}))
@@ -115,7 +113,7 @@ impl Pytest<'_> {
         line.extend(arguments.iter().map(String::as_str));
         let binary = self.binary.to_str().context("the path of the binary is not text")?;
         let variables = [&[("PYTHONUNBUFFERED", "1"), (BINARY, binary)], self.variables].concat();
-        tests_by_line(self.checkout, &environment()?, &line, &variables, each)
+        tests_by_line(&root(), &environment()?, &line, &variables, each)
     }
 }
 

@@ -16,21 +16,21 @@ pub(crate) struct Snapshot {
 }
 
 /// A temporary index, in which git builds a tree apart from the checkout's own index.
-pub(crate) struct Index {
+struct Index {
     checkout: PathBuf,
     folder: TempDir,
 }
 
 impl Index {
     /// An index with the files of a revision.
-    pub(crate) fn of(checkout: &Path, revision: &str) -> Result<Self> {
+    fn of(checkout: &Path, revision: &str) -> Result<Self> {
         let index = Self { checkout: checkout.to_owned(), folder: tempfile::tempdir()? };
         index.git(&["read-tree", revision])?;
         Ok(index)
     }
 
     /// Runs git on this index, and returns its output.
-    pub(crate) fn git(&self, arguments: &[&str]) -> Result<String> {
+    fn git(&self, arguments: &[&str]) -> Result<String> {
         let file = format!("GIT_INDEX_FILE={}", self.folder.path().join("index").display());
         let checkout = self.checkout.to_string_lossy();
         let line = [&[file.as_str(), "git", "-C", &checkout], arguments].concat();

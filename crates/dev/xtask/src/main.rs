@@ -16,11 +16,9 @@ mod histories;
 mod install;
 mod kube;
 mod lint;
-mod modules;
 mod mutants;
 mod package;
 mod parts;
-mod patches;
 mod processes;
 mod release;
 mod runs;
@@ -51,23 +49,6 @@ const PAGES: [&str; 6] =
 const TARGET_OPTIONS: [&str; 7] =
     ["--lib", "--bin", "--test", "--doc", "--example", "--bench", "--all-targets"];
 
-/// Released names of benchmarks. They are hidden, and `slipring-bench` interprets them.
-const BENCH_ALIASES: [&str; 13] = [
-    "bench-cache",
-    "bench-convergence",
-    "bench-instructions",
-    "bench-backup",
-    "bench-blobs",
-    "bench-import",
-    "bench-log",
-    "bench-moving",
-    "bench-names",
-    "bench-scaling",
-    "bench-strong",
-    "bench-sustained",
-    "bench-types",
-];
-
 /// Builds, checks and measures Slipring.
 #[derive(Parser)]
 struct Cli {
@@ -96,17 +77,15 @@ enum Task {
     },
     /// Test real processes with real clients. Arguments go to pytest.
     E2e(Passed),
-    /// Run the end-to-end tests of the last release on the current binary. Arguments go to pytest.
-    LastRelease(Passed),
     /// Run simulated clusters; see `cargo xtask sim --help`.
     Sim(Passed),
     /// Check everything that needs no test: format, lints, licences, the manual, and all of `tidy`.
     Check,
-    /// Check the source files without a build: dependencies of crates and modules, circles of files, module headers.
+    /// Check the source files without a build: dependencies of crates, circles of files, module headers.
     Tidy,
     /// Build the manual in target/book, and check all links and anchors. Installs missing tools.
     Book,
-    /// Generate code and lists, add new entries to the record of offered interfaces, format, and apply fixes of lints.
+    /// Generate code and reference pages, format, and apply fixes of lints.
     Fix,
     /// Test Redis clients of several languages, also while a node is killed. Arguments go to pytest.
     Clients(Passed),
@@ -155,21 +134,12 @@ enum Task {
 }
 
 fn main() -> ExitCode {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    if arguments.first().is_some_and(|task| BENCH_ALIASES.contains(&task.as_str())) {
-        return exit_code(build::run("slipring-bench", &words(&arguments)));
-    }
     let done = match Cli::parse().task {
         Task::Test(options) => return runs::run(&options).unwrap_or_else(|error| exit_code(Err(error))),
         Task::Check => return runs::run_plan(&suite::lints()),
         Task::Tidy => return runs::run_plan(&suite::TIDY),
         Task::Unit { name, arguments } => unit(&name, &arguments),
-        Task::E2e(passed) => {
-            end_to_end(|binary, flaky| e2e::run(binary, e2e::Selection::All, &passed.arguments, flaky))
-        }
-        Task::LastRelease(passed) => {
-            end_to_end(|binary, flaky| release::end_to_end(binary, &passed.arguments, flaky))
-        }
+        Task::E2e(passed) => end_to_end(&passed.arguments),
         Task::Sim(passed) => build::run("slipring-sim", &words(&passed.arguments)),
         Task::Book => book::run_on_request(),
         Task::Fix => fix(),
@@ -213,10 +183,10 @@ fn unit(name: &str, arguments: &[String]) -> Result<()> {
 }
 
 /// Installs the tools of end-to-end tests, runs some, and names the flaky ones.
-fn end_to_end(run: impl FnOnce(&Path, &mut Vec<String>) -> Result<Tally>) -> Result<()> {
+fn end_to_end(arguments: &[String]) -> Result<()> {
     let mut flaky = Vec::new();
     e2e::prepare()?;
-    let done = with_test_binary(|binary| run(binary, &mut flaky));
+    let done = with_test_binary(|binary| e2e::run(binary, e2e::Selection::All, arguments, &mut flaky));
     for line in flaky {
         println!("{line}");
     }
@@ -238,7 +208,7 @@ fn bench(task: &str, passed: &Passed) -> Result<()> {
 
 fn fix() -> Result<()> {
     build::run("slipring-interfaces", &["generate"])?;
-    step::interfaces("add")?;
+    step::interfaces("pages")?;
     run_with("cargo", &PAGES, &[("SLIPRING_WRITE_PAGES", "1")])?;
     let targets = ["--workspace", "--all-targets", "--all-features", &plain_target()];
     run_with(

@@ -38,9 +38,6 @@ pub(crate) fn all(packages: &[Package]) -> Vec<Part> {
     for subject in subjects::all() {
         add(&format!("e2e-{subject}"), &[Step::SlowEndToEnd { subject }]);
     }
-    for subject in subjects::all() {
-        add(&format!("last-release-{subject}"), &[Step::LastReleaseEndToEnd { subject }]);
-    }
     add("build-last-release", &[Step::BuildLastRelease]);
     add("upgrade", &[Step::Upgrade]);
     add("soak", &[Step::Soak]);

@@ -14,8 +14,8 @@ use crate::lint::{self, Language};
 use crate::release::{self, LAST_RELEASE};
 use crate::simulation::Scenario;
 use crate::{
-    apps, book, circles, clients, edges, fuzz, histories, install, modules, package, processes,
-    small_program, soak, sources, subjects, tidy,
+    apps, book, circles, clients, edges, fuzz, histories, install, package, processes, small_program, soak,
+    sources, subjects, tidy,
 };
 
 /// The package of the binary and of the public library.
@@ -39,7 +39,6 @@ pub(crate) enum Step {
     Features,
     SmallProgramLibraries,
     Circles,
-    Modules,
     Tidy,
     Format,
     Clippy,
@@ -50,7 +49,6 @@ pub(crate) enum Step {
     Lint(Language),
     Licences,
     CratePackages,
-    ReleasePatches,
     Book,
     Rustdoc,
 
@@ -77,9 +75,6 @@ pub(crate) enum Step {
         selection: Selection,
     },
     SlowEndToEnd {
-        subject: &'static str,
-    },
-    LastReleaseEndToEnd {
         subject: &'static str,
     },
     Upgrade,
@@ -113,7 +108,6 @@ impl Step {
             Self::Features => "features".into(),
             Self::SmallProgramLibraries => "libraries of a small program".into(),
             Self::Circles => "circles".into(),
-            Self::Modules => "modules".into(),
             Self::Tidy => "tidy".into(),
             Self::Format => "format".into(),
             Self::Clippy => "lints".into(),
@@ -124,7 +118,6 @@ impl Step {
             Self::Lint(language) => format!("lints of other languages: {language:?}"),
             Self::Licences => "licences and duplicates".into(),
             Self::CratePackages => "crate packages".into(),
-            Self::ReleasePatches => format!("patches for the tests of release {}", LAST_RELEASE.number),
             Self::Book => "book".into(),
             Self::Rustdoc => "docs".into(),
             Self::WorkspaceTests => "unit and property tests".into(),
@@ -138,16 +131,13 @@ impl Step {
             Self::Simulation { scenario, seeds } => {
                 format!("simulation of {}, seeds {seeds:?}", scenario.name)
             }
-            Self::Interfaces => "offered interfaces".into(),
+            Self::Interfaces => "generated files".into(),
             Self::EndToEnd => "end to end".into(),
             Self::EndToEndFiles { modules, selection } => {
                 let slow = if *selection == Selection::Quick { "" } else { ", with slow tests" };
                 format!("end to end{slow}: {}", modules.join(" ").replace("test_", ""))
             }
             Self::SlowEndToEnd { subject } => format!("slow end-to-end tests: {subject}"),
-            Self::LastReleaseEndToEnd { subject } => {
-                format!("tests of release {}: {subject}", LAST_RELEASE.number)
-            }
             Self::Upgrade => "rolling upgrade".into(),
             Self::Soak => "soak".into(),
             Self::Storms => "process storms".into(),
@@ -167,7 +157,6 @@ impl Step {
         match self {
             Self::EndToEnd | Self::EndToEndFiles { .. } => &[Self::Tools, Self::BuildBinary],
             Self::SlowEndToEnd { .. }
-            | Self::LastReleaseEndToEnd { .. }
             | Self::Storms
             | Self::Histories
             | Self::TimeBounds
@@ -211,7 +200,6 @@ impl Step {
             Self::Features => one_test(edges::check_features()),
             Self::SmallProgramLibraries => one_test(small_program::check_libraries()),
             Self::Circles => one_test(circles::check()),
-            Self::Modules => one_test(modules::check()),
             Self::Tidy => one_test(tidy::check()),
             Self::Format => one_test(cargo(&["fmt", "--all", "--", "--check"])),
             Self::Clippy => one_test(lint::rust()),
@@ -222,7 +210,6 @@ impl Step {
             Self::Lint(language) => one_test(language.lint()),
             Self::Licences => one_test(lint::libraries()),
             Self::CratePackages => one_test(crate_packages()),
-            Self::ReleasePatches => one_test(release::check_patches()),
             Self::Book => one_test(book::run()),
             Self::Rustdoc => one_test(rustdoc()),
             // Other packages use the simulator, and would compile it again without the feature.
@@ -244,14 +231,6 @@ impl Step {
             Self::SlowEndToEnd { subject } => {
                 let files = subjects::files(subject, &subjects::modules(&root())?);
                 e2e::run(&release_binary, Selection::Slow, &e2e::in_parallel(files), flaky)
-            }
-            Self::LastReleaseEndToEnd { subject } => {
-                let files = release::files(subject)?;
-                if files.is_empty() {
-                    // The subject is newer than the release. Without a file, pytest would run all of them.
-                    return Ok(Tally::default());
-                }
-                release::end_to_end(&release_binary, &e2e::in_parallel(files), flaky)
             }
             Self::Upgrade => release::upgrade(LAST_RELEASE.commit, &release_binary),
             Self::Soak => soak::run(&soak::FULL, &release_binary),
@@ -301,7 +280,7 @@ pub(crate) fn test_packages(packages: &[&str], arguments: &[&str]) -> Result<Tal
     cargo_test(&[&words(&build::select(packages)?), arguments].concat())
 }
 
-/// Checks or writes the generated gRPC code and the record of offered interfaces.
+/// Checks or writes the generated files that need the binary.
 pub(crate) fn interfaces(task: &str) -> Result<()> {
     let binary = build::for_tests(PRODUCT)?;
     build::run("slipring-interfaces", &[task, &binary.to_string_lossy()])

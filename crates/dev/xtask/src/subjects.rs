@@ -7,8 +7,6 @@ use anyhow::Result;
 
 /// The folder of the end-to-end tests.
 pub(crate) const FOLDER: &str = "tests/e2e";
-/// The subject of the files that the table lacks, such as a release's file that has been renamed since.
-const DEFAULT: &str = "http";
 
 /// Each subject with its files, without `test_` and `.py`.
 const SUBJECTS: &[(&str, &str)] = &[
@@ -67,7 +65,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static str> {
     SUBJECTS.iter().map(|(subject, _)| *subject)
 }
 
-/// Reads the modules of a checkout or of an unpacked release.
+/// Reads the modules of a checkout.
 pub(crate) fn modules(checkout: &Path) -> Result<Modules> {
     let mut modules = Modules::new();
     for entry in std::fs::read_dir(checkout.join(FOLDER))? {
@@ -91,11 +89,7 @@ pub(crate) fn path(module: &str) -> String {
 
 /// The paths of the test files of a subject.
 pub(crate) fn files(subject: &str, modules: &Modules) -> Vec<String> {
-    let tests = modules.keys().filter(|module| is_test(module));
-    tests
-        .filter(|module| subject_of(module).unwrap_or(DEFAULT) == subject)
-        .map(|module| path(module))
-        .collect()
+    modules.keys().filter(|module| subject_of(module) == Some(subject)).map(|module| path(module)).collect()
 }
 
 fn subject_of(module: &str) -> Option<&'static str> {
@@ -119,12 +113,5 @@ mod tests {
         let unlisted: Vec<_> = unlisted.keys().filter(|module| is_test(module)).collect();
         assert!(unlisted.is_empty(), "add to a subject in subjects.rs: {unlisted:?}");
         Ok(())
-    }
-
-    #[test]
-    fn unlisted_file_still_runs_once() {
-        let modules = Modules::from([("test_renamed".to_owned(), String::new())]);
-        let selected: Vec<_> = all().flat_map(|subject| files(subject, &modules)).collect();
-        assert_eq!(selected, ["tests/e2e/test_renamed.py"]);
     }
 }

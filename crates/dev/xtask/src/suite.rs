@@ -10,8 +10,8 @@ use crate::simulation::SCENARIOS;
 use crate::step::Step;
 
 /// The checks that read source files and build nothing.
-pub(crate) const TIDY: [Step; 6] =
-    [Step::Edges, Step::Features, Step::SmallProgramLibraries, Step::Circles, Step::Modules, Step::Tidy];
+pub(crate) const TIDY: [Step; 5] =
+    [Step::Edges, Step::Features, Step::SmallProgramLibraries, Step::Circles, Step::Tidy];
 const CLIPPY: [Step; 2] = [Step::Clippy, Step::ClippyWithoutFeatures];
 /// The tests of crates that run on real time.
 pub(crate) const CRATE_TESTS: [Step; 3] = [Step::WorkspaceTests, Step::DocExamples, Step::Interfaces];
@@ -25,7 +25,7 @@ fn lints_without_clippy() -> Vec<Step> {
     let mut plan = TIDY.to_vec();
     plan.push(Step::Format);
     plan.extend(Language::ALL.map(Step::Lint));
-    plan.extend([Step::Licences, Step::CratePackages, Step::ReleasePatches, Step::Book]);
+    plan.extend([Step::Licences, Step::CratePackages, Step::Book]);
     plan
 }
 

@@ -52,7 +52,7 @@ pub fn run(seed: u64, bug: Option<Bug>) -> Report {
         host.zone = Some(format!("zone-{zone}"));
         host.replace_after_ms = if episodes.contains(&Episode::Departures) { 0 } else { REPLACE_AFTER_MS };
     }
-    Bug::plant(bug);
+    let planted = bug.map(Bug::plant);
     let mut report = run_world(world, Plan::default(), |world, _| {
         let mut cluster = Cluster::form(world, rng)?;
         progress::settle(&mut cluster)?;
@@ -63,7 +63,7 @@ pub fn run(seed: u64, bug: Option<Bug>) -> Report {
         cluster.read_everything()?;
         check_layouts(&world.observations)
     });
-    Bug::plant(None);
+    drop(planted);
     // Each is a read and a write.
     report.operations += 2 * report.counts.get(PROBES_SERVED).map_or(0, |served| *served as usize);
     report

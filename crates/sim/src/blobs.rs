@@ -18,7 +18,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use slipring_blobs::{Blobs, Census, DEFAULT_BUCKET};
-use slipring_model::{Error, Mutant};
+use slipring_model::{Bug, Error};
 use slipring_node::Node;
 
 use crate::plan::Plan;
@@ -40,8 +40,8 @@ struct Cluster<'w> {
 
 /// Runs one seed. The same seed and mutant give the same report.
 #[must_use]
-pub fn run(seed: u64, mutant: Option<Mutant>) -> Report {
-    Mutant::plant(mutant);
+pub fn run(seed: u64, mutant: Option<Bug>) -> Report {
+    let _planted = mutant.map(Bug::plant);
     let hosts = [3, 4, 3, 4, 3, 5, 3, 6].get(seed as usize % 8).copied().unwrap_or(3);
     let clients = Arc::new(Clients::new(hosts));
     let world = World::new(seed, Size { founders: hosts, hosts }, Some(Arc::clone(&clients) as _));
@@ -59,7 +59,7 @@ pub fn run(seed: u64, mutant: Option<Mutant>) -> Report {
 }
 
 /// Runs many seeds on this many threads. Calls `each` with every report, in no order.
-pub fn run_all(seeds: Range<u64>, threads: usize, mutant: Option<Mutant>, each: impl FnMut(Report) + Send) {
+pub fn run_all(seeds: Range<u64>, threads: usize, mutant: Option<Bug>, each: impl FnMut(Report) + Send) {
     run_each(seeds, threads, |seed| run(seed, mutant), each);
 }
 

@@ -255,7 +255,7 @@ fn check(events: &[Event]) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use slipring_model::Mutant;
+    use slipring_model::Bug;
 
     use super::*;
     use crate::run::{Options, find_failure_with};
@@ -280,11 +280,11 @@ mod tests {
     #[test]
     fn wrong_deliveries_are_found_out() {
         for (mutant, rule) in [
-            (Mutant::RepeatMessage, "channels"),
-            (Mutant::PublishLater, "channels"),
-            (Mutant::KeepSubscription, "channels"),
-            (Mutant::KeepSlow, "channels"),
-            (Mutant::SkipRestarted, "serving"),
+            (Bug("RepeatMessage"), "channels"),
+            (Bug("PublishLater"), "channels"),
+            (Bug("KeepSubscription"), "channels"),
+            (Bug("KeepSlow"), "channels"),
+            (Bug("SkipRestarted"), "serving"),
         ] {
             let options = Options { mutant: Some(mutant), ..Options::default() };
             let failure = find_failure_with(0..20, &options, Some(&guests())).expect("the bug is found");

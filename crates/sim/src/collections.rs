@@ -143,13 +143,13 @@ mod tests {
         let plan = serde_json::from_str(r#"{"faults": []}"#).unwrap();
         let options = Options { plan: Some(plan), ..Options::default() };
         for (bug, checkers) in [
-            (Bug::LeakObject, &["pages"][..]),
-            (Bug::RenameKeepsOwner, &["pages", "no_broken_answer", "serving"]),
-            (Bug::ReadFlushedKey, &["atomic_flush"]),
+            (Bug("LeakObject"), &["pages"][..]),
+            (Bug("RenameKeepsOwner"), &["pages", "no_broken_answer", "serving"]),
+            (Bug("ReadFlushedKey"), &["atomic_flush"]),
         ] {
-            Bug::plant(Some(bug));
+            let planted = bug.plant();
             let violation = [2, 5, 8].into_iter().find_map(|seed| run(seed, true, &options).verdict.err());
-            Bug::plant(None);
+            drop(planted);
             assert!(
                 violation.as_ref().is_some_and(|found| checkers.contains(&found.checker)),
                 "{bug:?}: {violation:?}"

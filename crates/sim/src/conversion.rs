@@ -66,9 +66,9 @@ const FAULTS: [Fault; 9] = [
 /// Runs one seed. The same seed and bug give the same report.
 #[must_use]
 pub fn run(seed: u64, bug: Option<Bug>) -> Report {
-    Bug::plant(bug);
+    let _planted = bug.map(Bug::plant);
     let world = World::new(seed, Size { founders: HOSTS, hosts: HOSTS }, None);
-    let report = run_world(world, Plan::default(), |world, _| {
+    run_world(world, Plan::default(), |world, _| {
         form_cluster(world)?;
         let rng = &mut Rng::with_seed(seed);
         let clients = Clients::default();
@@ -77,9 +77,7 @@ pub fn run(seed: u64, bug: Option<Bug>) -> Report {
             convert(world, &clients, fault.take().or(rng.choice(FAULTS)).expect("there are faults"), rng)?;
         }
         Ok(())
-    });
-    Bug::plant(None);
-    report
+    })
 }
 
 /// Runs one seed on slow disks or ways, without other faults.

@@ -25,7 +25,7 @@ mod overwrite;
 pub(crate) mod purge;
 
 use bytes::Bytes;
-use slipring_model::{Mutant, Position};
+use slipring_model::{Bug, Position};
 use slipring_node::{Node, Status};
 use slipring_storage::{Engine, RecordKey};
 
@@ -44,8 +44,8 @@ const HOSTS: usize = 3;
 const PATIENCE_MS: u64 = 20_000;
 
 /// Runs one seed of a drill.
-pub(crate) fn run(drill: Drill, seed: u64, mutant: Option<Mutant>) -> Report {
-    Mutant::plant(mutant);
+pub(crate) fn run(drill: Drill, seed: u64, mutant: Option<Bug>) -> Report {
+    let _planted = mutant.map(Bug::plant);
     let world = World::new(seed, Size { founders: HOSTS, hosts: HOSTS }, None);
     run_world(world, Plan::default(), |world, _| {
         form_cluster(world)?;

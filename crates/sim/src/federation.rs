@@ -14,7 +14,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use slipring_federation::{Federation, Put};
-pub use slipring_names::Mutant;
+use slipring_model::Bug;
 
 use crate::report::Report;
 use crate::run::run_each;
@@ -28,17 +28,15 @@ const DEATH_MS_MAX: u64 = 180;
 
 /// Runs one seed. The same seed and mutant give the same report.
 #[must_use]
-pub fn run(seed: u64, mutant: Option<Mutant>) -> Report {
-    Mutant::plant(mutant);
-    let report = run_with(seed, |clusters| {
+pub fn run(seed: u64, mutant: Option<Bug>) -> Report {
+    let _planted = mutant.map(Bug::plant);
+    run_with(seed, |clusters| {
         clusters.clients.open();
         storm::rage(clusters, true)?;
         clusters.clients.close();
         clusters.heal()?;
         check(clusters)
-    });
-    Mutant::plant(None);
-    report
+    })
 }
 
 /// Runs many seeds on this many threads. Calls `each` with every report, in no order.
@@ -72,9 +70,9 @@ pub fn run_dying_proposers(seed: u64) -> Report {
 
 /// A proposer wins a name while a rival is cut off, and dies before its notice arrives. The rival must then find that decision.
 #[must_use]
-pub fn run_lost_notice(seed: u64, mutant: Option<Mutant>) -> Report {
-    Mutant::plant(mutant);
-    let report = run_with(seed, |clusters| {
+pub fn run_lost_notice(seed: u64, mutant: Option<Bug>) -> Report {
+    let _planted = mutant.map(Bug::plant);
+    run_with(seed, |clusters| {
         let (winner, rival, clients) =
             (clusters.host_of(2), clusters.host_of(1), Arc::clone(&clusters.clients));
         let (network, around_rival) =
@@ -94,9 +92,7 @@ pub fn run_lost_notice(seed: u64, mutant: Option<Mutant>) -> Report {
         clusters.run_for(3_000)?;
         clusters.heal()?;
         check(clusters)
-    });
-    Mutant::plant(None);
-    report
+    })
 }
 
 /// A cluster that is no member sends decisions to one that is.

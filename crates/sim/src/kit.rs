@@ -168,7 +168,7 @@ impl<S: Scenario> Simulation<S> {
 mod tests {
     use slipring_kv::Request;
     use slipring_kv::{KV, Kv};
-    use slipring_model::Mutant;
+    use slipring_model::Bug;
 
     use super::*;
 
@@ -202,7 +202,7 @@ mod tests {
         simulation.run();
         let blackout = crate::Fault::KillAll { down_ms: 500, loses_power: true };
         simulation = simulation.faults(Plan { faults: vec![(2_000, blackout)] });
-        simulation.options.mutant = Some(Mutant::SyncNothing);
+        simulation.options.mutant = Some(Bug("SyncNothing"));
         assert!(simulation.first_failure().is_some(), "disks that lose committed entries");
     }
 
@@ -214,7 +214,7 @@ mod tests {
         let plan = Plan { faults: vec![(2_000, loss)] };
         let mut simulation = Simulation::of(Blind).bucket(BucketPolicy::durable()).faults(plan).seeds(0..3);
         simulation.run();
-        simulation.options.mutant = Some(Mutant::SkipExchange);
+        simulation.options.mutant = Some(Bug("SkipExchange"));
         let failure = simulation.first_failure().expect("replicas that never compare");
         assert!(failure.verdict.is_err_and(|violation| violation.checker == "convergence"));
     }

@@ -63,7 +63,7 @@ pub use plan::{Crash, Fault, Harm, Part, Plan, RotationStep, Victims};
 pub use report::Report;
 pub use run::{Options, find_failure, run, run_all};
 pub use shrink::shrink;
-pub use slipring_model::Mutant;
+pub use slipring_model::Bug;
 pub use strong::{degraded, growth, wrong_clocks};
 pub use strong::{run_all_strong, run_strong};
 pub use violation::Violation;

@@ -146,7 +146,7 @@ fn check_key(turns: &[Turn], limit: u64) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use slipring_model::Mutant;
+    use slipring_model::Bug;
 
     use super::*;
     use crate::run::{Options, find_failure_with};
@@ -204,7 +204,7 @@ mod tests {
 
     #[test]
     fn limiter_that_forgets_is_found_out() {
-        for mutant in [Mutant::CountOneSide, Mutant::CountSinceStart] {
+        for mutant in [Bug("CountOneSide"), Bug("CountSinceStart")] {
             let options = Options { mutant: Some(mutant), ..Options::default() };
             let failure = find_failure_with(0..20, &options, Some(&guests())).expect("the bug is found");
             assert!(failure.verdict.is_err_and(|violation| violation.checker == "scenario"), "{mutant:?}");

@@ -8,7 +8,7 @@ mod rules;
 use std::ops::Range;
 use std::sync::Arc;
 
-use slipring_model::Mutant;
+use slipring_model::Bug;
 
 use crate::plan::Plan;
 use crate::report::Report;
@@ -21,7 +21,7 @@ use clients::Clients;
 pub fn run(seed: u64, options: &Options) -> Report {
     let founders = options.founders(seed);
     let plan = options.plan.clone().unwrap_or_else(|| Plan::draw_strong(seed, founders, options.storm_ms));
-    Mutant::plant(options.mutant);
+    let _planted = options.mutant.map(Bug::plant);
     let (clients, size) = (Arc::new(Clients::default()), Size { founders, hosts: plan.hosts(founders) });
     run_world(World::new(seed, size, Some(Arc::clone(&clients) as _)), plan, |world, plan| {
         // Only a cluster with an authority signs.
@@ -34,7 +34,7 @@ pub fn run(seed: u64, options: &Options) -> Report {
     })
 }
 
-pub(crate) fn run_mutant(seed: u64, mutant: Option<Mutant>) -> Report {
+pub(crate) fn run_mutant(seed: u64, mutant: Option<Bug>) -> Report {
     run(seed, &Options { mutant, ..Options::default() })
 }
 

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use slipring_model::BucketPolicy;
 pub use slipring_model::Bug;
 use slipring_model::bucket::Durability;
-use slipring_model::{BucketPolicy, Mutant};
 use slipring_node::Builder;
 use slipring_oracle::bounds;
 
@@ -28,26 +28,21 @@ const STORM_MS: u64 = 6_000;
 /// Runs one seed. The same seed and bug give the same report.
 #[must_use]
 pub fn run(seed: u64, bug: Option<Bug>) -> Report {
-    Bug::plant(bug);
+    let _planted = bug.map(Bug::plant);
     let is_global = seed % 2 == 1;
     let only_counts = seed % 8 == 5;
     let guests: GuestFactory =
         Arc::new(move || Arc::new(Clients { is_global, only_counts, ..Clients::default() }));
-    let report = if is_global {
+    if is_global {
         global::run_guest(seed, &guests(), STORM_MS)
     } else {
         run_with(seed, &Options { storm_ms: STORM_MS, ..Options::default() }, Some(&guests))
-    };
-    Bug::plant(None);
-    report
+    }
 }
 
 /// Runs a global bucket with a mutant. Concurrent writes of one member are rare within a cluster.
-pub(crate) fn run_mutant(seed: u64, mutant: Option<Mutant>) -> Report {
-    Mutant::plant(mutant);
-    let report = run(2 * seed + 1, None);
-    Mutant::plant(None);
-    Report { seed, ..report }
+pub(crate) fn run_mutant(seed: u64, mutant: Option<Bug>) -> Report {
+    Report { seed, ..run(2 * seed + 1, mutant) }
 }
 
 /// Runs many seeds on this many threads. Calls `each` with every report, in no order.

@@ -24,7 +24,7 @@ use bytes::Bytes;
 use fastrand::Rng;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use slipring_model::{Bug, ClusterId, NodeId};
+use slipring_model::{ClusterId, NodeId, planted};
 use slipring_security::{Credentials, Distrust};
 use slipring_transport::{Identity, Inbox};
 use slipring_wire::{Frame, Greeting, Hello, Message, Reply, Request};
@@ -408,7 +408,8 @@ impl State {
             journal.note(format_args!("host {low} and host {high} refuse each other"));
             return self.pair(low, high).0.redial_at(now + REFUSED_MS);
         }
-        if Bug::CopyTakesId.is_planted() {
+        // Planted bug: a start from a copied directory takes the id of a member that answers.
+        if planted("CopyTakesId") {
             self.drop_earlier_start(low, &high_hello, journal);
             self.drop_earlier_start(high, &low_hello, journal);
         }

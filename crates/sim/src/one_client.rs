@@ -49,10 +49,8 @@ pub fn run(seed: u64, options: &Options, bug: Option<Bug>) -> Report {
         Arc::new(Client { script, turn: Mutex::default(), log: Log::default() })
     });
     let options = Options { storm_ms: STORM_MS, plan: Some(plan), ..options.clone() };
-    Bug::plant(bug);
-    let report = run_with(seed, &options, Some(&guests));
-    Bug::plant(None);
-    report
+    let _planted = bug.map(Bug::plant);
+    run_with(seed, &options, Some(&guests))
 }
 
 /// Runs many seeds on this many threads. Calls `each` with every report, in no order.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use fastrand::Rng;
 use slipring_layout_group::GroupStatus;
-use slipring_model::{Mutant, NodeId, PartitionId};
+use slipring_model::{NodeId, PartitionId, planted};
 use slipring_node::{RecoverError, Remains};
 use slipring_ring::{Holders, Layout, NodeState};
 
@@ -92,7 +92,8 @@ fn recover(world: &mut World) -> Result<(), Violation> {
         remains.extend(remains_of(world, host)?.map(|remains| (host, remains)));
     }
     let last_entry = |(_, remains): &&(usize, Remains)| remains.last;
-    let chosen = match Mutant::RecoverOldest.is_planted() {
+    // Planted bug: after the loss of most voters, the node with the oldest log is recovered.
+    let chosen = match planted("RecoverOldest") {
         true => remains.iter().min_by_key(last_entry),
         false => remains.iter().max_by_key(last_entry),
     };

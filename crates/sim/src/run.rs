@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use slipring_model::Mutant;
+use slipring_model::Bug;
 
 use crate::guest::{Guest, GuestFactory};
 use crate::history::{Operation, Outcome};
@@ -55,7 +55,7 @@ pub struct Options {
     /// The faults; drawn from the seed when absent.
     pub plan: Option<Plan>,
     /// A mistake to plant in the nodes, to see it caught.
-    pub mutant: Option<Mutant>,
+    pub mutant: Option<Bug>,
     /// Whether the real disk engine keeps the cells, in temporary files. When absent, every sixteenth seed without a guest does so.
     /// The run is the same either way, unless that engine has a bug.
     pub has_files: Option<bool>,
@@ -139,7 +139,7 @@ pub(crate) fn run_with(seed: u64, options: &Options, guest: Option<&GuestFactory
         Some(_) => Plan::draw(seed, founders, options.storm_ms),
         None => Plan::draw_all(seed, founders, options.storm_ms),
     });
-    Mutant::plant(options.mutant);
+    let _planted = options.mutant.map(Bug::plant);
     // In a protected cluster, one more host tries tokens at the end.
     let size = Size { founders, hosts: plan.hosts(founders) + usize::from(plan.is_protected()) };
     let mut world = World::new(seed, size, guest.map(|guest| guest()));
@@ -172,7 +172,6 @@ pub(crate) fn run_world(
     let simulated_ms = world.journal.now_ms() - rested_ms;
     let record = world.journal.close();
     drop(world);
-    Mutant::plant(None);
     Report {
         seed,
         hosts,

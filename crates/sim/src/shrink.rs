@@ -36,7 +36,7 @@ fn without(plan: &Plan, at: usize, count: usize) -> Plan {
 
 #[cfg(test)]
 mod tests {
-    use slipring_model::Mutant;
+    use slipring_model::Bug;
 
     use super::*;
     use crate::plan::Fault;
@@ -50,7 +50,7 @@ mod tests {
         let faults =
             vec![(500, slow(0)), (1_000, reset), (4_000, blackout), (5_000, slow(1)), (6_000, reset)];
         let options =
-            Options { plan: Some(Plan { faults }), mutant: Some(Mutant::SyncNothing), ..Options::default() };
+            Options { plan: Some(Plan { faults }), mutant: Some(Bug("SyncNothing")), ..Options::default() };
         let again = |seed, plan| run(seed, &Options { plan: Some(plan), ..options.clone() });
         let report = shrink(run(1, &options), 40, again);
         assert!(report.plan.faults.contains(&(4_000, blackout)) && report.plan.faults.len() < 4, "{report}");

@@ -43,11 +43,11 @@ enum Outage {
 /// Runs one seed. The same seed and bug give the same report.
 #[must_use]
 pub fn run(seed: u64, bug: Option<Bug>) -> Report {
-    Bug::plant(bug);
+    let _planted = bug.map(Bug::plant);
     let clients = Arc::new(Clients::new(seed));
     let guest = Arc::clone(&clients) as Arc<dyn Guest>;
     let world = World::new(seed, Size { founders: HOSTS, hosts: HOSTS }, Some(Arc::clone(&guest)));
-    let report = run_world(world, Plan::default(), |world, _| {
+    run_world(world, Plan::default(), |world, _| {
         form_cluster(world)?;
         storm(world, &clients)?;
         heal::settle(world)?;
@@ -56,9 +56,7 @@ pub fn run(seed: u64, bug: Option<Bug>) -> Report {
         converge::purge(world)?;
         send_last_requests(world, &guest)?;
         guest.check()
-    });
-    Bug::plant(None);
-    report
+    })
 }
 
 /// Runs many seeds on this many threads. Calls `each` with every report, in no order.

@@ -24,7 +24,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use slipring_model::{Mutant, Position};
+use slipring_model::{Bug, Position};
 
 use crate::check::{self, Terms, linearizable, no_broken_answer};
 use crate::plan::Plan;
@@ -43,7 +43,7 @@ const NARROW_MBIT: u64 = 2;
 pub fn run_strong(seed: u64, options: &Options) -> Report {
     let founders = options.founders(seed);
     let plan = options.plan.clone().unwrap_or_else(|| Plan::draw_strong(seed, founders, options.storm_ms));
-    Mutant::plant(options.mutant);
+    let _planted = options.mutant.map(Bug::plant);
     let clients = Arc::new(Clients::new(seed));
     let size = Size { founders, hosts: plan.hosts(founders) };
     let mut world = World::new(seed, size, Some(Arc::clone(&clients) as _));
@@ -111,10 +111,10 @@ mod tests {
         assert_eq!(report.verdict, Ok(()));
         assert!(report.counts.contains_key("ordered pipelines"), "{report}");
         assert_eq!(report.counts.get("keys undecided"), None);
-        for bug in [Bug::ReadOvertakesWrite, Bug::WriteOvertakesRead] {
-            Bug::plant(Some(bug));
+        for bug in [Bug("ReadOvertakesWrite"), Bug("WriteOvertakesRead")] {
+            let planted = bug.plant();
             let verdict = run_strong(1, &options).verdict;
-            Bug::plant(None);
+            drop(planted);
             assert_eq!(verdict.map_err(|violation| violation.checker), Err("linearizable"), "{bug:?}");
         }
     }

@@ -58,7 +58,7 @@ pub enum LastStep {
 pub fn run(seed: u64, options: &Options, bug: Option<Bug>) -> Report {
     let founders = options.founders(seed);
     let plan = options.plan.clone().unwrap_or_else(|| Plan::draw_swaps(seed, founders, options.storm_ms));
-    Bug::plant(bug);
+    let planted = bug.map(Bug::plant);
     let world = World::new(seed, Size { founders, hosts: plan.hosts(founders) }, None);
     let log = Log::default();
     let mut report = run_world(world, plan, |world, plan| {
@@ -70,7 +70,7 @@ pub fn run(seed: u64, options: &Options, bug: Option<Bug>) -> Report {
         // A wrong answer tells more than a cluster that does not heal.
         apply_rules(world, &log.lock()).and(healed)
     });
-    Bug::plant(None);
+    drop(planted);
     report.operations += log.lock().len();
     report
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use slipring_model::bucket::ReadMode;
-use slipring_model::{BucketPolicy, Bug, Mutant, limits};
+use slipring_model::{BucketPolicy, Bug, limits};
 use slipring_node::{Builder, Internals};
 
 use crate::check::cycles::{self, End, Step, Transaction};
@@ -80,8 +80,7 @@ pub fn run(seed: u64, options: &Options, shards: Shards, bug: Option<Bug>) -> Re
     let storm_ms = if shards == Shards::Auto { 2 * options.storm_ms } else { options.storm_ms };
     let founders = options.founders(seed);
     let plan = options.plan.clone().unwrap_or_else(|| Plan::draw_strong(seed, founders, storm_ms));
-    Mutant::plant(options.mutant);
-    Bug::plant(bug);
+    let _planted = bug.or(options.mutant).map(Bug::plant);
     let clients = Arc::new(Clients {
         seed,
         shards,
@@ -91,13 +90,11 @@ pub fn run(seed: u64, options: &Options, shards: Shards, bug: Option<Bug>) -> Re
     });
     let world =
         World::new(seed, Size { founders, hosts: plan.hosts(founders) }, Some(Arc::clone(&clients) as _));
-    let report = run_world(world, plan, |world, plan| {
+    run_world(world, plan, |world, plan| {
         let healed = course(world, plan, storm_ms);
         // A wrong answer tells more than a cluster that does not heal.
         clients.apply_rules(world.ledger.majority_lost_ms().unwrap_or(u64::MAX)).and(healed)
-    });
-    Bug::plant(None);
-    report
+    })
 }
 
 /// Runs many seeds on this many threads. Calls `each` with every report, in no order.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use slipring_catalog::erasure::PIECE_BYTES;
-use slipring_model::{Error, ErrorKind, Mutant};
+use slipring_model::{Error, ErrorKind, planted};
 use slipring_node::{Internals, Node};
 use slipring_ring::NodeState;
 use tokio::sync::{RwLock, Semaphore};
@@ -77,7 +77,8 @@ impl Holder {
     ) -> Result<(), Error> {
         let _creating = if offset == 0 { Some(self.enter().await?) } else { None };
         let (needed, end) = (self.needed(purpose, bytes.len() as u64), offset + bytes.len() as u64);
-        let is_synced = is_last && !Mutant::AckShardBeforeSync.is_planted();
+        // Planted bug: a node acknowledges a shard of a blob before its sync.
+        let is_synced = is_last && !planted("AckShardBeforeSync");
         let written = self.access(move |disk| {
             let files = &disk.files;
             if offset == 0 {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use slipring_catalog::erasure::Table;
 use slipring_catalog::{Coding, Extent, Request, ShardId};
-use slipring_model::{Error, ErrorKind, Mutant};
+use slipring_model::{Error, ErrorKind, planted};
 use slipring_tasks::coarse_sleep;
 use tokio::time::Instant;
 
@@ -117,7 +117,8 @@ async fn check(host: &Arc<BlobHost>, files: &[FileId], is_scrub: bool) -> Result
         let extent = extents.get(&file.extent).filter(|extent| extent.named().any(|named| named == id));
         match extent.map(|extent| extent.coding.as_ref()) {
             None => unnamed.push(*file),
-            Some(None) if Mutant::CollectOpenUpload.is_planted() => unnamed.push(*file),
+            // Planted bug: a node removes the shards of an upload that is still open.
+            Some(None) if planted("CollectOpenUpload") => unnamed.push(*file),
             Some(Some(coding)) if is_scrub => {
                 let Some(shard) = coding.shards.iter().position(|shard| shard.id == id && !shard.is_damaged)
                 else {

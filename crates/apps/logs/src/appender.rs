@@ -11,7 +11,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use slipring_logstore::tlog::{Extension, Frontier, Hash, InclusionProof, SignedCheckpoint};
 use slipring_logstore::{Answer, Era, Reply, Request};
-use slipring_model::{Error, ErrorKind, Mutant};
+use slipring_model::{Error, ErrorKind, planted};
 use slipring_tasks::Boxed;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
@@ -125,7 +125,8 @@ impl Appender {
     async fn send(&self, log: &str, batch: Vec<Waiting>) {
         let parts: Vec<&[u8]> = batch.iter().map(|waiting| waiting.entries.bundle.as_slice()).collect();
         let request = Request::Append { log: log.to_owned(), bundle: parts.concat().into(), note: None };
-        if Mutant::SignBeforeCommit.is_planted() {
+        // Planted bug: a checkpoint of an audit log is signed before its entries are committed.
+        if planted("SignBeforeCommit") {
             // An empty append tells the tree that the batch will probably extend.
             let empty = Request::Append { log: log.to_owned(), bundle: Bytes::new(), note: None };
             self.answer(log, batch, self.commit(empty).await);

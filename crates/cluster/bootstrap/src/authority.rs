@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use slipring_layout_group::{LayoutGroup, PROPOSAL_PATIENCE};
-use slipring_model::{Mutant, NodeId};
+use slipring_model::{NodeId, planted};
 use slipring_peering::{NodeTrust, Peering, opens};
 use slipring_ring::{Command, Layout, NodeState, SealedAuthority, TRUST_LEVEL, TrustChange};
 use slipring_security::{Authority, Secret};
@@ -102,7 +102,8 @@ fn learn(
 impl Bootstrap {
     /// Learns the current authority from a member that answers questions of this node and refuses its connection.
     pub(crate) async fn learn_authority(&self, from: NodeId, address: &str) {
-        if Mutant::NeverLearnAuthority.is_planted() {
+        // Planted bug: a member that has missed a replacement of the authority never asks for the new one.
+        if planted("NeverLearnAuthority") {
             return;
         }
         let Said::Welcome(admission) = self.ask_to_return(address).await else { return };

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use slipring_layout_group::LayoutGroup;
-use slipring_model::{Bug, ClusterId};
+use slipring_model::{ClusterId, planted};
 use slipring_peering::forget_known_peers;
 use slipring_ring::{Layout, clone_id};
 use slipring_storage::MetaStore;
@@ -68,7 +68,8 @@ impl Bootstrap {
 
     /// Whether a later start of this node must come from a copy, because the cluster has agreed to the start that is still running.
     fn is_original(&self) -> bool {
-        self.peering.starts.is_agreed() && !Bug::CopyTakesId.is_planted()
+        // Planted bug: a start from a copied directory takes the id of a member that answers.
+        self.peering.starts.is_agreed() && !planted("CopyTakesId")
     }
 
     /// Checks that this node does not run at the address that the layout has for it, if that is not its present one.
@@ -80,7 +81,7 @@ impl Bootstrap {
         let Some(address) = layout.nodes().get(&own.id).map(|entry| &entry.addresses.peer) else {
             return Ok(());
         };
-        if address.is_empty() || *address == own.addresses.peer || Bug::CopyTakesId.is_planted() {
+        if address.is_empty() || *address == own.addresses.peer || planted("CopyTakesId") {
             return Ok(());
         }
         loop {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use slipring_discovery::{Discovery, StaticSeeds};
 use slipring_layout_group::LayoutGroup;
 use slipring_membership::founding::Standing;
-use slipring_model::{Backoff, Mutant, NodeId};
+use slipring_model::{Backoff, NodeId, planted};
 use slipring_peering::{Peering, outdates};
 use slipring_ring::{Layout, NodeEntry, NodeState};
 use slipring_tasks::{Boxed, coarse_sleep};
@@ -47,7 +47,8 @@ async fn find_moved(bootstrap: &Bootstrap, group: &LayoutGroup, sources: &dyn Di
         coarse_sleep(INTERVAL).await;
         let Some(layout) = peering.layout() else { continue };
         let (reached, missed) = divide(&layout, peering.own.id, |node| peering.is_reachable(node));
-        if missed.is_empty() || Mutant::NeverSearch.is_planted() {
+        // Planted bug: a node never searches for members that have new addresses.
+        if missed.is_empty() || planted("NeverSearch") {
             search_at = None;
             backoff.reset();
             continue;

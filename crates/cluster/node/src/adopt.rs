@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use slipring_bootstrap::Bootstrap;
-use slipring_model::{BucketId, Mutant, NodeId};
+use slipring_model::{BucketId, NodeId, planted};
 use slipring_peering::{NO_MEMBER, Peering, outdates, proof_of};
 use slipring_repair::HeldPartitions;
 use slipring_replica::{Bucket, Stores, View};
@@ -110,7 +110,8 @@ impl Running {
     fn try_to_adopt(&self, layout: &Arc<Layout>) -> Result<(), String> {
         let Self { local, .. } = self;
         let before = local.view();
-        if before.epoch() >= layout.epoch() && !Mutant::AdoptOlder.is_planted() {
+        // Planted bug: a node adopts any layout that it receives, older ones too.
+        if before.epoch() >= layout.epoch() && !planted("AdoptOlder") {
             return Ok(());
         }
         let own = layout.nodes().get(&local.me);
@@ -203,7 +204,8 @@ impl Running {
             let is_there = |node: &&NodeId| **node != local.me && local.peering.is_reachable(**node);
             let members = || view.layout.nodes().keys().filter(is_there);
             let next = members().find(|node| **node > last).or_else(|| members().next());
-            if let Some(next) = next.filter(|_| !Mutant::NeverContactGroup.is_planted()) {
+            // Planted bug: a node that is not a voter does not contact the layout group.
+            if let Some(next) = next.filter(|_| !planted("NeverContactGroup")) {
                 last = *next;
                 local.routing.group().greet(last, GREETING_PATIENCE).await;
             }

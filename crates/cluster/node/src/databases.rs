@@ -4,7 +4,7 @@
 
 use slipring_accounts::{Right, check};
 use slipring_layout_group::PROPOSAL_PATIENCE;
-use slipring_model::{BucketId, BucketName, BucketPolicy, Bug, Error, ErrorKind, Feature};
+use slipring_model::{BucketId, BucketName, BucketPolicy, Error, ErrorKind, Feature, planted};
 use slipring_ring::{Command, LabelChange, Labels, Switch};
 use slipring_tasks::Boxed;
 
@@ -98,7 +98,8 @@ impl<'n> BucketLabels<'n> {
     }
 
     async fn change(self, change: LabelChange) -> Result<(), Error> {
-        if self.0.layout().uses(Feature::LabelFences) && !Bug::SwapWithoutFence.is_planted() {
+        // Planted bug: `SWAPDB` commits without a fence, so a node with an older layout still uses the former numbers.
+        if self.0.layout().uses(Feature::LabelFences) && !planted("SwapWithoutFence") {
             return Fencer::of(self.0)?.switch(Switch::Labels(change)).await;
         }
         // Members of the previous release know no fence.

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use slipring_accounts::{KeyUse, Right, check, sees};
-use slipring_model::{BucketId, Cursor, Error, ErrorKind, Mutant, record_name};
+use slipring_model::{BucketId, Cursor, Error, ErrorKind, planted, record_name};
 use slipring_raft_host::{BucketWatch, Watch, WatchCursor, Watched};
 use slipring_requests::{Counted, Region, ScanPage, resolved_under};
 use slipring_tasks::Boxed;
@@ -40,7 +40,8 @@ impl Node {
         let scan = |bucket| async move {
             self.running.shards.find_leaders(bucket, region).await?;
             let mut page = self.running.ranges.scan(bucket, region, cursor, count).await?;
-            page.keys.retain(|key| sees(bucket, key) || Mutant::UncheckedHttpScan.is_planted());
+            // Planted bug: a list of keys over HTTP or gRPC has keys that its user must not see.
+            page.keys.retain(|key| sees(bucket, key) || planted("UncheckedHttpScan"));
             Ok(page)
         };
         self.across_conversion(bucket, scan).await

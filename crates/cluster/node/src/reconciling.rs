@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use slipring_layout_group::PROPOSAL_PATIENCE;
-use slipring_model::{BucketId, Mutant, NodeId};
+use slipring_model::{BucketId, NodeId, planted};
 use slipring_replica::View;
 use slipring_requests::held_by;
 use slipring_ring::reconciler::{Decision, Health, Liveness, Observed, Wait, reconcile};
@@ -85,7 +85,8 @@ impl Running {
             }
             let is_due =
                 Instant::now() >= arrivals_due || decision.arrived.len() == view.layout.moves().count();
-            let is_idle = Mutant::DriveInFirstTerm.is_planted() && group.status().ballot.term > 1;
+            // Planted bug: only the first leader of the layout group completes moves.
+            let is_idle = planted("DriveInFirstTerm") && group.status().ballot.term > 1;
             if is_due && !is_idle && !decision.arrived.is_empty() {
                 arrivals_due = Instant::now() + COLLECTED_FOR;
                 tracing::info!(partitions = decision.arrived.len(), "partitions have arrived");

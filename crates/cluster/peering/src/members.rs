@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use slipring_model::{Mutant, NodeId};
+use slipring_model::{NodeId, planted};
 use slipring_ring::{Layout, NodeEntry, NodeState};
 use slipring_wire::{Hello, Members, WhichMembers};
 
@@ -27,7 +27,8 @@ impl Peering {
             Some(NodeState::Lost) => Standing::Lost,
             None if self.newer_members.has(peer, layout.epoch()) => Standing::Newer,
             None if self.newer_members.is_named(peer) => Standing::Named,
-            None if Mutant::TrustUnlisted.is_planted() => Standing::Member,
+            // Planted bug: a peer with a valid certificate counts as a member although the layout does not list its id.
+            None if planted("TrustUnlisted") => Standing::Member,
             None => Standing::NotAMember,
         }
     }

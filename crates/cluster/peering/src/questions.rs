@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use slipring_model::{Mutant, NodeId};
+use slipring_model::{NodeId, planted};
 use slipring_wire::Reply;
 use tokio::sync::oneshot;
 
@@ -65,7 +65,8 @@ impl Questions {
     pub(crate) fn answer(&self, from: NodeId, id: u64, reply: Reply) -> Result<(), Unexpected> {
         let mut open = self.open.lock();
         let asked = open.get(&id).ok_or(Unexpected::Late)?.to;
-        if asked != from && !Mutant::TrustUnaskedReply.is_planted() {
+        // Planted bug: a reply from any node counts as the reply of the replica that was asked.
+        if asked != from && !planted("TrustUnaskedReply") {
             return Err(Unexpected::Unasked);
         }
         let question = open.remove(&id).ok_or(Unexpected::Late)?;

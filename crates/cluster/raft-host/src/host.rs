@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
-use slipring_model::{Bug, Error, NodeId};
+use slipring_model::{Error, NodeId, planted};
 use slipring_requests::{LocalNode, Requests};
 use slipring_wire::{Message, Reply, Request, Unanswered};
 
@@ -43,7 +43,8 @@ impl ShardHost {
     /// As [`Self::send`]. The epoch of the sender's layout follows the body, where release 0.1.3 ignores it.
     pub(crate) fn send_under(&self, to: NodeId, shard: ShardId, body: &Body, epoch: u64) -> bool {
         let message = Message::request(0, Request::Shard(encode(&(shard, body, epoch))));
-        if body.is_urgent() && !Bug::HeartbeatsBehindData.is_planted() {
+        // Planted bug: votes and heartbeats wait behind the entries on a connection.
+        if body.is_urgent() && !planted("HeartbeatsBehindData") {
             self.local.peering.transport().send_urgent(to, message).is_ok()
         } else {
             self.local.peering.send(to, message)

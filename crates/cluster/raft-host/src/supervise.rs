@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::OptionFuture;
 use slipring_model::bucket::EngineKind::Disk;
-use slipring_model::{Error, Mutant, Room};
+use slipring_model::{Error, Room, planted};
 use slipring_raft::{Vote, Voters};
 use slipring_replica::{View, Waiter, is_damage};
 use slipring_storage::RecordSpace;
@@ -112,7 +112,8 @@ async fn begin(shard: &Shard, view: &View, last: Option<Note>) -> Result<(), Err
     let founders = if store.splits == 0 { view.layout.founders(id.bucket, id.number) } else { &[] };
     let is_founding = last.is_none() && founders.contains(&local.me);
     let generation = last.map_or(u64::from(!is_founding), |last| {
-        last.generation + u64::from(!Mutant::ReuseRaftId.is_planted())
+        // Planted bug: a replica that has lost its log votes under its old id.
+        last.generation + u64::from(!planted("ReuseRaftId"))
     });
     let mut batch = store.batch();
     if last.is_some() {

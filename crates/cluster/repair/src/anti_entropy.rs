@@ -20,7 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use slipring_model::{Error, ErrorKind, Mutant, NodeId, PartitionId, Position, limits};
+use slipring_model::{Error, ErrorKind, NodeId, PartitionId, Position, limits, planted};
 use slipring_replica::{BucketView, Class, PIECE_RECORDS, Place, Refusal, View, is_damage};
 use slipring_replication::{PageEntry, compare};
 use slipring_requests::LocalNode;
@@ -59,7 +59,8 @@ impl AntiEntropy {
     pub(crate) async fn run(self: Arc<Self>, interval: Duration) {
         loop {
             tokio::time::sleep(interval).await;
-            if !self.local.peering.may_serve() || Mutant::SkipExchange.is_planted() {
+            // Planted bug: replicas never run exchanges.
+            if !self.local.peering.may_serve() || planted("SkipExchange") {
                 continue;
             }
             let view = self.local.view();
@@ -185,7 +186,8 @@ impl AntiEntropy {
 
     /// Makes a peer remove keys that this node's cache has evicted. Returns `false` if that must be repeated.
     async fn invalidate_on(&self, peer: NodeId, invalidate: Invalidate) -> bool {
-        if invalidate.keys.is_empty() || Mutant::KeepReplaced.is_planted() {
+        // Planted bug: a replica of a cache keeps a value although another one has evicted its successor.
+        if invalidate.keys.is_empty() || planted("KeepReplaced") {
             return true;
         }
         match self.local.peering.ask(peer, invalidate, self.local.timeouts.request * 4).await {

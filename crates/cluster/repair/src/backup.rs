@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all, try_join_all};
-use slipring_model::{BucketId, Error, ErrorKind, Feature, Mutant, NodeId, Position, limits};
+use slipring_model::{BucketId, Error, ErrorKind, Feature, NodeId, Position, limits, planted};
 use slipring_replica::{BucketView, CellAddress, Class, PIECE_RECORDS, Place, Refusal, View, keys_of};
 use slipring_requests::{LocalNode, silent_stand_ins};
 use slipring_service::SavedRecord;
@@ -93,7 +93,8 @@ impl Backup {
         Box::pin(async move {
             let view = self.view_of(epoch).await?;
             let (known, place) = self.held(&view, bucket, from)?;
-            if !Mutant::SaveOneCopy.is_planted() {
+            // Planted bug: a backup reads one replica, without an exchange before.
+            if !planted("SaveOneCopy") {
                 self.catch_up(&view, known, place).await?;
             }
             let (end, began) = (from.partition(view.bits).end(view.bits), Instant::now());

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use slipring_model::bucket::OnFull;
-use slipring_model::{BucketId, Error, Mutant, NodeId, Position, Room, limits};
+use slipring_model::{BucketId, Error, NodeId, Position, Room, limits, planted};
 use slipring_replica::{BucketView, Class, PIECE_RECORDS, View, is_damage, stored};
 use slipring_replication::{HINTS, Hint};
 use slipring_requests::{HintSink, LocalNode};
@@ -96,7 +96,8 @@ impl HintLog {
         let Some(mut counts) = lock_unless_crowded(&self.counts) else { return Ok(false) };
         let count = counts.entry(target).or_default();
         // A delivery may have read the key before this write.
-        if !Mutant::RemoveRenewedHint.is_planted() {
+        // Planted bug: a delivered hint is removed although its replica has missed another write since.
+        if !planted("RemoveRenewedHint") {
             self.in_delivery.lock().remove(&key);
         }
         let mut is_known = false;

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use slipring_model::{Moment, Mutant, NodeId, Room, limits};
+use slipring_model::{Moment, NodeId, Room, limits, planted};
 use slipring_replica::{Class, Place, View};
 use slipring_requests::LocalNode;
 use slipring_ring::Replica;
@@ -181,7 +181,8 @@ impl SyncTracker {
                 () = self.comparisons.wake.notified() => {}
                 () = coarse_sleep(RETRY_AFTER) => {}
             }
-            let is_open = self.local.peering.may_serve() && !Mutant::SkipExchange.is_planted();
+            // Planted bug: replicas never run exchanges.
+            let is_open = self.local.peering.may_serve() && !planted("SkipExchange");
             let view = self.local.view();
             if !is_open || !self.has_registered(&view) {
                 continue;

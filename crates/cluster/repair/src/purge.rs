@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use slipring_model::{BucketId, Bug, Error, Mutant, NodeId, PartitionId};
+use slipring_model::{BucketId, Error, NodeId, PartitionId, planted};
 use slipring_replica::{Backlog, BucketView, Class, Place, View};
 use slipring_requests::{LocalNode, Requests};
 use slipring_tasks::warn_limited;
@@ -129,7 +129,8 @@ impl Purge {
     pub fn survey(&self, Survey { epoch, plausible, syncs }: Survey) -> BoxFuture<'_, Result<Stocks, Error>> {
         Box::pin(async move {
             let view = self.view_of(epoch).await?;
-            if syncs && !Mutant::ConfirmBeforeSync.is_planted() {
+            // Planted bug: a replica confirms a floor before its disk has the writes.
+            if syncs && !planted("ConfirmBeforeSync") {
                 self.local.stores.syncer.mark_dirty();
                 self.local.stores.next_sync().await?;
             }
@@ -137,8 +138,8 @@ impl Purge {
             let stock = |view: &BucketView| {
                 let mut stock =
                     Stock { troubles: view.bucket.troubles().filter(|_| !is_damaged), ..Stock::default() };
-                if self.local.stores.stand_in.count(&view.bucket) != Ok(0)
-                    && !Bug::PurgeIgnoresStandIns.is_planted()
+                // Planted bug: the purge of a sloppy bucket waits only for the replicas.
+                if self.local.stores.stand_in.count(&view.bucket) != Ok(0) && !planted("PurgeIgnoresStandIns")
                 {
                     stock.troubles = None;
                 }

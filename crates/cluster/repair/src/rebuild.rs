@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
 use slipring_model::bucket::EngineKind;
-use slipring_model::{Backoff, Error, Mutant, PartitionId};
+use slipring_model::{Backoff, Error, PartitionId, planted};
 use slipring_raft_host::Shards;
 use slipring_replica::{BucketView, View, stored};
 use slipring_requests::LocalNode;
@@ -65,7 +65,8 @@ async fn rebuild(local: &LocalNode, shards: &Shards) -> Result<bool, Error> {
         return Ok(false);
     };
     let view = local.view();
-    if !Mutant::SkipRebuild.is_planted() {
+    // Planted bug: a node drops the unreadable records of a table without the copies of the other replicas.
+    if !planted("SkipRebuild") {
         for bucket in view.quorum_buckets().filter(|bucket| bucket.bucket.spec.engine() == EngineKind::Disk) {
             fetch_bucket(local, &view, bucket, &unreadable).await?;
         }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use slipring_model::Mutant;
+use slipring_model::planted;
 use slipring_peering::STALL_TICK;
 use slipring_raft_host::Shards;
 use slipring_requests::LocalNode;
@@ -50,8 +50,8 @@ pub(crate) async fn disk(local: LocalNode) {
         syncing = if now.is_some() && now == sync { syncing + DISK_TICK } else { Duration::ZERO };
         sync = now;
         probing = if stores.disk.probe() { Duration::ZERO } else { probing + DISK_TICK };
-        let is_hung =
-            (probing >= limit || syncing >= limit * SYNC_STALLS) && !Mutant::IgnoreHungDisk.is_planted();
+        // Planted bug: a node serves its copies although its disk hangs.
+        let is_hung = (probing >= limit || syncing >= limit * SYNC_STALLS) && !planted("IgnoreHungDisk");
         match (local.peering.stalls.set_disk_hung(is_hung), is_hung) {
             (true, true) => {
                 tracing::error!("the disk hangs: this node serves no copy until it answers; check the disk")

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use slipring_layout_group::GroupStatus;
-use slipring_model::{Bug, NodeId, PartitionId, Room};
+use slipring_model::{NodeId, PartitionId, Room, planted};
 use slipring_ring::{Layout, Replica};
 use slipring_wire::{OwnShard, OwnStatus};
 
@@ -154,7 +154,8 @@ impl Members<'_> {
                 reasons.push(format!("shard {shard} of the bucket {name} has no leader"));
                 continue;
             };
-            let tolerated = if Bug::CatchUpByEntries.is_planted() { 1_000 } else { 0 };
+            // Planted bug: a replica of a shard counts as caught up if it lacks few entries, however large they are.
+            let tolerated = if planted("CatchUpByEntries") { 1_000 } else { 0 };
             let counts = |own: &OwnShard| {
                 own.is_voter
                     && own.is_whole

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use slipring_model::bucket::{Durability, EngineKind};
-use slipring_model::{BucketId, Error, Mutant, Position, Room, Space, limits};
+use slipring_model::{BucketId, Error, Position, Room, Space, limits, planted};
 use slipring_ring::BucketEntry;
 use slipring_storage::{Engine, MetaStore, RecordKey, Write};
 use tokio::sync::{Notify, oneshot};
@@ -92,7 +92,8 @@ impl Stores {
     /// already.
     #[must_use]
     pub fn must_wait(&self, bucket: &Bucket, waiter: impl FnOnce() -> Waiter) -> bool {
-        let must_wait = bucket.spec.durability() == Durability::Fsync && !Mutant::AckBeforeSync.is_planted();
+        // Planted bug: a node acknowledges a write before the sync that its bucket promises.
+        let must_wait = bucket.spec.durability() == Durability::Fsync && !planted("AckBeforeSync");
         if must_wait {
             self.syncer.wait(waiter());
         }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use slipring_model::bucket::EngineKind;
-use slipring_model::{Actor, BucketId, Floors, Mutant, NodeId, PartitionId, Position, Quorum};
+use slipring_model::{Actor, BucketId, Floors, NodeId, PartitionId, Position, Quorum, planted};
 use slipring_replication::{QuorumSet, Quorums};
 use slipring_ring::{Holders, Layout, NodeState, Replica, TableId};
 use slipring_service::Retired;
@@ -91,7 +91,8 @@ impl View {
             let earlier = buckets.iter().flatten().map(|earlier| &earlier.places);
             let places = Places::new(places(&layout, me, &bucket), earlier);
             buckets.resize_with(id.0 as usize, || None);
-            let is_tagged = entry.policy.is_global() && !Mutant::ActorWithoutCluster.is_planted();
+            // Planted bug: an actor in a global bucket does not name its cluster.
+            let is_tagged = entry.policy.is_global() && !planted("ActorWithoutCluster");
             let tag = is_tagged.then(|| layout.tag(*id));
             let stand_ins = stand_ins(&layout, &bucket, &places);
             buckets.push(Some(BucketView {

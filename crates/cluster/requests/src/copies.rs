@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use slipring_model::{BucketId, Error, ErrorKind, Mutant, NodeId, Position, TraceContext, limits};
+use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position, TraceContext, limits, planted};
 use slipring_peering::is_question;
 use slipring_replica::{BucketView, Refusal, View, Waiter, transaction};
 use slipring_wire::{CopyRequest, Digest, Fetch, Reply, Store};
@@ -122,11 +122,13 @@ impl Copies {
         if key.len() > limits::RECORD_NAME_BYTES_MAX {
             return Err(Error::new(ErrorKind::Invalid, "the key is longer than 4096 bytes").into());
         }
-        if !Mutant::AckBeforeStored.is_planted() {
+        // Planted bug: a replica acknowledges a cell that it does not store.
+        if !planted("AckBeforeStored") {
             let winning = bucket.bucket.quorum().merge_and_look(position, key, cell, *epoch);
             let winning = winning.inspect_err(|_| self.local.stores.note_refusal())?;
             self.local.stores.syncer.mark_dirty();
-            if let Some(cell) = winning.filter(|_| is_overwrite && !Mutant::IgnoreOvertaken.is_planted()) {
+            // Planted bug: a replica that holds a later value than a write acknowledges that write without reporting it.
+            if let Some(cell) = winning.filter(|_| is_overwrite && !planted("IgnoreOvertaken")) {
                 return Ok(Some(Reply::Overtaken { cell }));
             }
         }
@@ -169,9 +171,9 @@ pub(crate) fn check_fence(
     position: Position,
     epoch: u64,
 ) -> Result<(), Refusal> {
-    let is_stale = now
-        .place(bucket, position)
-        .is_none_or(|(_, place)| epoch < place.since && !Mutant::IgnoreFence.is_planted());
+    // Planted bug: a replica answers requests that were made under an older layout.
+    let is_stale =
+        now.place(bucket, position).is_none_or(|(_, place)| epoch < place.since && !planted("IgnoreFence"));
     if is_stale { Err(Refusal::Stale) } else { Ok(()) }
 }
 

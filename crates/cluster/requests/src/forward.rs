@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use slipring_model::{Error, ErrorKind, Mutant, NodeId, check_message_size, limits};
+use slipring_model::{Error, ErrorKind, NodeId, check_message_size, limits, planted};
 use slipring_peering::Outcome;
 use slipring_wire::{Execute, ExecuteMany, Message, Packed, Packer, Reply, Request};
 
@@ -167,7 +167,8 @@ impl Requests {
 
     /// Goes on after the loss of a coordinator. `is_unsent`: the message has never left this node.
     pub(crate) fn coordinator_lost(self: &Arc<Self>, forward: Forward, is_unsent: bool) {
-        if is_unsent || forward.batch.params.is_read || Mutant::RetryUnknownWrite.is_planted() {
+        // Planted bug: if a coordinator falls silent, the node sends its write to the next replica.
+        if is_unsent || forward.batch.params.is_read || planted("RetryUnknownWrite") {
             return self.submit(forward.batch, &forward.tried, None);
         }
         self.fail_unanswered(forward.batch);
@@ -202,7 +203,8 @@ impl Requests {
 fn pack(batch: &mut Batch) -> Option<Packed<2>> {
     let mut packer = Packer::with_room_for(batch.len());
     for index in 0..batch.len() {
-        let is_left_out = Mutant::AckUnforwarded.is_planted() && index + 1 == batch.len();
+        // Planted bug: a forwarded group has its first write in place of its last one, which gets that response.
+        let is_left_out = planted("AckUnforwarded") && index + 1 == batch.len();
         let operation = batch.operations.get(if is_left_out { 0 } else { index })?;
         packer.push(operation.key());
         packer.push_with(|bytes| operation.encode(bytes)).ok()?;

@@ -4,7 +4,7 @@ pub(crate) mod table;
 
 use bytes::Bytes;
 use slipring_clients::Held;
-use slipring_model::{BucketId, Dot, Moment, Mutant, NodeId};
+use slipring_model::{BucketId, Dot, Moment, NodeId, planted};
 use slipring_replication::{ReadCoordinator, WriteCoordinator};
 use slipring_wire::{Packed, Request};
 use smallvec::SmallVec;
@@ -119,7 +119,8 @@ impl Entry {
             Self::Forward(forward) => std::slice::from_ref(&forward.to),
             Self::Parked(_) => &[],
         };
-        let trusted = if Mutant::TrustUnaskedReply.is_planted() { asked.first() } else { None };
+        // Planted bug: a reply from any node counts as the reply of the replica that was asked.
+        let trusted = if planted("TrustUnaskedReply") { asked.first() } else { None };
         asked.iter().find(|node| **node == from).or(trusted).copied()
     }
 }

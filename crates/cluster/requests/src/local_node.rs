@@ -8,9 +8,7 @@ use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
 use slipring_model::bucket::OnFull;
-use slipring_model::{
-    Actor, BucketId, BucketSpec, Bug, Error, ErrorKind, Moment, Mutant, NodeId, Quorum, Room,
-};
+use slipring_model::{Actor, BucketId, BucketSpec, Error, ErrorKind, Moment, NodeId, Quorum, Room, planted};
 use slipring_peering::Peering;
 use slipring_replica::{BucketView, Place, Stores, View};
 use slipring_replication::Quorums;
@@ -85,9 +83,10 @@ impl LocalNode {
     /// node has learned the layout, so this waits a moment for it.
     pub(crate) async fn is_layout_change(&self, error: &Error, epoch: u64, deadline: Moment) -> bool {
         let patience = deadline.since(self.now()).min(self.timeouts.transition());
+        // Planted bug: a write that meets a new layout moves to a second coordinator.
         error.kind == ErrorKind::Unavailable
             && !patience.is_zero()
-            && !Bug::SecondCoordinator.is_planted()
+            && !planted("SecondCoordinator")
             && self.routing.at_least(epoch + 1, patience).await
     }
 
@@ -95,12 +94,14 @@ impl LocalNode {
     #[must_use]
     #[inline(always)]
     pub fn actor(&self, bucket: &BucketView, assignment: u64) -> Actor {
-        let incarnation = if Mutant::ReuseDots.is_planted() { 0 } else { self.peering.own.incarnation };
+        // Planted bug: a node restarts its dot counter from one after each start.
+        let incarnation = if planted("ReuseDots") { 0 } else { self.peering.own.incarnation };
         let actor = Actor { assignment, incarnation };
         let boot = self.peering.own.boot;
         match bucket.tag {
             Some(tag) => actor.in_global(tag, boot),
-            None if self.peering.starts.is_lone() && !Bug::LoneStartRepeatsDots.is_planted() => {
+            // Planted bug: a node that serves alone writes under its usual actor, which a copy of its directory may have used.
+            None if self.peering.starts.is_lone() && !planted("LoneStartRepeatsDots") => {
                 Actor::of_lone_start(boot, incarnation)
             }
             None => actor,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use slipring_model::{BucketId, BucketSpec, Bug, Feature, Moment, Mutant, NodeId};
+use slipring_model::{BucketId, BucketSpec, Feature, Moment, NodeId, planted};
 use slipring_peering::{PeerDeadline, Peering};
 use slipring_replication::Quorums;
 use slipring_service::Access;
@@ -61,7 +61,8 @@ impl RequestParams {
         let has_chosen_coordinator = self.origin == Origin::Client && self.stays_here;
         // Such a client wants an answer without a wait for any other replica.
         let asks_one_copy = self.read_acks == Some(1) && self.write_acks == Some(1);
-        !self.is_read && !has_chosen_coordinator && !asks_one_copy && !Bug::SecondCoordinator.is_planted()
+        // Planted bug: a write that meets a new layout moves to a second coordinator.
+        !self.is_read && !has_chosen_coordinator && !asks_one_copy && !planted("SecondCoordinator")
     }
 
     /// Whether a write may run again so that it wins over every value acknowledged before it. If write quorums need not
@@ -115,7 +116,8 @@ impl RequestParams {
 
     /// The deadline on the clock of a coordinator, if that clock is known. A late read does no harm, so it needs none.
     pub(crate) fn deadline_for(&self, peering: &Peering, to: NodeId, now: Moment) -> Option<PeerDeadline> {
-        match self.access == Access::Read || Mutant::RestartDeadline.is_planted() {
+        // Planted bug: a forwarded write gets its whole time limit again when it arrives.
+        match self.access == Access::Read || planted("RestartDeadline") {
             true => Some(None),
             false => {
                 // A delay on the way there must not use up the time for the answer.

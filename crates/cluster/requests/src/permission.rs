@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use slipring_accounts::{KeyUse, Right, check, has_caller};
-use slipring_model::{BucketId, Error, Mutant};
+use slipring_model::{BucketId, Error, planted};
 use slipring_service::{Access, Footprint, Service};
 
 /// Checks whether the caller of the current request may make this request.
@@ -13,7 +13,8 @@ pub(crate) fn check_caller<S: Service>(
     key: &Bytes,
     request: &S::Request,
 ) -> Result<(), Error> {
-    if !has_caller() || Mutant::UncheckedServiceCall.is_planted() {
+    // Planted bug: a request of a service over HTTP or gRPC needs no permission.
+    if !has_caller() || planted("UncheckedServiceCall") {
         return Ok(());
     }
     check_rights(bucket, key, service.access(request), service.footprint(request))

@@ -8,7 +8,7 @@ mod digests;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use slipring_model::{BucketId, Error, ErrorKind, Mutant, NodeId, Position};
+use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position, planted};
 use slipring_replica::{Refusal, StandInStore, damaged, is_damage, transaction};
 use slipring_replication::{Quorums, ReadCoordinator, ReadEffect, ReadInput, ReadOutcome};
 use slipring_service::{Access, digest_of};
@@ -240,8 +240,9 @@ impl Requests {
                     Some(Request::Digest(Digest { bucket, epoch, key, .. })),
                 ) => {
                     // Without this repair, fewer replicas than required hold the answer.
+                    // Planted bug: a request continues with a stale copy although the disk refused to update it.
                     if let Err(refusal) = self.repair_here(Store { bucket, epoch, key, cell })
-                        && !Mutant::DecideOnStaleCopy.is_planted()
+                        && !planted("DecideOnStaleCopy")
                         && let Some(Entry::Read(read)) = settled.take().or_else(|| self.in_flight.remove(id))
                     {
                         return match refusal {
@@ -315,9 +316,10 @@ impl Requests {
                 matches!(outcome, ReadOutcome::TooFew { .. }) && self.local.now() < batch.params.deadline;
             // Under another layout, the writes may no longer have the same replicas.
             if is_malformed || may_retry || is_change && view.epoch() != read.epoch {
+                // Planted bug: a replica answers requests that were made under an older layout.
                 return self.submit(batch, &[], None);
             }
-        } else if read.epoch < target.place.since && !Mutant::IgnoreFence.is_planted() {
+        } else if read.epoch < target.place.since && !planted("IgnoreFence") {
             return self.submit_again(batch, view.epoch());
         }
         match outcome {

@@ -10,7 +10,7 @@ mod sloppy;
 use std::sync::Arc;
 
 use slipring_model::bucket::Durability;
-use slipring_model::{Error, ErrorKind, Mutant, limits};
+use slipring_model::{Error, ErrorKind, limits, planted};
 use slipring_replica::{Executed, Refusal, Writer, is_damage, too_late, transaction};
 use slipring_replication::WriteCoordinator;
 use slipring_service::Access;
@@ -155,7 +155,8 @@ impl Requests {
             cells = Packed::of(all.filter(|(_, row)| is_member(row)).map(|(cell, _)| cell));
             rows.retain(is_member);
         }
-        if Mutant::ShareLateAck.is_planted() && rows.len() > 1 {
+        // Planted bug: the last write of a group shares the acknowledgement of a message that left without it.
+        if planted("ShareLateAck") && rows.len() > 1 {
             cells = Packed::of(rows_of(&cells).into_iter().take(rows.len() - 1));
         }
         if !rows.is_empty() {

@@ -66,9 +66,9 @@ fn late_renewal_keeps_all_fields() {
     let case =
         Case::new(vec![start, Exchange, Run(0, "EXPIRE k 300"), Wait { seconds: 250 }, Sweep(1), Exchange]);
     check([case.clone()]);
-    Bug::plant(Some(Bug::ExpireBeforeDelivery));
+    let planted = Bug("ExpireBeforeDelivery").plant();
     let failure = failure(case);
-    Bug::plant(None);
+    drop(planted);
     println!("{}", failure.expect("the oracle notices the loss"));
 }
 
@@ -166,9 +166,9 @@ fn plain_deletion_subtracts_the_increments_that_it_held() {
         Exchange,
     ]);
     check([case.clone()]);
-    Bug::plant(Some(Bug::ClearWithoutBaselines));
+    let planted = Bug("ClearWithoutBaselines").plant();
     let failure = failure(case);
-    Bug::plant(None);
+    drop(planted);
     println!("{}", failure.expect("the oracle notices the returned increments"));
 }
 

@@ -1,5 +1,6 @@
-//! House rules that no compiler checks: module headers, file names, and markers of unfinished work.
+//! House rules that no compiler checks: module headers, file names, markers of unfinished work, and the names of planted bugs.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
@@ -17,11 +18,14 @@ pub(crate) fn check() -> Result<()> {
     }
     files.sort();
     let mut wrong = Vec::new();
+    let mut bugs = BugNames::default();
     for path in files {
         let text = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
         let name = path.strip_prefix(root()).unwrap_or(&path).display();
         wrong.extend(complaints(&path, &text).iter().map(|complaint| format!("{name}: {complaint}")));
+        bugs.read(&text);
     }
+    wrong.extend(bugs.complaints());
     if wrong.is_empty() { Ok(()) } else { bail!("untidy:\n  {}", wrong.join("\n  ")) }
 }
 
@@ -62,9 +66,51 @@ fn complaints(path: &Path, text: &str) -> Vec<String> {
     found
 }
 
+/// The names of planted bugs. They are strings, so the compiler finds no misspelling.
+#[derive(Default)]
+struct BugNames {
+    in_code: BTreeSet<String>,
+    in_tests: BTreeSet<String>,
+}
+
+impl BugNames {
+    fn read(&mut self, text: &str) {
+        self.in_code.extend(string_arguments(text, "planted"));
+        self.in_tests.extend(string_arguments(text, "Bug"));
+    }
+
+    fn complaints(&self) -> Vec<String> {
+        let mut found = Vec::new();
+        for name in self.in_code.difference(&self.in_tests) {
+            found.push(format!("no test plants the bug {name}: add a hunt, or correct the name"));
+        }
+        for name in self.in_tests.difference(&self.in_code) {
+            found.push(format!("a test plants the bug {name}, but no code asks for it: correct the name"));
+        }
+        found
+    }
+}
+
+/// The string literal in each call of `function` that begins with one.
+fn string_arguments(text: &str, function: &str) -> Vec<String> {
+    let call = format!("{function}(");
+    let literals = text.split(&call).skip(1).filter_map(|rest| rest.trim_start().strip_prefix('"'));
+    literals.filter_map(|rest| rest.split_once('"')).map(|(literal, _)| literal.to_owned()).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn misspelled_bug_is_reported_from_both_sides() {
+        let mut bugs = BugNames::default();
+        bugs.read("if planted(\"LoseVote\") || planted(\n    \"SkipSync\",\n) {}");
+        bugs.read("hunt(Bug(\"LoseVote\")); hunt(Bug(\"SkipSnyc\"));");
+        let found = bugs.complaints();
+        assert_eq!(found.len(), 2, "{found:?}");
+        assert!(found[0].contains("SkipSync") && found[1].contains("SkipSnyc"), "{found:?}");
+    }
 
     #[test]
     fn broken_rules_are_reported() {

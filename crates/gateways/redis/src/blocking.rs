@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use slipring_model::{ErrorKind, Mutant};
+use slipring_model::{ErrorKind, planted};
 use slipring_node::Internals;
 use tokio::io::AsyncRead;
 use tokio::sync::oneshot;
@@ -61,7 +61,8 @@ impl Wait {
                 let is_over = self.is_over();
                 self.retry_at = Instant::now() + RETRY_INTERVAL;
                 // A wake-up can be lost, so the command also runs once more before it times out.
-                let found_nothing = Mutant::NeverAskAgain.is_planted() || self.try_again(session).await;
+                // Planted bug: a blocked client waits for its wake-up, even if an election has swallowed it.
+                let found_nothing = planted("NeverAskAgain") || self.try_again(session).await;
                 if found_nothing && is_over { self.end(session, None) } else { found_nothing }
             }
             () = self.blocked.wake_up.next() => self.try_again(session).await,

@@ -13,7 +13,6 @@ mod floor;
 mod identity;
 mod key_events;
 pub mod limits;
-mod mutant;
 mod outcome;
 mod parts;
 mod pattern;
@@ -30,7 +29,9 @@ mod versions;
 
 pub use backoff::Backoff;
 pub use bucket::{BucketId, BucketName, BucketPolicy, BucketSpec};
-pub use bug::Bug;
+pub use bug::planted;
+#[cfg(feature = "mutants")]
+pub use bug::{Bug, PlantedBug};
 pub use causality::{Actor, Dot, VersionVector};
 pub use cursor::Cursor;
 #[doc(hidden)]
@@ -38,7 +39,6 @@ pub use feature::Feature;
 pub use floor::{Floor, Floors};
 pub use identity::{AuthorityId, ClusterId, InvalidId, NodeId, Signature, StorageId, TokenId};
 pub use key_events::{EventClass, KeyEvents, UnknownClass};
-pub use mutant::Mutant;
 pub use outcome::{Error, ErrorKind};
 pub use parts::Parts;
 pub use pattern::{Pattern, TooLong};

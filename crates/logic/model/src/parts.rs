@@ -2,7 +2,7 @@
 //!
 //! Invariant: the write counts as refused only if no part has had an effect, and none may have had one.
 
-use crate::mutant::Mutant;
+use crate::bug::planted;
 use crate::outcome::{Error, ErrorKind};
 
 /// Collects the outcomes of the parts.
@@ -34,7 +34,8 @@ impl Parts {
     /// that has failed.
     pub fn outcome(self, name: &str) -> Result<(), Error> {
         let Some(error) = self.error else { return Ok(()) };
-        if self.done == 0 || Mutant::RefusePartlyDone.is_planted() {
+        // Planted bug: a write with several keys is reported as refused, although some of them were written.
+        if self.done == 0 || planted("RefusePartlyDone") {
             return Err(error);
         }
         // After its cause, a message has the outcome of that one part.

@@ -21,7 +21,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use slipring_model::{Moment, Mutant, NodeId};
+use slipring_model::{Moment, NodeId, planted};
 
 use crate::log::{Base, Body, Entry, EntryId, Log, Totals};
 use crate::message::{Envelope, Health, Message};
@@ -519,7 +519,8 @@ impl Raft {
     }
 
     fn synced_index(&self) -> u64 {
-        if Mutant::AckEntryBeforeSync.is_planted() { self.log.last().index } else { self.synced.index }
+        // Planted bug: a replica of a shard acknowledges an entry before its sync.
+        if planted("AckEntryBeforeSync") { self.log.last().index } else { self.synced.index }
     }
 
     fn envelope(&self, message: Message) -> Envelope {

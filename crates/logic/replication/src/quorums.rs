@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use slipring_model::{Mutant, NodeId};
+use slipring_model::{NodeId, planted};
 use smallvec::{SmallVec, smallvec};
 
 /// One set of replicas and the number of them that must answer.
@@ -89,7 +89,8 @@ impl Quorums {
     /// Whether the nodes for which `holds` is true form a quorum of every set.
     #[must_use]
     pub fn is_met(&self, holds: impl Fn(NodeId) -> bool) -> bool {
-        if Mutant::UnionQuorum.is_planted() {
+        // Planted bug: while a partition moves, a quorum of the union of both replica sets is enough.
+        if planted("UnionQuorum") {
             let holders = self.nodes().iter().filter(|node| holds(**node)).count();
             return holders >= usize::from(self.needed());
         }

@@ -12,7 +12,7 @@
 //! Source: Dynamo (SOSP 2007), 4.5; blocking read repair as in Cassandra 4.
 
 use bytes::Bytes;
-use slipring_model::{Floor, Mutant, NodeId};
+use slipring_model::{Floor, NodeId, planted};
 use slipring_service::{digest_of, merge_copies_above};
 use smallvec::SmallVec;
 
@@ -154,7 +154,8 @@ impl ReadCoordinator {
     ) -> Self {
         let (merged, merged_digest) = own.map_or((None, None), |(cell, digest)| (Some(cell), Some(digest)));
         let others = others.into_iter().map(|node| (node, Progress::Unasked)).collect();
-        let quorums = if Mutant::ReadOneFewer.is_planted() { quorums.less_one() } else { quorums };
+        // Planted bug: a read settles with one answer fewer than its quorum.
+        let quorums = if planted("ReadOneFewer") { quorums.less_one() } else { quorums };
         Self {
             me,
             quorums,
@@ -340,7 +341,8 @@ impl ReadCoordinator {
     }
 
     fn repair(&mut self, effects: &mut Vec<ReadEffect>) {
-        let Some(cell) = self.merged.clone().filter(|_| !Mutant::SkipReadRepair.is_planted()) else { return };
+        // Planted bug: a read does not repair the stale replicas that it finds.
+        let Some(cell) = self.merged.clone().filter(|_| !planted("SkipReadRepair")) else { return };
         if !self.is_merged_here && !self.stand_ins.contains(&self.me) {
             self.is_merged_here = true;
             effects.push(ReadEffect::RepairHere { cell: cell.clone() });

@@ -18,7 +18,7 @@
 //! never count.
 //! Source: Dynamo (SOSP 2007), 4.5 and 4.6.
 
-use slipring_model::{Mutant, NodeId};
+use slipring_model::{NodeId, planted};
 use smallvec::SmallVec;
 
 use crate::quorums::{Quorums, Shortfall};
@@ -265,7 +265,8 @@ impl WriteCoordinator {
     fn failed(&mut self, from: NodeId, effects: &mut Vec<WriteEffect>) {
         if self.stop_waiting_for(from) {
             effects.extend(self.hint_for(from));
-            if Mutant::CountHintAsAck.is_planted() {
+            // Planted bug: a hint for a silent replica counts as its acknowledgement.
+            if planted("CountHintAsAck") {
                 self.acked.push(from);
             }
         }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use slipring_model::{Floor, Mutant};
+use slipring_model::{Floor, planted};
 
 use crate::cell::{Cell, InvalidCell, PlainCell};
 use crate::varint::{put_varint, varint_bytes};
@@ -99,7 +99,8 @@ pub fn digest_of(copy: &[u8]) -> Result<u64, InvalidCell> {
         return Cell::decode(copy).map(|cell| cell.digest());
     }
     let (mut digests, mut cells) = (Vec::new(), Bundle::decode(copy)?.0);
-    if Mutant::CompareFewer.is_planted() {
+    // Planted bug: replicas compare a copy of several cells without the first one, the header of the key.
+    if planted("CompareFewer") {
         cells.pop_first();
     }
     for (key, cell) in cells {

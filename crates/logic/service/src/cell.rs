@@ -27,7 +27,7 @@ mod ttl;
 
 use std::borrow::Cow;
 
-use slipring_model::{Dot, Mutant, Timestamp, VersionVector};
+use slipring_model::{Dot, Timestamp, VersionVector, planted};
 
 pub use amount::{score_of, sortable_score};
 pub use codec::InvalidCell;
@@ -129,18 +129,19 @@ impl<'a> Cell<'a> {
     #[must_use]
     pub fn merge(self, other: Self) -> Self {
         let survives = |sibling: &Sibling<'_>, there: &Cell<'_>| {
+            // Planted bug: a merge adds up two replicas' counts of the same increments.
             !there.context.covers(sibling.dot)
                 || there.siblings.iter().any(|held| held.dot == sibling.dot)
-                || Mutant::AddOnMerge.is_planted() && matches!(sibling.content, Content::Sum(_))
+                || planted("AddOnMerge") && matches!(sibling.content, Content::Sum(_))
         };
         let from_other: Vec<Sibling<'a>> = other
             .siblings
             .iter()
             .filter(|sibling| {
+                // Planted bug: of two concurrent values, a merge keeps only the one that the replica had before.
                 survives(sibling, &self)
                     && !self.siblings.iter().any(|held| held.dot == sibling.dot)
-                    && !(Mutant::KeepOwn.is_planted()
-                        && self.siblings.iter().any(|own| survives(own, &other)))
+                    && !(planted("KeepOwn") && self.siblings.iter().any(|own| survives(own, &other)))
             })
             .cloned()
             .collect();
@@ -222,7 +223,7 @@ impl<'a> Cell<'a> {
         self.context.descends(&older.context)
             && self.siblings.iter().all(|sibling| !older.context.covers(sibling.dot))
             && !(self.has_exact_sums() && older.baselines().next().is_some())
-            && !Mutant::AddOnMerge.is_planted()
+            && !planted("AddOnMerge")
     }
 
     /// The newest stamp among the siblings. A new write must have a later one.

@@ -8,13 +8,11 @@
 pub mod acceptor;
 mod members;
 mod message;
-mod mutant;
 mod proposer;
 mod register;
 
 pub use members::{Member, Members};
 pub use message::{Ballot, Request, Response, Step, Vote};
 #[doc(hidden)]
-pub use mutant::Mutant;
 pub use proposer::{Effect, Goal, Input, Outcome, Proposer, Wait};
 pub use register::{Fence, Register};

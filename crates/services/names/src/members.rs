@@ -9,8 +9,7 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-
-use crate::mutant::Mutant;
+use slipring_model::planted;
 
 /// The number of a cluster in its federation. A cluster that has left, or has lost its votes, never gets its number again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -48,8 +47,8 @@ impl Members {
     /// The epoch after this joint one. `None` until the sweep has covered all names of a majority of the current members.
     #[must_use]
     pub fn after_sweep(&self, swept: &BTreeSet<Member>) -> Option<Self> {
-        let is_done =
-            is_majority(&self.current, |member| swept.contains(member)) || Mutant::NoSweep.is_planted();
+        // Planted bug: the next members stand alone before they have the names of the current ones.
+        let is_done = is_majority(&self.current, |member| swept.contains(member)) || planted("NoSweep");
         Some(Self { epoch: self.epoch + 1, current: self.next.clone().filter(|_| is_done)?, next: None })
     }
 
@@ -89,7 +88,8 @@ impl Members {
 
     /// Whether the members that agree may decide a fast round.
     pub(crate) fn is_fast_quorum(&self, agrees: impl Fn(&Member) -> bool) -> bool {
-        if Mutant::FastMajority.is_planted() {
+        // Planted bug: the fast votes of a majority are a decision.
+        if planted("FastMajority") {
             self.is_quorum(agrees)
         } else {
             self.all().all(|member| agrees(&member))
@@ -99,7 +99,8 @@ impl Members {
     /// Whether a fast round may run. The sweep can miss a fast decision of a joint epoch. Its votes would then rank no higher
     /// than a stray fast vote of a later member.
     pub(crate) fn allows_fast_round(&self) -> bool {
-        self.next.is_none() || Mutant::FastWhileJoint.is_planted()
+        // Planted bug: a proposer runs a fast round while the members change.
+        self.next.is_none() || planted("FastWhileJoint")
     }
 }
 

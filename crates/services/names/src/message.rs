@@ -1,8 +1,7 @@
 //! The questions about one name to one cluster, and its answers. New variants must come at the end, and fields must not change.
 
 use serde::{Deserialize, Serialize};
-
-use crate::mutant::Mutant;
+use slipring_model::planted;
 
 /// Names one classic round. Ballots are ordered by their fields, from the first to the last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -71,12 +70,14 @@ pub enum Response<V> {
 
 impl Ballot {
     pub(crate) fn new(epoch: u64, round: u32, proposer: u128) -> Self {
-        Self { epoch: if Mutant::BallotWithoutEpoch.is_planted() { 0 } else { epoch }, round, proposer }
+        // Planted bug: a ballot of an earlier epoch can rank above one of a later epoch.
+        Self { epoch: if planted("BallotWithoutEpoch") { 0 } else { epoch }, round, proposer }
     }
 }
 
 impl<V> Vote<V> {
     pub(crate) fn fast(epoch: u64, value: V) -> Self {
-        Self { ballot: Mutant::FastVoteByEpoch.is_planted().then(|| Ballot::new(epoch, 0, 0)), value }
+        // Planted bug: a fast vote ranks above the votes of earlier epochs.
+        Self { ballot: planted("FastVoteByEpoch").then(|| Ballot::new(epoch, 0, 0)), value }
     }
 }

@@ -4,10 +4,10 @@
 //! as one linearizable step.
 
 use serde::{Deserialize, Serialize};
+use slipring_model::planted;
 
 use crate::members::Members;
 use crate::message::{Ballot, Request, Response, Step, Vote};
-use crate::mutant::Mutant;
 
 /// The earliest epoch in which a cluster still votes. All its names share one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -30,7 +30,8 @@ pub enum Register<V> {
 impl Fence {
     /// Ends the votes of earlier epochs. A cluster must do so before it lists its names for a sweep.
     pub fn raise(&mut self, members: &Members) {
-        if !Mutant::SweepWithoutFence.is_planted() {
+        // Planted bug: a cluster lists its names for a sweep, and goes on voting in the earlier epoch.
+        if !planted("SweepWithoutFence") {
             self.0 = self.0.max(members.epoch());
         }
     }

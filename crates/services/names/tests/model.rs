@@ -5,7 +5,8 @@
 mod scene;
 
 use scene::{Scene, rivals};
-use slipring_names::{Goal, Mutant};
+use slipring_model::Bug;
+use slipring_names::Goal;
 
 /// Each rival has its home in one of the first two clusters, and one classic round.
 const NEIGHBOURS: [(Option<u32>, u8); 2] = [(Some(0), 1), (Some(1), 1)];
@@ -36,12 +37,12 @@ fn mutant_gives_a_name_two_owners() {
     let growing = || rivals(&[0], Some(&[0, 1, 2]), NEIGHBOURS);
     let replacing = rivals(&[0, 1, 2], Some(&[0, 2, 3]), [(None, 1), (None, 2)]);
     let scenes = [
-        (Mutant::FastMajority, rivals(&[0, 1, 2], None, NEIGHBOURS)),
-        (Mutant::FastWhileJoint, growing()),
-        (Mutant::FastVoteByEpoch, growing()),
-        (Mutant::BallotWithoutEpoch, Scene { has_latecomer: true, ..replacing }),
-        (Mutant::NoSweep, growing()),
-        (Mutant::SweepWithoutFence, growing()),
+        (Bug("FastMajority"), rivals(&[0, 1, 2], None, NEIGHBOURS)),
+        (Bug("FastWhileJoint"), growing()),
+        (Bug("FastVoteByEpoch"), growing()),
+        (Bug("BallotWithoutEpoch"), Scene { has_latecomer: true, ..replacing }),
+        (Bug("NoSweep"), growing()),
+        (Bug("SweepWithoutFence"), growing()),
     ];
     for (mutant, scene) in scenes {
         let found = Scene { mutant: Some(mutant), ..scene }.search();

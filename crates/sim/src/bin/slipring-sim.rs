@@ -12,7 +12,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use slipring_model::Bug;
 use slipring_sim::one_client::{self, LATE_MERGE};
 use slipring_sim::transactions::Shards;
-use slipring_sim::{HUNTS, Mutant, Options, Plan, Report, run, run_all, run_all_strong, run_strong, shrink};
+use slipring_sim::{HUNTS, Options, Plan, Report, run, run_all, run_all_strong, run_strong, shrink};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -154,16 +154,16 @@ impl Cli {
 
     fn bug(&self) -> Option<Bug> {
         let flags = [
-            (self.purge_ignores_stand_ins, Bug::PurgeIgnoresStandIns),
-            (self.switch_without_fence, Bug::SwitchWithoutFence),
-            (self.copy_from_one_replica, Bug::LastCopyFromOneReplica),
-            (self.overwrite_keeps_increments, Bug::OverwriteKeepsIncrements),
-            (self.swap_without_fence, Bug::SwapWithoutFence),
-            (self.copy_takes_id, Bug::CopyTakesId),
-            (self.replace_only_at_rest, Bug::ReplaceOnlyAtRest),
-            (self.moves_wait_for_the_dead, Bug::MovesWaitForTheDead),
-            (self.votes_stay_with_the_dead, Bug::VotesStayWithTheDead),
-            (self.catch_up_by_entries, Bug::CatchUpByEntries),
+            (self.purge_ignores_stand_ins, Bug("PurgeIgnoresStandIns")),
+            (self.switch_without_fence, Bug("SwitchWithoutFence")),
+            (self.copy_from_one_replica, Bug("LastCopyFromOneReplica")),
+            (self.overwrite_keeps_increments, Bug("OverwriteKeepsIncrements")),
+            (self.swap_without_fence, Bug("SwapWithoutFence")),
+            (self.copy_takes_id, Bug("CopyTakesId")),
+            (self.replace_only_at_rest, Bug("ReplaceOnlyAtRest")),
+            (self.moves_wait_for_the_dead, Bug("MovesWaitForTheDead")),
+            (self.votes_stay_with_the_dead, Bug("VotesStayWithTheDead")),
+            (self.catch_up_by_entries, Bug("CatchUpByEntries")),
         ];
         flags.into_iter().find_map(|(is_set, bug)| is_set.then_some(bug))
     }
@@ -415,11 +415,11 @@ fn read_plan(path: &Path) -> Result<Plan, String> {
     serde_json::from_str(&json).map_err(|error| format!("{} is not a plan: {error}", path.display()))
 }
 
-fn mutant(name: &str) -> Result<Mutant, String> {
+fn mutant(name: &str) -> Result<Bug, String> {
     let all = || HUNTS.iter().map(|hunt| hunt.mutant);
-    let named = all().find(|mutant| format!("{mutant:?}").eq_ignore_ascii_case(name));
+    let named = all().find(|mutant| mutant.0.eq_ignore_ascii_case(name));
     named.ok_or_else(|| {
-        let names: Vec<String> = all().map(|mutant| format!("{mutant:?}")).collect();
+        let names: Vec<&str> = all().map(|mutant| mutant.0).collect();
         format!("unknown mistake \"{name}\"; use one of {}", names.join(", "))
     })
 }

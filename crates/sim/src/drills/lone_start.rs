@@ -254,9 +254,9 @@ fn older_directory_repeats_no_dot() {
 
 #[test]
 fn repeated_dot_is_caught() {
-    Bug::plant(Some(Bug::LoneStartRepeatsDots));
+    let planted = Bug("LoneStartRepeatsDots").plant();
     let report = run(with_older_directory, HOSTS, 0);
-    Bug::plant(None);
+    drop(planted);
     assert!(report.verdict.as_ref().is_err_and(|violation| violation.checker == "convergence"), "{report}");
 }
 

@@ -100,9 +100,9 @@ impl Contest {
 }
 
 fn run(course: Course, seed: u64, bug: Option<Bug>) -> Report {
-    Bug::plant(bug);
+    let _planted = bug.map(Bug::plant);
     let world = World::new(seed, Size { founders: HOSTS, hosts: HOSTS }, None);
-    let report = run_world(world, Plan::default(), |world, _| {
+    run_world(world, Plan::default(), |world, _| {
         form_cluster(world)?;
         become_whole(world)?;
         let mut rng = fastrand::Rng::with_seed(seed);
@@ -116,9 +116,7 @@ fn run(course: Course, seed: u64, bug: Option<Bug>) -> Report {
         course(world, &clients)?;
         world.run_for(10 * CONTEST_MS)?;
         clients.check()
-    });
-    Bug::plant(None);
-    report
+    })
 }
 
 fn wait_until(world: &mut World, what: &str, holds: impl FnMut(&mut World) -> bool) -> Result<(), Violation> {
@@ -204,7 +202,7 @@ fn writes_of_a_key_see_each_other_during_planned_changes() {
 fn second_coordinator_is_caught_in_moves_and_restarts() {
     let courses: [(&str, Course); 2] = [("drain", drain), ("restart", restart)];
     for (name, course) in courses {
-        let mut verdicts = (0..20).map(|seed| run(course, seed, Some(Bug::SecondCoordinator)).verdict);
+        let mut verdicts = (0..20).map(|seed| run(course, seed, Some(Bug("SecondCoordinator"))).verdict);
         assert!(verdicts.any(|verdict| verdict.is_err_and(|violation| violation.checker == RULE)), "{name}");
     }
 }

@@ -4,7 +4,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use slipring_model::{Bug, Mutant, Versions};
+use slipring_model::{Bug, Versions};
 
 use super::{HOSTS, PATIENCE_MS, become_whole, node, require};
 use crate::history::BucketKind;
@@ -45,11 +45,9 @@ const CASES: [Case; 12] = [
 ];
 
 fn run(seed: u64, bug: Option<Bug>, course: impl FnOnce(&mut World) -> Result<(), Violation>) -> Report {
-    Bug::plant(bug);
+    let _planted = bug.map(Bug::plant);
     let world = World::new(seed, Size { founders: HOSTS, hosts: HOSTS }, None);
-    let report = run_world(world, Plan::default(), |world, _| course(world));
-    Bug::plant(None);
-    report
+    run_world(world, Plan::default(), |world, _| course(world))
 }
 
 /// A coordinator, the deputy that keeps its hints while it is away, and a key of theirs for each case. Neither is the survivor.
@@ -98,7 +96,7 @@ fn overwrite_after_restart(world: &mut World) -> Result<(), Violation> {
     let missed: Vec<_> = CASES.iter().zip(&keys).map(|((missed, ..), key)| (*missed, key)).collect();
     send(world, deputy, &missed)?;
     // Neither hints nor exchanges may bring the missed writes before the overwrites.
-    Mutant::plant(Some(Mutant::SkipExchange));
+    let planted = Bug("SkipExchange").plant();
     let ways = [(deputy, coordinator), (coordinator, deputy)];
     for (from, to) in ways {
         world.network.block(from, to);
@@ -111,7 +109,7 @@ fn overwrite_after_restart(world: &mut World) -> Result<(), Violation> {
     for ((_, later, _), key) in CASES.iter().zip(&keys) {
         send(world, coordinator, &[(later[0], key)])?;
     }
-    Mutant::plant(None);
+    drop(planted);
     for (from, to) in ways {
         world.network.unblock(from, to);
     }
@@ -140,7 +138,7 @@ fn overwrite_replaces_what_its_coordinator_has_missed() {
 
 #[test]
 fn overwrite_that_keeps_missed_writes_is_caught() {
-    let verdict = run(0, Some(Bug::OverwriteKeepsIncrements), overwrite_after_restart).verdict;
+    let verdict = run(0, Some(Bug("OverwriteKeepsIncrements")), overwrite_after_restart).verdict;
     let violation = verdict.expect_err("the coordinator has missed the writes");
     assert!(violation.checker == RULE, "{violation}");
     assert!(violation.story.contains("105") && violation.story.contains("PFADD"), "{violation}");
@@ -149,7 +147,7 @@ fn overwrite_that_keeps_missed_writes_is_caught() {
 /// With the planted bug, the replicas answer as those of release 0.1.3 do.
 #[test]
 fn overwrite_replaces_missed_writes_beside_an_older_release() {
-    assert_passes(0..3, Some(Bug::OverwriteKeepsIncrements), |world| {
+    assert_passes(0..3, Some(Bug("OverwriteKeepsIncrements")), |world| {
         world.host(SURVIVOR).versions = Some(OLDER_RELEASE);
         overwrite_after_restart(world)
     });

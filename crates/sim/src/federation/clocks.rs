@@ -22,10 +22,8 @@ const UNTOUCHED: &str = "{a}untouched";
 /// The clock of one region is a day ahead. The seed selects the region.
 #[must_use]
 pub fn run_fast_clock(seed: u64, bug: Option<Bug>) -> Report {
-    Bug::plant(bug);
-    let report = run_wrong_clock(seed, DAY_MS);
-    Bug::plant(None);
-    report
+    let _planted = bug.map(Bug::plant);
+    run_wrong_clock(seed, DAY_MS)
 }
 
 /// The clock of one region is a day behind. The seed selects the region.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use slipring_kv::{Expiry, Request};
 use slipring_model::bucket::Durability;
-use slipring_model::{BucketId, BucketPolicy, Error, Mutant, Position};
+use slipring_model::{BucketId, BucketPolicy, Bug, Error, Position};
 use slipring_node::Node;
 use slipring_ring::Command;
 use slipring_service::Cell;
@@ -27,7 +27,7 @@ type Values = BTreeMap<String, Bytes>;
 
 /// Runs one seed. The same seed and mutant give the same report.
 #[must_use]
-pub fn run(seed: u64, mutant: Option<Mutant>) -> Report {
+pub fn run(seed: u64, mutant: Option<Bug>) -> Report {
     run_with(seed, mutant, |clusters, regions| {
         // Some buckets are created twice at the same time, and some clusters get more partitions.
         if seed % 3 == 1 {
@@ -48,7 +48,7 @@ pub fn run(seed: u64, mutant: Option<Mutant>) -> Report {
 }
 
 /// Runs many seeds on this many threads. Calls `each` with every report, in no order.
-pub fn run_all(seeds: Range<u64>, threads: usize, mutant: Option<Mutant>, each: impl FnMut(Report) + Send) {
+pub fn run_all(seeds: Range<u64>, threads: usize, mutant: Option<Bug>, each: impl FnMut(Report) + Send) {
     run_each(seeds, threads, |seed| run(seed, mutant), each);
 }
 
@@ -95,7 +95,7 @@ pub(crate) fn bucket_of(node: &Node) -> Option<BucketId> {
 
 /// A cluster is cut off for many rounds, while both sides delete a key and lose their notes. The tombstones must wait for it.
 #[must_use]
-pub fn run_long_cut(seed: u64, mutant: Option<Mutant>) -> Report {
+pub fn run_long_cut(seed: u64, mutant: Option<Bug>) -> Report {
     run_with(seed, mutant, |clusters, _| {
         begin_with_keys(clusters)?;
         let network = Arc::clone(&clusters.world.network);
@@ -168,15 +168,12 @@ pub fn run_return(seed: u64) -> Report {
 
 fn run_with(
     seed: u64,
-    mutant: Option<Mutant>,
+    mutant: Option<Bug>,
     course: impl FnOnce(&mut Clusters<'_>, &Regions) -> Result<(), Violation>,
 ) -> Report {
-    Mutant::plant(mutant);
+    let _planted = mutant.map(Bug::plant);
     let regions = Arc::new(Regions::default());
-    let report =
-        Clusters::run(seed, Clients::of_regions(Arc::clone(&regions)), |clusters| course(clusters, &regions));
-    Mutant::plant(None);
-    report
+    Clusters::run(seed, Clients::of_regions(Arc::clone(&regions)), |clusters| course(clusters, &regions))
 }
 
 fn begin_with_keys(clusters: &mut Clusters<'_>) -> Result<(), Violation> {

@@ -87,7 +87,7 @@ fn check_key(turns: &[Turn], is_bucket: bool) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use slipring_coordination::limiter::Verdict;
-    use slipring_model::Mutant;
+    use slipring_model::Bug;
 
     use super::*;
     use crate::run::{Options, find_failure_with};
@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn wrong_ends_are_found_out() {
-        for mutant in [Mutant::CountForever, Mutant::EndEarly] {
+        for mutant in [Bug("CountForever"), Bug("EndEarly")] {
             let options = Options { mutant: Some(mutant), ..Options::default() };
             let failure = find_failure_with(0..10, &options, Some(&guests())).expect("the bug is found");
             assert!(failure.verdict.is_err_and(|violation| violation.checker == "scenario"), "{mutant:?}");

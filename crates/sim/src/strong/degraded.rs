@@ -37,7 +37,7 @@ const COURSES: [Course; 7] =
 /// Runs one seed. The same seed and bug give the same report.
 #[must_use]
 pub fn run(seed: u64, bug: Option<Bug>) -> Report {
-    Bug::plant(bug);
+    let _planted = bug.map(Bug::plant);
     let course = COURSES.get(seed as usize % COURSES.len()).expect("a remainder");
     let clients = Clients::new(seed / COURSES.len() as u64);
     let mut world =
@@ -45,7 +45,7 @@ pub fn run(seed: u64, bug: Option<Bug>) -> Report {
     for host in &mut world.hosts {
         host.request_timeout_ms = TIMEOUT_MS;
     }
-    let report = run_world(world, Plan::default(), |world, _| {
+    run_world(world, Plan::default(), |world, _| {
         let shards = world.shard_count().expect("the bucket is strong");
         form_cluster(world)?;
         converge_shards(world)?;
@@ -56,9 +56,7 @@ pub fn run(seed: u64, bug: Option<Bug>) -> Report {
         await_ready(world, &HOSTS)?;
         progress.write(world, &HOSTS)?;
         converge_shards(world)
-    });
-    Bug::plant(None);
-    report
+    })
 }
 
 /// Runs many seeds on this many threads. Calls `each` with every report, in no order.

@@ -32,7 +32,7 @@ fn lose_entries(world: &mut World, bug: Option<Bug>) -> Result<(), Violation> {
     ask(world, leader, format!("SADD set {}", members.join(" ")))?.expect("the cluster is whole");
     ask(world, leader, "GET key".to_owned())?.expect("the leader gets a lease");
 
-    Bug::plant(bug);
+    let _planted = bug.map(Bug::plant);
     world.schedule(0, Event::Begin(Fault::Isolate { host: leader, for_ms: CUT_MS }));
     world.run_for(2 * TICK_MS)?;
     let (mut first, mut second) = (connect(world, leader), connect(world, leader));
@@ -64,12 +64,11 @@ fn lose_entries(world: &mut World, bug: Option<Bug>) -> Result<(), Violation> {
 fn entries_in_flight_stay_invisible_and_bugs_that_reveal_them_are_caught() {
     let cases = [
         (None, Ok(())),
-        (Some(Bug::ReplyBeforeCommit), Err("no_phantom")),
-        (Some(Bug::StoreUncommittedPages), Err("convergence")),
+        (Some(Bug("ReplyBeforeCommit")), Err("no_phantom")),
+        (Some(Bug("StoreUncommittedPages")), Err("convergence")),
     ];
     for (bug, expected) in cases {
         let report = in_idle_cluster(0, ReadMode::Lease, |world| lose_entries(world, bug));
-        Bug::plant(None);
         assert_eq!(
             report.verdict.as_ref().map_err(|violation| violation.checker).copied(),
             expected,

@@ -45,16 +45,14 @@ struct Clients {
 /// Runs one seed. The same seed and bug give the same report.
 #[must_use]
 pub fn run(seed: u64, bug: Option<Bug>) -> Report {
-    Bug::plant(bug);
+    let _planted = bug.map(Bug::plant);
     let hosts = if seed % 5 == 4 { 5 } else { 3 };
     let clients = Arc::new(Clients { leases: Leases::new(LEASE_MS), aborts: Aborts::new(false) });
     let world = World::new(seed, Size { founders: hosts, hosts }, Some(Arc::clone(&clients) as _));
-    let report = run_world(world, Plan::default(), |world, _| {
+    run_world(world, Plan::default(), |world, _| {
         let ended = course(world, &clients.leases);
         clients.check().and(ended)
-    });
-    Bug::plant(None);
-    report
+    })
 }
 
 /// Runs many seeds on this many threads. Calls `each` with every report, in no order.

@@ -34,25 +34,25 @@ fn assert_caught(bug: Bug, seeds: &[u64], checker: &str, words: &str) {
 /// In most seeds, the returned host has the entries before it is in step with its peers, which hides this bug.
 #[test]
 fn stop_before_a_replica_has_caught_up_is_caught() {
-    assert_caught(Bug::CatchUpByEntries, &[17, 41], "allowed_stop", "has applied only");
+    assert_caught(Bug("CatchUpByEntries"), &[17, 41], "allowed_stop", "has applied only");
 }
 
 #[test]
 fn dead_newcomer_that_stays_a_member_is_caught() {
-    assert_caught(Bug::ReplaceOnlyAtRest, &[4, 12], "progress", "stays a member");
+    assert_caught(Bug("ReplaceOnlyAtRest"), &[4, 12], "progress", "stays a member");
 }
 
 #[test]
 fn copy_that_takes_the_id_is_caught() {
-    assert_caught(Bug::CopyTakesId, &[5, 13], "original", "has not served");
+    assert_caught(Bug("CopyTakesId"), &[5, 13], "original", "has not served");
 }
 
 #[test]
 fn move_that_waits_for_the_dead_is_caught() {
-    assert_caught(Bug::MovesWaitForTheDead, &[7, 31], "progress", "needs no host that is down");
+    assert_caught(Bug("MovesWaitForTheDead"), &[7, 31], "progress", "needs no host that is down");
 }
 
 #[test]
 fn vote_that_stays_with_the_dead_is_caught() {
-    assert_caught(Bug::VotesStayWithTheDead, &[7, 15], "progress", "is down and votes");
+    assert_caught(Bug("VotesStayWithTheDead"), &[7, 15], "progress", "is down and votes");
 }

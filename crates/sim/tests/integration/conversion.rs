@@ -33,7 +33,7 @@ fn conversions_end_between_distant_hosts() {
 
 #[test]
 fn planted_bugs_are_caught() {
-    for bug in [Bug::SwitchWithoutFence, Bug::LastCopyFromOneReplica] {
+    for bug in [Bug("SwitchWithoutFence"), Bug("LastCopyFromOneReplica")] {
         // These seeds begin with replicas that differ.
         let mut violations = (1..180).step_by(9).filter_map(|seed| run(seed, Some(bug)).verdict.err());
         assert!(

@@ -4,9 +4,7 @@ use std::collections::BTreeSet;
 
 use slipring_model::Bug;
 use slipring_sim::Report;
-use slipring_sim::federation::{
-    Mutant, clocks, global, run, run_dying_proposers, run_lost_notice, run_stranger,
-};
+use slipring_sim::federation::{clocks, global, run, run_dying_proposers, run_lost_notice, run_stranger};
 
 fn kept(report: Report) -> Report {
     assert_eq!(report.verdict, Ok(()), "{}", report.story());
@@ -58,7 +56,7 @@ fn name_of_a_dead_proposer_ends_stored_or_free() {
 fn fast_round_won_by_a_majority_gives_two_owners() {
     assert_eq!(kept(run_lost_notice(0, None)).counts.get("names won"), Some(&1));
     let mut verdicts =
-        (0..4).filter_map(|seed| run_lost_notice(seed, Some(Mutant::FastMajority)).verdict.err());
+        (0..4).filter_map(|seed| run_lost_notice(seed, Some(Bug("FastMajority"))).verdict.err());
     assert_eq!(verdicts.next().map(|violation| violation.checker), Some("one_owner"));
 }
 
@@ -98,7 +96,7 @@ fn wrong_clock_of_a_region_reaches_no_other_key_and_stops_no_purge() {
 
 #[test]
 fn spreading_the_fastest_clock_is_caught() {
-    let report = clocks::run_fast_clock(1, Some(Bug::SpreadFastestClock));
+    let report = clocks::run_fast_clock(1, Some(Bug("SpreadFastestClock")));
     assert_eq!(report.verdict.map_err(|violation| violation.checker), Err("own_clock"));
 }
 

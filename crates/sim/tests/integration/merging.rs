@@ -4,10 +4,10 @@ use slipring_sim::merging::{Bug, run};
 
 /// Each bug, with the seed that last caught it.
 const HUNTS: [(Bug, u64); 4] = [
-    (Bug::LastRemovalClears, 3),
-    (Bug::ExpireBeforeDelivery, 9),
-    (Bug::TtlRewritesValue, 3),
-    (Bug::ClearWithoutBaselines, 5),
+    (Bug("LastRemovalClears"), 3),
+    (Bug("ExpireBeforeDelivery"), 9),
+    (Bug("TtlRewritesValue"), 3),
+    (Bug("ClearWithoutBaselines"), 5),
 ];
 const SEEDS_PER_HUNT: usize = 30;
 

@@ -17,7 +17,7 @@ fn one_client_is_never_surprised() {
 #[test]
 fn overwrite_that_keeps_increments_is_caught() {
     let is_caught = |seed: &u64| {
-        let report = run(*seed, &Options::default(), Some(Bug::OverwriteKeepsIncrements));
+        let report = run(*seed, &Options::default(), Some(Bug("OverwriteKeepsIncrements")));
         report.verdict.is_err_and(|found| found.checker == "one_client")
     };
     let seed = (0..SEEDS_PER_HUNT).find(is_caught).expect("the bug survives");

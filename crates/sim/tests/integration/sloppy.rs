@@ -14,7 +14,7 @@ fn handoff_loses_and_revives_nothing() {
 
 #[test]
 fn oracle_catches_revived_keys() {
-    for bug in [Bug::PurgeIgnoresStandIns, Bug::DeleteOnlySeen] {
+    for bug in [Bug("PurgeIgnoresStandIns"), Bug("DeleteOnlySeen")] {
         let is_caught =
             |seed: &u64| run(*seed, Some(bug)).verdict.is_err_and(|found| found.checker == "oracle");
         let seed = (0..SEEDS_PER_HUNT).find(is_caught).unwrap_or_else(|| panic!("{bug:?} survives"));

@@ -26,6 +26,6 @@ fn leader_lifts_the_fence_of_a_dead_host() {
 
 #[test]
 fn swap_without_a_fence_is_caught() {
-    let mut reports = (0..20).map(|seed| run(seed, &Options::default(), Some(Bug::SwapWithoutFence)));
+    let mut reports = (0..20).map(|seed| run(seed, &Options::default(), Some(Bug("SwapWithoutFence"))));
     assert!(reports.any(|report| report.verdict.is_err_and(|violation| violation.checker == "linearizable")));
 }

@@ -20,7 +20,7 @@ fn bugs_of_the_commit_are_caught() {
     let plan =
         serde_json::from_str(include_str!("../../plans/leaders_die_with_slow_disks.json")).expect("a plan");
     let options = Options { plan: Some(plan), hosts: Some(3), ..Options::default() };
-    for bug in [Bug::IgnoreLostLock, Bug::CommitWithoutPrepare, Bug::ElectionUnlocksPrepared] {
+    for bug in [Bug("IgnoreLostLock"), Bug("CommitWithoutPrepare"), Bug("ElectionUnlocksPrepared")] {
         let mut verdicts = (0..12).map(|seed| run(seed, &options, Shards::Fixed, Some(bug)).verdict);
         let is_caught = verdicts
             .any(|verdict| verdict.is_err_and(|violation| ["cycles", "lists"].contains(&violation.checker)));
@@ -59,7 +59,7 @@ fn node_that_has_followed_a_returned_majority_refuses_the_recovery() {
 fn write_to_the_parent_after_a_split_is_caught() {
     let options = Options { plan: Some(Plan::default()), ..Options::default() };
     let mut verdicts =
-        (0..12).map(|seed| run(seed, &options, Shards::Auto, Some(Bug::WriteToParent)).verdict);
+        (0..12).map(|seed| run(seed, &options, Shards::Auto, Some(Bug("WriteToParent"))).verdict);
     assert!(
         verdicts
             .any(|verdict| verdict.is_err_and(|violation| ["cycles", "lists"].contains(&violation.checker)))

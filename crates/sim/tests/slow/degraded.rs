@@ -8,12 +8,12 @@ const COURSES: usize = 7;
 const SEEDS_PER_HUNT: usize = 12;
 /// Each bug, the seed that last caught it, and the checker that must catch it.
 const HUNTS: [(Bug, u64, &str); 6] = [
-    (Bug::SleepThroughSilence, 4, "failover"),
-    (Bug::FixedElectionTimeout, 7, "progress"),
-    (Bug::HeartbeatsBehindData, 22, "stability"),
-    (Bug::TrustCommittedEntries, 40, "shards"),
-    (Bug::RepeatTerms, 5, "no_lost_write"),
-    (Bug::TrustTornLog, 6, "shards"),
+    (Bug("SleepThroughSilence"), 4, "failover"),
+    (Bug("FixedElectionTimeout"), 7, "progress"),
+    (Bug("HeartbeatsBehindData"), 22, "stability"),
+    (Bug("TrustCommittedEntries"), 40, "shards"),
+    (Bug("RepeatTerms"), 5, "no_lost_write"),
+    (Bug("TrustTornLog"), 6, "shards"),
 ];
 
 #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use slipring_sim::{Crash, Fault, HUNTS, Mutant, Options, Plan, RotationStep, Victims, run, run_all};
+use slipring_sim::{Bug, Crash, Fault, HUNTS, Options, Plan, RotationStep, Victims, run, run_all};
 
 /// The seeds asked for in the environment as `from..to`, or a handful.
 fn seeds() -> Range<u64> {
@@ -67,7 +67,7 @@ fn replicas_that_acknowledge_without_storing_are_caught() {
     let plan = Some(Plan { faults: vec![(4_000, death)] });
     let options = Options { plan, ..Options::default() };
     assert_eq!(run(1, &options).verdict, Ok(()), "honest replicas survive the same death");
-    let options = Options { mutant: Some(Mutant::AckBeforeStored), ..options };
+    let options = Options { mutant: Some(Bug("AckBeforeStored")), ..options };
     let caught = run(1, &options).verdict.expect_err("the flaw");
     assert!(["no_lost_write", "counters"].contains(&caught.checker), "{caught}");
 }
@@ -78,7 +78,7 @@ fn disks_that_do_not_sync_are_caught() {
     let plan = Some(Plan { faults: vec![(4_000, blackout)] });
     let options = Options { plan, ..Options::default() };
     assert_eq!(run(1, &options).verdict, Ok(()), "honest disks survive the same blackout");
-    let caught = run(1, &Options { mutant: Some(Mutant::SyncNothing), ..options });
+    let caught = run(1, &Options { mutant: Some(Bug("SyncNothing")), ..options });
     let caught = caught.verdict.expect_err("the flaw");
     assert!(["no_lost_write", "counters"].contains(&caught.checker), "{caught}");
 }
@@ -226,7 +226,7 @@ fn messages_of_strangers_have_no_effect() {
 
 #[test]
 fn nodes_that_trust_strangers_are_caught() {
-    let hunt = HUNTS.iter().find(|hunt| hunt.mutant == Mutant::TrustUnaskedReply).expect("it is hunted");
+    let hunt = HUNTS.iter().find(|hunt| hunt.mutant == Bug("TrustUnaskedReply")).expect("it is hunted");
     let caught = hunt.run().and_then(|report| report.verdict.err()).expect("the flaw");
     println!("{caught}");
 }

@@ -20,7 +20,7 @@ fn leases_and_watched_keys_outlast_wrong_clocks() {
 #[test]
 fn bugs_of_leases_and_watched_keys_are_caught() {
     for (bug, checker) in
-        [(Bug::LeaseFollowsMedian, "early_lease"), (Bug::SharedDeletionNotes, "false_abort")]
+        [(Bug("LeaseFollowsMedian"), "early_lease"), (Bug("SharedDeletionNotes"), "false_abort")]
     {
         let is_caught = (0..SEEDS).any(|seed| {
             let verdict = run(seed, Some(bug)).verdict;

@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use slipring_model::{BucketId, Mutant};
+use slipring_model::{BucketId, planted};
 
 use crate::passwords::{Password, random, sha256};
 use crate::rights::{Demand, Denied};
@@ -225,7 +225,8 @@ impl User {
     /// Removes a token. Returns whether the user had it.
     pub fn revoke_token(&mut self, id: &str) -> bool {
         let before = self.tokens.len();
-        self.tokens.retain(|token| token.id != id || Mutant::KeepUserToken.is_planted());
+        // Planted bug: a revoked token of a user still logs clients in.
+        self.tokens.retain(|token| token.id != id || planted("KeepUserToken"));
         self.tokens.len() < before
     }
 

@@ -13,7 +13,7 @@ use parking_lot::RwLock;
 use rustls::crypto::aws_lc_rs::sign::any_eddsa_type;
 use rustls::pki_types::CertificateDer;
 use rustls::sign::CertifiedKey;
-use slipring_model::{AuthorityId, Mutant, NodeId, TokenId};
+use slipring_model::{AuthorityId, NodeId, TokenId, planted};
 
 use crate::authority::{Authority, CERTIFICATE_LIFE, NODE_NAME, pkcs8, self_signed};
 use crate::certificate::{Distrust, check, node_of};
@@ -120,7 +120,8 @@ impl Credentials {
     }
 
     fn follow(&self, state: &mut State, mut rules: Rules) {
-        if let Some(trusted) = rules.trusted.as_mut().filter(|_| Mutant::KeepFormerAuthority.is_planted()) {
+        // Planted bug: a node still trusts an authority that was replaced.
+        if let Some(trusted) = rules.trusted.as_mut().filter(|_| planted("KeepFormerAuthority")) {
             trusted.extend(state.rules.trusted.iter().flatten());
         }
         if rules.seed != state.rules.seed {
@@ -165,7 +166,8 @@ impl Credentials {
     pub fn examine(&self, chain: &[CertificateDer<'_>]) -> Result<Examined, Distrust> {
         let node = chain.first().and_then(node_of).ok_or(Distrust::Invalid)?;
         let state = self.state.read();
-        if Mutant::TrustUncertified.is_planted() && state.rules.members.contains(&node) {
+        // Planted bug: a peer needs no certificate if the layout lists its id.
+        if planted("TrustUncertified") && state.rules.members.contains(&node) {
             return Ok(Examined { node, distrust: None });
         }
         let trusted = state.rules.trusted.as_ref();

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use redb::StorageBackend;
-use slipring_model::{BucketId, Mutant, Position, Room, Space};
+use slipring_model::{BucketId, Position, Room, Space, planted};
 
 use crate::{Engine, Error, MemoryEngine, RecordKey, Unreadable, Write};
 use files::Files;
@@ -209,7 +209,8 @@ impl FaultyEngine {
     fn sync_with(&self, advance: impl FnOnce(&mut History)) -> Result<(), Error> {
         self.check()?;
         self.check_full(&[])?;
-        if !Mutant::SyncNothing.is_planted() {
+        // Planted bug: a disk reports a sync that it did not do.
+        if !planted("SyncNothing") {
             advance(&mut self.0.history.lock());
         }
         Ok(())
@@ -266,7 +267,8 @@ impl FaultyEngine {
     fn verify(&self, bucket: BucketId, position: Position, key: &[u8]) -> Result<(), Error> {
         let damaged = self.0.damaged.lock();
         let is_damaged = !damaged.is_empty() && damaged.contains(&(bucket, position, key.to_vec()));
-        if is_damaged && !Mutant::ServeDamaged.is_planted() {
+        // Planted bug: a node serves a record that fails its checksum.
+        if is_damaged && !planted("ServeDamaged") {
             let place = format!("the record of a key of bucket {} at position {}", bucket.0, position.0);
             return Err(Error::Damaged { place, detail: "its checksum does not match".to_owned() });
         }

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use slipring_model::{Bug, SLOT_COUNT, limits};
+use slipring_model::{SLOT_COUNT, limits, planted};
 use slipring_service::SavedRecord;
 use slipring_service::keyspace::is_flush_mark;
 use slipring_service::ledger::{self, Line, ShardWrites};
@@ -59,7 +59,8 @@ pub(super) fn cut<'s>(sources: &'s [Source<'s>], at_ms: Option<u64>) -> Result<V
     let decided = |line: &Line| if let Line::Committed { id, .. } = line { Some(*id) } else { None };
     let committed: BTreeSet<_> = ledgers.iter().flatten().filter_map(decided).collect();
     for (cut, lines) in cuts.iter_mut().zip(ledgers) {
-        for line in lines.into_iter().filter(|_| !Bug::RestoreIgnoresPrepared.is_planted()) {
+        // Planted bug: a restore ignores the prepared writes of committed transactions.
+        for line in lines.into_iter().filter(|_| !planted("RestoreIgnoresPrepared")) {
             if let Line::Prepared { id, writes, .. } = line
                 && committed.contains(&id)
             {
@@ -146,7 +147,7 @@ fn malformed() -> Error {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use slipring_model::Position;
+    use slipring_model::{Bug, Position};
     use slipring_node::backup::{LogMark, SavedEntry};
     use slipring_service::Cell;
     use slipring_service::keyspace::ShardRecord;
@@ -225,9 +226,7 @@ mod tests {
     fn each_moment_has_all_of_a_transaction_or_none() {
         let all = vec![Bytes::from("a"), Bytes::from("b")];
         assert_eq!(keys_by_moment(), [vec![], vec![], all.clone(), all.clone(), all]);
-        Bug::plant(Some(Bug::RestoreIgnoresPrepared));
-        let planted = keys_by_moment();
-        Bug::plant(None);
-        assert_eq!(planted.get(2), Some(&vec![Bytes::from("a")]));
+        let _planted = Bug("RestoreIgnoresPrepared").plant();
+        assert_eq!(keys_by_moment().get(2), Some(&vec![Bytes::from("a")]));
     }
 }

@@ -10,7 +10,7 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use futures::future::join_all;
 use slipring_http::grpc::Deadline;
-use slipring_model::{BucketId, Error, ErrorKind, Mutant, Parts};
+use slipring_model::{BucketId, Error, ErrorKind, Parts, planted};
 use slipring_node::accounts::{self, Caller, KeyUse, Right, User, with_caller};
 use slipring_node::{CallOptions, Node};
 
@@ -172,7 +172,8 @@ impl Calls<'_> {
     }
 
     fn is_unchecked(&self, count: &Count) -> bool {
-        Mutant::UncheckedGrpcBatch.is_planted() && count.key != self.first_key
+        // Planted bug: of several limits in one gRPC request, only the first needs a permission.
+        planted("UncheckedGrpcBatch") && count.key != self.first_key
     }
 }
 

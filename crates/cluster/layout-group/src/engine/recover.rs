@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::entry::RaftEntry;
 use openraft::{EntryPayload, Membership};
-use slipring_model::{Mutant, NodeId};
+use slipring_model::{NodeId, planted};
 
 use crate::engine::error::Error;
 use crate::engine::lineage::Lineage;
@@ -80,7 +80,8 @@ impl<M: Machine> Stopped<M> {
     ) -> Result<M, Error> {
         let lineage = Lineage::read(&self.store).map_err(Error::of)?.next(me.0, self.last);
         let voted = self.store.vote().map_err(Error::of)?.map_or(0, |vote| vote.leader_id.term);
-        let left_out = if Mutant::ReuseNumbers.is_planted() { 0 } else { PLACES_LEFT_OUT };
+        // Planted bug: a recovered layout group reuses numbers that the lost voters may have issued.
+        let left_out = if planted("ReuseNumbers") { 0 } else { PLACES_LEFT_OUT };
         // As many terms are left out, because the lost majority may also have elected leaders that this member has missed.
         let vote = Vote::new(voted.max(self.last.map_or(0, |id| id.leader_id.term)) + left_out + 1, me.1);
         let before = LogId::new(vote.leader_id, self.last.map_or(0, |id| id.index) + left_out);

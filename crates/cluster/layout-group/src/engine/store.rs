@@ -14,7 +14,7 @@ use openraft::{LogState, OptionalSend, RaftLogReader};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, TableError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use slipring_model::Mutant;
+use slipring_model::planted;
 use slipring_tasks::block_in_place;
 
 use crate::engine::encoding::{decode, encode};
@@ -192,7 +192,8 @@ impl<M: Machine> RaftLogStorage<Types<M>> for Store {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        if Mutant::ForgetVote.is_planted() {
+        // Planted bug: a voter of the layout group does not persist its vote.
+        if planted("ForgetVote") {
             return Ok(());
         }
         self.put(VOTE, vote)

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use slipring_model::{Error, ErrorKind, Mutant, NodeId, Pattern, limits};
+use slipring_model::{Error, ErrorKind, NodeId, Pattern, limits, planted};
 use slipring_tasks::{lock, run_for};
 use slipring_wire::{Publish, Subscribed, SubscriberCounts, Topic, TopicKind};
 
@@ -202,7 +202,8 @@ impl Subscriptions {
     /// Ends the subscription to a topic, if there is one.
     pub fn remove(&mut self, topic: &Topic) -> bool {
         let is_subscribed = self.topics.remove(topic);
-        if is_subscribed && !Mutant::KeepSubscription.is_planted() {
+        // Planted bug: a subscriber receives messages from channels that it has left.
+        if is_subscribed && !planted("KeepSubscription") {
             self.bytes -= bytes_of(topic);
             self.end(topic);
         }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use slipring_accounts::Right;
 use slipring_clients::{ClientMemory, Held};
-use slipring_model::{Error, ErrorKind, Mutant};
+use slipring_model::{Error, ErrorKind, planted};
 use slipring_wire::{Topic, TopicKind};
 use tokio::sync::Notify;
 
@@ -54,8 +54,8 @@ struct Waiting {
 impl Waiting {
     fn add(&mut self, received: Received) -> bool {
         let bytes = self.held.bytes() + bytes_of(&received);
-        let has_room =
-            self.messages.is_empty() || bytes <= WAITING_BYTES_MAX || Mutant::KeepSlow.is_planted();
+        // Planted bug: all messages for a slow subscriber are kept.
+        let has_room = self.messages.is_empty() || bytes <= WAITING_BYTES_MAX || planted("KeepSlow");
         if self.is_over || !has_room || !self.held.try_set(bytes) {
             self.messages = VecDeque::new();
             self.held.set(0);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::join_all;
-use slipring_model::{Mutant, NodeId};
+use slipring_model::{NodeId, planted};
 use slipring_peering::Peering;
 use slipring_wire::Question;
 
@@ -13,8 +13,9 @@ use slipring_wire::Question;
 pub(crate) fn reachable_and_away(peering: &Peering) -> (Vec<NodeId>, Vec<NodeId>) {
     let layout = peering.layout();
     let members = layout.iter().flat_map(|layout| layout.nodes());
+    // Planted bug: members that have restarted receive no messages for their subscribers.
     let members = members
-        .filter(|(_, entry)| entry.incarnation == 1 || !Mutant::SkipRestarted.is_planted())
+        .filter(|(_, entry)| entry.incarnation == 1 || !planted("SkipRestarted"))
         .map(|(node, _)| *node);
     let (reachable, mut away): (Vec<_>, Vec<_>) =
         members.filter(|node| *node != peering.own.id).partition(|node| peering.is_reachable(*node));
@@ -36,7 +37,8 @@ where
     let asking = peers.into_iter().map(|peer| {
         let (peering, question) = (Arc::clone(peering), question.clone());
         let mut answer = Box::pin(async move {
-            if Mutant::RepeatMessage.is_planted()
+            // Planted bug: a node sends a message for subscribers again if a peer does not answer soon.
+            if planted("RepeatMessage")
                 && let Ok(answer) = peering.ask(peer, question.clone(), patience / 20).await
             {
                 return Some(answer);
@@ -44,7 +46,8 @@ where
             peering.ask(peer, question, patience).await.ok()
         });
         // The first poll sends the question.
-        let first = if Mutant::PublishLater.is_planted() { None } else { answer.as_mut().now_or_never() };
+        // Planted bug: a message for subscribers leaves when its publisher waits for the number of receivers.
+        let first = if planted("PublishLater") { None } else { answer.as_mut().now_or_never() };
         async move { (peer, if let Some(answer) = first { answer } else { answer.await }) }
     });
     join_all(asking.collect::<Vec<_>>())

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use slipring_accounts::Right;
-use slipring_model::{Error, ErrorKind, Mutant, NodeId, limits};
+use slipring_model::{Error, ErrorKind, NodeId, limits, planted};
 use slipring_peering::Peering;
 use slipring_wire::{Publish, SkipEvents, Subscribed, SubscriberCounts, Topic, TopicKind};
 
@@ -213,7 +213,8 @@ impl Channels {
             }
             total
         });
-        let first = if Mutant::PublishLater.is_planted() { None } else { total.as_mut().now_or_never() };
+        // Planted bug: a message for subscribers leaves when its publisher waits for the number of receivers.
+        let first = if planted("PublishLater") { None } else { total.as_mut().now_or_never() };
         first.map_or(Receivers::Pending(total), Receivers::Counted)
     }
 

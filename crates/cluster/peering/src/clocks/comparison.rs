@@ -16,7 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use slipring_model::{Bug, Moment, Mutant, NodeId};
+use slipring_model::{Moment, NodeId, planted};
 
 use super::steady::{SettlingTime, Steady};
 
@@ -247,11 +247,13 @@ impl Clocks {
             None if clocks.len() > 1 => candidates.to_vec(),
             None => Vec::new(),
         };
-        if Mutant::JudgeByOwnClock.is_planted() {
+        // Planted bug: a node decides by its own clock alone whether a value has expired.
+        if planted("JudgeByOwnClock") {
             judgement.possible_us = vec![own_us];
             judgement.time_us = own_us;
         }
-        if Mutant::SweepByOwnClock.is_planted() {
+        // Planted bug: a node removes expired values by its own clock alone.
+        if planted("SweepByOwnClock") {
             judgement.drop_us = Some(own_us);
         }
         let offsets = self.readings.iter().map(|(peer, reading)| (*peer, reading.offset_us));
@@ -296,7 +298,8 @@ impl Clocks {
         let near = clocks.iter().filter(is_near).count();
         let has_majority = near >= self.majority();
         let candidates = self.candidates(clocks);
-        if let Some(last_us) = self.confirmed_us().filter(|_| !Bug::LeaseFollowsMedian.is_planted()) {
+        // Planted bug: leases follow the median of the clocks that answer, even if it may be a wrong clock.
+        if let Some(last_us) = self.confirmed_us().filter(|_| !planted("LeaseFollowsMedian")) {
             let nearest =
                 candidates.iter().copied().min_by_key(|clock| clock.abs_diff(last_us)).unwrap_or(median);
             if has_majority || clocks.len() >= self.majority() && nearest.abs_diff(last_us) <= HOLDOVER_US {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use slipring_membership::{Keyring, Metadata, Zone};
-use slipring_model::{Mutant, NodeId};
+use slipring_model::{NodeId, planted};
 use slipring_ring::Layout;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -33,8 +33,8 @@ pub(super) async fn run(peering: Arc<Peering>, carrier: GossipCarrier, zone: Zon
     loop {
         let layout = layouts.borrow_and_update().clone();
         if let Some(layout) = layout {
-            let agreed =
-                peering.own.trust.gossip_keys(&layout).filter(|_| !Mutant::KeepGossipKey.is_planted());
+            // Planted bug: a node keeps the key of its datagrams when the authority is replaced.
+            let agreed = peering.own.trust.gossip_keys(&layout).filter(|_| !planted("KeepGossipKey"));
             if let Some((first, second)) = agreed.as_ref().filter(|_| keys != agreed) {
                 let changed = Keyring::new(layout.cluster(), first, second.as_ref());
                 if peering.gossip.commands.send(DriverCommand::Keys(changed)).await.is_err() {

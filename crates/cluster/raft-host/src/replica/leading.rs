@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use slipring_model::{Error, EventClass, Mutant, Position, limits, record_name};
+use slipring_model::{Error, EventClass, Position, limits, planted, record_name};
 use slipring_replica::{Proposal, Proposed, changes};
 use slipring_service::keyspace::Waiter;
 use slipring_service::{Cell, KeyEvent};
@@ -192,7 +192,8 @@ impl Leading {
     /// Adds the removal of expired values and dead cells to a proposal.
     pub(super) fn upkeep(&mut self, ctx: &ReplicaContext<'_>, proposal: &mut Proposal<'_>, now_ms: u64) {
         let time = &ctx.local.peering.time;
-        let expired_ms = match time.drop_ms().filter(|_| !Mutant::ExpireWithoutEntry.is_planted()) {
+        // Planted bug: a read of a strong bucket says "expired" by the leader's own clock, and the log does not have it.
+        let expired_ms = match time.drop_ms().filter(|_| !planted("ExpireWithoutEntry")) {
             // A clock that only this node believes must not remove values that no client asks for.
             None => 0,
             // The time for dropping waits for a slow clock, which the shard's clock has left out.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use slipring_model::{Bug, Error, Moment, Position, record_name};
+use slipring_model::{Error, Moment, Position, planted, record_name};
 use slipring_replica::Proposal;
 use slipring_replica::locks::{Locks, Target};
 use slipring_service::ledger::{self, Line, ShardWrites, TransactionId};
@@ -74,7 +74,8 @@ impl Ledger {
             ledger.free_lines.remove(&line);
             match stored {
                 Ok(Line::Prepared { id, anchor, writes }) => {
-                    if !Bug::ElectionUnlocksPrepared.is_planted() {
+                    // Planted bug: a new leader does not lock the keys of the prepared transactions.
+                    if !planted("ElectionUnlocksPrepared") {
                         locks.prepare(id, targets_of(&writes));
                     }
                     ledger.set(id, Stage::Prepared { line, anchor, since: Moment(0) });

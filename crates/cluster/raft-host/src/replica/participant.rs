@@ -4,7 +4,7 @@
 
 use std::sync::atomic::Ordering;
 
-use slipring_model::{Bug, Error, ErrorKind};
+use slipring_model::{Error, ErrorKind, planted};
 use slipring_replica::Proposal;
 use slipring_replica::locks::Locks;
 use slipring_requests::Progress;
@@ -43,7 +43,8 @@ impl Replica {
             ctx.bucket.capture.check_unsealed()?;
             check_not_restoring(ctx)?;
             let is_first = matches!(step.action, Action::Lock { is_first: true, .. });
-            let is_excused = matches!(step.action, Action::Validate) && Bug::IgnoreLostLock.is_planted();
+            // Planted bug: a shard confirms the reads of a transaction whose locks it has lost, as in an election.
+            let is_excused = matches!(step.action, Action::Validate) && planted("IgnoreLostLock");
             let is_lost =
                 proposal.locks().is_none_or(|locks| !locks.is_running(id) && !is_first && !is_excused);
             // A coordinator that does not know of a coming split could separate a key from its object.

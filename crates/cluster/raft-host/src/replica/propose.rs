@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use slipring_model::{Bug, Feature, Moment, Mutant};
+use slipring_model::{Feature, Moment, planted};
 use slipring_raft::{EntryId, Totals};
 use slipring_replica::locks::Contender;
 use slipring_replica::{Proposal, Proposed, SplicedRecords};
@@ -122,7 +122,8 @@ impl Replica {
         }
         if ctx.known.shards > Some(ctx.shard.id.of) {
             self.propose_split(ctx);
-            if !Bug::WriteToParent.is_planted() {
+            // Planted bug: the leader of a shard takes writes after it has proposed its split.
+            if !planted("WriteToParent") {
                 return false;
             }
         }
@@ -271,7 +272,8 @@ impl Replica {
         }
         let mut proposed = proposal.finish();
         in_flight.pages.limit(self.page_cache_bytes);
-        let has_seen = !is_of_reads && in_flight.changes.is_seen() && !Bug::ReplyBeforeCommit.is_planted();
+        // Planted bug: a leader answers a request that has read an entry in flight, before that entry is committed.
+        let has_seen = !is_of_reads && in_flight.changes.is_seen() && !planted("ReplyBeforeCommit");
         if !is_of_reads {
             in_flight.flushed_until = proposed.flushed_until;
             let recount = self.leading.as_mut().and_then(|leading| leading.recount.as_mut());
@@ -337,8 +339,9 @@ impl Replica {
             return proposal;
         }
         let log = self.raft.log();
+        // Planted bug: a new leader runs requests on a state that lacks earlier entries.
         assert!(
-            is_drained == (self.raft.applied().0 == log.last()) || Mutant::RunBeforeApplied.is_planted(),
+            is_drained == (self.raft.applied().0 == log.last()) || planted("RunBeforeApplied"),
             "a proposal begins on the state after the last entry"
         );
         let log_start = log.at(log.base().index).map_or(0, |(_, totals)| totals.revision);
@@ -373,7 +376,8 @@ impl Replica {
             leading.note(ctx, &proposed, now_ms);
             leading.time.note(&proposed, now_ms, totals.time_ms, &mut lag);
         }
-        if Bug::StoreUncommittedPages.is_planted() {
+        // Planted bug: a leader stores the pages of an entry in flight.
+        if planted("StoreUncommittedPages") {
             drop(ctx.bucket.apply(&proposed.changes, &proposed.spliced, &[]));
         }
         let Proposed {

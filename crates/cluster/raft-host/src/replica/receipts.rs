@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use slipring_model::Mutant;
+use slipring_model::planted;
 use slipring_raft::Body;
 
 use super::{Replica, ReplicaContext};
@@ -101,7 +101,8 @@ impl Earlier {
     /// # Errors
     /// The log does not tell.
     pub(super) fn of(&self, ctx: &ReplicaContext<'_>, job: &Job) -> Result<Option<Bytes>, ()> {
-        let Some(doubt) = job.doubt.filter(|_| !Mutant::RunRepeatAgain.is_planted()) else { return Ok(None) };
+        // Planted bug: a request that is repeated after an election runs a second time.
+        let Some(doubt) = job.doubt.filter(|_| !planted("RunRepeatAgain")) else { return Ok(None) };
         let own = || ctx.view.layout.nodes().get(&ctx.local.me).map(|entry| entry.raft_id);
         let origin = job.peer.as_ref().map(|peer| peer.origin).or_else(own).ok_or(())?;
         match self.responses.get(&(origin, job.number)) {

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use slipring_model::{Error, Moment, Mutant};
+use slipring_model::{Error, Moment, planted};
 use slipring_replica::locks::{Contender, Mode, Obstacle, Target};
 use slipring_replica::{Proposal, is_damage, too_late};
 use slipring_requests::{EncodedOutcomes, Pipeline, Progress, ShardRequest};
@@ -255,7 +255,8 @@ impl Replica {
         proposal: &mut Proposal<'_>,
     ) -> Result<Result<(), Error>, Deferral> {
         // The log must have the expiry before a client hears of it.
-        let needs_entry = proposal.take_met_expired() && !Mutant::ExpireWithoutEntry.is_planted();
+        // Planted bug: a read of a strong bucket says "expired" by the leader's own clock, and the log does not have it.
+        let needs_entry = proposal.take_met_expired() && !planted("ExpireWithoutEntry");
         match result {
             Ok(Progress::Done) if !needs_entry => Ok(Ok(())),
             Ok(_) => Err(Deferral::NextProposal),

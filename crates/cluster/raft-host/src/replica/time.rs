@@ -7,7 +7,7 @@
 
 use std::sync::atomic::Ordering;
 
-use slipring_model::{Moment, Mutant, Room};
+use slipring_model::{Moment, Room, planted};
 use slipring_raft::{Body, Totals};
 use slipring_replica::Proposed;
 use slipring_service::Context;
@@ -86,7 +86,8 @@ impl Replica {
         if leading.time.last_ms.saturating_sub(now_ms) < LEAD_MS_MAX {
             now_ms = now_ms.max(leading.time.last_ms);
         }
-        if is_of_reads && Mutant::ExpireWithoutEntry.is_planted() {
+        // Planted bug: a read of a strong bucket says "expired" by the leader's own clock, and the log does not have it.
+        if is_of_reads && planted("ExpireWithoutEntry") {
             now_ms = peering.time.wall_ms();
         }
         let random = (totals.revision ^ peering.own.boot).wrapping_add(now.0 << 20);

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use slipring_model::{Bug, Error, ErrorKind, record_name};
+use slipring_model::{Error, ErrorKind, planted, record_name};
 use slipring_raft::Body;
 use slipring_replica::{Proposal, changes};
 use slipring_requests::Progress;
@@ -223,7 +223,8 @@ fn deletions(bytes: &[u8], last: u64) -> impl Iterator<Item = Deletion> {
 }
 
 fn fingerprint(name: &[u8]) -> u64 {
-    if Bug::SharedDeletionNotes.is_planted() { xxh3_64(name) % 16 } else { xxh3_64(name) }
+    // Planted bug: the deletion of another key counts as a change of a watched key.
+    if planted("SharedDeletionNotes") { xxh3_64(name) % 16 } else { xxh3_64(name) }
 }
 
 fn has_changed() -> Error {

@@ -14,7 +14,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use slipring_model::{Bug, Error};
+use slipring_model::{Error, planted};
 use slipring_replica::View;
 use slipring_requests::ShardAddress;
 use slipring_ring::SplitStage;
@@ -107,7 +107,8 @@ impl Shard {
     /// Whether its jobs belong to its successors.
     #[inline]
     pub(crate) fn passes_jobs_on(&self) -> bool {
-        self.lineage.successors().is_some() && (!Bug::WriteToParent.is_planted() || self.lineage.has_split())
+        // Planted bug: the leader of a shard takes writes after it has proposed its split.
+        self.lineage.successors().is_some() && (!planted("WriteToParent") || self.lineage.has_split())
     }
 
     pub(crate) fn pass_waiting_on(&self) {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use slipring_model::{Bug, Error, ErrorKind, Moment, Position};
+use slipring_model::{Error, ErrorKind, Moment, Position, planted};
 use slipring_replica::Divided;
 use slipring_replica::fetched::{Found, Wanted};
 use slipring_replica::locks::{Age, Mode};
@@ -214,7 +214,8 @@ impl Attempt {
             match vote {
                 Ok(StepAnswer::Done { time_ms, .. }) if !is_over => self.time_ms = self.time_ms.max(time_ms),
                 Ok(StepAnswer::Done { .. }) => self.leave(number),
-                _ if !is_over && Bug::CommitWithoutPrepare.is_planted() => {}
+                // Planted bug: a transaction commits although one of its shards has not prepared it.
+                _ if !is_over && planted("CommitWithoutPrepare") => {}
                 Ok(_) => result = result.and(Err(Failure::Aborted)),
                 Err(error) => result = result.and(Err(error.into())),
             }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use serde::de::DeserializeOwned;
-use slipring_model::{BucketId, Bug, Error, NodeId, Position};
+use slipring_model::{BucketId, Error, NodeId, Position, planted};
 use slipring_requests::{Region, ShardLeaders};
 use slipring_ring::Conversion;
 use slipring_service::keyspace::KeyCopy;
@@ -88,8 +88,8 @@ impl Buckets<'_> {
     pub(super) async fn next_page(&self, scan: &mut Scan) -> Result<Page, Error> {
         let bucket = scan.0.bucket;
         let view = self.converter.local.view();
-        let asks_one =
-            Bug::LastCopyFromOneReplica.is_planted() && view.layout.conversions().fenced().is_some();
+        // Planted bug: the last copy of a conversion reads only one replica.
+        let asks_one = planted("LastCopyFromOneReplica") && view.layout.conversions().fenced().is_some();
         let mut shares = BTreeMap::<NodeId, Vec<Selector>>::new();
         for selector in &scan.0.selectors {
             let (known, place) = view.place(bucket, selector.start()).ok_or_else(outdated)?;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use slipring_layout_group::ProposeError;
 use slipring_model::bucket::EngineKind;
-use slipring_model::{Backoff, BucketId, Bug, Error, ErrorKind, Feature, SLOT_COUNT};
+use slipring_model::{Backoff, BucketId, Error, ErrorKind, Feature, SLOT_COUNT, planted};
 use slipring_replica::PAUSE_MAX;
 use slipring_requests::check_handed_off;
 use slipring_ring::{Amendment, Applied, Conversion, ConversionChange, Proposal};
@@ -279,7 +279,8 @@ impl<'c> Driver<'c> {
     /// Raises a fence, and makes the buckets equal in time. Returns the fence.
     async fn copy_under_fence(&self, copier: &mut Copier<'_>) -> Result<u64, Error> {
         let attempt = copier.buckets.conversion.attempt;
-        if Bug::SwitchWithoutFence.is_planted() {
+        // Planted bug: a conversion switches after a copy during which clients have still written.
+        if planted("SwitchWithoutFence") {
             self.make_durable(copier).await?;
             return self.propose(ConversionChange::Fence(attempt)).await;
         }

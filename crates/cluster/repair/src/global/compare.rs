@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
-use slipring_model::{Backoff, BucketId, Error, ErrorKind, Mutant, PartitionId, Position};
+use slipring_model::{Backoff, BucketId, Error, ErrorKind, PartitionId, Position, planted};
 use slipring_replica::{BucketView, Class, Place, View};
 use slipring_service::Cell;
 use slipring_tasks::warn_limited;
@@ -47,7 +47,8 @@ impl Global {
     /// Runs while both clusters are members.
     pub(super) async fn compare_regularly(&self, neighbour: &Neighbour, interval: Duration) {
         let mut last = BTreeMap::<BucketId, (Instant, u32)>::new();
-        while !Mutant::SkipClusterExchange.is_planted() {
+        // Planted bug: clusters never compare their global buckets.
+        while !planted("SkipClusterExchange") {
             sleep(interval.min(INTERVAL / 5)).await;
             let outboxes: Vec<_> = neighbour
                 .outboxes

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use slipring_model::{BucketId, Bug, Error, Floor, Mutant, NodeId, Timestamp};
+use slipring_model::{BucketId, Error, Floor, NodeId, Timestamp, planted};
 use slipring_replica::View;
 use slipring_requests::Requests;
 use slipring_ring::{GlobalChange, Lineage};
@@ -110,7 +110,8 @@ impl Global {
             tracing::debug!(member, bucket = %named.0, %error, "a cluster holds up the purge");
             slow.push(member);
         }
-        let counts = |answer: &Result<_, _>| answer.is_ok() || !Mutant::PurgeWithoutClusters.is_planted();
+        // Planted bug: a round of the purge does not wait for a cluster that is away.
+        let counts = |answer: &Result<_, _>| answer.is_ok() || !planted("PurgeWithoutClusters");
         answers.into_iter().filter(counts).collect::<Result<_, _>>().map_err(|_| slow)
     }
 
@@ -174,7 +175,8 @@ fn floor_to_seal(clusters: &[Readiness], mut clocks_ms: Vec<u64>) -> Floor {
     clocks_ms.sort_unstable();
     let majority_ms = clocks_ms.iter().nth_back(clocks_ms.len() / 2).copied().unwrap_or(0);
     let mut stamp = clusters.iter().map(|ready| ready.floor.stamp).max().unwrap_or_default();
-    if !Bug::SpreadFastestClock.is_planted() {
+    // Planted bug: the fastest clock of all regions raises the timestamps of every key.
+    if !planted("SpreadFastestClock") {
         stamp = stamp.min(Timestamp::from_unix_ms(majority_ms));
     }
     // Every cluster has passed this time, so none can still renew a TTL that ended before it. The next round delivers the

@@ -1,6 +1,6 @@
 //! Hands a partition over, page by page, to a node that takes it over.
 
-use slipring_model::{Error, ErrorKind, Mutant, NodeId};
+use slipring_model::{Error, ErrorKind, NodeId, planted};
 use slipring_replica::Place;
 use slipring_wire::{Page, Pull, Reply};
 
@@ -11,7 +11,8 @@ impl Moves {
     /// Waits until this node uses the layout of a move and its fences are in force.
     pub(crate) async fn wait_for_layout(&self, pull: &Pull) -> Result<(), Error> {
         let routing = &self.local.routing;
-        let is_known = *routing.epochs().borrow() >= pull.epoch || Mutant::SkipBarrier.is_planted();
+        // Planted bug: a node takes over a partition before its sources know of the move.
+        let is_known = *routing.epochs().borrow() >= pull.epoch || planted("SkipBarrier");
         match is_known || routing.at_least(pull.epoch, self.local.timeouts.request).await {
             true => Ok(()),
             false => Err(Error::unavailable("this node does not know that layout yet")),
@@ -50,7 +51,8 @@ impl Moves {
 
 /// Whether `me` holds all data of a partition and may hand it over to a node that uses the layout `epoch`.
 fn may_hand_over(place: &Place, me: NodeId, epoch: u64) -> bool {
-    (epoch >= place.since || Mutant::IgnoreFence.is_planted()) && place.is_held_by(me)
+    // Planted bug: a replica answers requests that were made under an older layout.
+    (epoch >= place.since || planted("IgnoreFence")) && place.is_held_by(me)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::{Mutex, MutexGuard};
-use slipring_model::{BucketId, Mutant, PartitionId};
+use slipring_model::{BucketId, PartitionId, planted};
 use slipring_replica::{BucketView, View};
 use slipring_ring::{Layout, MoveId, TableId};
 use slipring_storage::MetaStore;
@@ -146,7 +146,8 @@ impl HeldPartitions {
             let (shared, table) = (TableId::shared(made_with), bucket.table(*id));
             let noted = held.range((shared, 0)..=(shared, u16::MAX));
             let carried: Held = noted.map(|((_, partition), now)| ((table, *partition), *now)).collect();
-            if !Mutant::ForgetHeld.is_planted() {
+            // Planted bug: a node forgets which data of a bucket it holds when the bucket gets its own table.
+            if !planted("ForgetHeld") {
                 held.extend(carried);
             }
         }
@@ -227,7 +228,8 @@ pub(super) struct Leftover {
 impl Leftover {
     /// Whether there may be data here that must be removed first.
     pub(super) fn has_data(&self) -> bool {
-        self.had.is_some() && !Mutant::KeepLeftovers.is_planted()
+        // Planted bug: data from an earlier assignment counts as data of the new one.
+        self.had.is_some() && !planted("KeepLeftovers")
     }
 }
 

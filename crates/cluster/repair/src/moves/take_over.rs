@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use slipring_model::{BucketSpec, Error, Mutant, NodeId, PartitionId, Position};
+use slipring_model::{BucketSpec, Error, NodeId, PartitionId, Position, planted};
 use slipring_replica::{BucketView, Class, PIECE_RECORDS, Refusal, View, Writer};
 use slipring_ring::reconciler::sources_needed;
 use slipring_ring::{Holders, MoveId, NodeState};
@@ -93,7 +93,8 @@ impl Moves {
             // The gossip of a newcomer may need a minute to report a member that it has never heard.
             let is_away = |node| !self.local.peering.is_reachable(node);
             let needed = sources_needed(holders, quorum, |node| is_given_up(view, node), is_away);
-            let all = if Mutant::CopyFromNext.is_planted() { holders.target() } else { &holders.replicas };
+            // Planted bug: a node copies a partition from its next replicas and not from its current ones.
+            let all = if planted("CopyFromNext") { holders.target() } else { &holders.replicas };
             let mut told = usize::from(all.iter().any(|replica| replica.node == self.local.me));
             for source in all.iter().map(|replica| replica.node).filter(|node| *node != self.local.me) {
                 if !is_current() {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use slipring_model::{BucketId, Bug, Floor, Mutant, NodeId, PartitionId, Timestamp};
+use slipring_model::{BucketId, Floor, NodeId, PartitionId, Timestamp, planted};
 use slipring_ring::{Holders, Layout, Round};
 use slipring_wire::{Stock, Stocks};
 
@@ -69,7 +69,8 @@ impl Answers {
     fn waits_for(&self, layout: &Layout, bucket: BucketId, holders: &Holders) -> BTreeSet<NodeId> {
         let mut lacking = self.lacking(bucket, holders);
         let is_sloppy = layout.buckets().get(&bucket).is_some_and(|entry| entry.policy.is_sloppy());
-        if is_sloppy && !Bug::PurgeIgnoresStandIns.is_planted() {
+        // Planted bug: the purge of a sloppy bucket waits only for the replicas.
+        if is_sloppy && !planted("PurgeIgnoresStandIns") {
             // The first answer shows that each handoff came before the exchanges, and the last one that its removal is synced.
             lacking.extend(layout.nodes().keys().filter(|node| !self.is_sound(bucket, **node)));
         }
@@ -92,8 +93,9 @@ impl Answers {
                 let Some(holders) = layout.holders(bucket, PartitionId(*partition)) else { return false };
                 let lacking = self.waits_for(layout, bucket, holders);
                 waits_for.extend(&lacking);
+                // Planted bug: a floor counts as seen once a majority of the replicas has confirmed it.
                 lacking.is_empty()
-                    || Mutant::ConfirmByMajority.is_planted() && lacking.len() * 2 < holders.replicas.len()
+                    || planted("ConfirmByMajority") && lacking.len() * 2 < holders.replicas.len()
             };
             let (late, usual) = (0..layout.partition_count())
                 .filter(is_ready)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use slipring_model::{BucketId, Mutant, NodeId, Timestamp};
+use slipring_model::{BucketId, NodeId, Timestamp, planted};
 use slipring_replica::View;
 use slipring_requests::Requests;
 use slipring_ring::{Command, PURGE_LEVEL};
@@ -29,8 +29,9 @@ impl Purge {
             due = Instant::now() + interval;
             let view = self.local.view();
             let leads = self.local.routing.group().is_leader() && self.local.peering.may_serve();
+            // Planted bug: replicas never run exchanges.
             let is_possible =
-                view.level >= PURGE_LEVEL && !view.layout.is_moving() && !Mutant::SkipExchange.is_planted();
+                view.level >= PURGE_LEVEL && !view.layout.is_moving() && !planted("SkipExchange");
             let waits_for = match leads && is_possible {
                 true => self.round(&requests, &view).await,
                 false => BTreeSet::new(),

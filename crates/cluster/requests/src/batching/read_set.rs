@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use slipring_model::{Mutant, Position, limits};
+use slipring_model::{Position, limits, planted};
 use slipring_replica::{Compared, QuorumReplica, transaction};
 use slipring_service::Scope;
 
@@ -59,6 +59,7 @@ impl ReadSet {
             Position::of(header).slot() == position.slot()
                 && matches!(bucket.compare_key(header, Some(*digest), None), Ok(Some(Compared::Equal)))
         };
-        self.whole.iter().all(is_equal) || Mutant::CountStaleCopy.is_planted()
+        // Planted bug: a node counts the members of its own copy without a look at the other replicas.
+        self.whole.iter().all(is_equal) || planted("CountStaleCopy")
     }
 }

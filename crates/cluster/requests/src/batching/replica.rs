@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use slipring_model::bucket::Durability;
-use slipring_model::{Error, ErrorKind, Mutant, NodeId, Position, limits};
+use slipring_model::{Error, ErrorKind, NodeId, Position, limits, planted};
 use slipring_replica::{Class, Refusal, Waiter, Writer, transaction};
 use slipring_service::Scope;
 use slipring_wire::{Ack, BatchRequest, DigestMany, Reply, StoreMany};
@@ -121,8 +121,8 @@ impl Copies {
         let results = Writer::change_all(known.bucket.quorum(), rows, |writer, position, [key, cell]| {
             view.place(*bucket, position).and_then(|(_, place)| place.mine).ok_or(Refusal::Stale)?;
             let winning = writer.merge(position, key, cell, *epoch)?;
-            let Some(winning) = winning.filter(|_| *is_overwrite && !Mutant::IgnoreOvertaken.is_planted())
-            else {
+            // Planted bug: a replica that holds a later value than a write acknowledges that write without reporting it.
+            let Some(winning) = winning.filter(|_| *is_overwrite && !planted("IgnoreOvertaken")) else {
                 return Ok(Ack::Stored);
             };
             bytes += winning.len();

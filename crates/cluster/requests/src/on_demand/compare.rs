@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use slipring_model::{BucketId, Error, Mutant, NodeId, Position, record_name};
+use slipring_model::{BucketId, Error, NodeId, Position, planted, record_name};
 use slipring_peering::Peering;
 use slipring_replica::{Compared, QuorumReplica, first_of, is_damage};
 use slipring_service::keyspace::{HEADER_SLICE, Indexer, Slice, slice_name};
@@ -129,7 +129,8 @@ impl Requests {
                 self.summarized((params.bucket, key), |bucket| bucket.digest_of_key(key, indexer)).await?,
             ));
         }
-        while !digests.is_empty() && !Mutant::CountStaleCopy.is_planted() {
+        // Planted bug: a node counts the members of its own copy without a look at the other replicas.
+        while !digests.is_empty() && !planted("CountStaleCopy") {
             let compare = Compare { bucket: params.bucket, epoch, keys: digests };
             let answers = self.ask_quorum(&compare, params).await?;
             let Some(first) = answers.iter().map(|answer| answer.index).min() else { break };

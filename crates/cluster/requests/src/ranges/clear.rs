@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use slipring_model::{BucketId, Error, ErrorKind, Mutant, NodeId, Position};
+use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position, planted};
 use slipring_replica::{BucketView, Clearing, Place, Refusal};
 use slipring_replication::{Quorums, Shortfall};
 use slipring_tasks::Boxed;
@@ -203,7 +203,8 @@ impl Ranges {
             let cells = page.cells.into_iter().map(|(key, cell)| ((Position::of(&key), key), cell)).collect();
             let mut round = Round { bucket, place, epoch: view.epoch(), range, cells };
             let told = self.send_round(&round).await?;
-            if told.keys.is_empty() || Mutant::ClearOneReplica.is_planted() {
+            // Planted bug: a bucket is cleared only of the keys that one replica of each partition holds.
+            if told.keys.is_empty() || planted("ClearOneReplica") {
                 return Ok(Cleared { count: page.count, next: told.next.or(next) });
             }
             let more = bucket.bucket.quorum().clear_told(from, &told.keys, &clearing())?;

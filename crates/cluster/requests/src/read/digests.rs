@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use slipring_model::{Error, Mutant, Position};
+use slipring_model::{Error, Position, planted};
 use slipring_replica::{Class, transaction};
 use slipring_service::{Access, Context, Scope, digest_of, with_cell};
 use slipring_wire::{DigestMany, Packer, Request};
@@ -77,8 +77,9 @@ pub(super) fn keep_equal(
     theirs: &[CellDigest],
 ) {
     for (index, (own, theirs)) in own.iter().zip(theirs).enumerate() {
+        // Planted bug: a group of changes that read first runs on this node's copies although the digests of the other replica differ.
         if *own != Some(*theirs)
-            && !Mutant::ChangeWithoutQuorum.is_planted()
+            && !planted("ChangeWithoutQuorum")
             && let Some(differing) = batch.take(index)
         {
             requests.submit(differing, &[], None);
@@ -150,7 +151,8 @@ fn run_if_equal(
     let (key, mut result) = (operation.key().clone(), None);
     let read = target.bucket.bucket.read(target.position, &key, &mut |record| {
         let differs = |digest: &CellDigest| record.map(digest_of).transpose() != Ok(*digest);
-        if digest.is_some_and(differs) && !Mutant::IgnoreDigests.is_planted() {
+        // Planted bug: a group of reads answers from this node's copies although the digests of the other replica differ.
+        if digest.is_some_and(differs) && !planted("IgnoreDigests") {
             return;
         }
         // The service copies a large value only if clients have the memory for it.

@@ -10,7 +10,7 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use slipring_model::{BucketId, Bug, Error, ErrorKind, Moment, limits};
+use slipring_model::{BucketId, Error, ErrorKind, Moment, limits, planted};
 
 use crate::operation::HeldBack;
 use crate::requests::Requests;
@@ -107,8 +107,10 @@ impl Pipeline {
     pub(crate) fn push(&mut self, request: ShardRequest, deadline: Moment) {
         self.deadline = self.deadline.min(deadline);
         self.is_read = self.is_read && request.is_read();
-        if Bug::ReadOvertakesWrite.is_planted() && request.is_read()
-            || Bug::WriteOvertakesRead.is_planted() && !request.is_read()
+        // Planted bug: a read of a shard does not wait for the earlier writes of its pipeline.
+        // Planted bug: a write to a shard takes effect before an earlier read of its pipeline.
+        if planted("ReadOvertakesWrite") && request.is_read()
+            || planted("WriteOvertakesRead") && !request.is_read()
         {
             let alike = self.requests.iter().take_while(|other| other.is_read() == request.is_read());
             return self.requests.insert(alike.count(), request);

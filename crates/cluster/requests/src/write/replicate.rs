@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use slipring_model::{BucketId, Error, ErrorKind, Mutant, NodeId, Position};
+use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position, planted};
 use slipring_replica::{BucketView, View, Waiter, transaction};
 use slipring_replication::{WriteEffect, WriteInput, WriteOutcome};
 use slipring_service::Bundle;
@@ -305,7 +305,8 @@ pub(super) fn rows_of(cells: &Packed<2>) -> Vec<[&[u8]; 2]> {
 fn settled(outcome: WriteOutcome) -> Result<(), Error> {
     match outcome {
         WriteOutcome::Stored => Ok(()),
-        WriteOutcome::Unknown { acked } if Mutant::TimeOutIsFailure.is_planted() => {
+        // Planted bug: a node reports a write with an unknown outcome as failed.
+        WriteOutcome::Unknown { acked } if planted("TimeOutIsFailure") => {
             Err(Error::unavailable(format!("{acked} acknowledged in time")))
         }
         WriteOutcome::Unknown { acked } => Err(unacknowledged(acked)),

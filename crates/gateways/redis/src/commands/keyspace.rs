@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use slipring_formats::resp::{Command, decimal};
-use slipring_model::{BucketId, Cursor, Error, Mutant, Parts, Pattern, Position, limits};
+use slipring_model::{BucketId, Cursor, Error, Parts, Pattern, Position, limits, planted};
 use slipring_node::Internals;
 
 use super::row::{Row, row};
@@ -187,7 +187,8 @@ async fn select(
     mut pattern: Option<&mut Pattern>,
     found: &mut Vec<Bytes>,
 ) {
-    let caller = session.choices.login.limited().filter(|_| !Mutant::UncheckedScan.is_planted());
+    // Planted bug: `SCAN` lists keys that its user must not see.
+    let caller = session.choices.login.limited().filter(|_| !planted("UncheckedScan"));
     for key in keys {
         let is_visible = caller.as_ref().is_none_or(|caller| caller.sees(session.bucket, &key));
         if is_visible && pattern.as_mut().is_none_or(|pattern| pattern.matches(&key)) {

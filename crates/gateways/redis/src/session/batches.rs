@@ -9,7 +9,7 @@
 use std::mem::take;
 
 use bytes::Bytes;
-use slipring_model::{Bug, Error, ErrorKind, limits};
+use slipring_model::{Error, ErrorKind, limits, planted};
 use slipring_node::{
     Address, BatchAnswer, CallOptions, HeldBack, Internals, Mailbox, RequestDelivery as Delivery,
     begin_sequence, release_held_back, submit_to_batch,
@@ -371,5 +371,7 @@ fn is_shared(error: &Error) -> bool {
 
 /// These planted bugs swap the requests of a pipeline, so they need its reads and writes in different batches.
 fn reorders_requests() -> bool {
-    Bug::ReadOvertakesWrite.is_planted() || Bug::WriteOvertakesRead.is_planted()
+    // Planted bug: a read of a shard does not wait for the earlier writes of its pipeline.
+    // Planted bug: a write to a shard takes effect before an earlier read of its pipeline.
+    planted("ReadOvertakesWrite") || planted("WriteOvertakesRead")
 }

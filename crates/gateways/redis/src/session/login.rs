@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use slipring_formats::resp::Command;
-use slipring_model::{BucketId, Mutant};
+use slipring_model::{BucketId, planted};
 use slipring_node::accounts::{Accounts, Caller, DEFAULT_USER, Denied, LoginError};
 use slipring_node::{Internals, Node, TopicKind};
 
@@ -130,7 +130,8 @@ pub(super) fn authorize(session: &Session, spec: &Spec, words: &[Bytes]) -> Resu
         return Ok(());
     }
     let caller = login.caller().ok_or(Rejection::NoLogin)?;
-    if Mutant::UncheckedMget.is_planted() && spec.name == "mget" {
+    // Planted bug: `MGET` needs no permission.
+    if planted("UncheckedMget") && spec.name == "mget" {
         return Ok(());
     }
     check(session, caller, spec, words).map_err(Rejection::Denied)

@@ -5,7 +5,7 @@
 //!
 //! Invariant: nothing waits within a burst, so what it has read stays true for all its commands.
 
-use slipring_model::Mutant;
+use slipring_model::planted;
 use slipring_node::{Arrival, Internals, OpenSpan};
 
 use super::pipeline::{Fate, Source};
@@ -82,9 +82,10 @@ impl Session {
             if fate == Fate::Ran {
                 let span = if is_traced { self.begin_span(command.spec) } else { None };
                 if span.is_some() || !self.try_start(handler, command, &mut arrival) {
+                    // Planted bug: a Redis command runs when a transaction queues it, and again at `EXEC`.
                     return Some(Suspended { handler, span, before });
                 }
-            } else if Mutant::RunQueued.is_planted() && self.writer.counts.error_count == before.errors {
+            } else if planted("RunQueued") && self.writer.counts.error_count == before.errors {
                 self.end(&mut command.clone(), fate, before, None);
                 return Some(Suspended { handler, span: None, before: self.mark() });
             }
@@ -213,7 +214,7 @@ impl Session {
             None => start.await,
         }
         self.end(command, Fate::Ran, before, span);
-        if is_queued && Mutant::RunQueued.is_planted() {
+        if is_queued && planted("RunQueued") {
             self.writer.out.truncate(before.written);
             self.pipeline.hide_last();
         }

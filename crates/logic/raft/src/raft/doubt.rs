@@ -9,7 +9,7 @@
 //! Source: Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage" (2018).
 
 use serde::{Deserialize, Serialize};
-use slipring_model::{Bug, NodeId};
+use slipring_model::{NodeId, planted};
 
 use super::Raft;
 use crate::log::EntryId;
@@ -39,7 +39,8 @@ impl Raft {
     pub fn doubt_tail(&mut self) {
         let term = self.vote.term;
         // In term 0 no leader has sent an entry, and the only voter has nobody to ask.
-        if term == 0 || self.is_only_voter() || Bug::TrustTornLog.is_planted() {
+        // Planted bug: a replica whose log ends at a torn write votes as if it had never acknowledged that write.
+        if term == 0 || self.is_only_voter() || planted("TrustTornLog") {
             return;
         }
         // The leader of any later term had all committed entries, and so has a log with one of its entries.
@@ -73,7 +74,8 @@ impl Raft {
     /// Whether the sync that [`Raft::begin_sync`] has asked for must be marked, so that later damage cannot pass for a torn write.
     #[must_use]
     pub fn needs_marked_sync(&self) -> bool {
-        let has_voted = self.synced.vote != Some(self.vote) && !Bug::VoteBeforeMark.is_planted();
+        // Planted bug: a vote counts before its sync is marked, so damage can take it unnoticed.
+        let has_voted = self.synced.vote != Some(self.vote) && !planted("VoteBeforeMark");
         let voters_index = self.log.voters_index();
         has_voted
             || self.synced.voters_index != voters_index

@@ -2,7 +2,7 @@
 //!
 //! Source: Ongaro (2014), 3.4 and 9.6.
 
-use slipring_model::{Bug, NodeId};
+use slipring_model::{NodeId, planted};
 
 use super::follower::Following;
 use super::{Effect, Raft, Role, SILENT_TICKS, Vote};
@@ -67,9 +67,10 @@ impl Raft {
 
     /// Whether its vote is on the way to the disk. Another election would only make that sync useless.
     pub(super) fn is_storing_vote(&self) -> bool {
+        // Planted bug: an election ends after a fixed time, even while its votes are on their way to the disks.
         self.vote.candidate.is_some()
             && self.synced.vote.is_some_and(|synced| synced != self.vote)
-            && !Bug::FixedElectionTimeout.is_planted()
+            && !planted("FixedElectionTimeout")
     }
 
     /// A candidate needs its own vote.
@@ -80,7 +81,7 @@ impl Raft {
     fn begin_trial(&mut self, effects: &mut Vec<Effect>) {
         self.timer = self.draw(2, 4) + self.reluctance();
         let votes = match &mut self.role {
-            Role::Candidate(candidacy) if !Bug::FixedElectionTimeout.is_planted() => candidacy.votes.take(),
+            Role::Candidate(candidacy) if !planted("FixedElectionTimeout") => candidacy.votes.take(),
             _ => None,
         };
         self.role = Role::Candidate(Candidacy { trial_votes: Some(Vec::new()), votes });
@@ -109,7 +110,8 @@ impl Raft {
     /// A voter with a restored disk has forgotten terms. If terms were only counted, it could help to repeat one, so that two entries
     /// had one id. And a replica that was away could win with a forgotten term, and replace the writes since the restore.
     fn next_term(&self) -> u64 {
-        let second = if Bug::RepeatTerms.is_planted() { 0 } else { self.time_ms / 1000 };
+        // Planted bug: a term is always the last one plus one, so a voter with a restored disk helps to repeat terms.
+        let second = if planted("RepeatTerms") { 0 } else { self.time_ms / 1000 };
         second.max(self.vote.term + 1)
     }
 

@@ -1,6 +1,6 @@
 //! A follower: it copies the log of its leader, and answers once for all messages that have arrived together.
 
-use slipring_model::{Bug, NodeId};
+use slipring_model::{NodeId, planted};
 
 use super::{Effect, Raft, Role};
 use crate::log::{Base, Entry, EntryId};
@@ -108,7 +108,8 @@ impl Raft {
     /// Whether this replica has committed another entry in the place of one of the leader's. Raft excludes that, unless a voter
     /// has forgotten entries because its disk was restored.
     fn contradicts_committed(&self, id: EntryId) -> bool {
-        id.index <= self.commit && self.log.conflicts_with(id) && !Bug::TrustCommittedEntries.is_planted()
+        // Planted bug: a follower assumes that its committed entries equal the leader's.
+        id.index <= self.commit && self.log.conflicts_with(id) && !planted("TrustCommittedEntries")
     }
 
     /// Acknowledges nothing, and asks for a new log once in a round.

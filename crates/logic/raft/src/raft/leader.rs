@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use slipring_model::{Moment, Mutant, NodeId};
+use slipring_model::{Moment, NodeId, planted};
 
 use super::lease::Lease;
 use super::{Effect, Raft, Role, SILENT_TICKS};
@@ -84,7 +84,8 @@ impl Raft {
     #[must_use]
     pub fn leads_since(&self) -> Option<u64> {
         let Role::Leader(leading) = &self.role else { return None };
-        let has_applied = self.applied >= leading.first || Mutant::RunBeforeApplied.is_planted();
+        // Planted bug: a new leader runs requests on a state that lacks earlier entries.
+        let has_applied = self.applied >= leading.first || planted("RunBeforeApplied");
         (has_applied && self.health.is_whole).then_some(leading.first)
     }
 
@@ -96,7 +97,7 @@ impl Raft {
         let Role::Leader(leading) = &self.role else { return false };
         let last = self.log.last().index;
         let has_applied = self.applied >= leading.first.max(self.log.voters_index())
-            || Mutant::RunBeforeApplied.is_planted() && last == leading.first;
+            || planted("RunBeforeApplied") && last == leading.first;
         has_applied && self.health.is_whole && leading.successor.is_none()
     }
 
@@ -112,7 +113,8 @@ impl Raft {
     #[must_use]
     pub fn confirmed(&self) -> u64 {
         match &self.role {
-            Role::Leader(leading) if Mutant::ReadWithoutQuorum.is_planted() => leading.round,
+            // Planted bug: the leader of a shard answers a read without asking whether it still leads.
+            Role::Leader(leading) if planted("ReadWithoutQuorum") => leading.round,
             Role::Leader(leading) => leading.confirmed,
             _ => 0,
         }

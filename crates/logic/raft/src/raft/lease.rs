@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use slipring_model::{Bug, Moment, NodeId};
+use slipring_model::{Moment, NodeId, planted};
 
 use super::{Effect, Raft, Role};
 use crate::message::Message;
@@ -42,7 +42,8 @@ impl Raft {
     /// Notes, before the first input, that the replica may have made a promise just before its start. No promise is stored.
     pub fn assume_promise(&mut self) {
         // A promise needs a synced term, and a leader besides this replica.
-        if self.vote.term > 0 && !self.is_only_voter() && !Bug::VoteRightAfterRestart.is_planted() {
+        // Planted bug: a replica forgets its promise to a leader when it restarts.
+        if self.vote.term > 0 && !self.is_only_voter() && !planted("VoteRightAfterRestart") {
             self.promised_until = self.uptime.after(PROMISE);
         }
     }
@@ -79,7 +80,8 @@ impl Raft {
     /// Ends the lease for the rest of the term, because the order to take over may arrive at any later time.
     pub(super) fn give_up_lease(&mut self, effects: &mut Vec<Effect>) {
         let Role::Leader(leading) = &mut self.role else { return };
-        leading.lease.is_given_up = !Bug::LeaseSurvivesTransfer.is_planted();
+        // Planted bug: a leader keeps its lease after it has ordered a follower to take over.
+        leading.lease.is_given_up = !planted("LeaseSurvivesTransfer");
         // A group without leases may have replicas that cannot read this message.
         if leading.lease.asked_at.is_some() {
             for node in self.followers() {

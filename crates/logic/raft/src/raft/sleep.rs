@@ -5,7 +5,7 @@
 //!
 //! Invariant: silence during a sleep counts towards the election timeout. A node heartbeat confirms no read and commits no entry.
 
-use slipring_model::{Bug, NodeId};
+use slipring_model::{NodeId, planted};
 
 use super::leader::{Leading, Progress};
 use super::{Raft, Role};
@@ -54,8 +54,8 @@ impl Sleep {
     /// Whether a peer is silent, so that the replica needs the next tick itself.
     #[must_use]
     pub fn is_over(&self) -> bool {
-        self.peers.iter().any(|peer| peer.silent_ticks >= SILENT_TICKS_MAX)
-            && !Bug::SleepThroughSilence.is_planted()
+        // Planted bug: a sleeping replica does not notice that the heartbeats of a node have stopped.
+        self.peers.iter().any(|peer| peer.silent_ticks >= SILENT_TICKS_MAX) && !planted("SleepThroughSilence")
     }
 
     /// Takes a tick in place of the replica.

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the election timeout is between `SILENT_TICKS` and `ELECTION_TICKS_MAX`, so a dead leader is always replaced.
 
-use slipring_model::Bug;
+use slipring_model::planted;
 
 use super::SILENT_TICKS;
 
@@ -60,7 +60,8 @@ impl Timing {
 
     /// The silence after which a leader or a quorum counts as gone. Heartbeats need no sync, so the disk plays no part.
     pub(super) fn election_ticks(&self) -> u32 {
-        if Bug::FixedElectionTimeout.is_planted() {
+        // Planted bug: an election ends after a fixed time, even while its votes are on their way to the disks.
+        if planted("FixedElectionTimeout") {
             return SILENT_TICKS;
         }
         let backoff = SILENT_TICKS.saturating_mul(2_u32.saturating_pow(self.elections.saturating_sub(1)));
@@ -69,6 +70,6 @@ impl Timing {
 
     /// The time in which another replica stores a vote or an entry and answers, if its disk is like this one.
     pub(super) fn commit_ticks(&self) -> u32 {
-        if Bug::FixedElectionTimeout.is_planted() { 0 } else { self.sync_ticks + self.delay_ticks }
+        if planted("FixedElectionTimeout") { 0 } else { self.sync_ticks + self.delay_ticks }
     }
 }

@@ -1,7 +1,7 @@
 //! Members: their identity, addresses and role.
 
 use serde::{Deserialize, Serialize};
-use slipring_model::{Mutant, NodeId, Signature, StorageId, Versions};
+use slipring_model::{NodeId, Signature, StorageId, Versions, planted};
 
 /// The addresses of a node, each as `host:port`, and its name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -109,7 +109,8 @@ impl NodeEntry {
     /// Whether a start of this member used an older copy of its data directory than the registered start.
     #[must_use]
     pub fn is_rolled_back(&self, incarnation: u64, boot: u64) -> bool {
-        is_older((incarnation, boot), (self.incarnation, self.boot)) && !Mutant::AcceptRollback.is_planted()
+        // Planted bug: a node accepts a data directory that was rolled back.
+        is_older((incarnation, boot), (self.incarnation, self.boot)) && !planted("AcceptRollback")
     }
 }
 

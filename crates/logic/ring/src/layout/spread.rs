@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use slipring_model::copies::ON_ALL_NODES;
-use slipring_model::{BucketId, Mutant, limits};
+use slipring_model::{BucketId, limits, planted};
 
 use super::{BucketEntry, Layout, Refused};
 
@@ -107,7 +107,8 @@ impl Layout {
         let Some(entry) = self.buckets.get_mut(&bucket).filter(|entry| entry.made_with.is_none()) else {
             return;
         };
-        let shared = self.tables.get(&entry.table(bucket)).filter(|_| !Mutant::JumpTables.is_planted());
+        // Planted bug: if a bucket's number of copies changes, the new placement applies at once and no data moves.
+        let shared = self.tables.get(&entry.table(bucket)).filter(|_| !planted("JumpTables"));
         let table = shared.cloned().unwrap_or_default();
         entry.made_with = Some(entry.policy.replicas);
         self.tables.insert(TableId::own(bucket), table);

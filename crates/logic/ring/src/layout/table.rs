@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use slipring_model::{Mutant, NodeId, limits};
+use slipring_model::{NodeId, limits, planted};
 
 use super::{Layout, StandIns, TableId};
 use crate::placement::{Burdens, Infeasible, Placement, Request, even_out, solve, solve_beside};
@@ -102,7 +102,8 @@ impl Holders {
                 *self = Self { replicas: target, next: None, since };
             }
             _ => {
-                let session = if Mutant::ReuseSession.is_planted() { 0 } else { index };
+                // Planted bug: all moves of a partition share one session number.
+                let session = if planted("ReuseSession") { 0 } else { index };
                 self.next = Some(Move { replicas: target, session });
                 self.since = since;
             }
@@ -207,7 +208,8 @@ impl Layout {
 /// The `nth` replica that a command places. Its dots must differ from those of the others.
 fn new_replica(node: NodeId, index: u64, nth: usize) -> Replica {
     const { assert!(limits::REPLICAS_MAX < 8) };
-    let (index, nth) = (if Mutant::ReuseAssignment.is_planted() { 0 } else { index }, nth as u64);
+    // Planted bug: a replica gets the assignment number of an earlier one.
+    let (index, nth) = (if planted("ReuseAssignment") { 0 } else { index }, nth as u64);
     // Buckets on all nodes can have more than eight copies. The highest bit separates their numbers from the others.
     let assignment = if nth < 8 { (index << 3) + nth } else { 1 << 63 | index << 16 | nth };
     Replica { node, assignment }

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use slipring_model::{AuthorityId, Mutant, TokenId, limits};
+use slipring_model::{AuthorityId, TokenId, limits, planted};
 
 use super::Refused;
 
@@ -124,7 +124,8 @@ impl Trust {
             }
             TrustChange::Finish(id) => drop(self.former.take_if(|former| former.id == *id)),
             TrustChange::AddToken { id, entry, now_s } => self.add_token(*id, entry, *now_s)?,
-            TrustChange::RevokeToken(_) if Mutant::KeepJoinToken.is_planted() => {}
+            // Planted bug: a revoked token still admits nodes.
+            TrustChange::RevokeToken(_) if planted("KeepJoinToken") => {}
             TrustChange::RevokeToken(id) => drop(self.tokens.remove(id)),
         }
         Ok(*self != before)

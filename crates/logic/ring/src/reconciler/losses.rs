@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use slipring_model::copies::ON_ALL_NODES;
-use slipring_model::{BucketName, BucketPolicy, Bug, NodeId, PartitionId};
+use slipring_model::{BucketName, BucketPolicy, NodeId, PartitionId, planted};
 
 use super::moves::nodes;
 use super::{Liveness, Observed, Wait, is_lost, representatives};
@@ -20,7 +20,8 @@ pub(super) fn next(layout: &Layout, observed: &Observed, waits: &mut Vec<Wait>) 
         match observed.liveness(node) {
             Liveness::Up | Liveness::Flapping | Liveness::Silent => {}
             Liveness::Away => waits.push(Wait::Return { node, is_timed: observed.replaces }),
-            Liveness::Overdue if Bug::ReplaceOnlyAtRest.is_planted() && layout.is_moving() => {}
+            // Planted bug: no member is given up while partitions move, although the moves may wait for it.
+            Liveness::Overdue if planted("ReplaceOnlyAtRest") && layout.is_moving() => {}
             Liveness::Overdue => match obstacle(layout, observed, node) {
                 Some(wait) => waits.push(wait),
                 None => _ = first.get_or_insert(node),

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use slipring_model::{BucketPolicy, Bug, Mutant, NodeId, Quorum};
+use slipring_model::{BucketPolicy, NodeId, Quorum, planted};
 
 use super::{Observed, Wait, is_lost, keeps_majority, representatives};
 use crate::layout::{Holders, Layout, MoveId, NodeState, Replica, TableId};
@@ -25,7 +25,8 @@ pub fn sources_needed(
 ) -> usize {
     let n = holders.replicas.len();
     let least = usize::from(quorum.r.min(quorum.w)).clamp(1, n);
-    let least = if Mutant::AskOneSource.is_planted() { n } else { least };
+    // Planted bug: a node takes over a partition after one source has answered.
+    let least = if planted("AskOneSource") { n } else { least };
     let overlaps = usize::from(quorum.r) + usize::from(quorum.w) > n;
     let is_excused =
         |node| !overlaps && is_away(node) && nodes(holders.target()).any(|target| target == node);
@@ -114,7 +115,8 @@ fn progress(
     let lacking: Vec<NodeId> = nodes(target).filter(|node| !has_data(node)).collect();
     let write_quorum = quorums(target).map(|quorum| usize::from(quorum.w)).max().unwrap_or(1);
     let enough = write_quorum.max(answering(&holders.replicas)).min(target.len());
-    let enough = if Bug::MovesWaitForTheDead.is_planted() { target.len() } else { enough };
+    // Planted bug: a move waits for a target that is away, although the others suffice.
+    let enough = if planted("MovesWaitForTheDead") { target.len() } else { enough };
     let away: Vec<NodeId> = lacking.iter().copied().filter(|node| is_away(*node)).collect();
     if let Some(first) = away.first().filter(|_| target.len() - away.len() < enough) {
         return Progress::Absent(*first);

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use slipring_model::{Bug, Feature, NodeId, limits};
+use slipring_model::{Feature, NodeId, limits, planted};
 
 use super::{Health, Liveness, Observed};
 use crate::layout::{Layout, NodeState};
@@ -71,8 +71,8 @@ fn candidates<'l>(layout: &'l Layout, observed: &Observed) -> Vec<Candidate<'l>>
     let mut candidates = Vec::new();
     for (node, entry) in layout.nodes() {
         let votes = observed.voters.contains(node);
-        let liveness =
-            if Bug::VotesStayWithTheDead.is_planted() { Liveness::Up } else { observed.liveness(*node) };
+        // Planted bug: members that are away keep their votes.
+        let liveness = if planted("VotesStayWithTheDead") { Liveness::Up } else { observed.liveness(*node) };
         let claim = match liveness {
             _ if entry.role.state == NodeState::Lost => continue,
             Liveness::Silent | Liveness::Away | Liveness::Overdue if !votes => continue,

@@ -6,7 +6,7 @@
 //!
 //! Invariant: a replica that holds a cleared sum keeps it as a baseline until the purge.
 
-use slipring_model::{Bug, Dot, Floor, Mutant, VersionVector};
+use slipring_model::{Dot, Floor, VersionVector, planted};
 
 use super::notes::{Note, Role};
 use super::sums::{Baseline, latest};
@@ -45,7 +45,8 @@ impl Cell<'_> {
     #[must_use]
     pub fn after(mut self, cleared: &VersionVector) -> Self {
         let has_cleared_write = self.siblings.iter().any(|sibling| cleared.covers(sibling.dot));
-        if has_cleared_write && !Mutant::ForgetClearing.is_planted() {
+        // Planted bug: a key that was cleared still has its old cells once it has a value again.
+        if has_cleared_write && !planted("ForgetClearing") {
             let baselines = self.baselines_of(|sibling| cleared.covers(sibling.dot));
             self.siblings.retain(|sibling| !cleared.covers(sibling.dot));
             self.keep_baselines(baselines, None);
@@ -54,7 +55,8 @@ impl Cell<'_> {
     }
 
     fn baselines_of(&self, is_cleared: impl Fn(&Sibling<'_>) -> bool) -> Vec<Baseline> {
-        if Bug::ClearWithoutBaselines.is_planted() {
+        // Planted bug: the deletion of a key forgets the sums of its members.
+        if planted("ClearWithoutBaselines") {
             return Vec::new();
         }
         self.siblings.iter().filter(|sibling| is_cleared(sibling)).flat_map(Sibling::replaced).collect()
@@ -146,8 +148,7 @@ impl Cell<'_> {
     #[must_use]
     pub fn buried(mut self, header: &Cell<'_>) -> Self {
         for sibling in self.siblings.iter_mut().filter(|sibling| header.has_cleared(&[sibling.dot])) {
-            sibling.baselines =
-                latest(sibling.replaced().filter(|_| !Bug::ClearWithoutBaselines.is_planted()));
+            sibling.baselines = latest(sibling.replaced().filter(|_| !planted("ClearWithoutBaselines")));
             sibling.set_note(Note::Written, Some(header.last_write().0.cast_signed()));
             sibling.set_note(Note::Role, Some(Role::Buried as i64));
             sibling.content = Content::Tombstone;

@@ -9,7 +9,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use slipring_model::{Bug, Dot, Mutant, Timestamp, VersionVector};
+use slipring_model::{Dot, Timestamp, VersionVector, planted};
 
 use super::amount::Amount;
 use super::notes::{Note, Role};
@@ -92,7 +92,8 @@ impl Intent {
     /// Changes only the TTL.
     #[must_use]
     pub fn ttl() -> Self {
-        Self { sets_ttl: true, overwrites: Bug::TtlRewritesValue.is_planted(), ..Self::default() }
+        // Planted bug: a change of a TTL stores the value again.
+        Self { sets_ttl: true, overwrites: planted("TtlRewritesValue"), ..Self::default() }
     }
 
     /// Adds to a number, which was `before`.
@@ -349,7 +350,8 @@ impl<'a> Update<'a> {
 
     fn add(&mut self, delta: Amount) {
         let dot = self.next;
-        let (before, origin) = self.cell.start_of_sum(dot, !Mutant::SumWithoutOrigin.is_planted());
+        // Planted bug: a running sum does not name its first dot, so the baseline of an older one counts for it.
+        let (before, origin) = self.cell.start_of_sum(dot, !planted("SumWithoutOrigin"));
         let mut sum = self.sibling(Content::Sum(0), Some(Role::Value));
         sum.set_note(Note::Origin, origin);
         sum.set_sum(&(before + delta));

@@ -6,7 +6,7 @@
 
 use std::borrow::Cow;
 
-use slipring_model::{Dot, Mutant};
+use slipring_model::{Dot, planted};
 
 use super::amount::Amount;
 use super::notes::{Note, Role};
@@ -203,9 +203,8 @@ impl Cell<'_> {
     fn choose_base(&self) -> Option<&Sibling<'_>> {
         let order = |sibling: &&Sibling<'_>| (!sibling.is(Role::Emptied), sibling.stamp, sibling.dot);
         let latest = self.siblings.iter().filter(|sibling| sibling.is_candidate()).max_by_key(order);
-        if latest
-            .is_some_and(|latest| latest.content != Content::Tombstone || Mutant::RemovalWins.is_planted())
-        {
+        // Planted bug: a write to a collection loses to a concurrent removal with a later timestamp.
+        if latest.is_some_and(|latest| latest.content != Content::Tombstone || planted("RemovalWins")) {
             return latest.map(|latest| self.winner_beside(latest));
         }
         let is_addition = |sibling: &&Sibling<'_>| {

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a write on a replica that has removed a tombstone has the same effect as on one that still has it.
 
-use slipring_model::{Dot, Floor, Mutant, Timestamp};
+use slipring_model::{Dot, Floor, Timestamp, planted};
 
 use super::notes::Note;
 use super::{Cell, Content};
@@ -63,7 +63,8 @@ impl<'a> Cell<'a> {
         (stamp, written): (Timestamp, Timestamp),
     ) -> Self {
         match change {
-            Change::Add(delta) => self.increased(*delta, dot, stamp, !Mutant::SumWithoutOrigin.is_planted()),
+            // Planted bug: a running sum does not name its first dot, so the baseline of an older one counts for it.
+            Change::Add(delta) => self.increased(*delta, dot, stamp, !planted("SumWithoutOrigin")),
             _ if stamp == written => self.changed(change, dot, stamp),
             _ => self.changed(change, dot, stamp).with_note(dot, Note::Written, written.0.cast_signed()),
         }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use slipring_model::{Bug, Dot, VersionVector};
+use slipring_model::{Dot, VersionVector, planted};
 
 use super::{Beside, Cells, Change, Subcells};
 use crate::cell::{Cell, Content, Intent, Presence, Value, ValueKind, Write};
@@ -130,7 +130,8 @@ impl<'c> Cells<'c> {
     #[inline]
     #[doc(hidden)]
     pub fn expect_stand_ins(&mut self, has_stand_ins: bool) {
-        self.has_stand_ins = has_stand_ins && !Bug::DeleteOnlySeen.is_planted();
+        // Planted bug: in a sloppy bucket, the deletion of a missing key leaves no tombstone.
+        self.has_stand_ins = has_stand_ins && !planted("DeleteOnlySeen");
     }
 
     /// Lets the deletion that the request has made also remove the earlier writes that this replica has missed.
@@ -235,8 +236,8 @@ impl<'c> Cells<'c> {
             Some(_) => false,
             None => self.value().is_none(),
         };
-        let is_clearing =
-            matches!(self.change, Some(Change::Clear { .. })) && !Bug::LastRemovalClears.is_planted();
+        // Planted bug: the removal of the last visible member also removes members that are still on their way.
+        let is_clearing = matches!(self.change, Some(Change::Clear { .. })) && !planted("LastRemovalClears");
         let removed = self.subcells().filter(|_| removes_singly && is_clearing && self.shows_cells());
         let renewed =
             self.beside.as_mut().map(|beside| std::mem::take(&mut beside.renewed)).unwrap_or_default();

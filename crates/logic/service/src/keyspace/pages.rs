@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use std::ops::Range;
 
 use bytes::Bytes;
-use slipring_model::{Bug, Error, Position};
+use slipring_model::{Error, Position, planted};
 
 use super::page_cache::{KeyId, PageId};
 use super::{
@@ -123,7 +123,8 @@ impl Keyspace<'_> {
         let home = self.with_entry(from, |entry| entry.set_home(None))?;
         self.with_entry(to, |entry| {
             entry.set_home(home);
-            entry.claims_object &= !Bug::RenameKeepsOwner.is_planted();
+            // Planted bug: a renamed collection leaves its object to the old key.
+            entry.claims_object &= !planted("RenameKeepsOwner");
         })?;
         Ok(true)
     }

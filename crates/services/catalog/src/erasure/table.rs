@@ -4,7 +4,7 @@
 //! The code finds no damage by itself. Each shard ends with this table, and the record of the extent has the hashes of its two halves.
 
 use bytes::Bytes;
-use slipring_model::Mutant;
+use slipring_model::planted;
 
 use crate::erasure::hash::{Content, Hash};
 use crate::erasure::shape::{PIECE_BYTES, Shape};
@@ -48,7 +48,8 @@ impl Table {
     #[must_use]
     pub fn join(&self, slices: &[Bytes]) -> Option<Vec<Bytes>> {
         let extent = Bytes::from(slices.concat());
-        let is_right = Content::of(&extent) == Some(self.content()) || Mutant::UseUncheckedPiece.is_planted();
+        // Planted bug: a read of a blob uses a piece without a look at its hash.
+        let is_right = Content::of(&extent) == Some(self.content()) || planted("UseUncheckedPiece");
         is_right.then(|| extent.chunks(PIECE_BYTES).map(|chunk| extent.slice_ref(chunk)).collect())
     }
 
@@ -64,6 +65,6 @@ impl Table {
         piece.len() == self.shape.piece_bytes(shard, stripe)
             && (piece.is_empty()
                 || self.bytes.get(32 * index..32 * index + 32) == Some(&Hash::of(piece).0)
-                || Mutant::UseUncheckedPiece.is_planted())
+                || planted("UseUncheckedPiece"))
     }
 }

@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use slipring_model::{Actor, Mutant};
+use slipring_model::{Actor, planted};
 use slipring_service::Cells;
 
 /// The nanoseconds of a millisecond.
@@ -91,10 +91,11 @@ impl Slot {
 
     /// The time from which on the requests of the slot no longer count, in Unix milliseconds.
     pub(crate) fn end_ms(self) -> u64 {
+        // Planted bug: the rate limiter counts requests only in the slot of a window in which they came.
         self.number
             .saturating_add(1)
             .saturating_mul(Self::length(self.window_ms))
-            .saturating_add(if Mutant::EndEarly.is_planted() { 0 } else { self.window_ms })
+            .saturating_add(if planted("EndEarly") { 0 } else { self.window_ms })
     }
 }
 
@@ -103,7 +104,8 @@ impl Ledger {
     pub(crate) fn open(cells: &Cells<'_>, now_ms: u64) -> Self {
         let values = cells.siblings().filter_map(Self::read);
         let ledgers = values.map(|ledger| Self { now_ms, ..ledger }.settled());
-        let merged = match Mutant::CountOneSide.is_planted() {
+        // Planted bug: of concurrent counts, the rate limiter keeps only one.
+        let merged = match planted("CountOneSide") {
             true => ledgers.last(),
             false => ledgers.reduce(Self::merge),
         };
@@ -136,7 +138,8 @@ impl Ledger {
         let now_ms = self.now_ms;
         // Only a clock that went back makes the idle time longer than all time.
         self.idle = self.idle.min(i128::from(now_ms) * MS);
-        if !Mutant::CountForever.is_planted() {
+        // Planted bug: the rate limiter counts requests after the end of their period.
+        if !planted("CountForever") {
             self.tallies.values_mut().for_each(|tally| tally.slots.retain(|slot, _| slot.end_ms() > now_ms));
         }
         if self.busy() <= 0 {
@@ -155,7 +158,8 @@ impl Ledger {
             return;
         };
         let Actor { assignment, incarnation } = next.actor;
-        if Mutant::CountSinceStart.is_planted() {
+        // Planted bug: after a restart, a coordinator forgets the requests that it counted for the rate limiter before.
+        if planted("CountSinceStart") {
             self.tallies
                 .retain(|owner, _| owner.assignment != assignment || owner.incarnation == incarnation);
         }

@@ -8,8 +8,9 @@
 
 use std::collections::BTreeSet;
 
+use slipring_model::Bug;
 use slipring_names::{
-    Effect, Fence, Goal, Input, Member, Members, Mutant, Outcome, Proposer, Register, Request, Response, Step,
+    Effect, Fence, Goal, Input, Member, Members, Outcome, Proposer, Register, Request, Response, Step,
 };
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
@@ -27,7 +28,7 @@ pub(crate) struct Scene {
     pub(crate) is_detailed: bool,
     /// Whether the first proposer begins only after the change of members.
     pub(crate) has_latecomer: bool,
-    pub(crate) mutant: Option<Mutant>,
+    pub(crate) mutant: Option<Bug>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -204,7 +205,7 @@ impl Model for Scene {
     }
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
-        Mutant::plant(self.mutant);
+        let _planted = self.mutant.map(Bug::plant);
         let mut state = state.clone();
         match action {
             Action::Start { actor, epoch } => {

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use slipring::prelude::*;
-use slipring_model::Mutant;
+use slipring_model::Bug;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::client::Grpc;
@@ -15,6 +15,14 @@ use super::{ANY_PORT, PATIENCE};
 /// The user may use keys that contain the first word. Each key and its value are the same word.
 const OWN: &str = "mine";
 const FOREIGN: &str = "alien";
+const BUGS: [Bug; 6] = [
+    Bug("KeepUserToken"),
+    Bug("UncheckedMget"),
+    Bug("UncheckedScan"),
+    Bug("UncheckedHttpScan"),
+    Bug("UncheckedGrpcBatch"),
+    Bug("UncheckedServiceCall"),
+];
 
 #[test]
 fn limited_user_finds_no_open_path() {
@@ -23,19 +31,19 @@ fn limited_user_finds_no_open_path() {
 
 #[test]
 fn skipped_checks_are_caught() {
-    let runs = Mutant::OF_PERMISSIONS
-        .map(|mutant| (mutant, std::thread::spawn(move || open_paths_with(Some(mutant)))));
+    let runs = BUGS.map(|mutant| (mutant, std::thread::spawn(move || open_paths_with(Some(mutant)))));
     for (mutant, run) in runs {
         let open = run.join().expect("allowed requests work");
         assert!(open.contains(&mutant), "{mutant:?} survives: {open:?}");
     }
 }
 
-fn open_paths_with(mutant: Option<Mutant>) -> Vec<Mutant> {
+fn open_paths_with(mutant: Option<Bug>) -> Vec<Bug> {
     let folder = tempfile::tempdir().expect("a folder");
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    runtime.worker_threads(2).enable_all().on_thread_start(move || Mutant::plant(mutant));
-    Mutant::plant(mutant);
+    // The workers keep the bug until they end.
+    runtime.worker_threads(2).enable_all().on_thread_start(move || std::mem::forget(mutant.map(Bug::plant)));
+    let _planted = mutant.map(Bug::plant);
     runtime.build().expect("a runtime").block_on(async {
         let builder = Node::builder(folder.path()).redis(ANY_PORT.into()).http(ANY_PORT.into());
         let node = builder.start().await.expect("it starts");
@@ -46,7 +54,7 @@ fn open_paths_with(mutant: Option<Mutant>) -> Vec<Mutant> {
 }
 
 /// The paths that allow too much. Each has the name of the mutant that opens it.
-async fn open_paths(node: &Node) -> Vec<Mutant> {
+async fn open_paths(node: &Node) -> Vec<Bug> {
     for key in [OWN, FOREIGN] {
         node.bucket("default").expect("a bucket").set(key, key).await.expect("it is stored");
     }
@@ -59,7 +67,7 @@ async fn open_paths(node: &Node) -> Vec<Mutant> {
     let id = client.token.split('_').nth(1).expect("a token contains its id");
     users.revoke_token(id).await.expect("the cluster agrees");
     let listed = client.http("GET /v1/kv/default", b"").await;
-    paths.push((Mutant::KeepUserToken, !listed.starts_with("HTTP/1.1 401")));
+    paths.push((Bug("KeepUserToken"), !listed.starts_with("HTTP/1.1 401")));
     paths.into_iter().filter_map(|(path, is_open)| is_open.then_some(path)).collect()
 }
 
@@ -70,15 +78,15 @@ struct Client<'n> {
 
 impl Client<'_> {
     /// Whether each path reaches a key.
-    async fn paths_to(&self, key: &str) -> [(Mutant, bool); 5] {
+    async fn paths_to(&self, key: &str) -> [(Bug, bool); 5] {
         let list = self.http("GET /v1/kv/default", b"").await;
         let call = self.http(&format!("POST /v1/services/kv/default/{key}"), br#""Get""#).await;
         [
-            (Mutant::UncheckedMget, self.redis(&format!("MGET {OWN} {key}")).await.contains(key)),
-            (Mutant::UncheckedScan, self.redis("SCAN 0 COUNT 1000").await.contains(key)),
-            (Mutant::UncheckedHttpScan, list.contains(key)),
-            (Mutant::UncheckedGrpcBatch, self.may_count([OWN, key]).await),
-            (Mutant::UncheckedServiceCall, call.starts_with("HTTP/1.1 200")),
+            (Bug("UncheckedMget"), self.redis(&format!("MGET {OWN} {key}")).await.contains(key)),
+            (Bug("UncheckedScan"), self.redis("SCAN 0 COUNT 1000").await.contains(key)),
+            (Bug("UncheckedHttpScan"), list.contains(key)),
+            (Bug("UncheckedGrpcBatch"), self.may_count([OWN, key]).await),
+            (Bug("UncheckedServiceCall"), call.starts_with("HTTP/1.1 200")),
         ]
     }
 

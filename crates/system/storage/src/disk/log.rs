@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
-use slipring_model::{BucketId, Bug, Position};
+use slipring_model::{BucketId, Position, planted};
 use slipring_tasks::{lock, lock_shared, lock_unless_crowded};
 
 use super::health::{Health, unsure};
@@ -364,7 +364,8 @@ impl Log {
             self.entries.relocate(&mut cut.rows, &sparse)?;
             cut.point.index = index::save(&self.folder, &cut.rows)?;
         }
-        if Bug::ReuseSegmentEarly.is_planted() {
+        // Planted bug: a segment of the WAL is reused before the flush that replaces it.
+        if planted("ReuseSegmentEarly") {
             self.release(&cut)?;
         }
         if flush(&cut.point.encode())? {

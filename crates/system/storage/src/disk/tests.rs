@@ -7,7 +7,7 @@ use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use slipring_model::{BucketId, Mutant, Position};
+use slipring_model::{BucketId, Bug, Position};
 use slipring_tasks::BLOCKED_MAX;
 
 use super::DiskEngine;
@@ -241,8 +241,8 @@ fn small_store_keeps_few_overwritten_records() {
 
 #[test]
 fn cache_drops_a_record_that_was_replaced() {
-    let is_always_new = |mutant| {
-        Mutant::plant(mutant);
+    let is_always_new = |mutant: Option<Bug>| {
+        let _planted = mutant.map(Bug::plant);
         let folder = tempfile::tempdir().expect("a folder");
         let records = open(folder.path());
         [Some(&b"old"[..]), Some(b"new"), None].into_iter().all(|record| {
@@ -251,7 +251,7 @@ fn cache_drops_a_record_that_was_replaced() {
             read(&records, AT) == record.unwrap_or_default()
         })
     };
-    assert!(!is_always_new(Some(Mutant::ServeReplaced)));
+    assert!(!is_always_new(Some(Bug("ServeReplaced"))));
     assert!(is_always_new(None));
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use slipring_model::{BucketId, Bug, Position};
+use slipring_model::{BucketId, Position, planted};
 
 use crate::RecordKey;
 
@@ -97,7 +97,8 @@ impl History {
                 self.batches.push_back(batch);
                 continue;
             }
-            if batch.stage == Stage::Unlogged && Bug::ReuseSegmentEarly.is_planted() {
+            // Planted bug: a segment of the WAL is reused before the flush that replaces it.
+            if batch.stage == Stage::Unlogged && planted("ReuseSegmentEarly") {
                 batch.replaced.retain(|before| !before.key().is_raft_entry());
             }
             for before in batch.replaced {

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use slipring_model::{Mutant, NodeId};
+use slipring_model::{NodeId, planted};
 use slipring_security::{Distrust, Examined, Secret};
 use slipring_wire::{Greeting, Hello};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, split};
@@ -109,7 +109,8 @@ impl Secured {
             ..hello
         };
         let (is_question, node) = (expected.is_none(), self.peer.node);
-        if Mutant::ShowSecretFirst.is_planted() && self.peer.distrust.is_some() {
+        // Planted bug: a joining node sends the secret of its token before it checks the authority of the other node.
+        if planted("ShowSecretFirst") && self.peer.distrust.is_some() {
             let secret = shared.credentials.token().map(|token| token.secret.0);
             self.outgoing
                 .send(Greeting { hello: shared.hello(is_question), secret, to: expected }.encode())

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use slipring_model::{ClusterId, Mutant, NodeId, StorageId, limits};
+use slipring_model::{Bug, ClusterId, NodeId, StorageId, limits};
 use slipring_security::{Credentials, Rules, Secret, Token};
 use slipring_transport::{Identity, Inbox, NodeKey, Settings, TlsTransport, Transport, tcp};
 use slipring_wire::{Hello, Message, PROTOCOL_VERSIONS, Reply, Request};
@@ -338,9 +338,9 @@ async fn reads_the_secret(token: Option<Token>) -> bool {
 async fn servers_of_other_authorities_never_read_the_secret() {
     assert!(reads_the_secret(founding(7)).await, "the right cluster needs it");
     assert!(!reads_the_secret(founding(8)).await && !reads_the_secret(None).await);
-    Mutant::plant(Some(Mutant::ShowSecretFirst));
+    let planted = Bug("ShowSecretFirst").plant();
     let is_caught = reads_the_secret(founding(8)).await;
-    Mutant::plant(None);
+    drop(planted);
     assert!(is_caught, "the mutant survives");
 }
 

@@ -1,7 +1,7 @@
 //! Merges the cells that other replicas send into the stored ones.
 
 use bytes::Bytes;
-use slipring_model::{Dot, Error, Mutant, Position, Timestamp};
+use slipring_model::{Dot, Error, Position, Timestamp, planted};
 use slipring_service::{Bundle, Cell, Kind, LostRenewal, PlainCell};
 
 use crate::bucket::records::live::{Counts, Difference, Digest};
@@ -124,7 +124,8 @@ impl Partition {
         received: &[u8],
         header: Option<&[u8]>,
     ) -> Result<Merged, Error> {
-        if let Some(theirs) = PlainCell::of(received).filter(|_| !Mutant::RestampOnReplay.is_planted())
+        // Planted bug: a replica stamps a received cell as if it had been written on arrival.
+        if let Some(theirs) = PlainCell::of(received).filter(|_| !planted("RestampOnReplay"))
             && theirs.expires_at.is_none_or(|at| at > self.quorum.floors.seen.expired_ms)
             && let Some(was) = replaced_by(record, &theirs, self.quorum.tree.is_some())
         {
@@ -138,7 +139,7 @@ impl Partition {
         let (was, cleared) = (self.counts_of(&ours), ours.cleared());
         let lost: Vec<Dot> = ours.losers().map(|loser| loser.dot).collect();
         let mut theirs = Cell::decode(received).map_err(|_| not_a_cell())?;
-        if Mutant::RestampOnReplay.is_planted() {
+        if planted("RestampOnReplay") {
             self.quorum.last_stamp = Timestamp::next(0, self.quorum.last_stamp, theirs.last_stamp());
             theirs.siblings.iter_mut().for_each(|sibling| sibling.stamp = self.quorum.last_stamp);
         }
@@ -155,7 +156,7 @@ impl Partition {
                 (merged, is_corrected) = ours.merge_member(theirs, self.quorum.floors.seen, &cleared);
                 merged.encode(&mut self.scratch);
                 (merged, false)
-            } else if theirs.replaces(&ours) && !Mutant::RestampOnReplay.is_planted() {
+            } else if theirs.replaces(&ours) && !planted("RestampOnReplay") {
                 self.scratch.extend_from_slice(received);
                 (theirs, false)
             } else {

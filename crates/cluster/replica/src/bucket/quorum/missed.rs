@@ -3,7 +3,7 @@
 //! A merge cannot tell them from concurrent writes, so it keeps them beside the overwrite. Most lose for good: an older string, a
 //! deletion, a shorter TTL. The replica reports the others, and the coordinator writes again on top of them.
 
-use slipring_model::{Bug, Dot};
+use slipring_model::{Dot, planted};
 use slipring_service::{Cell, Content, Rules, Sibling};
 
 use crate::bucket::QuorumReplica;
@@ -27,8 +27,9 @@ impl QuorumReplica {
             }
             Content::Tombstone | Content::Expired => false,
         };
+        // Planted bug: a write that replaces a value leaves the acknowledged increments that its coordinator has missed.
         cell.siblings.iter().any(|sibling| is_missed(sibling.dot) && still_counts(sibling))
-            && !Bug::OverwriteKeepsIncrements.is_planted()
+            && !planted("OverwriteKeepsIncrements")
     }
 
     /// Whether an overwrite must run again. `merged` is the record after the merge of the `received` cell.

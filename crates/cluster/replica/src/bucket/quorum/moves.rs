@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 
-use slipring_model::{Error, Mutant, PartitionId, Position};
+use slipring_model::{Error, PartitionId, Position, planted};
 
 use super::tombstones::Tombstones;
 use crate::bucket::records::live::Counts;
@@ -86,7 +86,8 @@ impl QuorumReplica {
 impl Partition {
     #[inline]
     pub(crate) fn admit(&self, epoch: u64) -> Result<(), Refusal> {
-        if self.is_over || epoch < self.quorum.fence && !Mutant::IgnoreFence.is_planted() {
+        // Planted bug: a replica answers requests that were made under an older layout.
+        if self.is_over || epoch < self.quorum.fence && !planted("IgnoreFence") {
             return Err(Refusal::Stale);
         }
         if self.quorum.is_closed {

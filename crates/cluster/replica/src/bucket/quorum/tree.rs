@@ -7,7 +7,7 @@
 
 use std::ops::RangeInclusive;
 
-use slipring_model::{Error, Mutant, PartitionId, Position, record_name};
+use slipring_model::{Error, PartitionId, Position, planted, record_name};
 use slipring_replication::Sum;
 use slipring_service::digest_of;
 
@@ -47,7 +47,8 @@ impl Tree {
             Digest::Unknown => return false,
         };
         let Ok(digest) = record.map(digest_of).transpose() else { return false };
-        if !(Mutant::MissInTree.is_planted() && digest.is_some_and(|digest| digest % 64 == 0)) {
+        // Planted bug: the tree of a replica misses some writes.
+        if !(planted("MissInTree") && digest.is_some_and(|digest| digest % 64 == 0)) {
             self.add(at, digest.map_or_else(Sum::default, |digest| Sum::of(at, digest)) - before);
         }
         true

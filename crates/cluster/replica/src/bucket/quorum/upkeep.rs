@@ -2,7 +2,7 @@
 //!
 //! The work goes page by page. Each page takes its time from the background budget.
 
-use slipring_model::{Bug, Error, Mutant, PartitionId, Position, record_name};
+use slipring_model::{Error, PartitionId, Position, planted, record_name};
 use slipring_tasks::lock;
 
 use crate::bucket::records::live::Counts;
@@ -86,7 +86,8 @@ impl QuorumReplica {
 
     /// The time up to which values may go. Another cluster may have renewed a value, until the purge shows that its writes have arrived.
     fn safe_drop_ms(&self, partition: &Partition, drop_ms: u64) -> u64 {
-        match self.spec.is_global() && !Bug::ExpireBeforeDelivery.is_planted() {
+        // Planted bug: a region frees an expired key before the other regions have delivered their renewals.
+        match self.spec.is_global() && !planted("ExpireBeforeDelivery") {
             true => drop_ms.min(partition.quorum.floors.seen.expired_ms),
             false => drop_ms,
         }
@@ -157,7 +158,8 @@ impl QuorumReplica {
         if positions.is_empty() {
             return Ok(0);
         }
-        let is_last = is_alone || Mutant::DropExpired.is_planted();
+        // Planted bug: a node removes expired values without a tombstone.
+        let is_last = is_alone || planted("DropExpired");
         let (mut batch, mut lasting, mut have_cells_died) = (WriteSet::default(), Vec::new(), false);
         let mut record = Vec::new();
         for at in positions {

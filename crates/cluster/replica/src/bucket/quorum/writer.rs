@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use slipring_model::bucket::EngineKind;
-use slipring_model::{Error, Mutant, Position};
+use slipring_model::{Error, Position, planted};
 use slipring_service::keyspace::{Outcome, Source};
 use slipring_service::{Bundle, Cells, Context, Queried, Query, Rules};
 use slipring_tasks::DiskSeries;
@@ -257,7 +257,8 @@ impl<'b> Writer<'b> {
     /// Stores the batch, and unlocks its partitions.
     fn end_batch(&mut self) {
         if !self.writes.is_empty() {
-            if !(self.is_batching && Mutant::AckBeforeBatch.is_planted())
+            // Planted bug: the changes of a batch are acknowledged although the engine has not received the batch.
+            if !(self.is_batching && planted("AckBeforeBatch"))
                 && let Err(error) = self.bucket.store_all(&mut self.locked, &self.writes)
             {
                 self.failures.push((self.items.clone(), error));

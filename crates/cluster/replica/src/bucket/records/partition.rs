@@ -1,6 +1,6 @@
 //! The state of one partition, and the changes of a cell under its lock.
 
-use slipring_model::{Actor, Bug, Dot, Error, ErrorKind, Mutant, Position, Timestamp};
+use slipring_model::{Actor, Dot, Error, ErrorKind, Position, Timestamp, planted};
 use slipring_service::keyspace::Intent;
 use slipring_service::{Cell, Change, Kind, is_queue};
 
@@ -80,7 +80,8 @@ impl Partition {
     /// In a global bucket, `last_stamp` may come from the wrong clock of another cluster, which must not reach further keys.
     #[inline]
     pub(crate) fn stamp_floor(&self) -> Timestamp {
-        if self.quorum.is_global && !Bug::SpreadFastestClock.is_planted() {
+        // Planted bug: the fastest clock of all regions raises the timestamps of every key.
+        if self.quorum.is_global && !planted("SpreadFastestClock") {
             self.quorum.floors.sealed.stamp
         } else {
             self.quorum.last_stamp
@@ -156,7 +157,8 @@ impl Partition {
             changed.keep_string();
         }
         changed.encode(&mut self.scratch);
-        let is_last = is_alone || Mutant::DropTombstone.is_planted();
+        // Planted bug: a delete leaves no tombstone on the replica that coordinated it.
+        let is_last = is_alone || planted("DropTombstone");
         // The cells of a deleted key are dead only as long as its header says so.
         let is_kept = !is_last || !changed.is_bare() || changed.cleared().is_some();
         let difference = Difference::between(record, was, &changed);

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use slipring_model::{Mutant, PartitionId};
+use slipring_model::{PartitionId, planted};
 
 use crate::bucket::{Partition, RecordStore};
 
@@ -51,7 +51,8 @@ impl Partition {
         Self {
             uncounted: self.uncounted_within(id.start(bits), id.end(bits)),
             // New dots must differ from all dots that the keys of this part have seen.
-            counter: if Mutant::SplitForgetsDots.is_planted() { 0 } else { self.counter },
+            // Planted bug: after a split, each half restarts its dot counter from one.
+            counter: if planted("SplitForgetsDots") { 0 } else { self.counter },
             draws: self.draws,
             has_dead_cells: self.has_dead_cells,
             expiries: self.expiries.within(id.start(bits), id.end(bits), bits),

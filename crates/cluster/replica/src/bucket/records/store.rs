@@ -7,7 +7,7 @@ use std::mem::take;
 use std::sync::atomic::Ordering;
 
 use parking_lot::MutexGuard;
-use slipring_model::{Error, Mutant, PartitionId, Room};
+use slipring_model::{Error, PartitionId, Room, planted};
 use slipring_storage::{PackCache, RecordKey, Write};
 use slipring_tasks::run_for;
 use smallvec::SmallVec;
@@ -75,7 +75,8 @@ impl RecordStore {
         others: Option<Room>,
     ) -> Result<(), Error> {
         let room = self.check_room(at.key, partition.scratch.len(), difference, others);
-        if room.is_err() && Mutant::AckWithoutRoom.is_planted() {
+        // Planted bug: a replica acknowledges a cell that its full disk refused.
+        if room.is_err() && planted("AckWithoutRoom") {
             return Ok(());
         }
         // The caller returns at once after an error, so a large record would stay in each partition.

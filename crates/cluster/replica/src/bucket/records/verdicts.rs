@@ -1,7 +1,7 @@
 //! Judges cells by the headers of their keys: a cell is dead once a clearing has covered its writes.
 
 use bytes::Bytes;
-use slipring_model::{Dot, Error, Mutant, Position, record_name};
+use slipring_model::{Dot, Error, Position, planted, record_name};
 use slipring_service::{Cell, Content};
 
 use super::live::Counts;
@@ -100,8 +100,8 @@ pub(crate) fn dead_among(
     for cell in cells.into_iter().filter(|cell| !cell.is_buried) {
         let Some((name, record)) = headers.of(bucket, &cell.name)? else { continue };
         let header = decode(Some(record))?;
-        let is_mistaken =
-            Mutant::BuryLater.is_planted() && header.cleared().is_some_and(|seen| !seen.is_empty());
+        // Planted bug: the removal of dead cells also removes those that were written after the clearing.
+        let is_mistaken = planted("BuryLater") && header.cleared().is_some_and(|seen| !seen.is_empty());
         if header.has_cleared(&cell.writes) || is_mistaken {
             verdicts.dead.push(cell);
             continue;

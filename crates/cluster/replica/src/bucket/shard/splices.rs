@@ -8,7 +8,7 @@ use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 use foldhash::fast::RandomState;
-use slipring_model::{Bug, Error, Position, record_name};
+use slipring_model::{Error, Position, planted, record_name};
 use slipring_service::keyspace::ShardRecord;
 use slipring_service::keyspace::splice::Splice;
 
@@ -196,7 +196,8 @@ fn rebuild<'c>(
     let splice = Splice::decode(next.value).ok_or(Mismatch::Lost)?;
     let old = match stored.and_then(ShardRecord::decode) {
         _ if splice.base == 0 => &[],
-        Some(base) if base.revision == splice.base || Bug::SpliceWrongVersion.is_planted() => base.value,
+        // Planted bug: a replica applies a splice to whichever version of the page it has.
+        Some(base) if base.revision == splice.base || planted("SpliceWrongVersion") => base.value,
         _ => {
             let cell = decode(stored).map_err(|_| Mismatch::Lost)?;
             let is_later = cell.context.iter().all(|dot| dot.counter >= next.revision);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use slipring_clients::Reservation;
-use slipring_model::{Error, ErrorKind, Mutant, Position, limits, record_name};
+use slipring_model::{Error, ErrorKind, Position, limits, planted, record_name};
 use slipring_service::keyspace::is_continued;
 use slipring_service::{Bundle, Cell, Scope, digest_of};
 use slipring_storage::PackCache;
@@ -75,7 +75,8 @@ impl Transaction<'_> {
         bundle: &[u8],
     ) -> Result<(), Error> {
         let mut cells = Bundle::decode(bundle).map_err(|_| not_a_cell())?.0;
-        if Mutant::SplitTransaction.is_planted() {
+        // Planted bug: a replica stores only a part of the changes of a transaction.
+        if planted("SplitTransaction") {
             cells.pop_last();
         }
         let partition = &mut *self.partition;

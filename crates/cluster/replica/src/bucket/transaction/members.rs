@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use slipring_model::{Bug, Dot, Error, Feature, Timestamp};
+use slipring_model::{Dot, Error, Feature, Timestamp, planted};
 use slipring_service::keyspace::{KeyChange, Removal, Write, revival, undeclared};
 use slipring_service::{Cell, Cells, Change, Kind, Rules};
 use smallvec::SmallVec;
@@ -139,7 +139,8 @@ impl<'w> MemberWriter<'w, '_> {
         key: &mut KeyChange,
         room: &mut usize,
     ) -> Result<Removal, Error> {
-        if !key.is_cleared || !self.merges() || Bug::LastRemovalClears.is_planted() {
+        // Planted bug: the removal of the last visible member also removes members that are still on their way.
+        if !key.is_cleared || !self.merges() || planted("LastRemovalClears") {
             return Ok(Removal::Clearing);
         }
         let header = &declared.header.cell;

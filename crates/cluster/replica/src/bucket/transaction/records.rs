@@ -5,7 +5,7 @@ use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
 use slipring_clients::Reservation;
-use slipring_model::{Dot, Error, ErrorKind, Mutant, Position, check_message_size, limits, record_name};
+use slipring_model::{Dot, Error, ErrorKind, Position, check_message_size, limits, planted, record_name};
 use slipring_service::keyspace::slice_of_name;
 use slipring_service::{Cell, Scope};
 use slipring_storage::PackCache;
@@ -111,7 +111,8 @@ pub(in crate::bucket) fn cells_of(
             let writes: Vec<Dot> = cell.siblings.iter().map(|sibling| sibling.dot).collect();
             cleared.has_cleared(&writes)
         });
-        if is_dead && !Mutant::ForgetClearing.is_planted() {
+        // Planted bug: a key that was cleared still has its old cells once it has a value again.
+        if is_dead && !planted("ForgetClearing") {
             return true;
         }
         *bytes += name.len() + counted_bytes(record);

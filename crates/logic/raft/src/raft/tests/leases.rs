@@ -28,9 +28,9 @@ fn hurry(group: &mut Group, at: usize) {
 }
 
 fn is_caught(bug: Bug, scenario: fn()) -> bool {
-    Bug::plant(Some(bug));
+    let planted = bug.plant();
     let panic = std::panic::catch_unwind(scenario).err();
-    Bug::plant(None);
+    drop(planted);
     panic.is_some_and(|panic| panic.downcast_ref::<&str>() == Some(&"the holder of a lease has a successor"))
 }
 
@@ -100,7 +100,7 @@ fn restarted_follower_keeps_its_promise() {
         assert_eq!(group.raft(1).leader(), None);
     }
     scenario();
-    assert!(is_caught(Bug::VoteRightAfterRestart, scenario));
+    assert!(is_caught(Bug("VoteRightAfterRestart"), scenario));
 }
 
 #[test]
@@ -115,5 +115,5 @@ fn transfer_ends_the_lease_and_waits_for_no_promise() {
         assert!(group.raft(0).leads_since().is_some() && !group.raft(0).holds_lease());
     }
     scenario();
-    assert!(is_caught(Bug::LeaseSurvivesTransfer, scenario));
+    assert!(is_caught(Bug("LeaseSurvivesTransfer"), scenario));
 }

@@ -48,9 +48,9 @@ fn groups_keep_committed_entries_while_tails_are_torn_and_damaged() {
 
 #[test]
 fn replica_that_trusts_a_torn_log_is_caught() {
-    Bug::plant(Some(Bug::TrustTornLog));
+    let planted = Bug("TrustTornLog").plant();
     let is_caught = !(0..10 * SEEDS).all(survives_faults);
-    Bug::plant(None);
+    drop(planted);
     assert!(is_caught);
 }
 
@@ -118,19 +118,19 @@ fn doubt_waits_for_no_voter_that_is_given_up() {
 
 #[test]
 fn damage_to_the_last_sync_takes_no_vote() {
-    let keeps_vote = |bug| {
+    let keeps_vote = |bug: Option<Bug>| {
         let mut group = Group::found(5, &[0, 1, 2]);
         group.run(5);
         group.cut.insert(1);
-        Bug::plant(bug);
+        let planted = bug.map(Bug::plant);
         let term = group.raft(1).vote().term + 1;
         let message = Message::Vote { last: group.raft(1).log().last(), is_trial: false };
         group.input(1, Input::Received(node(2), Envelope { term, generation: 0, message }));
         group.run(1);
-        Bug::plant(None);
+        drop(planted);
         group.lose_last_sync(1);
         group.raft(1).vote() == Vote { term, candidate: Some(group.raft(2).me()) }
     };
     assert!(keeps_vote(None));
-    assert!(!keeps_vote(Some(Bug::VoteBeforeMark)));
+    assert!(!keeps_vote(Some(Bug("VoteBeforeMark"))));
 }

@@ -11,7 +11,7 @@
 
 use std::hash::{Hash, Hasher};
 
-use slipring_model::{Floor, Floors, Mutant};
+use slipring_model::{Bug, Floor, Floors};
 use slipring_service::Change;
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
@@ -151,8 +151,7 @@ impl Scene {
         state.written += 1;
         // The counters of a partition have gaps, so one number serves all replicas.
         let number = state.written as u64;
-        // The search has its own thread, and each thread has its own mutant.
-        Mutant::plant(self.makes(Mistake::SumWithoutOrigin).then_some(Mutant::SumWithoutOrigin));
+        let _planted = self.makes(Mistake::SumWithoutOrigin).then(|| Bug("SumWithoutOrigin").plant());
         state.replicas[at].write(change, number, if self.has_stopped_clocks { 0 } else { number });
     }
 

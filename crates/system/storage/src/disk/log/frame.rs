@@ -8,7 +8,7 @@
 //! In format 2, each write ends with an *end marker*, which the next frame overwrites. A start that finds the marker knows that
 //! no later batch was synced. Headers and markers depend on the segment's name, so old content of the file never counts.
 
-use slipring_model::Bug;
+use slipring_model::planted;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::folder::{Kind, LogFile, Name};
@@ -112,7 +112,8 @@ pub(super) fn end_at(file: &LogFile, offset: u64) -> Result<(), Error> {
 
 fn checksum(file: Name, bytes: &[u8]) -> u64 {
     match file.kind {
-        Kind::Segment { salt } if !Bug::AcceptOldContent.is_planted() => {
+        // Planted bug: a start accepts the batches that a reused segment had before.
+        Kind::Segment { salt } if !planted("AcceptOldContent") => {
             xxh3_64_with_seed(bytes, file.number ^ u64::from(salt) << 32)
         }
         _ => xxh3_64(bytes),

@@ -4,7 +4,7 @@
 //! as they are. Without such proof, the batch may still belong to the last sync. So the mark counts a *torn tail* before the
 //! evidence is overwritten (Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage").
 
-use slipring_model::Bug;
+use slipring_model::planted;
 
 use super::flush_point::FlushPoint;
 use super::folder::{Folder, LogFile, Name, damaged};
@@ -135,7 +135,8 @@ impl Recovery<'_> {
                 // After a failed sync, the system may return bytes that the disk lacks, and never write them. Now it does.
                 progress.failure = file.write(frame.offset, frame.bytes).err();
             }
-            if frame.number > self.applied.last || Bug::AcceptOldContent.is_planted() {
+            // Planted bug: a start accepts the batches that a reused segment had before.
+            if frame.number > self.applied.last || planted("AcceptOldContent") {
                 self.apply(file, &frame)?;
                 self.memtable
                     .spill(&mut || progress.failure.clone().map_or_else(|| self.flush_point(file), Err));

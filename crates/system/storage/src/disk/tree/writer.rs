@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use lsm_tree::CompressionType;
 use parking_lot::MutexGuard;
-use slipring_model::{Backoff, Mutant};
+use slipring_model::{Backoff, planted};
 
 use super::{Tree, View};
 use crate::Error;
@@ -252,7 +252,8 @@ fn write_tables(
             }
             let chunk = memtable.chunk(bucket, &ALL_POSITIONS, &after, usize::MAX);
             for (key, record) in chunk.records() {
-                if !Mutant::ServeReplaced.is_planted() {
+                // Planted bug: the cache of the disk engine keeps a record that a later write has replaced.
+                if !planted("ServeReplaced") {
                     tree.cache
                         .set(record_key(key).expect("a memtable has whole keys"), record.get(SUM_BYTES..));
                 }

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use slipring_model::{Error, ErrorKind, Mutant, Position, VersionVector, record_name};
+use slipring_model::{Error, ErrorKind, Position, VersionVector, planted, record_name};
 use slipring_service::{Cell, Cursor, Place, Queried, Query, Rules, Search, value_of};
 use slipring_storage::Write;
 
@@ -135,7 +135,8 @@ impl RecordStore {
     }
 
     pub(in crate::bucket) fn note_in_order(&self, partition: &mut Partition, write: &Write<'_>) {
-        if !Mutant::ForgetOrder.is_planted() {
+        // Planted bug: the order of the cells of a key does not follow their changes.
+        if !planted("ForgetOrder") {
             partition.orders.note(self, write);
             self.make_room_for_order(partition, record_name::split(write.at.key).0);
         }

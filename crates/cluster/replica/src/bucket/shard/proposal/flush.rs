@@ -8,7 +8,7 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use slipring_model::{Bug, Error, Position, limits, record_name};
+use slipring_model::{Error, Position, limits, planted, record_name};
 use slipring_service::Cell;
 use slipring_service::keyspace::{ShardRecord, flush_mark};
 
@@ -32,7 +32,8 @@ impl Proposal<'_> {
     #[must_use]
     pub fn flushed_until(&self, position: Position) -> u64 {
         // The leaders of the shards send no flushed key to a transaction across them.
-        if self.base.fetched().is_some() || self.others.is_none() && Bug::ReadFlushedKey.is_planted() {
+        // Planted bug: a read finds a flushed key until the removal of its record.
+        if self.base.fetched().is_some() || self.others.is_none() && planted("ReadFlushedKey") {
             return 0;
         }
         self.made.flushed_until.max(self.bucket.flushed_until(position))

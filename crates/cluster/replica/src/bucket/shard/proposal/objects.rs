@@ -4,7 +4,7 @@
 //! rule decides: an object lives while the key in its anchor refers to it.
 
 use bytes::Bytes;
-use slipring_model::{Bug, Error, Position};
+use slipring_model::{Error, Position, planted};
 use slipring_service::Change;
 use slipring_service::keyspace::{Home, ShardRecord};
 
@@ -42,7 +42,8 @@ impl Proposal<'_> {
 
     /// Ends an object if it has lost its key.
     pub(super) fn release_orphan(&mut self, object: &Bytes) {
-        if self.others.is_some() && !Bug::LeakObject.is_planted() {
+        // Planted bug: the object of a deleted collection stays.
+        if self.others.is_some() && !planted("LeakObject") {
             // The bucket has noted the damage, and the patrol meets the object again.
             let _unreadable = self.release_if_orphan(object);
         }

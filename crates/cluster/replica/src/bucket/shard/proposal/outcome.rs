@@ -1,6 +1,6 @@
 //! Adds the changes that a keyspace has made to a proposal: all of them, or none.
 
-use slipring_model::{Error, Mutant, Position, Timestamp, VersionVector};
+use slipring_model::{Error, Position, Timestamp, VersionVector, planted};
 use slipring_service::keyspace::{
     Header, HeaderRecord, Home, KeyChange, Outcome, PageCache, PageId, ShardRecord, is_detached_node,
 };
@@ -84,7 +84,8 @@ impl Proposal<'_> {
         if self.object_shards > 1 {
             self.check_claims(&outcome.changes)?;
         }
-        if Mutant::HalfScript.is_planted() && outcome.changes.len() > 2 {
+        // Planted bug: the entry of a script lacks the changes of its last key.
+        if planted("HalfScript") && outcome.changes.len() > 2 {
             outcome.changes.pop();
         }
         if !outcome.produces {

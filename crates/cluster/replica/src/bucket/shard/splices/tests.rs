@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fastrand::Rng;
-use slipring_model::{BucketId, BucketSpec, Room};
+use slipring_model::{BucketId, BucketSpec, Bug, Room};
 use slipring_service::keyspace::{Header, Keyspace, page_name};
 use slipring_service::{Cells, Context, Kind, Scope};
 use slipring_storage::MemoryEngine;
@@ -225,9 +225,9 @@ fn replica_converges_while_it_fetches_records() {
 
 #[test]
 fn splice_on_the_wrong_version_is_caught() {
-    Bug::plant(Some(Bug::SpliceWrongVersion));
+    let planted = Bug("SpliceWrongVersion").plant();
     let is_caught = !(0..20).all(filling_replica_converges);
-    Bug::plant(None);
+    drop(planted);
     assert!(is_caught);
 }
 

@@ -255,13 +255,13 @@ fn killed_process_leaves_no_torn_tail() {
 
 #[test]
 fn segment_that_is_reused_before_its_flush_is_caught() {
-    Bug::plant(Some(Bug::ReuseSegmentEarly));
+    let _planted = Bug("ReuseSegmentEarly").plant();
     assert!(survive_each_step(&Disk::new(), 0).is_err());
 }
 
 #[test]
 fn old_content_that_is_accepted_is_caught() {
-    Bug::plant(Some(Bug::AcceptOldContent));
+    let _planted = Bug("AcceptOldContent").plant();
     assert!(survive_each_step(&Disk::new(), 0).is_err());
 }
 

@@ -65,9 +65,13 @@ class ProxiedNode(Node):
 
     def wait(self):
         super().wait()
+        self.connect_proxy()
+        return self
+
+    def connect_proxy(self):
+        """Lets the proxy pass connections to a node that is ready."""
         listens = json.loads(self.ready.read_text())["peer_listens"]
         self.target = (host(self.index), int(listens.rsplit(":", 1)[1]))
-        return self
 
     def accept(self):
         with contextlib.suppress(OSError):

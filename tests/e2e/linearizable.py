@@ -21,7 +21,7 @@ from cutting import CuttableCluster
 from recording import FREE, LATE_US, LEASE_MS, PROTOCOLS, History, Key, clock_operations, kind_of, now
 from strong_faults import FAULTS
 
-CHECKERS = {"simulator": os.environ["SLIPRING_CHECKER"], "porcupine": os.environ["SLIPRING_PORCUPINE"]}
+CHECKERS = {"simulator": [os.environ["SLIPRING_CHECKER"], "strong"], "porcupine": [os.environ["SLIPRING_PORCUPINE"]]}
 BUCKET = "strong"
 SHARDS = 4
 KEPT = ROOT / "target" / "histories" / "history.jsonl"
@@ -118,7 +118,7 @@ def objections(checker, operations, folder):
     path = folder / "history.jsonl"
     write(path, operations)
     done = subprocess.run(
-        [CHECKERS[checker], path], stdout=subprocess.PIPE, text=True, timeout=COMMAND_TIMEOUT, check=True
+        [*CHECKERS[checker], path], stdout=subprocess.PIPE, text=True, timeout=COMMAND_TIMEOUT, check=True
     )
     verdicts = dict(line.split() for line in done.stdout.splitlines())
     assert set(verdicts) == {operation["key"] for operation in operations}

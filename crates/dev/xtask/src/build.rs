@@ -34,12 +34,7 @@ pub fn select(names: &[&str]) -> Result<Vec<String>> {
 
 /// Builds a program as the tests have it. Its package has the same name. Returns its path.
 pub fn for_tests(program: &str) -> Result<PathBuf> {
-    program_of(program, program)
-}
-
-/// As [`for_tests`], for any program of a package.
-pub fn program_of(package: &str, program: &str) -> Result<PathBuf> {
-    cargo(&[vec!["build", "--bin", program], words(&select(&[package])?)].concat())?;
+    cargo(&[vec!["build", "--bin", program], words(&select(&[program])?)].concat())?;
     Ok(path_for_tests(program))
 }
 

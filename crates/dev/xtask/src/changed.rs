@@ -70,6 +70,7 @@ const READERS: &[(&str, &[Reader])] = &[
     ("biome.json", &[Reader::Step(Step::Lint(Language::Web))]),
     ("book.toml", &[Reader::Step(Step::Book)]),
     ("clippy.toml", &[Reader::Step(Step::Clippy)]),
+    ("crates/dev/history/", &[Reader::Part("histories")]),
     ("crates/slipring/tests/", &[Reader::Module("test_features")]),
     ("crates/slipring/tests/sources.rs", &[Reader::Step(Step::ClippyAllFeatures), Reader::Part("sources")]),
     ("crates/system/discovery/", &[Reader::Step(Step::ClippyAllFeatures), Reader::Part("sources")]),
@@ -114,9 +115,9 @@ const READERS: &[(&str, &[Reader])] = &[
     ("tests/e2e/applications.py", &[Reader::Part("apps")]),
     ("tests/e2e/failing_clock.c", &[Reader::Part("e2e-monitoring")]),
     ("tests/e2e/features.txt", &[Reader::Module("test_features")]),
-    ("tests/e2e/linearizable.py", &[Reader::Part("processes")]),
+    ("tests/e2e/linearizable.py", &[Reader::Part("histories")]),
     ("tests/e2e/over_libp2p.py", &[Reader::Part("sources")]),
-    ("tests/e2e/recording.py", &[Reader::Part("processes")]),
+    ("tests/e2e/recording.py", &[Reader::Part("histories")]),
     ("tests/e2e/s3_sdks.py", &[Reader::Part("apps")]),
     ("tests/e2e/sentinel_clients.py", &[Reader::Part("clients")]),
     ("tests/e2e/sentinel_drill.py", &[Reader::Part("apps")]),
@@ -124,6 +125,7 @@ const READERS: &[(&str, &[Reader])] = &[
     ("tests/e2e/slow.txt", &[Reader::Module("conftest")]),
     ("tests/e2e/slow_disk.c", &[Reader::Part("e2e-overload"), Reader::Module("test_formats")]),
     ("tests/e2e/soak", &[Reader::Part("soak")]),
+    ("tests/e2e/storm", &[Reader::Part("histories")]),
     // These two check that each file has a subject, and that each feature has a test.
     ("tests/e2e/test_", &[Reader::Package("xtask"), Reader::Module("test_features")]),
     ("tests/e2e/tutorial_drill.py", &[Reader::Part("library")]),
@@ -131,7 +133,7 @@ const READERS: &[(&str, &[Reader])] = &[
     ("tests/e2e/upgrading_regions.py", &[Reader::Part("upgrade")]),
     ("tests/formats/", &[Reader::Module("formats"), Reader::Module("test_backup")]),
     ("tests/logcheck/", &[Reader::Module("audit_logs")]),
-    ("tests/porcupine/", &[Reader::Part("processes")]),
+    ("tests/porcupine/", &[Reader::Part("histories")]),
 ];
 
 /// What to run after a change.

@@ -269,7 +269,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("slipring-example-scores", &["service"]),
     ("slipring-example-leaderboard", &[]),
     ("slipring-example-tickets", &[]),
-    ("slipring-harness", &["model", "node", "ring", "sim", "storage"]),
+    ("slipring-history", &["model", "ring", "sim", "storage"]),
     ("slipring-merges", &["formats", "kv", "model", "oracle", "replica", "service", "storage", "types"]),
     ("slipring-features", &["discovery", "storage", "sim"]),
     ("xtask", &[]),

@@ -1,4 +1,4 @@
-//! Histories of real clients on a strong bucket: builds the two checkers, and runs the tests that need them.
+//! Histories of real clients under faults: builds the two checkers, and runs the tests that need them.
 
 use std::path::Path;
 
@@ -10,16 +10,16 @@ use xtask::tools;
 
 use crate::e2e;
 
-const TESTS: &str = "tests/e2e/linearizable.py";
-/// The program of the harness that runs the simulator's checker.
+const TESTS: [&str; 2] = ["tests/e2e/linearizable.py", "tests/e2e/storms.py"];
+/// The program that runs the simulator's checkers.
 const OWN_CHECKER: &str = "slipring-history";
 
 /// Runs the tests. `arguments` go to pytest.
 pub(crate) fn run(binary: &Path, arguments: &[String]) -> Result<Tally> {
-    let own = build::program_of("slipring-harness", OWN_CHECKER)?.to_string_lossy().into_owned();
+    let own = build::for_tests(OWN_CHECKER)?.to_string_lossy().into_owned();
     let porcupine = root().join("target/tools/bin/porcupine").to_string_lossy().into_owned();
     tools::go()?;
     run_in(&root().join("tests/porcupine"), "go", &["build", "-o", &porcupine, "."], &[])?;
     let variables = [("SLIPRING_CHECKER", own.as_str()), ("SLIPRING_PORCUPINE", porcupine.as_str())];
-    e2e::run_with(binary, &[&[TESTS.to_owned()], arguments].concat(), &variables)
+    e2e::run_with(binary, &[&TESTS.map(str::to_owned), arguments].concat(), &variables)
 }

@@ -19,7 +19,6 @@ mod lint;
 mod mutants;
 mod package;
 mod parts;
-mod processes;
 mod release;
 mod runs;
 mod sbom;
@@ -113,9 +112,7 @@ enum Task {
         /// Test only these packages.
         packages: Vec<String>,
     },
-    /// Inject faults into real processes, their disks and their connections, and check every promise.
-    Processes(processes::Options),
-    /// Record clients of a strong bucket under kills, pauses and cuts, and check their history twice. Arguments go to pytest.
+    /// Record clients while real processes, disks and links fail, and check their histories. Arguments go to pytest.
     Histories(Passed),
     /// Run all features together in two regions, through an upgrade, faults and a restore. Needs root.
     Soak(soak::Options),
@@ -149,7 +146,6 @@ fn main() -> ExitCode {
         Task::Upgrade { before } => with_test_binary(|binary| release::upgrade(&before, binary)),
         Task::Fuzz { seconds, seed } => fuzz::run(seconds, seed).and_then(Tally::verdict),
         Task::Mutants { packages } => mutants::run(&packages),
-        Task::Processes(options) => build::release().and_then(|binary| processes::run(&options, &binary)),
         Task::Histories(passed) => with_test_binary(|binary| histories::run(binary, &passed.arguments)),
         Task::Soak(options) => build::release().and_then(|binary| soak::run(&options, &binary)?.verdict()),
         Task::Bench(passed) => bench("bench", &passed),

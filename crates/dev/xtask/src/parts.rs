@@ -41,7 +41,7 @@ pub(crate) fn all(packages: &[Package]) -> Vec<Part> {
     add("build-last-release", &[Step::BuildLastRelease]);
     add("upgrade", &[Step::Upgrade]);
     add("soak", &[Step::Soak]);
-    add("processes", &[Step::Storms, Step::Histories]);
+    add("histories", &[Step::Histories]);
     add("time-bounds", &[Step::TimeBounds]);
     add("clients", &[Step::Clients]);
     add("apps", &[Step::Applications]);

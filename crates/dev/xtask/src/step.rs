@@ -14,8 +14,8 @@ use crate::lint::{self, Language};
 use crate::release::{self, LAST_RELEASE};
 use crate::simulation::Scenario;
 use crate::{
-    apps, book, circles, clients, edges, fuzz, histories, install, package, processes, small_program, soak,
-    sources, subjects, tidy,
+    apps, book, circles, clients, edges, fuzz, histories, install, package, small_program, soak, sources,
+    subjects, tidy,
 };
 
 /// The package of the binary and of the public library.
@@ -79,7 +79,6 @@ pub(crate) enum Step {
     },
     Upgrade,
     Soak,
-    Storms,
     Histories,
     /// The benchmark rows and the drill of replaced machines, which fail beyond a bound of real time.
     TimeBounds,
@@ -140,8 +139,7 @@ impl Step {
             Self::SlowEndToEnd { subject } => format!("slow end-to-end tests: {subject}"),
             Self::Upgrade => "rolling upgrade".into(),
             Self::Soak => "soak".into(),
-            Self::Storms => "process storms".into(),
-            Self::Histories => "histories of strong buckets".into(),
+            Self::Histories => "histories under faults".into(),
             Self::TimeBounds => "bounds of real time".into(),
             Self::Clients => "all clients".into(),
             Self::Applications => "applications".into(),
@@ -157,7 +155,6 @@ impl Step {
         match self {
             Self::EndToEnd | Self::EndToEndFiles { .. } => &[Self::Tools, Self::BuildBinary],
             Self::SlowEndToEnd { .. }
-            | Self::Storms
             | Self::Histories
             | Self::TimeBounds
             | Self::Clients
@@ -234,7 +231,6 @@ impl Step {
             }
             Self::Upgrade => release::upgrade(LAST_RELEASE.commit, &release_binary),
             Self::Soak => soak::run(&soak::FULL, &release_binary),
-            Self::Storms => one_test(processes::storms(&release_binary)),
             Self::Histories => histories::run(&release_binary, &[]),
             Self::TimeBounds => {
                 let binary = release_binary.to_string_lossy();

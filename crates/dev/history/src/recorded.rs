@@ -14,10 +14,8 @@ const STEPS_MAX: u64 = 20_000_000;
 const COUNTER: &str = "counter";
 
 /// The verdict on each key of a history: `linearizable`, `broken` or `undecided`.
-///
-/// # Errors
-/// If a line is no operation.
-pub fn verdicts(history: &str) -> anyhow::Result<Vec<(String, &'static str)>> {
+/// Fails if a line is no operation.
+pub(crate) fn verdicts(history: &str) -> anyhow::Result<Vec<(String, &'static str)>> {
     let lines: Vec<Value> = history.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
     let mut keys: BTreeMap<&str, Vec<Span<'_>>> = BTreeMap::new();
     for (place, line) in lines.iter().enumerate() {

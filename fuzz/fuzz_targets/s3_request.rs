@@ -66,7 +66,10 @@ const SEEDS: [&str; 17] = [
 fuzz_target!(init: seeds::plant(SEEDS), |bytes: &[u8]| {
     assert_eq!(decode(bytes, 1).ok(), decode(bytes, usize::MAX).ok());
     let _ = xml::Element::read(bytes, "Delete");
-    assert_eq!(read_form(bytes, 3), read_form(bytes, usize::MAX));
+    // Small steps may reach the limit of the headers sooner.
+    if let Some(fields) = read_form(bytes, 3) {
+        assert_eq!(Some(fields), read_form(bytes, usize::MAX));
+    }
     read_documents(bytes);
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     for range in range::of_read(text, 100).ok().flatten().into_iter().chain(range::of_copy(text, 100)) {
@@ -80,10 +83,10 @@ fuzz_target!(init: seeds::plant(SEEDS), |bytes: &[u8]| {
 fn read_form(bytes: &[u8], step: usize) -> Option<Vec<(String, Vec<u8>)>> {
     let mut parser = form_data::Parser::new("multipart/form-data; boundary=x").expect("valid");
     let mut pieces = bytes.chunks(step);
-    let mut fields = vec![(String::new(), Vec::new())];
+    let mut fields = Vec::new();
     loop {
         match parser.next().ok()? {
-            None => parser.push(pieces.next()?),
+            None => parser.push(Bytes::copy_from_slice(pieces.next()?)),
             Some(form_data::Event::Field { name, .. }) => fields.push((name, Vec::new())),
             Some(form_data::Event::Data(data)) => fields.last_mut()?.1.extend(data),
             Some(form_data::Event::End) => return Some(fields),

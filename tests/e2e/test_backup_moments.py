@@ -73,7 +73,7 @@ def test_moment_may_have_any_offset(tmp_path):
             text = datetime.datetime.fromtimestamp(moment / 1000, zone).isoformat()
             restored = backup("restore", tmp_path, "--bucket", "ledger", "--as", f"at{number}", "--at", text, node=node)
             assert restored["buckets"][0]["at_ms"] == moment and client(node, f"at{number}").get("key") == b"then"
-    for offset in ("+", "+1", "+24:00", "+01:60", "+01:", "Z+01:00", "+00:00+01:00", "+0é:00"):
+    for offset in ("+", "+1", "+26:00", "+01:60", "+01:", "Z+01:00", "+00:00+01:00", "+0é:00"):
         assert "must be a time" in end(begin("restore", tmp_path, "--at", f"2026-12-29T14:30:00{offset}"), 2)[1]
 
 

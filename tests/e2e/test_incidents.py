@@ -162,10 +162,7 @@ finally:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="it needs root")
-@pytest.mark.parametrize(
-    ("settings", "name"), [("", "seed.ring.test"), ("nameserver 127.0.0.1\nsearch a..b ring.test\n", "seed")]
-)
-def test_names_resolve_with_a_flawed_resolv_conf(tmp_path, settings, name):
-    (tmp_path / "resolv.conf").write_text(settings)
-    command = ["unshare", "--net", "--mount", sys.executable, "-c", JOIN_BY_NAME, tmp_path, name]
+def test_names_resolve_with_a_flawed_resolv_conf(tmp_path):
+    (tmp_path / "resolv.conf").write_text("nameserver x\nnameserver 127.0.0.1\noptions odd\nsearch ring.test\n")
+    command = ["unshare", "--net", "--mount", sys.executable, "-c", JOIN_BY_NAME, tmp_path, "seed"]
     subprocess.run(command, cwd=os.path.dirname(__file__), check=True)

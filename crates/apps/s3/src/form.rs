@@ -204,7 +204,7 @@ impl Form {
                 return Ok(event);
             }
             self.parser
-                .push(&body.next().await?.ok_or_else(|| malformed("it ends before its last boundary"))?);
+                .push(body.next().await?.ok_or_else(|| malformed("it ends before its last boundary"))?);
         }
     }
 

@@ -1,18 +1,22 @@
-//! A parser for `multipart/form-data` that takes its input in pieces.
+//! Reads `multipart/form-data` in pieces, with `multer`.
 //!
-//! Invariant: the result does not depend on how the input is cut, and the parser holds back at most the head of one part.
-//! Source: RFC 7578.
+//! `multer` buffers all that its input offers, and has no limit for the headers of a part. So the caller pushes a piece only
+//! when the parser needs one.
+//!
+//! Invariant: the parser holds at most one piece and the headers of one part.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 
-use bytes::{Buf, Bytes, BytesMut};
-use memchr::memmem::{self, Finder};
+use bytes::Bytes;
+use futures::channel::mpsc::{UnboundedSender, unbounded};
+use futures::{FutureExt, StreamExt};
+use multer::{Field, Multipart};
 
 use crate::error::{Code, Error, Result};
 
-const BOUNDARY_BYTES_MAX: usize = 200;
-const HEAD_BYTES_MAX: usize = 4 * 1024;
-const HEAD_END: &[u8] = b"\r\n\r\n";
+/// The most bytes of the headers of a part, and of the text before the first part.
+const HEAD_BYTES_MAX: usize = 8 * 1024;
 
 /// Values by their names in lower case.
 pub(crate) type Fields = BTreeMap<String, String>;
@@ -24,96 +28,61 @@ pub(crate) enum Event {
         name: String,
         filename: String,
     },
-    /// More of the current field, or of the text before the first one.
+    /// More of the current field.
     Data(Bytes),
     End,
 }
 
 pub(crate) struct Parser {
-    delimiter: Finder<'static>,
-    buffer: BytesMut,
-    is_after_delimiter: bool,
+    input: UnboundedSender<Bytes>,
+    form: Multipart<'static>,
+    field: Option<Field<'static>>,
+    bytes_since_event: usize,
 }
 
 impl Parser {
     pub(crate) fn new(content_type: &str) -> Result<Self> {
-        let boundary =
-            parameters(content_type, "multipart/form-data").and_then(|mut all| all.remove("boundary"));
-        let boundary = boundary
-            .filter(|text| (1..=BOUNDARY_BYTES_MAX).contains(&text.len()))
-            .ok_or_else(|| malformed("its Content-Type must be multipart/form-data with a boundary"))?;
-        Ok(Self {
-            delimiter: Finder::new(&format!("\r\n--{boundary}")).into_owned(),
-            // The first delimiter has no line end before it.
-            buffer: BytesMut::from("\r\n"),
-            is_after_delimiter: false,
-        })
+        let boundary = multer::parse_boundary(content_type)
+            .map_err(|_| malformed("its Content-Type must be multipart/form-data with a boundary"))?;
+        let (input, pieces) = unbounded();
+        let form = Multipart::new(pieces.map(Ok::<Bytes, Infallible>), boundary);
+        Ok(Self { input, form, field: None, bytes_since_event: 0 })
     }
 
-    pub(crate) fn push(&mut self, input: &[u8]) {
-        self.buffer.extend_from_slice(input);
+    pub(crate) fn push(&mut self, piece: Bytes) {
+        self.bytes_since_event += piece.len();
+        // The receiver is in `form`, so it is open.
+        let _ = self.input.unbounded_send(piece);
     }
 
     /// The next event. `None` if it needs more input.
     pub(crate) fn next(&mut self) -> Result<Option<Event>> {
-        if !self.is_after_delimiter {
-            let length = self.delimiter.needle().len();
-            let found = self.delimiter.find(&self.buffer);
-            if found != Some(0) {
-                // The last bytes may be the beginning of a delimiter.
-                let certain = found.unwrap_or(self.buffer.len().saturating_sub(length));
-                return Ok((certain > 0).then(|| Event::Data(self.buffer.split_to(certain).freeze())));
-            }
-            self.buffer.advance(length);
-            self.is_after_delimiter = true;
+        let event = self.event().now_or_never().transpose()?;
+        if event.is_some() {
+            self.bytes_since_event = 0;
+        } else if self.bytes_since_event > HEAD_BYTES_MAX {
+            return Err(malformed(&format!("the headers of a part have more than {HEAD_BYTES_MAX} bytes")));
         }
-        if self.buffer.starts_with(b"--") {
-            return Ok(Some(Event::End));
-        }
-        match memmem::find(self.buffer.get(..HEAD_BYTES_MAX).unwrap_or(&self.buffer), HEAD_END) {
-            Some(length) => {
-                self.is_after_delimiter = false;
-                let field = read_head(&self.buffer.split_to(length + HEAD_END.len()));
-                field
-                    .map(Some)
-                    .ok_or_else(|| malformed("each part needs a Content-Disposition with a name, in UTF-8"))
-            }
-            None if self.buffer.len() < HEAD_BYTES_MAX => Ok(None),
-            None => Err(malformed(&format!("the headers of a part have more than {HEAD_BYTES_MAX} bytes"))),
-        }
+        Ok(event)
     }
-}
 
-fn read_head(head: &[u8]) -> Option<Event> {
-    let mut lines = std::str::from_utf8(head).ok()?.split("\r\n");
-    lines.next().filter(|rest_of_delimiter| rest_of_delimiter.trim().is_empty())?;
-    let mut headers = lines.filter_map(|line| line.split_once(':'));
-    let (_, disposition) = headers.find(|(name, _)| name.eq_ignore_ascii_case("content-disposition"))?;
-    let mut parameters = parameters(disposition, "form-data")?;
-    let name = parameters.get("name")?.to_ascii_lowercase();
-    Some(Event::Field { name, filename: parameters.remove("filename").unwrap_or_default() })
-}
-
-/// The parameters of a header such as `kind; a=1; b="2"`.
-fn parameters(header: &str, kind: &str) -> Option<Fields> {
-    let (_, mut rest) = header.split_once(';').filter(|(own, _)| own.trim().eq_ignore_ascii_case(kind))?;
-    let mut found = Fields::new();
-    while let Some((name, after)) = rest.split_once('=') {
-        let value;
-        (value, rest) = match after.strip_prefix('"') {
-            Some(quoted) => split_at_quote(quoted)?,
-            None => after.split_once(';').unwrap_or((after, "")),
-        };
-        found.insert(name.trim_matches([';', ' ', '\t']).to_ascii_lowercase(), value.replace("\\\"", "\""));
+    async fn event(&mut self) -> Result<Event> {
+        let unreadable = |_| malformed("a boundary or the headers of a part are malformed");
+        if let Some(field) = &mut self.field {
+            while let Some(data) = field.chunk().await.map_err(unreadable)? {
+                if !data.is_empty() {
+                    return Ok(Event::Data(data));
+                }
+            }
+            self.field = None;
+        }
+        let Some(field) = self.form.next_field().await.map_err(unreadable)? else { return Ok(Event::End) };
+        let unnamed = || malformed("each part needs a Content-Disposition with a name, in UTF-8");
+        let name = field.name().ok_or_else(unnamed)?.to_ascii_lowercase();
+        let filename = field.file_name().unwrap_or_default().to_owned();
+        self.field = Some(field);
+        Ok(Event::Field { name, filename })
     }
-    Some(found)
-}
-
-/// Libraries escape a quote with a backslash, while browsers send backslashes as they are. So only `\"` is an escape.
-fn split_at_quote(text: &str) -> Option<(&str, &str)> {
-    let mut splits =
-        text.match_indices('"').filter_map(|(index, _)| text.get(..index).zip(text.get(index + 1..)));
-    splits.find(|(before, _)| !before.ends_with('\\'))
 }
 
 pub(crate) fn malformed(reason: &str) -> Error {
@@ -126,17 +95,28 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn endless_headers_are_not_buffered() {
+        for begin in ["", "--xy\r\nContent-Disposition: form-data; name="] {
+            let mut parser = Parser::new("multipart/form-data; boundary=xy").expect("valid");
+            parser.push(begin.into());
+            assert!(parser.next().is_ok_and(|event| event.is_none()));
+            parser.push(vec![b'a'; HEAD_BYTES_MAX + 1].into());
+            assert!(parser.next().is_err());
+        }
+    }
+
     proptest! {
         #[test]
         fn file_survives_any_cuts(file in "(\r\n|\r|--|\r\n--x|a){0,20}", step in 1..40_usize) {
-            let head = r#"Content-Disposition: form-data; filename="a;name=\"b"; name=File"#;
+            let head = r#"Content-Disposition: form-data; name=File; filename="a;name=\"b""#;
             let body = format!("--xy\r\n{head}\r\n\r\n{file}\r\n--xy--");
             let mut parser = Parser::new("multipart/form-data; boundary=\"xy\"").expect("valid");
             let mut pieces = body.as_bytes().chunks(step);
             let mut seen = Vec::new();
             loop {
                 match parser.next().expect("valid") {
-                    None => parser.push(pieces.next().expect("the form has an end")),
+                    None => parser.push(Bytes::copy_from_slice(pieces.next().expect("the form has an end"))),
                     Some(Event::Field { name, filename }) => seen.extend(format!("{name} {filename} ").bytes()),
                     Some(Event::Data(data)) => seen.extend(data),
                     Some(Event::End) => break,

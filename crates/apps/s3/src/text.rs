@@ -2,14 +2,19 @@
 
 use std::borrow::Cow;
 use std::str::FromStr;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use http::HeaderMap;
+use jiff::Timestamp;
+use jiff::fmt::{rfc2822, strtime};
+use jiff::tz::Offset;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 /// The bytes that S3 escapes in a parameter, and in a path.
 const IN_PARAMETER: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const IN_PATH: &AsciiSet = &IN_PARAMETER.remove(b'/');
+/// The form of a time in a signature, such as `20130524T000000Z`.
+const COMPACT: &str = "%Y%m%dT%H%M%SZ";
 
 pub(crate) fn escape_parameter(text: &str) -> Cow<'_, str> {
     utf8_percent_encode(text, IN_PARAMETER).into()
@@ -36,66 +41,47 @@ pub(crate) fn header<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> 
 
 /// A time in XML. It has whole seconds, so that clients find it equal to the time in a header.
 pub(crate) fn xml_time(time_ms: u64) -> String {
-    humantime::format_rfc3339_millis(whole_seconds(time_ms)).to_string()
+    format!("{:.3}", timestamp(time_ms / 1_000))
 }
 
 /// A time in a header.
 pub(crate) fn http_time(time_ms: u64) -> String {
-    httpdate::fmt_http_date(whole_seconds(time_ms))
+    httpdate::fmt_http_date(
+        UNIX_EPOCH + Duration::from_secs(timestamp(time_ms / 1_000).as_second().unsigned_abs()),
+    )
 }
 
-/// The Unix seconds of a time in a header. Many clients write it as in a mail, with a zone such as `-0000` instead of `GMT`.
+/// The Unix seconds of a time in a header: a date of HTTP, or a date of a mail, which many clients send instead.
 pub(crate) fn from_http_time(text: &str) -> Option<u64> {
-    let read = |text: &str| seconds(httpdate::parse_http_date(text).ok()?);
-    match text.trim().rsplit_once(' ').and_then(|(local, zone)| Some((local, zone_offset_s(zone)?))) {
-        Some((local, offset_s)) => read(&format!("{local} GMT"))?.checked_add_signed(-offset_s),
-        None => read(text),
-    }
-}
-
-/// The seconds by which a zone such as `+0530` is ahead of UTC.
-fn zone_offset_s(zone: &str) -> Option<i64> {
-    if matches!(zone, "UTC" | "UT") {
-        return Some(0);
-    }
-    let (sign, digits) = zone.split_at_checked(1).filter(|(_, digits)| digits.len() == 4)?;
-    let clock = number::<i64>(digits).filter(|clock| clock / 100 < 24 && clock % 100 < 60)?;
-    let offset_s = clock / 100 * 3_600 + clock % 100 * 60;
-    match sign {
-        "+" => Some(offset_s),
-        "-" => Some(-offset_s),
-        _ => None,
+    match httpdate::parse_http_date(text) {
+        Ok(time) => seconds(time.try_into().ok()?),
+        Err(_) => seconds(rfc2822::DateTimeParser::new().parse_timestamp(text).ok()?),
     }
 }
 
 /// The Unix seconds of a time such as `20130524T000000Z`.
 pub(crate) fn from_compact_time(text: &str) -> Option<u64> {
-    let part = |begin, end| text.get(begin..end).filter(|_| text.len() == 16 && text.is_ascii());
-    let (year, month, day_and_hour) = (part(0, 4)?, part(4, 6)?, part(6, 11)?);
-    let long = format!("{year}-{month}-{day_and_hour}:{}:{}", part(11, 13)?, part(13, 16)?);
-    seconds(humantime::parse_rfc3339(&long).ok()?)
+    let time = strtime::parse(COMPACT, text).ok()?.to_datetime().ok()?;
+    seconds(Offset::UTC.to_timestamp(time).ok()?)
 }
 
-/// The Unix seconds of a time in UTC such as `2013-05-24T00:00:00.000Z`.
+/// The Unix seconds of a time with a zone, such as `2013-05-24T00:00:00.000Z`.
 pub(crate) fn from_iso_time(text: &str) -> Option<u64> {
-    let text = text.is_ascii().then(|| text.trim().replace("+00:00", "Z"))?;
-    seconds(humantime::parse_rfc3339(&text).ok()?)
+    seconds(text.trim().parse().ok()?)
 }
 
 /// The form of a time that [`from_compact_time`] reads.
 pub(crate) fn compact_time(time_s: u64) -> String {
-    let time = whole_seconds(time_s.saturating_mul(1_000));
-    humantime::format_rfc3339_seconds(time).to_string().replace(['-', ':'], "")
+    timestamp(time_s).strftime(COMPACT).to_string()
 }
 
-fn seconds(time: SystemTime) -> Option<u64> {
-    time.duration_since(UNIX_EPOCH).ok().map(|since| since.as_secs())
+fn seconds(time: Timestamp) -> Option<u64> {
+    time.as_second().try_into().ok()
 }
 
-fn whole_seconds(time_ms: u64) -> SystemTime {
-    // The libraries refuse to write a year after 9999.
-    const LAST_S: u64 = 253_402_300_799;
-    UNIX_EPOCH + Duration::from_secs((time_ms / 1_000).min(LAST_S))
+/// A time beyond the year 9999 has no textual form, so it becomes the last one that has.
+fn timestamp(time_s: u64) -> Timestamp {
+    time_s.try_into().ok().and_then(|time_s| Timestamp::from_second(time_s).ok()).unwrap_or(Timestamp::MAX)
 }
 
 #[cfg(test)]
@@ -108,6 +94,10 @@ mod tests {
         assert_eq!(compact_time(1_369_353_601), "20130524T000001Z");
         assert_eq!(xml_time(1_369_353_601_999), "2013-05-24T00:00:01.000Z");
         assert_eq!(from_http_time(&http_time(1_369_353_601_999)), Some(1_369_353_601));
+        assert_eq!(from_http_time("Friday, 24-May-13 00:00:01 GMT"), Some(1_369_353_601));
+        assert_eq!(from_iso_time("2013-05-24T02:00:01.999+02:00"), Some(1_369_353_601));
+        assert_eq!(from_iso_time("2013-05-24T00:00:01"), None);
+        assert!(http_time(u64::MAX).contains("9999") && xml_time(u64::MAX).starts_with("9999"));
         for wrong in ["", "20130524", "20131324T000000Z", "2013052ä000000Z", "20130524T000000Z0"] {
             assert_eq!(from_compact_time(wrong), None, "{wrong}");
         }
@@ -119,7 +109,7 @@ mod tests {
             assert_eq!(from_http_time(&format!("Fri, 24 May 2013 {time}")), Some(1_369_353_601), "{time}");
         }
         assert_eq!(from_http_time("Thu, 23 May 2013 23:00:01 -0100"), Some(1_369_353_601));
-        for zone in ["+0060", "+2400", "00000", "+000", "ä000"] {
+        for zone in ["+0060", "+2600", "00000", "+000", "ä000"] {
             assert_eq!(from_http_time(&format!("Fri, 24 May 2013 00:00:01 {zone}")), None, "{zone}");
         }
     }

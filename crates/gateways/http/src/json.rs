@@ -38,11 +38,7 @@ impl<S: Send + Sync> FromRequest<S> for JsonBody {
             return Err(Failure::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "invalid", message).into_response());
         }
         let body = Bytes::from_request(request, state).await.map_err(IntoResponse::into_response)?;
-        match if text::is_utf16(&body) {
-            run_for(body.len(), || text::to_utf8(&body))
-        } else {
-            text::to_utf8(&body)
-        } {
+        match run_for(body.len(), || text::to_utf8(&body)) {
             Ok(Cow::Borrowed(rest)) => Ok(Self(body.slice_ref(rest))),
             Ok(Cow::Owned(converted)) => Ok(Self(converted.into())),
             Err(problem) => Err(Failure::invalid(format!("the body {problem}")).into_response()),

@@ -10,7 +10,7 @@ use flate2::write::GzEncoder;
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE, USER_AGENT};
 use http::{HeaderValue, Request, Response};
 use slipring_http_client::{Connection as HttpConnection, Duplex, RequestBody};
-use slipring_node::security::{authorities, connecting, system_authorities};
+use slipring_node::security::{authorities, connecting};
 use slipring_tasks::block_in_place;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -101,7 +101,7 @@ impl Connection {
     }
 
     fn read_files(&self) -> Result<ClientConfig, Failure> {
-        let roots = authorities(&self.target.authorities.clone().unwrap_or_else(system_authorities))?;
+        let roots = authorities(self.target.authorities.as_deref())?;
         match (self.target.certificate.as_deref(), self.target.key.as_deref()) {
             (Some(_), None) | (None, Some(_)) => {
                 Err("OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE and OTEL_EXPORTER_OTLP_CLIENT_KEY need each other"

@@ -6,23 +6,27 @@ use crate::{Problem, number};
 
 const FORM: Problem = "must be a duration, such as 500ms, 30s, 1h30m or 7d";
 const TOO_LONG: Problem = "is too long";
+const NO_UNIT: Problem = "needs a unit behind each number: ms, s, m, h, d or w";
+/// `humantime` panics if the terms add up to exactly 2^64 seconds, which takes more digits than these.
+const DIGITS_MAX: usize = 18;
 
 /// Reads a duration with units.
 ///
 /// # Errors
 /// The text is no duration, or a number in it has no unit.
 pub fn parse(text: &str) -> Result<Duration, Problem> {
-    let (mut rest, mut sum) = (text, Duration::ZERO);
-    loop {
-        let (amount, behind) = number::split(rest)?;
-        let (unit, behind) =
-            behind.split_at(behind.find(|letter: char| !letter.is_alphabetic()).unwrap_or(behind.len()));
-        sum = sum.checked_add(term(&amount, unit)?).ok_or(TOO_LONG)?;
-        if behind.trim().is_empty() {
-            return Ok(sum);
-        }
-        rest = behind;
+    // Each piece is the number before a unit, or empty. `humantime` would read "1 5s" as 15 seconds.
+    let mut amounts = text.split(char::is_alphabetic).map(str::trim);
+    if amounts.any(|amount| amount.contains(char::is_whitespace)) || text.trim().ends_with(char::is_numeric) {
+        return Err(NO_UNIT);
     }
+    if text.split(|letter: char| !letter.is_alphabetic()).any(|unit| unit == "M") {
+        return Err("has the unit M, which may be minutes or months; write min, or a number of days");
+    }
+    if text.bytes().filter(u8::is_ascii_digit).count() > DIGITS_MAX {
+        return Err(TOO_LONG);
+    }
+    humantime::parse_duration(&text.to_lowercase().replace('_', "")).map_err(|_| FORM)
 }
 
 /// Reads milliseconds: a duration, or a number alone.
@@ -58,20 +62,4 @@ pub fn whole_milliseconds(duration: Duration) -> Result<u64, Problem> {
 /// It has a fraction of a second.
 pub fn whole_seconds(duration: Duration) -> Result<u64, Problem> {
     if duration.subsec_nanos() == 0 { Ok(duration.as_secs()) } else { Err("must be whole seconds") }
-}
-
-fn term(amount: &str, unit: &str) -> Result<Duration, Problem> {
-    match (amount, unit) {
-        ("", _) => Err(FORM),
-        (_, "") => Err("needs a unit behind each number: ms, s, m, h, d or w"),
-        (_, "M") => Err("has the unit M, which may be minutes or months; write min, or a number of days"),
-        _ => {
-            humantime::parse_duration(&format!("{amount}{}", unit.to_lowercase())).map_err(
-                |error| match error {
-                    humantime::DurationError::NumberOverflow if !amount.contains('.') => TOO_LONG,
-                    _ => FORM,
-                },
-            )
-        }
-    }
 }

@@ -1,5 +1,6 @@
 //! Each ordinary form of a value gives the same result as its clean form, and no input causes a panic.
 
+use std::io::{self, BufReader};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -43,9 +44,15 @@ fn saved(text: &str) -> Vec<Vec<u8>> {
     let marked = format!("\u{feff}{text}");
     let mut files = vec![text.as_bytes().to_vec(), marked.as_bytes().to_vec()];
     for bytes in [u16::to_le_bytes, u16::to_be_bytes] {
-        files.extend([text, &marked].map(|text| text.encode_utf16().flat_map(bytes).collect()));
+        files.push(marked.encode_utf16().flat_map(bytes).collect());
     }
     files
+}
+
+/// The lines of a file that arrives in pieces of this length.
+fn lines_of(file: &[u8], piece_bytes: usize) -> io::Result<Vec<String>> {
+    let lines = text::lines(BufReader::with_capacity(piece_bytes, file))?;
+    lines.map(|line| Ok(String::from_utf8_lossy(&line?).into_owned())).collect()
 }
 
 proptest! {
@@ -104,13 +111,26 @@ proptest! {
         let clean = lines.join("\n") + "\n";
         for file in ["\n", "\r\n", "\r"].iter().flat_map(|end| saved(&clean.replace('\n', end))) {
             prop_assert_eq!(text::read(&file), Ok(clean.clone()));
+            for piece_bytes in [3, 4, 1_024] {
+                prop_assert_eq!(&lines_of(&file, piece_bytes)?, &lines);
+            }
+        }
+    }
+
+    #[test]
+    fn utf16_without_a_mark_is_never_another_text(password in "[ -~а-я]{0,20}") {
+        for bytes in [u16::to_le_bytes, u16::to_be_bytes] {
+            let file: Vec<u8> = format!("{password}\n").encode_utf16().flat_map(bytes).collect();
+            prop_assert!(text::read(&file).is_err_and(|problem| problem.contains("without a byte order mark")));
+            let first = text::lines(file.as_slice())?.next().expect("an error");
+            prop_assert!(first.is_err_and(|error| error.to_string().contains("without a byte order mark")));
         }
     }
 
     #[test]
     fn no_input_causes_a_panic(text in "([0-9]{1,21}|[ .,_+/:@\\[\\]-]|ms|[smhwMд]|[GiB]|::|.){0,9}", bytes: Vec<u8>) {
         let _ = (size::parse(&text), duration::milliseconds(&text), rate::per_second(&text), boolean::parse(&text));
-        let _ = (address::url(&text).is_ok(), text::read(&bytes));
+        let _ = (address::url(&text).is_ok(), text::read(&bytes), lines_of(&bytes, 3));
         if let Ok(address) = address::parse(&text) {
             prop_assert_eq!(address::parse(&address.with_port(1)).map(|again| again.host), Ok(address.host));
         }
@@ -132,6 +152,8 @@ fn ambiguous_value_is_refused_with_its_cause() {
         (duration::parse("30д").err(), "a duration"),
         (duration::parse("-1s").err(), "a duration"),
         (duration::parse("18446744073709551615s1000ms").err(), "too long"),
+        (duration::parse("584542046090y19769615s1000ms").err(), "too long"),
+        (duration::parse("1,5h").err(), "a duration"),
         (duration::seconds("1500ms").err(), "whole seconds"),
         (rate::per_second("100/min").err(), "each second"),
         (rate::per_second("1/0s").err(), "each second"),
@@ -145,6 +167,8 @@ fn ambiguous_value_is_refused_with_its_cause() {
         (address::parse("/some/path").err(), "HOST"),
         (text::read(b"gr\xfc\xdfe").err(), "UTF-8"),
         (text::read(b"\xff\xfea").err(), "UTF-8"),
+        (text::read(b"secret\n\0").err(), "zero byte"),
+        (text::read(b"\xff\xfe\0\0a\0\0\0").err(), "zero byte"),
     ];
     for (number, (problem, cause)) in problems.into_iter().enumerate() {
         assert!(problem.is_some_and(|problem| problem.contains(cause)), "{number}: {problem:?}");
@@ -152,9 +176,17 @@ fn ambiguous_value_is_refused_with_its_cause() {
 }
 
 #[test]
+fn damaged_utf16_ends_a_stream_with_an_error() {
+    for file in [b"\xff\xfea\0b".as_slice(), b"\xff\xfea\0\0\xd8b\0"] {
+        assert!(lines_of(file, 4).is_err_and(|error| error.to_string().contains("save it as UTF-8")));
+    }
+}
+
+#[test]
 fn usual_values_have_their_meanings() {
     assert_eq!(["512mb", "512m", "10,000"].map(size::parse), [Ok(512_000_000), Ok(512 << 20), Ok(10_000)]);
     assert_eq!(duration::parse("1.5h"), Ok(Duration::from_secs(5_400)));
+    assert_eq!(["1.5 hours", "1H 30Min", "5_400s"].map(duration::seconds), [Ok(5_400); 3]);
     assert_eq!(rate::per_second("6,000/min"), Ok(100));
     assert_eq!(["1", "yes", "TRUE", " On"].map(boolean::parse), [Ok(true); 4]);
     assert_eq!(["0", "no", "False", "off"].map(boolean::parse), [Ok(false); 4]);

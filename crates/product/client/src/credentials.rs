@@ -1,10 +1,10 @@
 //! The user for which the client commands act.
 
-use std::io::{self, BufRead, IsTerminal, Read};
+use std::io::{self, BufRead, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use base64::Engine;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use slipring_accounts::DEFAULT_USER;
@@ -13,6 +13,9 @@ use slipring_local::secrets::SECRET_BYTES_MAX;
 
 use crate::grammar::FILE;
 use crate::output::note;
+
+/// Enough for a secret that is too long, in any encoding. So no secret is cut short.
+const INPUT_BYTES_MAX: u64 = 8 * SECRET_BYTES_MAX as u64;
 
 /// Options for the login of all client commands.
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -106,20 +109,27 @@ pub fn new_password(name: &str, path: Option<&Path>) -> anyhow::Result<String> {
         return read_secret(path);
     }
     if !io::stdin().is_terminal() {
-        let (mut input, mut bytes) = (io::stdin().lock().take(SECRET_BYTES_MAX as u64), Vec::new());
-        // The writer of a line may keep the pipe open. In UTF-16, one byte does not tell the end of a line.
-        match text::is_utf16(input.fill_buf()?) {
-            true => input.read_to_end(&mut bytes)?,
-            false => input.read_until(b'\n', &mut bytes)?,
-        };
-        let line = text::read(&bytes).map_err(|problem| anyhow::anyhow!("the input {problem}"))?;
-        return first_line(&line).context("the first line of the input must be the new password");
+        return password_in(io::stdin().lock()).context("cannot read the new password from the input");
     }
     let password = prompt(&format!("New password of {name}: "))?;
     if password != prompt("Repeat it: ")? {
         bail!("the two passwords differ; nothing was changed");
     }
     first_line(&password).context("the password is empty; nothing was changed")
+}
+
+/// The first line that is not blank. The writer may keep its pipe open, so this reads no further.
+fn password_in(input: impl BufRead) -> anyhow::Result<String> {
+    let mut read = String::new();
+    for line in text::lines(input.take(INPUT_BYTES_MAX))? {
+        let line = text::read(&line?).map_err(|problem| anyhow!("it {problem}"))?;
+        read.extend([&line, "\n"]);
+        ensure!(read.len() <= SECRET_BYTES_MAX, "it has more than {SECRET_BYTES_MAX} bytes");
+        if !line.trim().is_empty() {
+            break;
+        }
+    }
+    first_line(&read).context("it is empty; its first line must be the new password")
 }
 
 /// Reads a line from the terminal without showing it.

@@ -7,9 +7,7 @@ use anyhow::Context;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
-use slipring_security::{
-    Credentials, IssuedCertificate, Token, authorities, connecting, system_authorities, trusting,
-};
+use slipring_security::{Credentials, IssuedCertificate, Token, authorities, connecting, trusting};
 
 use crate::credentials::read_secret;
 use crate::grammar::FILE;
@@ -44,12 +42,11 @@ impl Options {
         anyhow::ensure!(certificate.is_some() == key.is_some(), "--cert and --key need each other");
         let own = certificate.zip(key);
         let config = match (&self.ca, &self.ca_token_file) {
-            (Some(file), token_file) if token_file.is_none() || file.exists() => trusting(file, own)?,
+            (Some(file), token_file) if token_file.is_none() || file.exists() => trusting(Some(file), own)?,
             (_, Some(token_file)) => connecting(founding_authority(token_file)?, own)?,
             (_, None) => {
-                let file = system_authorities();
-                authorities(&file).context("name the authority of the node with --ca")?;
-                trusting(&file, own)?
+                authorities(None).context("name the authority of the node with --ca")?;
+                trusting(None, own)?
             }
         };
         // Only the first call has an effect, and there is no other.

@@ -36,9 +36,6 @@ Examples:
 
 The exit code is 1 if a node replied with an error, or if no node replied.";
 
-/// The most bytes of an input in UTF-16, which is converted at once.
-const UTF16_BYTES_MAX: u64 = 256 << 20;
-
 /// The options of the shell.
 #[derive(clap::Args)]
 #[group(id = "shell")]
@@ -108,15 +105,7 @@ pub(crate) fn run(
     if is_on_terminal && io::stdin().is_terminal() {
         return prompt::run(&mut shell).map(|()| true);
     }
-    let mut input = io::stdin().lock();
-    if !text::is_utf16(input.fill_buf().context("cannot read the input")?) {
-        return shell.run_lines(input);
-    }
-    let mut bytes = Vec::new();
-    if input.take(UTF16_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > UTF16_BYTES_MAX {
-        bail!("the input is in UTF-16, and has more than {UTF16_BYTES_MAX} bytes; save it as UTF-8");
-    }
-    shell.run_lines(text::read(&bytes).map_err(|problem| anyhow::anyhow!("the input {problem}"))?.as_bytes())
+    shell.run_lines(io::stdin().lock())
 }
 
 impl Shell {
@@ -182,7 +171,7 @@ impl Shell {
     /// Runs one command per line. Returns `false` if a reply was an error.
     fn run_lines(&mut self, input: impl BufRead) -> anyhow::Result<bool> {
         let mut is_successful = true;
-        for (number, line) in (1..).zip(input.split(b'\n')) {
+        for (number, line) in (1..).zip(text::lines(input).context("cannot read the input")?) {
             let command = read(line.context("cannot read the input")?);
             let command = command.with_context(|| format!("line {number}"))?;
             if is_end(&command) {
@@ -199,7 +188,6 @@ impl Shell {
 /// Splits a line into the words of a command. A comment has none.
 fn read(line: impl Into<Bytes>) -> anyhow::Result<Command> {
     let line: Bytes = line.into();
-    let line = line.slice_ref(line.strip_prefix(text::MARK).unwrap_or(&line));
     if line.trim_ascii_start().starts_with(b"#") {
         return Ok(Command::default());
     }

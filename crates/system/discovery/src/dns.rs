@@ -19,7 +19,6 @@ use hickory_resolver::proto::rr::{RData, RecordType};
 use crate::address::PER_SOURCE_MAX;
 use crate::incident::SourceIncident;
 use crate::location::{InvalidLocation, Location};
-use crate::resolv_conf::ResolvConf;
 use crate::source::{Failure, Found, Source};
 
 /// The shortest and the longest interval between queries of a name.
@@ -81,14 +80,9 @@ impl Dns {
     fn resolver(&self) -> Result<TokioResolver, Failure> {
         let failed = |error: NetError| Failure::new("the resolver cannot start", &error);
         let mut builder = match self.server {
-            None => {
-                let system = ResolvConf::of_system();
-                let mut builder =
-                    TokioResolver::builder_with_config(system.config(), TokioRuntimeProvider::default());
-                builder.options_mut().ndots = system.ndots;
-                builder.options_mut().edns0 = system.has_edns;
-                builder
-            }
+            None => TokioResolver::builder_tokio().map_err(|error| {
+                Failure::new("cannot use /etc/resolv.conf; correct it, or add the option server", &error)
+            })?,
             Some(server) => {
                 let connections = [ConnectionConfig::udp(), ConnectionConfig::tcp()].map(|mut connection| {
                     connection.port = server.port();

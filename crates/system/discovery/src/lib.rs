@@ -29,8 +29,6 @@ mod kubernetes;
 mod location;
 #[cfg(feature = "registries")]
 mod registry;
-#[cfg(feature = "dns")]
-mod resolv_conf;
 mod seeds;
 mod source;
 mod sources;

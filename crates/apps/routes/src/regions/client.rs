@@ -13,7 +13,7 @@ use slipring_http_client::{Duplex, Limits, NoResponse, connect, send_over};
 use slipring_input::address::{self, HTTP_PORT};
 use slipring_model::limits::VALUE_BYTES_MAX;
 use slipring_model::{Error, ErrorKind};
-use slipring_node::security::{system_authorities, trusting};
+use slipring_node::security::trusting;
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
@@ -74,8 +74,8 @@ impl Nearest {
         let client =
             Self { ports, tls: None, authorization: None, choice: Arc::default(), idle: Arc::default() };
         // A system without authorities is no error, because the program may name its own.
-        let system = client.ports.iter().any(|port| port.is_secure).then(system_authorities);
-        Ok(Self { tls: system.and_then(|file| connector(&file).ok()), ..client })
+        let system = client.ports.iter().any(|port| port.is_secure).then(|| connector(None));
+        Ok(Self { tls: system.and_then(Result::ok), ..client })
     }
 
     /// Trusts the authorities in a PEM file for addresses with `https://`, in place of those of the system.
@@ -83,7 +83,7 @@ impl Nearest {
     /// # Errors
     /// `Invalid`: the file cannot be used.
     pub fn trusting(self, file: impl AsRef<Path>) -> Result<Self, Error> {
-        Ok(Self { tls: Some(connector(file.as_ref())?), idle: Arc::default(), ..self })
+        Ok(Self { tls: Some(connector(Some(file.as_ref()))?), idle: Arc::default(), ..self })
     }
 
     /// Logs in as a user. Each cluster has users of its own, so all need this one.
@@ -273,7 +273,7 @@ fn unsent(reason: &dyn std::fmt::Display) -> NoResponse {
     NoResponse::NotConnected(reason.to_string())
 }
 
-fn connector(file: &Path) -> Result<TlsConnector, Error> {
+fn connector(file: Option<&Path>) -> Result<TlsConnector, Error> {
     Ok(Arc::new(trusting(file, None).map_err(|error| invalid(&error.to_string()))?).into())
 }
 

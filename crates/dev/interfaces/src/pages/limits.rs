@@ -27,7 +27,6 @@ const FILES: &[Stated] = &[
     ("core/src/start/join_token.rs", "FILE_BYTES_MAX", "`--token-file`"),
     ("system/local/src/secrets.rs", "SECRET_BYTES_MAX", "each file with a password or the token of a user"),
     ("core/src/settings/keys.rs", "FILE_BYTES_MAX", "`--disk-key-file`"),
-    ("system/discovery/src/resolv_conf.rs", "BYTES_MAX", "`/etc/resolv.conf`; later bytes are ignored"),
 ];
 
 #[rustfmt::skip]

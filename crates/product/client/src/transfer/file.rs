@@ -16,8 +16,6 @@ use crate::transfer::progress::Progress;
 
 pub(crate) const BUFFER_BYTES: usize = 256 << 10;
 const MANIFEST_BYTES_MAX: usize = 1 << 20;
-/// The most bytes of a text in UTF-16, which is converted at once.
-const UTF16_BYTES_MAX: u64 = 32 << 20;
 /// The first bytes of gzip, zip, zstd, xz and bzip2.
 const COMPRESSED: [&[u8]; 5] = [b"\x1f\x8b", b"PK\x03\x04", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh"];
 
@@ -116,27 +114,20 @@ impl Part {
         if aof::is_file(begin) {
             return aof::read(input, each);
         }
-        if text::is_utf16(begin) && begin.iter().filter(|byte| **byte == 0).count() >= 2 {
-            return json::read(&mut self.in_utf8(input)?.as_slice(), each);
+        if COMPRESSED.iter().any(|mark| begin.starts_with(mark)) {
+            return Err(
+                anyhow!("the file is compressed; unpack it, or pipe it into `slipring import -`").into()
+            );
         }
-        let first = begin.strip_prefix(text::MARK).unwrap_or(begin).trim_ascii_start().first();
-        match first {
-            None | Some(b'{' | b'[') => json::read(input, each),
-            _ if COMPRESSED.iter().any(|mark| begin.starts_with(mark)) => {
-                Err(anyhow!("the file is compressed; unpack it, or pipe it into `slipring import -`").into())
-            }
+        let mut input = text::stream(input)?;
+        let begin = input.fill_buf().context("this is no RDB file, no append-only file, and no JSON")?;
+        match begin.trim_ascii_start().first() {
+            None | Some(b'{' | b'[') => json::read(&mut input, each),
             _ => {
                 Err(anyhow!("this is no RDB file, no append-only file, and no JSON, which begins with {{")
                     .into())
             }
         }
-    }
-
-    fn in_utf8(&self, input: &mut dyn BufRead) -> anyhow::Result<Vec<u8>> {
-        ensure!(self.length <= UTF16_BYTES_MAX, "the file is too large for UTF-16; save it as UTF-8");
-        let mut bytes = Vec::new();
-        input.read_to_end(&mut bytes)?;
-        text::to_utf8(&bytes).map(Vec::from).map_err(|problem| anyhow!("the file {problem}"))
     }
 }
 

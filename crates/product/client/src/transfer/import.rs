@@ -13,7 +13,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::json;
 use slipring_input::address::{self, REDIS_PORT, Url};
 use slipring_interchange::command;
-use slipring_security::{system_authorities, trusting};
+use slipring_security::trusting;
 
 use crate::transfer::buckets::{Buckets, Databases};
 use crate::transfer::cluster::Cluster;
@@ -197,9 +197,7 @@ impl Import {
         let tls = match (url.scheme.as_str(), &self.source_ca) {
             ("redis" | "valkey", None) => None,
             ("redis" | "valkey", Some(_)) => bail!("--source-ca needs a source that begins with rediss://"),
-            ("rediss" | "valkeys", file) => {
-                Some(Arc::new(trusting(&file.clone().unwrap_or_else(system_authorities), None)?))
-            }
+            ("rediss" | "valkeys", file) => Some(Arc::new(trusting(file.as_deref(), None)?)),
             _ => bail!("the URL of the source must begin with redis:// or rediss://"),
         };
         let decoded = |text| percent_decode_str(text).collect::<Vec<u8>>();

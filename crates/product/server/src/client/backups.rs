@@ -12,6 +12,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
 use indicatif::{HumanBytes, ProgressBar, ProgressFinish, ProgressStyle};
+use jiff::fmt::temporal::Pieces;
+use jiff::tz::Offset;
 use serde_json::{Value, json};
 use slipring_backup::{
     Archive, Cover, Error, Moment, Omissions, Progress, Restored, Retention, Scope, Selection, Summary,
@@ -452,18 +454,11 @@ fn moment(text: &str) -> Result<Moment, &'static str> {
 
 /// Reads a time of RFC 3339. Without an offset, it is in UTC.
 fn unix_ms(text: &str) -> Option<u64> {
-    let sign_at = text.rfind(['+', '-']).filter(|at| *at > "2026-12-29".len());
-    let (local, offset) = text.split_at(sign_at.unwrap_or(text.len()));
-    let local_ms =
-        humantime::parse_rfc3339_weak(local.trim_end()).ok()?.duration_since(UNIX_EPOCH).ok()?.as_millis()
-            as u64;
-    let Some((sign, digits)) = offset.split_at_checked(1) else { return Some(local_ms) };
-    let (hours, minutes) = digits.split_at_checked(2).filter(|_| !local.contains(['Z', '+']))?;
-    let minutes = if minutes.is_empty() { "00" } else { minutes.strip_prefix(':').unwrap_or(minutes) };
-    let hours = hours.parse::<u64>().ok().filter(|hours| *hours < 24)?;
-    let minutes = minutes.parse::<u64>().ok().filter(|number| minutes.len() == 2 && *number < 60)?;
-    let offset_ms = (hours * 60 + minutes) * 60_000;
-    if sign == "+" { local_ms.checked_sub(offset_ms) } else { local_ms.checked_add(offset_ms) }
+    let pieces = Pieces::parse(text).ok()?;
+    let offset = pieces.to_numeric_offset().unwrap_or(Offset::UTC);
+    let time = offset.to_timestamp(pieces.date().to_datetime(pieces.time()?)).ok()?;
+    // The name of a zone would be ignored.
+    time.as_millisecond().try_into().ok().filter(|_| pieces.time_zone_annotation().is_none())
 }
 
 impl Client {

@@ -1,6 +1,5 @@
 //! Commands that link clusters, and show their federation.
 
-use std::io::Read;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
@@ -9,13 +8,14 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Value, json};
 use slipring_client::grammar::{LIFE, SECONDS};
 use slipring_client::output::{explain, note, say};
+use slipring_security::read_small_input;
 
 use super::{Client, at, lags, plain, table};
 
 /// The interval of checks while a change is under way.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The most bytes of a token in the input.
-const TOKEN_BYTES_MAX: u64 = 16 * 1024;
+const TOKEN_BYTES_MAX: usize = 16 * 1024;
 
 #[derive(Subcommand)]
 pub(crate) enum FederationCommand {
@@ -81,11 +81,7 @@ impl FederationCommand {
             }
             Self::Join { mut token, patience } => {
                 if token == "-" {
-                    token.clear();
-                    std::io::stdin()
-                        .take(TOKEN_BYTES_MAX)
-                        .read_to_string(&mut token)
-                        .context("cannot read the input")?;
+                    token = read_small_input(TOKEN_BYTES_MAX).context("cannot read the input")?;
                 }
                 post("join", json!({ "token": token })).map(|_| patience)?
             }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
-use slipring_security::{TlsError, authorities, connecting, system_authorities};
+use slipring_security::{TlsError, authorities, connecting};
 use slipring_tasks::block_in_place;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -24,7 +24,8 @@ const SYSTEM: &str = "system";
 
 /// The files of a client.
 pub(super) struct Tls {
-    authorities: PathBuf,
+    /// `None` for the CA store of the system.
+    authorities: Option<PathBuf>,
     /// The client's certificate and its key.
     own: Option<(PathBuf, PathBuf)>,
 }
@@ -39,8 +40,8 @@ impl Tls {
         };
         let authorities = match location.option("ca") {
             None if own.is_none() => return Ok(None),
-            None | Some(SYSTEM) => system_authorities(),
-            Some(path) => path.into(),
+            None | Some(SYSTEM) => None,
+            Some(path) => Some(path.into()),
         };
         let tls = Self { authorities, own };
         tls.connector().map_err(|error| location.invalid(error.to_string()))?;
@@ -56,7 +57,7 @@ impl Tls {
 
     fn connector(&self) -> Result<TlsConnector, TlsError> {
         let own = self.own.as_ref().map(|(certificate, key)| (certificate.as_path(), key.as_path()));
-        let mut config = connecting(authorities(&self.authorities)?, own)?;
+        let mut config = connecting(authorities(self.authorities.as_deref())?, own)?;
         config.alpn_protocols = vec![b"h2".to_vec()];
         Ok(Arc::new(config).into())
     }

@@ -30,7 +30,7 @@ const XML_BYTES_MAX: u64 = 8 * 1024 * 1024;
 const QUOTED_MAX: usize = 300;
 
 pub(super) struct Client {
-    authorities: PathBuf,
+    authorities: Option<PathBuf>,
     tls: OnceLock<TlsConnector>,
     /// The timeout of one attempt.
     pub(super) timeout: Duration,
@@ -38,7 +38,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(authorities: PathBuf, timeout: Duration) -> Result<Self, String> {
+    pub(super) fn new(authorities: Option<PathBuf>, timeout: Duration) -> Result<Self, String> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| error.to_string())?;
         Ok(Self { authorities, tls: OnceLock::new(), timeout, runtime })
@@ -106,7 +106,7 @@ impl Client {
         if let Some(tls) = self.tls.get() {
             return Ok(tls);
         }
-        let config = trusting(&self.authorities, None).map_err(|error| {
+        let config = trusting(self.authorities.as_deref(), None).map_err(|error| {
             let message = format!("TLS needs authorities to trust, as in AWS_CA_BUNDLE: {error}");
             io::Error::new(io::ErrorKind::InvalidData, message)
         })?;

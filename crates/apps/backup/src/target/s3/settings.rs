@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use slipring_security::{read_small_text, system_authorities};
+use slipring_security::read_small_text;
 
 use super::profiles::{Profiles, Section};
 
@@ -59,8 +59,8 @@ impl Settings {
         self.get(&["AWS_REGION", "AWS_DEFAULT_REGION"], "region").unwrap_or_else(|| "us-east-1".to_owned())
     }
 
-    pub(super) fn authorities(&self) -> PathBuf {
-        self.get(&["AWS_CA_BUNDLE"], "ca_bundle").map_or_else(system_authorities, |path| expanded(&path))
+    pub(super) fn authorities(&self) -> Option<PathBuf> {
+        self.get(&["AWS_CA_BUNDLE"], "ca_bundle").map(|path| expanded(&path))
     }
 
     /// The endpoint that the user has set for `s3` or `sts`.

@@ -247,8 +247,7 @@ fn moment(text: &str) -> Result<u64, &'static str> {
     let at_ms = unix_ms(text).ok_or(
         "must be a time such as 2026-12-29T15:30:00+01:00 or 2026-12-29T14:30:00Z, or Unix milliseconds",
     )?;
-    let clock = text.get("2026-12-29".len()..).unwrap_or_default();
-    if clock.contains(['Z', '+', '-']) {
+    if text.parse::<jiff::Timestamp>().is_ok() {
         Ok(at_ms)
     } else {
         Err("needs a time zone: add Z for UTC, or an offset such as +01:00")

@@ -2,7 +2,6 @@
 //!
 //! It trusts only the keys and the files that it gets. Without a key, it takes that of the node, and says so.
 
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
@@ -16,7 +15,7 @@ use slipring_apps::logs::tlog::{
 use slipring_client::grammar::FILE;
 use slipring_client::output::{note, visible};
 use slipring_http::bytes_field;
-use slipring_security::read_small_text;
+use slipring_security::{read_small_input, read_small_text};
 
 use super::super::{Client, at, plain};
 use super::{bytes, entry_of, path, print, text};
@@ -212,15 +211,10 @@ fn log_name(origin: &str) -> Option<&str> {
 
 /// A shell may have removed the last line break, or added one.
 fn read(file: &Path) -> anyhow::Result<String> {
-    let mut text = String::new();
-    if file == "-" {
-        std::io::stdin()
-            .take(TEXT_BYTES_MAX as u64 + 1)
-            .read_to_string(&mut text)
-            .context("cannot read the input")?;
+    let text = if file == "-" {
+        read_small_input(TEXT_BYTES_MAX).context("cannot read the input")?
     } else {
-        text = read_small_text(file, TEXT_BYTES_MAX)
-            .with_context(|| format!("cannot read {}", file.display()))?;
-    }
-    Ok(format!("{}\n", text.replace("\r\n", "\n").trim_end()))
+        read_small_text(file, TEXT_BYTES_MAX).with_context(|| format!("cannot read {}", file.display()))?
+    };
+    Ok(format!("{}\n", text.trim_end()))
 }

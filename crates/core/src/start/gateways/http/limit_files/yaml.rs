@@ -19,7 +19,7 @@ const MERGE: &str = "<<";
 /// The one document in a text.
 pub(super) fn read(text: &str) -> anyhow::Result<Value> {
     let mut reader = Reader::default();
-    for event in Parser::new_from_str(text.trim_start_matches('\u{feff}')) {
+    for event in Parser::new_from_str(text) {
         let (event, span) = event?;
         reader.take(event).with_context(|| format!("line {}", span.start.line()))?;
     }
@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn aliases_and_merges_are_resolved() {
-        let text = "\u{feff}---\na: &a {b: 01, c: 'null'}\nd: {b: x, <<: *a}\ne: [*a]\nf:\n---\n";
+        let text = "---\na: &a {b: 01, c: 'null'}\nd: {b: x, <<: *a}\ne: [*a]\nf:\n---\n";
         let a = json!({ "b": "01", "c": "null" });
         assert_eq!(read(text).expect("valid"), json!({ "a": a, "d": { "b": "x", "c": "null" }, "e": [a] }));
     }

@@ -170,27 +170,10 @@ def test_image_of_a_checkout_has_the_tag_of_docker_build():
     assert image(repository="own") == "own:latest"
 
 
-def stop_hook(values, chart=CHART):
-    return pod_of(objects_of(values, chart))["containers"][0]["lifecycle"]["preStop"]["exec"]["command"]
-
-
-@pytest.mark.parametrize(
-    "values",
-    [
-        {"image": {"tag": "0.1.3"}},
-        {"image": {"tag": "v0.1.3-own"}, "tls": {"secret": "own"}, "settings": {"tls_client_ca": "/ca.crt"}},
-        {"image": {"tag": 20_260_101}},
-        {"image": {"repository": "own"}},
-        {"image": {"version": "0.1.3"}},
-    ],
-)
-def test_image_that_may_be_older_keeps_the_released_stop_hook(tmp_path, values):
-    assert stop_hook(values) == stop_hook(values, released_chart(tmp_path))
-
-
-@pytest.mark.parametrize("image", [{}, {"tag": "0.1.4-rc1"}, {"tag": "v0.1.10"}, {"tag": "own", "version": "0.1.4"}])
-def test_image_that_is_new_enough_reserves_its_stop(image):
-    assert "--reserve" in stop_hook({"image": image})
+@pytest.mark.parametrize("image", [{}, {"tag": "own"}, {"repository": "own"}])
+def test_pod_of_any_image_reserves_its_stop(image):
+    (container,) = pod_of(objects_of({"image": image}))["containers"]
+    assert "--reserve" in container["lifecycle"]["preStop"]["exec"]["command"]
 
 
 def test_jobs_remove_nodes_only_on_request(tmp_path):
@@ -228,8 +211,6 @@ def test_schedule_to_s3_gets_its_secrets_and_its_account():
         ({"backup": {"target": "/backups-2", "claim": "a"}}, "set backup.claim"),
         ({"recover": {"lost": ["slipring-1"]}}, "add --set recover.pod=,recover.lost="),
         ({"recover": {"lost": ["slipring-1"]}, "stopped": True}, "needs recover.pod"),
-        ({"removeNodes": True, "image": {"tag": "own"}}, "name its release in image.version"),
-        ({"image": {"version": "new"}}, "such as 0.1.4"),
     ],
 )
 def test_unsafe_values_are_refused_with_the_next_step(values, step):

@@ -15,9 +15,6 @@ image:
   # Empty: the version of the chart for the published image, and `latest` for any other.
   # Write a tag such as "1.10" in quotes, or YAML reads it as the number 1.1.
   tag: ""
-  # The release of Slipring in the image, such as 0.1.4, if the tag does not begin with it. The default image counts as the
-  # chart's release. An older or unknown release gets a stop hook that waits for all copies, but reserves no stop.
-  version: ""
   pullPolicy: IfNotPresent
   # Names of secrets, each as `name: NAME`.
   pullSecrets: []

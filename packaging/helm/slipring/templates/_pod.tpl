@@ -9,18 +9,6 @@
 {{ $image.repository | default .Chart.Annotations.image }}:{{ $tag }}
 {{- end }}
 
-{{- /*
-"true" if the image is known to be of 0.1.4 or later. It has no shell that could try one command and then another, so the chart
-must choose. The commands of 0.1.3 work in every image.
-*/ -}}
-{{- define "slipring.hasHookCommands" -}}
-{{- $image := .Values.image -}}
-{{- $named := $image.version | default $image.tag | default (empty $image.repository | ternary .Chart.AppVersion "") -}}
-{{- $version := toString $named | trimPrefix "v" | regexFind `^(0|[1-9]\d*)(\.(0|[1-9]\d*)){2}` -}}
-{{- if and $image.version (not $version) }}{{ fail "image.version must be the release of Slipring in the image, such as 0.1.4" }}{{ end -}}
-{{- if semverCompare ">=0.1.4" ($version | default "0.0.0") }}true{{ end -}}
-{{- end }}
-
 {{- define "slipring.pod" -}}
 # These links are variables, and some would have the names of settings.
 enableServiceLinks: false

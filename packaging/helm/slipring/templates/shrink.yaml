@@ -3,9 +3,6 @@ Nodes leave the cluster before their pods go. If the cluster refuses, the hook f
 The jobs must log in, which not every installation allows, so the operator asks for them.
 */ -}}
 {{- if eq (toString .Values.removeNodes) "true" -}}
-{{- if not (include "slipring.hasHookCommands" .) -}}
-  {{- fail "removeNodes needs an image of 0.1.4 or later; if yours is one, name its release in image.version" -}}
-{{- end -}}
 {{- $replicas := int .Values.replicas -}}
 {{- $scale := include "slipring.scale" . | fromJson -}}
 {{- $isShrinking := and (gt $replicas 0) (gt (int $scale.members) $replicas) -}}

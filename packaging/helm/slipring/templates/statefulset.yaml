@@ -77,16 +77,10 @@ spec:
             {{- include "slipring.probe" (dict "node" $node "path" "/readyz") | nindent 12 }}
             periodSeconds: 5
             timeoutSeconds: 5
-          {{- if include "slipring.hasHookCommands" . }}
           # Only one node stops at a time, and only while no partition lacks a copy. So a rolling update waits for each repair.
           # Once the service of the nodes is gone, all pods are meant to stop, and none waits.
           lifecycle:
             preStop: { exec: { command: [slipring, ok-to-stop, --local, --reserve, --wait, --unless-gone, {{ .Release.Name }}-peers, --timeout, "240"] } }
-          {{- else }}
-          # The image may be of 0.1.3, which cannot reserve a stop. The node still waits until no partition lacks a copy.
-          lifecycle:
-            preStop: { exec: { command: [slipring, health, {{ if $node.tls_client_ca }}--local, {{ end }}--whole, --within, "240"] } }
-          {{- end }}
           resources: {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:
             - { name: data, mountPath: {{ quote $node.data }} }

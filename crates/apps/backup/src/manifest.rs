@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use slipring_blobs::steps::SERVICE as BLOBS;
 use slipring_model::{BucketId, BucketName, BucketPolicy, KeyEvents};
 use slipring_node::backup::{Catalogue, LogMark};
@@ -60,7 +60,7 @@ pub struct Summary {
     /// The epoch of the layout at its start. 0 if an earlier release has taken it.
     #[serde(default)]
     pub(crate) epoch: u64,
-    /// Whether its release saves a bucket that is converted during the backup. Release 0.1.3 takes that for a deletion.
+    /// Whether its release saves a bucket that is converted during the backup. Earlier ones took that for a deletion.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) follows_conversions: bool,
     /// For a partial backup: the numbers of the buckets that it has in full.
@@ -96,6 +96,8 @@ pub(crate) struct Content {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
+// The flattened policy hides unknown fields from `understood`.
+#[serde(deny_unknown_fields)]
 pub(crate) struct SavedBucket {
     /// Its id. [`Content::database_of`] gives the number for Redis clients.
     pub(crate) number: u32,
@@ -238,8 +240,7 @@ impl Manifest {
             }
         };
         let content = content.ok_or_else(|| damaged(place, "was changed after its encryption"))?;
-        let content = serde_json::from_slice(&content)
-            .map_err(|error| damaged(place, format!("is invalid: {error}")))?;
+        let content = understood(&mut serde_json::Deserializer::from_slice(&content), place)?;
         let manifest = Self { summary, content };
         let is_valid = manifest.files().all(|file| is_id(&file.hash));
         is_valid.then_some(manifest).ok_or_else(|| damaged(place, "names an invalid file"))
@@ -281,7 +282,7 @@ impl Summary {
                 "{place} has format {format}, and this release reads {FORMAT}; use a newer one"
             )));
         }
-        let read: Self = serde_json::from_value(fields).map_err(invalid)?;
+        let read: Self = understood(fields, place)?;
         // These become paths.
         match is_backup_id(&read.id)
             && is_id(&read.chain)
@@ -376,6 +377,20 @@ pub(crate) fn is_id(text: &str) -> bool {
     (16..=64).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
 }
 
+/// Reads a line of a manifest whose checksum is right. An unknown field may be data or a setting that a restore would lose.
+fn understood<'d, T: Deserialize<'d>>(line: impl Deserializer<'d>, place: &str) -> Result<T, Error> {
+    let mut unknown = None;
+    let read = serde_ignored::deserialize(line, |field| unknown = Some(format!("the field {field}")));
+    let content = match (read, unknown) {
+        (Ok(read), None) => return Ok(read),
+        (_, Some(field)) => field,
+        (Err(error), None) => error.to_string(),
+    };
+    Err(Error::Refused(format!(
+        "{place} has content that this release does not know ({content:.200}); use a newer one"
+    )))
+}
+
 fn damaged(place: &str, problem: impl Into<String>) -> Error {
     Error::Damaged { place: place.to_owned(), problem: problem.into() }
 }
@@ -434,6 +449,17 @@ mod tests {
                 && problem(&bytes, None).contains("--key-file")
         );
         assert!(problem(&manifest(None).encode(None), Some(&key)).contains("not encrypted"));
+    }
+
+    #[test]
+    fn unknown_field_is_refused() {
+        let text = String::from_utf8(manifest(None).encode(None)).expect("JSON");
+        let (lines, _) = text.trim_end().rsplit_once('\n').expect("a checksum");
+        for known in ["\"chain\":", "\"buckets\":"] {
+            let later = lines.replace(known, &format!("\"novelty\":1,{known}")) + "\n";
+            let problem = problem(format!("{later}{}\n", sha256(later.as_bytes())).as_bytes(), None);
+            assert!(problem.contains("novelty") && problem.contains("use a newer one"), "{problem}");
+        }
     }
 
     #[test]

@@ -18,7 +18,7 @@ use crate::manifest::{Manifest, SavedBucket, Summary};
 use crate::size_limits::LimitHistory;
 use crate::timeline::Timeline;
 
-/// Release 0.1.3 extends a segment once more after a change of labels. That is usually a second later.
+/// Releases before 0.1.4 extended a segment once more after a change of labels. That is usually a second later.
 const LATE_SIGHTING_MS: u64 = 10_000;
 
 /// The buckets at a moment.

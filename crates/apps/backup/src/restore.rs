@@ -157,6 +157,9 @@ pub fn restore(
     let mut session = Session::new(cluster);
     let before = session.catalogue()?;
     let timeline = Timeline::read(archive)?;
+    if let (Some(Moment::Latest), Some(refusal)) = (selection.moment, &timeline.refusal) {
+        return Err(refusal.clone());
+    }
     for problem in &timeline.problems {
         progress.warn(problem);
     }

@@ -243,7 +243,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Whether the history shows the creation of a bucket after the moment. Release 0.1.3 kept none.
+    /// Whether the history shows the creation of a bucket after the moment. Backups from before 0.1.4 have none.
     fn is_known_as_newer(&self, bucket: BucketId) -> bool {
         let history = &self.live.history;
         let ids = history.converted.keys().chain(history.rewound.keys()).copied();

@@ -19,6 +19,8 @@ pub struct Timeline {
     /// The damage of the segments that are left out.
     pub problems: Vec<String>,
     last_damaged: Option<String>,
+    /// Why a segment of a later release is left out.
+    pub(crate) refusal: Option<Error>,
 }
 
 /// A piece of the log of a shard.
@@ -44,6 +46,9 @@ impl Timeline {
                     _ => {
                         timeline.problems.push(error.to_string());
                         timeline.last_damaged = Some(id);
+                        if matches!(error, Error::Refused(_)) {
+                            timeline.refusal = Some(error);
+                        }
                     }
                 },
             }

@@ -256,7 +256,7 @@ fn kept_with_buckets(follows_conversions: bool, key: Option<Key>, backups: &[&[(
 fn only_a_deletion_lets_the_last_backup_of_a_bucket_go() {
     let orders: &[(u32, &str)] = &[(2, "orders")];
     assert_eq!(kept_with_buckets(true, None, &[orders, orders, &[]]), [3]);
-    // Release 0.1.3 leaves out a bucket that is converted during the backup.
+    // Releases before 0.1.4 left out a bucket that was converted during the backup.
     assert_eq!(kept_with_buckets(false, None, &[orders, orders, &[], &[]]), [2, 4]);
     assert_eq!(kept_with_buckets(false, None, &[orders, &[], &[(3, "orders")]]), [3]);
     assert_eq!(kept_with_buckets(false, None, &[orders, &[(2, "renamed")]]), [2]);

@@ -60,13 +60,21 @@ def test_password_in_an_address_without_a_scheme_is_not_shown():
         assert "ada:***@" in shown and "hush" not in shown
 
 
-@pytest.mark.parametrize(("flag", "right"), [("--cert", "--tls-cert"), ("--password-file", "--initial-password-file")])
-def test_flags_of_clients_do_not_count_as_protection_of_a_node(tmp_path, flag, right):
+@pytest.mark.parametrize(
+    ("flag", "right"),
+    [
+        ("--cert", "--tls-cert"),
+        ("--key", "--tls-key"),
+        ("--ca", "--tls-client-ca"),
+        ("--user", "--initial-password-file"),
+        ("--password-file", "--initial-password-file"),
+        ("--user-token-file", "--token-file"),
+    ],
+)
+def test_node_refuses_the_flags_of_clients(tmp_path, flag, right):
     for arguments in (("start", flag, "x"), (flag, "x", "join", "localhost"), ("config", flag, "x")):
-        exposed = ("--bind", "0.0.0.0", "--advertise", "127.0.0.1")
-        messages = run(*arguments, *exposed, "--data", tmp_path / "data", code=1)[1]
+        messages = run(*arguments, "--data", tmp_path / "data", code=2)[1]
         assert f"does NOT protect this node; use {right}" in messages
-        assert "without encryption" in messages
     assert not (tmp_path / "data").exists()
 
 

@@ -1,11 +1,6 @@
 """An export or an import that succeeds lacks nothing: queues, siblings, functions, and keys that one replica has missed."""
 
-import contextlib
 import json
-import select
-import socket
-import socketserver
-import threading
 
 import pytest
 import redis
@@ -171,31 +166,7 @@ def test_export_has_the_keys_that_its_node_has_missed(tmp_path):
         assert json.loads(settings.run("export", "--scan").stdout)["key"] == "key"
 
 
-@contextlib.contextmanager
-def without(word, address):
-    """The address of a proxy that garbles a word in requests, so that the node rejects them as release 0.1.2 does."""
-
-    class Proxy(socketserver.BaseRequestHandler):
-        def handle(self):
-            with socket.create_connection(tuple(address.split(":"))) as upstream, contextlib.suppress(ConnectionError):
-                while True:
-                    sender = select.select([self.request, upstream], [], [])[0][0]
-                    if not (data := sender.recv(1 << 16)):
-                        return
-                    if sender is upstream:
-                        self.request.sendall(data)
-                    else:
-                        upstream.sendall(data.replace(word, word[::-1]))
-
-    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Proxy) as server:
-        threading.Thread(target=server.serve_forever).start()
-        try:
-            yield f"127.0.0.1:{server.server_address[1]}"
-        finally:
-            server.shutdown()
-
-
-def test_stale_node_of_any_release_hides_no_key(node):
+def test_stale_node_hides_no_key(node):
     with running(3, "--exchange-interval-ms", "3600000") as cluster:
         writer, _, stale = cluster.nodes
         cluster.wait_until_three_vote()
@@ -218,24 +189,8 @@ def test_stale_node_of_any_release_hides_no_key(node):
         assert "needs 3 replicas" in failure(new, *unsure)
         new.run("import", f"redis://{stale.redis}/{imported.number}", "--once")
         assert contents(new.client) == expected
-        with without(b"transfers", stale.http) as old:
-            done = slipring("export", "--bucket", exported.name, "--node", old)
-            assert len({json.loads(line)["key"] for line in done.stdout.splitlines()}) == 500
-        with without(b"REPLICAS", stale.redis) as old:
-            live = ("import", f"redis://{old}/{imported.number}", "--once", "--replace")
-            assert "only one replica" in failure(new, *live)
-            new.run(*live, "--skip-unfit")
-            with without(b"steps", stale.http) as closed:
-                done = slipring("export", "--bucket", exported.name, "--node", closed, "--redis", old, check=False)
-                assert done.returncode == 1 and "only one replica" in done.stderr
-
-
-def test_only_replica_needs_no_quorum_scan(node):
-    old, new = Bucket(node, "durable"), Bucket(node, "durable")
-    old.do("SET", "key", "value")
-    with without(b"REPLICAS", node.redis) as address:
-        new.run("import", f"redis://{address}/{old.number}", "--once")
-    assert new.do("GET", "key") == b"value"
+        done = slipring("export", "--bucket", exported.name, node=stale)
+        assert len({json.loads(line)["key"] for line in done.stdout.splitlines()}) == 500
 
 
 def test_quorum_scan_returns_each_key_once(node):

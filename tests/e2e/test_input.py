@@ -147,6 +147,41 @@ def test_node_reads_its_files_however_they_were_saved(tmp_path, form):
         node.kill()
 
 
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be"])
+def test_utf16_without_a_mark_is_refused_by_every_reader(cluster, tmp_path, encoding):
+    def file(text):
+        path = tmp_path / f"file-{len(list(tmp_path.iterdir()))}"
+        path.write_bytes(text.encode(encoding))
+        return path
+
+    node = ("--node", cluster.nodes[0].http)
+    secret, settings_of = "пароль\n", ("config", "--data", tmp_path / "data")
+    for arguments, text in [
+        ((*settings_of, "--config", file('zone = "a"\n')), None),
+        ((*settings_of, "--initial-password-file", file(secret)), None),
+        ((*settings_of, "--token-file", file(secret)), None),
+        ((*settings_of, "--cluster-key-file", file("k" * 40)), None),
+        ((*settings_of, "--disk-key-file", file("ab" * 32)), None),
+        (("status", *node, "--password-file", file(secret)), None),
+        (("status", *node, "--user-token-file", file(secret)), None),
+        (("status", "--node", f"https://{node[1]}", "--ca", file("-----BEGIN CERTIFICATE-----\n")), None),
+        (("import", *node, file('{"key": "unmarked", "value": "v"}\n')), None),
+        (("user", "add", "unmarked", *node), secret),
+        (("federation", "join", "-", *node), secret),
+        (("cli", *node), "SET unmarked v\n"),
+    ]:
+        messages = run(*arguments, code=1, data=text and text.encode(encoding))[1]
+        assert "UTF-16 without a byte order mark; save it as UTF-8" in messages, arguments
+    assert "unmarked" not in run("user", "list", *node)[0]
+    assert not redis.Redis(port=cluster.nodes[0].redis_port).exists("unmarked")
+
+
+def test_commands_of_the_shell_may_have_any_line_ends(cluster):
+    script = "SET lines ä\nAPPEND lines b\nGET lines\n"
+    for data in [*saved(script), script.replace("\n", "\r").encode()]:
+        assert run("cli", "--node", cluster.nodes[0].http, data=data)[0].split() == ["OK", "3", "äb"]
+
+
 def test_certificates_work_or_name_their_problem(tmp_path):
     def openssl(line):
         subprocess.run(["openssl", *line.split()], cwd=tmp_path, check=True, capture_output=True)

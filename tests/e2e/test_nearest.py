@@ -25,10 +25,10 @@ def mock_node(distance, status, body=b""):
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self):
             self.rfile.read(int(self.headers.get("Content-Length", 0)))
-            is_probe = self.path == "/readyz"
-            if is_probe:
+            is_probe = self.path in ("/readyz", "/healthz", "/openapi.json")
+            if self.path == "/readyz":
                 time.sleep(distance)
-            else:
+            elif not is_probe:
                 methods.append(self.command)
             with contextlib.suppress(OSError):
                 if is_probe or status:

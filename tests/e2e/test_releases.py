@@ -104,17 +104,6 @@ def test_put_reads_its_input_also_for_an_escaped_dash(node, arguments, source, s
     assert redis.Redis(port=node.redis_port).get("dash") == stored
 
 
-def test_node_starts_with_client_flags_and_warns(tmp_path):
-    flags = ["--cert", "--key", "--ca", "--user", "--password-file", "--user-token-file"]
-    started = Node(tmp_path, 0, extra=[f"{flag}=x" for flag in flags]).start()
-    try:
-        assert redis.Redis(port=started.redis_port).ping()
-        for flag in flags:
-            assert f"{flag} is an option of client commands, and does NOT protect" in started.log.read_text()
-    finally:
-        started.kill()
-
-
 @pytest.mark.parametrize(
     "rule",
     [">secret", f">{BYTE_ORDER_MARK}secret", "#" + hashlib.sha256(f"{BYTE_ORDER_MARK}secret".encode()).hexdigest()],

@@ -133,7 +133,10 @@ const EDGES: &[(&str, &[&str])] = &[
         "slipring-redis",
         &["formats", "kv", "model", "ring", "scripts", "service", "types", "tasks", "node", "transport"],
     ),
-    ("slipring-http", &["input", "model", "ring", "service", "discovery", "node", "tasks", "transport"]),
+    (
+        "slipring-http",
+        &["input", "model", "ring", "service", "discovery", "node", "tasks", "transport", "wire"],
+    ),
     ("slipring-federation", &["names", "discovery", "model", "node", "ring", "service", "tasks"]),
     ("slipring-logs", &["federation", "logstore", "model", "node", "queue", "ring", "service", "tasks"]),
     ("slipring-blobs", &["catalog", "logs", "model", "node", "ring", "service", "tasks"]),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, Request, State};
-use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::middleware::{Next, from_fn, from_fn_with_state, map_response};
 use axum::response::Response;
 use axum::routing::{delete, get, post, put};
 use slipring_model::limits;
@@ -18,7 +18,7 @@ use super::routes::Routes;
 use super::watch_pages::WatchPages;
 use super::{
     access, buckets, channels, conversions, dashboard, decoded, error_format, explorer, grpc, key_usage,
-    layout, memory, parameters, registry, services, status, stops, tokens, upgrade, users, watch,
+    layout, memory, parameters, registry, release, services, status, stops, tokens, upgrade, users, watch,
 };
 
 /// The routes in OpenAPI 3.1. `cargo xtask fix` derives the file from the handlers.
@@ -63,7 +63,8 @@ fn http_router(
                 .route("/metrics", get(erased(status::metrics)))
                 .route_layer(from_fn(access::check_cluster)),
         )
-        .route_layer(check());
+        .route_layer(check())
+        .route_layer(map_response(release::with_protocol));
     let cluster = Router::new()
         .route("/v1/authority", get(erased(tokens::authority)))
         .route("/v1/authority/replace", post(erased(tokens::replace_authority)))

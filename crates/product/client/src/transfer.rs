@@ -32,6 +32,6 @@ mod standing;
 mod export;
 mod import;
 
-pub use cluster::{Cluster, Nodes, Unsupported};
+pub use cluster::{Cluster, Forbidden, Nodes};
 pub use export::Export;
 pub use import::Import;

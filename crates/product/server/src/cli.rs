@@ -535,7 +535,7 @@ impl Cli {
     fn prepare(&self, matches: &ArgMatches) -> anyhow::Result<()> {
         if matches!(self.command, Command::Start { .. } | Command::Join { .. } | Command::Config { .. }) {
             arguments::note_unknown_variables(&Self::command());
-            arguments::note_client_flags(matches);
+            arguments::refuse_client_flags(matches);
             return Ok(());
         }
         if self.command.is_local() {

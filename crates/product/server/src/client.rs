@@ -191,11 +191,7 @@ impl Client {
         number: Option<u32>,
     ) -> anyhow::Result<()> {
         let policy = fields(policy)?;
-        // A node of 0.1.2 rejects the field `number`, even if it is null.
-        let request = match number {
-            Some(number) => json!({ "name": name, "preset": preset, "policy": policy, "number": number }),
-            None => json!({ "name": name, "preset": preset, "policy": policy }),
-        };
+        let request = json!({ "name": name, "preset": preset, "policy": policy, "number": number });
         let made = self.ask_json("POST", "/v1/buckets", Some(request.to_string().as_bytes()))?;
         if self.is_json {
             say!("{made}");

@@ -2,6 +2,7 @@
 
 mod events;
 mod regions;
+mod release;
 mod transfer;
 
 use std::sync::Arc;
@@ -126,26 +127,36 @@ impl HttpPort {
 
     /// Sends a request to the one node of this port.
     fn attempt(&self, asking: &Asking<'_>) -> (Outcome, anyhow::Result<Response<Vec<u8>>>) {
-        let limits = Limits {
-            connect: CONNECT_TIME.min(self.timeout),
-            response: self.timeout,
-            response_bytes: RESPONSE_BYTES_MAX,
-        };
         let open = || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            anyhow::Ok((self.open(&runtime, asking, limits.connect)?, runtime))
+            anyhow::Ok((self.open(&runtime, asking, self.limits().connect)?, runtime))
         };
-        let (Opened { stream, host, request }, runtime) = match open() {
+        let (opened, runtime) = match open() {
             Ok(opened) => opened,
             Err(error) => return (Outcome::Unavailable, Err(error)),
         };
-        let response = match runtime.block_on(send_over(stream, &host, request, &limits)) {
-            Ok(response) => response.map(|body| body.to_vec()),
-            Err(error) => return (Outcome::Unknown, Err(self.failed(asking.method, error))),
+        let response = match self.exchange(&runtime, opened, asking.method) {
+            Ok(response) => response,
+            Err(error) => return (Outcome::Unknown, Err(error)),
         };
         let status = response.status().as_u16();
         let outcome = Outcome::of_response(status, response.body());
         (outcome, self.check_tls(status, response.body()).map(|()| response))
+    }
+
+    fn limits(&self) -> Limits {
+        Limits {
+            connect: CONNECT_TIME.min(self.timeout),
+            response: self.timeout,
+            response_bytes: RESPONSE_BYTES_MAX,
+        }
+    }
+
+    /// Sends an opened request, and reads its whole response.
+    fn exchange(&self, runtime: &Runtime, opened: Opened, method: &str) -> anyhow::Result<Response<Vec<u8>>> {
+        let Opened { stream, host, request } = opened;
+        let response = runtime.block_on(send_over(stream, &host, request, &self.limits()));
+        Ok(response.map_err(|error| self.failed(method, error))?.map(|body| body.to_vec()))
     }
 
     /// Fails if a response says that the port needs TLS. Released nodes send no kind with it, so these words are protocol.
@@ -159,8 +170,18 @@ impl HttpPort {
         Ok(())
     }
 
-    /// Opens the connection for a request.
+    /// Opens the connection for a request, unless this command line would misread the node.
     fn open(&self, runtime: &Runtime, asking: &Asking<'_>, limit: Duration) -> anyhow::Result<Opened> {
+        self.check_release(runtime, asking.path)?;
+        self.open_unchecked(runtime, asking, limit)
+    }
+
+    fn open_unchecked(
+        &self,
+        runtime: &Runtime,
+        asking: &Asking<'_>,
+        limit: Duration,
+    ) -> anyhow::Result<Opened> {
         // Each request looks for the node again, because a command may wait for its start. That blocks, so it is in no task.
         if let Some((stream, token)) = self.local().and_then(|node| node.connect(Question::Http).ok()) {
             let login = credentials::authorization().or(token.map(|token| format!("Bearer {token}")));

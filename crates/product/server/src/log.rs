@@ -16,15 +16,6 @@ use crate::audit_log::AuditLog;
 const MODULES: [&str; 10] =
     ["slipring", "openraft", "h2", "hyper", "tonic", "tower", "hickory", "kube", "libp2p", "zookeeper"];
 
-/// The names by which filters of earlier releases know some modules, each with the module's path.
-const FORMER_MODULES: [(&str, &str); 5] = [
-    ("slipring_channels", "slipring_node::channels"),
-    ("slipring_consensus", "slipring_layout_group"),
-    ("slipring_raft", "slipring_layout_group::engine"),
-    ("slipring_shards", "slipring_raft_host"),
-    ("slipring_traces", "slipring_peering::traces"),
-];
-
 /// The log of this process.
 pub(crate) struct Log(reload::Handle<Targets, Registry>);
 
@@ -74,47 +65,7 @@ pub(crate) fn filter(settings: &Settings) -> anyhow::Result<Targets> {
             .with_target("openraft", LevelFilter::ERROR));
     }
     parts
-        .into_iter()
-        .map(with_current_module)
-        .flat_map(|part| [for_core(&part), Some(part)])
-        .flatten()
-        .collect::<Vec<_>>()
         .join(",")
         .parse()
         .map_err(|error| SettingError::of_value("log", log, format!("is not a valid filter: {error}")).into())
-}
-
-/// The same part for the library, if it selects the server. Earlier releases logged the start and the reload there.
-fn for_core(part: &str) -> Option<String> {
-    part.strip_prefix("slipring_server").map(|rest| format!("slipring_core{rest}"))
-}
-
-/// One part of a filter, in which a former name of a module is replaced.
-fn with_current_module(part: &str) -> String {
-    let name = part.split([':', '=']).next().unwrap_or(part);
-    // A filter selects by prefix, so this name selected the shards too.
-    let wanted = if name == "slipring_shard" { "slipring_shards" } else { name };
-    match FORMER_MODULES.iter().find(|(former, _)| *former == wanted) {
-        Some((_, current)) => part.replacen(name, current, 1),
-        None => part.to_owned(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn filter_knows_modules_by_their_former_names() {
-        for (part, current) in [
-            ("slipring_shards=debug", "slipring_raft_host=debug"),
-            ("slipring_shards::replica=trace", "slipring_raft_host::replica=trace"),
-            ("slipring_shard", "slipring_raft_host"),
-            ("slipring_raft::store=debug", "slipring_layout_group::engine::store=debug"),
-            ("slipring_raft_host=debug", "slipring_raft_host=debug"),
-            ("info", "info"),
-        ] {
-            assert_eq!(with_current_module(part), current);
-        }
-    }
 }

@@ -8,9 +8,7 @@ use bytes::Bytes;
 use serde_json::Value;
 use slipring_interchange::native::{Native, NodeRequest, Page};
 use slipring_interchange::{Bucket, quoted};
-use slipring_model::{BucketId, Position};
-
-use crate::transfer::progress::now_ms;
+use slipring_model::Position;
 
 const UNREADABLE: &str = "cannot read the answer of the node; use its release of slipring";
 
@@ -38,30 +36,18 @@ pub trait Cluster {
 
 /// Any node of the cluster.
 pub trait Nodes {
-    /// Sends an encoded request, and repeats it on other nodes after a failure. The error may be [`Unsupported`].
+    /// Sends an encoded request, and repeats it on other nodes after a failure. The error may be [`Forbidden`].
     fn step(&mut self, request: &[u8]) -> anyhow::Result<Vec<u8>>;
-
-    /// Reads a quorum bucket as a backup does. A node of 0.1.2 offers that, but only to administrators.
-    /// The answer encodes the records and the next position.
-    fn backup_page(&mut self, bucket: BucketId, from: Position) -> anyhow::Result<Vec<u8>>;
 }
 
-/// The node has no steps for transfers, or the user may not take them.
+/// The user may not take the steps of a transfer.
 #[derive(Debug)]
-pub struct Unsupported(pub String);
+pub struct Forbidden(pub String);
 
 impl dyn Nodes + '_ {
     pub(crate) fn read(&mut self, bucket: &Bucket, from: Position) -> anyhow::Result<Page> {
-        let page = match self.step(&postcard::to_stdvec(&(&bucket.name, NodeRequest::Read(from)))?) {
-            Ok(answer) => postcard::from_bytes(&answer).context(UNREADABLE),
-            Err(error) if error.is::<Unsupported>() && bucket.shards.is_none() => {
-                self.backup_page(BucketId(bucket.id), from).and_then(|answer| {
-                    let (records, next) = postcard::from_bytes(&answer).context(UNREADABLE)?;
-                    Ok(Page { records, next, forbidden_keys: 0, now_ms: now_ms() })
-                })
-            }
-            Err(error) => Err(error),
-        };
+        let answer = self.step(&postcard::to_stdvec(&(&bucket.name, NodeRequest::Read(from)))?);
+        let page = answer.and_then(|answer| postcard::from_bytes(&answer).context(UNREADABLE));
         page.with_context(|| {
             format!(
                 "cannot read all of bucket \"{}\" (--scan exports the keys that one replica lists)",
@@ -77,10 +63,10 @@ impl dyn Nodes + '_ {
     }
 }
 
-impl fmt::Display for Unsupported {
+impl fmt::Display for Forbidden {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "the node is older than 0.1.3, or the user lacks a right: {}", self.0)
+        write!(out, "the user lacks a right: {}", self.0)
     }
 }
 
-impl std::error::Error for Unsupported {}
+impl std::error::Error for Forbidden {}

@@ -16,7 +16,7 @@ use slipring_formats::rdb::Record;
 use slipring_model::{Position, StateKind};
 
 use crate::transfer::buckets::{Buckets, Databases};
-use crate::transfer::cluster::{Cluster, Unsupported};
+use crate::transfer::cluster::{Cluster, Forbidden};
 use crate::transfer::fetch::{Fetcher, Scan};
 use crate::transfer::progress::Progress;
 use crate::transfer::records::BucketExport;
@@ -130,7 +130,7 @@ impl Export {
             let needs_all_keys = !self.unsent && !buckets.caches.contains(&bucket.number);
             let needs_records = !self.scan && (needs_all_keys || bucket.has_siblings);
             let first = match needs_records.then(|| export.window(Position(0))).transpose() {
-                Err(error) if error.is::<Unsupported>() => {
+                Err(error) if error.is::<Forbidden>() => {
                     let cause = error.root_cause();
                     progress.0.suspend(|| note!("slipring: the export uses SCAN, because {cause}"));
                     if bucket.has_siblings {

@@ -11,13 +11,11 @@ use std::collections::BTreeMap;
 use crate::connection::Reply;
 use anyhow::{Context, ensure};
 use bytes::Bytes;
-use slipring_formats::rdb::{self, Piece, Record, Skip, Value};
-use slipring_interchange::{Command, Misfit, command, quoted};
+use slipring_formats::rdb::{self, Piece, Record, Skip};
+use slipring_interchange::{Command, command, quoted};
 use slipring_model::limits::VALUE_BYTES_MAX;
-use slipring_queue::saved::stats_in;
 
 use crate::transfer::progress::now_ms;
-use crate::transfer::report::MISSING_MESSAGES;
 use crate::transfer::server::Server;
 pub(crate) use groups::last_id;
 pub(crate) use members::{Member, read_members};
@@ -79,7 +77,7 @@ pub(crate) struct Scan {
     /// `None` after the last page of that shard.
     cursor: Option<Bytes>,
     asks_quorum: bool,
-    /// Whether the scan should have asked a quorum, and may have missed keys because the node or the user cannot do that.
+    /// Whether the scan should have asked a quorum, and may have missed keys because the user cannot do that.
     pub(crate) is_partial: bool,
 }
 
@@ -117,12 +115,6 @@ impl Scan {
             question.extend(command([&"REPLICAS", &"QUORUM"]));
         }
         let reply = match server.try_ask(database, question)? {
-            // A node before 0.1.3 lacks the option.
-            reply if self.asks_quorum && reply.is_error("ERR") => {
-                self.asks_quorum = false;
-                self.is_partial = may_miss_keys(server, database)?;
-                return self.next_of_shard(server, database);
-            }
             // The user may see only some keys, which a plain scan still lists.
             reply if self.asks_quorum && reply.is_error("NOPERM") => {
                 self.asks_quorum = false;
@@ -136,17 +128,6 @@ impl Scan {
         (self.cursor, keys) = scanned(reply)?;
         Ok(Some(keys))
     }
-}
-
-/// Whether a plain SCAN of a node may miss keys that its bucket must keep.
-fn may_miss_keys(node: &mut Server, database: u32) -> anyhow::Result<bool> {
-    let placement = node.try_ask(database, command([&"SLIPRING.EXPLAIN", &""]))?.text();
-    let has_field = |name: &str| placement.lines().any(|line| line.starts_with(name));
-    let is_strong = has_field("shard:");
-    let has_one_replica = has_field("replica0:") && !has_field("replica1:");
-    let memory = node.try_ask(database, command([&"INFO", &"memory"]))?.text();
-    let is_cache = memory.contains("maxmemory_policy:allkeys");
-    Ok(!is_strong && !has_one_replica && !is_cache)
 }
 
 impl Fetcher {
@@ -308,15 +289,6 @@ impl Fetcher {
 
     fn expiry_command(&self, key: &Bytes) -> Command {
         on(if self.has_absolute_times { "PEXPIRETIME" } else { "PTTL" }, key)
-    }
-}
-
-/// Rejects the header of a queue with messages, which the Redis port cannot return.
-pub(crate) fn check_whole(piece: &Piece) -> Result<(), Misfit> {
-    let Value::String(text) = &piece.value else { return Ok(()) };
-    match stats_in(text) {
-        Some(stats) if stats.waiting > 0 || stats.leased > 0 || stats.dead > 0 => Err(MISSING_MESSAGES),
-        _ => Ok(()),
     }
 }
 

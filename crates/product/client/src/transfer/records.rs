@@ -72,11 +72,9 @@ impl BucketExport<'_, '_> {
 
     /// Exports the keys that the Redis port shows.
     pub(crate) fn scanned(&mut self, mut scan: Scan) -> anyhow::Result<()> {
-        self.sink.may_get_queues = self.bucket.shards.is_some();
         while let Some(keys) = scan.next(&mut self.fetcher.server, self.bucket.number)? {
             self.fetch(&keys)?;
         }
-        self.sink.may_get_queues = false;
         self.sink.report.reject_unnamed(Misfit::OneReplica, scan.is_partial.into());
         Ok(())
     }

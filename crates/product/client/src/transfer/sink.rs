@@ -11,7 +11,6 @@ use slipring_formats::rdb::{FileWriter, Record, Value};
 use slipring_interchange::json;
 use slipring_interchange::native::{Content, Native};
 
-use crate::transfer::fetch::check_whole;
 use crate::transfer::file::{BUFFER_BYTES, temporary};
 use crate::transfer::report::{MISSING_MESSAGES, MISSING_SIBLINGS, Report};
 
@@ -30,8 +29,6 @@ pub(crate) struct Sink<'f> {
     pub(crate) report: Report,
     /// Whether a snapshot contains fields that expire.
     pub(crate) has_expiring_fields: bool,
-    /// Whether the source may be a node before 0.1.3, which passes the header of a queue off as a string.
-    pub(crate) may_get_queues: bool,
 }
 
 enum Writer<'f> {
@@ -54,18 +51,11 @@ impl<'f> Sink<'f> {
             (Format::Valkey, false) => Writer::Rdb(Box::new(FileWriter::for_valkey(output, temporary()?))),
             (Format::Rdb | Format::Valkey, true) => bail!("an RDB file is not for a terminal; name a file"),
         };
-        Ok(Self { writer, report: Report::default(), has_expiring_fields: false, may_get_queues: false })
+        Ok(Self { writer, report: Report::default(), has_expiring_fields: false })
     }
 
     pub(crate) fn record(&mut self, record: Record) -> anyhow::Result<()> {
         match &record {
-            Record::Piece(piece)
-                if self.may_get_queues
-                    && let Err(misfit) = check_whole(piece) =>
-            {
-                self.report.reject(misfit, &piece.key);
-                return Ok(());
-            }
             Record::Piece(piece) => self.report.keys += u64::from(piece.is_last),
             Record::Library(_) => self.report.libraries += 1,
             Record::Skipped { .. } => {}

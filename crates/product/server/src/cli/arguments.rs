@@ -11,6 +11,8 @@ use slipring_client::output::note;
 use slipring_core::host::{counts_if_empty, suggestion};
 use slipring_model::limits::VALUE_BYTES_MAX;
 
+/// The exit code that clap uses too.
+const INVALID_ARGUMENTS: i32 = 2;
 const PREFIX: &str = "SLIPRING_";
 /// The variables without a flag. They contain secrets, or accompany the variables of other programs.
 const WITHOUT_FLAG: [&str; 5] = [
@@ -55,13 +57,14 @@ pub(super) fn parse(command: &Command) -> ArgMatches {
     })
 }
 
-/// Warns of client flags for a node, because they seem to protect it. Release 0.1.1 ignored them, so they are no error.
-pub(super) fn note_client_flags(matches: &ArgMatches) {
+/// Ends the process if a node is given a flag of clients, because that flag would seem to protect it.
+pub(super) fn refuse_client_flags(matches: &ArgMatches) {
     for (id, flag, right) in OF_CLIENTS {
         if matches.value_source(id) == Some(ValueSource::CommandLine) {
             note!(
                 "slipring: {flag} is an option of client commands, and does NOT protect this node; use {right}"
             );
+            std::process::exit(INVALID_ARGUMENTS);
         }
     }
 }

@@ -204,14 +204,14 @@ impl BackupCommand {
                 state::show(client, &client.ask_json("DELETE", "/v1/backups/schedule", None)?)?
             }
             Self::Schedule { target, every, keep, keep_within, no_throttle, key_file, .. } => {
-                let mut body =
-                    json!({ "target": target, "every_ms": every, "keep": keep, "key_file": key_file });
-                // A node of an earlier release rejects these fields even if they are empty.
-                if let Some(fields) = body.as_object_mut() {
-                    fields
-                        .extend(keep_within.map(|within_ms| ("keep_within_ms".to_owned(), json!(within_ms))));
-                    fields.extend(no_throttle.then(|| ("no_throttle".to_owned(), json!(true))));
-                }
+                let body = json!({
+                    "target": target,
+                    "every_ms": every,
+                    "keep": keep,
+                    "key_file": key_file,
+                    "keep_within_ms": keep_within,
+                    "no_throttle": no_throttle.then_some(true),
+                });
                 state::set_schedule(client, &body)?;
             }
             Self::Status { check } => return state::status(client, check),

@@ -63,9 +63,7 @@ struct Verified {
 impl Client {
     /// The logs may have grown since the answers of the node, which must still be among their states.
     fn verify_credits(&self, shown: &Value) -> anyhow::Result<Verified> {
-        let answer = self.ask("GET", BALANCES, None)?;
-        // A node of 0.1.2 has no transfers.
-        let claimed = if answer.status == 404 { Value::Null } else { answer.json()? };
+        let claimed = self.ask_json("GET", BALANCES, None)?;
         let transfers = at(&claimed, "/transfers").as_u64().unwrap_or(0);
         let mut audit = BookAudit::default();
         let mut book = Book::default();
@@ -81,7 +79,7 @@ impl Client {
         let mut ledger = Ledger::default();
         let mut rounds = 0;
         let mut has_standings = false;
-        let mut has_balances = claimed.is_null();
+        let mut has_balances = false;
         logs::read_verified(self, CREDITS_LOG, &mut |entry| {
             ledger.verify(rounds, entry).map_err(anyhow::Error::msg)?;
             rounds += 1;

@@ -79,7 +79,7 @@ struct Progress {
     under_replicated: u64,
 }
 
-/// The parts of the cluster's status that concern moves. Earlier releases have none of them.
+/// The parts of the cluster's status that concern moves.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Outlook {

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use slipring_client::grammar::SECONDS;
 use slipring_client::output::{explain, note, say};
-use slipring_node::{StopAdvice, Wholeness};
+use slipring_node::StopAdvice;
 
-use super::{Answer, Client, at, cluster, few, pod_names, status};
+use super::{Answer, Client, at, few, pod_names, status};
 
 const RESERVATION: &str = "/v1/cluster/ok-to-stop/reservation";
 /// The interval between two requests.
@@ -158,24 +158,19 @@ impl Client {
     }
 
     fn stop_advice(&self) -> anyhow::Result<StopAdvice> {
-        self.read_advice(&self.ask("GET", "/v1/cluster/ok-to-stop", None)?)
+        advice_in(&self.ask("GET", "/v1/cluster/ok-to-stop", None)?)
     }
 
     fn reserve_stop(&self, is_strict: bool) -> anyhow::Result<StopAdvice> {
-        let answer = self.ask("POST", &format!("{RESERVATION}?strict={is_strict}"), None)?;
-        // Release 0.1.3 has no reservations, and the loop that upgrades it must still run.
-        if answer.status == 404 { self.stop_advice() } else { self.read_advice(&answer) }
+        advice_in(&self.ask("POST", &format!("{RESERVATION}?strict={is_strict}"), None)?)
     }
+}
 
-    fn read_advice(&self, answer: &Answer) -> anyhow::Result<StopAdvice> {
-        match serde_json::from_slice(&answer.body) {
-            Ok(advice) => Ok(advice),
-            // Releases before 0.1.3 report no outage.
-            Err(_) if serde_json::from_slice::<Wholeness>(&answer.body).is_ok() => {
-                Ok(StopAdvice::of(&cluster::read(self.ask_json("GET", "/v1/cluster", None)?)?))
-            }
-            Err(_) if answer.status >= 300 => bail!(answer.error()),
-            Err(error) => Err(error).context("the node is of another version"),
-        }
+/// A node advises against a stop with an error status, so the body decides.
+fn advice_in(answer: &Answer) -> anyhow::Result<StopAdvice> {
+    match serde_json::from_slice(&answer.body) {
+        Ok(advice) => Ok(advice),
+        Err(_) if answer.status >= 300 => bail!(answer.error()),
+        Err(error) => Err(error).context("cannot read the response of the node"),
     }
 }

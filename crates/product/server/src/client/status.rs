@@ -14,8 +14,6 @@ use super::{
 
 /// The time after the start until `status` names a node without gossip.
 const UNHEARD_MS: u64 = 30_000;
-/// Stands for the releases whose status contains no release number.
-const UNNUMBERED: &str = "0.1.2 or earlier";
 
 impl Client {
     pub(crate) fn status(&self) -> anyhow::Result<()> {
@@ -76,7 +74,7 @@ impl Client {
         if self.is_json {
             Ok(())
         } else {
-            explain!("this node runs slipring {}", at(&answer, "/version").as_str().unwrap_or(UNNUMBERED));
+            explain!("this node runs slipring {}", plain(at(&answer, "/version")));
             tell(&status, &answer)
                 .and_then(|()| tell_obstacles(&answer))
                 .and_then(|()| backups::tell_troubles(self))
@@ -206,9 +204,7 @@ fn tell(status: &Status, answer: &Value) -> anyhow::Result<()> {
         explain!("node {} serves other machines without TLS; start it with `--tls auto`", node.id.short());
     }
     clocks::tell(status)?;
-    // Releases before 0.1.3 report no outage.
-    let advice = serde_json::from_value(at(answer, "/wholeness").clone());
-    safety::tell(&advice.unwrap_or_else(|_| slipring_node::StopAdvice::of(status)))?;
+    safety::tell(&serde_json::from_value(at(answer, "/wholeness").clone())?)?;
     tell_full_memory(status)?;
     tell_purge(status)?;
     let holding = status.nodes.iter().filter(|node| node.state == NodeState::Active).count();

@@ -3,9 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, bail};
-use slipring_client::transfer::{Nodes, Unsupported};
-use slipring_model::{BucketId, Position};
-use slipring_node::backup::Step;
+use slipring_client::transfer::{Forbidden, Nodes};
 
 use crate::client::members::Members;
 use crate::client::{Answer, Client};
@@ -28,34 +26,26 @@ impl Client {
     }
 }
 
-impl Nodes for TransferSteps<'_> {
-    fn step(&mut self, request: &[u8]) -> anyhow::Result<Vec<u8>> {
-        self.ask("/v1/transfers/steps", request)
-    }
-
-    fn backup_page(&mut self, bucket: BucketId, from: Position) -> anyhow::Result<Vec<u8>> {
-        self.ask("/v1/backups/steps", &Step::Page(bucket, from).question(0))
-    }
-}
-
 impl TransferSteps<'_> {
-    fn attempt(&mut self, path: &str, request: &[u8]) -> anyhow::Result<Answer> {
+    fn attempt(&mut self, request: &[u8]) -> anyhow::Result<Answer> {
         let port = if self.is_checked { self.members.port() } else { self.members.connect()? };
-        let route = ("POST", path);
+        let route = ("POST", "/v1/transfers/steps");
         let response =
             port.with_timeout(|_| self.limit).ask_as("application/octet-stream", route, request)?;
         self.is_checked = true;
         Ok(Answer { status: response.status().as_u16(), body: response.into_body() })
     }
+}
 
-    fn ask(&mut self, path: &str, request: &[u8]) -> anyhow::Result<Vec<u8>> {
+impl Nodes for TransferSteps<'_> {
+    fn step(&mut self, request: &[u8]) -> anyhow::Result<Vec<u8>> {
         let mut first_failure = None;
         loop {
-            let error = match self.attempt(path, request) {
+            let error = match self.attempt(request) {
                 Ok(answer) => match answer.status {
                     200 => return Ok(answer.body),
-                    403 | 404 if self.members.is_at_named() => return Err(Unsupported(answer.error()).into()),
-                    // Another member may run an older release, or ask the owner of the named node for a login.
+                    403 if self.members.is_at_named() => return Err(Forbidden(answer.error()).into()),
+                    // Another member may not know a new bucket or user yet, or ask the owner of the named node for a login.
                     401 | 403 | 404 if !self.members.is_at_named() => anyhow!(answer.error()),
                     408 | 429 | 500.. => anyhow!(answer.error()),
                     _ => bail!(answer.error()),

@@ -262,12 +262,13 @@ impl Users<'_> {
     /// Creates one of the `tokens` or `keys` of a user.
     fn create(&self, name: &str, kind: &str, limits: &Limits) -> anyhow::Result<Value> {
         let Limits { expires, bucket, prefix, read_only, add_only } = limits;
-        let mut body =
-            json!({ "ttl_ms": expires, "bucket": bucket, "prefix": prefix, "read_only": read_only });
-        // Nodes of earlier releases reject the field, even if it is false.
-        if *add_only && let Some(fields) = body.as_object_mut() {
-            fields.insert("add_only".to_owned(), true.into());
-        }
+        let body = json!({
+            "ttl_ms": expires,
+            "bucket": bucket,
+            "prefix": prefix,
+            "read_only": read_only,
+            "add_only": add_only,
+        });
         let path = format!("/v1/users/{}/{kind}", escape(name));
         self.0.ask_json("POST", &path, Some(body.to_string().as_bytes()))
     }

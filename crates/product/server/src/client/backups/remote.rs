@@ -44,7 +44,10 @@ impl Cluster for Remote<'_> {
         let error = match self.ask(question) {
             Ok(answer) => match answer.status {
                 200 => return Ok(answer.body.into()),
-                404 => return Err(Error::new(ErrorKind::Invalid, "the node has no backups; upgrade it")),
+                404 => {
+                    let message = "the node has no backups; build its program with the feature `backups`";
+                    return Err(Error::new(ErrorKind::Invalid, message));
+                }
                 409 => return Err(Error::new(ErrorKind::Conflict, answer.error())),
                 // The owner of a node needs no login there, but the other members ask for one.
                 401 | 403 if !self.members.is_at_named() => Error::unavailable(answer.error()),

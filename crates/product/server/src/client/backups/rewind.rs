@@ -41,11 +41,7 @@ pub(crate) struct Rewinding {
 
 impl Rewinding {
     pub(super) fn run(mut self, client: &Client) -> anyhow::Result<()> {
-        let before = client.ask("GET", PATH, None)?;
-        if before.status == 404 {
-            bail!("the node cannot rewind; upgrade it");
-        }
-        let before = before.json()?;
+        let before = client.ask_json("GET", PATH, None)?;
         let Some(to_ms) = self.to else { return self.end(client, &before) };
         self.bucket.sort();
         self.bucket.dedup();
@@ -124,7 +120,7 @@ impl Rewinding {
     }
 }
 
-/// Null from a node of an older release.
+/// Null if the node does not tell it.
 pub(super) fn state(client: &Client) -> Value {
     client.ask_json("GET", PATH, None).unwrap_or_default()
 }

@@ -135,20 +135,18 @@ pub(super) fn note_restores(client: &Client) {
 }
 
 fn read_window(client: &Client) -> Window {
-    let read = client.ask("GET", "/v1/backups/window", None).and_then(|answer| match answer.status {
-        404 => anyhow::bail!("the node runs an earlier release; see `slipring backup list`"),
-        _ => Ok(serde_json::from_value(answer.json()?)?),
-    });
+    let read = client.ask_json("GET", "/v1/backups/window", None);
+    let read = read.and_then(|window| Ok(serde_json::from_value(window)?));
     read.unwrap_or_else(|error| Window {
         problems: vec![format!("the restorable window is unknown: {error:#}")],
         ..Window::default()
     })
 }
 
-/// The reasons why members cannot take the scheduled backups. Only an administrator may ask, and no node of an earlier release.
+/// The reasons why members cannot take the scheduled backups. Only an administrator may ask.
 fn probe(client: &Client) -> anyhow::Result<Vec<String>> {
     let answer = client.ask("POST", "/v1/backups/probe", None)?;
-    if matches!(answer.status, 403 | 404) {
+    if answer.status == 403 {
         return Ok(Vec::new());
     }
     Ok(messages(at(&answer.json()?, "/problems")).collect())

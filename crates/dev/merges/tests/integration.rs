@@ -303,11 +303,9 @@ fn long_counts_agree_with_the_oracle() {
 /// A command has a rule if it has a case that the oracle interprets.
 #[test]
 fn every_writing_command_has_a_rule() {
-    // Another test compares this record with the command table of a node. It adds the gateway's own commands.
-    let offered = std::fs::read_to_string(format!("{ROOT}/tests/offered/redis.txt")).unwrap();
-    let mut writing: BTreeSet<&str> =
-        offered.lines().filter_map(|line| Some(line.split_once(": write")?.0)).collect();
-    assert!(writing.contains("flushdb"));
+    // The gateway adds these to the commands of the services. Its other writing commands need no rule: functions need a
+    // strong bucket, `MOVE` is a `RESTORE` in one bucket and a `DEL` in another, and `SWAPDB` changes no key.
+    let mut writing = BTreeSet::from(["flushall", "flushdb"]);
     writing.extend(
         KV.redis_commands().iter().filter(|command| command.flags & WRITE != 0).map(|command| command.name),
     );
@@ -322,10 +320,8 @@ fn every_writing_command_has_a_rule() {
             }
         }
     }
-    // Functions and the list that `SORT` stores need a strong bucket too. The limiter is a service with the rules of `Cells`.
-    writing.retain(|name| !name.starts_with("function|") && !["sort", "cl.throttle"].contains(name));
-    // `MOVE` is a `RESTORE` in one bucket and a `DEL` in another. `SWAPDB` changes no key.
-    writing.retain(|name| !["move", "swapdb"].contains(name));
+    // The list that `SORT` stores needs a strong bucket too.
+    writing.remove("sort");
     for request in REDIS.iter().flat_map(|family| [family.requests, family.variants].concat()) {
         check([Case::new(vec![Run(0, request)])]);
         writing.remove(request.split(' ').next().unwrap().to_lowercase().as_str());

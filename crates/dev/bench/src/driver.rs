@@ -3,12 +3,13 @@
 //! Each turn has fresh processes, and no other system runs meanwhile. A system that fails is reported, the others go on, and
 //! the command fails at its end.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use clap::{Args, value_parser};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use xtask::build;
 
 use crate::figures::Figures;
 use crate::manual;
@@ -29,6 +30,9 @@ pub(crate) struct Options {
     /// Measure this binary, and build none. Repeat it to compare binaries, or environment variables of their nodes.
     #[arg(long = "binary", value_name = "FILE[,NAME=VALUE]...")]
     binaries: Vec<String>,
+    /// Build with the profile `release`, for final figures. The default profile, `optimized`, is rebuilt much sooner.
+    #[arg(long, conflicts_with = "binaries")]
+    release: bool,
     /// Compare with these peers in the rows that list them [default: the first peer of each row].
     #[arg(long = "peer", value_name = "PEER", value_delimiter = ',')]
     peers: Vec<Peer>,
@@ -45,6 +49,7 @@ pub(crate) struct Options {
     #[arg(long, value_parser = value_parser!(u32).range(1..=1_000_000_000))]
     keys: Option<u32>,
     /// Record the results in docs/reference/benchmarks.md, and instruction counts in docs/develop/instructions.md.
+    /// Without --binary, this implies --release.
     #[arg(long)]
     write: bool,
 }
@@ -66,7 +71,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files })?;
 
     let mut systems = options.install_peers(rows)?;
-    systems.extend(options.binaries()?);
+    systems.extend(options.binaries(rows)?);
     println!("{} CPUs.\n", std::thread::available_parallelism()?);
     for System { name, version, program, variables, .. } in &systems {
         println!("- {name}: {version}, {program} {}", variables.join(" "));
@@ -183,11 +188,17 @@ impl Options {
         peers.into_iter().map(install).collect()
     }
 
+    fn build(&self, rows: &[Row]) -> Result<PathBuf> {
+        // The programs with embedded nodes are release builds, and share their crates with that binary.
+        let embeds_nodes = rows.iter().any(|row| row.setup.variant == Variant::Embedded);
+        if self.release || self.write || embeds_nodes { build::release() } else { build::optimized() }
+    }
+
     /// Several binaries are named A, B and so on.
-    fn binaries(&self) -> Result<Vec<System>> {
+    fn binaries(&self, rows: &[Row]) -> Result<Vec<System>> {
         let mut binaries = self.binaries.clone();
         if self.binaries.is_empty() {
-            binaries.push(xtask::build::release()?.display().to_string());
+            binaries.push(self.build(rows)?.display().to_string());
         }
         let mut systems = Vec::new();
         for (letter, binary) in ('A'..).zip(&binaries) {

@@ -99,7 +99,12 @@ impl System {
         }
         let path = path.canonicalize().with_context(|| format!("{} cannot be run", path.display()))?;
         let program = path.to_str().context("the path of the binary is not text")?.to_owned();
-        Ok(Self { peer: None, name, version: version(&program)?, program, variables })
+        let version = output(&program, &["--version"])?.trim().to_owned();
+        ensure!(
+            !version.ends_with("built for tests"),
+            "{program} is built for tests, so its figures would mislead; omit --binary, or build with --release"
+        );
+        Ok(Self { peer: None, name, version, program, variables })
     }
 
     /// Returns when the system serves.
@@ -209,4 +214,26 @@ fn free_ports<const N: usize>() -> Result<[u16; N]> {
         }
     }
     bail!("there are no free ports")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A binary whose `--version` prints this text.
+    fn system(version: &str) -> Result<System> {
+        let folder = TempDir::new()?;
+        let path = folder.path().join("slipring");
+        // A file that this process has written may still be open in the child of another test, and then cannot be run.
+        let script = format!("#!/bin/sh\necho '{version}'\n");
+        output("sh", &["-c", r#"printf %s "$1" > "$0" && chmod +x "$0""#, &path.to_string_lossy(), &script])?;
+        System::slipring("slipring".to_owned(), &path, Vec::new())
+    }
+
+    #[test]
+    fn build_for_tests_is_refused() {
+        assert_eq!(system("slipring 1.2.3").unwrap().version, "slipring 1.2.3");
+        let refusal = system("slipring 1.2.3\nbuilt for tests").err().unwrap();
+        assert!(refusal.to_string().contains("is built for tests"), "{refusal}");
+    }
 }

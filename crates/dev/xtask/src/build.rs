@@ -66,6 +66,12 @@ pub fn release_of(program: &str) -> Result<PathBuf> {
     Ok(target().join("plain/release").join(program))
 }
 
+/// Builds a binary that is almost as fast as [`release`], and is rebuilt much sooner after an edit. Returns its path.
+pub fn optimized() -> Result<PathBuf> {
+    run_with("cargo", &["build", "--profile=optimized", "--package=slipring", &plain_target()], &[NO_FLAGS])?;
+    Ok(target().join("plain/optimized/slipring"))
+}
+
 /// The option that names the folder of builds without flags.
 #[must_use]
 pub fn plain_target() -> String {

@@ -38,7 +38,7 @@ const SHELLS: [(&str, &str); 3] = [
 pub(crate) fn run(binary: Option<PathBuf>) -> Result<PathBuf> {
     let binary = binary.map_or_else(build_with_profile, |path| Ok(std::path::absolute(path)?))?;
     sources::check_binary(&binary)?;
-    let release = output(text(&binary)?, &["--version"])?.trim().replace(' ', "-");
+    let release = output(text(&binary)?, &["-V"])?.trim().replace(' ', "-");
     let target = of_compiler("host")?;
     let name = format!("{release}-{target}");
     let folder = root().join("target/packages");

@@ -10,6 +10,9 @@
 #[cfg(feature = "mutants")]
 pub use switch::{Bug, PlantedBug, planted};
 
+/// Whether this build contains the planted bugs.
+pub const CAN_PLANT_BUGS: bool = cfg!(feature = "mutants");
+
 /// Whether this thread has planted the bug with this name. Without the feature `mutants`, it never has.
 #[cfg(not(feature = "mutants"))]
 #[must_use]

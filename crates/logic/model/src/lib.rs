@@ -29,9 +29,9 @@ mod versions;
 
 pub use backoff::Backoff;
 pub use bucket::{BucketId, BucketName, BucketPolicy, BucketSpec};
-pub use bug::planted;
 #[cfg(feature = "mutants")]
 pub use bug::{Bug, PlantedBug};
+pub use bug::{CAN_PLANT_BUGS, planted};
 pub use causality::{Actor, Dot, VersionVector};
 pub use cursor::Cursor;
 #[doc(hidden)]

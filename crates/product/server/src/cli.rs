@@ -30,9 +30,16 @@ use crate::recover;
 use crate::settings::{Program, Sources};
 use crate::{clone, http, shell, sidecar, start, top, transfer};
 
+/// A build for tests is slower than a release, and says so in a second line. `cargo xtask bench` refuses it by that line.
+const LONG_VERSION: &str = if cfg!(debug_assertions) || slipring_model::CAN_PLANT_BUGS {
+    concat!(env!("CARGO_PKG_VERSION"), "\nbuilt for tests")
+} else {
+    env!("CARGO_PKG_VERSION")
+};
+
 /// A replicated data store for Redis, HTTP, gRPC and S3 clients.
 #[derive(Parser)]
-#[command(name = "slipring", version, max_term_width = 110, after_help = help::GENERAL)]
+#[command(name = "slipring", version, long_version = LONG_VERSION, max_term_width = 110, after_help = help::GENERAL)]
 struct Cli {
     /// The HTTP address of the node that client commands use. Without it, the owner of a node on this machine needs no other
     /// option, with any address, TLS and users. Commands for data accept several addresses with commas between them. They use the

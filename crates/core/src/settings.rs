@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use slipring_model::bucket::{QuorumMode, ReadMode};
-use slipring_model::{BucketPolicy, BucketSpec, NodeId, copies, limits};
+use slipring_model::{BucketPolicy, NodeId, copies, limits};
 use slipring_node::security::{TlsFiles, read_small_text};
 use slipring_node::{
     ClientLimits, ClusterSecret, MembershipSettings, SettingError, UserLimits, check_settings,
@@ -182,9 +182,7 @@ impl Settings {
         })?;
         match self.default_quorum.as_str() {
             "strict" => Ok(policy),
-            "sloppy" if preset == "durable" => {
-                Ok(BucketSpec::durable().with_quorum_mode(QuorumMode::Sloppy).try_into()?)
-            }
+            "sloppy" if preset == "durable" => Ok(policy.with_quorum_mode(QuorumMode::Sloppy)),
             "sloppy" => {
                 bail!(SettingError::of_value("default_quorum", "sloppy", "needs default_preset = durable"))
             }
@@ -201,7 +199,7 @@ impl Settings {
             let problem = "needs strong databases: add profile = redis, or default_preset = strong";
             bail!(SettingError::of_value("lease_reads", "true", problem));
         }
-        Ok(policy.spec().with_reads(ReadMode::Lease).try_into()?)
+        Ok(policy.with_reads(ReadMode::Lease))
     }
 
     /// Gives the policy of the bucket `default` the size limit of a Redis configuration. The other databases copy it.
@@ -216,7 +214,9 @@ impl Settings {
             );
             return Ok(policy);
         }
-        Ok(policy.spec().with_size_limit(limit).try_into()?)
+        let policy = policy.with_size_limit(limit);
+        policy.validate()?;
+        Ok(policy)
     }
 
     /// The copies of the bucket `cache`, if they are set and this node founds the cluster.

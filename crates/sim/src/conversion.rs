@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use fastrand::Rng;
 use slipring_model::bucket::{Durability, Replication};
-use slipring_model::{BucketId, BucketPolicy, BucketSpec, Bug};
+use slipring_model::{BucketId, BucketPolicy, Bug};
 use slipring_node::BucketConversions;
 
 use crate::drills::{become_whole, node, require};
@@ -119,7 +119,7 @@ fn convert(world: &mut World, clients: &Clients, fault: Fault, rng: &mut Rng) ->
     let layout = first.layout();
     let (source, entry) = layout.bucket_named(BUCKET.name()).expect("every cluster has it");
     let policy = other_policy(&entry.policy, rng);
-    world.journal.note(format_args!("conversion to {:?}, with {fault:?}", policy.spec()));
+    world.journal.note(format_args!("conversion to {policy:?}, with {fault:?}"));
     for host in 0..HOSTS {
         clients.start(world, host)?;
     }
@@ -160,11 +160,10 @@ fn other_policy(present: &BucketPolicy, rng: &mut Rng) -> BucketPolicy {
         Replication::Quorum { read_acks: None, write_acks: None },
         Replication::Quorum { read_acks: Some(2), write_acks: Some(2) },
     ];
-    let others: Vec<_> = kinds.into_iter().filter(|kind| *kind != present.spec().replication()).collect();
-    let spec = BucketSpec::durable().with_durability(Durability::Fsync);
-    spec.with_replication(rng.choice(others).expect("three are left"))
-        .try_into()
-        .expect("the policy is valid")
+    let is_other = |kind: &Replication| present.clone().with_replication(*kind) != *present;
+    let others: Vec<_> = kinds.into_iter().filter(is_other).collect();
+    let policy = BucketPolicy::durable().with_durability(Durability::Fsync);
+    policy.with_replication(rng.choice(others).expect("three are left"))
 }
 
 /// Causes a fault, and heals it. Returns whether it has cancelled the conversion.

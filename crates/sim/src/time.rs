@@ -45,7 +45,7 @@ impl World {
         observed.node_id = node.id();
         let (number, life) = (observed.number(), observed.lives());
         self.observations.observe(number, life, now_ms, &node);
-        let count = self.shard_count().and_then(|_| node.layout().buckets().get(&BUCKET)?.policy.shards());
+        let count = self.shard_count().and_then(|_| node.layout().buckets().get(&BUCKET)?.policy.shards);
         count.into_iter().for_each(|count| self.note_shard_count(count));
         // A shard that has lost its majority continues from an older state.
         if self.shard_count().is_none() || self.ledger.majority_lost_ms().is_some() || self.has_two_histories

@@ -359,8 +359,7 @@ impl Guest for Clients {
         let reads = if self.seed % 4 >= 2 { ReadMode::Lease } else { ReadMode::Quorum };
         let shards =
             if self.shards == Shards::Auto { 1 << (self.seed % 3 / 2) } else { 2 << (self.seed % 3) };
-        let spec = BucketPolicy::strong().with_shards(shards).spec().with_reads(reads);
-        spec.try_into().expect("the settings are valid")
+        BucketPolicy::strong().with_shards(shards).with_reads(reads)
     }
 
     fn work(self: Arc<Self>, guest: GuestClient) -> BoxFuture<'static, ()> {

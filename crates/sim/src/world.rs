@@ -88,7 +88,7 @@ impl World {
             hosts: (0..hosts).map(host).collect(),
             network: Arc::new(Network::new(seed, hosts, Arc::clone(&journal))),
             workload: Arc::new(Workload::new(Arc::clone(&journal))),
-            shard_count: guest.as_ref().and_then(|guest| guest.policy().shards()),
+            shard_count: guest.as_ref().and_then(|guest| guest.policy().shards),
             guest,
             journal,
             agenda: Agenda::default(),

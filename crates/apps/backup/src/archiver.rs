@@ -351,7 +351,7 @@ impl<'a> Archiver<'a> {
             layout
                 .buckets()
                 .get(&BucketId(saved.number))
-                .is_some_and(|entry| entry.policy.shards() != saved.policy.shards())
+                .is_some_and(|entry| entry.policy.shards != saved.policy.shards)
         };
         self.segment.content.buckets.iter().filter(has_split).map(|saved| BucketId(saved.number)).collect()
     }
@@ -370,7 +370,7 @@ impl<'a> Archiver<'a> {
         for saved in &self.segment.content.buckets {
             for (part, shard) in saved.parts.iter().zip(&mut shards) {
                 if let Some(stored) = &part.log {
-                    shard.note_backlog(stored, saved.policy.shards().unwrap_or(1), waited);
+                    shard.note_backlog(stored, saved.policy.shards.unwrap_or(1), waited);
                 }
             }
         }
@@ -535,7 +535,7 @@ impl<'a> Archiver<'a> {
             self.shards.drain(..).map(|shard| ((shard.bucket, shard.number), shard)).collect();
         self.segment.content.buckets.clear();
         for (bucket, entry) in wanted {
-            for number in 0..entry.policy.shards().unwrap_or(1) {
+            for number in 0..entry.policy.shards.unwrap_or(1) {
                 let new = || ArchivedShard::new(bucket, number, ShardState::New);
                 let mut shard = known.remove(&(bucket, number)).unwrap_or_else(new);
                 if let ShardState::Following(LogFollower { log, .. }) = &mut shard.state {
@@ -543,7 +543,7 @@ impl<'a> Archiver<'a> {
                 }
                 self.shards.push(shard);
             }
-            let parts = vec![Part::default(); entry.policy.shards().unwrap_or(1).into()];
+            let parts = vec![Part::default(); entry.policy.shards.unwrap_or(1).into()];
             self.segment.content.buckets.push(SavedBucket::new(bucket, &entry, parts));
         }
         let summary = &mut self.segment.summary;

@@ -245,7 +245,7 @@ fn base_of(
 fn first_content(catalogue: &Catalogue, base: Option<&Manifest>, scope: &Scope) -> Content {
     let saved = |(number, entry): (&BucketId, &BucketEntry)| {
         let count =
-            if entry.policy.on_full == OnFull::Evict { 0 } else { entry.policy.shards().unwrap_or(1).into() };
+            if entry.policy.on_full == OnFull::Evict { 0 } else { entry.policy.shards.unwrap_or(1).into() };
         let known = base
             .iter()
             .flat_map(|base| &base.content.buckets)
@@ -314,7 +314,7 @@ impl Taking<'_> {
                 *saved = with_limit(saved, unless_it_evicts(saved.size_limit(), limit));
             }
             // After a split, the numbers of the shards mean other keys.
-            if present.is_some_and(|present| present.shards() != saved.shards()) {
+            if present.is_some_and(|present| present.shards != saved.shards) {
                 if self.may_restart {
                     return Ok(Saved::Outdated);
                 }

@@ -52,7 +52,8 @@ pub(crate) fn with_limit(policy: &BucketPolicy, limit: SizeLimit) -> BucketPolic
     if !policy.is_strong() {
         return policy.clone();
     }
-    policy.spec().with_size_limit(limit).try_into().unwrap_or_else(|_| policy.clone())
+    let limited = policy.clone().with_size_limit(limit);
+    if limited.validate().is_ok() { limited } else { policy.clone() }
 }
 
 #[cfg(test)]

@@ -61,5 +61,5 @@ impl BlobHost {
 }
 
 fn is_of_blobs(policy: &BucketPolicy) -> bool {
-    policy.service == Catalog::NAME && policy.shards() == Some(1)
+    policy.service == Catalog::NAME && policy.shards == Some(1)
 }

@@ -56,7 +56,7 @@ impl Store {
 
     /// The first bucket of the service. So an operator can give it another name, if a program uses [`BUCKET`].
     pub(crate) fn bucket(&self) -> Option<BucketId> {
-        let is_ours = |policy: &BucketPolicy| policy.service == Acceptor::NAME && policy.shards() == Some(1);
+        let is_ours = |policy: &BucketPolicy| policy.service == Acceptor::NAME && policy.shards == Some(1);
         self.node.layout().buckets().iter().find(|(_, entry)| is_ours(&entry.policy)).map(|(id, _)| *id)
     }
 

@@ -70,7 +70,7 @@ impl Store {
 
     /// The first bucket of the service. So an operator can create it with another name, or with more copies.
     pub(crate) fn bucket(&self) -> Option<BucketId> {
-        let is_ours = |policy: &BucketPolicy| policy.service == LogStore::NAME && policy.shards() == Some(1);
+        let is_ours = |policy: &BucketPolicy| policy.service == LogStore::NAME && policy.shards == Some(1);
         self.node.layout().buckets().iter().find(|(_, entry)| is_ours(&entry.policy)).map(|(id, _)| *id)
     }
 

@@ -53,7 +53,7 @@ pub(crate) fn prepare(
         let bucket = known.map_or_else(open, Ok).map_err(|error| format!("cannot open a bucket: {error}"))?;
         bucket.name.set(&entry.name);
         bucket.capture.follow(layout.conversions().of_source(*id));
-        bucket.quorum().resize(entry.policy.cache_bytes());
+        bucket.quorum().resize(entry.policy.max_bytes);
         buckets.insert(*id, bucket);
     }
     if !held.split(layout) {

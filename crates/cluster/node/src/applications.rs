@@ -101,7 +101,7 @@ impl Node {
 
     pub(crate) fn application_of(&self, bucket: BucketId) -> Option<Arc<dyn Application>> {
         let view = self.running.local.routing.load();
-        let service = view.bucket(bucket)?.bucket.spec.service();
+        let service = view.bucket(bucket)?.bucket.policy.service.as_str();
         self.running.applications.read().iter().filter_map(Weak::upgrade).find(|one| one.service() == service)
     }
 }

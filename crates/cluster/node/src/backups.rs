@@ -178,29 +178,29 @@ impl Catalogue {
         let FurtherFields { with_leases, size_limits } = serde_json::from_str(json).ok()?;
         for (bucket, limit) in size_limits {
             let policy = &mut catalogue.buckets.get_mut(&bucket)?.policy;
-            *policy = policy.spec().with_size_limit(limit).try_into().ok()?;
+            *policy = policy.clone().with_size_limit(limit);
         }
         for bucket in with_leases {
             let policy = &mut catalogue.buckets.get_mut(&bucket)?.policy;
-            *policy = policy.spec().with_reads(ReadMode::Lease).try_into().ok()?;
+            policy.reads = ReadMode::Lease;
         }
         Some(catalogue)
     }
 
-    fn into_json(mut self) -> Result<String, Error> {
+    fn into_json(mut self) -> String {
         let mut with_leases = Vec::new();
         let mut size_limits = Vec::new();
         for (bucket, BucketEntry { policy, .. }) in &mut self.buckets {
             if !policy.size_limit().is_default() {
                 size_limits.push((*bucket, policy.size_limit()));
-                *policy = policy.spec().with_size_limit(SizeLimit::default()).try_into()?;
+                *policy = policy.clone().with_size_limit(SizeLimit::default());
             }
-            if policy.reads() == ReadMode::Lease {
-                *policy = policy.spec().with_reads(ReadMode::Quorum).try_into()?;
+            if policy.reads == ReadMode::Lease {
+                policy.reads = ReadMode::Quorum;
                 with_leases.push(*bucket);
             }
         }
-        Ok(serde_json::to_string(&Sent { catalogue: self, with_leases, size_limits }).expect("plain data"))
+        serde_json::to_string(&Sent { catalogue: self, with_leases, size_limits }).expect("plain data")
     }
 }
 
@@ -248,7 +248,7 @@ impl Node {
             self.reach(epoch).await?;
             let (quorum, shards) = (self.running.repair.backup(), &self.running.shards);
             Ok(match step {
-                Step::Catalogue => encode(&self.catalogue().await?.into_json()?),
+                Step::Catalogue => encode(&self.catalogue().await?.into_json()),
                 Step::Page(bucket, from) => encode(&quorum.page(self.existing(bucket)?, from).await?),
                 Step::Mark(bucket, shard) => {
                     let now_ms = self.wall_ms();

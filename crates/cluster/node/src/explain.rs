@@ -113,8 +113,8 @@ impl Node {
             let position = Position::of(&name);
             let (known, place) =
                 view.place(bucket, position).ok_or_else(|| invalid("there is no such bucket"))?;
-            let spec = &known.bucket.spec;
-            let floors = spec.keeps_tombstones().then_some(place.floors);
+            let policy = &known.bucket.policy;
+            let floors = policy.keeps_tombstones().then_some(place.floors);
             // A shard follows the replicas of one partition.
             let of_shard =
                 |shard| view.layout.shards().find(|(id, number, _)| (*id, *number) == (bucket, shard));
@@ -148,7 +148,7 @@ impl Node {
                 |copy: &CopyReport| copy.problem.is_none().then(|| (copy.context.clone(), copy.members));
             Ok(Explanation {
                 bucket: known.bucket.name.to_string(),
-                is_global: spec.is_global(),
+                is_global: policy.is_global(),
                 position: format!("{:016x}", position.0),
                 slot: position.slot().0,
                 partition: position.partition(view.bits).0,

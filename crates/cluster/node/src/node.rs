@@ -213,7 +213,7 @@ impl Node {
                 self.layout()
                     .buckets()
                     .get(&bucket)
-                    .is_some_and(|entry| entry.policy.reads() == ReadMode::Lease)
+                    .is_some_and(|entry| entry.policy.reads == ReadMode::Lease)
             };
             let ends_leases = deleted.is_some_and(has_leases);
             let is_swap = matches!(edit, Edit::Labels(LabelChange::Swap(_)) | Edit::Fence(_));
@@ -297,7 +297,10 @@ impl Node {
             if let Some(entry) = layout.buckets().get(bucket) {
                 let requests = &self.running.requests;
                 let policy = BucketPolicy { replicas: *replicas, ..entry.policy.clone() };
-                requests.check_policy(&entry.policy).map_or(Ok(()), |()| requests.check_policy(&policy))?;
+                // The layout refuses an impossible number itself, and names the bucket.
+                if policy.validate().is_ok() && requests.check_policy(&entry.policy).is_ok() {
+                    requests.check_policy(&policy)?;
+                }
             }
         }
         Ok(())

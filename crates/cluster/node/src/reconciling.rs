@@ -162,7 +162,7 @@ impl Running {
     }
 
     async fn examine(&self, view: &View, node: NodeId, health: &mut Health, has_overdue: bool) {
-        health.is_full = view.buckets().any(|known| !self.local.has_room(node, &known.bucket.spec));
+        health.is_full = view.buckets().any(|known| !self.local.has_room(node, &known.bucket.policy));
         if !view.layout.is_moving() {
             return;
         }

@@ -195,15 +195,15 @@ impl<'n> BucketRewinds<'n> {
         let view = local.view();
         let filled = view.layout.backups().restores.keys().filter_map(|bucket| view.bucket(*bucket));
         for known in filled {
-            let spec = &known.bucket.spec;
+            let policy = &known.bucket.policy;
             let has_room = |node: &&_| match **node == local.me {
                 true => known.bucket.engine.room(HEADROOM_BYTES) == Room::Ample,
-                false => local.has_room(**node, spec),
+                false => local.has_room(**node, policy),
             };
             let is_holder = |node: &&_| known.places.iter().any(|place| place.is_held_by(**node));
             if let Some(node) = view.layout.nodes().keys().find(|node| !has_room(node) && is_holder(node)) {
                 let remedy =
-                    if spec.engine() == EngineKind::Disk { "add disk space" } else { "raise --memory-limit" };
+                    if policy.engine == EngineKind::Disk { "add disk space" } else { "raise --memory-limit" };
                 return Err(format!(
                     "node {} has no room for a second copy of the buckets; {remedy}, or rewind fewer at a time with --bucket",
                     node.short()

@@ -276,7 +276,7 @@ impl ShardId {
 
     /// The nodes that should have its replicas. After its split, they are those of its lower half.
     pub(crate) fn holders(self, layout: &Layout) -> Option<&Holders> {
-        let shards = layout.buckets().get(&self.bucket)?.policy.shards()?;
+        let shards = layout.buckets().get(&self.bucket)?.policy.shards?;
         layout.shard_holders(self.bucket, self.range().start().shard(shards))
     }
 }

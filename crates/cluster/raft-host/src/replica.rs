@@ -162,7 +162,7 @@ impl<'s> ReplicaContext<'s> {
         let first: PartitionId = self.range().start().partition(self.view.bits);
         let place = self.known.places.get(first.index());
         place.map_or(Room::Ample, |place| {
-            self.local.room_of_others(&self.bucket.spec, || place.write_quorums(None))
+            self.local.room_of_others(&self.bucket.policy, || place.write_quorums(None))
         })
     }
 }
@@ -340,7 +340,7 @@ impl Replica {
         self.follow_format(ctx);
         self.page_cache_bytes = memory::page_cache_bytes_max(ctx);
         self.uses_leases =
-            layout.buckets().get(&id.bucket).is_some_and(|entry| entry.policy.reads() == ReadMode::Lease);
+            layout.buckets().get(&id.bucket).is_some_and(|entry| entry.policy.reads == ReadMode::Lease);
         self.target = holders.target().iter().map(|replica| replica.node).collect();
         let voters = self.raft.log().voters();
         // A voter that the layout does not know was removed, unless the voters are newer than the layout.
@@ -360,14 +360,15 @@ impl Replica {
 
     /// Tells the machine the health of this replica.
     fn examine(&mut self, ctx: &ReplicaContext<'_>) {
-        let (host, spec) = (&ctx.shard.host, &ctx.bucket.spec);
+        let (host, policy) = (&ctx.shard.host, &ctx.bucket.policy);
         let room = ctx.disk().room_for_copy(0);
         let with_room = self
             .target
             .iter()
             .filter(|node| **node != ctx.local.me && ctx.local.peering.is_reachable(**node));
         let others_suffice = || {
-            2 * with_room.clone().filter(|node| ctx.local.has_room(**node, spec)).count() > self.target.len()
+            2 * with_room.clone().filter(|node| ctx.local.has_room(**node, policy)).count()
+                > self.target.len()
         };
         let is_sound = self.missing.is_none()
             && self.differing.is_none()
@@ -376,7 +377,7 @@ impl Replica {
         let wants_lead = is_sound
             && ctx.disk().room(0) == Room::Ample
             && !host.is_stopping.load(Ordering::Relaxed)
-            && host.requests().runs(spec.service());
+            && host.requests().runs(&policy.service);
         // A log cannot skip entries. So a replica with little room keeps its reserve, unless deletions need it for a majority.
         let has_room = room == Room::Ample || room == Room::Scarce && !others_suffice();
         self.input(Input::Examined(Health { is_whole: self.missing.is_none(), has_room, wants_lead }));

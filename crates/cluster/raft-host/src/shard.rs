@@ -327,7 +327,7 @@ impl Shard {
         }
         let revision = *self.revision.borrow();
         let mut proposal =
-            Proposal::new(bucket, revision, local.context(&bucket.spec)).within(self.id.range());
+            Proposal::new(bucket, revision, local.context(&bucket.policy)).within(self.id.range());
         let began = local.now();
         match request
             .run((self.host.requests(), &view, bucket), &mut proposal, &|| check_moment(local, began))

@@ -111,7 +111,7 @@ impl Shards {
         let mut buckets = BTreeMap::new();
         let mut splits = Vec::new();
         for (&bucket, entry) in view.layout.buckets() {
-            let Some((count, first)) = entry.policy.shards().zip(view.layout.first_shards(bucket)) else {
+            let Some((count, first)) = entry.policy.shards.zip(view.layout.first_shards(bucket)) else {
                 continue;
             };
             let oldest = || {

@@ -74,7 +74,7 @@ impl ShardSizes {
             |other| other == bucket || limit_of(layout, other).is_some_and(|its| limit.is_shared_with(its));
         // The halves of a shard report the same bytes again.
         let is_current = |id: &ShardId| {
-            layout.buckets().get(&id.bucket).is_some_and(|entry| entry.policy.shards() == Some(id.of))
+            layout.buckets().get(&id.bucket).is_some_and(|entry| entry.policy.shards == Some(id.of))
         };
         self.0
             .lock()

@@ -115,7 +115,7 @@ impl Splitter<'_> {
     async fn advance(&self) -> Result<(), Error> {
         let layout = Arc::clone(&self.host.local.view().layout);
         let count = self.shards.len() as u8;
-        if layout.buckets().get(&self.bucket).and_then(|entry| entry.policy.shards()) != Some(count) {
+        if layout.buckets().get(&self.bucket).and_then(|entry| entry.policy.shards) != Some(count) {
             return Ok(());
         }
         let may_split = layout.check_shard_split(self.bucket).is_ok();

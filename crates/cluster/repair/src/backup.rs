@@ -135,7 +135,7 @@ impl Backup {
                 return Err(moving());
             }
             let (actor, mut cells) = (local.actor(known, place.mine.ok_or_else(moving)?), Vec::new());
-            let others = local.room_of_others(&known.bucket.spec, || place.write_quorums(None));
+            let others = local.room_of_others(&known.bucket.policy, || place.write_quorums(None));
             for keys in keys_of(&records, record_bytes_max(&view))?.chunks(PIECE_RECORDS) {
                 let load = || {
                     let (time, is_alone) = (&local.peering.time, false);

@@ -294,5 +294,5 @@ impl Global {
 }
 
 fn globals(view: &View) -> impl Iterator<Item = &BucketView> {
-    view.buckets().filter(|bucket| bucket.bucket.spec.is_global())
+    view.buckets().filter(|bucket| bucket.bucket.policy.is_global())
 }

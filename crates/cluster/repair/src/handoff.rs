@@ -39,7 +39,7 @@ impl Handoff {
         let mut epochs = self.local.routing.epochs();
         loop {
             let view = self.local.view();
-            if !view.buckets().any(|known| known.bucket.spec.is_sloppy()) {
+            if !view.buckets().any(|known| known.bucket.policy.is_sloppy()) {
                 drop(view);
                 self.metrics.stand_in_keys.set(0);
                 if epochs.changed().await.is_err() {
@@ -70,7 +70,7 @@ impl Handoff {
     /// Hands off each partition that has a write quorum. The failure of one does not stop the others.
     async fn empty_bucket(&self, view: &View, bucket: &BucketView) -> Result<(), Error> {
         let takes_cells =
-            |node| self.local.peering.is_reachable(node) && self.local.has_room(node, &bucket.bucket.spec);
+            |node| self.local.peering.is_reachable(node) && self.local.has_room(node, &bucket.bucket.policy);
         let mut result = Ok(());
         let mut is_complete = true;
         for (partition, place) in (0..).map(PartitionId).zip(&bucket.places) {

@@ -76,7 +76,7 @@ async fn repair(
 ) -> Vec<Key> {
     let suspect = |key: &Key| {
         let bucket = &view.bucket(key.bucket)?.bucket;
-        let lead_ms = if bucket.spec.is_global() { lead_ms } else { 0 };
+        let lead_ms = if bucket.policy.is_global() { lead_ms } else { 0 };
         let expired_ms = local.peering.time.agreed_ms().saturating_sub(lead_ms);
         let is_suspect = match key.doubt {
             Doubt::Disagrees => bucket.quorum().may_disagree(&key.name, expired_ms),

@@ -311,7 +311,7 @@ fn delivery_of<'v>(view: &'v View, hint: &Hint) -> Delivery<'v> {
     if place.mine.is_none() || place.members().all(|node| node != hint.target) {
         return Delivery::Needless;
     }
-    if bucket.bucket.spec.on_full() == OnFull::Evict {
+    if bucket.bucket.policy.on_full == OnFull::Evict {
         return Delivery::Compare(bucket, position);
     }
     let key = Bytes::copy_from_slice(&hint.key);

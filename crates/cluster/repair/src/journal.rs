@@ -100,7 +100,7 @@ impl Journal {
         for bucket in view.buckets().map(|view| view.bucket.quorum()) {
             let Some(taken) = bucket.conflicts().map(|notes| notes.take()) else { continue };
             let Some(rules) =
-                requests.rules(bucket.spec.service()).ok().filter(|rules| !rules.reads_siblings())
+                requests.rules(&bucket.policy.service).ok().filter(|rules| !rules.reads_siblings())
             else {
                 continue;
             };
@@ -120,7 +120,7 @@ impl Journal {
                     }
                     // Another service may still read the losers.
                     let has_ended = has_ended
-                        && bucket.spec.service() == "kv"
+                        && bucket.policy.service == "kv"
                         && is_first_up(&self.local, view, bucket.id, name);
                     endings.extend(
                         (has_ended && endings.len() < ENDINGS_MAX).then(|| (bucket.id, name.clone())),
@@ -136,7 +136,7 @@ impl Journal {
 
     fn keep(&self, bucket: &QuorumReplica, lost: &LostValue) -> Result<(), Error> {
         let [disk, memory] = &self.logs;
-        let added = lock(if bucket.spec.engine() == EngineKind::Disk { disk } else { memory }).add(lost);
+        let added = lock(if bucket.policy.engine == EngineKind::Disk { disk } else { memory }).add(lost);
         let (is_new, dropped) = added.inspect_err(|_| _ = self.dropped.inc())?;
         self.kept.inc_by(is_new.into());
         self.dropped.inc_by(dropped);

@@ -171,7 +171,7 @@ impl Purge {
             let (view, local) = (self.view_of(epoch).await?, &self.local);
             let bucket = view.bucket(bucket).ok_or_else(unknown_bucket)?;
             let [of_local, of_global] = &self.confirming;
-            let turn = if bucket.bucket.spec.is_global() { of_global } else { of_local }.try_lock();
+            let turn = if bucket.bucket.policy.is_global() { of_global } else { of_local }.try_lock();
             let _turn = turn.map_err(|_| Error::unavailable("this node still works for an earlier round"))?;
             // A trace that only some replicas have removed would look like a difference.
             self.remove_tombstones(bucket).await?;
@@ -202,7 +202,7 @@ impl Purge {
 }
 
 fn purged(view: &View) -> impl Iterator<Item = &BucketView> {
-    view.buckets().filter(|bucket| bucket.bucket.spec.keeps_tombstones())
+    view.buckets().filter(|bucket| bucket.bucket.policy.keeps_tombstones())
 }
 
 pub(crate) fn held(bucket: &BucketView) -> impl Iterator<Item = (PartitionId, &Place)> {

@@ -67,7 +67,7 @@ async fn rebuild(local: &LocalNode, shards: &Shards) -> Result<bool, Error> {
     let view = local.view();
     // Planted bug: a node drops the unreadable records of a table without the copies of the other replicas.
     if !planted("SkipRebuild") {
-        for bucket in view.quorum_buckets().filter(|bucket| bucket.bucket.spec.engine() == EngineKind::Disk) {
+        for bucket in view.quorum_buckets().filter(|bucket| bucket.bucket.policy.engine == EngineKind::Disk) {
             fetch_bucket(local, &view, bucket, &unreadable).await?;
         }
     }

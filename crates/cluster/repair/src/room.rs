@@ -79,7 +79,7 @@ pub(crate) async fn shrink_caches(local: LocalNode) {
 /// Drops all that is derived from the records on disk, because the engine has opened its files again.
 pub(crate) fn doubt_disk(local: &LocalNode) {
     let view = local.view();
-    let on_disk = view.buckets().filter(|bucket| bucket.bucket.spec.engine() == EngineKind::Disk);
+    let on_disk = view.buckets().filter(|bucket| bucket.bucket.policy.engine == EngineKind::Disk);
     on_disk.for_each(|bucket| bucket.bucket.doubt());
     local.stores.syncer.mark_dirty();
 }

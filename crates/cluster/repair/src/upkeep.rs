@@ -80,7 +80,7 @@ pub(crate) async fn drop_expired(
                 bucket.bucket.quorum().take_evicted_names(view.layout.key_events().has(EventClass::Evicted));
             publish(local, &view, bucket, evicted, (EventClass::Evicted, "evicted")).await;
             // A value is alive in another cluster until its clocks have passed the deadline too.
-            let delay_ms = if bucket.bucket.spec.is_global() { clock_lead_ms() } else { 0 };
+            let delay_ms = if bucket.bucket.policy.is_global() { clock_lead_ms() } else { 0 };
             if let Err(error) = drop_expired_of(&in_sync, &view, (bucket, delay_ms), &dropped).await {
                 warn_limited!(bucket = %bucket.bucket.name, %error, "expired values could not be dropped");
             }
@@ -100,7 +100,7 @@ async fn drop_expired_of(
     let local = &in_sync.local;
     // In a global bucket, each round also notes whether values wait for a purge.
     let all = Position(0)..=Position(u64::MAX);
-    if !bucket.bucket.spec.is_global()
+    if !bucket.bucket.policy.is_global()
         && bucket.bucket.next_expiry_ms(&all) > drop_times(local, delay_ms).now_ms
     {
         return Ok(());
@@ -156,7 +156,7 @@ async fn announce_expired(
     let time = &local.peering.time;
     let wants_events = view.layout.key_events().has(EventClass::Expired);
     let doubts_clock = view.layout.nodes().len() == 1 && time.drop_ms().is_none();
-    let until_ms = match bucket.bucket.spec.is_global() {
+    let until_ms = match bucket.bucket.policy.is_global() {
         _ if !bucket.bucket.is_counted() => return Ok(()),
         _ if doubts_clock && wants_events => time.agreed_ms().saturating_sub(EVENT_DELAY_MS),
         true => drop_times(local, delay_ms).drop_ms,

@@ -27,7 +27,7 @@ fn stall(local: &LocalNode) -> Duration {
 
 fn is_only_node(local: &LocalNode) -> bool {
     let view = local.view();
-    view.layout.nodes().len() == 1 && !view.buckets().any(|known| known.bucket.spec.is_global())
+    view.layout.nodes().len() == 1 && !view.buckets().any(|known| known.bucket.policy.is_global())
 }
 
 /// Notices pauses of the process, until the node stops.
@@ -87,7 +87,7 @@ pub(crate) async fn services(local: LocalNode, shards: Arc<Shards>) {
                 sleep(2 * STALL_TICK).await;
             }
             if is_stuck && stalls.count() == before {
-                let (service, name) = (bucket.spec.service(), &bucket.name);
+                let (service, name) = (&bucket.policy.service, &bucket.name);
                 local.peering.tasks.fail(format!(
                     "a request of the service \"{service}\" on the bucket {name} has not returned for {} s; look for a loop in \
                      the service",

@@ -20,7 +20,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use slipring_model::{BucketId, BucketName, BucketSpec, Error};
+use slipring_model::{BucketId, BucketName, BucketPolicy, Error};
 use slipring_storage::Engine;
 
 pub use quorum::QuorumReplica;
@@ -62,7 +62,7 @@ pub struct Bucket {
     /// Its name.
     pub name: name::CurrentName,
     /// The settings at the time when the bucket was opened. The layout has the current number of copies and memory.
-    pub spec: BucketSpec,
+    pub policy: BucketPolicy,
     records: Arc<RecordStore>,
     quorum: QuorumReplica,
     shard: ShardState,
@@ -73,11 +73,11 @@ impl Bucket {
     pub fn open(
         id: BucketId,
         name: BucketName,
-        spec: BucketSpec,
+        policy: BucketPolicy,
         engine: Arc<dyn Engine>,
         bits: u8,
     ) -> Result<Self, Error> {
-        QuorumReplica::open(id, name, spec, engine, bits).map(Self::new)
+        QuorumReplica::open(id, name, policy, engine, bits).map(Self::new)
     }
 
     /// Returns the same bucket with `1 << bits` partitions, at least as many as now.
@@ -93,7 +93,7 @@ impl Bucket {
         Self {
             id: records.id,
             name: records.name.clone(),
-            spec: records.spec.clone(),
+            policy: records.policy.clone(),
             records,
             quorum,
             shard,

@@ -70,7 +70,7 @@ impl StandInStore {
     /// # Errors
     /// The disk hangs or has failed.
     pub fn count(&self, bucket: &Bucket) -> Result<u64, Error> {
-        if bucket.spec.is_sloppy() { self.lock(bucket)?.count() } else { Ok(0) }
+        if bucket.policy.is_sloppy() { self.lock(bucket)?.count() } else { Ok(0) }
     }
 
     /// The held cell of a key.

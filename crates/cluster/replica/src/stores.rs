@@ -63,7 +63,7 @@ impl Stores {
     /// The engine or the meta store cannot be read.
     pub fn open(&self, id: BucketId, entry: &BucketEntry, bits: u8) -> Result<Bucket, Error> {
         let engine = Arc::clone(self.engine(entry.policy.engine));
-        let bucket = Bucket::open(id, entry.name.clone(), entry.policy.spec(), engine, bits)?;
+        let bucket = Bucket::open(id, entry.name.clone(), entry.policy.clone(), engine, bits)?;
         let name = count_name(id);
         if let Some(count) = self.meta.get(&name).map_err(stored)?.filter(|count| !count.is_empty()) {
             if !bucket.is_counted() {
@@ -80,7 +80,7 @@ impl Stores {
         if bucket.holds_any() == Ok(false) {
             return;
         }
-        let Some(count) = bucket.saved_count().filter(|_| bucket.spec.engine() == EngineKind::Disk) else {
+        let Some(count) = bucket.saved_count().filter(|_| bucket.policy.engine == EngineKind::Disk) else {
             return;
         };
         if let Err(error) = self.meta.put(&[(&count_name(bucket.id), &count)]) {
@@ -93,7 +93,7 @@ impl Stores {
     #[must_use]
     pub fn must_wait(&self, bucket: &Bucket, waiter: impl FnOnce() -> Waiter) -> bool {
         // Planted bug: a node acknowledges a write before the sync that its bucket promises.
-        let must_wait = bucket.spec.durability() == Durability::Fsync && !planted("AckBeforeSync");
+        let must_wait = bucket.policy.durability == Durability::Fsync && !planted("AckBeforeSync");
         if must_wait {
             self.syncer.wait(waiter());
         }
@@ -105,7 +105,7 @@ impl Stores {
     /// # Errors
     /// `Unavailable`: the sync to disk failed.
     pub async fn durable(&self, bucket: &Bucket) -> Result<(), Error> {
-        if bucket.spec.durability() != Durability::Fsync {
+        if bucket.policy.durability != Durability::Fsync {
             return Ok(());
         }
         self.synced(Waiter::Client).await

@@ -97,7 +97,7 @@ impl View {
             let stand_ins = stand_ins(&layout, &bucket, &places);
             buckets.push(Some(BucketView {
                 bucket,
-                shards: entry.policy.shards(),
+                shards: entry.policy.shards,
                 table: entry.table(*id),
                 tag,
                 places,
@@ -138,7 +138,7 @@ impl View {
     /// Whether a bucket exists and is strong.
     #[inline]
     pub fn is_strong(&self, id: BucketId) -> bool {
-        self.bucket(id).is_some_and(|known| known.bucket.spec.is_strong())
+        self.bucket(id).is_some_and(|known| known.bucket.policy.is_strong())
     }
 
     /// The id that a bucket has after its conversions and rewinds. `None` while its requests must wait at a fence.
@@ -163,7 +163,7 @@ impl View {
 
     /// The buckets that are not strong. Only their copies are merged, compared and moved partition by partition.
     pub fn quorum_buckets(&self) -> impl Iterator<Item = &BucketView> {
-        self.buckets().filter(|bucket| !bucket.bucket.spec.is_strong())
+        self.buckets().filter(|bucket| !bucket.bucket.policy.is_strong())
     }
 
     /// Raises the fences and the floors of all partitions. When this returns, all requests that were admitted before have finished.
@@ -200,7 +200,7 @@ impl View {
         };
         let last = actors.iter().filter(|actor| actor.incarnation > 1).map(before).collect();
         // A copy in memory has begun empty at the last start.
-        let is_whole = bucket.spec.engine() == EngineKind::Disk || actors.contains(&own);
+        let is_whole = bucket.policy.engine == EngineKind::Disk || actors.contains(&own);
         is_whole.then_some(Retired { last, stamp: place.floors.seen.stamp })
     }
 
@@ -286,7 +286,7 @@ fn count(replicas: &[NodeId]) -> u8 {
 
 /// The active nodes with a copy of any partition. They leave the cluster only after a move, which waits for their handoff.
 fn stand_ins(layout: &Layout, bucket: &Bucket, places: &Places) -> Box<[NodeId]> {
-    if !bucket.spec.is_sloppy() {
+    if !bucket.policy.is_sloppy() {
         return Box::default();
     }
     let holders: BTreeSet<NodeId> = places.iter().flat_map(|place| &place.replicas).copied().collect();
@@ -311,19 +311,19 @@ fn places(layout: &Layout, me: NodeId, bucket: &Bucket) -> Vec<Place> {
         let replica_set = *sets.entry(set).or_insert(count_before);
         let next = holders.next.as_ref().map(|next| {
             let replicas = nodes(&next.replicas);
-            Box::new(NextPlace { quorum: bucket.spec.quorum(count(&replicas)), replicas })
+            Box::new(NextPlace { quorum: bucket.policy.quorum(count(&replicas)), replicas })
         });
         Place {
-            mine: holders.of(me).filter(|_| !bucket.spec.is_strong()).map(|replica| replica.assignment),
-            quorum: bucket.spec.quorum(count(&replicas)),
+            mine: holders.of(me).filter(|_| !bucket.policy.is_strong()).map(|replica| replica.assignment),
+            quorum: bucket.policy.quorum(count(&replicas)),
             replicas,
             replica_set,
             next,
             since: holders.since.max(floors.epoch).max(attempt).max(relabeled),
             held_since: holders.since,
             floors,
-            is_global: bucket.spec.is_global(),
-            is_sloppy: bucket.spec.is_sloppy() && layout.nodes().len() > 1,
+            is_global: bucket.policy.is_global(),
+            is_sloppy: bucket.policy.is_sloppy() && layout.nodes().len() > 1,
         }
     };
     let partitions = (0..layout.partition_count()).map(PartitionId);

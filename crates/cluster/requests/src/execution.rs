@@ -104,7 +104,7 @@ impl Requests {
     ) -> Result<(), Refusal> {
         let view = target.view;
         let bucket = target.bucket.bucket.quorum();
-        let mut context = LocalNode::context_at(arrival.agreed_ms(), &bucket.spec);
+        let mut context = LocalNode::context_at(arrival.agreed_ms(), &bucket.policy);
         if service.access(request) == Access::Read {
             let Some(assignment) = target.place.mine else { return Err(Refusal::Stale) };
             let actor = self.local.actor(target.bucket, assignment);
@@ -145,7 +145,7 @@ impl Requests {
         let key = operation.key().clone();
         let clock = self.stamp_clock(arrival, demands.deadline);
         let address = self.address(target, &key, &clock, demands)?;
-        let context = LocalNode::context_at(arrival.agreed_ms(), &bucket.spec);
+        let context = LocalNode::context_at(arrival.agreed_ms(), &bucket.policy);
         // The cell counts in the budget until the disk and all replicas have it.
         let track = |cell| self.clients.budget.track(cell);
         let Some(transaction) = operation.as_transaction() else {
@@ -179,10 +179,10 @@ impl Requests {
         context: Context,
         transaction: &mut QuorumTransaction,
     ) -> Applied {
-        let spec = &bucket.bucket.spec;
+        let policy = &bucket.bucket.policy;
         // An error of the service itself names the service. One of the replica does not.
         let is_named = std::cell::Cell::new(false);
-        let named = |error| if is_named.get() { error } else { with_service(error, spec.service()) };
+        let named = |error| if is_named.get() { error } else { with_service(error, &policy.service) };
         let is_all_or_none = transaction.is_all_or_none;
         let steps = transaction.steps.as_mut_slice();
         let changes = ChangeMemory::new(&self.clients);
@@ -236,7 +236,7 @@ impl Requests {
         let assignment =
             place.mine.ok_or_else(|| Error::unavailable("this node holds no copy of the key"))?;
         local.stores.budget.serves();
-        let others = local.room_of_others(&bucket.bucket.spec, || {
+        let others = local.room_of_others(&bucket.bucket.policy, || {
             stand_ins::widen(local, target, place.write_quorums(write_acks))
         });
         let actor = local.actor(bucket, assignment);
@@ -266,7 +266,7 @@ impl Requests {
         let cell = cell.filter(|cell| !Bundle::is(cell));
         let cell = cell.map(Cell::decode).transpose().map_err(damaged)?.unwrap_or_default();
         let cell = if target.place.is_sloppy { cell.ordered_by_clock() } else { cell };
-        self.execute_on_cell(target, &self.local.context(&target.bucket.bucket.spec), &cell, operation)
+        self.execute_on_cell(target, &self.local.context(&target.bucket.bucket.policy), &cell, operation)
     }
 
     /// As [`Requests::execute_on`], for a decoded cell.

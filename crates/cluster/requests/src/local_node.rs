@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
 use slipring_model::bucket::OnFull;
-use slipring_model::{Actor, BucketId, BucketSpec, Error, ErrorKind, Moment, NodeId, Quorum, Room, planted};
+use slipring_model::{
+    Actor, BucketId, BucketPolicy, Error, ErrorKind, Moment, NodeId, Quorum, Room, planted,
+};
 use slipring_peering::Peering;
 use slipring_replica::{BucketView, Place, Stores, View};
 use slipring_replication::Quorums;
@@ -129,43 +131,43 @@ impl LocalNode {
     /// The context in which a service runs on a bucket.
     #[must_use]
     #[inline]
-    pub fn context(&self, spec: &BucketSpec) -> Context {
-        Self::context_at(self.peering.time.agreed_ms(), spec)
+    pub fn context(&self, policy: &BucketPolicy) -> Context {
+        Self::context_at(self.peering.time.agreed_ms(), policy)
     }
 
     #[inline]
-    pub(crate) fn context_at(now_ms: u64, spec: &BucketSpec) -> Context {
+    pub(crate) fn context_at(now_ms: u64, policy: &BucketPolicy) -> Context {
         Context {
             now_ms,
             random: 0,
-            default_ttl_ms: spec.ttl_ms().map(std::num::NonZeroU64::get),
-            keeps_siblings: spec.keeps_siblings(),
+            default_ttl_ms: policy.ttl_ms.map(std::num::NonZeroU64::get),
+            keeps_siblings: policy.keeps_siblings(),
         }
     }
 
     /// Whether a node accepts every write to buckets with this policy, as far as this node knows.
     #[must_use]
-    pub fn has_room(&self, node: NodeId, spec: &BucketSpec) -> bool {
-        if spec.on_full() == OnFull::Evict {
+    pub fn has_room(&self, node: NodeId, policy: &BucketPolicy) -> bool {
+        if policy.on_full == OnFull::Evict {
             return true;
         }
         if node == self.me {
-            return self.stores.engine(spec.engine()).room(0) == Room::Ample;
+            return self.stores.engine(policy.engine).room(0) == Room::Ample;
         }
-        self.peering.rooms.of(node, spec.engine()) == Room::Ample
+        self.peering.rooms.of(node, policy.engine) == Room::Ample
     }
 
     /// The least room on the replicas that a write needs, if it uses those with the most room.
     #[must_use]
     #[inline(always)]
-    pub fn room_of_others(&self, spec: &BucketSpec, needed: impl FnOnce() -> Quorums) -> Room {
+    pub fn room_of_others(&self, policy: &BucketPolicy, needed: impl FnOnce() -> Quorums) -> Room {
         let (peering, rooms) = (&self.peering, &self.peering.rooms);
-        if rooms.are_ample() || spec.on_full() == OnFull::Evict {
+        if rooms.are_ample() || policy.on_full == OnFull::Evict {
             return Room::Ample;
         }
         let needed = needed();
         let takes = |node: NodeId, room: Room| {
-            node == self.me || peering.is_reachable(node) && rooms.of(node, spec.engine()) <= room
+            node == self.me || peering.is_reachable(node) && rooms.of(node, policy.engine) <= room
         };
         let enough = [Room::Ample, Room::Scarce].into_iter();
         enough.into_iter().find(|room| needed.is_met(|node| takes(node, *room))).unwrap_or(Room::Spent)
@@ -173,7 +175,7 @@ impl LocalNode {
 
     /// Whether another replica may accept a write that this node has no room for.
     #[must_use]
-    pub fn another_has_room(&self, place: &Place, spec: &BucketSpec) -> bool {
-        place.others(self.me).any(|node| self.peering.is_reachable(node) && self.has_room(node, spec))
+    pub fn another_has_room(&self, place: &Place, policy: &BucketPolicy) -> bool {
+        place.others(self.me).any(|node| self.peering.is_reachable(node) && self.has_room(node, policy))
     }
 }

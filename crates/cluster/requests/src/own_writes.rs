@@ -174,7 +174,7 @@ pub fn reconcile(
     Boxed::new(async move {
         let view = requests.local.view();
         let target = Target::of(&view, bucket, Position::of(&name))?;
-        let rules = requests.rules(target.bucket.bucket.spec.service())?;
+        let rules = requests.rules(&target.bucket.bucket.policy.service)?;
         let uses = Uses::to_reconcile(name.clone(), clock_lead_ms);
         let (client, answer) = oneshot::channel();
         let step = Typed::new(&Reconciliation, name, (), Some(Client::Here(client)), None);
@@ -206,7 +206,7 @@ pub fn restore<'a>(
     Boxed::new(async move {
         let (header, subkey) = record_name::split(name);
         let is_kv =
-            requests.local.view().bucket(bucket).is_some_and(|known| known.bucket.spec.service() == "kv");
+            requests.local.view().bucket(bucket).is_some_and(|known| known.bucket.policy.service == "kv");
         // The subkey of a member begins with the kind of its collection.
         let kind = subkey.filter(|_| is_kv).and_then(<[u8]>::first).copied().unwrap_or(Kind::String as u8);
         let restored = Restored { subkey: subkey.map(Bytes::copy_from_slice), value, expires_at, kind };
@@ -224,7 +224,7 @@ fn start(
 ) -> Result<Call<<OwnWrites as Service>::Response>, Error> {
     let view = requests.local.view();
     let target = Target::of(&view, bucket, Position::of(&name))?;
-    let service = target.bucket.bucket.spec.service();
+    let service = target.bucket.bucket.policy.service.as_str();
     let rules = requests.rules(service).ok();
     let write = OwnWrite { rules, is_kv: rules.is_some() && service == "kv", restored };
     let ((client, answer), footprint) = (oneshot::channel(), OWN_WRITES.footprint(&write));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use slipring_model::{BucketId, BucketSpec, Feature, Moment, NodeId, planted};
+use slipring_model::{BucketId, BucketPolicy, Feature, Moment, NodeId, planted};
 use slipring_peering::{PeerDeadline, Peering};
 use slipring_replication::Quorums;
 use slipring_service::Access;
@@ -67,8 +67,8 @@ impl RequestParams {
 
     /// Whether a write may run again so that it wins over every value acknowledged before it. If write quorums need not
     /// overlap, no replica can report all those values. If clients resolve conflicts, no value wins.
-    pub(crate) fn is_ordered(&self, spec: &BucketSpec, quorums: &Quorums) -> bool {
-        self.access == Access::BlindWrite && !spec.keeps_siblings() && quorums.overlap()
+    pub(crate) fn is_ordered(&self, policy: &BucketPolicy, quorums: &Quorums) -> bool {
+        self.access == Access::BlindWrite && !policy.keeps_siblings() && quorums.overlap()
     }
 
     /// Whether these are writes that run without a quorum read.
@@ -86,7 +86,7 @@ impl RequestParams {
         let is_as_available = !place.is_sloppy && place.quorum.r <= self.write_acks.unwrap_or(place.quorum.w);
         view.layout.installed_level() < Feature::MissedWrites.level()
             && is_as_available
-            && self.is_ordered(&bucket.bucket.spec, &place.write_quorums(self.write_acks))
+            && self.is_ordered(&bucket.bucket.policy, &place.write_quorums(self.write_acks))
     }
 
     /// The same parameters for a transaction.

@@ -33,7 +33,7 @@ impl Protocol {
             Self::Quorum => S::INDEXER.is_some(),
             Self::Raft { .. } => true,
         };
-        let owner = bucket.bucket.spec.service();
+        let owner = bucket.bucket.policy.service.as_str();
         if owner == S::NAME || takes_guest && S::SHARES == Some(owner) {
             return Ok(());
         }

@@ -112,8 +112,8 @@ impl Requests {
     /// Whether a request needs neither another node nor the disk.
     #[inline(always)]
     pub(crate) fn can_answer_now(&self, target: Target<'_>, access: Access) -> bool {
-        let (peering, spec) = (&self.local.peering, &target.bucket.bucket.spec);
-        let waits_for_disk = access != Access::Read && spec.durability() == Durability::Fsync;
+        let (peering, policy) = (&self.local.peering, &target.bucket.bucket.policy);
+        let waits_for_disk = access != Access::Read && policy.durability == Durability::Fsync;
         let is_alone = match access {
             Access::Read => target.place.alone().is_some(),
             _ => self.tenures.is_uncontested(target.place),
@@ -122,7 +122,7 @@ impl Requests {
             return false;
         }
         // The only copy in memory is as good as ever while the disk hangs.
-        if spec.engine() == EngineKind::Memory { peering.is_agreed() } else { peering.may_serve() }
+        if policy.engine == EngineKind::Memory { peering.is_agreed() } else { peering.may_serve() }
     }
 
     #[inline(always)]
@@ -220,7 +220,7 @@ impl Requests {
         tried: &[NodeId],
     ) -> Option<NodeId> {
         let LocalNode { me, peering, .. } = &self.local;
-        let spec = &bucket.bucket.spec;
+        let policy = &bucket.bucket.policy;
         let may_serve = peering.may_serve();
         // A peer that chooses a next replica may already know that the move has ended.
         let has_copy = place.is_held_by(*me) || params.origin == Origin::Peer && place.mine.is_some();
@@ -230,7 +230,7 @@ impl Requests {
         let is_up = |node: NodeId| if node == *me { may_serve } else { peering.is_reachable(node) };
         let usable = |node: &NodeId| is_up(*node) && !tried.contains(node);
         let best = || place.members().find(|node| usable(node) && !peering.is_doubtful(*node));
-        let has_room = |node: &NodeId| params.access == Access::Read || self.local.has_room(*node, spec);
+        let has_room = |node: &NodeId| params.access == Access::Read || self.local.has_room(*node, policy);
         let roomy =
             place.members().find(|node| usable(node) && !peering.is_doubtful(*node) && has_room(node));
         roomy
@@ -316,11 +316,12 @@ impl Requests {
         self.in_flight() >= limits::REQUESTS_IN_FLIGHT_MAX
     }
 
-    /// Checks that the service of a bucket can run on it.
+    /// Checks that a policy is valid, and that its service can run on it.
     ///
     /// # Errors
-    /// Those of [`Services::check`].
+    /// Those of [`BucketPolicy::validate`] and [`Services::check`].
     pub fn check_policy(&self, policy: &BucketPolicy) -> Result<(), Error> {
+        policy.validate()?;
         self.services.check(policy)
     }
 

@@ -179,7 +179,7 @@ pub fn silent_stand_ins<'a>(
 ) -> Boxed<'a, Result<Vec<NodeId>, Error>> {
     Boxed::new(async move {
         let mut silent = Vec::new();
-        let Some(known) = view.bucket(bucket).filter(|known| known.bucket.spec.is_sloppy()) else {
+        let Some(known) = view.bucket(bucket).filter(|known| known.bucket.policy.is_sloppy()) else {
             return Ok(silent);
         };
         let question = CountHeld { bucket, epoch: view.epoch() };

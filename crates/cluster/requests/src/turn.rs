@@ -58,7 +58,7 @@ impl<T: Send + 'static> Turn<T> {
             (&self.batch.requests.local.routing, self.batch.requests.shared_batches.prefetch());
         // All other requests join a batch, which prefetches its own keys.
         let runs_at_once = routing.load().place(bucket, position).is_some_and(|(known, place)| {
-            place.alone().is_some() && !(is_write && known.bucket.spec.engine() == EngineKind::Disk)
+            place.alone().is_some() && !(is_write && known.bucket.policy.engine == EngineKind::Disk)
         });
         let Some(round) = runs_at_once.then(|| shared.join(bucket, position)).flatten() else { return false };
         let_others_run().await;

@@ -102,9 +102,9 @@ impl Requests {
         {
             return self.answer(batch, Err(error));
         }
-        let waits_for_sync = bucket.spec.durability() == Durability::Fsync;
+        let waits_for_sync = bucket.policy.durability == Durability::Fsync;
         let ends_here = target.place.alone().is_some() && !waits_for_sync;
-        let is_ordered = params.is_ordered(&bucket.spec, &quorums);
+        let is_ordered = params.is_ordered(&bucket.policy, &quorums);
         let (results, mut rows, mut cells) = self.apply(target, &mut batch, time_slice);
         let mut postponed = Vec::new();
         let mut in_message = rows.iter_mut().peekable();
@@ -254,7 +254,7 @@ impl Requests {
         }
         if error.kind == ErrorKind::Overloaded {
             self.local.stores.note_refusal();
-            if self.local.another_has_room(target.place, &target.bucket.bucket.spec) {
+            if self.local.another_has_room(target.place, &target.bucket.bucket.policy) {
                 return self.pass_on(batch, &error);
             }
         }

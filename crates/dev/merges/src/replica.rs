@@ -41,7 +41,7 @@ fn open(case: &Case, engine: Arc<MemoryEngine>) -> Bucket {
         policy.service = "custom".into();
     }
     let name = "default".parse().expect("a valid name");
-    let bucket = Bucket::open(BucketId(0), name, policy.spec(), engine, BITS).expect("no damage");
+    let bucket = Bucket::open(BucketId(0), name, policy, engine, BITS).expect("no damage");
     bucket.quorum().use_cell_level(case.cell_level);
     bucket.quorum().use_intents(case.uses_intents);
     bucket
@@ -176,7 +176,7 @@ impl Replica {
         }
         for (name, value) in &mut losers {
             if let Some(subkey) = record_name::split(name).1
-                && self.bucket.spec.service() == "kv"
+                && self.bucket.policy.service == "kv"
                 && let Some((_, shown)) = slipring_types::shown_member(subkey, value)
             {
                 *value = shown;

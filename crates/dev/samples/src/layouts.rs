@@ -95,7 +95,7 @@ pub fn view_of(layout: &Layout, me: u8) -> View {
     View::new(Arc::new(layout.clone()), node(me), |id| {
         let entry = layout.buckets().get(&id).expect("the id comes from this layout");
         let (name, policy) = (entry.name.clone(), entry.policy.clone());
-        Arc::new(Bucket::open(id, name, policy.spec(), engine.clone(), layout.bits()).expect("it is empty"))
+        Arc::new(Bucket::open(id, name, policy.clone(), engine.clone(), layout.bits()).expect("it is empty"))
     })
 }
 

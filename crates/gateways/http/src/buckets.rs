@@ -218,33 +218,32 @@ pub(super) async fn change(
     let (has_copies, is_empty) = (fields.contains_key("replicas"), fields.is_empty());
     check_consistency(&entry.policy, &fields)?;
     let policy = policy::changed(&entry.policy, fields)?;
-    let before = entry.policy.spec();
-    let after = policy.spec();
+    let before = &entry.policy;
     let replicas = policy.replicas;
-    let max_bytes = after.max_bytes();
-    let reads = after.reads();
+    let max_bytes = policy.max_bytes;
+    let reads = policy.reads;
     let limit = policy.size_limit();
     let with_limit = before.clone().with_size_limit(limit).with_max_bytes(max_bytes);
-    if is_empty || after != with_limit.clone().with_replicas(after.replicas()).with_reads(reads) {
+    if is_empty || policy != (BucketPolicy { replicas, reads, ..with_limit.clone() }) {
         return Err(Failure::invalid(
             "only replicas and max_bytes can change, and the reads, eviction and limit_scope of a strong bucket; for another policy, run `slipring bucket convert` or create another bucket; nothing was changed",
         ));
     }
     if limit != entry.policy.size_limit() {
-        if after != with_limit {
+        if policy != with_limit {
             return Err(Failure::invalid(
                 "change the size limit and the other fields one after the other; nothing was changed",
             ));
         }
         Internals::of(&node).set_size_limit(bucket, limit, epoch).await?;
-    } else if reads != before.reads() {
+    } else if reads != before.reads {
         if replicas != entry.policy.replicas {
             return Err(Failure::invalid(
                 "change replicas and reads one after the other; nothing was changed",
             ));
         }
         Internals::of(&node).set_reads(bucket, reads, epoch).await?;
-    } else if max_bytes == before.max_bytes() {
+    } else if max_bytes == before.max_bytes {
         if has_copies {
             let spreads = vec![Spread { bucket, replicas }];
             node.change(Changes { nodes: Vec::new(), spreads }, epoch, force(is_forced)).await?;
@@ -330,7 +329,7 @@ pub(super) fn no_such(name: &str) -> Failure {
 fn check_consistency(policy: &BucketPolicy, fields: &serde_json::Map<String, Value>) -> Result<(), Failure> {
     let consistency = if policy.is_strong() { "strong" } else { "quorum" };
     for (name, own) in
-        [("consistency", consistency.to_owned()), ("shards", Value::from(policy.shards()).to_string())]
+        [("consistency", consistency.to_owned()), ("shards", Value::from(policy.shards).to_string())]
     {
         let text = |value: &Value| {
             value.as_str().map_or_else(|| value.to_string(), |text| text.trim().to_lowercase())

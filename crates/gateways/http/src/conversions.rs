@@ -93,12 +93,7 @@ pub(super) async fn begin(
     let ends_splitting = asked.policy.contains_key("shards") && layout.shard_bytes(bucket).is_some();
     let base = match asked.preset {
         Some(preset) => {
-            let present = entry.policy.spec();
-            policy::preset(&preset)?
-                .spec()
-                .with_service(present.service())
-                .with_ttl_ms(present.ttl_ms())
-                .try_into()?
+            policy::preset(&preset)?.with_service(&entry.policy.service).with_ttl_ms(entry.policy.ttl_ms)
         }
         None if asked.policy.is_empty() => {
             return Err(Failure::invalid("name a preset, or fields of the policy"));

@@ -80,7 +80,7 @@ pub(super) fn changed(base: &BucketPolicy, changes: Map<String, Value>) -> Resul
     }
     let policy: BucketPolicy = serde_json::from_value(fields.into())
         .map_err(|error| Failure::invalid(format!("policy: {error}")))?;
-    policy.validate().map_err(Failure::invalid)?;
+    policy.validate().map_err(|error| Failure::invalid(error.to_string()))?;
     Ok(policy)
 }
 

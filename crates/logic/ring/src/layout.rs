@@ -401,7 +401,7 @@ impl Layout {
         let entry = self.buckets.get(&bucket)?;
         let partition = entry
             .policy
-            .shards()
+            .shards
             .map_or(partition, |shards| self.home(bucket, partition.start(self.bits).shard(shards), shards));
         self.holders_in(entry.table(bucket), partition)
     }

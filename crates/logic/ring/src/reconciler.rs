@@ -134,9 +134,8 @@ fn is_lost(layout: &Layout, node: NodeId) -> bool {
 fn representatives(layout: &Layout) -> Vec<(BucketId, &BucketEntry)> {
     let mut kinds = BTreeMap::new();
     for (id, entry) in layout.buckets() {
-        let BucketPolicy { read_acks, write_acks, .. } = entry.policy;
-        let kind =
-            (entry.table(*id), read_acks, write_acks, entry.policy.is_sloppy(), entry.policy.is_strong());
+        let BucketPolicy { read_acks, write_acks, shards, .. } = entry.policy;
+        let kind = (entry.table(*id), read_acks, shards, write_acks, entry.policy.is_sloppy());
         kinds.entry(kind).or_insert((*id, entry));
     }
     kinds.into_values().collect()

@@ -67,7 +67,7 @@ impl Reachable {
     fn has_quorum(&self, layout: &Layout, key: Key) -> bool {
         let Some((bucket, entry)) = layout.bucket_named(key.bucket) else { return false };
         let position = Position::of(&key.name());
-        let holders = match entry.policy.shards() {
+        let holders = match entry.policy.shards {
             Some(shards) => layout.shard_holders(bucket, position.shard(shards)),
             None => layout.holders(bucket, position.partition(layout.bits())),
         };

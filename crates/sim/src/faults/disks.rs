@@ -120,7 +120,7 @@ fn ends_a_majority(world: &World, host: usize) -> bool {
     let latest = world.observations.all().iter().max_by_key(|seen| seen.layout.epoch());
     let mut layouts = world.layouts().map(|(_, layout)| layout).chain(latest.map(|seen| seen.layout.clone()));
     layouts.any(|layout| {
-        let shards = 0..layout.buckets().get(&BUCKET).and_then(|entry| entry.policy.shards()).unwrap_or(0);
+        let shards = 0..layout.buckets().get(&BUCKET).and_then(|entry| entry.policy.shards).unwrap_or(0);
         let mut holders = shards.filter_map(|shard| layout.shard_holders(BUCKET, shard));
         holders.any(|holders| is_most(&holders.replicas) || is_most(holders.target()))
     })

@@ -105,11 +105,7 @@ pub(super) fn check_trees(world: &World, copies: &[Copy]) -> Result<(), Violatio
 pub(super) fn check_no_traces(world: &World, copies: &[Copy]) -> Result<(), Violation> {
     for Copy { host, bucket, records, .. } in copies {
         let node = world.node(*host).ok_or_else(|| is_down(*host))?;
-        if !node
-            .layout()
-            .bucket_named(bucket)
-            .is_some_and(|(_, entry)| entry.policy.spec().keeps_tombstones())
-        {
+        if !node.layout().bucket_named(bucket).is_some_and(|(_, entry)| entry.policy.keeps_tombstones()) {
             continue;
         }
         for (name, record) in records {

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use futures::future::BoxFuture;
+use slipring_model::BucketPolicy;
 use slipring_model::bucket::{Durability, QuorumMode, ReplicaCount};
-use slipring_model::{BucketPolicy, BucketSpec};
 use slipring_node::Builder;
 use slipring_oracle::bounds::{Event, Intent, Item, check_by_clock};
 
@@ -111,11 +111,10 @@ impl Guest for Clients {
     }
 
     fn policy(&self) -> BucketPolicy {
-        let spec = BucketSpec::durable()
+        BucketPolicy::durable()
             .with_quorum_mode(QuorumMode::Sloppy)
             .with_durability(Durability::Fsync)
-            .with_replicas(ReplicaCount::Fixed(self.replicas));
-        spec.try_into().expect("the settings are valid")
+            .with_replicas(ReplicaCount::Fixed(self.replicas))
     }
 
     fn work(self: Arc<Self>, mut guest: GuestClient) -> BoxFuture<'static, ()> {

@@ -80,8 +80,7 @@ impl Guest for Clients {
     }
 
     fn policy(&self) -> BucketPolicy {
-        let spec = BucketPolicy::strong().with_shards(self.shards).spec().with_reads(self.reads);
-        spec.try_into().expect("the settings are valid")
+        BucketPolicy::strong().with_shards(self.shards).with_reads(self.reads)
     }
 
     fn work(self: Arc<Self>, mut client: GuestClient) -> BoxFuture<'static, ()> {

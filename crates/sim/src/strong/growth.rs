@@ -63,7 +63,7 @@ pub fn run(hosts: usize, buckets: usize) -> Result<Shares, String> {
         let buckets: Vec<_> = (0..buckets).map(|number| create(world, number)).collect::<Result<_, _>>()?;
         let is_grown = |node: &Node| {
             let layout = node.layout();
-            let shards = |bucket| layout.buckets().get(bucket).and_then(|entry| entry.policy.shards());
+            let shards = |bucket| layout.buckets().get(bucket).and_then(|entry| entry.policy.shards);
             !layout.is_moving()
                 && buckets.iter().all(|bucket| {
                     shards(bucket) == Some(limits::BUCKET_SHARDS_MAX) && layout.split_stage(*bucket).is_none()

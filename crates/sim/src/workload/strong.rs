@@ -74,7 +74,7 @@ impl Client {
 
     /// Returns `None` unless the node knows the bucket as a strong one.
     fn shard_count(&self, bucket: BucketKind) -> Option<u8> {
-        self.node.layout().buckets().get(&bucket.id())?.policy.shards()
+        self.node.layout().buckets().get(&bucket.id())?.policy.shards
     }
 
     /// In a strong bucket, keeps the keys of one shard. The runs of `transactions` cover commands across shards.

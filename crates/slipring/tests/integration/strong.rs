@@ -100,3 +100,23 @@ async fn handle_follows_its_bucket_through_conversions() {
     bucket.watch(Watched::key("key-1".into())).await.expect("it is strong again");
     node.shutdown().await.expect("it stops");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn invalid_policy_is_rejected_and_creates_no_bucket() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (node, _) = start(&folder).await;
+    let max_bytes = std::num::NonZeroU64::new(1 << 30);
+    for (policy, step) in [
+        (BucketPolicy { max_bytes, ..BucketPolicy::durable().global() }, "remove max_bytes or scope"),
+        (
+            BucketPolicy { read_acks: Some(1), write_acks: Some(1), ..BucketPolicy::strong() },
+            "remove read_acks",
+        ),
+        (BucketPolicy::strong().with_shards(3), "shards must be 1, 2, 4"),
+    ] {
+        let error = node.create_bucket("new", policy).await.err().expect("it is rejected");
+        assert!(error.kind == slipring::ErrorKind::Invalid && error.message.contains(step), "{error}");
+        assert!(node.bucket("new").is_err());
+    }
+    node.shutdown().await.expect("it stops");
+}

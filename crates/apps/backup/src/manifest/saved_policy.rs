@@ -2,7 +2,7 @@
 //!
 //! Release 0.1.3 would take a policy with an unknown field for damage. It ignores the further fields, and restores neither.
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use slipring_model::BucketPolicy;
 use slipring_model::bucket::{ReadMode, SizeLimit};
 
@@ -16,13 +16,12 @@ struct Fields {
 }
 
 pub(super) fn serialize<S: Serializer>(policy: &BucketPolicy, serializer: S) -> Result<S::Ok, S::Error> {
-    let reads = Some(policy.reads()).filter(|reads| *reads != ReadMode::Quorum);
+    let reads = Some(policy.reads).filter(|reads| *reads != ReadMode::Quorum);
     let size_limit = Some(policy.size_limit()).filter(|limit| !limit.is_default());
     let policy = if reads.is_none() && size_limit.is_none() {
         policy.clone()
     } else {
-        let plain = policy.spec().with_reads(ReadMode::Quorum).with_size_limit(SizeLimit::default());
-        plain.try_into().map_err(ser::Error::custom)?
+        policy.clone().with_reads(ReadMode::Quorum).with_size_limit(SizeLimit::default())
     };
     Fields { policy, reads, size_limit }.serialize(serializer)
 }
@@ -32,7 +31,7 @@ pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
     if reads.is_none() && size_limit.is_none() {
         return Ok(policy);
     }
-    let spec =
-        policy.spec().with_reads(reads.unwrap_or_default()).with_size_limit(size_limit.unwrap_or_default());
-    spec.try_into().map_err(de::Error::custom)
+    let policy = policy.with_reads(reads.unwrap_or_default()).with_size_limit(size_limit.unwrap_or_default());
+    policy.validate().map_err(de::Error::custom)?;
+    Ok(policy)
 }

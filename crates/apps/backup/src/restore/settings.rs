@@ -45,7 +45,7 @@ pub(super) fn restore(
             continue;
         }
         if let Some(bytes) =
-            saved.policy.cache_bytes().filter(|_| policy.max_bytes.is_none() && limit.is_default())
+            saved.policy.max_bytes.filter(|_| policy.max_bytes.is_none() && limit.is_default())
         {
             settings.push((
                 Setting::CacheBytes(bucket, Some(bytes)),
@@ -53,9 +53,7 @@ pub(super) fn restore(
             ));
         }
         let copies = saved.policy.replicas;
-        let is_same_otherwise =
-            BucketPolicy { replicas: copies, max_bytes: saved.policy.max_bytes, ..policy.clone() }
-                == saved.policy;
+        let is_same_otherwise = has_same_storage(policy, &saved.policy);
         if made_with.is_none() && policy.replicas != copies && is_same_otherwise {
             settings.push((
                 Setting::Copies(bucket, copies),
@@ -64,6 +62,18 @@ pub(super) fn restore(
         }
     }
     settings.into_iter().try_for_each(|(setting, described)| set(session, setting, &described, omissions))
+}
+
+/// Whether two buckets commit and store their values alike, apart from the number of copies.
+fn has_same_storage(present: &BucketPolicy, saved: &BucketPolicy) -> bool {
+    present.service == saved.service
+        && present.shards == saved.shards
+        && present.read_acks == saved.read_acks
+        && present.write_acks == saved.write_acks
+        && present.keeps_siblings() == saved.keeps_siblings()
+        && present.engine == saved.engine
+        && present.durability == saved.durability
+        && present.ttl_ms == saved.ttl_ms
 }
 
 /// Gives a bucket that has existed its saved size limit, if its own could evict the restored keys.
@@ -116,7 +126,7 @@ fn set(
 
 /// The policy of a bucket that is restored under another name. If it shared a limit, it would make the original evict.
 pub(super) fn of_copy(saved: &BucketPolicy) -> BucketPolicy {
-    saved.spec().with_limit_scope(LimitScope::Bucket).try_into().unwrap_or_else(|_| saved.clone())
+    saved.clone().with_limit_scope(LimitScope::Bucket)
 }
 
 /// The saved settings that differ from those of the bucket, as a phrase. A bucket that `grows` finds its number of shards itself.

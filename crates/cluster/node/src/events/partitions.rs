@@ -143,7 +143,8 @@ fn observe(node: &Node, bucket: BucketId) -> Option<State<Partition>> {
     for (index, place) in (0..count).zip(&known.places) {
         if place.is_held_by(me) {
             let serves = |replica: NodeId| {
-                members.get(&replica) == Some(&true) && view.layout.runs(replica, known.bucket.spec.service())
+                members.get(&replica) == Some(&true)
+                    && view.layout.runs(replica, &known.bucket.policy.service)
             };
             let primary = place.replicas.iter().find(|replica| serves(**replica));
             own.insert(Partition { index, count }, primary == Some(&me));

@@ -92,7 +92,7 @@ impl<'n> Internals<'n> {
     pub fn is_strong_bucket_of(self, bucket: BucketId, service: &str) -> bool {
         let view = self.node.running.local.routing.load();
         view.bucket(bucket)
-            .is_some_and(|known| known.bucket.spec.is_strong() && known.bucket.spec.service() == service)
+            .is_some_and(|known| known.bucket.policy.is_strong() && known.bucket.policy.service == service)
     }
 
     /// Whether a bucket belongs to the service `kv`, and keeps siblings.
@@ -100,7 +100,7 @@ impl<'n> Internals<'n> {
     pub fn keeps_string_siblings(self, bucket: BucketId) -> bool {
         let view = self.node.running.local.routing.load();
         view.bucket(view.layout.conversions().current_id(bucket))
-            .is_some_and(|known| known.bucket.spec.service() == "kv" && known.bucket.spec.keeps_siblings())
+            .is_some_and(|known| known.bucket.policy.service == "kv" && known.bucket.policy.keeps_siblings())
     }
 
     /// Checks that a bucket has Redis' collections and scripts.
@@ -109,12 +109,12 @@ impl<'n> Internals<'n> {
     /// The reason, and the next step.
     pub fn check_collections(self, bucket: BucketId) -> Result<(), &'static str> {
         let view = self.node.running.local.routing.load();
-        match view.bucket(view.layout.conversions().current_id(bucket)).map(|known| &known.bucket.spec) {
-            Some(spec) if spec.service() == "kv" && spec.is_strong() => Ok(()),
-            Some(spec) if spec.service() == "kv" && spec.keeps_siblings() => {
+        match view.bucket(view.layout.conversions().current_id(bucket)).map(|known| &known.bucket.policy) {
+            Some(policy) if policy.service == "kv" && policy.is_strong() => Ok(()),
+            Some(policy) if policy.service == "kv" && policy.keeps_siblings() => {
                 Err("it keeps siblings; nothing was done: SELECT a bucket with on_conflict=latest")
             }
-            Some(spec) if spec.service() == "kv" => Ok(()),
+            Some(policy) if policy.service == "kv" => Ok(()),
             _ => Err("it is no bucket of the service kv; nothing was done: SELECT one"),
         }
     }
@@ -126,9 +126,9 @@ impl<'n> Internals<'n> {
         let Some((known, place)) = view.place(bucket, Position::of(&record_name::of_key(key))) else {
             return false;
         };
-        let spec = &known.bucket.spec;
-        let waits = place.alone().is_none() || spec.durability() == Durability::Fsync;
-        (spec.is_strong() || waits && place.quorum.r == place.quorum.w)
+        let policy = &known.bucket.policy;
+        let waits = place.alone().is_none() || policy.durability == Durability::Fsync;
+        (policy.is_strong() || waits && place.quorum.r == place.quorum.w)
             && self.check_collections(bucket).is_ok()
     }
 

@@ -32,8 +32,9 @@ impl<'n> Internals<'n> {
         let own = command.own_bucket?;
         let view = self.node.running.local.routing.load();
         let is_of_service = |bucket: &slipring_replica::BucketView| {
-            let spec = &bucket.bucket.spec;
-            spec.service() == command.service || spec.is_strong() && command.shares == Some(spec.service())
+            let policy = &bucket.bucket.policy;
+            policy.service == command.service
+                || policy.is_strong() && command.shares == Some(policy.service.as_str())
         };
         (!view.bucket(selected).is_some_and(is_of_service)).then_some(own)
     }

@@ -85,7 +85,7 @@ pub fn query<S: Service>(
 /// Each request checks this too, but a bucket without keys gets no request.
 fn check_owner(node: &Node, bucket: BucketId, service: &str, shares: Option<&str>) -> Result<(), Error> {
     let view = node.running.local.view();
-    let owner = current(&view, bucket)?.bucket.spec.service();
+    let owner = current(&view, bucket)?.bucket.policy.service.as_str();
     if owner == service || shares == Some(owner) {
         return Ok(());
     }

@@ -34,7 +34,7 @@ impl Replica {
     ) -> Option<(NodeId, RangeInclusive<Position>, u64)> {
         let leader = self.raft.leader().filter(|leader| *leader != ctx.local.me)?;
         let range =
-            self.range_to_fetch(ctx).filter(|_| ctx.local.has_room(ctx.local.me, &ctx.bucket.spec))?;
+            self.range_to_fetch(ctx).filter(|_| ctx.local.has_room(ctx.local.me, &ctx.bucket.policy))?;
         self.paused_ticks = self.page_ticks;
         Some((leader, range, self.raft.applied().0.index))
     }

@@ -91,7 +91,7 @@ impl Replica {
             now_ms = peering.time.wall_ms();
         }
         let random = (totals.revision ^ peering.own.boot).wrapping_add(now.0 << 20);
-        Context { now_ms, random, ..ctx.local.context(&ctx.bucket.spec) }
+        Context { now_ms, random, ..ctx.local.context(&ctx.bucket.policy) }
     }
 
     /// Whether a proposal of writes at this time needs an entry even without changes, to repeat the lag or to end it.

@@ -255,7 +255,7 @@ impl<'t> Transaction<'t> {
         let mut proposal = Proposal::across_shards(
             bucket,
             fetched,
-            Context { now_ms, random, ..self.host.local.context(&bucket.spec) },
+            Context { now_ms, random, ..self.host.local.context(&bucket.policy) },
         );
         proposal.allow_objects();
         proposal.allow_detaching();

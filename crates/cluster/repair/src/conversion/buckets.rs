@@ -93,7 +93,7 @@ impl Buckets<'_> {
         let mut shares = BTreeMap::<NodeId, Vec<Selector>>::new();
         for selector in &scan.0.selectors {
             let (known, place) = view.place(bucket, selector.start()).ok_or_else(outdated)?;
-            if known.bucket.spec.is_strong() {
+            if known.bucket.policy.is_strong() {
                 shares
                     .entry(self.leader(bucket, selector.start()).await?)
                     .or_default()

@@ -179,10 +179,11 @@ impl<'c> Driver<'c> {
         let run = self.propose(ConversionChange::Run(self.target)).await?;
         let conversion = self.current().filter(|running| running.run == run).ok_or_else(outdated)?;
         let view = self.converter.local.view();
-        let spec = |bucket| view.bucket(bucket).map(|known| known.bucket.spec.clone()).ok_or_else(outdated);
-        let from = spec(conversion.source)?;
-        let rules = self.converter.requests.rules(from.service())?;
-        let translation = Translation { from, to: spec(conversion.target)?, rules };
+        let policy =
+            |bucket| view.bucket(bucket).map(|known| known.bucket.policy.clone()).ok_or_else(outdated);
+        let from = policy(conversion.source)?;
+        let rules = self.converter.requests.rules(&from.service)?;
+        let translation = Translation { from, to: policy(conversion.target)?, rules };
         Ok(Copier::new(Buckets { converter: self.converter, conversion }, translation))
     }
 
@@ -352,10 +353,10 @@ impl<'c> Driver<'c> {
 
     /// The switch deletes the source, so a loss of power must not take the last writes from the target.
     async fn make_durable(&self, copier: &Copier<'_>) -> Result<(), Error> {
-        let spec = &copier.translation.to;
-        if spec.is_strong() {
+        let policy = &copier.translation.to;
+        if policy.is_strong() {
             self.barrier(self.target).await?;
-        } else if spec.engine() == EngineKind::Disk {
+        } else if policy.engine == EngineKind::Disk {
             copier.buckets.ask_all::<()>(Task::Sync).await?;
         }
         Ok(())

@@ -192,14 +192,14 @@ impl Converter {
     }
 
     fn check_room(&self, BucketView { bucket, places, .. }: &BucketView) -> Result<(), Error> {
-        if bucket.spec.on_full() == OnFull::Evict
+        if bucket.policy.on_full == OnFull::Evict
             || bucket.engine.room(HEADROOM_BYTES) == Room::Ample
             || !places.iter().any(|place| place.is_held_by(self.local.me))
         {
             return Ok(());
         }
         let remedy =
-            if bucket.spec.engine() == EngineKind::Disk { "add disk space" } else { "raise --memory-limit" };
+            if bucket.policy.engine == EngineKind::Disk { "add disk space" } else { "raise --memory-limit" };
         let message = format!(
             "it has no room for a second copy of the bucket; {remedy} or delete data, and convert again"
         );

@@ -7,7 +7,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use slipring_model::{BucketSpec, Error, ErrorKind, Floor, Position, VersionVector, record_name};
+use slipring_model::{BucketPolicy, Error, ErrorKind, Floor, Position, VersionVector, record_name};
 use slipring_replica::damaged;
 use slipring_service::keyspace::{Home, KeyCopy, Member, OWN_RECORD_KEY, page_name, page_number};
 use slipring_service::{Cell, Kind, Rules, SavedRecord, Value, value_of};
@@ -40,8 +40,8 @@ pub(super) struct Record {
 
 /// The two policies.
 pub(super) struct Translation {
-    pub(super) from: BucketSpec,
-    pub(super) to: BucketSpec,
+    pub(super) from: BucketPolicy,
+    pub(super) to: BucketPolicy,
     pub(super) rules: &'static dyn Rules,
 }
 
@@ -224,7 +224,7 @@ impl Translation {
     }
 
     fn is_of_keys(&self) -> bool {
-        self.from.service() == "kv"
+        self.from.service == "kv"
     }
 
     fn saved(&self, name: &Bytes, cell: &Cell<'_>, now_ms: u64) -> Result<SavedRecord, Error> {

@@ -144,7 +144,7 @@ impl Global {
         };
         let own =
             view.layout.lineage(bucket).ok_or_else(|| conflict(name, "is local here and global there"))?;
-        let meaning = |policy: &BucketPolicy| (policy.service.clone(), policy.on_conflict);
+        let meaning = |policy: &BucketPolicy| (policy.service.clone(), policy.keeps_siblings());
         if meaning(&entry.policy) != meaning(&policy) {
             return Err(conflict(name, "has another service or on_conflict there"));
         }

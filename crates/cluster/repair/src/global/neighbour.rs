@@ -76,7 +76,7 @@ impl Neighbour {
     pub(super) fn follow(&self, view: &View, now: Moment, has_lost: bool) {
         let mut outboxes = self.outboxes.lock();
         outboxes.retain(|bucket, _| view.bucket(*bucket).is_some());
-        for bucket in view.buckets().map(|view| &view.bucket).filter(|bucket| bucket.spec.is_global()) {
+        for bucket in view.buckets().map(|view| &view.bucket).filter(|bucket| bucket.policy.is_global()) {
             outboxes.entry(bucket.id).or_insert_with(|| {
                 let mut unsent = Unsent::new(UNSENT_BYTES_MAX);
                 if has_lost || self.compares {

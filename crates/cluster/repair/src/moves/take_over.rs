@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use slipring_model::{BucketSpec, Error, NodeId, PartitionId, Position, planted};
+use slipring_model::{BucketPolicy, Error, NodeId, PartitionId, Position, planted};
 use slipring_replica::{BucketView, Class, PIECE_RECORDS, Refusal, View, Writer};
 use slipring_ring::reconciler::sources_needed;
 use slipring_ring::{Holders, MoveId, NodeState};
@@ -83,13 +83,13 @@ impl Moves {
                     "this node is still removing leftovers of an earlier assignment",
                 ));
             }
-            if !self.local.has_room(self.local.me, &bucket.bucket.spec) {
+            if !self.local.has_room(self.local.me, &bucket.bucket.policy) {
                 return Err(Error::unavailable("this node has no room for more copies yet"));
             }
-            if has_enough(self.local.me, &bucket.bucket.spec, holders) {
+            if has_enough(self.local.me, &bucket.bucket.policy, holders) {
                 continue;
             }
-            let quorum = bucket.bucket.spec.quorum(u8::try_from(holders.replicas.len()).unwrap_or(u8::MAX));
+            let quorum = bucket.bucket.policy.quorum(u8::try_from(holders.replicas.len()).unwrap_or(u8::MAX));
             // The gossip of a newcomer may need a minute to report a member that it has never heard.
             let is_away = |node| !self.local.peering.is_reachable(node);
             let needed = sources_needed(holders, quorum, |node| is_given_up(view, node), is_away);
@@ -222,9 +222,9 @@ fn is_under_way(now: &View, view: &View, id: MoveId) -> bool {
 
 /// Whether this node has a copy, and the bucket promises no more than that each copy gets all writes at some time. No copy may
 /// leave, because it could have writes that no other one has yet.
-fn has_enough(me: NodeId, spec: &BucketSpec, holders: &Holders) -> bool {
+fn has_enough(me: NodeId, policy: &BucketPolicy, holders: &Holders) -> bool {
     let n = u8::try_from(holders.replicas.len()).unwrap_or(u8::MAX);
-    let quorum = spec.quorum(n);
+    let quorum = policy.quorum(n);
     let stays = |node: NodeId| holders.target().iter().any(|replica| replica.node == node);
     quorum.r.saturating_add(quorum.w) <= n
         && holders.replicas.iter().any(|replica| replica.node == me)
@@ -241,9 +241,9 @@ mod tests {
 
     use super::*;
 
-    fn acks(replicas: u8, read_acks: u8, write_acks: u8) -> BucketSpec {
+    fn acks(replicas: u8, read_acks: u8, write_acks: u8) -> BucketPolicy {
         let (read_acks, write_acks) = (Some(read_acks), Some(write_acks));
-        BucketSpec::durable()
+        BucketPolicy::durable()
             .with_replicas(ReplicaCount::Fixed(replicas))
             .with_replication(Replication::Quorum { read_acks, write_acks })
     }
@@ -259,7 +259,7 @@ mod tests {
             let next = Some(slipring_ring::Move { replicas: holders(next).replicas, session: 2 });
             Holders { next, ..holders(&[1, 2]) }
         };
-        let enough = |me, spec: &BucketSpec, next: &[u8]| has_enough(node(me), spec, &moving(next));
+        let enough = |me, policy: &BucketPolicy, next: &[u8]| has_enough(node(me), policy, &moving(next));
         assert!(enough(1, &acks(3, 1, 1), &[1, 2, 3]) && !enough(3, &acks(3, 1, 1), &[1, 2, 3]));
         assert!(!enough(1, &acks(3, 1, 1), &[1, 3]), "a copy leaves");
         assert!(!enough(1, &acks(3, 2, 1), &[1, 2, 3]), "reads must find each write");

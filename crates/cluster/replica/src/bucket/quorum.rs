@@ -34,7 +34,7 @@ use std::ops::Deref;
 use std::sync::atomic::{AtomicU8, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 
-use slipring_model::{BucketId, BucketName, BucketSpec, Error};
+use slipring_model::{BucketId, BucketName, BucketPolicy, Error};
 use slipring_service::Rules;
 use slipring_storage::Engine;
 
@@ -61,12 +61,12 @@ impl QuorumReplica {
     pub(super) fn open(
         id: BucketId,
         name: BucketName,
-        spec: BucketSpec,
+        policy: BucketPolicy,
         engine: Arc<dyn Engine>,
         bits: u8,
     ) -> Result<Self, Error> {
         Ok(Self {
-            records: Arc::new(RecordStore::open(id, name, spec, engine, bits)?),
+            records: Arc::new(RecordStore::open(id, name, policy, engine, bits)?),
             doubted: Arc::default(),
             expiring: Arc::default(),
             closed_partitions: AtomicUsize::new(0),

@@ -32,7 +32,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use slipring_clients::ClientMemory;
-use slipring_model::{BucketId, BucketName, BucketSpec, Error, ErrorKind, PartitionId, Position};
+use slipring_model::{BucketId, BucketName, BucketPolicy, Error, ErrorKind, PartitionId, Position};
 use slipring_storage::{Engine, RecordKey, SpacedEngine, hint_all};
 use slipring_tasks::{lock, lock_unless_crowded};
 
@@ -55,7 +55,7 @@ pub struct RecordStore {
     /// The name of its bucket.
     pub name: CurrentName,
     /// The settings at the time when the bucket was opened. The layout has the current number of copies and memory.
-    pub spec: BucketSpec,
+    pub policy: BucketPolicy,
     /// The engine that stores its records.
     pub engine: Arc<dyn Engine>,
     /// The same engine with its own type, in a strong bucket.
@@ -85,27 +85,28 @@ impl RecordStore {
     pub(super) fn open(
         id: BucketId,
         name: BucketName,
-        spec: BucketSpec,
+        policy: BucketPolicy,
         engine: Arc<dyn Engine>,
         bits: u8,
     ) -> Result<Self, Error> {
         let partition =
             |(quorum, expiries)| Mutex::new(Partition { expiries, quorum, ..Partition::default() });
-        let partitions = QuorumPartition::all(&spec, bits).zip(Expiries::all(bits)).map(partition).collect();
+        let partitions =
+            QuorumPartition::all(&policy, bits).zip(Expiries::all(bits)).map(partition).collect();
         let (live, damaged, is_counted) = (Live::new(), Arc::default(), Arc::new(AtomicBool::new(true)));
         let large = Arc::new(LargeRecords::new());
-        let hooks = QuorumHooks::new(id, &spec, &engine);
+        let hooks = QuorumHooks::new(id, &policy, &engine);
         let engine = hooks.packed.clone().map_or(engine, |packed| packed as Arc<dyn Engine>);
-        let spaces = spec.is_strong().then(|| SpacedEngine::open(Arc::clone(&engine), id).map(Arc::new));
+        let spaces = policy.is_strong().then(|| SpacedEngine::open(Arc::clone(&engine), id).map(Arc::new));
         let spaces = spaces.transpose().map_err(stored)?;
         let engine = spaces.clone().map_or(engine, |spaces| spaces as Arc<dyn Engine>);
-        let shards = spec.shards().map(ShardFacts::all).unwrap_or_default();
+        let shards = policy.shards.map(ShardFacts::all).unwrap_or_default();
         let bucket = Self {
             spaces,
             shards,
             id,
             name: CurrentName::new(name),
-            spec,
+            policy,
             engine,
             capture: Arc::default(),
             bits,

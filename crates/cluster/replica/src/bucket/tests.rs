@@ -5,7 +5,7 @@ use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use bytes::Bytes;
-use slipring_model::{Actor, BucketId, BucketSpec, Dot, ErrorKind, Position, Room, Timestamp};
+use slipring_model::{Actor, BucketId, BucketPolicy, Dot, ErrorKind, Position, Room, Timestamp};
 use slipring_service::{Cell, Change, Context, Rules};
 use slipring_storage::MemoryEngine;
 use slipring_tasks::BLOCKED_MAX;
@@ -18,7 +18,7 @@ const THERE: Actor = Actor { assignment: 2, incarnation: 1 };
 
 fn bucket() -> QuorumReplica {
     let name = "default".parse().expect("a name");
-    QuorumReplica::open(BucketId(0), name, BucketSpec::durable(), Arc::new(MemoryEngine::new()), 1)
+    QuorumReplica::open(BucketId(0), name, BucketPolicy::durable(), Arc::new(MemoryEngine::new()), 1)
         .expect("a bucket")
 }
 
@@ -123,10 +123,10 @@ fn only_a_cache_evicts_a_key_with_overlooked_writes() {
         (&put, &add, false),
         (&put, &remove, false),
     ];
-    let is_kept = |spec, cells: [&Cell<'_>; 2]| {
+    let is_kept = |policy, cells: [&Cell<'_>; 2]| {
         let name = "bucket".parse().expect("a name");
-        let bucket =
-            QuorumReplica::open(BucketId(1), name, spec, Arc::new(MemoryEngine::new()), 1).expect("a bucket");
+        let bucket = QuorumReplica::open(BucketId(1), name, policy, Arc::new(MemoryEngine::new()), 1)
+            .expect("a bucket");
         for cell in cells {
             let mut bytes = Vec::new();
             cell.encode(&mut bytes);
@@ -139,9 +139,9 @@ fn only_a_cache_evicts_a_key_with_overlooked_writes() {
         let ours = Cell::default().changed(first, here, Timestamp(1));
         let unaware = Cell::default().changed(second, there, Timestamp(2));
         let aware = ours.clone().changed(second, there, Timestamp(2));
-        assert_eq!(is_kept(BucketSpec::cache(), [&ours, &unaware]), !is_overlooked, "{first:?} {second:?}");
-        assert!(is_kept(BucketSpec::cache(), [&ours, &aware]), "{first:?} {second:?}");
-        assert!(is_kept(BucketSpec::durable(), [&ours, &unaware]), "{first:?} {second:?}");
+        assert_eq!(is_kept(BucketPolicy::cache(), [&ours, &unaware]), !is_overlooked, "{first:?} {second:?}");
+        assert!(is_kept(BucketPolicy::cache(), [&ours, &aware]), "{first:?} {second:?}");
+        assert!(is_kept(BucketPolicy::durable(), [&ours, &unaware]), "{first:?} {second:?}");
     }
 }
 

@@ -123,7 +123,7 @@ impl PeerBatch {
         let left = envelope.deadline.map_or(sent, |deadline| deadline.since(began).min(sent));
         let options = &CallOptions { deadline: Some(left), stays_here: true, ..envelope.options };
         let bucket = view.bucket(envelope.bucket).ok_or_else(unknown_bucket)?;
-        let reader = requests.services.reader(bucket.bucket.spec.service()).map_err(no_service)?;
+        let reader = requests.services.reader(&bucket.bucket.policy.service).map_err(no_service)?;
         for (forwarder, [key, request]) in rows {
             let target = Target::within(&view, bucket, Position::of(&key));
             let may_share = request.len() <= limits::BATCH_ITEM_BYTES_MAX && envelope.trace.is_none();

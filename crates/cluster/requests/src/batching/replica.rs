@@ -138,7 +138,7 @@ impl Copies {
             return Ok((!must_wait).then_some(Reply::Stored));
         }
         let reply = Reply::Acks(results.into_iter().map(|result| self.ack(result)).collect());
-        if known.bucket.spec.durability() != Durability::Fsync {
+        if known.bucket.policy.durability != Durability::Fsync {
             return Ok(Some(reply));
         }
         // The answers must stay as they are now. If the cells came again, a later write could overtake one that readers have seen.

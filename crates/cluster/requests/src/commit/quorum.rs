@@ -61,7 +61,7 @@ impl QuorumCommitter {
     /// Whether a batch saves anything. For the only copy it can save only writes to the disk.
     #[inline(always)]
     pub(crate) fn gains_from_batch(&self, target: Target<'_>, shares_disk_write: bool) -> bool {
-        let saves_write = || shares_disk_write && target.bucket.bucket.spec.engine() == EngineKind::Disk;
+        let saves_write = || shares_disk_write && target.bucket.bucket.policy.engine == EngineKind::Disk;
         (target.place.alone().is_none() || saves_write()) && self.is_batching
     }
 

@@ -78,7 +78,7 @@ impl WholeKeys {
 impl Requests {
     /// Starts the comparison of the whole keys of a request. Returns the request if it has none.
     pub(crate) fn compare_first(self: &Arc<Self>, target: Target<'_>, mut batch: Batch) -> Option<Batch> {
-        let now_ms = || self.local.context(&target.bucket.bucket.spec).now_ms;
+        let now_ms = || self.local.context(&target.bucket.bucket.policy).now_ms;
         let Some(keys) = batch
             .only()
             .as_transaction()

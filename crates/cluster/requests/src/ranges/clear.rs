@@ -188,7 +188,7 @@ impl Ranges {
             let clearing = || Clearing {
                 actor: local.actor(bucket, assignment),
                 is_alone: place.alone().is_some(),
-                others: local.room_of_others(&bucket.bucket.spec, || place.write_quorums(None)),
+                others: local.room_of_others(&bucket.bucket.policy, || place.write_quorums(None)),
                 wall_ms: &wall_ms,
                 epoch: view.epoch(),
             };

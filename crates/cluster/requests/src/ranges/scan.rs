@@ -154,7 +154,7 @@ impl Ranges {
         limit: usize,
     ) -> Result<Piece, Error> {
         if let Sources::Quorum { read_acks } = sources
-            && !bucket.bucket.spec.is_strong()
+            && !bucket.bucket.policy.is_strong()
         {
             return self.read_quorum(read_acks, view, bucket, range, limit).await;
         }

@@ -98,7 +98,7 @@ pub(super) fn answer(
     let bucket = &target.bucket.bucket;
     bucket.prefetch_reads(&batch.positions);
     let mut view = requests.local.routing.cached();
-    let context = requests.local.context(&bucket.spec);
+    let context = requests.local.context(&bucket.policy);
     let mut slice = TimeSlice::default();
     for index in 0..batch.len() {
         let Some((&position, operation)) = batch.positions.get(index).zip(batch.operations.get(index)) else {

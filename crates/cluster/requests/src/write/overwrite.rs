@@ -37,7 +37,7 @@ impl Requests {
     /// Gives each bucket the rules of its service, by which it recognizes the missed writes that still count.
     pub(crate) fn share_rules(&self, view: &View) {
         for known in view.quorum_buckets() {
-            if let Ok(rules) = self.rules(known.bucket.spec.service()) {
+            if let Ok(rules) = self.rules(&known.bucket.policy.service) {
                 known.bucket.quorum().merge_values_by(rules);
             }
         }

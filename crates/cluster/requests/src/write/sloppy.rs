@@ -64,14 +64,14 @@ impl Requests {
         let bucket = &target.bucket.bucket;
         let quorums = stand_ins::widen(local, target, target.place.write_quorums(batch.params.write_acks));
         self.check_quorums(&[&quorums])?;
-        if local.room_of_others(&bucket.spec, || quorums) != Room::Ample {
+        if local.room_of_others(&bucket.policy, || quorums) != Room::Ample {
             return Err(LockedStandIn::no_room().into());
         }
         let mut held = stand_ins::admit(local, target, target.view.epoch())?;
         let member = target.view.layout.nodes().get(&local.me).expect("a stand-in is a member");
         let dot = held.next_dot(Actor::of_stand_in(member.raft_id, local.peering.own.incarnation));
 
-        let context = local.context(&bucket.spec);
+        let context = local.context(&bucket.policy);
         // The response to a deletion tells whether this node has held a value. Its tombstone builds on nothing, like any write here.
         let is_deletion = batch.only().is_deletion();
         let record = if is_deletion { StandInStore::cell(bucket, batch.only().key())? } else { None };
@@ -94,7 +94,7 @@ impl Requests {
             Cell::default().changed(change, dot, stamp)
         };
         if !cells.stated_intent().is_none_or(Intent::is_overwrite)
-            || !write.suits_stand_in(self.rules(bucket.spec.service())?)
+            || !write.suits_stand_in(self.rules(&bucket.policy.service)?)
         {
             let message = "this write merges with the stored value, so no stand-in can take it; nothing was done: try again after the \
                 replicas of the key have returned";
@@ -123,13 +123,13 @@ impl Requests {
         let WrittenCells::One(written) = &entry.cells else { return };
         let view = self.local.routing.load();
         let Ok(target) = Target::of(&view, entry.bucket, Position::of(&written.key)) else { return };
-        let spec = &target.bucket.bucket.spec;
+        let policy = &target.bucket.bucket.policy;
         let is_usable = |node: &NodeId| {
-            *node != self.local.me && !entry.asked.contains(node) && self.local.has_room(*node, spec)
+            *node != self.local.me && !entry.asked.contains(node) && self.local.has_room(*node, policy)
         };
         let next = stand_ins::candidates(&self.local, target).find(is_usable);
         if let Some(node) = next
-            && let Ok(rules) = self.rules(spec.service())
+            && let Ok(rules) = self.rules(&policy.service)
             && Cell::decode(&written.cell).is_ok_and(|cell| cell.suits_stand_in(rules))
         {
             entry.machine.add_stand_in(node, effects);

@@ -3,8 +3,7 @@
 use std::num::NonZeroU64;
 
 use slipring_model::bucket::{
-    BucketScope, ConflictResolution, Durability, EngineKind, Eviction, LimitScope, OnConflict, OnFull,
-    QuorumMode, ReadMode, ReplicaCount, Replication,
+    BucketScope, Durability, EngineKind, Eviction, LimitScope, OnConflict, OnFull, QuorumMode, ReadMode,
 };
 use slipring_model::{BucketName, BucketPolicy, limits};
 use slipring_node::{Force, Node};
@@ -99,9 +98,9 @@ impl v1::BucketsService for Buckets {
 /// The description of a bucket for clients.
 pub(super) fn described(number: u32, name: String, policy: &BucketPolicy) -> v1::Bucket {
     let on_conflict = match policy.on_conflict {
-        OnConflict::Latest if policy.merges() => v1::OnConflict::Merge,
-        OnConflict::Latest => v1::OnConflict::Latest,
+        OnConflict::Merge => v1::OnConflict::Merge,
         OnConflict::Siblings => v1::OnConflict::Siblings,
+        _ => v1::OnConflict::Latest,
     };
     let engine = match policy.engine {
         EngineKind::Disk => v1::Engine::Disk,
@@ -117,24 +116,23 @@ pub(super) fn described(number: u32, name: String, policy: &BucketPolicy) -> v1:
         OnFull::Evict => v1::OnFull::Evict,
     };
     let consistency = if policy.is_strong() { v1::Consistency::Strong } else { v1::Consistency::Quorum };
-    let (read_acks, write_acks) = policy.acks();
     let limit = policy.size_limit();
     let policy = v1::BucketPolicy {
         service: Some(policy.service.clone()),
         replicas: Some(policy.replicas.into()),
-        read_acks: read_acks.map(u32::from),
-        write_acks: write_acks.map(u32::from),
+        read_acks: policy.read_acks.map(u32::from),
+        write_acks: policy.write_acks.map(u32::from),
         on_conflict: on_conflict.into(),
         engine: engine.into(),
         durability: durability.into(),
         ttl_ms: policy.ttl_ms.map(NonZeroU64::get),
         on_full: on_full.into(),
-        max_bytes: policy.cache_bytes().map(NonZeroU64::get),
+        max_bytes: policy.max_bytes.map(NonZeroU64::get),
         consistency: consistency.into(),
-        shards: policy.shards().map(u32::from),
+        shards: policy.shards.map(u32::from),
         scope: if policy.is_global() { v1::Scope::Global } else { v1::Scope::Local }.into(),
         sloppy_quorum: policy.is_sloppy().then_some(true),
-        lease_reads: (policy.reads() == ReadMode::Lease).then_some(true),
+        lease_reads: (policy.reads == ReadMode::Lease).then_some(true),
         eviction: (limit.eviction != Eviction::Never).then(|| limit.eviction.name().to_owned()),
         shares_limit: (limit.scope == LimitScope::Shared).then_some(true),
     };
@@ -158,71 +156,67 @@ fn policy_of(preset: BucketPolicy, request: v1::BucketPolicy) -> Result<BucketPo
             NonZeroU64::new(number).map(Some).ok_or_else(|| invalid(format!("{field} must be above 0")))
         }
     };
-    let (read_acks, write_acks) = preset.acks();
-    let read_acks = copies("read_acks", request.read_acks)?.or(read_acks);
-    let write_acks = copies("write_acks", request.write_acks)?.or(write_acks);
-    let replication = match shards_of(&preset, &request)? {
-        None => Replication::Quorum { read_acks, write_acks },
-        Some(_) if read_acks.or(write_acks).is_some() => {
-            return Err(invalid("a strong bucket always uses a majority: remove read_acks and write_acks"));
-        }
-        Some(shards) => Replication::Raft { shards },
-    };
-    let base = preset.spec();
-    let resolution = match request.on_conflict.try_into().map_err(|_| unknown("on_conflict"))? {
-        v1::OnConflict::Unspecified => base.resolution(),
-        v1::OnConflict::Latest => ConflictResolution::Latest,
-        v1::OnConflict::Merge => ConflictResolution::Merge,
-        v1::OnConflict::Siblings => ConflictResolution::Siblings,
+    let read_acks = copies("read_acks", request.read_acks)?.or(preset.read_acks);
+    let write_acks = copies("write_acks", request.write_acks)?.or(preset.write_acks);
+    let shards = shards_of(&preset, &request)?;
+    let on_conflict = match request.on_conflict.try_into().map_err(|_| unknown("on_conflict"))? {
+        v1::OnConflict::Unspecified => preset.on_conflict,
+        v1::OnConflict::Latest => OnConflict::Latest,
+        v1::OnConflict::Merge => OnConflict::Merge,
+        v1::OnConflict::Siblings => OnConflict::Siblings,
     };
     let engine = match request.engine.try_into().map_err(|_| unknown("engine"))? {
-        v1::Engine::Unspecified => base.engine(),
+        v1::Engine::Unspecified => preset.engine,
         v1::Engine::Disk => EngineKind::Disk,
         v1::Engine::Memory => EngineKind::Memory,
     };
     let durability = match request.durability.try_into().map_err(|_| unknown("durability"))? {
-        v1::Durability::Unspecified => base.durability(),
+        v1::Durability::Unspecified => preset.durability,
         v1::Durability::None => Durability::None,
         v1::Durability::Buffered => Durability::Buffered,
         v1::Durability::Fsync => Durability::Fsync,
     };
     let on_full = match request.on_full.try_into().map_err(|_| unknown("on_full"))? {
-        v1::OnFull::Unspecified => base.on_full(),
+        v1::OnFull::Unspecified => preset.on_full,
         v1::OnFull::Refuse => OnFull::Refuse,
         v1::OnFull::Evict => OnFull::Evict,
     };
     let scope = match request.scope.try_into().map_err(|_| unknown("scope"))? {
-        v1::Scope::Unspecified => base.scope(),
+        v1::Scope::Unspecified => preset.scope,
         v1::Scope::Local => BucketScope::Local,
         v1::Scope::Global => BucketScope::Global,
     };
-    let replicas = copies("replicas", request.replicas)?.map_or(base.replicas(), ReplicaCount::from_number);
-    let ttl_ms = positive("ttl_ms", request.ttl_ms, base.ttl_ms())?;
-    let max_bytes = positive("max_bytes", request.max_bytes, base.max_bytes())?;
-    let is_sloppy = request.sloppy_quorum.unwrap_or(base.is_sloppy());
-    let has_leases = request.lease_reads.unwrap_or(base.reads() == ReadMode::Lease);
+    let replicas = copies("replicas", request.replicas)?.unwrap_or(preset.replicas);
+    let ttl_ms = positive("ttl_ms", request.ttl_ms, preset.ttl_ms)?;
+    let max_bytes = positive("max_bytes", request.max_bytes, preset.max_bytes)?;
+    let is_sloppy = request.sloppy_quorum.unwrap_or(preset.is_sloppy());
+    let has_leases = request.lease_reads.unwrap_or(preset.reads == ReadMode::Lease);
     let eviction = match &request.eviction {
-        None => base.eviction(),
+        None => preset.eviction,
         Some(name) => Eviction::named(name)
             .ok_or_else(|| invalid("eviction must be noeviction, or a policy such as allkeys-lru"))?,
     };
-    let shares_limit = request.shares_limit.unwrap_or(base.limit_scope() == LimitScope::Shared);
-    let spec = base
-        .with_service(&request.service.unwrap_or(preset.service))
-        .with_replicas(replicas)
-        .with_replication(replication)
-        .with_resolution(resolution)
-        .with_scope(scope)
-        .with_quorum_mode(if is_sloppy { QuorumMode::Sloppy } else { QuorumMode::Strict })
-        .with_reads(if has_leases { ReadMode::Lease } else { ReadMode::Quorum })
-        .with_engine(engine)
-        .with_durability(durability)
-        .with_ttl_ms(ttl_ms)
-        .with_on_full(on_full)
-        .with_eviction(eviction)
-        .with_limit_scope(if shares_limit { LimitScope::Shared } else { LimitScope::Bucket })
-        .with_max_bytes(max_bytes);
-    BucketPolicy::try_from(spec).map_err(|error| invalid(error.to_string()))
+    let shares_limit = request.shares_limit.unwrap_or(preset.limit_scope == LimitScope::Shared);
+    let policy = BucketPolicy {
+        service: request.service.unwrap_or(preset.service),
+        replicas,
+        read_acks,
+        write_acks,
+        shards,
+        on_conflict,
+        scope,
+        quorum_mode: if is_sloppy { QuorumMode::Sloppy } else { QuorumMode::Strict },
+        reads: if has_leases { ReadMode::Lease } else { ReadMode::Quorum },
+        engine,
+        durability,
+        ttl_ms,
+        on_full,
+        max_bytes,
+        eviction,
+        limit_scope: if shares_limit { LimitScope::Shared } else { LimitScope::Bucket },
+    };
+    policy.validate().map_err(|error| invalid(error.to_string()))?;
+    Ok(policy)
 }
 
 /// The shards that a request asks for. `None` for a quorum bucket.
@@ -235,7 +229,7 @@ fn shards_of(preset: &BucketPolicy, request: &v1::BucketPolicy) -> Result<Option
     // The check of the policy names the valid numbers.
     let shards = request.shards.map(|shards| u8::try_from(shards).unwrap_or(u8::MAX));
     match shards {
-        _ if is_strong => Ok(shards.or(preset.shards()).or(Some(1))),
+        _ if is_strong => Ok(shards.or(preset.shards).or(Some(1))),
         Some(_) => Err(invalid("only a strong bucket has shards: use the preset strong")),
         None => Ok(None),
     }

@@ -7,8 +7,8 @@ use std::num::NonZeroU64;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BucketPolicy, BucketScope, ConflictResolution, Durability, EngineKind, Eviction, LimitScope, OnConflict,
-    OnFull, QuorumMode, ReadMode, SizeLimit,
+    BucketPolicy, BucketScope, Durability, EngineKind, Eviction, LimitScope, OnConflict, OnFull, QuorumMode,
+    ReadMode,
 };
 use crate::copies;
 
@@ -28,7 +28,7 @@ pub(super) struct Fields {
     replicas: u8,
     read_acks: Option<u8>,
     write_acks: Option<u8>,
-    on_conflict: ConflictResolution,
+    on_conflict: OnConflict,
     engine: EngineKind,
     durability: Durability,
     ttl_ms: Option<NonZeroU64>,
@@ -58,25 +58,24 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 impl From<BucketPolicy> for Fields {
     fn from(policy: BucketPolicy) -> Self {
-        let (shards, (read_acks, write_acks)) = (policy.shards(), policy.acks());
         Self {
-            scope: if policy.is_global() { BucketScope::Global } else { BucketScope::Local },
-            quorum: policy.quorum_mode(),
-            reads: policy.reads(),
-            eviction: policy.size_limit().eviction,
-            limit_scope: policy.size_limit().scope,
-            on_conflict: policy.resolution(),
-            max_bytes: policy.cache_bytes(),
+            consistency: if policy.is_strong() { Consistency::Strong } else { Consistency::Quorum },
+            shards: policy.shards,
+            quorum: policy.quorum_mode,
             service: policy.service,
             replicas: policy.replicas,
-            read_acks,
-            write_acks,
+            read_acks: policy.read_acks,
+            write_acks: policy.write_acks,
+            on_conflict: policy.on_conflict,
             engine: policy.engine,
             durability: policy.durability,
             ttl_ms: policy.ttl_ms,
             on_full: policy.on_full,
-            consistency: shards.map_or(Consistency::Quorum, |_| Consistency::Strong),
-            shards,
+            max_bytes: policy.max_bytes,
+            scope: policy.scope,
+            reads: policy.reads,
+            eviction: policy.eviction,
+            limit_scope: policy.limit_scope,
         }
     }
 }
@@ -92,31 +91,26 @@ impl TryFrom<Fields> for BucketPolicy {
             }
             (Consistency::Strong, shards) => shards.or(Some(1)),
         };
-        let limit = SizeLimit {
-            max_bytes: fields.max_bytes.filter(|_| shards.is_some()),
-            eviction: fields.eviction,
-            scope: fields.limit_scope,
-        };
         let policy = Self {
+            shards,
+            quorum_mode: fields.quorum,
             service: fields.service,
             replicas: fields.replicas,
             read_acks: fields.read_acks,
             write_acks: fields.write_acks,
-            on_conflict: match fields.on_conflict {
-                ConflictResolution::Latest | ConflictResolution::Merge => OnConflict::Latest,
-                ConflictResolution::Siblings => OnConflict::Siblings,
-            },
+            on_conflict: fields.on_conflict,
             engine: fields.engine,
             durability: fields.durability,
             ttl_ms: fields.ttl_ms,
             on_full: fields.on_full,
-            max_bytes: fields.max_bytes.filter(|_| shards.is_none()),
+            max_bytes: fields.max_bytes,
+            scope: fields.scope,
+            reads: fields.reads,
+            eviction: fields.eviction,
+            limit_scope: fields.limit_scope,
         };
-        let policy = policy.with_choices(
-            fields.scope == BucketScope::Global,
-            fields.on_conflict == ConflictResolution::Merge,
-        )?;
-        let policy = policy.with_quorum_mode(fields.quorum)?.with_consistency(shards)?;
-        policy.with_reads(fields.reads)?.with_size_limit(limit)
+        // A log entry with any other invalid setting must decode, so that each node refuses it alike.
+        policy.validate_kind()?;
+        Ok(policy)
     }
 }

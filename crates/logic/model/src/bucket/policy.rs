@@ -1,399 +1,327 @@
-//! The released form of a bucket's settings, and its conversion to and from [`BucketSpec`].
+//! The settings of a bucket, and their presets.
 //!
-//! The public fields of [`BucketPolicy`] cannot grow, so it encodes newer settings as marks in older fields.
-//!
-//! Invariant: only this file reads or writes a mark, and no mark is stored or sent.
+//! Invariant: each field has one meaning, and setting it changes no other.
 
+use std::convert::Infallible;
 use std::num::NonZeroU64;
 
 use serde::{Deserialize, Serialize};
 
 use super::fields::Fields;
-use super::spec::{ACKS_RANGE, LIMIT_TOO_HIGH, NEEDS_EVICTION, NEEDS_LEADER, NEEDS_STRONG};
 use super::{
-    BucketScope, BucketSpec, ConflictResolution, Durability, EngineKind, Eviction, LimitScope, OnConflict,
-    OnFull, QuorumMode, ReadMode, ReplicaCount, Replication, SizeLimit,
+    BucketScope, Durability, EngineKind, Eviction, LimitScope, OnConflict, OnFull, QuorumMode, ReadMode,
+    ReplicaCount, Replication, SizeLimit,
 };
-use crate::{Error, ErrorKind, Quorum};
+use crate::copies::{self, ON_ALL_NODES};
+use crate::{Error, Feature, Quorum, Versions};
 
-/// A strong policy has `read_acks` of zero, and its shards with this bit as `write_acks`.
-const SHARDS_MARK: u8 = 0x80;
-/// A policy that is global, merges, is sloppy or has leases has these bits in `max_bytes`, and one bit for each choice.
-const MARKS: u64 = !0xff;
-const GLOBAL: u64 = 1;
-const MERGES: u64 = 2;
-const SLOPPY: u64 = 4;
-const LEASE: u64 = 8;
-/// A strong policy with a size limit has the bytes in the lower part of `max_bytes`. Above them are the number of its [`Eviction`],
-/// and two bits.
-const EVICTION_SHIFT: u32 = SizeLimit::BYTES_MAX.count_ones();
-const LIMIT_IS_SHARED: u64 = 1 << 61;
-const LIMIT_WITH_LEASE: u64 = 1 << 62;
+/// The first protocol version with strong buckets, global buckets and `on_conflict = merge`.
+const KINDS_LEVEL: u8 = 12;
+/// The first protocol version with sloppy quorums.
+const SLOPPY_LEVEL: u8 = 13;
 
-/// The promises of a bucket. Only the number of copies, `max_bytes`, the [`Eviction`], the [`LimitScope`] and the [`ReadMode`]
-/// change during the life of a bucket.
+/// The settings of a bucket. Begin with a preset, and set its fields or call its `with_` methods, in any order.
 ///
-/// Prefer to build a [`BucketSpec`] and convert it. If you overwrite both acknowledgements of a strong policy, it becomes a
-/// quorum policy. If you overwrite `max_bytes`, a policy is no longer global, merging or sloppy, and has no leases
-/// and no [`Eviction`].
+/// Only `replicas`, `reads`, `max_bytes`, `eviction` and `limit_scope` can change during the life of a bucket.
+///
+/// ```
+/// use slipring_model::BucketPolicy;
+///
+/// let policy = BucketPolicy { replicas: 5, ..BucketPolicy::strong().with_shards(4) };
+/// assert_eq!(policy.shards, Some(4));
+/// assert!(policy.validate().is_ok());
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Fields", into = "Fields")]
 pub struct BucketPolicy {
-    /// The service that runs on this bucket.
+    /// The service that runs on the bucket.
     pub service: String,
-    /// Copies of each key, `1..=7`; a smaller cluster holds as many as it has nodes. [`crate::copies::ON_ALL_NODES`] is one on each
-    /// node.
+    /// The copies of each key, from 1 to 7. A smaller cluster stores one on each node. [`ReplicaCount::AllNodes`] is `u8::MAX` here.
     pub replicas: u8,
-    /// Answers a read waits for; a majority when absent. A strong bucket keeps a mark here: see [`Self::acks`].
+    /// The answers that a read of a quorum bucket waits for; a majority when absent.
     pub read_acks: Option<u8>,
-    /// Acknowledgements a write waits for; a majority when absent. A strong bucket keeps a mark here too.
+    /// The acknowledgements that a write to a quorum bucket waits for; a majority when absent.
     pub write_acks: Option<u8>,
-    /// How concurrent writes are settled.
+    /// The number of Raft groups of a strong bucket. A quorum bucket has none.
+    pub shards: Option<u8>,
+    /// How a read resolves concurrent writes.
     pub on_conflict: OnConflict,
-    /// Where the bucket keeps its records.
+    /// The clusters that store the bucket.
+    pub scope: BucketScope,
+    /// The nodes that count toward a quorum.
+    pub quorum_mode: QuorumMode,
+    /// How a strong bucket confirms its reads.
+    pub reads: ReadMode,
+    /// The engine that stores the records.
     pub engine: EngineKind,
     /// The durability that an acknowledgement promises.
     pub durability: Durability,
-    /// Milliseconds until a value expires if its write sets no expiry.
+    /// The TTL of a value whose write sets none.
     pub ttl_ms: Option<NonZeroU64>,
     /// The behaviour when the memory is full.
     pub on_full: OnFull,
-    /// The memory for this bucket on each node in bytes, if it evicts. Absent: all memory for buckets of the node. Some
-    /// other policies keep a mark here: see [`Self::cache_bytes`].
+    /// The memory limit of a cache on each node, or the size limit of a strong bucket.
     pub max_bytes: Option<NonZeroU64>,
+    /// The keys that a strong bucket evicts at its `max_bytes`.
+    pub eviction: Eviction,
+    /// The data that counts against the `max_bytes` of a strong bucket.
+    pub limit_scope: LimitScope,
 }
 
 impl BucketPolicy {
-    /// The default: three copies on disk, majorities.
+    /// The default: three copies on disk, and majorities.
     #[must_use]
     pub fn durable() -> Self {
-        Self::encode(&BucketSpec::durable())
-    }
-
-    /// Two copies in memory, one acknowledgement: fast, but acknowledged writes can be lost. Full memory keeps the keys
-    /// in use.
-    #[must_use]
-    pub fn cache() -> Self {
-        Self::encode(&BucketSpec::cache())
-    }
-
-    /// The first protocol version with these settings.
-    #[must_use]
-    pub fn level(&self) -> u8 {
-        self.spec().level()
-    }
-
-    /// A copy on each node, on disk. Each node reads its own copy, and accepts writes without the others.
-    #[must_use]
-    pub fn everywhere() -> Self {
-        Self::encode(&BucketSpec::everywhere())
-    }
-
-    /// Three copies that agree on each write and force it to disk. Requests are linearizable, and a transaction may use any keys.
-    #[must_use]
-    pub fn strong() -> Self {
-        Self::encode(&BucketSpec::strong())
-    }
-
-    /// The same policy for a strong bucket with so many shards. Each has a leader of its own.
-    #[must_use]
-    pub fn with_shards(self, shards: u8) -> Self {
-        Self { read_acks: Some(0), write_acks: Some(SHARDS_MARK | shards.min(!SHARDS_MARK)), ..self }
-    }
-
-    /// Completes a policy with the acknowledgements that a user has written. With shards it becomes strong.
-    ///
-    /// # Errors
-    /// The acknowledgements do not fit the kind of bucket.
-    pub fn with_consistency(self, shards: Option<u8>) -> Result<Self, &'static str> {
-        match shards {
-            None if self.is_strong() => Err(ACKS_RANGE),
-            None => Ok(self),
-            Some(_) if self.read_acks.or(self.write_acks).is_some() => {
-                Err("a strong bucket always uses a majority: remove read_acks and write_acks")
-            }
-            Some(shards) => Ok(self.with_shards(shards)),
+        Self {
+            service: "kv".to_owned(),
+            replicas: 3,
+            read_acks: None,
+            write_acks: None,
+            shards: None,
+            on_conflict: OnConflict::Latest,
+            scope: BucketScope::Local,
+            quorum_mode: QuorumMode::Strict,
+            reads: ReadMode::Quorum,
+            engine: EngineKind::Disk,
+            durability: Durability::Buffered,
+            ttl_ms: None,
+            on_full: OnFull::Refuse,
+            max_bytes: None,
+            eviction: Eviction::Never,
+            limit_scope: LimitScope::Bucket,
         }
     }
 
-    /// The acknowledgements of reads and of writes as a user would write them. A strong bucket has none, for majorities.
+    /// Two copies in memory, one acknowledgement, and eviction. Acknowledged writes can be lost.
     #[must_use]
-    #[inline]
-    pub fn acks(&self) -> (Option<u8>, Option<u8>) {
-        if self.is_strong() { (None, None) } else { (self.read_acks, self.write_acks) }
+    pub fn cache() -> Self {
+        Self {
+            replicas: 2,
+            read_acks: Some(1),
+            write_acks: Some(1),
+            engine: EngineKind::Memory,
+            durability: Durability::None,
+            on_full: OnFull::Evict,
+            ..Self::durable()
+        }
     }
 
-    /// The number of shards of a strong bucket. `None` for a quorum bucket.
+    /// A copy on the disk of each node. Each node reads its own copy, and accepts writes without the others.
     #[must_use]
+    pub fn everywhere() -> Self {
+        Self { replicas: ON_ALL_NODES, read_acks: Some(1), write_acks: Some(1), ..Self::durable() }
+    }
+
+    /// One Raft group of three replicas, which force each write to disk.
+    #[must_use]
+    pub fn strong() -> Self {
+        Self { shards: Some(1), durability: Durability::Fsync, ..Self::durable() }
+    }
+
+    /// The preset with this name: `durable`, `cache`, `everywhere` or `strong`.
+    #[must_use]
+    pub fn preset(name: &str) -> Option<Self> {
+        match name {
+            "durable" => Some(Self::durable()),
+            "cache" => Some(Self::cache()),
+            "everywhere" => Some(Self::everywhere()),
+            "strong" => Some(Self::strong()),
+            _ => None,
+        }
+    }
+
+    /// Sets the service that runs on the bucket.
+    #[must_use]
+    pub fn with_service(self, service: &str) -> Self {
+        Self { service: service.to_owned(), ..self }
+    }
+
+    /// Sets the number of copies of each key.
+    #[must_use]
+    pub fn with_replicas(self, replicas: ReplicaCount) -> Self {
+        let replicas = match replicas {
+            // An impossible count must stay impossible, and not turn into a copy on each node.
+            ReplicaCount::Fixed(count) => count.min(ON_ALL_NODES - 1),
+            ReplicaCount::AllNodes => ON_ALL_NODES,
+        };
+        Self { replicas, ..self }
+    }
+
+    /// Sets the kind of the bucket.
+    #[must_use]
+    pub fn with_replication(self, replication: Replication) -> Self {
+        match replication {
+            Replication::Quorum { read_acks, write_acks } => {
+                Self { shards: None, read_acks, write_acks, ..self }
+            }
+            Replication::Raft { shards } => self.with_shards(shards),
+        }
+    }
+
+    /// Makes the bucket strong, with this many shards.
+    #[must_use]
+    pub fn with_shards(self, shards: u8) -> Self {
+        Self { shards: Some(shards), read_acks: None, write_acks: None, ..self }
+    }
+
+    /// Sets the rule for concurrent writes, `on_conflict`.
+    #[must_use]
+    pub fn with_resolution(self, on_conflict: OnConflict) -> Self {
+        Self { on_conflict, ..self }
+    }
+
+    /// Lets the service merge concurrent values. If it has no result, the last write wins.
+    #[must_use]
+    pub fn merging(self) -> Self {
+        self.with_resolution(OnConflict::Merge)
+    }
+
+    /// Sets the clusters that store the bucket.
+    #[must_use]
+    pub fn with_scope(self, scope: BucketScope) -> Self {
+        Self { scope, ..self }
+    }
+
+    /// Stores the bucket in all clusters of a federation.
+    #[must_use]
+    pub fn global(self) -> Self {
+        self.with_scope(BucketScope::Global)
+    }
+
+    /// Sets the nodes that count toward a quorum.
+    #[must_use]
+    pub fn with_quorum_mode(self, quorum_mode: QuorumMode) -> Self {
+        Self { quorum_mode, ..self }
+    }
+
+    /// Sets how a strong bucket confirms its reads.
+    #[must_use]
+    pub fn with_reads(self, reads: ReadMode) -> Self {
+        Self { reads, ..self }
+    }
+
+    /// Sets the engine that stores the records.
+    #[must_use]
+    pub fn with_engine(self, engine: EngineKind) -> Self {
+        Self { engine, ..self }
+    }
+
+    /// Sets the durability that an acknowledgement promises.
+    #[must_use]
+    pub fn with_durability(self, durability: Durability) -> Self {
+        Self { durability, ..self }
+    }
+
+    /// Sets the TTL of a value whose write sets none.
+    #[must_use]
+    pub fn with_ttl_ms(self, ttl_ms: Option<NonZeroU64>) -> Self {
+        Self { ttl_ms, ..self }
+    }
+
+    /// Sets the behaviour when the memory is full.
+    #[must_use]
+    pub fn with_on_full(self, on_full: OnFull) -> Self {
+        Self { on_full, ..self }
+    }
+
+    /// Sets the memory limit of a cache on each node, or the size limit of a strong bucket.
+    #[must_use]
+    pub fn with_max_bytes(self, max_bytes: Option<NonZeroU64>) -> Self {
+        Self { max_bytes, ..self }
+    }
+
+    /// Sets the keys that a strong bucket evicts at its `max_bytes`.
+    #[must_use]
+    pub fn with_eviction(self, eviction: Eviction) -> Self {
+        Self { eviction, ..self }
+    }
+
+    /// Sets the data that counts against the `max_bytes` of a strong bucket.
+    #[must_use]
+    pub fn with_limit_scope(self, limit_scope: LimitScope) -> Self {
+        Self { limit_scope, ..self }
+    }
+
+    /// Sets all settings that limit the size of a strong bucket.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn with_size_limit(self, limit: SizeLimit) -> Self {
+        Self { max_bytes: limit.max_bytes, eviction: limit.eviction, limit_scope: limit.scope, ..self }
+    }
+
+    /// The size limit of a strong bucket. The `max_bytes` of a cache is no part of it.
+    #[must_use]
+    #[doc(hidden)]
     #[inline]
-    pub fn shards(&self) -> Option<u8> {
-        self.write_acks.filter(|_| self.read_acks == Some(0))?.checked_sub(SHARDS_MARK)
+    pub fn size_limit(&self) -> SizeLimit {
+        let max_bytes = self.max_bytes.filter(|_| self.is_strong());
+        SizeLimit { max_bytes, eviction: self.eviction, scope: self.limit_scope }
     }
 
     /// Whether requests are linearizable.
     #[must_use]
     #[inline]
     pub fn is_strong(&self) -> bool {
-        self.shards().is_some()
+        self.shards.is_some()
     }
 
-    /// The same policy for a bucket that all clusters of a federation have. Each reads and writes its own copies, and all converge.
-    ///
-    /// ```
-    /// let policy = slipring_model::BucketPolicy::durable().global();
-    /// assert!(policy.is_global() && policy.validate().is_ok());
-    /// ```
-    #[must_use]
-    pub fn global(self) -> Self {
-        self.marked(GLOBAL)
-    }
-
-    /// The same policy with `on_conflict = merge`: the service merges concurrent values. If it has no result, the latest wins.
-    #[must_use]
-    pub fn merging(self) -> Self {
-        Self { on_conflict: OnConflict::Latest, ..self.marked(MERGES) }
-    }
-
-    /// Completes a policy with the scope and the choice of `merge` that a user has written.
-    ///
-    /// # Errors
-    /// The policy has a limit on its memory.
-    #[doc(hidden)]
-    pub fn with_choices(self, is_global: bool, merges: bool) -> Result<Self, &'static str> {
-        let has_choice = is_global || merges;
-        if self.max_bytes.is_some() && self.on_full == OnFull::Refuse && (has_choice || self.marks() != 0) {
-            return Err(NEEDS_EVICTION);
-        }
-        let policy = if is_global { self.global() } else { self };
-        Ok(if merges { policy.merging() } else { policy })
-    }
-
-    /// Whether all clusters of a federation have the bucket.
+    /// Whether all clusters of a federation store the bucket.
     #[must_use]
     #[inline]
     pub fn is_global(&self) -> bool {
-        self.marks() & GLOBAL != 0
-    }
-
-    /// Whether `on_conflict` is `merge`.
-    #[must_use]
-    pub fn merges(&self) -> bool {
-        self.marks() & MERGES != 0
+        self.scope == BucketScope::Global
     }
 
     /// Whether other nodes stand in for absent replicas.
     #[must_use]
+    #[inline]
     pub fn is_sloppy(&self) -> bool {
-        self.marks() & SLOPPY != 0
+        self.quorum_mode == QuorumMode::Sloppy
     }
 
-    pub(super) fn quorum_mode(&self) -> QuorumMode {
-        if self.is_sloppy() { QuorumMode::Sloppy } else { QuorumMode::Strict }
-    }
-
-    /// Completes a policy with the mode that a user has written.
-    pub(super) fn with_quorum_mode(self, mode: QuorumMode) -> Result<Self, &'static str> {
-        match mode {
-            QuorumMode::Strict => Ok(self),
-            QuorumMode::Sloppy if self.cache_bytes().is_some() && self.on_full == OnFull::Refuse => {
-                Err(NEEDS_EVICTION)
-            }
-            QuorumMode::Sloppy => Ok(self.marked(SLOPPY)),
-        }
-    }
-
-    /// How a strong bucket confirms its reads.
+    /// Whether clients receive all concurrent values.
     #[must_use]
-    pub fn reads(&self) -> ReadMode {
-        let has_lease = match self.marked_limit() {
-            Some(_) => self.max_bytes.is_some_and(|bits| bits.get() & LIMIT_WITH_LEASE != 0),
-            None => self.marks() & LEASE != 0,
-        };
-        if has_lease { ReadMode::Lease } else { ReadMode::Quorum }
-    }
-
-    /// The size limit of a strong bucket. Other buckets have the default.
-    #[must_use]
-    #[doc(hidden)]
     #[inline]
-    pub fn size_limit(&self) -> SizeLimit {
-        self.marked_limit().unwrap_or_default()
+    pub fn keeps_siblings(&self) -> bool {
+        self.on_conflict == OnConflict::Siblings
     }
 
-    #[inline]
-    fn marked_limit(&self) -> Option<SizeLimit> {
-        let bits = self.max_bytes.filter(|_| self.is_strong())?.get();
-        // The other marks have the highest bit, so they are no number of a policy.
-        let number = (bits & !(LIMIT_IS_SHARED | LIMIT_WITH_LEASE)) >> EVICTION_SHIFT;
-        Some(SizeLimit {
-            max_bytes: NonZeroU64::new(bits & SizeLimit::BYTES_MAX),
-            eviction: *Eviction::ALL.get(number as usize)?,
-            scope: if bits & LIMIT_IS_SHARED == 0 { LimitScope::Bucket } else { LimitScope::Shared },
-        })
-    }
-
-    /// Completes a policy with the limit that a user has written. It must be the last step.
-    pub(super) fn with_size_limit(self, limit: SizeLimit) -> Result<Self, &'static str> {
-        if limit.is_default() {
-            Ok(self)
-        } else if !self.is_strong() {
-            Err(NEEDS_STRONG)
-        } else if limit.max_bytes.is_some_and(|bytes| bytes.get() > SizeLimit::BYTES_MAX) {
-            Err(LIMIT_TOO_HIGH)
-        } else {
-            Ok(self.limited(limit))
-        }
-    }
-
-    fn limited(self, limit: SizeLimit) -> Self {
-        // Another mark makes a strong policy invalid, and must stay for the validation to find it.
-        if limit.is_default() || self.marks() & !LEASE != 0 {
-            return self;
-        }
-        let mut bits = limit.max_bytes.map_or(0, NonZeroU64::get) | (limit.eviction as u64) << EVICTION_SHIFT;
-        if limit.scope == LimitScope::Shared {
-            bits |= LIMIT_IS_SHARED;
-        }
-        if self.reads() == ReadMode::Lease {
-            bits |= LIMIT_WITH_LEASE;
-        }
-        Self { max_bytes: NonZeroU64::new(bits), ..self }
-    }
-
-    /// Completes a policy with the reads that a user has written.
-    pub(super) fn with_reads(self, reads: ReadMode) -> Result<Self, &'static str> {
-        match reads {
-            ReadMode::Quorum => Ok(self),
-            ReadMode::Lease if !self.is_strong() => Err(NEEDS_LEADER),
-            ReadMode::Lease if self.cache_bytes().is_some() => Err(NEEDS_EVICTION),
-            ReadMode::Lease => Ok(self.marked(LEASE)),
-        }
-    }
-
-    /// `max_bytes` as a user would write it.
+    /// Whether deletions leave tombstones until a purge. A Raft log orders its deletions, and a cache may forget them.
     #[must_use]
-    pub fn cache_bytes(&self) -> Option<NonZeroU64> {
-        match self.marked_limit() {
-            Some(limit) => limit.max_bytes,
-            None => self.max_bytes.filter(|_| self.marks() == 0),
-        }
-    }
-
     #[inline]
-    fn marks(&self) -> u64 {
-        let marks = self.max_bytes.and_then(|bytes| bytes.get().checked_sub(MARKS));
-        marks.filter(|marks| *marks <= GLOBAL | MERGES | SLOPPY | LEASE).unwrap_or(0)
+    pub fn keeps_tombstones(&self) -> bool {
+        !self.is_strong() && self.on_full != OnFull::Evict
     }
 
-    fn marked(self, mark: u64) -> Self {
-        Self { max_bytes: NonZeroU64::new(MARKS | self.marks() | mark), ..self }
-    }
-
-    /// The preset with this name: `durable`, `cache`, `everywhere` or `strong`.
-    #[must_use]
-    pub fn preset(name: &str) -> Option<Self> {
-        BucketSpec::preset(name).as_ref().map(Self::encode)
-    }
-
-    /// The quorum in a replica set of `n` nodes, which may be smaller than `replicas`.
-    ///
-    /// Acknowledgement counts are clamped to the size of that set.
+    /// The quorum among `n` replicas, which may be fewer than the bucket asks for. Acknowledgements are clamped to `n`.
     #[must_use]
     pub fn quorum(&self, n: u8) -> Quorum {
-        self.replication().quorum(n)
+        let clamped = |acks: Option<u8>| acks.unwrap_or(Quorum::majority(n)).clamp(1, n.max(1));
+        Quorum { n, r: clamped(self.read_acks), w: clamped(self.write_acks) }
     }
 
-    /// Checks every field against its range and against the others.
-    ///
-    /// # Errors
-    /// A sentence that names the field and its range.
-    pub fn validate(&self) -> Result<(), String> {
-        self.spec().validate()?;
-        if self.merges() && self.on_conflict == OnConflict::Siblings {
-            return Err("on_conflict is either merge or siblings".to_owned());
-        }
-        Ok(())
-    }
-
-    /// The same settings, with a type for each choice.
+    /// The first protocol version with these settings.
     #[must_use]
-    pub fn spec(&self) -> BucketSpec {
-        BucketSpec {
-            service: self.service.clone(),
-            replicas: ReplicaCount::from_number(self.replicas),
-            replication: self.replication(),
-            resolution: self.resolution(),
-            scope: if self.is_global() { BucketScope::Global } else { BucketScope::Local },
-            quorum_mode: self.quorum_mode(),
-            reads: self.reads(),
-            engine: self.engine,
-            durability: self.durability,
-            ttl_ms: self.ttl_ms,
-            on_full: self.on_full,
-            max_bytes: self.cache_bytes(),
-            eviction: self.size_limit().eviction,
-            limit_scope: self.size_limit().scope,
+    pub fn level(&self) -> u8 {
+        if !self.size_limit().is_default() {
+            Feature::Eviction.level()
+        } else if self.reads == ReadMode::Lease {
+            Feature::Leases.level()
+        } else if self.is_sloppy() {
+            SLOPPY_LEVEL
+        } else if self.is_strong() || self.is_global() || self.on_conflict == OnConflict::Merge {
+            KINDS_LEVEL
+        } else if self.on_full == OnFull::Evict || self.replicas == ON_ALL_NODES {
+            copies::LEVEL
+        } else {
+            Versions::UNANNOUNCED.newest
         }
-    }
-
-    fn replication(&self) -> Replication {
-        match self.shards() {
-            Some(shards) => Replication::Raft { shards },
-            None => Replication::Quorum { read_acks: self.read_acks, write_acks: self.write_acks },
-        }
-    }
-
-    pub(super) fn resolution(&self) -> ConflictResolution {
-        match self.on_conflict {
-            OnConflict::Latest if self.merges() => ConflictResolution::Merge,
-            OnConflict::Latest => ConflictResolution::Latest,
-            OnConflict::Siblings => ConflictResolution::Siblings,
-        }
-    }
-
-    /// Converts valid settings. Invalid numbers could be mistaken for marks.
-    fn encode(spec: &BucketSpec) -> Self {
-        let policy = Self {
-            service: spec.service.clone(),
-            replicas: spec.replicas.to_number(),
-            read_acks: None,
-            write_acks: None,
-            on_conflict: OnConflict::Latest,
-            engine: spec.engine,
-            durability: spec.durability,
-            ttl_ms: spec.ttl_ms,
-            on_full: spec.on_full,
-            max_bytes: spec.max_bytes,
-        };
-        let policy = match spec.replication {
-            Replication::Quorum { read_acks, write_acks } => Self { read_acks, write_acks, ..policy },
-            Replication::Raft { shards } => policy.with_shards(shards),
-        };
-        let policy = match spec.resolution {
-            ConflictResolution::Latest => policy,
-            ConflictResolution::Siblings => Self { on_conflict: OnConflict::Siblings, ..policy },
-            ConflictResolution::Merge => policy.merging(),
-        };
-        let policy = if spec.is_sloppy() { policy.marked(SLOPPY) } else { policy };
-        let policy = if spec.reads == ReadMode::Lease { policy.marked(LEASE) } else { policy };
-        let policy = if spec.is_global() { policy.global() } else { policy };
-        policy.limited(spec.size_limit())
     }
 }
 
-impl TryFrom<BucketSpec> for BucketPolicy {
-    type Error = Error;
-
-    fn try_from(spec: BucketSpec) -> Result<Self, Error> {
-        spec.validate().map_err(|problem| Error::new(ErrorKind::Invalid, problem))?;
-        let policy = Self::encode(&spec);
-        // A few sizes close to 2^64 would be read as marks.
-        if policy.cache_bytes() != spec.max_bytes {
-            return Err(Error::new(
-                ErrorKind::Invalid,
-                "max_bytes is too large: remove it to use all memory",
-            ));
-        }
-        Ok(policy)
+/// Lets `?` follow a conversion that cannot fail, such as `try_into` on a policy.
+impl From<Infallible> for Error {
+    fn from(never: Infallible) -> Self {
+        match never {}
     }
 }

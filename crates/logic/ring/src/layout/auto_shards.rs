@@ -122,7 +122,7 @@ impl Layout {
     #[doc(hidden)]
     pub fn first_shards(&self, bucket: BucketId) -> Option<u8> {
         let splits = self.auto_shards(bucket).map_or(0, |auto| auto.splits_after(0));
-        Some(self.buckets.get(&bucket)?.policy.shards()? >> splits)
+        Some(self.buckets.get(&bucket)?.policy.shards? >> splits)
     }
 
     /// Checks that the shards of a bucket could double now.
@@ -212,7 +212,7 @@ impl Layout {
     /// The weights of the pieces that the solver places in the table of a bucket that has split.
     pub(super) fn placed_shards(&self, bucket: BucketId) -> Option<Vec<ShardWeight>> {
         let auto = self.auto_shards(bucket).filter(|auto| !auto.doubled_at.is_empty())?;
-        let shards = self.buckets.get(&bucket)?.policy.shards()?;
+        let shards = self.buckets.get(&bucket)?.policy.shards?;
         let pieces = if auto.stage == Some(SplitStage::Doubled) { shards / 2 } else { shards };
         Some((0..pieces).map(|shard| auto.weight(shard)).collect())
     }
@@ -240,7 +240,7 @@ impl Layout {
                     .to_owned(),
             )
         };
-        Ok((policy, policy.shards().ok_or_else(quorum)?))
+        Ok((policy, policy.shards.ok_or_else(quorum)?))
     }
 }
 

@@ -8,6 +8,11 @@ use slipring_model::{BucketId, BucketName, BucketPolicy, limits};
 
 use super::{Applied, BucketEntry, HIDDEN_DATABASE, Layout, Refused, StandIns, TableId};
 
+/// Refuses a policy that is invalid.
+pub(super) fn check_policy(policy: &BucketPolicy) -> Result<(), Refused> {
+    policy.validate().map_err(|error| Refused::Impossible(error.to_string()))
+}
+
 impl Layout {
     pub(super) fn create_bucket(
         &mut self,
@@ -15,7 +20,7 @@ impl Layout {
         name: &BucketName,
         policy: &BucketPolicy,
     ) -> Result<Applied, Refused> {
-        policy.validate().map_err(Refused::Impossible)?;
+        check_policy(policy)?;
         if let Some((id, entry)) = self.buckets.iter().find(|(_, entry)| entry.name == *name) {
             return if entry.policy == *policy && !self.is_hidden(*id) {
                 Ok(Applied::Bucket(*id))
@@ -113,8 +118,8 @@ impl Layout {
             if policy.on_full != OnFull::Evict {
                 return Err(Refused::Impossible("max_bytes needs on_full = evict".to_owned()));
             }
-            let resized = BucketPolicy::try_from(policy.spec().with_max_bytes(max_bytes));
-            *policy = resized.map_err(|error| Refused::Impossible(error.message.to_string()))?;
+            policy.max_bytes = max_bytes;
+            check_policy(policy)?;
             self.epoch += 1;
         }
         Ok(Applied::Changed { epoch: self.epoch })
@@ -132,10 +137,10 @@ impl Layout {
         let is_expected = self.check_epoch(expected_epoch);
         let deleted = || Refused::Impossible("the bucket was deleted".to_owned());
         let policy = &mut self.buckets.get_mut(&bucket).ok_or_else(deleted)?.policy;
-        if policy.reads() != reads {
+        if policy.reads != reads {
             is_expected?;
-            let changed = BucketPolicy::try_from(policy.spec().with_reads(reads));
-            *policy = changed.map_err(|error| Refused::Impossible(error.message.to_string()))?;
+            policy.reads = reads;
+            check_policy(policy)?;
             self.epoch += 1;
         }
         Ok(Applied::Changed { epoch: self.epoch })
@@ -165,8 +170,9 @@ impl Layout {
                 // Their switch would replace the bucket by one with the former setting.
                 self.check_not_converting(*id)?;
                 self.check_not_rewinding(*id)?;
-                let policy = BucketPolicy::try_from(entry.policy.spec().with_size_limit(limit));
-                changed.push((*id, policy.map_err(|error| Refused::Impossible(error.message.to_string()))?));
+                let policy = entry.policy.clone().with_size_limit(limit);
+                check_policy(&policy)?;
+                changed.push((*id, policy));
             }
         }
         for (id, policy) in changed {

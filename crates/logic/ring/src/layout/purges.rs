@@ -119,7 +119,7 @@ impl Layout {
             if !self
                 .buckets
                 .get(bucket)
-                .is_some_and(|entry| entry.policy.spec().keeps_tombstones() && !entry.policy.is_global())
+                .is_some_and(|entry| entry.policy.keeps_tombstones() && !entry.policy.is_global())
             {
                 return Err(Refused::Impossible("the bucket has no purge of its own".to_owned()));
             }

@@ -31,7 +31,7 @@ impl Layout {
     }
 
     fn with_first_policy(mut self, bucket: BucketId, policy: &BucketPolicy) -> Result<Self, Refused> {
-        policy.validate().map_err(Refused::Impossible)?;
+        super::buckets::check_policy(policy)?;
         self.check_shards(policy)?;
         // A founder that holds the upgrade must store nothing that the previous release cannot read.
         if policy.level() > super::INTENTS_LEVEL {
@@ -48,7 +48,7 @@ impl Layout {
     #[must_use]
     pub fn shard_holders(&self, bucket: BucketId, shard: u8) -> Option<&Holders> {
         let entry = self.buckets.get(&bucket)?;
-        self.holders_in(entry.table(bucket), self.home(bucket, shard, entry.policy.shards()?))
+        self.holders_in(entry.table(bucket), self.home(bucket, shard, entry.policy.shards?))
     }
 
     /// The first voters of a shard.
@@ -71,7 +71,7 @@ impl Layout {
     /// Each shard of each strong bucket, with its home.
     pub fn shards(&self) -> impl Iterator<Item = (BucketId, u8, (TableId, PartitionId))> {
         self.buckets.iter().flat_map(move |(id, entry)| {
-            let shards = entry.policy.shards().unwrap_or(0);
+            let shards = entry.policy.shards.unwrap_or(0);
             (0..shards).map(move |shard| (*id, shard, (entry.table(*id), self.home(*id, shard, shards))))
         })
     }
@@ -84,7 +84,7 @@ impl Layout {
 
     /// Checks that the cluster can have the shards of one more bucket.
     pub(super) fn check_shards(&self, policy: &BucketPolicy) -> Result<(), Refused> {
-        let (shards, partitions) = (policy.shards().unwrap_or(0), self.partition_count());
+        let (shards, partitions) = (policy.shards.unwrap_or(0), self.partition_count());
         if u16::from(shards) > partitions {
             return Err(Refused::Impossible(format!(
                 "{shards} shards are more than the {partitions} partitions of the cluster: ask for fewer, or split the \
@@ -103,7 +103,7 @@ impl Layout {
 
     /// The founders are the targets, because a move that is under way may end without a look at the new shard.
     pub(super) fn note_founders(&mut self, bucket: BucketId) {
-        let Some(shards) = self.buckets.get(&bucket).and_then(|entry| entry.policy.shards()) else { return };
+        let Some(shards) = self.buckets.get(&bucket).and_then(|entry| entry.policy.shards) else { return };
         let of_shard = |shard| {
             let target = self.shard_holders(bucket, shard).map_or(&[][..], Holders::target);
             target.iter().map(|replica| replica.node).collect()

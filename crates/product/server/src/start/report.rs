@@ -75,7 +75,7 @@ fn note_ignored_preset(settings: &Settings, node: &Node) {
     }
     let has_leases = layout
         .bucket_named("default")
-        .is_some_and(|(_, entry)| entry.policy.reads() == slipring_model::bucket::ReadMode::Lease);
+        .is_some_and(|(_, entry)| entry.policy.reads == slipring_model::bucket::ReadMode::Lease);
     if settings.lease_reads && !has_leases {
         tracing::warn!(
             "lease_reads has no effect, because the cluster exists; change that for each database: slipring bucket set default \

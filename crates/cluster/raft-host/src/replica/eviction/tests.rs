@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use slipring_model::bucket::Eviction;
-use slipring_model::{BucketId, BucketSpec, Error, Position, Room};
+use slipring_model::{BucketId, BucketPolicy, Error, Position, Room};
 use slipring_replica::{Bucket, Proposal};
 use slipring_service::keyspace::{Header, Keyspace};
 use slipring_service::{Context, Kind, QUEUE_MARK};
@@ -34,7 +34,8 @@ struct Leader {
 impl Leader {
     fn new(policy: Eviction) -> Self {
         let name = "pages".parse().expect("a name");
-        let bucket = Bucket::open(BucketId(0), name, BucketSpec::durable(), Arc::new(MemoryEngine::new()), 4);
+        let bucket =
+            Bucket::open(BucketId(0), name, BucketPolicy::durable(), Arc::new(MemoryEngine::new()), 4);
         Self {
             bucket: bucket.expect("a bucket"),
             upkeep: Upkeep::default(),

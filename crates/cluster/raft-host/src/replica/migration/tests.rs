@@ -40,7 +40,7 @@ struct Leader {
 
 fn open(engine: &Arc<MemoryEngine>) -> Bucket {
     let name = "jobs".parse().expect("a name");
-    Bucket::open(BucketId(0), name, BucketPolicy::strong().spec(), engine.clone(), 4).expect("a bucket")
+    Bucket::open(BucketId(0), name, BucketPolicy::strong(), engine.clone(), 4).expect("a bucket")
 }
 
 fn records(engine: &dyn Engine) -> BTreeMap<Vec<u8>, Vec<u8>> {

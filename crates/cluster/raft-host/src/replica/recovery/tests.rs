@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use slipring_model::{BucketId, BucketSpec, Position, Room};
+use slipring_model::{BucketId, BucketPolicy, Position, Room};
 use slipring_raft::{Entry, EntryId, Totals};
 use slipring_replica::{Bucket, Proposal};
 use slipring_service::Context;
@@ -30,7 +30,7 @@ impl Crashed {
         let disk = Arc::new(FaultyEngine::new());
         let name = "strong".parse().expect("a name");
         let bucket =
-            Bucket::open(BucketId(0), name, BucketSpec::durable(), Arc::<FaultyEngine>::clone(&disk), 1);
+            Bucket::open(BucketId(0), name, BucketPolicy::durable(), Arc::<FaultyEngine>::clone(&disk), 1);
         let crashed = Self { disk, bucket: bucket.expect("a bucket") };
         let mut revision = 0;
         for index in 1..=LAST {

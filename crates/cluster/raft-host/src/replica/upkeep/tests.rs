@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use slipring_model::{BucketId, BucketSpec, Room};
+use slipring_model::{BucketId, BucketPolicy, Room};
 use slipring_replica::Bucket;
 use slipring_service::keyspace::{Header, Keyspace, ShardRecord, page_name};
 use slipring_service::{Context, Kind};
@@ -26,7 +26,8 @@ struct Leader {
 impl Leader {
     fn new() -> Self {
         let name = "jobs".parse().expect("a name");
-        let bucket = Bucket::open(BucketId(0), name, BucketSpec::durable(), Arc::new(MemoryEngine::new()), 4);
+        let bucket =
+            Bucket::open(BucketId(0), name, BucketPolicy::durable(), Arc::new(MemoryEngine::new()), 4);
         Self {
             bucket: bucket.expect("a bucket"),
             upkeep: Upkeep::default(),

@@ -246,7 +246,7 @@ fn out_of_order() -> Error {
 mod tests {
     use std::sync::Arc;
 
-    use slipring_model::{BucketId, BucketSpec, PartitionId};
+    use slipring_model::{BucketId, BucketPolicy, PartitionId};
     use slipring_service::{Cells, Context};
     use slipring_storage::{Engine, MemoryEngine, RecordKey, Write};
 
@@ -266,8 +266,9 @@ mod tests {
 
     fn bucket() -> (QuorumReplica, Arc<dyn Engine>) {
         let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
-        let (name, spec) = ("default".parse().expect("a name"), BucketSpec::durable());
-        let bucket = QuorumReplica::open(BucketId(0), name, spec, Arc::clone(&engine), 1).expect("a bucket");
+        let (name, policy) = ("default".parse().expect("a name"), BucketPolicy::durable());
+        let bucket =
+            QuorumReplica::open(BucketId(0), name, policy, Arc::clone(&engine), 1).expect("a bucket");
         (bucket, engine)
     }
 

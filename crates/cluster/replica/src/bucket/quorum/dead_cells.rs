@@ -152,7 +152,7 @@ mod tests {
     use std::sync::Arc;
 
     use slipring_model::limits::SCAN_PIECE_RECORDS;
-    use slipring_model::{Actor, BucketId, BucketSpec, Room};
+    use slipring_model::{Actor, BucketId, BucketPolicy, Room};
     use slipring_service::{Cells, Context, Scope};
     use slipring_storage::{Engine, MemoryEngine};
 
@@ -166,7 +166,7 @@ mod tests {
     fn bucket() -> QuorumReplica {
         let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
         let name = "default".parse().expect("a name");
-        QuorumReplica::open(BucketId(0), name, BucketSpec::durable(), engine, 1).expect("a bucket")
+        QuorumReplica::open(BucketId(0), name, BucketPolicy::durable(), engine, 1).expect("a bucket")
     }
 
     /// Runs a request on the key and all its cells.

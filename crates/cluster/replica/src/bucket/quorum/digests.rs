@@ -27,7 +27,7 @@ impl QuorumReplica {
                 // The note of a deleted key that must get rid of its losers may have been lost.
                 if let Some((conflicts, record)) = self.hooks.conflicts.as_ref().zip(record)
                     && cell.has_only_losers(None)
-                    && self.spec.service() == "kv"
+                    && self.policy.service == "kv"
                 {
                     conflicts.add(name, record);
                 }

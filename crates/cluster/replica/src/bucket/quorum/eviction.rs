@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use slipring_model::bucket::OnFull;
-use slipring_model::{BucketSpec, Error, Position, Room, record_name};
+use slipring_model::{BucketPolicy, Error, Position, Room, record_name};
 use slipring_storage::{Engine, PackedEngine, Write};
 use slipring_tasks::warn_limited;
 use smallvec::SmallVec;
@@ -87,14 +87,14 @@ pub(crate) struct Evictor {
 
 impl Evictor {
     /// The evictor of a bucket on `engine`, if its policy asks for one.
-    pub(crate) fn of(spec: &BucketSpec, engine: &dyn Engine) -> Option<Self> {
-        if spec.on_full() != OnFull::Evict {
+    pub(crate) fn of(policy: &BucketPolicy, engine: &dyn Engine) -> Option<Self> {
+        if policy.on_full != OnFull::Evict {
             return None;
         }
         let share = |limit: u64| limit / SHARE.1 * SHARE.0;
         let limit_of_node = Some(engine.space().limit).filter(|limit| *limit > 0).map(share);
         let bytes_of_node = limit_of_node.unwrap_or(u64::MAX / 2);
-        let bytes_max = spec.max_bytes().map_or(bytes_of_node, NonZeroU64::get);
+        let bytes_max = policy.max_bytes.map_or(bytes_of_node, NonZeroU64::get);
         let parts = (bytes_max / PART_BYTES).clamp(1, PARTS_MAX);
         Some(Self {
             parts: (0..parts).map(|_| RwLock::new(Index::new(bytes_max / parts))).collect(),

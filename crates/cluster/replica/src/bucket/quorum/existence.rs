@@ -84,7 +84,7 @@ impl QuorumReplica {
         } else if let Some(conflicts) = &self.hooks.conflicts
             && !is_of_kind(subkey, header.kind())
             && header.has_value()
-            && self.spec.service() == "kv"
+            && self.policy.service == "kv"
         {
             conflicts.add(key, record);
         }
@@ -144,7 +144,7 @@ impl QuorumReplica {
     /// # Errors
     /// A record is damaged, or the key has more than 80 MiB.
     pub fn displaced_members(&self, name: &Bytes, header: &Cell<'_>) -> Result<Vec<(Bytes, Vec<u8>)>, Error> {
-        if self.spec.service() != "kv" || header.cleared().is_none() || header.value(0).is_none() {
+        if self.policy.service != "kv" || header.cleared().is_none() || header.value(0).is_none() {
             return Ok(Vec::new());
         }
         let mut cells = cells_of(self, name, &mut 0)?;

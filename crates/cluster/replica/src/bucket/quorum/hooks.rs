@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use slipring_model::{BucketId, BucketSpec};
+use slipring_model::{BucketId, BucketPolicy};
 use slipring_storage::{Engine, PackedEngine};
 
 use super::eviction::Evictor;
@@ -28,13 +28,13 @@ pub(crate) struct QuorumHooks {
 
 impl QuorumHooks {
     /// The hooks that a policy asks for.
-    pub(crate) fn new(id: BucketId, spec: &BucketSpec, engine: &Arc<dyn Engine>) -> Self {
+    pub(crate) fn new(id: BucketId, policy: &BucketPolicy, engine: &Arc<dyn Engine>) -> Self {
         Self {
-            written: spec.is_global().then(Arc::default),
-            conflicts: (!spec.keeps_siblings() && spec.keeps_tombstones()).then(Arc::default),
-            packed: (!spec.is_strong()).then(|| Arc::new(PackedEngine::new(Arc::clone(engine), id))),
+            written: policy.is_global().then(Arc::default),
+            conflicts: (!policy.keeps_siblings() && policy.keeps_tombstones()).then(Arc::default),
+            packed: (!policy.is_strong()).then(|| Arc::new(PackedEngine::new(Arc::clone(engine), id))),
             summaries: Arc::default(),
-            evictor: Evictor::of(spec, engine.as_ref()).map(Arc::new),
+            evictor: Evictor::of(policy, engine.as_ref()).map(Arc::new),
             has_forgotten: Arc::default(),
         }
     }

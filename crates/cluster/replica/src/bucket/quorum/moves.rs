@@ -103,7 +103,7 @@ impl Partition {
 mod tests {
     use std::sync::Arc;
 
-    use slipring_model::{Actor, BucketId, BucketSpec, Dot, ErrorKind, Timestamp};
+    use slipring_model::{Actor, BucketId, BucketPolicy, Dot, ErrorKind, Timestamp};
     use slipring_service::{Cell, Change};
     use slipring_storage::{Engine, MemoryEngine, Write};
 
@@ -115,7 +115,7 @@ mod tests {
 
     fn open(engine: &Arc<dyn Engine>) -> QuorumReplica {
         let name = "default".parse().expect("a name");
-        QuorumReplica::open(BucketId(0), name, BucketSpec::durable(), Arc::clone(engine), 1)
+        QuorumReplica::open(BucketId(0), name, BucketPolicy::durable(), Arc::clone(engine), 1)
             .expect("a bucket")
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use slipring_model::{BucketSpec, Floors, PartitionId, Timestamp};
+use slipring_model::{BucketPolicy, Floors, PartitionId, Timestamp};
 use slipring_service::Retired;
 
 use super::early_sums::EarlySums;
@@ -47,18 +47,18 @@ pub(crate) struct QuorumPartition {
 
 impl QuorumPartition {
     /// The first state of each of `1 << bits` partitions.
-    pub(crate) fn all(spec: &BucketSpec, bits: u8) -> impl Iterator<Item = Self> {
+    pub(crate) fn all(policy: &BucketPolicy, bits: u8) -> impl Iterator<Item = Self> {
         // Two clusters would fold different sums, and only one of their registers could win.
-        let may_fold = !spec.keeps_siblings() && !spec.is_global();
+        let may_fold = !policy.keeps_siblings() && !policy.is_global();
         let empty = Self::default();
         (0..1_u32 << bits).map(move |_| Self {
             floors: Arc::clone(&empty.floors),
             retired: Arc::clone(&empty.retired),
             tombstones: Tombstones::new(bits),
             may_fold,
-            keeps_tombstones: spec.keeps_tombstones(),
-            is_global: spec.is_global(),
-            is_sloppy: spec.is_sloppy(),
+            keeps_tombstones: policy.keeps_tombstones(),
+            is_global: policy.is_global(),
+            is_sloppy: policy.is_sloppy(),
             ..Self::default()
         })
     }

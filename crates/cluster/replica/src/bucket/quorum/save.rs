@@ -73,7 +73,7 @@ impl QuorumReplica {
     fn saved(&self, name: &[u8], cell: &Cell<'_>) -> SavedRecord {
         let mut record = SavedRecord::of(name, cell);
         // No client of such a bucket sees a loser, unless it is small and merges.
-        if self.spec.service() == "kv" && !self.spec.keeps_siblings() {
+        if self.policy.service == "kv" && !self.policy.keeps_siblings() {
             if cell.value(0).is_none() {
                 record.writes.clear();
             }

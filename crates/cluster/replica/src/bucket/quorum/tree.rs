@@ -124,7 +124,7 @@ mod tests {
 
     use bytes::Bytes;
     use proptest::prelude::*;
-    use slipring_model::{Actor, BucketId, BucketSpec, Room};
+    use slipring_model::{Actor, BucketId, BucketPolicy, Room};
     use slipring_service::{Cells, Context, Scope};
     use slipring_storage::{Engine, MemoryEngine, Write};
 
@@ -136,7 +136,7 @@ mod tests {
 
     fn open(engine: &Arc<dyn Engine>) -> QuorumReplica {
         let name = "default".parse().expect("a name");
-        QuorumReplica::open(BucketId(0), name, BucketSpec::durable(), Arc::clone(engine), 1)
+        QuorumReplica::open(BucketId(0), name, BucketPolicy::durable(), Arc::clone(engine), 1)
             .expect("a bucket")
     }
 

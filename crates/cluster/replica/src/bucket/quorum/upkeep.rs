@@ -64,7 +64,7 @@ impl QuorumReplica {
                 break;
             }
             let mut guard = lock(part);
-            guard.quorum.awaits_floor = self.spec.is_global() && guard.expiries.is_due(times.drop_ms);
+            guard.quorum.awaits_floor = self.policy.is_global() && guard.expiries.is_due(times.drop_ms);
             if guard.is_over || !guard.expiries.is_due(times.now_ms) {
                 continue;
             }
@@ -87,7 +87,7 @@ impl QuorumReplica {
     /// The time up to which values may go. Another cluster may have renewed a value, until the purge shows that its writes have arrived.
     fn safe_drop_ms(&self, partition: &Partition, drop_ms: u64) -> u64 {
         // Planted bug: a region frees an expired key before the other regions have delivered their renewals.
-        match self.spec.is_global() && !planted("ExpireBeforeDelivery") {
+        match self.policy.is_global() && !planted("ExpireBeforeDelivery") {
             true => drop_ms.min(partition.quorum.floors.seen.expired_ms),
             false => drop_ms,
         }
@@ -207,7 +207,7 @@ impl QuorumReplica {
 mod tests {
     use std::sync::Arc;
 
-    use slipring_model::{Actor, BucketId, BucketSpec, Room};
+    use slipring_model::{Actor, BucketId, BucketPolicy, Room};
     use slipring_service::{Cells, Context};
     use slipring_storage::{Engine, MemoryEngine};
 
@@ -220,7 +220,7 @@ mod tests {
 
     fn open(engine: &Arc<dyn Engine>) -> QuorumReplica {
         let name = "default".parse().expect("a name");
-        QuorumReplica::open(BucketId(0), name, BucketSpec::durable(), Arc::clone(engine), BITS)
+        QuorumReplica::open(BucketId(0), name, BucketPolicy::durable(), Arc::clone(engine), BITS)
             .expect("a bucket")
     }
 

@@ -182,7 +182,7 @@ impl<'b> Writer<'b> {
 
     fn new(bucket: &'b QuorumReplica, items: usize) -> Self {
         // In memory a batch saves nothing.
-        let is_batching = items > 1 && bucket.spec.engine() == EngineKind::Disk;
+        let is_batching = items > 1 && bucket.policy.engine == EngineKind::Disk;
         let size = if is_batching { items.min(BATCH_ITEMS_MAX) } else { 1 };
         Self {
             bucket,
@@ -275,7 +275,7 @@ impl<'b> Writer<'b> {
 mod tests {
     use std::sync::Arc;
 
-    use slipring_model::{Actor, BucketId, BucketSpec, PartitionId, Room, limits};
+    use slipring_model::{Actor, BucketId, BucketPolicy, PartitionId, Room, limits};
     use slipring_service::keyspace::{Header, KeyUse, Keyspace, MemberChange, Members, Subkey};
     use slipring_service::{Kind, Scope};
     use slipring_storage::Engine;
@@ -285,7 +285,8 @@ mod tests {
 
     fn bucket(engine: impl Engine) -> QuorumReplica {
         let name = "default".parse().expect("a name");
-        QuorumReplica::open(BucketId(0), name, BucketSpec::durable(), Arc::new(engine), 4).expect("a bucket")
+        QuorumReplica::open(BucketId(0), name, BucketPolicy::durable(), Arc::new(engine), 4)
+            .expect("a bucket")
     }
 
     /// Adds one to each key. Returns the numbers before, or `None` for a failure.

@@ -234,7 +234,7 @@ impl Partition {
 mod tests {
     use std::sync::Arc;
 
-    use slipring_model::{Actor, BucketId, BucketSpec, Room};
+    use slipring_model::{Actor, BucketId, BucketPolicy, Room};
     use slipring_service::{Cells, Context};
     use slipring_storage::faults::FaultyEngine;
     use slipring_storage::{Engine, Error, MemoryEngine, Write};
@@ -247,7 +247,7 @@ mod tests {
 
     fn open(engine: &Arc<dyn Engine>) -> QuorumReplica {
         let name = "default".parse().expect("a name");
-        QuorumReplica::open(BucketId(0), name, BucketSpec::durable(), Arc::clone(engine), BITS)
+        QuorumReplica::open(BucketId(0), name, BucketPolicy::durable(), Arc::clone(engine), BITS)
             .expect("a bucket")
     }
 

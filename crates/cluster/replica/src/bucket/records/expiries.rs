@@ -289,7 +289,7 @@ impl RecordStore {
 
     /// Whether its keys end when their last cell expires. In `kv`, an empty header is an empty string.
     pub(crate) fn ends_with_last_cell(&self) -> bool {
-        self.spec.service() != "kv"
+        self.policy.service != "kv"
     }
 }
 

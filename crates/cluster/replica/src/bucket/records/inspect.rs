@@ -52,7 +52,7 @@ impl RecordStore {
             !outline.has_more
         };
         // The cells of a strong bucket are pages, and no members.
-        if !self.spec.is_strong() {
+        if !self.policy.is_strong() {
             self.scan_members(header, position.of_cells(), visit)?;
         }
         let is_paged = cell.kind() == Kind::PagedString;

@@ -62,7 +62,7 @@ mod tests {
     use std::time::Duration;
 
     use parking_lot::Mutex;
-    use slipring_model::{BucketId, BucketSpec};
+    use slipring_model::{BucketId, BucketPolicy};
     use slipring_service::{Cell, Change};
     use slipring_storage::{Engine, Error, MemoryEngine, RecordKey, Write};
     use tokio::task::yield_now;
@@ -136,7 +136,7 @@ mod tests {
         let engine = Arc::new(Waiting { engine: MemoryEngine::new(), another: Mutex::new(another) });
         let name = "default".parse().expect("a name");
         let bucket =
-            QuorumReplica::open(BucketId(0), name, BucketSpec::durable(), engine, 1).expect("a bucket");
+            QuorumReplica::open(BucketId(0), name, BucketPolicy::durable(), engine, 1).expect("a bucket");
         let value = Change::Put { value: vec![0; LARGE_BYTES].into(), expires_at: None, seen: None };
         let mut cell = Vec::new();
         Cell::default()

@@ -99,7 +99,7 @@ impl RecordStore {
     /// Checks that a new write can still reach the target of a conversion, and the other clusters of a global bucket.
     fn check_deliverable(&self) -> Result<(), Error> {
         // The leader of a shard defers whole requests instead, and its upkeep goes on.
-        if !self.spec.is_strong() {
+        if !self.policy.is_strong() {
             self.capture.check_unsealed()?;
         }
         if self.hooks.written.as_ref().is_some_and(|written| written.is_closed()) {
@@ -159,7 +159,7 @@ impl RecordStore {
         let Difference { before, is_kept, was, is } = *difference;
         let has_value = is_kept && is.is_live;
         // On disk, a new record needs space of its own until compaction removes the old one, even with the same length.
-        let is_smaller = after < before || self.spec.engine() == EngineKind::Memory && growth == 0;
+        let is_smaller = after < before || self.policy.engine == EngineKind::Memory && growth == 0;
         let expires_earlier = is.end.unwrap_or(u64::MAX) < was.end.unwrap_or(u64::MAX);
         let size = |is_live: bool, bytes: usize| if is_live { (key.len() + bytes) as i64 } else { 0 };
         demand.added += growth as u64;
@@ -193,7 +193,7 @@ impl RecordStore {
 
     /// Whether deletions still have their share of the room after a consumer has added some bytes.
     fn has_room_for_consumer(&self, added: u64) -> bool {
-        if self.spec.engine() == EngineKind::Memory {
+        if self.policy.engine == EngineKind::Memory {
             return self.engine.room_for_copy(added) == Room::Ample;
         }
         let kept = self.engine.space().reserve / DELETION_SHARE;
@@ -208,7 +208,7 @@ impl RecordStore {
         room: Room,
         others: Room,
     ) -> Result<(), Error> {
-        let is_in_memory = self.spec.engine() == EngineKind::Memory;
+        let is_in_memory = self.policy.engine == EngineKind::Memory;
         let may_use_reserve = demand.frees_space(purpose)
             || purpose == Purpose::Consume && self.has_room_for_consumer(demand.added);
         match (room.max(others), may_use_reserve) {
@@ -238,7 +238,7 @@ mod tests {
     use std::sync::Arc;
 
     use slipring_model::bucket::OnFull;
-    use slipring_model::{Actor, BucketId, BucketSpec, PartitionId, Position};
+    use slipring_model::{Actor, BucketId, BucketPolicy, PartitionId, Position};
     use slipring_service::{Cells, Context};
     use slipring_storage::faults::FaultyEngine;
     use slipring_storage::{Engine, MemoryEngine};
@@ -246,8 +246,8 @@ mod tests {
     use super::*;
     use crate::bucket::{CellAddress, QuorumReplica, Refusal};
 
-    fn open(engine: Arc<dyn Engine>, spec: BucketSpec) -> QuorumReplica {
-        QuorumReplica::open(BucketId(0), "default".parse().expect("a name"), spec, engine, 1)
+    fn open(engine: Arc<dyn Engine>, policy: BucketPolicy) -> QuorumReplica {
+        QuorumReplica::open(BucketId(0), "default".parse().expect("a name"), policy, engine, 1)
             .expect("a bucket")
     }
 
@@ -274,7 +274,7 @@ mod tests {
     #[test]
     fn scarce_room_allows_deletions_and_spent_room_allows_none() {
         let disk = FaultyEngine::new();
-        let bucket = open(Arc::new(disk.clone()), BucketSpec::durable());
+        let bucket = open(Arc::new(disk.clone()), BucketPolicy::durable());
         let here = |room, change: &dyn Fn(&mut Cells<'_>)| {
             disk.set_room(room);
             let here = run(&bucket, b"a", Room::Ample, change);
@@ -300,7 +300,7 @@ mod tests {
 
     #[test]
     fn rejection_does_not_blame_the_node_of_the_client() {
-        let bucket = open(Arc::new(FaultyEngine::new()), BucketSpec::durable());
+        let bucket = open(Arc::new(FaultyEngine::new()), BucketPolicy::durable());
         let error = bucket
             .admit_without_room(&Demand::default(), Purpose::Consume, Room::Spent, Room::Ample)
             .expect_err("the disk is full");
@@ -309,12 +309,12 @@ mod tests {
 
     #[test]
     fn scarce_room_refuses_copies_but_accepts_tombstones() {
-        let source = open(Arc::new(MemoryEngine::new()), BucketSpec::cache());
+        let source = open(Arc::new(MemoryEngine::new()), BucketPolicy::cache());
         let put =
             run(&source, b"a", Room::Ample, |cells| cells.put("value", None)).expect("put").expect("a cell");
         let gone = run(&source, b"a", Room::Ample, |cells| cells.remove()).expect("removed").expect("a cell");
         let disk = FaultyEngine::new();
-        let bucket = open(Arc::new(disk.clone()), BucketSpec::durable());
+        let bucket = open(Arc::new(disk.clone()), BucketPolicy::durable());
         let merge = |position, cell: &[u8]| match bucket.merge(Position(position), b"a", cell, 1) {
             Ok(()) => Ok(()),
             Err(Refusal::Failed(error)) => Err(error.kind),
@@ -332,7 +332,7 @@ mod tests {
     #[test]
     fn refused_write_leaves_no_buffer() {
         let disk = FaultyEngine::new();
-        let bucket = open(Arc::new(disk.clone()), BucketSpec::durable());
+        let bucket = open(Arc::new(disk.clone()), BucketPolicy::durable());
         disk.set_room(Room::Scarce);
         assert_eq!(run(&bucket, b"a", Room::Ample, |cells| cells.put(vec![0; 100_000], None)), FULL);
         assert_eq!(bucket.partition(Position(0)).scratch.capacity(), 0);
@@ -341,7 +341,7 @@ mod tests {
     #[test]
     fn full_memory_accepts_values_that_do_not_grow() {
         let engine = Arc::new(MemoryEngine::new());
-        let bucket = open(engine.clone(), BucketSpec::cache().with_on_full(OnFull::Refuse));
+        let bucket = open(engine.clone(), BucketPolicy::cache().with_on_full(OnFull::Refuse));
         let put = |key: &[u8], value: &'static str| {
             run(&bucket, key, Room::Ample, |cells| cells.put(value, None)).is_ok()
         };

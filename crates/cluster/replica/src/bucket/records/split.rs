@@ -26,7 +26,7 @@ impl RecordStore {
         Self {
             id: self.id,
             name: self.name.clone(),
-            spec: self.spec.clone(),
+            policy: self.policy.clone(),
             engine: self.engine.clone(),
             spaces: self.spaces.clone(),
             shards: self.shards.clone(),
@@ -67,7 +67,7 @@ mod tests {
     use std::collections::BTreeSet;
     use std::sync::Arc;
 
-    use slipring_model::{Actor, BucketId, BucketSpec, Dot, Error, Position, Room};
+    use slipring_model::{Actor, BucketId, BucketPolicy, Dot, Error, Position, Room};
     use slipring_service::{Cell, Context};
     use slipring_storage::MemoryEngine;
 
@@ -81,7 +81,7 @@ mod tests {
     fn bucket() -> QuorumReplica {
         let name = "default".parse().expect("a name");
         let engine = Arc::new(MemoryEngine::new());
-        QuorumReplica::open(BucketId(0), name, BucketSpec::durable(), engine, 1).expect("a bucket")
+        QuorumReplica::open(BucketId(0), name, BucketPolicy::durable(), engine, 1).expect("a bucket")
     }
 
     /// Writes a key that expires at once. Returns its dot.

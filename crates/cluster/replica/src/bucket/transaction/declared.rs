@@ -98,7 +98,7 @@ impl Transaction<'_> {
             Err(error) => return unchanged(Err(error)),
         }
         // A partition may begin to move while its only copy waits for the disk. The changed members are known only here.
-        let needs_bundle = !address.is_alone || bucket.spec.durability() == Durability::Fsync;
+        let needs_bundle = !address.is_alone || bucket.policy.durability == Durability::Fsync;
         let executed = self.commit_for_quorum(purpose, address, needs_bundle)?;
         if let Some(journal) = &bucket.hooks.conflicts {
             for (name, record) in &conflicts {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use slipring_model::{Actor, BucketId, BucketSpec, Dot, Room, record_name};
+use slipring_model::{Actor, BucketId, BucketPolicy, Dot, Room, record_name};
 use slipring_service::{Cells, Context, Scope, Value};
 use slipring_storage::MemoryEngine;
 
@@ -119,7 +119,7 @@ impl Replicas {
     fn new(count: usize) -> Self {
         let open = |_| {
             let (name, engine) = ("default".parse().expect("a name"), Arc::new(MemoryEngine::new()));
-            QuorumReplica::open(BucketId(0), name, BucketSpec::durable(), engine, 1).expect("a bucket")
+            QuorumReplica::open(BucketId(0), name, BucketPolicy::durable(), engine, 1).expect("a bucket")
         };
         Self((0..count).map(open).collect())
     }

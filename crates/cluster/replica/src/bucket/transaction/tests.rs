@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use slipring_model::{Actor, BucketId, BucketSpec, ErrorKind, Room, limits, record_name};
+use slipring_model::{Actor, BucketId, BucketPolicy, ErrorKind, Room, limits, record_name};
 use slipring_service::{Cell, Cells, Context, Queried, Query, Rules, Scope};
 use slipring_storage::{Engine, MemoryEngine};
 
@@ -15,7 +15,7 @@ const KEYS: [&[u8]; 3] = [b"{t}a", b"{t}b", b"{t}c"];
 fn bucket() -> QuorumReplica {
     let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
     let name = "default".parse().expect("a name");
-    QuorumReplica::open(BucketId(0), name, BucketSpec::durable(), engine, 1).expect("a bucket")
+    QuorumReplica::open(BucketId(0), name, BucketPolicy::durable(), engine, 1).expect("a bucket")
 }
 
 /// Runs a transaction as a batch of one.

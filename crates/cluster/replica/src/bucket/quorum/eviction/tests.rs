@@ -13,9 +13,10 @@ use crate::bucket::{CellAddress, QuorumReplica};
 const VALUE: &str = "a value of forty bytes, as in many caches";
 
 fn cache(max_bytes: Option<u64>, engine: &Arc<MemoryEngine>) -> QuorumReplica {
-    let spec = BucketSpec::cache().with_max_bytes(max_bytes.and_then(NonZeroU64::new));
+    let policy = BucketPolicy::cache().with_max_bytes(max_bytes.and_then(NonZeroU64::new));
     let name = "cache".parse().expect("a name");
-    QuorumReplica::open(BucketId(1), name, spec, Arc::clone(engine) as Arc<dyn Engine>, 1).expect("a bucket")
+    QuorumReplica::open(BucketId(1), name, policy, Arc::clone(engine) as Arc<dyn Engine>, 1)
+        .expect("a bucket")
 }
 
 /// Runs a request on the key with this number.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use slipring_model::{Actor, BucketId, BucketSpec, Room};
+use slipring_model::{Actor, BucketId, BucketPolicy, Room};
 use slipring_service::{Bundle, Cells, Context, Scope};
 use slipring_storage::{Engine, MemoryEngine};
 
@@ -26,7 +26,7 @@ impl Replica {
     fn on(engine: Arc<dyn Engine>) -> Self {
         let name = "default".parse().expect("a name");
         let bucket =
-            QuorumReplica::open(BucketId(0), name, BucketSpec::durable(), engine, 1).expect("a bucket");
+            QuorumReplica::open(BucketId(0), name, BucketPolicy::durable(), engine, 1).expect("a bucket");
         Self { bucket, floors: Floors::default(), actor: ACTOR }
     }
 

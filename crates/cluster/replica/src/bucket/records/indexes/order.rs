@@ -175,7 +175,7 @@ mod tests {
     use std::sync::Arc;
 
     use slipring_model::limits::{SCAN_PIECE_RECORDS, SUBKEY_BYTES_MAX};
-    use slipring_model::{Actor, BucketId, BucketSpec, Room};
+    use slipring_model::{Actor, BucketId, BucketPolicy, Room};
     use slipring_service::{Cells, Context, Scope};
     use slipring_storage::{Engine, MemoryEngine};
 
@@ -202,7 +202,7 @@ mod tests {
     fn bucket() -> QuorumReplica {
         let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
         let name = "default".parse().expect("a name");
-        QuorumReplica::open(BucketId(0), name, BucketSpec::durable(), engine, 1).expect("a bucket")
+        QuorumReplica::open(BucketId(0), name, BucketPolicy::durable(), engine, 1).expect("a bucket")
     }
 
     fn run(bucket: &QuorumReplica, change: impl Fn(&mut Cells<'_>)) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use fastrand::Rng;
-use slipring_model::{BucketId, BucketSpec, Bug, Room};
+use slipring_model::{BucketId, BucketPolicy, Bug, Room};
 use slipring_service::keyspace::{Header, Keyspace, page_name};
 use slipring_service::{Cells, Context, Kind, Scope};
 use slipring_storage::MemoryEngine;
@@ -32,7 +32,7 @@ struct Leader {
 
 fn bucket() -> ShardState {
     let name = "strong".parse().expect("a name");
-    Bucket::open(BucketId(0), name, BucketSpec::durable(), Arc::new(MemoryEngine::new()), 1)
+    Bucket::open(BucketId(0), name, BucketPolicy::durable(), Arc::new(MemoryEngine::new()), 1)
         .expect("a bucket")
         .shard
 }

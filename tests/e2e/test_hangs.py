@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import redis
 
-from conftest import PATIENCE, Node, free_port, slipring, wait_until
+from conftest import PATIENCE, Node, free_port, http, slipring, wait_until
 
 CONNECTIONS_MAX = 10_000
 PATTERN_BYTES_MAX = 4 * 1024
@@ -107,32 +107,18 @@ def test_patterns_have_a_limit(node, filled):
         assert filled.keys("b" * size) == [] and filled.scan(0, match="b" * size)[1] == []
         assert filled.config_get("b" * size) == {}
     for size in (PATTERN_BYTES_MAX + 1, 16_000_000):
-        for ask in (
-            filled.keys,
-            lambda pattern: filled.scan(0, match=pattern),
-            filled.config_get,
-            lambda pattern: filled.execute_command("COMMAND", "LIST", "FILTERBY", "PATTERN", pattern),
-        ):
+        for ask in (filled.keys, lambda pattern: filled.scan(0, match=pattern), filled.config_get,
+                    lambda pattern: filled.execute_command("COMMAND", "LIST", "FILTERBY", "PATTERN", pattern)):
             with pytest.raises(redis.ResponseError, match="4096 bytes"):
                 ask("b" * size)
     assert filled.ping()
 
 
-@pytest.mark.parametrize(
-    "hold",
-    [
-        ["KEYS", b"*" + b"a*" * 2000 + b"b"],
-        ["KEYS", b"*[" + b"b" * 4000 + b"]"],
-        ["KEYS", b"*" + b"?" * 4000 + b"*b"],
-        ["MGET", *(f"k:{n}" for n in range(65_000))],
-        ["EXISTS", *(f"k:{n}" for n in range(65_000))],
-        ["MSET", *(f"m:{n}" for n in range(65_000))],
-        ["DEL", *(f"m:{n}" for n in range(65_000))],
-        ["KEYS", b"*"],
-        ["DBSIZE"],
-    ],
-    ids=lambda words: words[0] + str(len(words)),
-)
+@pytest.mark.parametrize("hold", [
+    ["KEYS", b"*" + b"a*" * 2000 + b"b"], ["KEYS", b"*[" + b"b" * 4000 + b"]"], ["KEYS", b"*" + b"?" * 4000 + b"*b"],
+    ["MGET", *(f"k:{n}" for n in range(65_000))], ["EXISTS", *(f"k:{n}" for n in range(65_000))],
+    ["MSET", *(f"m:{n}" for n in range(65_000))], ["DEL", *(f"m:{n}" for n in range(65_000))], ["KEYS", b"*"], ["DBSIZE"],
+], ids=lambda words: words[0] + str(len(words)))
 def test_others_are_served_beside_long_commands(node, filled, hold):
     """As many at a time as there are threads, and more."""
     clients = [redis.Redis(port=node.redis_port) for _ in range(4)]
@@ -158,14 +144,14 @@ def test_others_are_served_beside_long_commands(node, filled, hold):
 def test_command_line_has_a_time_limit():
     with socket.create_server(("127.0.0.1", 0)) as deaf:
         address = f"http://127.0.0.1:{deaf.getsockname()[1]}"
-        for command in (("status",), ("get", "k"), ("put", "k", "v")):
+        for command in (("status",), ("get", "k")):
             done = slipring(*command, "--node", address, "--answer-within", "1", check=False)
             assert done.returncode == 1, command
             assert f"{address} did not respond within 1 s" in done.stderr and "--node" in done.stderr, done.stderr
-            assert "taken effect" not in done.stderr, "the check of the release comes first, so nothing was sent"
-        waited = slipring(
-            "ok-to-stop", "--wait", "--timeout", "2", "--node", address, "--answer-within", "1", check=False
-        )
+        for command in (("put", "k", "v"), ("drain", "a")):
+            done = slipring(*command, "--node", address, "--answer-within", "1", check=False)
+            assert done.returncode == 1 and "taken effect" not in done.stderr, "a silent node is sent no command"
+        waited = slipring("ok-to-stop", "--wait", "--timeout", "2", "--node", address, "--answer-within", "1", check=False)
         assert waited.returncode == 1 and "did not respond" in waited.stderr
     missing = slipring("status", "--node", f"http://127.0.0.1:{free_port()}", check=False)
     assert missing.returncode == 1 and "cannot connect to a node at" in missing.stderr

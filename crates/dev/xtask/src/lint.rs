@@ -1,4 +1,4 @@
-//! Linters for all languages of the repository, and the check of licences and duplicates.
+//! Linters for all languages of the repository, and the checks of libraries: licences, duplicates and advisories.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -6,6 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 use xtask::build::{NO_FLAGS, SIMULATOR_CLI, plain_target};
 use xtask::shell::{output, root, run_in, run_with, words};
+use xtask::tally::MissingTool;
 use xtask::{tools, workspace};
 
 use crate::small_program::CORE;
@@ -186,6 +187,21 @@ fn python(files: &[&str]) -> Result<()> {
 pub(crate) fn libraries() -> Result<()> {
     let line = ["--workspace", "--all-features", "check", "--hide-inclusion-graph", "licenses", "bans"];
     run_with(&tools::CARGO_DENY.install()?, &line, &[])
+}
+
+/// Checks all libraries against the advisories of RustSec. It is skipped where their database cannot be fetched.
+///
+/// The result changes without a commit, so the usual run does not include it.
+pub(crate) fn advisories() -> Result<()> {
+    /// A firewall may drop the connection in silence.
+    const FETCH_SECONDS_MAX: &str = "60";
+    let deny = tools::CARGO_DENY.install()?;
+    let fetch = ["--kill-after=5", FETCH_SECONDS_MAX, &deny, "fetch", "db"];
+    if let Err(error) = run_with("timeout", &fetch, &[("GIT_TERMINAL_PROMPT", "0")]) {
+        println!("{error:#}");
+        bail!(MissingTool("the advisory database is out of reach".to_owned()));
+    }
+    run_with(&deny, &["--workspace", "--all-features", "check", "--disable-fetch", "advisories"], &[])
 }
 
 #[cfg(test)]

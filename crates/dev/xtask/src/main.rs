@@ -80,6 +80,8 @@ enum Task {
     Sim(Passed),
     /// Check everything that needs no test: format, lints, licences, the manual, and all of `tidy`.
     Check,
+    /// Check all libraries for known vulnerabilities. Skipped if the advisory database cannot be fetched.
+    Advisories,
     /// Check the source files without a build: dependencies of crates, circles of files, module headers.
     Tidy,
     /// Build the manual in target/book, and check all links and anchors. Installs missing tools.
@@ -134,6 +136,7 @@ fn main() -> ExitCode {
     let done = match Cli::parse().task {
         Task::Test(options) => return runs::run(&options).unwrap_or_else(|error| exit_code(Err(error))),
         Task::Check => return runs::run_plan(&suite::lints()),
+        Task::Advisories => return runs::run_plan(&[step::Step::Advisories]),
         Task::Tidy => return runs::run_plan(&suite::TIDY),
         Task::Unit { name, arguments } => unit(&name, &arguments),
         Task::E2e(passed) => end_to_end(&passed.arguments),

@@ -53,6 +53,7 @@ pub(crate) fn all(packages: &[Package]) -> Vec<Part> {
         }
     }
     add("lints", &[Step::ClippyAllFeatures, Step::ClippyOtherWorkspaces]);
+    add("advisories", &[Step::Advisories]);
     add("features", &[Step::ClippyEachFeature]);
     add("docs", &[Step::Rustdoc, Step::AllDocExamples]);
     add("library", &[Step::OutsideProgram]);

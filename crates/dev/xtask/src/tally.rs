@@ -22,6 +22,8 @@ const ACCEPTED_IN_CI: &[&str] = &[
     "its program has no TLS",
     "redis-server has no leader",
     "expected failure",
+    // The machine has no access to the internet.
+    "advisory database is out of reach",
     // A shallow clone, or a source archive.
     "lacks the commit of the last release",
 ];

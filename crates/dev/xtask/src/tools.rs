@@ -280,7 +280,7 @@ pub struct RustProgram {
     version: &'static str,
 }
 
-/// Checks licences and duplicates of libraries.
+/// Checks the licences, duplicates and advisories of libraries.
 pub const CARGO_DENY: RustProgram = RustProgram { name: "cargo-deny", version: "0.19.0" };
 /// Builds the manual.
 pub const MDBOOK: RustProgram = RustProgram { name: "mdbook", version: "0.5.2" };

@@ -6,6 +6,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use http::HeaderMap;
 use jiff::Timestamp;
+use jiff::civil::date;
+use jiff::fmt::temporal::Pieces;
 use jiff::fmt::{rfc2822, strtime};
 use jiff::tz::Offset;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
@@ -54,7 +56,7 @@ pub(crate) fn http_time(time_ms: u64) -> String {
 /// The Unix seconds of a time in a header: a date of HTTP, or a date of a mail, which many clients send instead.
 pub(crate) fn from_http_time(text: &str) -> Option<u64> {
     match httpdate::parse_http_date(text) {
-        Ok(time) => seconds(time.try_into().ok()?),
+        Ok(time) => Some(time.duration_since(UNIX_EPOCH).ok()?.as_secs()),
         Err(_) => seconds(rfc2822::DateTimeParser::new().parse_timestamp(text).ok()?),
     }
 }
@@ -67,7 +69,10 @@ pub(crate) fn from_compact_time(text: &str) -> Option<u64> {
 
 /// The Unix seconds of a time with a zone, such as `2013-05-24T00:00:00.000Z`.
 pub(crate) fn from_iso_time(text: &str) -> Option<u64> {
-    seconds(text.trim().parse().ok()?)
+    // A `Timestamp` lacks the last day of the year 9999, which clients write for "never".
+    let pieces = Pieces::parse(text.trim()).ok()?;
+    let local = pieces.date().to_datetime(pieces.time()?).duration_since(date(1970, 1, 1).into());
+    (local.as_secs() - i64::from(pieces.to_numeric_offset()?.seconds())).try_into().ok()
 }
 
 /// The form of a time that [`from_compact_time`] reads.
@@ -97,6 +102,7 @@ mod tests {
         assert_eq!(from_http_time("Friday, 24-May-13 00:00:01 GMT"), Some(1_369_353_601));
         assert_eq!(from_iso_time("2013-05-24T02:00:01.999+02:00"), Some(1_369_353_601));
         assert_eq!(from_iso_time("2013-05-24T00:00:01"), None);
+        assert_eq!(from_iso_time("9999-12-31T23:59:59Z"), Some(253_402_300_799));
         assert!(http_time(u64::MAX).contains("9999") && xml_time(u64::MAX).starts_with("9999"));
         for wrong in ["", "20130524", "20131324T000000Z", "2013052ä000000Z", "20130524T000000Z0"] {
             assert_eq!(from_compact_time(wrong), None, "{wrong}");

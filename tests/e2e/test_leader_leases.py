@@ -85,8 +85,7 @@ def test_flag_gives_all_databases_leases_and_a_backup_keeps_them(tmp_path):
             node, "POST", "/v1/backups/steps", b"\0\0", {"Content-Type": "application/octet-stream"}
         )
         assert status == 200 and b'"with_leases"' in catalogue and b'"reads"' not in catalogue
-        shown = strong.bucket(node, "default")
-        assert shown["reads"] == "lease" and "reads" not in shown["policy"]
+        assert strong.bucket(node, "default")["policy"]["reads"] == "lease"
         texts = [path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()]
         (manifest,) = (text for text in texts if b'"policy"' in text)
         saved = next(one for one in json.loads(manifest.splitlines()[1])["buckets"] if one["name"] == "default")

@@ -257,7 +257,7 @@ def test_databases_of_a_configuration_share_its_limit_and_a_restore_keeps_it(tmp
         # The command line of release 0.1.3 refuses a policy with a field that it does not know.
         _, catalogue = ask(node, "POST", "/v1/backups/steps", b"\0\0", {"Content-Type": "application/octet-stream"})
         assert b'"size_limits"' in catalogue and b'"limit_scope"' not in catalogue
-        assert not {"eviction", "limit_scope"} & strong.bucket(node, "default")["policy"].keys()
+        assert {"eviction", "limit_scope"} <= strong.bucket(node, "default")["policy"].keys()
     with running(1, "--profile", "redis") as cluster:
         (node,) = cluster.nodes
         backup("restore", saved, node=node)

@@ -76,7 +76,7 @@ fn status(world: &mut World, host: usize) -> Result<Status, Violation> {
 pub(crate) fn become_whole(world: &mut World) -> Result<(), Violation> {
     let end_ms = world.journal.now_ms() + PATIENCE_MS;
     loop {
-        let wholeness = status(world, 0)?.wholeness;
+        let wholeness = status(world, 0)?.stop_advice.wholeness;
         if wholeness.is_whole {
             return Ok(());
         }

@@ -53,10 +53,4 @@ impl<'n> Internals<'n> {
         let running = &self.node.running;
         Box::pin(async move { running.decide(&running.local.view()).await.waits })
     }
-
-    /// [`Node::status`] as JSON, with the release number of this node and of each member as `version`.
-    #[must_use]
-    pub fn status_json(self) -> BoxFuture<'n, serde_json::Value> {
-        Box::pin(async move { self.node.running.versioned_status().await.to_json() })
-    }
 }

@@ -85,6 +85,7 @@ pub use explain::{CopyReport, Explanation, Version};
 pub use host::WeakNode;
 pub use internals::Internals;
 pub use key_usage::{HotKeyReport, LargeKeyPage};
+pub use move_progress::MoveProgress;
 pub use node::{Force, Node};
 pub use plan::Proposal;
 #[doc(hidden)]
@@ -93,7 +94,7 @@ pub use rewinds::BucketRewinds;
 pub use rivals::dismiss_rival;
 pub use service_table::{RedisAnswer, RedisOutcome, RedisTarget, RedisTurn, ServiceCommand};
 pub use settings::{SettingError, Settings, check_settings};
-pub use shard_status::{ReplicaStatus, ShardStatus};
+pub use shard_status::{ReplicaStatus, ShardStatus, StrongBucketStatus};
 pub use slipring_accounts as accounts;
 pub use slipring_bootstrap::{Losses, RecoverError, Remains, Rival, StartError, recover};
 #[doc(hidden)]
@@ -123,7 +124,7 @@ pub use slipring_requests::{note_resolved, resolved_under};
 pub use slipring_security as security;
 pub use slipring_transport::{ClusterLink, LinkListener, LinkSession};
 pub use slipring_wire::{GroupPlace, HotKey, LargeKey, OwnLag, OwnLoad, OwnShard, OwnStatus, Winner};
-pub use status::{BucketStatus, LayoutGroupStatus, NodeStatus, Status, StopAdvice};
+pub use status::{BucketStatus, LayoutGroupStatus, NodeStatus, Status, StopAdvice, WaitStatus};
 #[doc(hidden)]
 pub use stops::StopReservation;
 pub use tokens::{AuthorityStatus, TokenStatus};

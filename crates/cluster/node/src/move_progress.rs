@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use slipring_model::{Moment, PartitionId};
 use slipring_raft_host::Shards;
 use slipring_requests::{LocalNode, Ranges};
@@ -25,11 +25,14 @@ const SPEED_WINDOW: Duration = Duration::from_secs(30);
 const READING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The progress of all moves. Each figure is an estimate, and `None` while it is unknown.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct MoveProgress {
-    pub(crate) bytes_left: Option<u64>,
-    pub(crate) bytes_per_second: Option<u64>,
-    pub(crate) seconds_left: Option<u64>,
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveProgress {
+    /// The bytes that still have to move.
+    pub bytes_left: Option<u64>,
+    /// The recent speed.
+    pub bytes_per_second: Option<u64>,
+    /// The time until the last move ends.
+    pub seconds_left: Option<u64>,
 }
 
 /// What a node remembers of the moves between two requests for its status.

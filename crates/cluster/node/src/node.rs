@@ -413,7 +413,7 @@ impl Node {
 
     /// The state of the cluster as this node sees it. Each member reports its own part.
     pub async fn status(&self) -> Status {
-        self.running.versioned_status().await.status
+        self.running.status().await
     }
 
     /// The layout group as this node sees it.

@@ -174,7 +174,7 @@ impl Running {
             && let Some(report) = self.status_of(node).await
         {
             health.has_clients = report.has_clients;
-            let led = report.own.shards.iter().filter(|shard| shard.leader == Some(node) && shard.is_whole);
+            let led = report.shards.iter().filter(|shard| shard.leader == Some(node) && shard.is_whole);
             health.leads = led.map(|shard| (BucketId(shard.bucket), shard.shard)).collect();
         }
     }

@@ -3,12 +3,9 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
-use slipring_model::{BucketId, NodeId, limits};
+use slipring_model::{BucketId, BucketPolicy, NodeId, limits};
 use slipring_ring::{Layout, NodeState};
 use slipring_wire::{OwnShard, OwnStatus, ShardLoad};
-
-use crate::BucketStatus;
 
 /// From this size on, a shard is worth dividing among nodes that have none.
 const LARGE_SHARD_BYTES: u64 = limits::SHARD_BYTES_DEFAULT / 4;
@@ -26,6 +23,8 @@ pub struct ShardStatus {
     pub revision: u64,
     /// The bytes of its keys and records.
     pub bytes: u64,
+    /// The recent rate of its commands, including transactions across shards.
+    pub commands_per_second: f64,
     /// The replicas that have answered.
     pub replicas: Vec<ReplicaStatus>,
 }
@@ -43,66 +42,83 @@ pub struct ReplicaStatus {
     pub lag: u64,
 }
 
-/// The loads that all nodes have reported, by the number of the database and of the shard.
-#[derive(Default)]
-pub(crate) struct ShardLoads(BTreeMap<(u32, u8), ShardLoad>);
-
-impl ShardLoads {
-    pub(crate) fn add<'l>(&mut self, layout: &Layout, loads: impl Iterator<Item = &'l ShardLoad>) {
-        for load in loads.filter(|load| !layout.is_hidden(BucketId(load.bucket))) {
-            let sum =
-                self.0.entry((layout.databases().number_of(BucketId(load.bucket)), load.shard)).or_default();
-            sum.within += load.within;
-            sum.joined += load.joined;
-            sum.spanning += load.spanning;
-        }
-    }
-
-    /// Adds the rates to the JSON of a bucket, if that is strong. Programs can build a [`ShardStatus`], so it gets no new field.
-    pub(crate) fn describe(&self, number: u32, bucket: &mut Value) {
-        let Some(shards) = bucket.get_mut("shards").and_then(Value::as_array_mut) else { return };
-        let (mut within, mut spanning) = (0.0, 0.0);
-        for (shard, fields) in (0..).zip(shards.iter_mut().filter_map(Value::as_object_mut)) {
-            let load = self.0.get(&(number, shard)).copied().unwrap_or_default();
-            fields.insert("commands_per_second".to_owned(), json!(load.within + load.joined));
-            within += load.within;
-            spanning += load.spanning;
-        }
-        if let Some(fields) = bucket.as_object_mut() {
-            let share = (within + spanning > 0.0).then(|| spanning / (within + spanning));
-            fields.insert("spanning_share".to_owned(), json!(share));
-        }
-    }
+/// The load and the growth of a strong bucket.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct StrongBucketStatus {
+    /// The part of its recent commands that had keys in several shards, unless it was idle.
+    pub spanning_share: Option<f64>,
+    /// The size at which its shards split, if it has `shards=auto`.
+    pub shard_bytes: Option<u64>,
+    /// Whether its shards are splitting.
+    pub is_splitting: bool,
+    /// Whether it has a large shard while some nodes have none.
+    pub needs_more_shards: bool,
 }
 
-/// The settings and the advice about the growth of each strong bucket, by the number of its database.
+/// What the members have reported about each shard, by the id of its bucket and its number.
 #[derive(Default)]
-pub(crate) struct Growth(BTreeMap<u32, Value>);
+pub(crate) struct ShardReports<'r> {
+    replicas: BTreeMap<(BucketId, u8), Vec<(NodeId, &'r OwnShard)>>,
+    loads: BTreeMap<(BucketId, u8), ShardLoad>,
+}
 
-impl Growth {
-    pub(crate) fn of(layout: &Layout, buckets: &[BucketStatus]) -> Self {
-        let describe = |status: &BucketStatus| {
-            let (bucket, entry) =
-                layout.bucket_named(&status.name).filter(|(_, entry)| entry.policy.is_strong())?;
-            let shard_bytes = layout.shard_bytes(bucket);
-            let is_large = status.shards.iter().any(|shard| shard.bytes >= LARGE_SHARD_BYTES);
-            let may_split = shard_bytes.is_none()
-                && entry.policy.service == "kv"
-                && layout.check_shard_split(bucket).is_ok();
-            let fields = json!({
-                "shard_bytes": shard_bytes,
-                "is_splitting": layout.split_stage(bucket).is_some(),
-                "needs_more_shards": is_large && may_split && leaves_nodes_empty(layout, bucket, status.shards.len() as u8),
-            });
-            Some((status.number, fields))
-        };
-        Self(buckets.iter().filter_map(describe).collect())
+impl<'r> ShardReports<'r> {
+    pub(crate) fn of(members: &BTreeMap<NodeId, &'r Option<OwnStatus>>) -> Self {
+        let mut reports = Self::default();
+        for (&node, &own) in members {
+            let Some(own) = own else { continue };
+            for replica in &own.shards {
+                reports
+                    .replicas
+                    .entry((BucketId(replica.bucket), replica.shard))
+                    .or_default()
+                    .push((node, replica));
+            }
+            for load in &own.shard_loads {
+                let sum = reports.loads.entry((BucketId(load.bucket), load.shard)).or_default();
+                sum.within += load.within;
+                sum.joined += load.joined;
+                sum.spanning += load.spanning;
+            }
+        }
+        reports
     }
 
-    pub(crate) fn describe(&self, number: u32, bucket: &mut Value) {
-        if let Some((fields, Value::Object(more))) = bucket.as_object_mut().zip(self.0.get(&number)) {
-            fields.extend(more.clone());
-        }
+    fn load(&self, bucket: BucketId, shard: u8) -> ShardLoad {
+        self.loads.get(&(bucket, shard)).copied().unwrap_or_default()
+    }
+
+    /// The shards of a bucket. A quorum bucket has none.
+    pub(crate) fn shards(&self, bucket: BucketId, policy: &BucketPolicy) -> Vec<ShardStatus> {
+        let status = |shard| {
+            let replicas = self.replicas.get(&(bucket, shard)).map(Vec::as_slice).unwrap_or_default();
+            of_one(shard, replicas, self.load(bucket, shard))
+        };
+        (0..policy.shards.unwrap_or(0)).map(status).collect()
+    }
+
+    /// The status of a bucket with these shards. `None` for a quorum bucket.
+    pub(crate) fn strong_bucket(
+        &self,
+        layout: &Layout,
+        bucket: BucketId,
+        shards: &[ShardStatus],
+    ) -> Option<StrongBucketStatus> {
+        let policy = &layout.buckets().get(&bucket)?.policy;
+        let count = policy.shards?;
+        let loads = (0..count).map(|shard| self.load(bucket, shard));
+        let within: f64 = loads.clone().map(|load| load.within).sum();
+        let spanning: f64 = loads.map(|load| load.spanning).sum();
+        let shard_bytes = layout.shard_bytes(bucket);
+        let is_large = shards.iter().any(|shard| shard.bytes >= LARGE_SHARD_BYTES);
+        let may_split =
+            shard_bytes.is_none() && policy.service == "kv" && layout.check_shard_split(bucket).is_ok();
+        Some(StrongBucketStatus {
+            spanning_share: (within + spanning > 0.0).then(|| spanning / (within + spanning)),
+            shard_bytes,
+            is_splitting: layout.split_stage(bucket).is_some(),
+            needs_more_shards: is_large && may_split && leaves_nodes_empty(layout, bucket, count),
+        })
     }
 }
 
@@ -116,28 +132,7 @@ fn leaves_nodes_empty(layout: &Layout, bucket: BucketId, shards: u8) -> bool {
     active.any(|(node, _)| holders.iter().all(|holders| holders.of(*node).is_none()))
 }
 
-/// The shards of each strong bucket.
-pub(crate) fn of_all(
-    layout: &Layout,
-    told: &BTreeMap<NodeId, &Option<OwnStatus>>,
-) -> BTreeMap<BucketId, Vec<ShardStatus>> {
-    let mut reports: BTreeMap<(u32, u8), Vec<(NodeId, &OwnShard)>> = BTreeMap::new();
-    for (node, own) in told
-        .iter()
-        .flat_map(|(node, own)| own.iter().flat_map(|own| &own.shards).map(move |own| (*node, own)))
-    {
-        reports.entry((own.bucket, own.shard)).or_default().push((node, own));
-    }
-    let mut all: BTreeMap<BucketId, Vec<ShardStatus>> = BTreeMap::new();
-    for (bucket, shard, _) in layout.shards() {
-        all.entry(bucket)
-            .or_default()
-            .push(of_one(shard, &reports.remove(&(bucket.0, shard)).unwrap_or_default()));
-    }
-    all
-}
-
-fn of_one(shard: u8, reports: &[(NodeId, &OwnShard)]) -> ShardStatus {
+fn of_one(shard: u8, reports: &[(NodeId, &OwnShard)], load: ShardLoad) -> ShardStatus {
     let highest = |of: fn(&OwnShard) -> u64| reports.iter().map(|(_, own)| of(own)).max().unwrap_or(0);
     let (commit, latest) =
         (highest(|own| own.commit), reports.iter().map(|(_, own)| own).max_by_key(|own| own.applied));
@@ -154,6 +149,7 @@ fn of_one(shard: u8, reports: &[(NodeId, &OwnShard)]) -> ShardStatus {
         term: highest(|own| own.term),
         revision: latest.map_or(0, |own| own.revision),
         bytes: latest.map_or(0, |own| own.bytes),
+        commands_per_second: load.within + load.joined,
         replicas: reports.iter().map(replica).collect(),
     }
 }

@@ -6,18 +6,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use slipring_model::{ClusterId, Moment, NodeId, PartitionId, Versions};
 use slipring_peering::{GossipStatus, MemberStatus};
 use slipring_repair::Wholeness;
-use slipring_ring::reconciler::Wait;
+use slipring_replica::View;
 use slipring_ring::{Addresses, Layout, NodeState};
 use slipring_tasks::Boxed;
-use slipring_wire::{GroupPlace, OwnLoad, OwnShard, OwnStatus, StatusReport};
+use slipring_wire::{GroupPlace, OwnLoad, OwnShard, OwnStatus};
 
 use crate::move_progress::MoveProgress;
 use crate::running::{Departure, Running, VERSION};
-use crate::shard_status::{self, Growth, ShardLoads, ShardStatus};
+use crate::shard_status::{ShardReports, ShardStatus, StrongBucketStatus};
 
 /// The time that a peer has to report its status.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -31,6 +30,8 @@ pub struct Status {
     pub cluster: ClusterId,
     /// The reporting node.
     pub node: NodeId,
+    /// The number of its release.
+    pub version: String,
     /// The epoch of its layout.
     pub epoch: u64,
     /// The newest protocol version that every member supports.
@@ -55,8 +56,8 @@ pub struct Status {
     /// Whether enough clocks agree to set times to live, according to the reporting node.
     pub clocks_agree: bool,
     /// Whether one node may be stopped now, according to the reporting node.
-    #[serde(default)]
-    pub wholeness: Wholeness,
+    #[serde(rename = "wholeness")]
+    pub stop_advice: StopAdvice,
     /// Whether clients of the reporting node need no login, and may do everything.
     #[serde(default)]
     pub is_open: bool,
@@ -64,6 +65,23 @@ pub struct Status {
     /// member reports that the cluster continues without it.
     #[serde(default)]
     pub rival: Option<String>,
+    /// The obstacles to moves and to the replacement of nodes.
+    pub waits: Vec<WaitStatus>,
+    /// Other matters that need an operator, from all members.
+    pub alerts: Vec<String>,
+    /// Estimates, while partitions move.
+    pub move_progress: Option<MoveProgress>,
+    /// The node that has reserved the next stop.
+    pub reserved_stop: Option<NodeId>,
+}
+
+/// Something that the cluster waits for.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct WaitStatus {
+    /// The obstacle, as a sentence for people.
+    pub reason: String,
+    /// The command that ends the wait, if there is one.
+    pub remedy: Option<String>,
 }
 
 /// The layout group, as the reporting node sees it.
@@ -94,6 +112,11 @@ pub struct NodeStatus {
     /// The protocol versions that it supported at that start.
     #[serde(default)]
     pub versions: Versions,
+    /// The number of its release, if it has answered.
+    pub version: Option<String>,
+    /// The version of each of its services, if it has listed them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub services: Option<BTreeMap<String, u32>>,
     /// Whether the reporting node can reach it.
     pub is_connected: bool,
     /// Its state according to gossip on the reporting node. `None` for the reporting node itself, and without gossip.
@@ -118,9 +141,14 @@ pub struct BucketStatus {
     /// The number of copies that every key has now. It is lower than in the policy while the cluster is small or new
     /// copies are being made.
     pub copies: u8,
+    /// The number of copies that it asks for in a cluster of this size.
+    pub wanted_copies: usize,
     /// The shards of a strong bucket.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shards: Vec<ShardStatus>,
+    /// The load and the growth of a strong bucket.
+    #[serde(flatten)]
+    pub strong: Option<StrongBucketStatus>,
 }
 
 /// The consequences of stopping one node.
@@ -134,27 +162,21 @@ pub struct StopAdvice {
 }
 
 impl StopAdvice {
-    /// The advice for a cluster in this state.
-    #[must_use]
-    pub fn of(status: &Status) -> Self {
+    fn of(wholeness: Wholeness, buckets: &[BucketStatus], layout: &Layout) -> Self {
         let needs_every_copy = |bucket: &&BucketStatus| {
             let quorum = bucket.policy.quorum(bucket.copies);
             quorum.r.max(quorum.w) >= quorum.n
         };
-        let outage = status.buckets.iter().filter(needs_every_copy).map(|bucket| bucket.name.clone());
-        Self { wholeness: status.wholeness.clone(), outage: outage.collect() }
-    }
-
-    /// As [`StopAdvice::of`], with the buckets that depend on one member for their service.
-    pub(crate) fn with_services(status: &Status, layout: &Layout) -> Self {
-        let mut advice = Self::of(status);
+        let mut outage: Vec<String> =
+            buckets.iter().filter(needs_every_copy).map(|bucket| bucket.name.clone()).collect();
+        // A bucket also fails with the only member that runs its service.
         for (entry, _) in layout.partly_served_buckets(|_| true).filter(|(_, serving)| *serving == 1) {
             let name = entry.name.to_string();
-            if !advice.outage.contains(&name) {
-                advice.outage.push(name);
+            if !outage.contains(&name) {
+                outage.push(name);
             }
         }
-        advice
+        Self { wholeness, outage }
     }
 
     /// Whether a node may be stopped. With `is_strict`, every bucket must also stay available.
@@ -164,77 +186,43 @@ impl StopAdvice {
     }
 }
 
-/// A [`Status`] with the release numbers, for which that frozen struct has no fields.
-pub(crate) struct VersionedStatus {
-    pub(crate) status: Status,
-    /// Lacks the members that did not answer, or that run a release before 0.1.3.
-    versions: BTreeMap<NodeId, String>,
-    /// The copies that each bucket asks for in a cluster of this size.
-    wanted_copies: Vec<usize>,
-    advice: StopAdvice,
-    waits: Vec<Wait>,
-    /// The alerts of all members, each once.
-    alerts: Vec<String>,
-    move_progress: Option<MoveProgress>,
-    reserved_stop: Option<NodeId>,
-    /// The version of each service, for the members that have listed theirs.
-    services: BTreeMap<NodeId, BTreeMap<String, u32>>,
-    loads: ShardLoads,
-    growth: Growth,
+/// The alerts of all members, each once.
+fn alerts_of(reports: &[Option<OwnStatus>]) -> Vec<String> {
+    let mut alerts = Vec::new();
+    for alert in reports.iter().flatten().flat_map(|own| &own.alerts) {
+        if !alerts.contains(alert) {
+            alerts.push(alert.clone());
+        }
+    }
+    alerts
 }
 
-impl VersionedStatus {
-    /// The status as JSON, with a `version` for the reporting node and for each member, and with the [`StopAdvice`].
-    pub(crate) fn to_json(&self) -> Value {
-        let mut json = serde_json::to_value(&self.status).expect("a status is plain data");
-        let wholeness = json.get_mut("wholeness").expect("a status has its wholeness");
-        *wholeness = serde_json::to_value(&self.advice).expect("advice is plain data");
-        // The command line of release 0.1.3 refuses a policy with a field that it does not know.
-        for bucket in json.get_mut("buckets").and_then(Value::as_array_mut).into_iter().flatten() {
-            for name in ["reads", "eviction", "limit_scope"] {
-                if let Some(fields) = bucket.as_object_mut()
-                    && let Some(value) =
-                        fields.get_mut("policy").and_then(|policy| policy.as_object_mut()?.remove(name))
-                {
-                    fields.insert(name.to_owned(), value);
-                }
-            }
-        }
-        let set_version = |object: &mut Value, node: NodeId| {
-            let fields = object.as_object_mut().expect("a struct becomes an object");
-            fields.insert("version".to_owned(), self.versions.get(&node).cloned().into());
-        };
-        set_version(&mut json, self.status.node);
-        let members = json.get_mut("nodes").and_then(Value::as_array_mut).expect("a status lists its nodes");
-        for (object, member) in members.iter_mut().zip(&self.status.nodes) {
-            set_version(object, member.id);
-            if let Some((fields, services)) = object.as_object_mut().zip(self.services.get(&member.id)) {
-                fields.insert("services".to_owned(), json!(services));
-            }
-        }
-        let buckets =
-            json.get_mut("buckets").and_then(Value::as_array_mut).expect("a status lists its buckets");
-        for (fields, wanted) in buckets.iter_mut().filter_map(Value::as_object_mut).zip(&self.wanted_copies) {
-            fields.insert("wanted_copies".to_owned(), (*wanted).into());
-        }
-        for (object, bucket) in buckets.iter_mut().zip(&self.status.buckets) {
-            self.loads.describe(bucket.number, object);
-            self.growth.describe(bucket.number, object);
-        }
-        let waits =
-            self.waits.iter().map(|wait| json!({ "reason": wait.to_string(), "remedy": wait.remedy() }));
-        let fields = json.as_object_mut().expect("a struct becomes an object");
-        fields.insert("waits".to_owned(), waits.collect());
-        fields.insert("alerts".to_owned(), json!(self.alerts));
-        fields.insert("move_progress".to_owned(), json!(self.move_progress));
-        fields.insert("reserved_stop".to_owned(), json!(self.reserved_stop));
-        json
+fn buckets_of(view: &View, reports: &ShardReports<'_>) -> Vec<BucketStatus> {
+    let mut buckets = Vec::new();
+    for (&id, entry) in view.layout.visible_buckets() {
+        let Some(bucket) = view.bucket(id) else { continue };
+        let shards = reports.shards(id, &entry.policy);
+        buckets.push(BucketStatus {
+            number: view.layout.databases().number_of(bucket.bucket.id),
+            name: bucket.bucket.name.to_string(),
+            policy: entry.policy.clone(),
+            copies: bucket.places.iter().map(|place| place.quorum.n).min().unwrap_or(0),
+            wanted_copies: view.layout.wanted_copies(&entry.policy),
+            strong: reports.strong_bucket(&view.layout, id, &shards),
+            shards,
+        });
     }
+    buckets
+}
+
+fn services_of(layout: &Layout, node: NodeId) -> Option<BTreeMap<String, u32>> {
+    let listed = layout.services_of(node)?.iter();
+    Some(listed.map(|(name, versions)| (name.clone(), versions.version)).collect())
 }
 
 impl Running {
     /// The state of the cluster as this node sees it. Each member reports its own part.
-    pub(crate) fn versioned_status(&self) -> Boxed<'_, VersionedStatus> {
+    pub(crate) fn status(&self) -> Boxed<'_, Status> {
         Boxed::new(async move {
             let (local, peering) = (&self.local, &self.local.peering);
             let view = local.view();
@@ -243,29 +231,18 @@ impl Running {
                 self.decide(&view),
                 self.move_tracker.progress(local, &self.ranges, &self.shards),
             );
-            let mut alerts = Vec::new();
-            let mut versions = BTreeMap::from([(local.me, VERSION.to_owned())]);
-            let mut own = Vec::new();
-            let mut loads = ShardLoads::default();
-            for (node, report) in view.layout.nodes().keys().zip(reports) {
-                if let Some(version) = report.as_ref().and_then(|report| report.version.clone()) {
-                    versions.insert(*node, version);
-                }
-                for alert in report.iter().flat_map(|report| &report.alerts) {
-                    if !alerts.contains(alert) {
-                        alerts.push(alert.clone());
-                    }
-                }
-                loads.add(&view.layout, report.iter().flat_map(|report| &report.shard_loads));
-                own.push(report.map(|report| report.own));
-            }
             let group = local.routing.group().status();
-            let told = view.layout.nodes().keys().copied().zip(&own).collect();
+            let told = view.layout.nodes().keys().copied().zip(&reports).collect();
             let wholeness =
                 Wholeness::judged_by(Some(local.me), &decision.voters, &view.layout, &told, &group);
-            let mut shards = shard_status::of_all(&view.layout, &told);
+            let buckets = buckets_of(&view, &ShardReports::of(&told));
+            let alerts = alerts_of(&reports);
+            let waits = decision
+                .waits
+                .iter()
+                .map(|wait| WaitStatus { reason: wait.to_string(), remedy: wait.remedy() });
             let (now, clocks) = (local.now(), peering.time.judgement());
-            let nodes = view.layout.nodes().iter().zip(own).map(|((id, entry), own)| NodeStatus {
+            let nodes = view.layout.nodes().iter().zip(reports).map(|((id, entry), own)| NodeStatus {
                 id: *id,
                 addresses: entry.addresses.clone(),
                 zone: entry.role.zone.clone(),
@@ -273,29 +250,23 @@ impl Running {
                 state: entry.role.state,
                 incarnation: entry.incarnation,
                 versions: entry.versions,
+                version: own.as_ref().and_then(|own| own.version.clone()),
+                services: services_of(&view.layout, *id),
                 is_connected: peering.is_reachable(*id),
                 seen: peering.gossip.member(*id, now),
                 clock_ahead_ms: clocks.ahead_ms.get(id).copied(),
                 own,
             });
-            let buckets =
-                view.layout.visible_buckets().filter_map(|(id, entry)| Some((entry, view.bucket(*id)?))).map(
-                    |(entry, bucket)| BucketStatus {
-                        number: view.layout.databases().number_of(bucket.bucket.id),
-                        name: bucket.bucket.name.to_string(),
-                        policy: entry.policy.clone(),
-                        copies: bucket.places.iter().map(|place| place.quorum.n).min().unwrap_or(0),
-                        shards: shards.remove(&bucket.bucket.id).unwrap_or_default(),
-                    },
-                );
-            let status = Status {
+            Status {
                 cluster: view.layout.cluster(),
                 node: local.me,
+                version: VERSION.to_owned(),
                 epoch: view.epoch(),
                 level: view.layout.level(),
                 partitions: view.layout.partition_count(),
                 nodes: nodes.collect(),
-                buckets: buckets.collect(),
+                stop_advice: StopAdvice::of(wholeness, &buckets, &view.layout),
+                buckets,
                 moving: view.layout.moves().count() as u64,
                 under_replicated: view.layout.under_replicated() as u64,
                 layout_group: LayoutGroupStatus {
@@ -303,42 +274,24 @@ impl Running {
                     layout_voters: group.voters,
                 },
                 gossip: peering.gossip.status(),
-                wholeness,
                 is_open: self.accounts.are_open(),
                 rival: peering.dispute(),
                 clocks_agree: clocks.is_agreed,
-            };
-            let wanted_copies =
-                status.buckets.iter().map(|bucket| view.layout.wanted_copies(&bucket.policy)).collect();
-            let (waits, reserved_stop) = (decision.waits, view.layout.reserved_stop());
-            let services = view.layout.nodes().keys().filter_map(|node| {
-                let listed = view.layout.services_of(*node)?.iter();
-                Some((*node, listed.map(|(name, versions)| (name.clone(), versions.version)).collect()))
-            });
-            let services = services.collect();
-            VersionedStatus {
-                growth: Growth::of(&view.layout, &status.buckets),
-                advice: StopAdvice::with_services(&status, &view.layout),
-                status,
-                versions,
-                wanted_copies,
-                waits,
+                waits: waits.collect(),
                 alerts,
                 move_progress,
-                reserved_stop,
-                services,
-                loads,
+                reserved_stop: view.layout.reserved_stop(),
             }
         })
     }
 
     /// The reports of these members. Under load a follower is always a little behind its leader. So one that is behind gets a moment,
     /// and its new state is compared with the leader's first report.
-    async fn reports(&self, members: Vec<NodeId>) -> Vec<Option<StatusReport>> {
+    async fn reports(&self, members: Vec<NodeId>) -> Vec<Option<OwnStatus>> {
         let mut reports = join_all(members.iter().map(|node| self.status_of(*node))).await;
         let mut commits = BTreeMap::new();
         for (node, report) in members.iter().zip(&reports) {
-            let shards = report.iter().flat_map(|report| &report.own.shards);
+            let shards = report.iter().flat_map(|report| &report.shards);
             let led = shards.filter(|shard| shard.leader == Some(*node));
             commits.extend(led.map(|shard| ((shard.bucket, shard.shard), shard.commit)));
         }
@@ -346,8 +299,8 @@ impl Running {
             shard.is_whole
                 && commits.get(&(shard.bucket, shard.shard)).is_some_and(|commit| shard.applied < *commit)
         };
-        let catch_up = async |(node, report): (&NodeId, &mut Option<StatusReport>)| {
-            let Some(StatusReport { own, .. }) = report else { return };
+        let catch_up = async |(node, report): (&NodeId, &mut Option<OwnStatus>)| {
+            let Some(own) = report else { return };
             for delay_ms in CATCH_UP_DELAYS_MS {
                 if !own.shards.iter().any(is_behind) {
                     return;
@@ -356,7 +309,7 @@ impl Running {
                 let Some(later) = self.status_of(*node).await else { return };
                 for shard in &mut own.shards {
                     let is_same = |new: &&OwnShard| (new.bucket, new.shard) == (shard.bucket, shard.shard);
-                    if let Some(new) = later.own.shards.iter().find(is_same) {
+                    if let Some(new) = later.shards.iter().find(is_same) {
                         shard.applied = new.applied;
                     }
                 }
@@ -366,29 +319,24 @@ impl Running {
         reports
     }
 
-    pub(crate) async fn status_of(&self, node: NodeId) -> Option<StatusReport> {
+    pub(crate) async fn status_of(&self, node: NodeId) -> Option<OwnStatus> {
         if node == self.local.me {
-            return Some(self.own_report());
+            return Some(self.own_status());
         }
         self.local.peering.status_of(node, STATUS_TIMEOUT).await
     }
 
-    fn own_report(&self) -> StatusReport {
+    fn own_alerts(&self) -> Vec<String> {
         let mut alerts = self.bootstrap.rival_alerts();
         alerts.extend(self.repair.global().alerts());
         alerts.extend(self.objection.lock().clone());
         alerts.extend(self.service_alerts());
-        let has_clients = *self.departure.lock() == Departure::Serving;
-        StatusReport {
-            own: self.own_status(),
-            version: Some(VERSION.to_owned()),
-            alerts,
-            has_clients,
-            shard_loads: self.shards.loads(),
-        }
+        alerts
     }
 
     fn own_status(&self) -> OwnStatus {
+        let alerts = self.own_alerts();
+        let has_clients = *self.departure.lock() == Departure::Serving;
         let local = &self.local;
         let view = local.view();
         let places = || view.buckets().flat_map(|bucket| bucket.places.iter());
@@ -448,6 +396,10 @@ impl Running {
             disk,
             memory,
             lacks_tls: self.metrics.lacks_tls.get() != 0,
+            version: Some(VERSION.to_owned()),
+            alerts,
+            has_clients,
+            shard_loads: self.shards.loads(),
         }
     }
 
@@ -456,6 +408,6 @@ impl Running {
     }
 
     pub(crate) fn own_status_json(&self) -> Bytes {
-        serde_json::to_vec(&self.own_report()).expect("a status is plain data").into()
+        serde_json::to_vec(&self.own_status()).expect("a status is plain data").into()
     }
 }

@@ -26,7 +26,7 @@ pub struct StopReservation<'n>(pub &'n Node);
 impl<'n> StopReservation<'n> {
     /// The consequences of a stop now. Reserves nothing.
     pub fn advice(self) -> Boxed<'n, StopAdvice> {
-        Boxed::new(async move { StopAdvice::with_services(&self.0.status().await, &self.0.layout()) })
+        Boxed::new(async move { self.0.status().await.stop_advice })
     }
 
     /// Reserves the next stop for this node, if the advice allows a stop. Until an upgrade has finished, it only gives the advice.
@@ -38,7 +38,7 @@ impl<'n> StopReservation<'n> {
             check(Right::Manage, None, &[], &[])?;
             let node = self.0;
             let status = node.status().await;
-            let mut advice = StopAdvice::with_services(&status, &node.layout());
+            let mut advice = status.stop_advice;
             if !advice.allows_stop(is_strict) || !node.layout().uses(Feature::Reconciler) {
                 return Ok(advice);
             }

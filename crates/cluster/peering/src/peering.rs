@@ -9,7 +9,7 @@ use slipring_model::{Error, ErrorKind, Moment, NodeId};
 use slipring_ring::Layout;
 use slipring_tasks::{Boxed, Tasks, warn_limited};
 use slipring_transport::{SendError, Transport};
-use slipring_wire::{Message, Question, Reply, Request, StatusReport, StoreRooms, Unanswered};
+use slipring_wire::{Message, OwnStatus, Question, Reply, Request, StoreRooms, Unanswered};
 use tokio::sync::watch;
 
 use crate::authority::Standing;
@@ -161,7 +161,7 @@ impl Peering {
     }
 
     /// The status that a peer reports of itself; `None` if none comes in time.
-    pub fn status_of(&self, peer: NodeId, patience: Duration) -> Boxed<'_, Option<StatusReport>> {
+    pub fn status_of(&self, peer: NodeId, patience: Duration) -> Boxed<'_, Option<OwnStatus>> {
         Boxed::new(async move { read_status(&self.request(peer, Request::Status, patience).await?) })
     }
 
@@ -274,7 +274,7 @@ impl Peering {
 }
 
 /// The code of an async function is compiled again in each crate that awaits it, and this parser is large.
-fn read_status(reply: &Reply) -> Option<StatusReport> {
+fn read_status(reply: &Reply) -> Option<OwnStatus> {
     let Reply::Status(json) = reply else { return None };
     serde_json::from_slice(json).ok()
 }

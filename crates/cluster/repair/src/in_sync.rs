@@ -224,8 +224,7 @@ impl SyncTracker {
 
     /// Whether a peer says that its disk hangs or is damaged, or that it has no room for copies.
     async fn reports_fault(&self, peer: NodeId) -> bool {
-        let report = self.local.peering.status_of(peer, self.local.timeouts.request).await;
-        let own = report.map(|report| report.own);
+        let own = self.local.peering.status_of(peer, self.local.timeouts.request).await;
         own.is_some_and(|own| own.disk_fault.is_some() || own.disk.room.max(own.memory.room) != Room::Ample)
     }
 

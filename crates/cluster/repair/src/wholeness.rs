@@ -234,26 +234,10 @@ mod tests {
 
     fn own(layout: &Layout) -> Option<OwnStatus> {
         Some(OwnStatus {
-            cautions: Vec::new(),
-            lacks_tls: false,
-            disk_fault: None,
-            shards: Vec::new(),
-            tombstones: 0,
-            lags: Vec::new(),
-            load: None,
-            purge_waits_for: Vec::new(),
-            disk: slipring_model::Space::default(),
-            memory: slipring_model::Space::default(),
             epoch: layout.epoch(),
-            replicas: 0,
-            primaries: 0,
-            keys: 0,
-            hints: 0,
-            in_flight: 0,
-            requests: 0,
             is_agreed: Some(true),
-            out_of_step: Vec::new(),
             group: Some(GroupPlace { leader: Some(node(1)), term: 1, applied: Some(9) }),
+            ..OwnStatus::default()
         })
     }
 

@@ -6,7 +6,7 @@ use axum::response::{IntoResponse, Json};
 use serde::Deserialize;
 use slipring_model::{Error, ErrorKind};
 use slipring_node::accounts::{Right, check};
-use slipring_node::{Internals, Node, dismiss_rival};
+use slipring_node::{Node, dismiss_rival};
 
 use super::failure::Failure;
 use super::parameters::Parameters;
@@ -24,33 +24,10 @@ pub(super) async fn alive(State(text): State<Option<&'static str>>) -> &'static 
 ///
 /// # Operation
 /// - Tag: Cluster
-/// - 200 [`slipring_node::Status`]: Members, buckets, the leader (layout_leader) and the voters (layout_voters) of the
-///   layout group, and the status that each member reports of itself. That status includes the leader, the term and the
-///   last entry of the layout group that the member knows (own.group). version is the release number, of this node and
-///   of each member; it is null for a member that does not answer, or runs a release before 0.1.3. A strong bucket has
-///   spanning_share, the part of its recent commands that had keys in several shards; shard_bytes, if it has shards =
-///   auto; is_splitting; needs_more_shards, if it has a large shard while nodes have none; and shards, each with shard,
-///   leader, term, revision, bytes, commands_per_second and replicas. Each replica that answered has node,
-///   is_voter, is_whole and lag, in log entries. own.load has the requests of a member's clients since its start:
-///   rejected, unknown, and the histograms reads and writes, in which entry n counts durations of up to 2^n
-///   microseconds that no earlier entry counts. Its at_ms is the time of the report on a steady clock of that member.
-///   wanted_copies is the number of copies that a bucket asks for in a cluster of this size. waits has the obstacles
-///   to moves and to the replacement of nodes, each with the command that ends it, or null. alerts has other matters for
-///   an operator. move_progress has estimates while partitions move. reserved_stop is the node that may stop next.
-///   `{ properties = { waits = { type = "array", items = { type = "object", properties = { reason.type = "string",
-///   remedy.type = ["string", "null"] } } }, alerts = { type = "array", items.type = "string" },
-///   reserved_stop.type = ["string", "null"], move_progress = { type = ["object", "null"], properties = {
-///   bytes_left.type = ["integer", "null"], bytes_per_second.type = ["integer", "null"],
-///   seconds_left.type = ["integer", "null"] } },
-///   version.type = "string", nodes.items.properties.version.type = ["string", "null"],
-///   buckets.items.properties.wanted_copies.type = "integer",
-///   buckets.items.properties.shard_bytes.type = ["integer", "null"], buckets.items.properties.is_splitting.type = "boolean",
-///   buckets.items.properties.needs_more_shards.type = "boolean",
-///   buckets.items.properties.spanning_share.type = ["number", "null"],
-///   buckets.items.properties.shards.items.properties.commands_per_second.type = "number",
-///   wholeness.properties.outage = { type = "array", items.type = "string" } } }`
-pub(super) async fn cluster(State(node): State<Node>) -> impl IntoResponse {
-    Json(Internals::of(&node).status_json().await)
+/// - 200: The members with the status that each reports of itself, the buckets with their shards, the layout group, and the
+///   matters that need an operator.
+pub(super) async fn cluster(State(node): State<Node>) -> Json<slipring_node::Status> {
+    Json(node.status().await)
 }
 
 /// Ends the alert about another cluster, on all members.
@@ -93,7 +70,7 @@ pub(super) async fn ready(
 ) -> impl IntoResponse {
     let judged = match node.is_ready() {
         Ok(()) if probe.whole => {
-            let reasons = node.status().await.wholeness.reasons;
+            let reasons = node.status().await.stop_advice.wholeness.reasons;
             // The reasons name nodes.
             match check(Right::Observe, None, &[], &[]) {
                 _ if reasons.is_empty() => Ok(()),

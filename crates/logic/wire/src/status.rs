@@ -3,27 +3,6 @@
 use serde::{Deserialize, Serialize};
 use slipring_model::{NodeId, Space};
 
-/// The body of a status reply: one JSON object with the fields of [`OwnStatus`] and those that were added later.
-///
-/// Programs can build an `OwnStatus`, so new fields go here. Earlier releases ignore them.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct StatusReport {
-    /// The fields of release 0.1.2.
-    #[serde(flatten)]
-    pub own: OwnStatus,
-    /// The number of the node's release. `None` before 0.1.3.
-    pub version: Option<String>,
-    /// The matters that need an operator and do not forbid a stop, as sentences for people.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub alerts: Vec<String>,
-    /// Whether the node is about to leave its cluster, and still serves clients.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub has_clients: bool,
-    /// The shards that it has served lately.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub shard_loads: Vec<ShardLoad>,
-}
-
 /// The work of one node for one shard, per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ShardLoad {
@@ -39,8 +18,10 @@ pub struct ShardLoad {
     pub spanning: f64,
 }
 
-/// The part of the status that only the node itself knows.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+/// The part of the status that only the node itself knows. It is the body of a status reply.
+///
+/// A node ignores fields that it does not know, so a new field only needs a default.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct OwnStatus {
     /// The layout it works with.
     pub epoch: u64,
@@ -93,6 +74,17 @@ pub struct OwnStatus {
     /// The reasons of its applications why no node should be stopped now.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cautions: Vec<String>,
+    /// The number of its release.
+    pub version: Option<String>,
+    /// The matters that need an operator and do not forbid a stop, as sentences for people.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub alerts: Vec<String>,
+    /// Whether it is about to leave its cluster, and still serves clients.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_clients: bool,
+    /// The shards that it has served lately.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shard_loads: Vec<ShardLoad>,
 }
 
 /// The requests of one node's clients since its start. Two reports give rates and latencies.
@@ -174,4 +166,23 @@ pub struct GroupPlace {
     pub term: u64,
     /// The last entry of the group's log that it has applied.
     pub applied: Option<u64>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn status_of_a_peer_of_0_1_4_is_read_and_written_alike() {
+        let space = serde_json::to_string(&Space::default()).expect("plain data");
+        let json = concat!(
+            r#"{"epoch":7,"replicas":1,"primaries":1,"keys":2,"hints":0,"in_flight":0,"requests":3,"is_agreed":true,"#,
+            r#""out_of_step":[],"group":null,"disk":SPACE,"memory":SPACE,"tombstones":0,"cautions":["a caution"],"#,
+            r#""version":"0.1.4","alerts":["an alert"],"has_clients":true,"#,
+            r#""shard_loads":[{"bucket":0,"shard":1,"within":2.5,"joined":0.0,"spanning":0.5}]}"#
+        )
+        .replace("SPACE", &space);
+        let status: OwnStatus = serde_json::from_str(&json).expect("a status");
+        assert_eq!(serde_json::to_string(&status).expect("plain data"), json);
+    }
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use slipring_kv::Request;
 use slipring_model::{BucketId, BucketPolicy, NodeId, Position};
-use slipring_node::{BucketConversions, OwnShard, StopAdvice};
+use slipring_node::{BucketConversions, OwnShard};
 
 use super::REPLACE_AFTER_MS;
 use super::cluster::{Cluster, PATIENCE_MS, STRONG_SHARDS};
@@ -191,7 +191,7 @@ fn replica(cluster: &Cluster<'_>, host: usize, bucket: BucketId, shard: u8) -> O
 fn await_advice(cluster: &mut Cluster<'_>, host: usize) -> Result<(), Violation> {
     let end_ms = cluster.now_ms() + PATIENCE_MS;
     loop {
-        let advice = cluster.ask(host, |node| async move { StopAdvice::of(&node.status().await) })?;
+        let advice = cluster.ask(host, |node| async move { node.status().await.stop_advice })?;
         if advice.allows_stop(false) {
             return Ok(());
         }

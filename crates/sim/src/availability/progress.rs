@@ -58,7 +58,12 @@ fn ask_for_account(cluster: &mut Cluster<'_>) -> Result<Account, Violation> {
             None => None,
         };
         let waits = Internals::of(&node).waits().await;
-        Account { waits, conversion_problem, purge_waits_for, reasons_against_stop: status.wholeness.reasons }
+        Account {
+            waits,
+            conversion_problem,
+            purge_waits_for,
+            reasons_against_stop: status.stop_advice.wholeness.reasons,
+        }
     })
 }
 

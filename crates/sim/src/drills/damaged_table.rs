@@ -28,7 +28,7 @@ pub(crate) fn run(world: &mut World) -> Result<(), Violation> {
         world.run_until(PATIENCE_MS, |world| world.node(1).is_some_and(|node| node.is_ready().is_ok()))?;
     require(is_ready, "half_alive", || "a healthy node waits for a damaged one".to_owned())?;
     world.run_until(PATIENCE_MS, |_| disk.has_damaged_table())?;
-    let reasons = status(world, 1)?.wholeness.reasons;
+    let reasons = status(world, 1)?.stop_advice.wholeness.reasons;
     let is_reported = reasons.iter().any(|reason| reason.contains("damaged"))
         && !reports(world, 0, "slipring_damage_unrepaired 0")?;
     require(is_reported, "half_alive", || format!("damage is not reported, or was dropped: {reasons:?}"))?;

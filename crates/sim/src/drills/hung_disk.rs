@@ -35,7 +35,7 @@ pub(crate) fn run(world: &mut World) -> Result<(), Violation> {
         Some((end_ms, _)) => end_ms - operation.start_ms > SLOW_MS,
     });
     require(harmed.is_none(), "half_alive", || harmed.map(Operation::describe).unwrap_or_default())?;
-    let reasons = status(world, 0)?.wholeness.reasons;
+    let reasons = status(world, 0)?.stop_advice.wholeness.reasons;
     let is_reported = node(world, HUNG)?.is_ready().is_err()
         && reports(world, HUNG, "slipring_disk_hung 1")?
         && reasons.iter().any(|reason| reason.contains("hangs"));

@@ -416,7 +416,7 @@ impl Cluster {
     async fn wait_until_whole(&self, count: usize) {
         wait_until("nothing lacks a copy", async || {
             let status = self.first().status().await;
-            status.nodes.len() == count && status.wholeness.is_whole
+            status.nodes.len() == count && status.stop_advice.wholeness.is_whole
         })
         .await;
     }

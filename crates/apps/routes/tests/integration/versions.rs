@@ -79,7 +79,7 @@ async fn wait_until(condition: &str, mut is_so: impl AsyncFnMut() -> bool) {
 async fn wait_until_whole(node: &Node, nodes: usize) {
     wait_until("nothing lacks a copy", async || {
         let status = node.status().await;
-        status.nodes.len() == nodes && status.wholeness.is_whole
+        status.nodes.len() == nodes && status.stop_advice.wholeness.is_whole
     })
     .await;
 }
@@ -168,7 +168,7 @@ async fn nodes_without_a_common_version_refuse_each_other_and_say_why() {
     write(&first, "during").await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert!(!first.is_connected(id) && !skipped.is_agreed() && skipped.is_ready().is_err());
-    assert!(!first.status().await.wholeness.is_whole);
+    assert!(!first.status().await.stop_advice.wholeness.is_whole);
     skipped.shutdown().await.expect("it stops");
 
     let back = home.start(BOTH, None).await.expect("it goes on in its cluster");

@@ -103,7 +103,7 @@ impl SizeEstimator<'_> {
         }
         let mut replicas = self.own_shards.to_vec();
         for report in join_all(reports).await.into_iter().flatten() {
-            replicas.extend(report.own.shards);
+            replicas.extend(report.shards);
         }
         for (bucket, shard, home) in shards {
             let of_shard = replicas.iter().filter(|own| (own.bucket, own.shard) == (bucket.0, shard));

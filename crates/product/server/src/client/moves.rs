@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use slipring_client::output::{note, say};
 use slipring_model::copies;
-use slipring_node::Proposal;
+use slipring_node::{MoveProgress, Proposal, WaitStatus};
 use slipring_ring::{Layout, NodeState};
 
 use super::{Client, Waiting, escape, table, titled};
@@ -83,29 +83,15 @@ struct Progress {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Outlook {
-    move_progress: Option<BytesLeft>,
-    waits: Vec<Wait>,
-}
-
-#[derive(Clone, Copy, Default, Deserialize)]
-#[serde(default)]
-struct BytesLeft {
-    bytes_left: Option<u64>,
-    bytes_per_second: Option<u64>,
-    seconds_left: Option<u64>,
-}
-
-/// Something that the cluster waits for, and the command that ends the wait.
-#[derive(Deserialize)]
-struct Wait {
-    reason: String,
-    remedy: Option<String>,
+    move_progress: Option<MoveProgress>,
+    waits: Vec<WaitStatus>,
 }
 
 impl Outlook {
     /// The known figures, each after a comma.
     pub(super) fn figures(&self) -> String {
-        let BytesLeft { bytes_left, bytes_per_second, seconds_left } = self.move_progress.unwrap_or_default();
+        let MoveProgress { bytes_left, bytes_per_second, seconds_left } =
+            self.move_progress.unwrap_or_default();
         let figures = [
             bytes_left.map(|bytes| format!(", {} left", HumanBytes(bytes))),
             bytes_per_second.map(|bytes| format!(", {}/s", HumanBytes(bytes))),
@@ -117,7 +103,7 @@ impl Outlook {
     /// A line for each wait whose reason is not in `told` yet. Adds these reasons.
     fn new_waits(&self, told: &mut BTreeSet<String>) -> Vec<String> {
         let mut lines = Vec::new();
-        for Wait { reason, remedy } in &self.waits {
+        for WaitStatus { reason, remedy } in &self.waits {
             if told.insert(reason.clone()) {
                 lines.push(match remedy {
                     Some(remedy) => format!("waiting: {reason}; to go on: {remedy}"),

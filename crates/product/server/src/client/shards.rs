@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 
 use indicatif::BinaryBytes;
-use serde_json::Value;
 use slipring_client::output::{explain, say};
 use slipring_model::NodeId;
 use slipring_node::{BucketStatus, ShardStatus, Status};
 
-use super::{at, few, table, titled};
+use super::{few, table, titled};
 
 /// The most shards that get a row each. Beyond it, the shards of each bucket share a row.
 const ROWS_MAX: usize = 16;
@@ -16,7 +15,7 @@ const ROWS_MAX: usize = 16;
 const SPANNING_SHARE_HIGH: f64 = 0.2;
 
 /// Prints a table of the shards, if the cluster has some, and names those without a leader.
-pub(super) fn tell(status: &Status, answer: &Value) -> anyhow::Result<()> {
+pub(super) fn tell(status: &Status) -> anyhow::Result<()> {
     let count: usize = status.buckets.iter().map(|bucket| bucket.shards.len()).sum();
     if count == 0 {
         return Ok(());
@@ -24,10 +23,9 @@ pub(super) fn tell(status: &Status, answer: &Value) -> anyhow::Result<()> {
     let mut table =
         table(&["strong bucket", "shard", "leader", "replicas", "lag", "revision", "size", "commands/s"])
             .optional(&["revision", "replicas"]);
-    let described = || status.buckets.iter().zip(at(answer, "/buckets").as_array().into_iter().flatten());
-    for (bucket, json) in described() {
+    for bucket in &status.buckets {
         let together = if count > ROWS_MAX { bucket.shards.len().max(1) } else { 1 };
-        bucket.shards.chunks(together).for_each(|shards| table.add_row(row(status, bucket, json, shards)));
+        bucket.shards.chunks(together).for_each(|shards| table.add_row(row(status, bucket, shards)));
     }
     say!("{table}");
     if count > ROWS_MAX {
@@ -35,8 +33,9 @@ pub(super) fn tell(status: &Status, answer: &Value) -> anyhow::Result<()> {
             "each row has the fewest replicas and the largest lag of its shards; --json shows each shard"
         );
     }
-    for (bucket, json) in described() {
-        if let Some(share) = at(json, "/spanning_share").as_f64().filter(|share| *share > 0.0) {
+    for bucket in &status.buckets {
+        let Some(strong) = &bucket.strong else { continue };
+        if let Some(share) = strong.spanning_share.filter(|share| *share > 0.0) {
             let advice = if share >= SPANNING_SHARE_HIGH {
                 "; a common hash tag makes them several times cheaper"
             } else {
@@ -48,13 +47,13 @@ pub(super) fn tell(status: &Status, answer: &Value) -> anyhow::Result<()> {
                 bucket.name
             );
         }
-        if at(json, "/is_splitting") == true {
+        if strong.is_splitting {
             explain!(
                 "the shards of bucket \"{}\" are splitting; that waits while one of their replicas is away",
                 bucket.name
             );
         }
-        if at(json, "/needs_more_shards") == true {
+        if strong.needs_more_shards {
             explain!(
                 "bucket \"{0}\" has a large shard, and some nodes have none; `slipring bucket set {0} --set shards=auto` lets it grow over them",
                 bucket.name
@@ -74,9 +73,8 @@ pub(super) fn tell(status: &Status, answer: &Value) -> anyhow::Result<()> {
 }
 
 /// The row for one shard, or for all shards of a bucket.
-fn row(status: &Status, bucket: &BucketStatus, json: &Value, shards: &[ShardStatus]) -> [String; 8] {
-    let rate =
-        |shard: &ShardStatus| at(json, &format!("/shards/{}/commands_per_second", shard.shard)).as_f64();
+fn row(status: &Status, bucket: &BucketStatus, shards: &[ShardStatus]) -> [String; 8] {
+    let rate: f64 = shards.iter().map(|shard| shard.commands_per_second).sum();
     let (numbers, revision) = match shards {
         [shard] => (shard.shard.to_string(), shard.revision.to_string()),
         _ => (format!("all {}", shards.len()), "-".to_owned()),
@@ -91,11 +89,7 @@ fn row(status: &Status, bucket: &BucketStatus, json: &Value, shards: &[ShardStat
         lag.map_or_else(|| "?".to_owned(), |lag| lag.to_string()),
         revision,
         BinaryBytes(shards.iter().map(|shard| shard.bytes).sum()).to_string(),
-        shards
-            .iter()
-            .map(rate)
-            .sum::<Option<f64>>()
-            .map_or_else(|| "?".to_owned(), |rate| format!("{rate:.0}")),
+        format!("{rate:.0}"),
     ]
 }
 

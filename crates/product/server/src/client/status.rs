@@ -1,10 +1,8 @@
 //! `slipring status`: the table of nodes, and the matters that need an operator.
 
 use serde_json::Value;
-use slipring_apps::blobs::SERVICE as BLOBS;
 use slipring_client::output::{explain, say, visible};
 use slipring_model::Room;
-use slipring_model::copies::ON_ALL_NODES;
 use slipring_node::{NodeStatus, Status};
 use slipring_ring::NodeState;
 
@@ -47,7 +45,7 @@ impl Client {
             "layout group",
             "redis",
         ]);
-        for (index, node) in status.nodes.iter().enumerate() {
+        for node in &status.nodes {
             let own = |value: fn(&slipring_node::OwnStatus) -> u64| {
                 node.own.as_ref().map_or_else(|| "?".to_owned(), |own| value(own).to_string())
             };
@@ -66,7 +64,7 @@ impl Client {
                 own(|own| own.primaries),
                 own(|own| own.keys),
                 own(|own| own.hints),
-                at(&answer, &format!("/nodes/{index}/version")).as_str().unwrap_or("?").to_owned(),
+                node.version.as_deref().unwrap_or("?").to_owned(),
             ];
             table.add_row(row);
         }
@@ -74,8 +72,8 @@ impl Client {
         if self.is_json {
             Ok(())
         } else {
-            explain!("this node runs slipring {}", plain(at(&answer, "/version")));
-            tell(&status, &answer)
+            explain!("this node runs slipring {}", visible(&status.version));
+            tell(&status)
                 .and_then(|()| tell_obstacles(&answer))
                 .and_then(|()| backups::tell_troubles(self))
                 .and_then(|()| blobs::tell(self, &status))
@@ -159,7 +157,7 @@ fn tell_full_memory(status: &Status) -> anyhow::Result<()> {
 }
 
 /// Prints the state of the cluster below the table of nodes.
-fn tell(status: &Status, answer: &Value) -> anyhow::Result<()> {
+fn tell(status: &Status) -> anyhow::Result<()> {
     let leader = status
         .layout_group
         .layout_leader
@@ -191,7 +189,7 @@ fn tell(status: &Status, answer: &Value) -> anyhow::Result<()> {
             node.versions.newest
         );
     }
-    shards::tell(status, answer)?;
+    shards::tell(status)?;
     tell_unheard(status)?;
     if let Some(rival) = &status.rival {
         explain!("this node answers no client: {rival}");
@@ -204,26 +202,15 @@ fn tell(status: &Status, answer: &Value) -> anyhow::Result<()> {
         explain!("node {} serves other machines without TLS; start it with `--tls auto`", node.id.short());
     }
     clocks::tell(status)?;
-    safety::tell(&serde_json::from_value(at(answer, "/wholeness").clone())?)?;
+    safety::tell(&status.stop_advice)?;
     tell_full_memory(status)?;
     tell_purge(status)?;
-    let holding = status.nodes.iter().filter(|node| node.state == NodeState::Active).count();
-    for bucket in &status.buckets {
-        let wanted = match bucket.policy.replicas {
-            ON_ALL_NODES => holding,
-            copies => copies.into(),
-        };
-        // As in `Layout::wanted_copies`.
-        if usize::from(bucket.copies)
-            >= if bucket.policy.service == BLOBS { wanted.min(holding.max(3)) } else { wanted }
-        {
-            continue;
-        }
+    for bucket in status.buckets.iter().filter(|bucket| usize::from(bucket.copies) < bucket.wanted_copies) {
         explain!(
             "bucket \"{}\" has {} of {} copies: {}",
             bucket.name,
             bucket.copies,
-            wanted,
+            bucket.wanted_copies,
             if status.moving > 0 { "data moves" } else { "add nodes" }
         );
     }

@@ -29,7 +29,7 @@ pub(super) fn run(options: &Options, mut cluster: Cluster) -> anyhow::Result<()>
     client.put_blob(&file, &blob, Vec::new())?;
     let is_safe = |census: &Census| census.has_all_writes && census.moving == 0 && census.tolerates == 2;
     let mut steps = vec![("stored on six nodes", wait(&client, is_safe, |_| ())?)];
-    while !cluster.status(0)?.wholeness.is_whole {
+    while !cluster.status(0)?.stop_advice.wholeness.is_whole {
         std::thread::sleep(PAUSE);
     }
     note!("destroying nodes 5 and 6, with their disks");

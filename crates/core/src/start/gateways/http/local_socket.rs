@@ -105,7 +105,7 @@ async fn answer(
 async fn health(node: &Node, question: Question) -> String {
     let reasons = match node.is_ready() {
         _ if question == Live => return "\x01ok".to_owned(),
-        Ok(()) if question == Whole => node.status().await.wholeness.reasons,
+        Ok(()) if question == Whole => node.status().await.stop_advice.wholeness.reasons,
         ready => ready.err().into_iter().collect(),
     };
     if reasons.is_empty() { "\x01ready".to_owned() } else { format!("\0not ready: {}", reasons.join("; ")) }

@@ -77,21 +77,6 @@ def test_lines_become_settings(conf):
     assert read(conf, "port 0", "--redis-port", "1")[0] == {"profile": "redis"}
 
 
-@pytest.mark.parametrize(
-    ("text", "kept", "note"),
-    [
-        ("unixsocket a\nunixsocketperm 778", {"unix_socket"}, "line 2: unixsocketperm must be permissions in octal"),
-        ("unixsocket a\nunixsocketperm rwx", {"unix_socket"}, "admits only its owner"),
-        ("unixsocket a\nunixsocketperm 770 # staff", {"unix_socket"}, "admits only its owner"),
-        ("unixsocket a\nunixsocketperm 770\nunixsocketgroup two words", {"unix_socket"}, "admits only its owner"),
-        ("unixsocket two words\nunixsocketperm 777", set(), "opens no socket"),
-    ],
-)
-def test_bad_line_about_the_socket_warns_and_admits_nobody_else(conf, text, kept, note):
-    settings, notes = read(conf, text)
-    assert set(settings) == {"profile", *kept} and note in notes
-
-
 def test_valid_toml_keeps_its_meaning(conf):
     assert read(conf, 'bind = "127.0.0.2"') == ({"bind": "127.0.0.2"}, "")
     assert read(conf, "# port 7000") == ({}, "")
@@ -107,6 +92,9 @@ def test_valid_toml_keeps_its_meaning(conf):
         ("requirepass a secret", "needs one value"),
         ("port 70000", "must be a port"),
         ("port 0", "turns TCP off"),
+        ("unixsocket a\nunixsocketperm 778", "line 2: unixsocketperm must be permissions in octal"),
+        ("unixsocket a\nunixsocketperm 770\nunixsocketgroup two words", "needs one value"),
+        ("unixsocket two words", "needs one value"),
         ("maxmemory 1.5gb", "such as 512mb"),
         ("maxmemory 99999999999gb", "such as 512mb"),
         ("include redis.conf", "includes itself"),

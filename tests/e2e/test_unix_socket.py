@@ -88,16 +88,20 @@ def test_redis_conf_with_only_a_socket(tmp_path, path):
             process.kill()
 
 
-@pytest.mark.parametrize("name", ["missing/redis.sock", "taken.sock"])
-def test_redis_conf_whose_socket_is_impossible_still_serves_its_port(tmp_path, path, name):
-    (tmp_path / "redis.conf").write_text(f"dir {path.parent}\nunixsocket {name}")
+@pytest.mark.parametrize(
+    ("name", "advice"), [("missing/redis.sock", "folder must exist"), ("taken.sock", "stop that program")]
+)
+def test_redis_conf_whose_socket_is_impossible_fails_the_start(tmp_path, path, name, advice):
+    conf = tmp_path / "redis.conf"
+    conf.write_text(f"dir {path.parent}\nunixsocket {name}")
     with socket.socket(socket.AF_UNIX) as other:
         other.bind(str(path.parent / "taken.sock"))
         other.listen()
-        node = Node(tmp_path, 0, extra=("--config", tmp_path / "redis.conf")).start()
-        node.kill()
+        done = slipring(
+            "start", "--config", conf, "--data", tmp_path / "data", "--peer-port=0", *free_ports(), check=False
+        )
+    assert done.returncode == 1 and advice in done.stderr
     assert (path.parent / "taken.sock").is_socket()
-    assert "must use the port" in node.log.read_text()
 
 
 @pytest.mark.parametrize("program", ["start", "sidecar"])

@@ -3,7 +3,7 @@
 //! The port's own setting has priority over the host in `--advertise`, and that over the address that the port listens
 //! on. For Redis Cluster clients, `--advertise-redis` has priority over `--advertise`.
 //!
-//! Invariant: the server never advertises an unspecified address, such as 0.0.0.0. A program may, with a warning.
+//! Invariant: a node never advertises an unspecified address, such as 0.0.0.0, to other nodes.
 
 use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU16;
@@ -12,7 +12,6 @@ use anyhow::bail;
 use slipring_input::address::{self, Address};
 use slipring_node::SettingError;
 use slipring_ring::Addresses;
-use slipring_storage::DataDir;
 
 use super::Settings;
 
@@ -87,13 +86,7 @@ pub(crate) fn check(settings: &Settings) -> anyhow::Result<()> {
          or bind to one address",
         settings.advice(&flag, "`Builder::advertise`")
     );
-    // Programs of earlier releases run so, alone or as members on one machine.
-    let founds_together = settings.expect.0.is_some() && !DataDir::is_used(&settings.data);
-    if settings.embedding.is_command_line || founds_together {
-        bail!(SettingError::of_value("bind", settings.bind, problem));
-    }
-    tracing::warn!("no node of another machine can join this one, which {problem}");
-    Ok(())
+    bail!(SettingError::of_value("bind", settings.bind, problem))
 }
 
 #[cfg(test)]

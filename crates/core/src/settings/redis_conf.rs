@@ -58,8 +58,6 @@ pub(crate) struct RedisConf {
     replica_at: Option<String>,
     protected_at: Option<String>,
     closed_at: Option<String>,
-    /// The path in the line `unixsocket`.
-    socket: Option<PathBuf>,
 }
 
 struct Reader {
@@ -93,7 +91,7 @@ pub(super) fn read(path: &Path, text: &str) -> anyhow::Result<Content> {
     reader.reject(&REJECTED)?;
     reader.address(path)?;
     reader.ports()?;
-    reader.socket();
+    reader.socket()?;
     reader.access()?;
     let has_log = reader.take_if_on("appendonly")?.is_some();
     reader.files(has_log)?;
@@ -154,11 +152,6 @@ impl RedisConf {
     /// Whether the file has `port 0`.
     pub(super) fn closes_tcp(&self) -> bool {
         self.closed_at.is_some()
-    }
-
-    /// Whether only the file asks for this socket, and its clients also have a port.
-    pub(crate) fn may_lack_socket(&self, path: &Path) -> bool {
-        self.socket.as_deref() == Some(path) && !self.closes_tcp()
     }
 
     /// What the operator should know before clients use the node.
@@ -292,32 +285,14 @@ impl Reader {
         Ok(())
     }
 
-    /// Release 0.1.3 ignored the lines about a socket, so an invalid one must not fail the start.
-    fn socket(&mut self) {
-        let Some(line) = self.directives.take_unless_empty("unixsocket") else { return };
-        if let Err(error) = self.set_path("unix_socket", &line) {
-            self.content
-                .redis_conf
-                .notes
-                .push(format!("{error}; until you correct that, the line opens no socket"));
-            return;
-        }
-        self.content.redis_conf.socket = self.content.layer.unix_socket.clone();
-        if let Err(error) = self.socket_access() {
-            let note = format!("{error}; until you correct that, the socket admits only its owner");
-            self.content.redis_conf.notes.push(note);
-        }
-    }
-
-    /// After an error the socket keeps its default mode, which admits only the owner.
-    fn socket_access(&mut self) -> anyhow::Result<()> {
-        let mode = self.directives.take("unixsocketperm");
-        // The group comes first, because without it the mode would admit another group.
+    fn socket(&mut self) -> anyhow::Result<()> {
+        let Some(line) = self.directives.take_unless_empty("unixsocket") else { return Ok(()) };
+        self.set_path("unix_socket", &line)?;
         if let Some(line) = self.directives.take_unless_empty("unixsocketgroup") {
             self.set("unix_socket_group", line.text()?, &line)?;
         }
         // With 0, Redis leaves the permissions to the umask, which usually admits only the owner.
-        if let Some(line) = mode
+        if let Some(line) = self.directives.take("unixsocketperm")
             && line.text()?.parse() != Ok(0_u32)
         {
             self.set("unix_socket_mode", line.text()?, &line)?;

@@ -95,15 +95,8 @@ fn listen_on_socket(settings: &Settings) -> anyhow::Result<Option<(SocketFile, U
         return Ok(None);
     }
     let path = &settings.unix_socket;
-    match SocketFile::listen(path, settings.unix_socket_mode, &settings.unix_socket_group) {
-        Ok((file, listener)) => Ok(Some((file, UnixListener::from_std(listener)?))),
-        // Release 0.1.3 started with such a file, although Redis may still have the socket, or has removed its folder.
-        Err(error) if settings.redis_conf.may_lack_socket(path) => {
-            tracing::warn!("{error:#}; Redis clients must use the port");
-            Ok(None)
-        }
-        Err(error) => Err(error),
-    }
+    let (file, listener) = SocketFile::listen(path, settings.unix_socket_mode, &settings.unix_socket_group)?;
+    Ok(Some((file, UnixListener::from_std(listener)?)))
 }
 
 /// The error for a port. `advice` is for a command line.

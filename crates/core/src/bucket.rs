@@ -9,8 +9,10 @@ use slipring_apps::KV;
 use slipring_apps::kv::{Condition, Expiry, Request, Response};
 use slipring_apps::txn::{self, Outcome, TXN, Txn};
 use slipring_model::{BucketId, Error, ErrorKind, limits};
-use slipring_node::{BucketWatch, CallOptions, Internals, Transaction, Watch, WatchCursor, Watched};
+use slipring_node::{BucketWatch, CallOptions, Internals, Watch, WatchCursor, Watched};
 use slipring_service::Service;
+
+use crate::transaction::Transaction;
 
 /// A handle for one bucket. Clones refer to the same bucket.
 ///
@@ -72,18 +74,17 @@ impl Bucket {
     /// replica stores all their changes or none.
     ///
     /// ```
-    /// # use slipring_core::{Bucket, Error};
-    /// # use slipring_example_scores::{Request, SCORES};
-    /// async fn start(bucket: &Bucket) -> Result<u64, Error> {
+    /// # use slipring_core::prelude::*;
+    /// async fn both<S: Service>(bucket: &Bucket, service: &'static S, request: S::Request) -> Result<[S::Response; 2], Error> {
     ///     let mut transaction = bucket.transaction();
-    ///     let ada = transaction.add(&SCORES, "{team}ada".into(), Request::Raise { score: 5 });
-    ///     let bob = transaction.add(&SCORES, "{team}bob".into(), Request::Raise { score: 3 });
+    ///     let ada = transaction.add(service, "{team}ada".into(), request.clone());
+    ///     let bob = transaction.add(service, "{team}bob".into(), request);
     ///     transaction.run();
-    ///     Ok(ada.await? + bob.await?)
+    ///     Ok([ada.await?, bob.await?])
     /// }
     /// ```
     pub fn transaction(&self) -> Transaction {
-        self.node.transaction(self.id).with(self.options)
+        Transaction(self.node.transaction(self.id).with(self.options))
     }
 
     /// Runs a transaction with conditions on keys of a strong bucket.

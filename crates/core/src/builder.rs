@@ -5,13 +5,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use slipring_discovery::{Discovery, InvalidAddress, StaticSeeds};
-use slipring_model::BucketPolicy;
-use slipring_node::Settings;
 use slipring_service::Service;
 use slipring_transport::StreamTransport;
 
 use crate::node::Node;
-use crate::settings::{ClientHost, Environment, Sources};
+use crate::settings::{Environment, Sources};
 
 type AddService = Box<dyn FnOnce(slipring_node::Builder) -> slipring_node::Builder + Send>;
 
@@ -40,10 +38,7 @@ pub(crate) struct Parts {
     pub(crate) transport: Option<(String, Arc<dyn StreamTransport>)>,
     pub(crate) discovery: Option<Arc<dyn Discovery>>,
     pub(crate) password: Option<String>,
-    pub(crate) default_policy: Option<BucketPolicy>,
     pub(crate) services: Vec<AddService>,
-    #[cfg(feature = "blobs")]
-    pub(crate) blobs: slipring_apps::blobs::Settings,
     /// The first invalid address of `join`.
     pub(crate) invalid_address: Option<InvalidAddress>,
 }
@@ -71,7 +66,7 @@ impl Builder {
 
     /// Listens for other nodes on this address. By default, it is a free port of the loopback interface.
     ///
-    /// With an unspecified address, such as `0.0.0.0`, other machines reach the node only with [`advertise`](Self::advertise).
+    /// An unspecified address, such as `0.0.0.0`, needs [`advertise`](Self::advertise).
     #[must_use]
     pub fn listen(mut self, address: SocketAddr) -> Self {
         self.parts.transport = None;
@@ -139,32 +134,6 @@ impl Builder {
         self.with("expect", "expect", &nodes.to_string())
     }
 
-    /// Founds a cluster although there are addresses to join, unless a node there is a member of one. It has no effect on a member.
-    #[must_use]
-    pub fn found(self, is_founder: bool) -> Self {
-        self.with("found", "found", &is_founder.to_string())
-    }
-
-    /// Names the node. Commands accept the name in place of its id.
-    #[must_use]
-    pub fn name(self, name: impl Into<String>) -> Self {
-        self.with("name", "name", &name.into())
-    }
-
-    /// Sets the zone in which the node first joins. The copies of a key are placed in different zones.
-    #[must_use]
-    pub fn zone(self, zone: impl Into<String>) -> Self {
-        self.with("zone", "zone", &zone.into())
-    }
-
-    /// Names the region of the cluster, which the other clusters of a federation see. All its nodes should have the same.
-    ///
-    /// Needs the feature `federation`.
-    #[must_use]
-    pub fn region(self, region: impl Into<String>) -> Self {
-        self.with("region", "region", &region.into())
-    }
-
     /// Forms the cluster of this region, in the federation of the node at [`join`](Self::join). All nodes of the federation share
     /// one founding [`token`](Self::token).
     ///
@@ -172,23 +141,6 @@ impl Builder {
     #[must_use]
     pub fn federate(self, region: impl Into<String>) -> Self {
         self.with("federate", "region", &region.into()).with("federate", "federate", "true")
-    }
-
-    /// Takes the place of the member with the address of [`Self::listen`], if the folder is empty because its data was lost.
-    ///
-    /// The node joins as a spare. When that member is down and its loss costs no data, the node gets its zone, weight and
-    /// partitions.
-    #[must_use]
-    pub fn replace_self(self, replace_self: bool) -> Self {
-        self.with("replace_self", "replace_self", &replace_self.to_string())
-    }
-
-    /// Keeps the cluster from writing anything that the previous release cannot read, so that its nodes can return to it.
-    ///
-    /// The layout stores the hold, so it outlasts restarts. Only `slipring upgrade finish` ends it.
-    #[must_use]
-    pub fn hold_upgrade(self, holds: bool) -> Self {
-        self.with("hold_upgrade", "hold_upgrade", &holds.to_string())
     }
 
     /// Makes [`Node::shutdown`] hand over the data and the vote of the node, and leave the cluster for good. That suits a
@@ -199,29 +151,12 @@ impl Builder {
     }
 }
 
-/// Services and buckets.
+/// Services.
 impl Builder {
     /// Runs `service` on the buckets that name it in their policy.
     #[must_use]
     pub fn service<S: Service>(mut self, service: &'static S) -> Self {
         self.parts.services.push(Box::new(|builder| builder.service(service)));
-        self
-    }
-
-    /// Sets the policy of the bucket `default`, such as [`BucketPolicy::strong`], if this node founds the cluster.
-    ///
-    /// It has no effect on a node that joins a cluster or returns to one.
-    #[must_use]
-    pub fn default_policy(mut self, policy: BucketPolicy) -> Self {
-        self.parts.default_policy = Some(policy);
-        self
-    }
-
-    /// Replaces the settings of its blobs.
-    #[cfg(feature = "blobs")]
-    #[must_use]
-    pub fn blobs(mut self, blobs: slipring_apps::blobs::Settings) -> Self {
-        self.parts.blobs = blobs;
         self
     }
 }
@@ -234,7 +169,7 @@ impl Builder {
     /// [`insecure`](Self::insecure).
     #[must_use]
     pub fn serve_redis(mut self, address: SocketAddr) -> Self {
-        self.sources.embedding.redis_host = Some(ClientHost { ip: address.ip(), is_guarded: true });
+        self.sources.embedding.redis_host = Some(address.ip());
         self.with("serve_redis", "redis_port", &address.port().to_string())
     }
 
@@ -252,7 +187,7 @@ impl Builder {
     /// The port also has `/metrics`, and answers the commands of `slipring`. Those need no login if they can read the folder.
     #[must_use]
     pub fn serve_http(mut self, address: SocketAddr) -> Self {
-        self.sources.embedding.http_host = Some(ClientHost { ip: address.ip(), is_guarded: true });
+        self.sources.embedding.http_host = Some(address.ip());
         self.with("serve_http", "http_port", &address.port().to_string())
     }
 
@@ -265,35 +200,25 @@ impl Builder {
         self
     }
 
-    /// As [`serve_redis`](Self::serve_redis), but only logs a warning if other machines need no TLS or no login.
+    /// The same as [`serve_redis`](Self::serve_redis).
     #[must_use]
-    pub fn redis(mut self, address: SocketAddr) -> Self {
-        self.sources.embedding.redis_host = Some(ClientHost { ip: address.ip(), is_guarded: false });
-        self.with("redis", "redis_port", &address.port().to_string())
+    pub fn redis(self, address: SocketAddr) -> Self {
+        self.serve_redis(address)
     }
 
-    /// As [`serve_http`](Self::serve_http), but only logs a warning if other machines need no TLS or no login.
-    ///
-    /// Commands on this machine log in as any other client does.
+    /// The same as [`serve_http`](Self::serve_http).
     #[must_use]
-    pub fn http(mut self, address: SocketAddr) -> Self {
-        self.sources.embedding.http_host = Some(ClientHost { ip: address.ip(), is_guarded: false });
-        self.with("http", "http_port", &address.port().to_string())
+    pub fn http(self, address: SocketAddr) -> Self {
+        self.serve_http(address)
     }
 
     /// Requires TLS on the client ports, with a certificate that the cluster issues. Clients check it with the file
     /// `client-authority.pem` in the folder. Nodes always use TLS among each other.
+    ///
+    /// For a certificate of your own, [`set`](Self::set) `tls_cert` and `tls_key` instead.
     #[must_use]
     pub fn tls_auto(self) -> Self {
         self.with("tls_auto", "tls", "auto")
-    }
-
-    /// Requires TLS on the client ports, with the certificate and the key in these PEM files. The node follows their changes.
-    #[must_use]
-    pub fn tls(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
-        self.sources.typed("tls", "tls_cert").tls_cert = Some(certificate.into());
-        self.sources.typed("tls", "tls_key").tls_key = Some(key.into());
-        self
     }
 
     /// Gives the user `default` this password before any client is served. It has no effect once the cluster requires a login.
@@ -340,28 +265,10 @@ impl Builder {
         self
     }
 
-    /// As [`environment`](Self::environment), with these names and values in place of those of the process.
-    #[must_use]
-    pub fn variables<N: Into<String>, V: Into<String>>(
-        mut self,
-        variables: impl IntoIterator<Item = (N, V)>,
-    ) -> Self {
-        let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into()));
-        self.sources.read_variables(Environment(variables.collect()));
-        self
-    }
-
     /// Reads a configuration file of `slipring start`, at the start and at each [`Node::reload`]. TOML needs the feature `toml`.
     #[must_use]
     pub fn config_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.sources.set_program_file(path.into());
-        self
-    }
-
-    /// Replaces the defaults of these settings. Any other method for one of them has priority.
-    #[must_use]
-    pub fn settings(mut self, settings: Settings) -> Self {
-        self.sources.embedding.base = settings;
         self
     }
 }

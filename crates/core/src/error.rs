@@ -2,7 +2,6 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 
 use slipring_discovery::InvalidAddress;
 use slipring_security::InvalidToken;
@@ -10,11 +9,11 @@ use thiserror::Error;
 
 /// The reason why a node did not start. Nothing of it is left running.
 #[derive(Debug, Error)]
-#[cfg_attr(not(feature = "redis"), non_exhaustive)]
+#[non_exhaustive]
 pub enum StartError {
     /// The folder cannot be used.
-    #[error(transparent)]
-    Folder(#[from] slipring_storage::Error),
+    #[error("{0}")]
+    Folder(String),
     /// A port cannot be bound.
     #[error("cannot listen on {address}: {error}")]
     Port {
@@ -24,46 +23,35 @@ pub enum StartError {
         error: io::Error,
     },
     /// An address of a node is invalid.
-    #[error(transparent)]
-    Join(#[from] InvalidAddress),
-    /// The token is invalid.
-    #[error(transparent)]
-    Token(#[from] InvalidToken),
-    /// The token for nodes on loopback cannot be used.
-    #[error("the token in {} cannot be used: {error}", folder.display())]
-    LocalToken {
-        /// The folder of the token.
-        folder: PathBuf,
-        /// The reason.
-        error: io::Error,
-    },
-    /// A Redis command of a service cannot be offered.
-    #[cfg(feature = "redis")]
-    #[error(transparent)]
-    Command(#[from] slipring_redis::InvalidCommand),
-    /// A setting is invalid, or the node could not found or join a cluster.
-    #[error("{}", in_methods(.0))]
-    Node(slipring_node::StartError),
-}
-
-impl From<slipring_node::StartError> for StartError {
-    fn from(error: slipring_node::StartError) -> Self {
-        Self::Node(error)
-    }
+    #[error("{0}")]
+    Join(String),
+    /// The token is invalid, or the token for nodes on loopback cannot be used.
+    #[error("{0}")]
+    Token(String),
+    /// A setting or a service is invalid, or the node could not found or join a cluster.
+    #[error("{0}")]
+    Node(String),
 }
 
 impl StartError {
-    /// The variant for an error of any step. All that has none is caused by a setting, or by a file that a setting names.
+    /// Classifies the error of any step.
     pub(crate) fn of(error: anyhow::Error) -> Self {
-        let known = error
-            .downcast::<Self>()
-            .or_else(|error| error.downcast().map(Self::Node))
-            .or_else(|error| error.downcast().map(Self::Folder))
-            .or_else(|error| error.downcast().map(Self::Join))
-            .or_else(|error| error.downcast().map(Self::Token));
-        #[cfg(feature = "redis")]
-        let known = known.or_else(|error| error.downcast().map(Self::Command));
-        known.unwrap_or_else(|error| Self::Node(slipring_node::StartError::Settings(format!("{error:#}"))))
+        let error = match error.downcast::<Self>() {
+            Ok(error) => return error,
+            Err(error) => error,
+        };
+        let text = format!("{error:#}");
+        if let Some(error) = error.downcast_ref() {
+            Self::Node(in_methods(error))
+        } else if error.is::<slipring_storage::Error>() {
+            Self::Folder(text)
+        } else if error.is::<InvalidAddress>() {
+            Self::Join(text)
+        } else if error.is::<InvalidToken>() {
+            Self::Token(text)
+        } else {
+            Self::Node(text)
+        }
     }
 }
 
@@ -81,7 +69,7 @@ fn in_methods(error: &slipring_node::StartError) -> String {
             "the token belongs to cluster {cluster}: name a member of it with `Builder::join`, or start this node without the \
              token to found another cluster"
         ),
-        ClusterThere { .. } => format!("{error} (`Builder::found`)"),
+        ClusterThere { .. } => format!("{error} (in a program: the setting `found`)"),
         Mismatch { .. } => format!("{error} (`Builder::expect`)"),
         AddressTaken(_) => format!("{error} (in a program: `Builder::listen`, `Builder::advertise`, `Builder::token`)"),
         _ => error.to_string(),

@@ -21,7 +21,7 @@ impl Node {
     /// # Errors
     /// `Invalid` if the name or the message is too long, and `Unavailable` if the node has stopped. Nothing was sent.
     pub async fn publish(&self, channel: impl Into<Bytes>, message: impl Into<Bytes>) -> Result<u64, Error> {
-        events::publish(self, channel.into(), message.into()).await
+        events::publish(self.member(), channel.into(), message.into()).await
     }
 
     /// Subscribes to channels, as Redis' `SUBSCRIBE` does.
@@ -44,7 +44,7 @@ impl Node {
         channels: impl IntoIterator<Item = impl Into<Bytes>>,
     ) -> Result<Subscription, Error> {
         let names = channels.into_iter().map(Into::into).collect();
-        events::subscribe(self, TopicKind::Channel, names).await
+        events::subscribe(self.member(), TopicKind::Channel, names).await
     }
 
     /// Subscribes to all channels that match patterns, as Redis' `PSUBSCRIBE` does. A message arrives once for each pattern that
@@ -57,13 +57,13 @@ impl Node {
         patterns: impl IntoIterator<Item = impl Into<Bytes>>,
     ) -> Result<Subscription, Error> {
         let names = patterns.into_iter().map(Into::into).collect();
-        events::subscribe(self, TopicKind::Pattern, names).await
+        events::subscribe(self.member(), TopicKind::Pattern, names).await
     }
 
     /// Follows the members of the cluster, beginning with the current ones.
     #[must_use]
     pub fn member_events(&self) -> MemberEvents {
-        events::member_events(self)
+        events::member_events(self.member())
     }
 }
 

@@ -4,13 +4,13 @@ use bytes::Bytes;
 #[cfg(feature = "blobs")]
 use slipring_apps::blobs::{BlobBucket, Blobs};
 #[cfg(feature = "federation")]
-use slipring_apps::federation::Federation;
-use slipring_apps::lock::{Lock, Locks};
+use slipring_apps::federation::{Federation, federation_of};
+use slipring_apps::lock::{Lock, Locks, lock_at};
 #[cfg(feature = "logs")]
 use slipring_apps::logs::{Log, Logs};
 #[cfg(feature = "federation")]
 use slipring_apps::names::Names;
-use slipring_apps::queue::{Queue, Queues};
+use slipring_apps::queue::{Queue, Queues, queue_at};
 use slipring_model::Error;
 
 use crate::{Bucket, Node};
@@ -43,7 +43,7 @@ impl Node {
     /// # Errors
     /// `Unavailable`: the bucket is missing, and the layout group has no majority.
     pub async fn lock(&self, name: impl Into<Bytes>) -> Result<Lock, Error> {
-        Ok(Lock::new(self, self.own_bucket::<Locks>().await?, name.into()))
+        Ok(lock_at(self.member(), self.member().own_bucket::<Locks>().await?, name.into()))
     }
 
     /// The queue with this name in the bucket `queues`. Creates that bucket if it is missing.
@@ -75,17 +75,18 @@ impl Node {
     /// # Errors
     /// `Unavailable`: the bucket is missing, and the layout group has no majority.
     pub async fn queue(&self, name: impl Into<Bytes>) -> Result<Queue, Error> {
-        Ok(Queue::new(self, self.own_bucket::<Queues>().await?, name.into()))
+        Ok(queue_at(self.member(), self.member().own_bucket::<Queues>().await?, name.into()))
     }
 
     /// The names that are unique over all clusters of this node's federation. They also work in a single cluster.
     ///
     /// ```
-    /// use slipring_core::names::{Nearest, Put, Reading};
+    /// use slipring_core::Nearest;
+    /// use slipring_core::names::{Put, Reading};
     /// use slipring_core::prelude::*;
     ///
     /// # async fn example(folder: &std::path::Path) -> Result<(), Box<dyn std::error::Error>> {
-    /// # let node = Node::builder(folder).region("eu-west").http("127.0.0.1:0".parse()?).start().await?;
+    /// # let node = Node::builder(folder).set("region", "eu-west").serve_http("127.0.0.1:0".parse()?).start().await?;
     /// let names = node.names()?;
     /// assert_eq!(names.put("ada", "user 1").await?, Put::Won);
     /// assert!(matches!(names.put("ada", "user 2").await?, Put::Stored(owner) if owner.value == "user 1"));
@@ -146,7 +147,7 @@ impl Node {
     /// `Unavailable`: the node has stopped.
     #[cfg(feature = "logs")]
     pub fn log(&self, name: &str) -> Result<Log, Error> {
-        Ok(Logs::of(self)?.log(name))
+        Ok(Logs::of(self.member())?.log(name))
     }
 
     /// The bucket of blobs with this name. Creates it if it is missing.
@@ -181,7 +182,7 @@ impl Node {
     /// `Conflict`: a bucket with other data has the name. `Unavailable`: the bucket is missing, and the layout group has no majority.
     #[cfg(feature = "blobs")]
     pub async fn blobs(&self, bucket: &str) -> Result<BlobBucket, Error> {
-        Ok(Blobs::of(self)?.create_bucket(bucket).await?)
+        Ok(Blobs::of(self.member())?.create_bucket(bucket).await?)
     }
 
     /// The federation of this node's cluster: invite other clusters, join them, and see their state.
@@ -190,7 +191,7 @@ impl Node {
     /// `Unavailable`: the node has stopped.
     #[cfg(feature = "federation")]
     pub fn federation(&self) -> Result<std::sync::Arc<Federation>, Error> {
-        Federation::of(self)
+        federation_of(self.member())
     }
 }
 
@@ -198,12 +199,12 @@ impl Bucket {
     /// The lock on a key of this bucket, which must be strong. See [`Node::lock`]. The options of [`Bucket::with`] do not apply.
     #[must_use]
     pub fn lock(&self, name: impl Into<Bytes>) -> Lock {
-        Lock::new(&self.node, self.id, name.into())
+        lock_at(&self.node, self.id, name.into())
     }
 
     /// The queue on a key of this bucket, which must be strong. See [`Node::queue`]. The options of [`Bucket::with`] do not apply.
     #[must_use]
     pub fn queue(&self, name: impl Into<Bytes>) -> Queue {
-        Queue::new(&self.node, self.id, name.into())
+        queue_at(&self.node, self.id, name.into())
     }
 }

@@ -1,6 +1,6 @@
 //! For a process that exists to run a node, such as `slipring start`: flags, the list of settings, and hooks.
 //!
-//! A program that embeds a node needs nothing here. Unlike the rest of the library, this module may change with any release.
+//! A program that embeds a node needs nothing here. The module exists only with the feature `internals`.
 //!
 //! The flags make a [`Builder`]. A [`Launch`] then takes the steps of [`Builder::start`] one by one, so that the process can
 //! set up its log and its threads between them.
@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use crate::builder::Builder;
 pub use crate::hooks::Hooks;
 pub use crate::machine_memory::{LOADED_BYTES, MEMORY_BYTES_MIN};
+use crate::node::Node;
 use crate::settings::{Environment, Sources};
 pub use crate::settings::{
     Expected, Origin, SETTINGS, Setting, Settings, counts_if_empty, read_key, suggestion,
@@ -45,6 +46,12 @@ impl Arguments {
         self.0.embedding.environment = Environment::of_process();
         Builder::new(self.0).server_ports()
     }
+}
+
+/// The member of the cluster that a node runs, with its layout and its methods for operators.
+#[must_use]
+pub fn member(node: &Node) -> &slipring_node::Node {
+    node.member()
 }
 
 /// The settings of a builder without validation, for a command that works on the directory of a stopped node.

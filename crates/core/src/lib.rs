@@ -54,6 +54,15 @@
         reason = "the start prepares all ports alike, also those that a build cannot serve"
     )
 )]
+#![cfg_attr(
+    not(feature = "internals"),
+    allow(
+        dead_code,
+        unreachable_pub,
+        unused_imports,
+        reason = "only `host` exports what the command line needs"
+    )
+)]
 
 mod bucket;
 mod builder;
@@ -64,6 +73,7 @@ mod error;
 pub mod events;
 mod handles;
 mod hooks;
+#[cfg(feature = "internals")]
 pub mod host;
 mod lifecycle;
 #[cfg(feature = "logs")]
@@ -76,29 +86,63 @@ mod reload;
 pub mod scans;
 mod settings;
 mod start;
+mod transaction;
 
 pub use bucket::Bucket;
 pub use builder::Builder;
 pub use error::StartError;
 pub use node::Node;
-pub use slipring_apps::WAIT_MAX;
-#[cfg(feature = "blobs")]
-pub use slipring_apps::blobs;
 #[cfg(feature = "federation")]
 pub use slipring_apps::federation::{ClusterStatus, Federation, FederationStatus, Lag};
 pub use slipring_apps::lock::{Holding, Lock};
-#[cfg(feature = "federation")]
-pub use slipring_apps::names;
 pub use slipring_apps::queue::{Message, NewMessage, Queue, Receipt, Sent, Stats as QueueStats};
 #[cfg(feature = "http")]
 pub use slipring_apps::regions::{Nearest, RemoteBucket};
-pub use slipring_apps::txn;
-pub use slipring_discovery as discovery;
-pub use slipring_model::{BucketName, BucketPolicy, BucketSpec, Error, ErrorKind, bucket as policy};
-pub use slipring_node::{
-    BucketWatch, CallOptions, Changed, Settings, Transaction, Watch, WatchCursor, Watched,
-};
-pub use slipring_service as service;
+pub use slipring_model::{BucketPolicy, BucketSpec, Error, ErrorKind};
+pub use slipring_node::{BucketWatch, CallOptions, Changed, Watch, WatchCursor, Watched};
+pub use slipring_ring::Addresses;
+pub use transaction::Transaction;
+
+/// Large values, from [`Node::blobs`].
+#[cfg(feature = "blobs")]
+pub mod blobs {
+    pub use slipring_apps::blobs::{
+        Attributes, Blob, BlobBucket, BlobError, Condition, Info, Listing, Part, Reader, Upload, UploadId,
+        Writer,
+    };
+}
+
+/// Sources of addresses, for [`Builder::discover`] and for the rendezvous of a federation.
+pub mod discovery {
+    pub use slipring_discovery::Discovery;
+}
+
+/// Names that are unique over all clusters, from [`Node::names`].
+#[cfg(feature = "federation")]
+pub mod names {
+    pub use slipring_apps::names::{Inspection, Listed, Listing, Names, Owner, Put, Reading};
+}
+
+/// The choices in a [`BucketPolicy`], and the id of a bucket.
+pub mod policy {
+    pub use slipring_model::bucket::{
+        BucketId, BucketScope, ConflictResolution, Durability, EngineKind, Eviction, LimitScope, OnConflict,
+        OnFull, QuorumMode, ReadMode, ReplicaCount, Replication,
+    };
+}
+
+/// Data types of your own: a [`Service`](service::Service), and the types of its methods.
+pub mod service {
+    pub use slipring_service::{
+        Access, Cells, Consistency, Context, Cursor, EventClass, Footprint, KeyEvent, Lookup, Query,
+        RedisCall, RedisCommand, RedisReply, RedisRequest, Search, Service, Value, redis_flags,
+    };
+}
+
+/// Transactions with conditions, for [`Bucket::txn`].
+pub mod txn {
+    pub use slipring_apps::txn::{Action, Condition, Found, Operation, Outcome, Refusal, Reply, Test, Txn};
+}
 
 /// Transports for [`Builder::transport`].
 pub mod transport {

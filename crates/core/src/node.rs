@@ -1,13 +1,14 @@
 //! A running node of this process.
 
 use std::net::SocketAddr;
-use std::ops::Deref;
 use std::sync::Arc;
+use std::time::Duration;
 
-use slipring_model::{BucketName, BucketPolicy, Error, ErrorKind};
+use slipring_model::{BucketId, BucketName, BucketPolicy, Error, ErrorKind};
 use slipring_node::Internals;
-use slipring_ring::Command;
+use slipring_ring::{Addresses, Command};
 use slipring_service::Service;
+use tokio::sync::watch;
 
 use crate::bucket::Bucket;
 use crate::lifecycle::Lifecycle;
@@ -16,26 +17,16 @@ use crate::lifecycle::Lifecycle;
 ///
 /// Get a [`bucket`](Self::bucket) from it, and end it with [`shutdown`](Self::shutdown). If the program drops the node and all its
 /// buckets without that call, the node logs a warning, and runs until the program ends. It loses no acknowledged write.
-///
-/// It dereferences to the node of `slipring-node`, which has methods for operators, such as `status` and `change`.
 #[derive(Clone)]
-pub struct Node(pub(crate) Arc<Process>);
+pub struct Node(Arc<Process>);
 
 /// The node with the ports and the folder that belong to it.
-pub(crate) struct Process {
+struct Process {
     /// Its clones keep `lifecycle` alive.
-    pub(crate) node: slipring_node::Node,
+    node: slipring_node::Node,
     lifecycle: Arc<Lifecycle>,
     redis: Option<SocketAddr>,
     http: Option<SocketAddr>,
-}
-
-impl Deref for Node {
-    type Target = slipring_node::Node;
-
-    fn deref(&self) -> &slipring_node::Node {
-        &self.0.node
-    }
 }
 
 impl Node {
@@ -43,6 +34,11 @@ impl Node {
         let lifecycle = Arc::new(lifecycle);
         let node = Internals::of(&lifecycle.node).owned_by(Arc::clone(&lifecycle) as _);
         Self(Arc::new(Process { node, lifecycle, redis, http }))
+    }
+
+    /// The member of the cluster that this handle runs.
+    pub(crate) fn member(&self) -> &slipring_node::Node {
+        &self.0.node
     }
 
     /// The bucket with this name. A new cluster has `default`, on disk, and `cache`, in memory.
@@ -57,13 +53,19 @@ impl Node {
         Ok(Bucket::new(self.0.node.clone(), id))
     }
 
+    /// The id of the bucket with this name, if there is one.
+    #[must_use]
+    pub fn bucket_named(&self, name: &str) -> Option<BucketId> {
+        self.0.node.bucket_named(name)
+    }
+
     /// The own bucket of a service, which [`Service::BUCKET`] names. Creates it if it is missing.
     ///
     /// # Errors
     /// - `Invalid`: the service has no bucket of its own, or this node does not run the service.
     /// - `Unavailable`: the bucket is missing, and the layout group has no majority.
     pub async fn bucket_of<S: Service>(&self, _service: &S) -> Result<Bucket, Error> {
-        Ok(Bucket::new(self.0.node.clone(), self.own_bucket::<S>().await?))
+        Ok(Bucket::new(self.0.node.clone(), self.0.node.own_bucket::<S>().await?))
     }
 
     /// Creates a bucket for the service that `policy` names.
@@ -75,8 +77,40 @@ impl Node {
     pub async fn create_bucket(&self, name: &str, policy: BucketPolicy) -> Result<Bucket, Error> {
         let invalid = |error: String| Error::new(ErrorKind::Invalid, error);
         let name: BucketName = name.parse().map_err(|error| invalid(format!("{error}")))?;
-        self.propose(Command::CreateBucket { name: name.clone(), policy }).await?;
+        self.0.node.propose(Command::CreateBucket { name: name.clone(), policy }).await?;
         self.bucket(&name.to_string())
+    }
+
+    /// The lowest [`Service::VERSION`] among the members that run this service, also among those that are down. Send a new request
+    /// only when this has reached its version. It falls again if a member is rolled back.
+    ///
+    /// It is 0 until the members have told their versions, which takes a moment after the first start.
+    #[must_use]
+    pub fn service_version<S: Service>(&self, service: &S) -> u32 {
+        self.0.node.service_version(service)
+    }
+
+    /// Creates a token for [`Builder::token`](crate::Builder::token) that admits `uses` nodes within `life`. With `is_spare`, they
+    /// join as spares.
+    ///
+    /// # Errors
+    /// `Unavailable`: the layout group has no majority.
+    pub async fn create_token(&self, uses: u32, life: Duration, is_spare: bool) -> Result<String, Error> {
+        Ok(self.0.node.create_token(uses, life, is_spare).await?.to_string())
+    }
+
+    /// Whether clients should use this node: it serves, and it has caught up with every peer that it could reach since its start.
+    ///
+    /// # Errors
+    /// The reason why the node is not ready.
+    pub fn is_ready(&self) -> Result<(), String> {
+        self.0.node.is_ready()
+    }
+
+    /// The addresses that this node advertises.
+    #[must_use]
+    pub fn addresses(&self) -> &Addresses {
+        self.0.node.addresses()
     }
 
     /// The address of the Redis port, if the node has one.
@@ -115,6 +149,23 @@ impl Node {
             let reason = stopped.wait_for(Option::is_some).await;
             reason.ok().and_then(|reason| reason.clone()).unwrap_or_default()
         }
+    }
+
+    /// As [`ended`](Self::ended), with a channel that you can also read without waiting.
+    #[must_use]
+    pub fn stopped(&self) -> watch::Receiver<Option<String>> {
+        self.0.node.stopped()
+    }
+
+    /// Hands over the data and the vote of this node, and leaves the cluster for good. Call [`shutdown`](Self::shutdown)
+    /// afterwards, also after an error.
+    ///
+    /// # Errors
+    /// - `Conflict`: all other nodes leave too, or hold no data. This node has taken over their data, and stays a member.
+    /// - `Unavailable`: an obstacle has lasted for 30 seconds. The node stays a member, and keeps the data that has not moved. If its
+    ///   moves have begun, the cluster removes it when they end.
+    pub async fn leave(&self) -> Result<(), Error> {
+        self.0.node.leave().await
     }
 
     /// Withdraws the node from its sources of addresses, finishes the requests of clients, closes its ports, and stops.

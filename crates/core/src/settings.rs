@@ -39,7 +39,7 @@ use slipring_storage::DataDir;
 use crate::machine_memory;
 use crate::open_files::{self, Connections};
 
-pub(crate) use embedding::{ClientHost, Embedding};
+pub(crate) use embedding::Embedding;
 pub use keys::read_key;
 pub use list::{SETTINGS, Settings};
 pub(crate) use redis_conf::RedisConf;
@@ -98,44 +98,30 @@ impl Settings {
         if self.embedding.is_command_line { flags } else { methods }
     }
 
-    /// `value` if a source has set the setting, and otherwise that of `Builder::settings`.
-    fn or_base<T>(&self, name: &str, value: T, base: T) -> T {
-        if self.is_set(name) { value } else { base }
-    }
-
     /// The settings of the node itself.
     pub(crate) fn node(&self) -> anyhow::Result<slipring_node::Settings> {
-        let base = self.embedding.base.clone();
-        macro_rules! merged {
-            ($($name:ident),+) => {
-                slipring_node::Settings {
-                    $($name: self.or_base(stringify!($name), self.$name.to_owned(), base.$name),)+
-                    follow: self.or_base("follow", self.follow()?, base.follow),
-                    membership: self.membership(base.membership)?,
-                }
-            };
-        }
-        Ok(merged!(
-            request_timeout_ms,
-            hedge_ms,
-            exchange_interval_ms,
-            sync_interval_ms,
-            expiry_interval_ms,
-            scrub_interval_ms,
-            background_share,
-            replace_after_ms,
-            partition_bits,
-            zone,
-            weight,
-            spare,
-            as_new
-        ))
+        Ok(slipring_node::Settings {
+            request_timeout_ms: self.request_timeout_ms,
+            hedge_ms: self.hedge_ms,
+            exchange_interval_ms: self.exchange_interval_ms,
+            sync_interval_ms: self.sync_interval_ms,
+            expiry_interval_ms: self.expiry_interval_ms,
+            scrub_interval_ms: self.scrub_interval_ms,
+            background_share: self.background_share,
+            replace_after_ms: self.replace_after_ms,
+            partition_bits: self.partition_bits,
+            zone: self.zone.clone(),
+            weight: self.weight,
+            spare: self.spare,
+            as_new: self.as_new,
+            follow: self.follow()?,
+            membership: self.membership()?,
+        })
     }
 
     /// The cap of background work. The default share is none, unless a source has set it.
     pub(crate) fn background_cap(&self) -> Option<u32> {
-        let base = Some(self.embedding.base.background_share).filter(|share| *share != self.background_share);
-        self.or_base("background_share", Some(self.background_share), base)
+        self.is_set("background_share").then_some(self.background_share)
     }
 
     /// Whether this limit is a share of the machine if it is 0. A node that shares its process takes none unasked.
@@ -284,14 +270,13 @@ impl Settings {
         Ok(())
     }
 
-    fn membership(&self, base: MembershipSettings) -> anyhow::Result<MembershipSettings> {
+    fn membership(&self) -> anyhow::Result<MembershipSettings> {
         let preset = match self.membership.as_str() {
             "lan" => MembershipSettings::lan(),
             "wan" => MembershipSettings::wan(),
             "local" => MembershipSettings::local(),
             other => bail!(SettingError::of_value("membership", other, "must be lan, wan or local")),
         };
-        let preset = self.or_base("membership", preset, base);
         let or_preset = |own: u64, preset: u64| if own == 0 { preset } else { own };
         Ok(MembershipSettings {
             probe_interval_ms: or_preset(self.probe_interval_ms, preset.probe_interval_ms),

@@ -224,7 +224,7 @@ async fn start(
         #[cfg(feature = "redis")]
         inputs.gateways.serve(&node, settings, gateways::Listeners { ports, s3, tls }, &mut companions)?;
         #[cfg(feature = "federation")]
-        slipring_apps::federation::Federation::of(&node)?.set_rendezvous(rendezvous);
+        slipring_apps::federation::federation_of(&node)?.set_rendezvous(rendezvous);
         anyhow::Ok(())
     };
     if let Err(error) = serving.await {

@@ -229,7 +229,7 @@ mod tests {
     #[test]
     fn plans_are_valid() {
         for json in HUNTS.iter().filter_map(|hunt| hunt.plan) {
-            serde_json::from_str::<crate::Plan>(json).expect("a plan");
+            serde_json::from_str::<crate::plan::Plan>(json).expect("a plan");
         }
     }
 }

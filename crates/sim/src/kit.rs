@@ -1,12 +1,8 @@
 //! The kit for authors: runs any service in simulated clusters, under `cargo test`.
-//!
-//! An author describes a [`Scenario`]: the requests of clients, and a rule for the answers. A [`Simulation`] runs it under
-//! faults, one seed after the other. A failing seed is reduced to the fewest faults that still make it fail. The panic
-//! message has its whole story, and `SLIPRING_SEED=` replays it.
 
 mod load;
 
-use std::fmt::Debug;
+use std::fmt::{self, Debug};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -16,7 +12,6 @@ use slipring_model::bucket::Durability;
 use slipring_service::Service;
 
 use crate::guest::{Guest, GuestFactory};
-use crate::plan::Plan;
 use crate::report::Report;
 use crate::run::{Options, run_with};
 use crate::shrink::shrink;
@@ -70,6 +65,7 @@ pub struct Exchange<S: Service> {
 
 /// The answer to a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Answer<R> {
     /// The service's response.
     Done(R),
@@ -77,6 +73,24 @@ pub enum Answer<R> {
     Refused(String),
     /// The request may have had its effect.
     Unknown(String),
+}
+
+/// A run that has broken a promise. Its `Display` is one line with the seed and the promise.
+#[derive(Debug)]
+pub struct Failure(Report);
+
+impl Failure {
+    /// The whole run for people: the verdict, the faults, then every event with its time.
+    #[must_use]
+    pub fn story(&self) -> String {
+        self.0.story()
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.0)
+    }
 }
 
 /// A scenario, and the seeds to run it with.
@@ -115,13 +129,6 @@ impl<S: Scenario> Simulation<S> {
         self
     }
 
-    /// Uses these faults in every run instead of drawing them.
-    #[must_use]
-    pub fn faults(mut self, plan: Plan) -> Self {
-        self.options.plan = Some(plan);
-        self
-    }
-
     /// Runs this many hosts. Without this, there are 3 hosts, and 5 for every fifth seed.
     #[must_use]
     pub fn hosts(mut self, hosts: usize) -> Self {
@@ -134,7 +141,7 @@ impl<S: Scenario> Simulation<S> {
     /// # Panics
     /// At the first seed that breaks a promise, with its story.
     pub fn run(&self) {
-        if let Some(report) = self.first_failure() {
+        if let Some(Failure(report)) = self.first_failure() {
             let seed = report.seed;
             panic!("{}\nReplay it with {SEED_VARIABLE}={seed}", report.story());
         }
@@ -142,7 +149,7 @@ impl<S: Scenario> Simulation<S> {
 
     /// The first seed that breaks a promise, with the fewest faults that still make it fail.
     #[must_use]
-    pub fn first_failure(&self) -> Option<Report> {
+    pub fn first_failure(&self) -> Option<Failure> {
         let guests = self.guests();
         let run = |seed: u64, options: &Options| run_with(seed, options, Some(&guests));
         let asked = std::env::var(SEED_VARIABLE).ok().and_then(|seed| seed.parse().ok());
@@ -150,7 +157,14 @@ impl<S: Scenario> Simulation<S> {
         let failing =
             seeds.find_map(|seed| Some(run(seed, &self.options)).filter(|report| report.verdict.is_err()));
         let again = |seed, plan| run(seed, &Options { plan: Some(plan), ..self.options.clone() });
-        failing.map(|report| shrink(report, SHRINK_TRIES, again))
+        failing.map(|report| Failure(shrink(report, SHRINK_TRIES, again)))
+    }
+
+    /// Uses these faults in every run instead of drawing them.
+    #[cfg(test)]
+    pub(crate) fn faults(mut self, plan: crate::plan::Plan) -> Self {
+        self.options.plan = Some(plan);
+        self
     }
 
     /// The clients and the rule of the scenario, for a run.
@@ -171,6 +185,7 @@ mod tests {
     use slipring_model::Bug;
 
     use super::*;
+    use crate::plan::{Fault, Plan};
 
     /// Clients that write and never read.
     struct Blind;
@@ -200,7 +215,7 @@ mod tests {
     fn replicas_of_a_strong_bucket_are_checked_too() {
         let mut simulation = Simulation::of(Blind).bucket(BucketPolicy::strong().with_shards(2)).seeds(0..2);
         simulation.run();
-        let blackout = crate::Fault::KillAll { down_ms: 500, loses_power: true };
+        let blackout = Fault::KillAll { down_ms: 500, loses_power: true };
         simulation = simulation.faults(Plan { faults: vec![(2_000, blackout)] });
         simulation.options.mutant = Some(Bug("SyncNothing"));
         assert!(simulation.first_failure().is_some(), "disks that lose committed entries");
@@ -210,12 +225,12 @@ mod tests {
     fn different_replicas_are_found_without_reads() {
         Simulation::of(Blind).seeds(0..10).run();
         // The host has acknowledged the writes that it loses, so no hint brings them back.
-        let loss = crate::Fault::Kill { host: 0, down_ms: 500, loses_power: true };
+        let loss = Fault::Kill { host: 0, down_ms: 500, loses_power: true };
         let plan = Plan { faults: vec![(2_000, loss)] };
         let mut simulation = Simulation::of(Blind).bucket(BucketPolicy::durable()).faults(plan).seeds(0..3);
         simulation.run();
         simulation.options.mutant = Some(Bug("SkipExchange"));
         let failure = simulation.first_failure().expect("replicas that never compare");
-        assert!(failure.verdict.is_err_and(|violation| violation.checker == "convergence"));
+        assert!(failure.0.verdict.is_err_and(|violation| violation.checker == "convergence"));
     }
 }

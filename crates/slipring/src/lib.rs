@@ -42,11 +42,10 @@
 mod guide {}
 
 pub use slipring_core::{
-    Bucket, BucketName, BucketPolicy, BucketSpec, BucketWatch, Builder, CallOptions, Changed, ClusterStatus,
+    Addresses, Bucket, BucketPolicy, BucketSpec, BucketWatch, Builder, CallOptions, Changed, ClusterStatus,
     Error, ErrorKind, Federation, FederationStatus, Holding, Lag, Lock, Message, Nearest, NewMessage, Node,
-    Queue, QueueStats, Receipt, RemoteBucket, Sent, Settings, StartError, Transaction, WAIT_MAX, Watch,
-    WatchCursor, Watched, blobs, collections, discovery, events, logs, names, policy, prelude, scans,
-    service, transport, txn,
+    Queue, QueueStats, Receipt, RemoteBucket, Sent, StartError, Transaction, Watch, WatchCursor, Watched,
+    blobs, collections, discovery, events, logs, names, policy, prelude, scans, service, transport, txn,
 };
 
 /// Runs the command line of `slipring` in this process, and returns its exit code. `program` adds your services to the node.

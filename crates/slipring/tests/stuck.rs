@@ -3,7 +3,6 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use slipring::Settings;
 use slipring::prelude::*;
 
 /// Runs each request until it is released.
@@ -44,9 +43,12 @@ impl Drop for Release {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn endless_request_ends_its_node() {
     let (folder, _release) = (tempfile::tempdir().expect("a folder"), Release);
-    let settings = Settings { request_timeout_ms: 1_000, ..Settings::default() };
-    let node =
-        Node::builder(folder.path()).settings(settings).service(&ENDLESS).start().await.expect("it starts");
+    let node = Node::builder(folder.path())
+        .set("request_timeout_ms", 1_000)
+        .service(&ENDLESS)
+        .start()
+        .await
+        .expect("it starts");
     let policy = BucketPolicy { service: "endless".to_owned(), ..BucketPolicy::durable() };
     let bucket = node.create_bucket("endless", policy).await.expect("a bucket");
     let first = bucket.clone();

@@ -11,7 +11,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let folder =
         arguments.next().ok_or("name a folder for the data, and the peer address of another node")?;
     let any = "127.0.0.1:0".parse()?;
-    let builder = Node::builder(folder).redis(any).http(any).service(&LEADERBOARD);
+    let builder = Node::builder(folder).serve_redis(any).serve_http(any).service(&LEADERBOARD);
     let node = arguments.fold(builder, |builder, peer| builder.join(&peer)).start().await?;
     if node.bucket("boards").is_err() {
         let policy = BucketPolicy { service: "leaderboard".to_owned(), ..BucketPolicy::durable() };

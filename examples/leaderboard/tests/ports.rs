@@ -19,7 +19,7 @@ async fn ask(address: Option<SocketAddr>, request: &str) -> String {
 async fn board_is_ranked_for_every_client() {
     let folder = tempfile::tempdir().expect("a folder");
     let any: SocketAddr = ([127, 0, 0, 1], 0).into();
-    let node = Node::builder(folder.path()).redis(any).http(any).service(&LEADERBOARD);
+    let node = Node::builder(folder.path()).serve_redis(any).serve_http(any).service(&LEADERBOARD);
     let node = node.start().await.expect("it starts");
     let policy = BucketPolicy { service: "leaderboard".to_owned(), ..BucketPolicy::durable() };
     let boards = node.create_bucket("boards", policy).await.expect("a bucket");

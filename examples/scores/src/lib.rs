@@ -6,9 +6,7 @@
 //! bug, and the simulator finds it.
 
 use serde::{Deserialize, Serialize};
-use slipring_service::{
-    Access, Cells, Context, RedisCommand, RedisReply, RedisRequest, Service, redis_flags,
-};
+use slipring::prelude::*;
 
 /// Keeps the best score of each player.
 #[derive(Debug)]

@@ -194,7 +194,6 @@ impl Blobs {
 
     /// The accounts of credits.
     #[must_use]
-    #[doc(hidden)]
     pub fn accounts(&self) -> &Accounts {
         &self.accounts
     }

@@ -30,6 +30,7 @@ pub struct Listing {
 impl BlobBucket {
     /// The number of the bucket.
     #[must_use]
+    #[doc(hidden)]
     pub fn id(&self) -> BucketId {
         self.0.bucket
     }

@@ -73,7 +73,6 @@ pub use transfers::{Accounts, Balances, Receipt};
 pub use writer::Writer;
 
 /// The steps of backups and restores, and their answers.
-#[doc(hidden)]
 pub mod steps {
     pub use crate::backup::{SERVICE, question};
     pub use crate::step::{STEP_BYTES, Step};

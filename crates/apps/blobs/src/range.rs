@@ -4,7 +4,6 @@ use std::ops::Range;
 
 /// The part of a blob that a request asks for.
 #[derive(Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Wanted {
     /// Also for several ranges or a malformed header, which a server may ignore.
     Whole,

@@ -85,6 +85,19 @@ impl Blob {
         }
     }
 
+    fn stored(&self) -> impl Iterator<Item = (ExtentId, Content)> {
+        let streams = if let Body::Streams(streams) = &self.body { streams.as_slice() } else { &[] };
+        streams.iter().flat_map(|written| {
+            (0..)
+                .zip(&written.extents)
+                .map(|(index, content)| (ExtentId { stream: written.stream, index }, *content))
+        })
+    }
+}
+
+/// For backups and audits.
+#[doc(hidden)]
+impl Blob {
     /// The content of each extent. [`Hash::root`] of them is the root of the blob.
     #[must_use]
     pub fn extents(&self) -> Vec<Content> {
@@ -104,15 +117,6 @@ impl Blob {
         let (id, _) = self.stored().nth(extent).ok_or_else(none)?;
         let (mut chunks, table) = Fetcher::open(&self.records, id).await?.chunks(chunk..chunk + 1).await?;
         Ok(Sample { hashes: table.of_chunks(), chunk: chunks.pop().ok_or_else(none)? })
-    }
-
-    fn stored(&self) -> impl Iterator<Item = (ExtentId, Content)> {
-        let streams = if let Body::Streams(streams) = &self.body { streams.as_slice() } else { &[] };
-        streams.iter().flat_map(|written| {
-            (0..)
-                .zip(&written.extents)
-                .map(|(index, content)| (ExtentId { stream: written.stream, index }, *content))
-        })
     }
 }
 

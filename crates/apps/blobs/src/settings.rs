@@ -10,6 +10,7 @@ use crate::error::{BlobError, wrong_answer};
 use crate::limits::ATTRIBUTES_BYTES_MAX;
 use crate::writer::oversized_attributes;
 
+#[doc(hidden)]
 impl BlobBucket {
     /// All settings of the bucket. This checks no right, because settings decide what a caller without rights may do.
     pub async fn settings(&self) -> Result<BucketSettings, BlobError> {

@@ -54,6 +54,7 @@ impl Federation {
     ///
     /// # Errors
     /// `Invalid`: the name is empty or too long.
+    #[doc(hidden)]
     pub fn set_region(&self, region: &str) -> Result<(), Error> {
         check_region(region).map_err(|rule| Error::new(ErrorKind::Invalid, rule))?;
         region.clone_into(&mut self.store.region.lock());

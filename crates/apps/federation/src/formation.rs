@@ -18,6 +18,7 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use crate::federation::Federation;
+use crate::install::federation_of;
 use crate::message::{self, Answer, Placement, Question};
 use crate::placement::{Prover, proof, wrong_secret};
 use crate::redemption::is_refusal;
@@ -125,7 +126,7 @@ impl Formation {
 
     /// Waits until the cluster of a new node is in its federation. From then on, the node places others.
     async fn finish(self, node: &Node) -> Result<(), StartError> {
-        let federation = Federation::of(node)?;
+        let federation = federation_of(node)?;
         federation.set_region(&self.region)?;
         let is_pending = self.starting.meta.get(MUST_JOIN)?.as_deref() == Some(PENDING);
         let must_join = is_pending && node.layout().original().is_none();

@@ -20,14 +20,12 @@ pub fn install(builder: Builder) -> Builder {
     })
 }
 
-impl Federation {
-    /// The federation of a node.
-    ///
-    /// # Errors
-    /// `Unavailable`: the node has stopped, or was built without [`install`].
-    pub fn of(node: &Node) -> Result<Arc<Self>, Error> {
-        Internals::of(node).application().ok_or_else(|| {
-            Error::unavailable("this node has stopped, or has no federation; nothing was done")
-        })
-    }
+/// The federation of a node.
+///
+/// # Errors
+/// `Unavailable`: the node has stopped, or was built without [`install`].
+pub fn federation_of(node: &Node) -> Result<Arc<Federation>, Error> {
+    Internals::of(node)
+        .application()
+        .ok_or_else(|| Error::unavailable("this node has stopped, or has no federation; nothing was done"))
 }

@@ -42,7 +42,7 @@ mod witness;
 
 pub use federation::{Federation, Witness};
 pub use formation::start_federated;
-pub use install::install;
+pub use install::{federation_of, install};
 pub use limits::{CLUSTERS_MAX, LIST_NAMES_DEFAULT, LIST_NAMES_MAX, REGION_BYTES_MAX, VALUE_BYTES_MAX};
 pub use listing::{Listed, Listing};
 pub use names::{Inspection, Names, Owner, Put, Reading};

@@ -58,6 +58,7 @@ pub enum Put {
 
 /// The care with which a read reports that a name is free. A value that it returns is always final.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Reading {
     /// If this cluster knows no value, a majority of the clusters is asked.
     #[default]

@@ -8,6 +8,7 @@ use slipring_node::Node;
 use slipring_tasks::Boxed;
 
 use crate::federation::{Federation, Witness};
+use crate::install::federation_of;
 use crate::message::{self, Answer, Question};
 use crate::store::outdated;
 
@@ -18,7 +19,7 @@ impl Witnesses {
     /// Those of a node. `None` if it has no federation.
     #[must_use]
     pub fn of(node: &Node) -> Option<Self> {
-        Federation::of(node).ok().map(Self)
+        federation_of(node).ok().map(Self)
     }
 
     /// Passes the checkpoints of other clusters to `witness`. Only the first call has an effect.

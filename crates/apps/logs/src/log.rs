@@ -143,6 +143,7 @@ impl Log {
     ///
     /// # Errors
     /// See [`Log`].
+    #[doc(hidden)]
     pub async fn prove_witnessed(&self, index: u64) -> Result<Option<InclusionProof>, Error> {
         self.check(check_read).inspect_err(note_refusal)?;
         let Some((cosigned, _)) = cosigning::latest(&self.store, &self.name).await? else { return Ok(None) };

@@ -5,7 +5,6 @@ pub(crate) mod http;
 
 #[cfg(feature = "http")]
 pub use http::standings;
-#[doc(hidden)]
 pub use slipring_blobs::steps::SERVICE;
 pub use slipring_blobs::{
     ATTRIBUTES_BYTES_MAX, Attributes, BLOB_BYTES_MAX, Blob, BlobBucket, BlobError, BlobStatus, Blobs,
@@ -13,5 +12,4 @@ pub use slipring_blobs::{
     Info, LIST_MAX, Ledger, Lifecycle, LifecycleRule, Listing, NAME_BYTES_MAX, NodeBlobs, PARTS_MAX, Part,
     Reader, Sample, Settings, ShardFiles, Standing, Tags, Tally, Upload, UploadId, Writer, install,
 };
-#[doc(hidden)]
 pub use slipring_blobs::{Book, BookAudit, TRANSFERS_LOG};

@@ -6,5 +6,6 @@ mod http;
 #[cfg(feature = "http")]
 pub use http::routes;
 pub use slipring_federation::{
-    ClusterStatus, Federation, FederationStatus, Lag, RemoteNode, check_region, start_federated,
+    ClusterStatus, Federation, FederationStatus, Lag, RemoteNode, check_region, federation_of,
+    start_federated,
 };

@@ -6,7 +6,7 @@ mod handle;
 #[cfg(feature = "http")]
 mod http;
 
-pub use handle::Lock;
+pub use handle::{Lock, lock_at};
 pub use slipring_coordination::lock::*;
 #[cfg(feature = "http")]
 use slipring_http::Routes;

@@ -7,7 +7,6 @@ mod http;
 
 #[cfg(feature = "http")]
 use slipring_http::Routes;
-#[doc(hidden)]
 pub use slipring_logs::{BUCKET_LOG_PREFIX, CLUSTER_LOG, Logs, tlog};
 pub use slipring_logs::{Log, LogStatus};
 #[cfg(feature = "http")]
@@ -25,7 +24,6 @@ const NOT_WITNESSED: &str =
 /// The HTTP routes and the gRPC service for audit logs.
 #[cfg(feature = "http")]
 #[must_use]
-#[doc(hidden)]
 pub fn routes(node: &Node) -> Routes {
     Routes { http: http::router(), openapi: http::OPENAPI, grpc: grpc::services(node) }
 }

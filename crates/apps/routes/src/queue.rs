@@ -9,7 +9,7 @@ mod http;
 mod list;
 mod message;
 
-pub use handle::Queue;
+pub use handle::{Queue, queue_at};
 pub use message::{NewMessage, Sent};
 #[cfg(feature = "http")]
 use slipring_http::Routes;

@@ -80,8 +80,8 @@ impl From<slipring_model::Error> for Error {
             ErrorKind::Overloaded => Code::SlowDown,
             // S3 has no such code. Clients retry after any error with the status 500.
             ErrorKind::OutcomeUnknown => Code::OutcomeUnknown,
-            ErrorKind::Corrupt | ErrorKind::Internal => Code::InternalError,
             ErrorKind::Forbidden => Code::AccessDenied,
+            _ => Code::InternalError,
         };
         code.because(error.message)
     }

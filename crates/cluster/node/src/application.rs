@@ -51,13 +51,11 @@ pub trait Application: Any + Send + Sync {
     }
 
     /// Runs before this node proposes `shards=auto` for a bucket. An error rejects the change.
-    #[doc(hidden)]
     fn prepare_splits(self: Arc<Self>, _bucket: BucketId) -> BoxFuture<'static, Result<(), Error>> {
         Box::pin(std::future::ready(Ok(())))
     }
 
     /// Runs before this node proposes to convert a bucket. An error rejects the conversion.
-    #[doc(hidden)]
     fn prepare_conversion(self: Arc<Self>, _bucket: BucketId) -> BoxFuture<'static, Result<(), Error>> {
         Box::pin(std::future::ready(Ok(())))
     }

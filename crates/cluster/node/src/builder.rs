@@ -175,7 +175,6 @@ impl Builder {
     /// Tells the layout the services of this node at once, because they are not those of the server. Otherwise the node does so when
     /// it notices a difference.
     #[must_use]
-    #[doc(hidden)]
     pub fn list_services(mut self) -> Self {
         self.lists_services = true;
         self
@@ -190,7 +189,6 @@ impl Builder {
 
     /// Runs a service that only gateways call. It has no JSON route, so its requests may say the permissions of their client.
     #[must_use]
-    #[doc(hidden)]
     pub fn internal<S: Service>(mut self, service: &'static S) -> Self {
         self.services.add_internal(service);
         self
@@ -204,7 +202,6 @@ impl Builder {
     }
 
     /// Calls [`Node::set_background_cap`] at the start.
-    #[doc(hidden)]
     #[must_use]
     pub fn background_cap(self, percent: Option<u32>) -> Self {
         self.on_start(move |node| node.set_background_cap(percent))
@@ -218,7 +215,6 @@ impl Builder {
     }
 
     /// The copies of each key in the bucket `cache`, if this node founds the cluster. `None` keeps those of the preset.
-    #[doc(hidden)]
     #[must_use]
     pub fn cache_replicas(mut self, replicas: Option<u8>) -> Self {
         self.cache_replicas = replicas;
@@ -227,7 +223,6 @@ impl Builder {
 
     /// Reserves the Redis databases below `count`, if this node founds the cluster. At its first use, each gets a bucket with the
     /// policy of `default`.
-    #[doc(hidden)]
     #[must_use]
     pub fn databases(mut self, count: u32) -> Self {
         self.databases = count;
@@ -236,7 +231,6 @@ impl Builder {
 
     /// The time for which a script or a command on collections may run on this node, up to an hour. A quorum bucket allows at
     /// most half of the request timeout, and one second for a script.
-    #[doc(hidden)]
     #[must_use]
     pub fn script_timeout(mut self, timeout: Duration) -> Self {
         self.script_timeout = timeout.min(Duration::from_millis(limits::SCRIPT_TIMEOUT_MS_MAX));
@@ -252,7 +246,6 @@ impl Builder {
 
     /// An exchange divides no range with at most so many records. With a low number, a test of few keys reaches every step.
     #[must_use]
-    #[doc(hidden)]
     pub fn leaf_records(mut self, records: usize) -> Self {
         self.leaf_records = records;
         self
@@ -260,7 +253,6 @@ impl Builder {
 
     /// The time between two rounds of the purge. With a short one, a test sees traces go between its faults.
     #[must_use]
-    #[doc(hidden)]
     pub fn purge_interval(mut self, interval: Duration) -> Self {
         self.purge_interval = Some(interval);
         self
@@ -304,7 +296,6 @@ impl Builder {
     }
 
     /// Lets `guide` decide at each start which nodes to join, in place of [`Builder::join`] and [`Builder::found`].
-    #[doc(hidden)]
     #[must_use]
     pub fn guide(mut self, guide: Guide) -> Self {
         self.guide = Some(guide);
@@ -417,7 +408,6 @@ impl Builder {
     }
 
     /// Sends gossip over the connections between members, in place of datagrams.
-    #[doc(hidden)]
     #[must_use]
     pub fn gossip_over_connections(mut self) -> Self {
         self.gossip = Some(GossipCarrier::Connections);

@@ -12,7 +12,6 @@ mod administrator;
 mod adopt;
 mod application;
 mod applications;
-#[doc(hidden)]
 pub mod backup_schedule;
 mod backups;
 mod builder;
@@ -59,7 +58,6 @@ pub use administrator::restore_administrator;
 pub use application::Application;
 pub use applications::AuthoritySignature;
 /// The steps of backups and restores, and their answers.
-#[doc(hidden)]
 pub mod backup {
     pub use slipring_raft_host::{Backlog, LogHold, LogMark, LogReader, SavedEntry};
     pub use slipring_wire::SavedPage;
@@ -71,15 +69,11 @@ pub mod backup {
 pub use crate::channels::{
     Channels, Delivery, Inbox, Received, Receivers, Subscriber, Subscriptions, Topic, TopicKind,
 };
-#[doc(hidden)]
 pub use crate::channels::{LocalChannels, SubscriberCounter};
-#[doc(hidden)]
 pub use builder::StartingNode;
 pub use builder::{Builder, TransportFactory};
 pub use conflicts::{CONFLICTS_LISTED_MAX, Conflict, ConflictPage};
-#[doc(hidden)]
 pub use conversions::BucketConversions;
-#[doc(hidden)]
 pub use databases::BucketLabels;
 pub use explain::{CopyReport, Explanation, Version};
 pub use host::WeakNode;
@@ -88,16 +82,13 @@ pub use key_usage::{HotKeyReport, LargeKeyPage};
 pub use move_progress::MoveProgress;
 pub use node::{Force, Node};
 pub use plan::Proposal;
-#[doc(hidden)]
 pub use rewinds::BucketRewinds;
-#[doc(hidden)]
 pub use rivals::dismiss_rival;
 pub use service_table::{RedisAnswer, RedisOutcome, RedisTarget, RedisTurn, ServiceCommand};
 pub use settings::{SettingError, Settings, check_settings};
 pub use shard_status::{ReplicaStatus, ShardStatus, StrongBucketStatus};
 pub use slipring_accounts as accounts;
 pub use slipring_bootstrap::{Losses, RecoverError, Remains, Rival, StartError, recover};
-#[doc(hidden)]
 pub use slipring_bootstrap::{make_clone, reclaim};
 pub use slipring_clients::{
     ClientLimits, ClientMemory, ConnectionRate, Held, MemoryBudget, Quotas, REQUEST_BYTES, Seat, UserLimits,
@@ -110,7 +101,6 @@ pub use slipring_peering::{
 };
 pub use slipring_raft_host::{BucketWatch, Changed, WakeUp, Watch, WatchCursor, Watched};
 pub use slipring_repair::Wholeness;
-#[doc(hidden)]
 pub use slipring_repair::{Membership, OtherClusters, UnsentKeys};
 pub use slipring_replica::DiskWaits;
 pub use slipring_requests::{
@@ -119,15 +109,12 @@ pub use slipring_requests::{
     Turn, add_transaction, begin_sequence, commit_in_batch, duration_bucket, prefetch_window,
     release as release_held_back, submit_to_batch,
 };
-#[doc(hidden)]
 pub use slipring_requests::{note_resolved, resolved_under};
 pub use slipring_security as security;
 pub use slipring_transport::{ClusterLink, LinkListener, LinkSession};
 pub use slipring_wire::{GroupPlace, HotKey, LargeKey, OwnLag, OwnLoad, OwnShard, OwnStatus, Winner};
 pub use status::{BucketStatus, LayoutGroupStatus, NodeStatus, Status, StopAdvice, WaitStatus};
-#[doc(hidden)]
 pub use stops::StopReservation;
 pub use tokens::{AuthorityStatus, TokenStatus};
-#[doc(hidden)]
 pub use upgrades::finish_upgrade;
 pub use users::{Users, may_receive, next_permitted};

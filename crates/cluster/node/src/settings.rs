@@ -129,7 +129,7 @@ impl fmt::Display for SettingError {
 
 impl std::error::Error for SettingError {}
 
-/// As [`Settings::validate`], whose released signature has only a text as its error.
+/// Checks every field against its range.
 ///
 /// # Errors
 /// The first field that lies outside its range.
@@ -166,14 +166,6 @@ pub fn check_settings(settings: &Settings) -> Result<(), SettingError> {
 }
 
 impl Settings {
-    /// Checks every field against its range.
-    ///
-    /// # Errors
-    /// A sentence with the name and the range of the field.
-    pub fn validate(&self) -> Result<(), String> {
-        check_settings(self).map_err(|error| error.to_string())
-    }
-
     pub(crate) fn timeouts(&self, script: Duration) -> Timeouts {
         Timeouts {
             script,
@@ -228,8 +220,11 @@ mod tests {
 
     #[test]
     fn default_is_valid_and_errors_name_the_field() {
-        assert_eq!(Settings::default().validate(), Ok(()));
+        assert!(check_settings(&Settings::default()).is_ok());
         let wrong = Settings { partition_bits: 15, ..Settings::default() };
-        assert_eq!(wrong.validate(), Err("partition_bits = 15 must lie in 1..=14".to_owned()));
+        assert_eq!(
+            check_settings(&wrong).map_err(|error| error.to_string()),
+            Err("partition_bits = 15 must lie in 1..=14".to_owned())
+        );
     }
 }

@@ -81,7 +81,7 @@ impl Draws {
 /// [`StartError`]: no part of the node is left running.
 pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
     let Builder { settings, storage, transport, addresses, clock, entropy, .. } = builder;
-    settings.validate().map_err(StartError::Settings)?;
+    crate::check_settings(&settings).map_err(|error| StartError::Settings(error.to_string()))?;
     builder.services.check().map_err(StartError::Settings)?;
     let mut registry = Registry::with_prefix("slipring");
     let identity = Identity::begin(&storage.meta, &entropy)?;

@@ -98,7 +98,7 @@ pub(crate) struct Changes {
     _memory: Option<Held>,
 }
 
-/// The details follow the page, because the encoding of a change is released.
+/// The details follow the page, because peers know the encoding of a change without them.
 type DetailedChanges = (Changes, Vec<Option<Box<Detail>>>);
 
 impl Watched {

@@ -72,7 +72,6 @@ pub trait OtherClusters: Send + Sync {
     }
 
     /// The other members that are known to require this protocol version or a later one.
-    #[doc(hidden)]
     fn members_requiring(&self, level: u8) -> BTreeSet<u32> {
         if level <= INTENTS_LEVEL { self.upgraded_members() } else { BTreeSet::new() }
     }

@@ -45,7 +45,6 @@ impl Wholeness {
 
     /// As [`Wholeness::of`], on the node `judge`, which may have reserved the next stop, and with the reconciler's choice of voters.
     #[must_use]
-    #[doc(hidden)]
     pub fn judged_by(
         judge: Option<NodeId>,
         chosen_voters: &BTreeSet<NodeId>,

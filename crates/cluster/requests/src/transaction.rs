@@ -76,7 +76,6 @@ impl Transaction {
 
     /// Declares that the deadline in the last request is a TTL added to `start_ms`. A strong bucket then counts that TTL
     /// on the clock of its shard, from the moment at which the request runs.
-    #[doc(hidden)]
     pub fn last_counts_from(&mut self, start_ms: u64) {
         if let Some(step) = self.body.steps.len().checked_sub(1) {
             self.body.conditions.ttl_starts.push(TtlStart { step, time_ms: start_ms });
@@ -84,14 +83,12 @@ impl Transaction {
     }
 
     /// Removes the last `count` requests, as if they were never added.
-    #[doc(hidden)]
     pub fn remove_last(&mut self, count: usize) {
         self.body.steps.truncate(self.body.steps.len().saturating_sub(count));
         self.body.conditions.ttl_starts.retain(|start| start.step < self.body.steps.len());
     }
 
     /// Counts a request that its gateway has refused, like one that [`Transaction::add`] refuses.
-    #[doc(hidden)]
     pub fn refuse(&mut self, error: Error) {
         self.body.rejection.get_or_insert(error);
     }

@@ -17,19 +17,9 @@ pub(crate) struct Embedding {
     pub(crate) has_own_transport: bool,
     pub(crate) has_own_discovery: bool,
     /// The addresses of the Redis ports and of the HTTP port, in place of `bind`.
-    pub(crate) redis_host: Option<ClientHost>,
-    pub(crate) http_host: Option<ClientHost>,
-    /// The values of `Builder::settings`. Any source of a setting overrides them.
-    pub(crate) base: slipring_node::Settings,
+    pub(crate) redis_host: Option<IpAddr>,
+    pub(crate) http_host: Option<IpAddr>,
     pub(crate) environment: Environment,
-}
-
-/// The address on which a client port listens.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ClientHost {
-    pub(crate) ip: IpAddr,
-    /// Whether other machines may reach the port only with TLS and a login. Otherwise the node only warns.
-    pub(crate) is_guarded: bool,
 }
 
 impl Settings {

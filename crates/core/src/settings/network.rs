@@ -1,13 +1,13 @@
 //! The ports that a node opens, and who can reach them.
 //!
-//! Invariant: other machines reach a guarded client port only with TLS and a login, or with `insecure`.
+//! Invariant: other machines reach a client port only with TLS and a login, or with `insecure`.
 
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, bail};
 use slipring_node::SettingError;
 
-use super::{CLUSTER_PORT_OFFSET, ClientHost, Settings};
+use super::{CLUSTER_PORT_OFFSET, Settings};
 
 /// The addresses of the client ports that are open.
 pub(crate) struct ClientAddresses {
@@ -35,13 +35,13 @@ impl Settings {
         SocketAddr::new(self.bind, if has_port { self.peer_port } else { 0 })
     }
 
-    fn host(&self, own: Option<ClientHost>) -> ClientHost {
-        own.unwrap_or(ClientHost { ip: self.bind, is_guarded: true })
+    fn host(&self, own: Option<IpAddr>) -> IpAddr {
+        own.unwrap_or(self.bind)
     }
 
     pub(crate) fn client_addresses(&self) -> anyhow::Result<ClientAddresses> {
-        let of_redis = |port| SocketAddr::new(self.host(self.embedding.redis_host).ip, port);
-        let of_http = |port| SocketAddr::new(self.host(self.embedding.http_host).ip, port);
+        let of_redis = |port| SocketAddr::new(self.host(self.embedding.redis_host), port);
+        let of_http = |port| SocketAddr::new(self.host(self.embedding.http_host), port);
         let cluster_port = self.opens("redis_cluster_port").then(|| self.redis_cluster_port()).transpose()?;
         Ok(ClientAddresses {
             redis: self.opens("redis_port").then_some(self.redis_port).map(of_redis),
@@ -53,17 +53,16 @@ impl Settings {
     }
 
     /// The hosts of the open client ports that other machines can reach.
-    fn public_hosts(&self) -> impl Iterator<Item = ClientHost> {
+    fn public_hosts(&self) -> impl Iterator<Item = IpAddr> {
         let redis = self.host(self.embedding.redis_host);
         let http = self.host(self.embedding.http_host);
-        let guarded = |host| ClientHost { is_guarded: true, ..host };
         let ports = [
             (self.opens("redis_port"), redis),
             (self.opens("http_port"), http),
-            (self.is_set("redis_cluster_port") || self.sentinel_port.0.is_some(), guarded(redis)),
-            (self.s3_port.0.is_some(), guarded(http)),
+            (self.is_set("redis_cluster_port") || self.sentinel_port.0.is_some(), redis),
+            (self.s3_port.0.is_some(), http),
         ];
-        ports.into_iter().filter(|(is_open, host)| *is_open && !host.ip.is_loopback()).map(|(_, host)| host)
+        ports.into_iter().filter(|(is_open, host)| *is_open && !host.is_loopback()).map(|(_, host)| host)
     }
 
     /// Whether other machines can reach any client port.
@@ -73,12 +72,7 @@ impl Settings {
 
     /// The address of a client port that needs TLS and a login, if there is one.
     pub(crate) fn guarded_address(&self) -> Option<IpAddr> {
-        self.public_hosts().find(|host| host.is_guarded && !self.insecure).map(|host| host.ip)
-    }
-
-    /// Whether the owner of the data directory reaches the HTTP port without a login, through the local sockets.
-    pub(crate) fn has_local_sockets(&self) -> bool {
-        self.host(self.embedding.http_host).is_guarded
+        self.public_hosts().next().filter(|_| !self.insecure)
     }
 
     /// The port for Redis Cluster clients. 0 means any free port.
@@ -135,7 +129,8 @@ impl Settings {
         if !self.embedding.is_command_line {
             bail!(
                 "a client port on {address} would accept clients from other machines without encryption; call \
-                 `Builder::tls_auto` or `Builder::tls`, use 127.0.0.1, or call `Builder::insecure` if you trust the whole network"
+                 `Builder::tls_auto`, set `tls_cert` and `tls_key`, use 127.0.0.1, or call `Builder::insecure` if you trust the \
+                 whole network"
             );
         }
         bail!(SettingError::of_value(

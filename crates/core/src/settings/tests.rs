@@ -276,18 +276,35 @@ fn embedded_node_opens_no_port_and_takes_no_share_unasked() {
 }
 
 #[test]
-fn variable_beats_the_program_and_the_program_its_base() {
+fn variable_beats_the_program() {
     let mut sources = Sources::default();
-    sources.embedding.base.weight = 7;
-    sources.embedding.base.hedge_ms = 7;
-    sources.embedding.base.background_share = 7;
     let variables = [("SLIPRING_ZONE", "b"), ("SLIPRING_WEIGHT", ""), ("PORT", "80"), ("PEER", "a:1")];
     sources.read_variables(Environment(variables.map(|(name, text)| (name.into(), text.into())).into()));
     sources.set("zone", "zone", "a");
     sources.set("set", "weight", "8");
     let settings = sources.settings().expect("settings");
     let node = settings.node().expect("valid");
-    assert_eq!((node.zone.as_str(), node.weight, node.hedge_ms), ("b", 8, 7));
-    assert_eq!(settings.background_cap(), Some(7));
+    assert_eq!((node.zone.as_str(), node.weight), ("b", 8));
+    assert_eq!(settings.background_cap(), None);
     assert!(!settings.opens("redis_port") && settings.join.is_empty(), "those are the program's variables");
+}
+
+#[cfg(feature = "toml")]
+#[test]
+fn variable_beats_the_file_of_a_program() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = folder.path().join("slipring.toml");
+    std::fs::write(&file, "name = \"of-file\"\n").expect("written");
+    let mut sources = Sources::default();
+    sources.read_variables(Environment([("SLIPRING_NAME".into(), "of-variable".into())].into()));
+    sources.set_program_file(file);
+    assert_eq!(sources.settings().expect("settings").name, "of-variable");
+}
+
+#[test]
+fn invalid_variable_of_a_program_is_named() {
+    let mut sources = Sources::default();
+    sources.read_variables(Environment([("SLIPRING_WEIGHT".into(), "heavy".into())].into()));
+    let error = sources.settings().map(drop).expect_err("refused");
+    assert!(format!("{error:#}").contains("SLIPRING_WEIGHT"), "{error:#}");
 }

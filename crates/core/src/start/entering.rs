@@ -38,20 +38,15 @@ pub(super) fn configured(
         .background_cap(settings.background_cap())
         .expect(settings.expect.0)
         .found(settings.found);
-    let policy = match parts.default_policy {
-        Some(policy) if !settings.is_set("default_preset") && !settings.is_set("default_quorum") => policy,
-        _ => settings.default_policy()?,
-    };
+    let policy = settings.default_policy()?;
     builder = builder.default_policy(settings.with_size_limit(settings.with_reads(policy)?)?);
     builder = slipring_apps::install(builder);
     #[cfg(feature = "blobs")]
     {
         use slipring_apps::blobs;
 
-        let mut of_blobs = parts.blobs;
-        if settings.is_set("blob_repair_after_ms") {
-            of_blobs.repair_after = Duration::from_millis(settings.blob_repair_after_ms);
-        }
+        let mut of_blobs = blobs::Settings::default();
+        of_blobs.repair_after = Duration::from_millis(settings.blob_repair_after_ms);
         let folder = blobs::Folder::within(directory.path(), directory.key_for("shards of blobs"));
         builder = blobs::install(builder, Arc::new(folder), of_blobs);
     }
@@ -110,7 +105,7 @@ pub(super) async fn prepare(
 ) -> Result<(), StartError> {
     #[cfg(feature = "federation")]
     if !settings.region.is_empty() {
-        let federation = slipring_apps::federation::Federation::of(node);
+        let federation = slipring_apps::federation::federation_of(node);
         let named = federation.and_then(|federation| federation.set_region(&settings.region));
         named.map_err(|error| StartError::Settings(error.message.into_owned()))?;
     }

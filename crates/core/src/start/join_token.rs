@@ -45,7 +45,9 @@ fn of_this_user(settings: &Settings) -> anyhow::Result<Option<Token>> {
     let is_local = settings.bind.is_loopback() && !settings.embedding.has_own_transport;
     let Some(folder) = local_folder().filter(|_| is_local) else { return Ok(None) };
     if !settings.embedding.is_command_line {
-        return Ok(Some(local_token(&folder).map_err(|error| StartError::LocalToken { folder, error })?));
+        let unusable =
+            |error| StartError::Token(format!("the token in {} cannot be used: {error}", folder.display()));
+        return Ok(Some(local_token(&folder).map_err(unusable)?));
     }
     let failed = || {
         let place = folder.display();

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use slipring_model::{NodeId, PartitionId};
 use slipring_ring::Layout;
-use slipring_sim::check::convergence::{Copy, converged};
-use slipring_sim::{BucketKind, Violation};
+use slipring_sim::internals::check::convergence::{Copy, converged};
+use slipring_sim::internals::{BucketKind, Violation};
 use slipring_storage::{DataDir, Engine, scan_unpacked};
 
 /// The buckets that are on disk.

@@ -4,8 +4,8 @@
 
 use anyhow::{Context, Result};
 use serde::Deserialize;
-use slipring_sim::check::{Terms, check};
-use slipring_sim::{Action, BucketKind, Operation, Outcome, Violation};
+use slipring_sim::internals::check::{Terms, check};
+use slipring_sim::internals::{Action, BucketKind, Operation, Outcome, Violation};
 
 /// Times are milliseconds since the run began.
 #[derive(Deserialize)]

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, bail};
 use serde_json::Value;
-use slipring_sim::check::linearizable::{Span, Step, Verdict, search};
+use slipring_sim::internals::check::linearizable::{Span, Step, Verdict, search};
 
 /// The most attempts to place an operation of one key.
 const STEPS_MAX: u64 = 20_000_000;

@@ -269,7 +269,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "wire",
         ],
     ),
-    ("slipring-example-scores", &["service"]),
+    ("slipring-example-scores", &[]),
     ("slipring-example-leaderboard", &[]),
     ("slipring-example-tickets", &[]),
     ("slipring-history", &["model", "ring", "sim", "storage"]),
@@ -279,6 +279,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("slipring-code-speed", &[]),
     ("slipring-bench", &["code-speed"]),
     ("slipring-interfaces", &[]),
+    ("slipring-last-release", &["core", "sim"]),
     ("slipring-bench-program", &["core"]),
 ];
 

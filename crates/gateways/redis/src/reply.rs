@@ -88,8 +88,8 @@ pub(crate) fn error_text(error: &Error) -> String {
         ErrorKind::Overloaded => "OVERLOADED",
         ErrorKind::OutcomeUnknown => "UNKNOWN",
         ErrorKind::Corrupt => "CORRUPT",
-        ErrorKind::Internal => "INTERNAL",
         ErrorKind::Forbidden => "NOPERM",
+        _ => "INTERNAL",
     };
     format!("{prefix} {}", error.message)
 }

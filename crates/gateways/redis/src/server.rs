@@ -114,7 +114,6 @@ impl Changes {
     }
 
     /// Whether a client tracks the key of this record.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_tracked(&self, bucket: BucketId, name: &[u8]) -> bool {
         self.0.is_tracked(bucket, &record_name::key_of(name))
@@ -122,7 +121,6 @@ impl Changes {
 
     /// Whether a shard can remove this record without a report. A request that removes a cell also changes its header, so a cell
     /// disappears alone only if it expires or is dead.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_garbage(name: &[u8], record: &[u8]) -> bool {
         slipring_service::Cell::decode(record).is_ok_and(|cell| {

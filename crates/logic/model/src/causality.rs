@@ -33,7 +33,6 @@ impl Actor {
 
     /// The actor of a node that writes in place of absent replicas. `raft_id` is its number in the layout group.
     #[must_use]
-    #[doc(hidden)]
     pub const fn of_stand_in(raft_id: u64, incarnation: u64) -> Self {
         Self { assignment: 1 << STAND_IN_BIT | raft_id, incarnation }
     }
@@ -41,14 +40,12 @@ impl Actor {
     /// The actor of a start that the cluster has not agreed to. A copy of the data directory may have used the same incarnation,
     /// so the start's random `boot` replaces the assignment.
     #[must_use]
-    #[doc(hidden)]
     pub const fn of_lone_start(boot: u64, incarnation: u64) -> Self {
         Self { assignment: 1 << LONE_BIT | boot >> (u64::BITS - LONE_BIT), incarnation }
     }
 
     /// Whether this actor of a local bucket is a stand-in.
     #[must_use]
-    #[doc(hidden)]
     pub const fn is_stand_in(self) -> bool {
         self.assignment >> STAND_IN_BIT == 1
     }
@@ -58,7 +55,6 @@ impl Actor {
     /// A cluster that is restored from an old copy repeats its incarnations, so each also has some bits of the start's random `boot`.
     #[must_use]
     #[inline]
-    #[doc(hidden)]
     pub const fn in_global(self, tag: u64, boot: u64) -> Self {
         let incarnation = self.incarnation << BOOT_BITS | boot >> (u64::BITS - BOOT_BITS);
         Self { assignment: self.assignment.wrapping_add(tag), incarnation }
@@ -77,7 +73,6 @@ pub struct Dot {
 impl Dot {
     /// The entry for all writes of an actor, and of the earlier incarnations of its assignment.
     #[must_use]
-    #[doc(hidden)]
     pub const fn all_until(actor: Actor) -> Self {
         Self { actor, counter: u64::MAX }
     }
@@ -85,7 +80,6 @@ impl Dot {
     /// Whether this is such an entry.
     #[must_use]
     #[inline]
-    #[doc(hidden)]
     pub const fn is_all(self) -> bool {
         self.counter == u64::MAX
     }

@@ -16,6 +16,7 @@ const BY_EVENT: u16 = 12;
 
 /// The class of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum EventClass {
     /// Commands for keys of any type, such as `DEL`.
     Generic = 0,

@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Begins the message of a write that a size limit has rejected. [`ErrorKind`] is released, and cannot get a kind for it.
+/// Begins the message of a write that a size limit has rejected. Peers exchange [`ErrorKind`], and have no kind for it.
 const OVER_LIMIT: &str = "the write exceeds max_bytes of the bucket: ";
 /// The message of a request that has met a key of another shard. Its node may run it again across shards.
 const OTHER_SHARD: &str = "the request uses keys of several shards; nothing was done: give them the same hash tag, or run \
@@ -16,6 +16,7 @@ const SHARD_SPLIT: &str = "the shard has just split; nothing was done: try again
 
 /// How the caller should react to an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum ErrorKind {
     /// Nothing changed. The request itself is wrong: fix the call.
     Invalid,
@@ -57,17 +58,19 @@ impl Error {
     pub fn unavailable(message: impl Into<Cow<'static, str>>) -> Self {
         Self::new(ErrorKind::Unavailable, message)
     }
+}
 
+/// Errors that nodes tell apart within one kind.
+#[doc(hidden)]
+impl Error {
     /// An `Overloaded` error for a write that the size limit of a strong bucket rejects.
     #[cold]
-    #[doc(hidden)]
     #[must_use]
     pub fn over_limit(reason: &str) -> Self {
         Self::new(ErrorKind::Overloaded, format!("{OVER_LIMIT}{reason}"))
     }
 
     /// Whether [`Error::over_limit`] has made it, on any node.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_over_limit(&self) -> bool {
         self.kind == ErrorKind::Overloaded && self.message.starts_with(OVER_LIMIT)
@@ -75,14 +78,12 @@ impl Error {
 
     /// An `Invalid` error for a request that has met a key of another shard.
     #[cold]
-    #[doc(hidden)]
     #[must_use]
     pub fn other_shard() -> Self {
         Self::new(ErrorKind::Invalid, OTHER_SHARD)
     }
 
     /// Whether [`Error::other_shard`] has made it, on any node.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_other_shard(&self) -> bool {
         self.kind == ErrorKind::Invalid && self.message == OTHER_SHARD
@@ -90,14 +91,12 @@ impl Error {
 
     /// An `Unavailable` error for a request that has reached a shard after its split.
     #[cold]
-    #[doc(hidden)]
     #[must_use]
     pub fn shard_split() -> Self {
         Self::unavailable(SHARD_SPLIT)
     }
 
     /// Whether [`Error::shard_split`] has made it, on any node.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_shard_split(&self) -> bool {
         self.kind == ErrorKind::Unavailable && self.message == SHARD_SPLIT

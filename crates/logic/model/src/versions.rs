@@ -23,7 +23,6 @@ impl Versions {
 
     /// The range that a node with these versions registers while it holds an upgrade: only the version before its newest.
     #[must_use]
-    #[doc(hidden)]
     pub fn held(self) -> Self {
         let held = Self { oldest: self.newest.saturating_sub(1), newest: self.newest.saturating_sub(1) };
         if held.is_held() && self.oldest <= held.oldest { held } else { self }
@@ -31,14 +30,12 @@ impl Versions {
 
     /// Whether this is the result of [`Versions::held`].
     #[must_use]
-    #[doc(hidden)]
     pub fn is_held(self) -> bool {
         self.oldest == self.newest && self.newest >= FIRST_HELD
     }
 
     /// The range after the end of any hold.
     #[must_use]
-    #[doc(hidden)]
     pub fn released(self) -> Self {
         if self.is_held() { Self { newest: self.newest.saturating_add(1), ..self } } else { self }
     }

@@ -33,7 +33,6 @@ impl Bundle {
     }
 
     /// The bytes of a bundle with these names and cells. No name may occur twice.
-    #[doc(hidden)]
     pub fn encode_cells<'c>(cells: impl Iterator<Item = (&'c [u8], &'c [u8])> + Clone) -> Bytes {
         let mut count = 0;
         let mut bytes = 1;
@@ -120,7 +119,6 @@ pub fn merge_copies(ours: &[u8], theirs: &[u8]) -> Result<Bytes, InvalidCell> {
 }
 
 /// As [`merge_copies`], if all replicas have `seen`.
-#[doc(hidden)]
 pub fn merge_copies_above(ours: &[u8], theirs: &[u8], seen: Floor) -> Result<Bytes, InvalidCell> {
     if !Bundle::is(theirs) {
         return merge_cells(ours, theirs, seen);

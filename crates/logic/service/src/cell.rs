@@ -199,7 +199,6 @@ impl<'a> Cell<'a> {
 
     /// One cell for each actor with a sibling, which knows nothing of the other such actors. Their merge is this cell.
     #[must_use]
-    #[doc(hidden)]
     pub fn parts(&self) -> Vec<Self> {
         let mut actors: Vec<_> = self.siblings.iter().map(|sibling| sibling.dot.actor).collect();
         actors.dedup();

@@ -105,26 +105,6 @@ fn value_bytes(change: &Change) -> usize {
 }
 
 impl<'c> Cells<'c> {
-    /// A view on `cell` at `now_ms` (Unix milliseconds).
-    #[must_use]
-    #[inline]
-    pub fn new(cell: &'c Cell<'c>, now_ms: u64) -> Self {
-        Self {
-            cell,
-            now_ms,
-            next: None,
-            shortened: None,
-            change: None,
-            intent: None,
-            is_partial: false,
-            has_stand_ins: false,
-            has_late_writes: false,
-            shard_revision: None,
-            beside: None,
-            rules: None,
-        }
-    }
-
     fn subcells(&self) -> Option<&'c Subcells<'c>> {
         self.beside.as_ref().and_then(|beside| beside.cells)
     }
@@ -171,16 +151,6 @@ impl<'c> Cells<'c> {
         value_of(self.cell, self.now_ms, self.rules.map(|rules| rules as &dyn Rules))
     }
 
-    /// The kind of the key. A key without a value counts as a string.
-    #[must_use]
-    #[inline]
-    pub fn kind(&self) -> Kind {
-        match self.cell.kind() {
-            kind if kind == Kind::String || self.value().is_some() => kind,
-            _ => Kind::String,
-        }
-    }
-
     /// The value as an integer: `Ok(None)` if absent, `Err(())` if it is not a canonical 64-bit integer.
     ///
     /// # Errors
@@ -198,49 +168,9 @@ impl<'c> Cells<'c> {
         }
     }
 
-    /// The time of the latest write in this cell, in Unix milliseconds by its coordinator's clock; 0 if there
-    /// is none.
-    #[must_use]
-    pub fn written_at_ms(&self) -> u64 {
-        self.cell.last_stamp().unix_ms()
-    }
-
     /// Every concurrent register, in dot order.
     pub fn siblings(&self) -> impl Iterator<Item = &'c [u8]> + use<'c> {
         self.cell.values(self.now_ms)
-    }
-
-    /// The number of concurrent values, deletions and running sums.
-    #[must_use]
-    pub fn sibling_count(&self) -> usize {
-        self.cell.concurrent_writes()
-    }
-
-    /// Whether concurrent values or deletions compete for the key. Increments do only if they meet a text.
-    #[must_use]
-    pub fn has_conflict(&self) -> bool {
-        self.cell.candidates() > 1 || self.cell.hidden_increments().is_some()
-    }
-
-    /// All writes that this cell has seen: the causal context for a client.
-    #[must_use]
-    pub fn context(&self) -> &'c VersionVector {
-        &self.cell.context
-    }
-
-    /// Whether the request runs in a strong bucket.
-    #[must_use]
-    pub fn is_strong(&self) -> bool {
-        self.next.is_some_and(|dot| dot.actor == Actor::OF_SHARDS)
-    }
-
-    /// In a strong bucket, the revision of the key's last write; 0 if it has no value.
-    #[must_use]
-    pub fn revision(&self) -> u64 {
-        let last = || self.cell.context.iter().map(|dot| dot.counter).max();
-        let revision = self.value().and_then(|_| last()).unwrap_or(0);
-        // A write of the same transaction has no revision yet if that spans shards.
-        revision.min(self.shard_revision.unwrap_or(u64::MAX))
     }
 
     /// In a strong bucket, the revision of the request's first change. It is higher than all earlier ones of the shard, so it
@@ -248,14 +178,6 @@ impl<'c> Cells<'c> {
     #[must_use]
     pub fn next_revision(&self) -> u64 {
         self.next.map_or(0, |dot| dot.counter)
-    }
-
-    /// All writes that this cell will have seen after the change.
-    #[must_use]
-    pub fn context_after_change(&self) -> VersionVector {
-        let mut context = self.shortened.unwrap_or(&self.cell.context).clone();
-        self.next.into_iter().for_each(|dot| context.add(dot));
-        context
     }
 
     /// The value of the cell with a subkey; `None` if it is absent, deleted or expired, or the key is.
@@ -268,19 +190,6 @@ impl<'c> Cells<'c> {
         let cell = cell.expect("a request reads only subkeys in its footprint");
         value_of(cell, self.now_ms, self.rules.map(|rules| rules as &dyn Rules))
             .filter(|_| self.shows_cells())
-    }
-
-    /// Every concurrent value at a subkey, in the order of their dots.
-    ///
-    /// # Panics
-    /// As [`Cells::at`].
-    pub fn siblings_at(&self, subkey: &[u8]) -> impl Iterator<Item = &'c [u8]> + use<'c> {
-        let cell = self.subcells().and_then(|cells| cells.get(subkey));
-        let cell = cell.expect("a request reads only subkeys in its footprint");
-        cell.values(self.now_ms).filter({
-            let exists = self.shows_cells();
-            move |_| exists
-        })
     }
 
     /// The cells in the footprint that have a value, by subkey.
@@ -347,11 +256,6 @@ impl<'c> Cells<'c> {
         self.delete(Change::Clear { value: None, expires_at: None });
     }
 
-    /// Deletes a key that has expired with all its cells, unless another replica writes it at the same time.
-    pub fn end(&mut self) {
-        self.delete(Change::End);
-    }
-
     /// Replaces all changes of this key by a deletion.
     fn delete(&mut self, deletion: Change) {
         self.withdraw_cells();
@@ -370,18 +274,6 @@ impl<'c> Cells<'c> {
     #[inline(always)]
     pub fn put(&mut self, value: impl Into<Bytes>, expires_at: Option<u64>) {
         self.overwrite(value.into(), expires_at, None);
-    }
-
-    /// Writes the header of a queue, which keeps its messages.
-    #[doc(hidden)]
-    pub fn put_queue_header(&mut self, header: impl Into<Bytes>, expires_at: Option<u64>) {
-        self.write(header.into(), expires_at, None);
-        self.beside.get_or_insert_default().writes_queue = true;
-    }
-
-    /// Writes a register in place of the siblings that the writer has seen. The others remain.
-    pub fn put_having_seen(&mut self, seen: VersionVector, value: impl Into<Bytes>, expires_at: Option<u64>) {
-        self.overwrite(value.into(), expires_at, Some(seen));
     }
 
     #[inline(always)]
@@ -511,6 +403,133 @@ impl<'c> Cells<'c> {
         }
     }
 
+    fn may_be_renewed(&self) -> bool {
+        self.value().is_none()
+            && self.cell.is_expired(self.now_ms)
+            && self.cell.siblings.iter().any(|sibling| sibling.content != Content::Tombstone)
+    }
+
+    fn sets_any_expiry(&self) -> bool {
+        let expiry = |change: &Change| match change {
+            Change::Put { expires_at, .. } | Change::Clear { expires_at, .. } => *expires_at,
+            _ => None,
+        };
+        let current = || self.value().and_then(|value| value.expires_at);
+        self.change.as_ref().and_then(expiry).is_some_and(|at| current() != Some(at))
+            || self
+                .beside
+                .iter()
+                .flat_map(|beside| beside.changes.values())
+                .any(|change| expiry(change).is_some())
+            || self.beside.iter().flat_map(|beside| beside.others.values()).any(Self::sets_expiry)
+    }
+
+    fn withdraw_cells(&mut self) {
+        if let Some(beside) = &mut self.beside {
+            beside.changes.clear();
+            beside.renewed.clear();
+            beside.has_written = false;
+        }
+    }
+}
+
+/// For the node and its built-in services.
+#[doc(hidden)]
+impl<'c> Cells<'c> {
+    /// A view on `cell` at `now_ms` (Unix milliseconds).
+    #[must_use]
+    #[inline]
+    pub fn new(cell: &'c Cell<'c>, now_ms: u64) -> Self {
+        Self {
+            cell,
+            now_ms,
+            next: None,
+            shortened: None,
+            change: None,
+            intent: None,
+            is_partial: false,
+            has_stand_ins: false,
+            has_late_writes: false,
+            shard_revision: None,
+            beside: None,
+            rules: None,
+        }
+    }
+
+    /// The kind of the key. A key without a value counts as a string.
+    #[must_use]
+    #[inline]
+    pub fn kind(&self) -> Kind {
+        match self.cell.kind() {
+            kind if kind == Kind::String || self.value().is_some() => kind,
+            _ => Kind::String,
+        }
+    }
+
+    /// The time of the latest write in this cell, in Unix milliseconds by its coordinator's clock; 0 if there
+    /// is none.
+    #[must_use]
+    pub fn written_at_ms(&self) -> u64 {
+        self.cell.last_stamp().unix_ms()
+    }
+
+    /// The number of concurrent values, deletions and running sums.
+    #[must_use]
+    pub fn sibling_count(&self) -> usize {
+        self.cell.concurrent_writes()
+    }
+
+    /// Whether concurrent values or deletions compete for the key. Increments do only if they meet a text.
+    #[must_use]
+    pub fn has_conflict(&self) -> bool {
+        self.cell.candidates() > 1 || self.cell.hidden_increments().is_some()
+    }
+
+    /// All writes that this cell has seen: the causal context for a client.
+    #[must_use]
+    pub fn context(&self) -> &'c VersionVector {
+        &self.cell.context
+    }
+
+    /// Whether the request runs in a strong bucket.
+    #[must_use]
+    pub fn is_strong(&self) -> bool {
+        self.next.is_some_and(|dot| dot.actor == Actor::OF_SHARDS)
+    }
+
+    /// In a strong bucket, the revision of the key's last write; 0 if it has no value.
+    #[must_use]
+    pub fn revision(&self) -> u64 {
+        let last = || self.cell.context.iter().map(|dot| dot.counter).max();
+        let revision = self.value().and_then(|_| last()).unwrap_or(0);
+        // A write of the same transaction has no revision yet if that spans shards.
+        revision.min(self.shard_revision.unwrap_or(u64::MAX))
+    }
+
+    /// All writes that this cell will have seen after the change.
+    #[must_use]
+    pub fn context_after_change(&self) -> VersionVector {
+        let mut context = self.shortened.unwrap_or(&self.cell.context).clone();
+        self.next.into_iter().for_each(|dot| context.add(dot));
+        context
+    }
+
+    /// Deletes a key that has expired with all its cells, unless another replica writes it at the same time.
+    pub fn end(&mut self) {
+        self.delete(Change::End);
+    }
+
+    /// Writes the header of a queue, which keeps its messages.
+    pub fn put_queue_header(&mut self, header: impl Into<Bytes>, expires_at: Option<u64>) {
+        self.write(header.into(), expires_at, None);
+        self.beside.get_or_insert_default().writes_queue = true;
+    }
+
+    /// Writes a register in place of the siblings that the writer has seen. The others remain.
+    pub fn put_having_seen(&mut self, seen: VersionVector, value: impl Into<Bytes>, expires_at: Option<u64>) {
+        self.overwrite(value.into(), expires_at, Some(seen));
+    }
+
     /// Deletes a key without a value on the other replicas, if this one may have evicted it or missed its renewal, or if a
     /// stand-in may hold it. Otherwise, nothing happens.
     pub fn bury(&mut self) {
@@ -521,12 +540,6 @@ impl<'c> Cells<'c> {
         {
             self.remove();
         }
-    }
-
-    fn may_be_renewed(&self) -> bool {
-        self.value().is_none()
-            && self.cell.is_expired(self.now_ms)
-            && self.cell.siblings.iter().any(|sibling| sibling.content != Content::Tombstone)
     }
 
     /// Deletes the siblings that the deleting client has seen. The others remain.
@@ -548,26 +561,10 @@ impl<'c> Cells<'c> {
     }
 
     /// The bytes of all values that the request has written so far.
-    #[doc(hidden)]
     #[must_use]
     #[inline(always)]
     pub fn written_bytes(&self) -> usize {
         self.change.as_ref().map_or(0, value_bytes) + self.beside.as_deref().map_or(0, Beside::written_bytes)
-    }
-
-    fn sets_any_expiry(&self) -> bool {
-        let expiry = |change: &Change| match change {
-            Change::Put { expires_at, .. } | Change::Clear { expires_at, .. } => *expires_at,
-            _ => None,
-        };
-        let current = || self.value().and_then(|value| value.expires_at);
-        self.change.as_ref().and_then(expiry).is_some_and(|at| current() != Some(at))
-            || self
-                .beside
-                .iter()
-                .flat_map(|beside| beside.changes.values())
-                .any(|change| expiry(change).is_some())
-            || self.beside.iter().flat_map(|beside| beside.others.values()).any(Self::sets_expiry)
     }
 
     /// The change of the header so far.
@@ -593,14 +590,6 @@ impl<'c> Cells<'c> {
         self.intent = None;
         self.withdraw_cells();
         self.beside.iter_mut().flat_map(|beside| beside.others.values_mut()).for_each(Self::withdraw);
-    }
-
-    fn withdraw_cells(&mut self) {
-        if let Some(beside) = &mut self.beside {
-            beside.changes.clear();
-            beside.renewed.clear();
-            beside.has_written = false;
-        }
     }
 }
 

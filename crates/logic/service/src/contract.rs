@@ -45,6 +45,7 @@ pub enum Footprint {
 
 /// How much a read knows of the writes before it. Buckets have it, and services need it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
 pub enum Consistency {
     /// A read may miss acknowledged writes for a short time, as in a cache.
     #[default]

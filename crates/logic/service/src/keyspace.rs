@@ -298,7 +298,6 @@ impl<'s> Keyspace<'s> {
     }
 
     /// The number of keys with a value, if that is known without a scan.
-    #[doc(hidden)]
     pub fn key_count(&self) -> Result<Option<u64>, Error> {
         self.check_time()?;
         let gain =
@@ -340,19 +339,16 @@ impl<'s> Keyspace<'s> {
     }
 
     /// Whether a stored key may have cells of a service, such as the messages of a queue. Redis commands see only its header.
-    #[doc(hidden)]
     pub fn has_service_cells(&self, key: &Bytes) -> Result<bool, Error> {
         self.source.has_service_cells(&name_of(key))
     }
 
     /// Whether a key is a queue. Redis commands see only its header.
-    #[doc(hidden)]
     pub fn is_queue(&self, key: &Bytes) -> Result<bool, Error> {
         self.with_entry(key, |entry| entry.is_queue)
     }
 
     /// Renames the noted events with one name, for a command that is made of another one.
-    #[doc(hidden)]
     pub fn rename_events(&self, from: &str, to: &'static str) {
         for event in self.state.borrow_mut().outcome.events.iter_mut().filter(|event| event.name == from) {
             event.name = to;

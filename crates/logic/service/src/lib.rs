@@ -12,15 +12,12 @@ mod cells;
 mod codec;
 mod contract;
 mod key_event;
-#[doc(hidden)]
 pub mod keyspace;
-#[doc(hidden)]
 pub mod ledger;
 mod losers;
 mod order;
 mod query;
 mod redis;
-#[doc(hidden)]
 pub mod varint;
 
 pub use bundle::{Bundle, Scope, digest_of, merge_copies, merge_copies_above};
@@ -28,13 +25,10 @@ pub use cell::{
     Cell, Content, InvalidCell, Kind, PlainCell, Retired, Sibling, Siblings, Value, ValueKind, integer,
     with_cell,
 };
-#[doc(hidden)]
 pub use cell::{LOCK_MARK, UNSENT_PREFIX, is_lock};
-#[doc(hidden)]
 pub use cell::{LostRenewal, QUEUE_MARK, RenewedMembers, RenewedValue, SavedRecord, SavedWrite, is_queue};
 pub use cells::{Cells, Change, Subcells};
 pub use codec::decode as decode_message;
-#[doc(hidden)]
 pub use codec::encode as encode_message;
 pub use contract::{Access, Consistency, Context, Footprint, Service};
 pub use key_event::KeyEvent;

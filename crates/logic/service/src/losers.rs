@@ -7,7 +7,6 @@ use crate::order::{Rules, Union, value_of};
 
 impl<'a> Cell<'a> {
     /// The values that do not win, unless the winner is the same, or is a score that they were not meant to replace.
-    #[doc(hidden)]
     pub fn losers(&self) -> impl Iterator<Item = &Sibling<'a>> {
         let winner = self.base().filter(|_| self.siblings.len() > 1);
         let differs = move |sibling: &Sibling<'_>| {
@@ -23,7 +22,6 @@ impl<'a> Cell<'a> {
     }
 
     /// As [`Cell::losers`], without those that the service merges into the value.
-    #[doc(hidden)]
     pub fn discarded<'c>(
         &'c self,
         rules: &'c dyn Rules,
@@ -38,7 +36,6 @@ impl<'a> Cell<'a> {
 
     /// As [`Cell::hidden_increments`], also under a value that the service merges.
     #[must_use]
-    #[doc(hidden)]
     pub fn discarded_increments(&self, rules: &dyn Rules) -> Option<(&Sibling<'_>, Vec<u8>)> {
         let increments = self.increments()?;
         if value_of(self, 0, Some(rules)) == self.value(0) {
@@ -50,7 +47,6 @@ impl<'a> Cell<'a> {
 
     /// Whether the key is deleted or expired, and only losers keep its cell from the purge.
     #[must_use]
-    #[doc(hidden)]
     pub fn has_only_losers(&self, rules: Option<&dyn Rules>) -> bool {
         self.losers().next().is_some() && value_of(self, 0, rules).is_none()
     }
@@ -59,7 +55,6 @@ impl<'a> Cell<'a> {
 impl Sibling<'_> {
     /// Whether a command for hashes, sets or sorted sets has written it.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_of_collection(&self) -> bool {
         self.has_kind()
     }

@@ -50,24 +50,6 @@ pub struct RedisCall<'a> {
 }
 
 impl<'a> RedisCall<'a> {
-    /// A call at the time that `now_ms` returns.
-    #[must_use]
-    pub fn new(key: &'a Bytes, arguments: &'a [Bytes], now_ms: &'a dyn Fn() -> u64) -> Self {
-        Self { key, arguments, now_ms, ttl_start_ms: std::cell::OnceCell::new(), is_strong: false }
-    }
-
-    /// Sets whether the key is in a strong bucket. By default it is not.
-    #[must_use]
-    pub fn with_strong(self, is_strong: bool) -> Self {
-        Self { is_strong, ..self }
-    }
-
-    /// Whether the key is in a strong bucket, where other services may share it.
-    #[must_use]
-    pub fn is_strong(&self) -> bool {
-        self.is_strong
-    }
-
     /// The argument at an index; 0 is the one after the key. Empty if it is absent.
     #[must_use]
     pub fn bytes(&self, at: usize) -> Bytes {
@@ -93,6 +75,28 @@ impl<'a> RedisCall<'a> {
     #[must_use]
     pub fn now_ms(&self) -> u64 {
         (self.now_ms)()
+    }
+}
+
+/// For the Redis port and the built-in services.
+#[doc(hidden)]
+impl<'a> RedisCall<'a> {
+    /// A call at the time that `now_ms` returns.
+    #[must_use]
+    pub fn new(key: &'a Bytes, arguments: &'a [Bytes], now_ms: &'a dyn Fn() -> u64) -> Self {
+        Self { key, arguments, now_ms, ttl_start_ms: std::cell::OnceCell::new(), is_strong: false }
+    }
+
+    /// Sets whether the key is in a strong bucket. By default it is not.
+    #[must_use]
+    pub fn with_strong(self, is_strong: bool) -> Self {
+        Self { is_strong, ..self }
+    }
+
+    /// Whether the key is in a strong bucket, where other services may share it.
+    #[must_use]
+    pub fn is_strong(&self) -> bool {
+        self.is_strong
     }
 
     /// As [`RedisCall::now_ms`], for a command that adds a TTL to this time. A strong bucket then corrects the sum with
@@ -159,6 +163,7 @@ impl RedisReply {
     /// The memory that the reply holds outside of its own value.
     #[must_use]
     #[inline]
+    #[doc(hidden)]
     pub fn held_bytes(&self) -> usize {
         match self {
             Self::Text(bytes) => bytes.len(),

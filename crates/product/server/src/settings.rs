@@ -262,7 +262,7 @@ mod tests {
     #[test]
     fn flag_overrides_the_program() {
         let sources = Probe::parse_from(["x", "--zone", "b"]).sources;
-        let settings = settings_of(sources, Box::new(|builder| builder.zone("a").name("one")));
+        let settings = settings_of(sources, Box::new(|builder| builder.set("zone", "a").set("name", "one")));
         assert_eq!([&settings.zone, &settings.name], ["b", "one"]);
         assert_eq!(["zone", "name"].map(|name| origin(&settings, name)), ["flag", "program"]);
     }

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use clap::Args;
 use slipring_client::output::note;
 use slipring_core::Node;
-use slipring_core::host::{Hooks, Launch, Settings};
+use slipring_core::host::{self, Hooks, Launch, Settings};
 use slipring_model::{ClusterId, Error};
 use slipring_node::Internals;
 use slipring_storage::DataDir;
@@ -126,10 +126,11 @@ async fn serve(
     drop(warm_up);
     let Some(started) = started? else { return Ok(()) };
     let node = &started.node;
-    panics::record(node, &settings.data);
-    tokio::spawn(give_back::run(Internals::of(node).client_memory().clone()));
+    let member = host::member(node);
+    panics::record(member, &settings.data);
+    tokio::spawn(give_back::run(Internals::of(member).client_memory().clone()));
     tokio::spawn(reload_at(hangups, node.clone()));
-    report::note_ignored(settings, node);
+    report::note_ignored(settings, member);
     report::report_started(&started, settings, supervision.ready_file.as_deref())?;
     let reason = tokio::select! {
         () = stop.next() => None,
@@ -143,7 +144,7 @@ async fn serve(
         },
         stopped = node.clone().shutdown() => stopped?,
     }
-    reason.map_or(Ok(()), |reason| ended(reason, node.has_left()))
+    reason.map_or(Ok(()), |reason| ended(reason, member.has_left()))
 }
 
 async fn reload_at(mut hangups: Signal, node: Node) {

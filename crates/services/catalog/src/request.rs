@@ -18,6 +18,7 @@ pub struct Call(pub Request);
 
 /// The state of a name that a write needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum Condition {
     /// Any state.
     #[default]

@@ -13,6 +13,7 @@ const PREFIX: &str = "tag:";
 /// The values of tags by their keys.
 pub type Tags = BTreeMap<String, String>;
 
+#[doc(hidden)]
 impl Attributes {
     /// The tags of the blob.
     #[must_use]

@@ -22,21 +22,14 @@ mod tests;
 
 pub use bits::{BitField, BitOperation, Overflow};
 pub use bitwise::Bitwise;
-#[doc(hidden)]
 pub use bitwise::Tally;
-#[doc(hidden)]
 pub use comparison::Comparison;
-#[doc(hidden)]
 pub use decimal::{NoSum, sum as decimal_sum};
-#[doc(hidden)]
 pub use events::events;
-#[doc(hidden)]
 pub use execute::execute;
-#[doc(hidden)]
 pub use key::{Key, Stored, Written};
 pub use payload::InvalidPayload;
 pub use redis::WRONG_TYPE;
-#[doc(hidden)]
 pub use redis::{BitQuery, ComparingSet, MultiSet, RECORD_BYTES, part_of_string};
 pub use request::{Condition, ExpireIf, Expiry, Found, Precondition, Request, Response, Tags};
 pub use service::{KV, Kv};

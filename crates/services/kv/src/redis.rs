@@ -30,7 +30,6 @@ use crate::request::{Found, Request, Response};
 type Made = Result<RedisRequest<Kv>, RedisReply>;
 
 /// The error of Redis for a command on a key of another kind.
-#[doc(hidden)]
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 const QUEUE: RedisReply =
     error("WRONGTYPE the key is a queue; read it with `slipring queue`, or copy it with `slipring export`");

@@ -278,7 +278,6 @@ impl Response {
     pub const OTHER_KIND: Self = Self::InvalidPayload(InvalidPayload::Type);
 
     /// Whether the response of a strong bucket to `Get` contains the header of a queue.
-    #[doc(hidden)]
     #[must_use]
     #[inline]
     pub fn is_of_queue(&self) -> bool {
@@ -286,7 +285,6 @@ impl Response {
     }
 
     /// A response to `Get` as a `Value`, whether or not it is that of a queue.
-    #[doc(hidden)]
     #[must_use]
     #[inline]
     pub fn into_value(self) -> Self {

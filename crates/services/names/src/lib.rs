@@ -13,6 +13,5 @@ mod register;
 
 pub use members::{Member, Members};
 pub use message::{Ballot, Request, Response, Step, Vote};
-#[doc(hidden)]
 pub use proposer::{Effect, Goal, Input, Outcome, Proposer, Wait};
 pub use register::{Fence, Register};

@@ -10,9 +10,11 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
 use slipring_model::Bug;
-use slipring_sim::one_client::{self, LATE_MERGE};
-use slipring_sim::transactions::Shards;
-use slipring_sim::{HUNTS, Options, Plan, Report, run, run_all, run_all_strong, run_strong, shrink};
+use slipring_sim::internals::one_client::{self, LATE_MERGE};
+use slipring_sim::internals::transactions::Shards;
+use slipring_sim::internals::{
+    HUNTS, Options, Plan, Report, run, run_all, run_all_strong, run_strong, shrink,
+};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -178,20 +180,22 @@ impl Cli {
 
     fn run(&self, seed: u64, options: &Options) -> Report {
         match (self.federation, self.strong) {
-            (true, _) => slipring_sim::federation::run(seed, None),
-            _ if self.blobs => slipring_sim::blobs::run(seed, options.mutant),
-            _ if self.global => slipring_sim::federation::global::run(seed, options.mutant),
-            _ if self.clocks => slipring_sim::wrong_clocks::run(seed, None),
-            _ if self.degraded => slipring_sim::degraded::run(seed, None),
-            _ if self.convert => slipring_sim::conversion::run(seed, self.bug()),
-            _ if self.availability => slipring_sim::availability::run(seed, self.bug()),
-            _ if self.transactions => slipring_sim::transactions::run(seed, options, self.shards(), None),
-            _ if self.swaps => slipring_sim::swaps::run(seed, options, self.bug()),
-            _ if self.sloppy => slipring_sim::sloppy::run(seed, self.bug()),
-            _ if self.merging => slipring_sim::merging::run(seed, None),
+            (true, _) => slipring_sim::internals::federation::run(seed, None),
+            _ if self.blobs => slipring_sim::internals::blobs::run(seed, options.mutant),
+            _ if self.global => slipring_sim::internals::federation::global::run(seed, options.mutant),
+            _ if self.clocks => slipring_sim::internals::wrong_clocks::run(seed, None),
+            _ if self.degraded => slipring_sim::internals::degraded::run(seed, None),
+            _ if self.convert => slipring_sim::internals::conversion::run(seed, self.bug()),
+            _ if self.availability => slipring_sim::internals::availability::run(seed, self.bug()),
+            _ if self.transactions => {
+                slipring_sim::internals::transactions::run(seed, options, self.shards(), None)
+            }
+            _ if self.swaps => slipring_sim::internals::swaps::run(seed, options, self.bug()),
+            _ if self.sloppy => slipring_sim::internals::sloppy::run(seed, self.bug()),
+            _ if self.merging => slipring_sim::internals::merging::run(seed, None),
             _ if self.one_client => self.excuse(one_client::run(seed, options, self.bug())),
-            _ if self.logs => slipring_sim::logs::run(seed, options),
-            _ if self.collections => slipring_sim::collections::run(seed, self.strong, options),
+            _ if self.logs => slipring_sim::internals::logs::run(seed, options),
+            _ if self.collections => slipring_sim::internals::collections::run(seed, self.strong, options),
             (_, true) => run_strong(seed, options),
             _ => run(seed, options),
         }
@@ -268,25 +272,29 @@ fn many(cli: &Cli, options: &Options) -> Sum {
     };
     let seeds = cli.from..cli.from + cli.seeds;
     match (cli.federation, cli.strong) {
-        (true, _) => slipring_sim::federation::run_all(seeds, cli.threads, each),
-        _ if cli.blobs => slipring_sim::blobs::run_all(seeds, cli.threads, options.mutant, each),
+        (true, _) => slipring_sim::internals::federation::run_all(seeds, cli.threads, each),
+        _ if cli.blobs => slipring_sim::internals::blobs::run_all(seeds, cli.threads, options.mutant, each),
         _ if cli.global => {
-            slipring_sim::federation::global::run_all(seeds, cli.threads, options.mutant, each)
+            slipring_sim::internals::federation::global::run_all(seeds, cli.threads, options.mutant, each)
         }
-        _ if cli.clocks => slipring_sim::wrong_clocks::run_all(seeds, cli.threads, each),
-        _ if cli.degraded => slipring_sim::degraded::run_all(seeds, cli.threads, each),
-        _ if cli.convert => slipring_sim::conversion::run_all(seeds, cli.threads, cli.bug(), each),
-        _ if cli.availability => slipring_sim::availability::run_all(seeds, cli.threads, cli.bug(), each),
+        _ if cli.clocks => slipring_sim::internals::wrong_clocks::run_all(seeds, cli.threads, each),
+        _ if cli.degraded => slipring_sim::internals::degraded::run_all(seeds, cli.threads, each),
+        _ if cli.convert => slipring_sim::internals::conversion::run_all(seeds, cli.threads, cli.bug(), each),
+        _ if cli.availability => {
+            slipring_sim::internals::availability::run_all(seeds, cli.threads, cli.bug(), each)
+        }
         _ if cli.transactions => {
-            slipring_sim::transactions::run_all(seeds, cli.threads, options, cli.shards(), each)
+            slipring_sim::internals::transactions::run_all(seeds, cli.threads, options, cli.shards(), each)
         }
-        _ if cli.swaps => slipring_sim::swaps::run_all(seeds, cli.threads, options, cli.bug(), each),
-        _ if cli.sloppy => slipring_sim::sloppy::run_all(seeds, cli.threads, cli.bug(), each),
-        _ if cli.merging => slipring_sim::merging::run_all(seeds, cli.threads, each),
+        _ if cli.swaps => {
+            slipring_sim::internals::swaps::run_all(seeds, cli.threads, options, cli.bug(), each)
+        }
+        _ if cli.sloppy => slipring_sim::internals::sloppy::run_all(seeds, cli.threads, cli.bug(), each),
+        _ if cli.merging => slipring_sim::internals::merging::run_all(seeds, cli.threads, each),
         _ if cli.one_client => one_client::run_all(seeds, cli.threads, options, cli.bug(), each),
-        _ if cli.logs => slipring_sim::logs::run_all(seeds, cli.threads, options, each),
+        _ if cli.logs => slipring_sim::internals::logs::run_all(seeds, cli.threads, options, each),
         _ if cli.collections => {
-            slipring_sim::collections::run_all(seeds, cli.threads, (cli.strong, options), each)
+            slipring_sim::internals::collections::run_all(seeds, cli.threads, (cli.strong, options), each)
         }
         (_, true) => run_all_strong(seeds, cli.threads, options, each),
         _ => run_all(seeds, cli.threads, options, each),

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
-use slipring_federation::{Federation, Listed, Put, Reading};
+use slipring_federation::{Federation, Listed, Put, Reading, federation_of};
 use slipring_model::{BucketPolicy, Error, ErrorKind};
 use slipring_node::Builder;
 use tokio::time::sleep;
@@ -177,7 +177,7 @@ impl Guest for Clients {
         }
         let GuestClient { node, name: client, mut rng, journal, .. } = client;
         async move {
-            let Ok(federation) = Federation::of(&node) else { return };
+            let Ok(federation) = federation_of(&node) else { return };
             for number in (0_u64..).take_while(|_| self.is_open()) {
                 sleep(Duration::from_millis(rng.u64(..200))).await;
                 if let Some(regions) = &self.regions {

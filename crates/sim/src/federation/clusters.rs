@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use parking_lot::Mutex;
-use slipring_federation::{Federation, FederationStatus};
+use slipring_federation::{Federation, FederationStatus, federation_of};
 use slipring_model::Error;
 use slipring_security::{Secret, Token};
 
@@ -76,7 +76,7 @@ impl<'w> Clusters<'w> {
     }
 
     pub(super) fn federation(&self, host: usize) -> Result<Arc<Federation>, Violation> {
-        let federation = self.world.node(host).and_then(|node| Federation::of(&node).ok());
+        let federation = self.world.node(host).and_then(|node| federation_of(&node).ok());
         federation.ok_or_else(|| Violation::new("no_stop", format!("host {host} is not up")))
     }
 

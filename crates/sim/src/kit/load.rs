@@ -52,11 +52,7 @@ impl<S: Scenario> Load<S> {
             Err(error) => match error.kind {
                 ErrorKind::Unavailable | ErrorKind::Overloaded => Answer::Refused(error.message.into_owned()),
                 ErrorKind::OutcomeUnknown => Answer::Unknown(error.message.into_owned()),
-                ErrorKind::Invalid
-                | ErrorKind::Conflict
-                | ErrorKind::Corrupt
-                | ErrorKind::Internal
-                | ErrorKind::Forbidden => {
+                _ => {
                     self.broken.lock().get_or_insert(format!("{line}: {error:?}"));
                     Answer::Refused(error.message.into_owned())
                 }

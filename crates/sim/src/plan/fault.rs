@@ -3,9 +3,6 @@
 use serde::{Deserialize, Serialize};
 
 /// One fault. Hosts are numbered from 0; every time is in simulated milliseconds.
-///
-/// This enum is frozen, because programs may match all its variants. A new fault goes into a private or
-/// `#[non_exhaustive]` successor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fault {
     /// A process dies and starts again.

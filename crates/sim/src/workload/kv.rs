@@ -58,11 +58,7 @@ pub(super) fn outcome(action: &Action, answer: Result<Response, Error>) -> Outco
         (_, Err(Error { kind, message })) => match kind {
             ErrorKind::Unavailable | ErrorKind::Overloaded => Outcome::Refused(message.into_owned()),
             ErrorKind::OutcomeUnknown => Outcome::Unknown(message.into_owned()),
-            ErrorKind::Invalid
-                | ErrorKind::Conflict
-                | ErrorKind::Corrupt
-                | ErrorKind::Internal
-                | ErrorKind::Forbidden => {
+            _ => {
                 Outcome::Broken(format!("{kind:?}: {message}"))
             }
         },

@@ -3,7 +3,7 @@
 //! The seed modulo 8 selects the first episode. `cargo xtask sim --availability` runs more seeds.
 
 use slipring_model::Bug;
-use slipring_sim::availability::run;
+use slipring_sim::internals::availability::run;
 
 #[test]
 fn cluster_serves_and_heals_without_an_operator() {

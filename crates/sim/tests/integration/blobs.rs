@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use slipring_sim::Report;
+use slipring_sim::internals::Report;
 
 fn kept(seed: u64) -> Report {
-    let report = slipring_sim::blobs::run(seed, None);
+    let report = slipring_sim::internals::blobs::run(seed, None);
     assert_eq!(report.verdict, Ok(()), "{}", report.story());
     report
 }

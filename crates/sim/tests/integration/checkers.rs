@@ -1,7 +1,7 @@
 //! The search for a linear order against another implementation of the same question.
 
 use fastrand::Rng;
-use slipring_sim::check::linearizable::{Span, Step, Verdict, search};
+use slipring_sim::internals::check::linearizable::{Span, Step, Verdict, search};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
 
 const VALUES: [&str; 4] = ["a", "b", "c", "d"];

@@ -1,7 +1,7 @@
 //! Conversions of buckets under faults, and their planted bugs.
 
 use slipring_model::Bug;
-use slipring_sim::conversion::{Slowness, run, run_slow};
+use slipring_sim::internals::conversion::{Slowness, run, run_slow};
 
 /// These seeds begin without a fault, and with a loss of power. `cargo xtask sim --convert` runs more.
 #[test]

@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use slipring_model::Bug;
-use slipring_sim::Report;
-use slipring_sim::federation::{clocks, global, run, run_dying_proposers, run_lost_notice, run_stranger};
+use slipring_sim::internals::Report;
+use slipring_sim::internals::federation::{
+    clocks, global, run, run_dying_proposers, run_lost_notice, run_stranger,
+};
 
 fn kept(report: Report) -> Report {
     assert_eq!(report.verdict, Ok(()), "{}", report.story());

@@ -1,6 +1,6 @@
 //! Runs on an audit log. The full run has further seeds.
 
-use slipring_sim::{Options, Report, logs};
+use slipring_sim::internals::{Options, Report, logs};
 
 fn kept(seed: u64, options: &Options) -> Report {
     let report = logs::run(seed, options);

@@ -1,6 +1,6 @@
 //! Runs that the oracle judges: the first seeds pass, and each planted bug is caught.
 
-use slipring_sim::merging::{Bug, run};
+use slipring_sim::internals::merging::{Bug, run};
 
 /// Each bug, with the seed that last caught it.
 const HUNTS: [(Bug, u64); 4] = [

@@ -1,7 +1,7 @@
 //! Runs with a single client: the first seeds give it the replies of Redis, and the planted bug is caught.
 
-use slipring_sim::Options;
-use slipring_sim::one_client::{Bug, LATE_MERGE, run};
+use slipring_sim::internals::Options;
+use slipring_sim::internals::one_client::{Bug, LATE_MERGE, run};
 
 const SEEDS_PER_HUNT: u64 = 100;
 

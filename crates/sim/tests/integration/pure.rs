@@ -6,7 +6,7 @@ use bytes::Bytes;
 use slipring_membership::founding::{Attempt, Effect, Founding, Input, Standing};
 use slipring_model::{Moment, NodeId, Quorum};
 use slipring_replication::{Comparison, PageEntry, ReadEffect, ReadInput, WriteEffect, WriteInput};
-use slipring_sim::pure::{
+use slipring_sim::internals::pure::{
     Formed, FoundingMachine, Machines, Product, ReadMachine, Rules, Score, WriteMachine, play, play_forming,
     play_layouts,
 };

@@ -1,6 +1,6 @@
 //! Runs of a sloppy bucket: the first seeds pass, and each planted bug is caught.
 
-use slipring_sim::sloppy::{Bug, run};
+use slipring_sim::internals::sloppy::{Bug, run};
 
 const SEEDS_PER_HUNT: u64 = 40;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use slipring_sim::{Options, Report, run_strong};
+use slipring_sim::internals::{Options, Report, run_strong};
 
 fn kept(seed: u64, options: &Options) -> Report {
     let report = run_strong(seed, options);

@@ -1,8 +1,8 @@
 //! `SWAPDB` and `FLUSHDB` among reads and writes under faults, and the planted bug.
 
 use slipring_model::Bug;
-use slipring_sim::Options;
-use slipring_sim::swaps::{LastStep, run, run_abandoned};
+use slipring_sim::internals::Options;
+use slipring_sim::internals::swaps::{LastStep, run, run_abandoned};
 
 /// `cargo xtask sim --swaps` runs more seeds.
 #[test]

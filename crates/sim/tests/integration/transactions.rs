@@ -1,8 +1,8 @@
 //! Transactions across shards under faults, and the planted bugs.
 
 use slipring_model::Bug;
-use slipring_sim::transactions::{Shards, run};
-use slipring_sim::{Options, Plan};
+use slipring_sim::internals::transactions::{Shards, run};
+use slipring_sim::internals::{Options, Plan};
 
 /// `cargo xtask sim --transactions` runs more seeds.
 #[test]

@@ -1,7 +1,7 @@
 //! Strong buckets under one lasting fault: each fault is survived, and its planted bugs are caught.
 
 use slipring_model::Bug;
-use slipring_sim::degraded::run;
+use slipring_sim::internals::degraded::run;
 
 /// Seeds that are so far apart have the same kind of fault.
 const COURSES: usize = 7;

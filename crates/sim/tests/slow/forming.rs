@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::ops::Range;
 
-use slipring_sim::forming::{Forming, run, run_founder_again};
+use slipring_sim::internals::forming::{Forming, run, run_founder_again};
 
 /// How many seeds a test runs, or as many as the environment asks for.
 fn seeds(default: u64) -> u64 {

@@ -1,6 +1,6 @@
 //! A large cluster does no more for a command than a small one, and its nodes share the work.
 
-use slipring_sim::growth::run;
+use slipring_sim::internals::growth::run;
 
 #[test]
 fn thirty_nodes_share_256_shards_without_more_messages() {

@@ -1,7 +1,7 @@
 //! Coordinators: a peer that answers late, or has a failing disk, coordinates no requests. Gossip does not help here, because a
 //! third host reports to each of the two that the other one is alive.
 
-use slipring_sim::{Fault, Options, Plan, run};
+use slipring_sim::internals::{Fault, Options, Plan, run};
 
 const STORM_MS: u64 = 8_000;
 

@@ -1,7 +1,7 @@
 //! Proof that the simulator finds bugs: each planted mistake is caught within its number of seeds.
 
 use parking_lot::Mutex;
-use slipring_sim::HUNTS;
+use slipring_sim::internals::HUNTS;
 
 #[test]
 fn mutants_are_caught() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use slipring_sim::{Bug, Crash, Fault, HUNTS, Options, Plan, RotationStep, Victims, run, run_all};
+use slipring_sim::internals::{Bug, Crash, Fault, HUNTS, Options, Plan, RotationStep, Victims, run, run_all};
 
 /// The seeds asked for in the environment as `from..to`, or a handful.
 fn seeds() -> Range<u64> {

@@ -1,7 +1,7 @@
 //! Leases and watched keys under wrong clocks: the promises hold, and their planted bugs are caught.
 
 use slipring_model::Bug;
-use slipring_sim::wrong_clocks::run;
+use slipring_sim::internals::wrong_clocks::run;
 
 /// So many seeds combine each error of a clock with each kind of restart.
 const SEEDS: u64 = 28;

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use slipring::StartError;
 use slipring::discovery::Discovery;
 use slipring::prelude::*;
+use slipring_core::host::member;
 use slipring_example_scores::{CARELESS, SCORES};
 use slipring_node::backup_schedule;
 use slipring_ring::{BackupSchedule, ScheduleOptions};
@@ -102,7 +103,7 @@ async fn equal_programs_found_one_cluster() {
         nodes.push(tokio::time::timeout(PATIENCE, starting).await.unwrap().unwrap().unwrap());
     }
     let [first, _, last] = &nodes[..] else { unreachable!() };
-    assert!(nodes.iter().all(|node| node.cluster() == first.cluster()));
+    assert!(nodes.iter().all(|node| member(node).cluster() == member(first).cluster()));
     assert!(nodes.iter().all(|node| node.addresses().peer.starts_with("127.0.0.1:")));
     eventually(async || first.bucket("default").unwrap().set("key", "value").await.ok()).await;
     let value = eventually(async || last.bucket("default").unwrap().get("key").await.ok()).await;
@@ -119,14 +120,10 @@ async fn errors_name_the_method_to_call() {
     for (builder, expected) in [
         (node("a").expect(3), "Builder::join"),
         (node("b").expect(0), "Builder::expect"),
-        (node("c").listen(everywhere()).token(founding_token()).expect(1), "Builder::advertise"),
-        (node("d").serve_redis(everywhere()), "Builder::tls_auto"),
-        (node("e").serve_http(everywhere()).password("a secret"), "Builder::tls_auto"),
-        (node("f").serve_redis(everywhere()).tls_auto(), "Builder::password"),
+        (node("c").listen(everywhere()), "Builder::advertise"),
         (node("g").set("memory_limt", "1GiB"), "did you mean memory_limit?"),
         (node("h").set("weight", 0), "set by `Builder::set`"),
         (node("i").set("s3_port", 0), "Builder::serve_http"),
-        (node("j").variables([("SLIPRING_WEIGHT", "heavy")]), "SLIPRING_WEIGHT"),
         (node("k").service(&SCORES).service(&CARELESS), "scores"),
     ] {
         let error = refusal(builder).await;
@@ -135,13 +132,16 @@ async fn errors_name_the_method_to_call() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn released_errors_keep_their_variants() {
+async fn errors_tell_their_cause_by_their_variant() {
     let folder = tempfile::tempdir().unwrap();
     let node = || small(folder.path());
     assert!(matches!(node().join("portless").start().await, Err(StartError::Join(_))));
     assert!(matches!(node().token("no token").start().await, Err(StartError::Token(_))));
     let taken = TcpListener::bind(loopback()).await.unwrap();
-    assert!(matches!(node().redis(taken.local_addr().unwrap()).start().await, Err(StartError::Port { .. })));
+    assert!(matches!(
+        node().serve_redis(taken.local_addr().unwrap()).start().await,
+        Err(StartError::Port { .. })
+    ));
     let running = node().start().await.unwrap();
     assert!(matches!(node().start().await, Err(StartError::Folder(_))));
     assert_eq!((running.redis_address(), running.http_address()), (None, None));
@@ -170,9 +170,23 @@ async fn password_protects_the_first_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn released_port_stays_open_and_tracks_keys() {
+async fn every_method_refuses_a_public_port_without_tls_or_a_login() {
+    let methods: [fn(Builder, SocketAddr) -> Builder; 4] =
+        [Builder::serve_redis, Builder::serve_http, Builder::redis, Builder::http];
+    for open in methods {
+        for (has_tls, step) in [(false, "Builder::tls_auto"), (true, "Builder::password")] {
+            let folder = tempfile::tempdir().unwrap();
+            let public = open(small(folder.path()), everywhere());
+            let error = refusal(if has_tls { public.tls_auto() } else { public.password("a secret") }).await;
+            assert!(error.contains(step) && error.contains("Builder::insecure"), "{error}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn insecure_port_is_open_and_tracks_keys() {
     let folder = tempfile::tempdir().unwrap();
-    let node = small(folder.path()).redis(everywhere()).start().await.unwrap();
+    let node = small(folder.path()).redis(everywhere()).insecure(true).start().await.unwrap();
     let metrics = node.metrics();
     assert!(
         metrics.lines().any(|line| line.contains("clients_lack_tls") && line.ends_with(" 1")),
@@ -192,23 +206,33 @@ async fn embedded_node_takes_scheduled_backups() {
     node.bucket("default").unwrap().set("key", "value").await.unwrap();
     std::fs::create_dir(folder.path().join("backups")).unwrap();
     let target = folder.path().join("backups").display().to_string();
-    let schedule =
-        BackupSchedule { target, every_ms: 60_000, keep: 1, key_file: None, since_ms: node.wall_ms() };
-    backup_schedule::set(&node, schedule, ScheduleOptions::default()).await.unwrap();
-    eventually(async || node.layout().backups().scheduled_ms).await;
+    let schedule = BackupSchedule {
+        target,
+        every_ms: 60_000,
+        keep: 1,
+        key_file: None,
+        since_ms: member(&node).wall_ms(),
+    };
+    backup_schedule::set(member(&node), schedule, ScheduleOptions::default()).await.unwrap();
+    eventually(async || member(&node).layout().backups().scheduled_ms).await;
     node.shutdown().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn variables_override_the_file_and_the_file_the_program() {
+async fn file_overrides_the_program() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("slipring.toml");
-    std::fs::write(&file, "name = \"of-file\"\nzone = \"of-file\"\n").unwrap();
-    let variables = [("SLIPRING_NAME", "of-variable"), ("SLIPRING_REDIS_PORT", "0"), ("HTTP_PORT", "0")];
-    let builder = small(&folder.path().join("data")).variables(variables).config_file(&file);
-    let node = builder.name("of-program").zone("of-program").start().await.unwrap();
-    assert_eq!(node.addresses().name, "of-variable");
-    assert_eq!(node.layout().nodes().get(&node.id()).unwrap().role.zone, "of-file");
+    std::fs::write(
+        &file,
+        "zone = \"of-file\"
+redis_port = 0
+",
+    )
+    .unwrap();
+    let builder = small(&folder.path().join("data")).config_file(&file);
+    let node = builder.set("name", "of-program").set("zone", "of-program").start().await.unwrap();
+    assert_eq!(node.addresses().name, "of-program");
+    assert_eq!(member(&node).layout().nodes().get(&member(&node).id()).unwrap().role.zone, "of-file");
     assert!(node.redis_address().is_some() && node.http_address().is_none());
 
     node.reload().unwrap();
@@ -225,7 +249,7 @@ async fn node_leaves_its_cluster_at_the_stop() {
     let second = second.start().await.unwrap();
     let ended = second.ended();
     second.clone().shutdown().await.unwrap();
-    assert!(second.has_left() && !ended.await.is_empty());
+    assert!(member(&second).has_left() && !ended.await.is_empty());
     first.shutdown().await.unwrap();
 }
 
@@ -234,7 +258,7 @@ fn dropped_node_runs_until_its_program_ends_and_loses_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let program = tokio::runtime::Runtime::new().unwrap();
     program.block_on(async {
-        let node = small(folder.path()).redis(loopback()).start().await.unwrap();
+        let node = small(folder.path()).serve_redis(loopback()).start().await.unwrap();
         let mut client = connect(&node).await;
         drop(node);
         assert!(matches!(small(folder.path()).start().await, Err(StartError::Folder(_))));

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use slipring::Settings;
 use slipring::policy::{Durability, EngineKind};
 use slipring::prelude::*;
+use slipring_core::host::member;
 
 /// Keeps numbered values in each key.
 struct Drawers;
@@ -81,9 +81,12 @@ async fn strong_request_changes_many_cells_or_none() {
 
 async fn change_many_cells(policy: BucketPolicy) {
     let folder = tempfile::tempdir().expect("a folder");
-    let settings = Settings { request_timeout_ms: 60_000, ..Settings::default() };
-    let node =
-        Node::builder(folder.path()).settings(settings).service(&DRAWERS).start().await.expect("it starts");
+    let node = Node::builder(folder.path())
+        .set("request_timeout_ms", 60_000)
+        .service(&DRAWERS)
+        .start()
+        .await
+        .expect("it starts");
     let drawers = node.create_bucket("drawers", policy).await.expect("a bucket");
     let fill = |count, subkey_bytes, value_bytes| {
         drawers.call(&DRAWERS, "key", Request::Fill { count, subkey_bytes, value_bytes })
@@ -106,11 +109,10 @@ async fn change_many_cells(policy: BucketPolicy) {
 #[tokio::test(flavor = "multi_thread")]
 async fn cells_of_an_expired_key_are_removed() {
     let folder = tempfile::tempdir().expect("a folder");
-    let settings = Settings { request_timeout_ms: 200, ..Settings::default() };
-    let node = Node::builder(folder.path()).settings(settings).service(&DRAWERS).start().await;
+    let node = Node::builder(folder.path()).set("request_timeout_ms", 200).service(&DRAWERS).start().await;
     let node = node.expect("it starts");
     let drawers = node.create_bucket("drawers", policy()).await.expect("a bucket");
-    let used = || node.spaces().1.used;
+    let used = || member(&node).spaces().1.used;
     let empty = used();
     let fill = Request::Fill { count: 1_000, subkey_bytes: 6, value_bytes: 1_000 };
     drawers.call(&DRAWERS, "key", fill).await.expect("filled");

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-use slipring::Settings;
 use slipring::events::{MemberEvent, MemberEvents, Partition, PartitionEvent, PartitionEvents};
 use slipring::prelude::*;
 use slipring::scans::{KeyFilter, Scan};
+use slipring_core::host::member;
 use slipring_example_scores::{Request, SCORES};
 use slipring_ring::Command;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -34,8 +34,7 @@ async fn wait_until(condition: &str, is_so: impl Fn() -> bool) {
 }
 
 fn builder(folder: &Path, number: usize) -> Builder {
-    let settings = Settings { partition_bits: PARTITIONS.ilog2() as u8, ..Settings::default() };
-    Node::builder(folder.join(number.to_string())).settings(settings).service(&SCORES)
+    Node::builder(folder.join(number.to_string())).set("partition_bits", PARTITIONS.ilog2()).service(&SCORES)
 }
 
 async fn join(folder: &Path, number: usize, first: &Node) -> Node {
@@ -46,20 +45,21 @@ async fn join(folder: &Path, number: usize, first: &Node) -> Node {
 async fn settle(nodes: &[&Node]) {
     let is_spread = |node: &Node, name: &str| {
         let Some(id) = node.bucket_named(name) else { return true };
-        let lists: Vec<_> = (0..100).map(|number| node.preference_list(id, &player(number))).collect();
+        let lists: Vec<_> =
+            (0..100).map(|number| member(node).preference_list(id, &player(number))).collect();
         lists.iter().all(|replicas| replicas.len() == 3)
             && BTreeSet::from_iter(lists.concat()).len() == nodes.len()
     };
     let is_settled = |node: &&Node| {
-        let layout = node.layout();
+        let layout = member(node).layout();
         layout.nodes().len() == nodes.len()
             && !layout.is_moving()
-            && node.layout_group().voters.len() >= 3
+            && member(node).layout_group().voters.len() >= 3
             && is_spread(node, "default")
             && is_spread(node, "quorum")
-            && node.serves()
-            && nodes.iter().all(|other| node.is_connected(other.id()))
-            && nodes.iter().all(|other| other.layout().epoch() == layout.epoch())
+            && member(node).serves()
+            && nodes.iter().all(|other| member(node).is_connected(member(other).id()))
+            && nodes.iter().all(|other| member(other).layout().epoch() == layout.epoch())
     };
     wait_until("the cluster is settled", || nodes.iter().all(is_settled)).await;
 }
@@ -282,9 +282,9 @@ async fn programs_and_redis_clients_share_channels() {
     let first = builder(folder.path(), 0).redis(([127, 0, 0, 1], 0).into()).start().await.expect("it starts");
     let second = join(folder.path(), 1, &first).await;
     let are_connected = || {
-        first.layout().nodes().len() == 2
-            && first.is_connected(second.id())
-            && second.is_connected(first.id())
+        member(&first).layout().nodes().len() == 2
+            && member(&first).is_connected(member(&second).id())
+            && member(&second).is_connected(member(&first).id())
     };
     wait_until("the nodes are connected", are_connected).await;
     let mut client = TcpStream::connect(first.redis_address().expect("a port")).await.expect("it serves");
@@ -346,18 +346,18 @@ async fn member_events_begin_with_the_state_and_skip_what_has_passed() {
     let mut fast = first.member_events();
     let mut slow = first.member_events();
     for events in [&mut fast, &mut slow] {
-        assert_eq!(events.next().await, Some(vec![Joined(first.id()), Up(first.id())]));
+        assert_eq!(events.next().await, Some(vec![Joined(member(&first).id()), Up(member(&first).id())]));
     }
 
     let visitor = join(folder.path(), 1, &first).await;
-    let id = visitor.id();
+    let id = member(&visitor).id();
     assert_eq!(members_until(&mut fast, Up(id)).await, [Joined(id), Up(id)]);
     visitor.leave().await.expect("it leaves");
     stop([visitor]).await;
     assert_eq!(members_until(&mut fast, Left(id)).await, [Down(id), Left(id)]);
 
     let second = join(folder.path(), 2, &first).await;
-    let id = second.id();
+    let id = member(&second).id();
     assert_eq!(members_until(&mut slow, Up(id)).await, [Joined(id), Up(id)]);
     stop([second]).await;
     assert_eq!(members_until(&mut slow, Down(id)).await, [Down(id)]);
@@ -439,9 +439,9 @@ async fn each_partition_has_one_primary_while_nodes_join_and_stop() {
     let id = first.bucket_named("quorum").expect("it exists");
     for key in (0..100).map(player) {
         let partition = bucket(&first, "quorum").partition_of(&key).expect("a partition");
-        let replicas = first.preference_list(id, &key);
+        let replicas = member(&first).preference_list(id, &key);
         for (node, worker) in [&first, &second, &third, &fourth].into_iter().zip(&teams[0].2) {
-            assert_eq!(worker.own.contains_key(&partition), replicas.contains(&node.id()));
+            assert_eq!(worker.own.contains_key(&partition), replicas.contains(&member(node).id()));
         }
     }
 
@@ -456,7 +456,7 @@ async fn each_partition_has_one_primary_while_nodes_join_and_stop() {
     let scores = bucket(&first, "quorum");
     let worker = teams.swap_remove(0).2.swap_remove(0);
     let name = "quorum".parse().expect("a name");
-    first.propose(Command::DeleteBucket { name }).await.expect("it is deleted");
+    member(&first).propose(Command::DeleteBucket { name }).await.expect("it is deleted");
     worker.loses_all().await;
     assert!(scores.partition_of("key").is_err());
     stop([first, second, third]).await;

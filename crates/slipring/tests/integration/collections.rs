@@ -81,17 +81,17 @@ impl Service for Board {
     }
 }
 
-async fn start(folder: &tempfile::TempDir, policy: BucketPolicy) -> (Node, Bucket) {
-    let node = Node::builder(folder.path()).default_policy(policy).start().await.expect("it starts");
+async fn start(folder: &tempfile::TempDir, preset: &str) -> (Node, Bucket) {
+    let node = Node::builder(folder.path()).set("default_preset", preset).start().await.expect("it starts");
     let bucket = node.bucket("default").expect("every cluster has it");
     (node, bucket)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn handles_work_alike_in_both_kinds_of_bucket() -> Result<(), Error> {
-    for policy in [BucketPolicy::durable(), BucketPolicy::strong()] {
+    for preset in ["durable", "strong"] {
         let folder = tempfile::tempdir().expect("a folder");
-        let (node, bucket) = start(&folder, policy).await;
+        let (node, bucket) = start(&folder, preset).await;
         let hash = bucket.hash("h");
         assert_eq!(
             (hash.set("a", "\r\n").await?, hash.set_all([("a", "\r\n"), ("b", "")]).await?),
@@ -140,7 +140,7 @@ async fn handles_work_alike_in_both_kinds_of_bucket() -> Result<(), Error> {
 #[tokio::test(flavor = "multi_thread")]
 async fn list_waits_for_a_push_and_needs_a_strong_bucket() -> Result<(), Error> {
     let folder = tempfile::tempdir().expect("a folder");
-    let (node, bucket) = start(&folder, BucketPolicy::strong()).await;
+    let (node, bucket) = start(&folder, "strong").await;
     let list = bucket.list("l");
     assert_eq!(list.wait_front(Duration::ZERO).await?, None);
     let waiting = tokio::spawn({

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use slipring::discovery::Discovery;
 use slipring::prelude::*;
+use slipring_core::host::member;
 
 /// A source that knows no address at first.
 struct LateSource {
@@ -31,7 +32,7 @@ async fn feature_6_node_joins_through_a_discovery_of_the_program() {
     let first = Node::builder(folder.path().join("first")).start().await.unwrap();
     let source = Arc::new(LateSource { address: first.addresses().peer.clone(), questions: Mutex::new(0) });
     let second = Node::builder(folder.path().join("second")).discover(source).start().await.unwrap();
-    assert_eq!(second.cluster(), first.cluster());
+    assert_eq!(member(&second).cluster(), member(&first).cluster());
     second.shutdown().await.unwrap();
     first.shutdown().await.unwrap();
 }

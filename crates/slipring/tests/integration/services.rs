@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use slipring::prelude::*;
+use slipring_core::host::member;
 use slipring_example_scores::{Request, SCORES};
 use slipring_ring::Command;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -258,7 +259,9 @@ async fn transaction_changes_all_keys_of_one_hash_tag_or_none() {
         assert!(call.await.is_err_and(|error| error.message.contains("panicked")));
     }
     let id = node.bucket_named("fragile").expect("it exists");
-    assert!(node.scan(id, slipring_model::Cursor::START, 10).await.expect("it answers").keys.is_empty());
+    assert!(
+        member(&node).scan(id, slipring_model::Cursor::START, 10).await.expect("it answers").keys.is_empty()
+    );
     node.shutdown().await.expect("it stops");
 }
 
@@ -271,7 +274,7 @@ async fn panic_in_a_service_fails_only_its_request() {
     let error = bucket.call(&FRAGILE, "key", true).await.expect_err("it panicked");
     assert!(error.kind == ErrorKind::Internal && error.message.contains("\"fragile\" panicked"), "{error}");
     let id = node.bucket_named("fragile").expect("it exists");
-    let page = node.scan(id, slipring_model::Cursor::START, 10).await.expect("it answers");
+    let page = member(&node).scan(id, slipring_model::Cursor::START, 10).await.expect("it answers");
     assert!(page.keys.is_empty(), "the change before the panic has no effect");
     let replies = ask(node.redis_address(), "FRAGILE.RUN key\r\nPING\r\nQUIT\r\n").await;
     assert!(replies.starts_with("-INTERNAL") && replies.contains("\"fragile\" panicked"), "{replies}");
@@ -332,14 +335,15 @@ async fn change_that_the_node_does_not_use_yet_has_an_unknown_outcome() {
     let busy = tokio::spawn(async move { bucket.call(&SLOW, "key", 5_000).await });
     wait_until("the service is busy", || IS_SLOW_NOW.load(Ordering::Acquire)).await;
     // A node splits a partition only after the requests in it.
-    let bits = node.layout().bits() + 1;
-    let error = node.propose(Command::Split { bits, expected_epoch: None }).await.expect_err("it is busy");
+    let bits = member(&node).layout().bits() + 1;
+    let error =
+        member(&node).propose(Command::Split { bits, expected_epoch: None }).await.expect_err("it is busy");
     assert!(
         error.kind == ErrorKind::OutcomeUnknown && error.message.contains("the change is made"),
         "{error}"
     );
     assert_eq!(busy.await.expect("no panic"), Ok(()));
-    wait_until("the ring is split", || node.layout().bits() == bits).await;
+    wait_until("the ring is split", || member(&node).layout().bits() == bits).await;
     node.shutdown().await.expect("it stops");
 }
 
@@ -381,7 +385,7 @@ async fn nodes_without_a_service_leave_its_requests_to_others() {
     let join = |name| builder(name).join(first.addresses().peer.clone());
     let second = join("second").service(&SCORES).service(&FLAT).start().await.expect("it starts");
     let without = join("without").start().await.expect("it starts");
-    let is_whole = || first.layout().nodes().len() == 3 && !first.layout().is_moving();
+    let is_whole = || member(&first).layout().nodes().len() == 3 && !member(&first).layout().is_moving();
     wait_until("all nodes have their share", is_whole).await;
     let scores = first.create_bucket("scores", policy("scores")).await.expect("a bucket");
     let flat = first.create_bucket("flat", policy("flat")).await.expect("a bucket");

@@ -5,9 +5,10 @@ use std::time::Duration;
 use slipring::prelude::*;
 use slipring::txn::{Condition, Found, Operation, Reply, Txn};
 use slipring::{Watch, Watched};
+use slipring_core::host::member;
 
 async fn start(folder: &tempfile::TempDir) -> (Node, Bucket) {
-    let node = Node::builder(folder.path()).default_policy(BucketPolicy::strong()).start().await;
+    let node = Node::builder(folder.path()).set("default_preset", "strong").start().await;
     let node = node.expect("it starts");
     let bucket = node.bucket("default").expect("every cluster has it");
     (node, bucket)
@@ -86,13 +87,13 @@ async fn handle_follows_its_bucket_through_conversions() {
     let mut count = 0;
     for policy in [BucketPolicy::durable(), BucketPolicy::strong()] {
         let id = node.bucket_named("default").expect("it keeps its name");
-        slipring_node::BucketConversions(&node).begin(id, policy).await.expect("it begins");
-        while node.layout().conversions().running().is_some() {
+        slipring_node::BucketConversions(member(&node)).begin(id, policy).await.expect("it begins");
+        while member(&node).layout().conversions().running().is_some() {
             count += 1;
             bucket.set(format!("key-{count}"), "value").await.expect("it waits at the fence");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        assert!(!node.has_bucket(id));
+        assert!(!member(&node).has_bucket(id));
         for number in 1..=count {
             assert_eq!(bucket.get(format!("key-{number}")).await, Ok(Some("value".into())));
         }

@@ -8,9 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use slipring::StartError;
 use slipring::prelude::*;
 use slipring::transport::{PeerStream, StreamTransport};
-use slipring::{Settings, StartError};
+use slipring_core::host::member;
 use slipring_node::MemberState;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, duplex, split};
 use tokio::sync::mpsc;
@@ -37,8 +38,7 @@ impl Switch {
         let (listener, incoming) = mpsc::channel(1);
         self.listeners.lock().insert(address.to_owned(), listener);
         let pipes = Pipes { switch: Arc::clone(self), incoming: incoming.into() };
-        let settings = Settings { partition_bits: 4, ..Settings::default() };
-        Node::builder(folder.join(address)).settings(settings).transport(address, pipes)
+        Node::builder(folder.join(address)).set("partition_bits", 4).transport(address, pipes)
     }
 
     async fn relay(
@@ -90,7 +90,8 @@ async fn wait_until(condition: &str, is_so: impl AsyncFn() -> bool) {
 }
 
 async fn members_in(node: &Node, state: MemberState) -> usize {
-    node.status()
+    member(node)
+        .status()
         .await
         .nodes
         .iter()
@@ -104,13 +105,13 @@ async fn feature_5_own_transport_carries_encrypted_data_and_gossip() {
     let folder = tempfile::tempdir().expect("a folder");
     let switch = Arc::new(Switch::default());
     let first = switch.node(folder.path(), "a.invalid:1").start().await.expect("it starts");
-    let token = first.create_token(2, PATIENCE, false).await.expect("a token").to_string();
+    let token = first.create_token(2, PATIENCE, false).await.expect("a token");
     let join = |address| switch.node(folder.path(), address).join("a.invalid:1").token(&token).start();
     let second = join("b.invalid:1").await.expect("it joins");
     let third = join("c.invalid:1").await.expect("it joins");
     wait_until("gossip hears both peers", async || members_in(&second, MemberState::Alive).await == 2).await;
     wait_until("nothing moves", async || {
-        [&first, &second, &third].iter().all(|node| !node.layout().is_moving())
+        [&first, &second, &third].iter().all(|node| !member(node).layout().is_moving())
     })
     .await;
 
@@ -139,9 +140,9 @@ async fn own_transport_needs_a_valid_address_and_a_valid_token() {
     assert!(!folder.path().join("portless").exists());
 
     let first = switch.node(folder.path(), "a.invalid:1").start().await.expect("it starts");
-    let revoked = first.create_token(1, PATIENCE, false).await.expect("a token").to_string();
-    for token in first.tokens() {
-        first.revoke_token(token.id).await.expect("it is revoked");
+    let revoked = first.create_token(1, PATIENCE, false).await.expect("a token");
+    for token in member(&first).tokens() {
+        member(&first).revoke_token(token.id).await.expect("it is revoked");
     }
     let newcomer = |address| switch.node(folder.path(), address).join("a.invalid:1");
     for builder in [newcomer("b.invalid:1"), newcomer("c.invalid:1").token(revoked)] {
@@ -149,6 +150,6 @@ async fn own_transport_needs_a_valid_address_and_a_valid_token() {
         let error = started.err().expect("it is rejected").to_string();
         assert!(error.contains("token"), "{error}");
     }
-    assert_eq!(first.layout().nodes().len(), 1);
+    assert_eq!(member(&first).layout().nodes().len(), 1);
     first.shutdown().await.expect("it stops");
 }

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use slipring::prelude::*;
+use slipring_core::host::member;
 
 use crate::builder::{eventually, small};
 
@@ -56,12 +57,13 @@ async fn join(builder: Builder, first: &Node) -> Node {
 /// Waits until these nodes know the services of each other, and all moves have ended.
 async fn settle(nodes: &[&Node]) {
     let is_settled = |node: &&Node| {
-        let layout = node.layout();
+        let layout = member(node).layout();
         !layout.is_moving()
-            && nodes
-                .iter()
-                .all(|other| layout.services_of(other.id()).is_some() && node.is_connected(other.id()))
-            && nodes.iter().all(|other| other.layout().epoch() == layout.epoch())
+            && nodes.iter().all(|other| {
+                layout.services_of(member(other).id()).is_some()
+                    && member(node).is_connected(member(other).id())
+            })
+            && nodes.iter().all(|other| member(other).layout().epoch() == layout.epoch())
     };
     eventually(async || nodes.iter().all(is_settled).then_some(())).await;
 }
@@ -92,7 +94,7 @@ async fn request_with_a_new_field_runs_on_the_member_that_reads_it() {
 
     let at = (old.bucket_named("tills").unwrap(), Bytes::from("0"));
     let json = br#"{"cents": 100, "discount": 30}"#;
-    let error = old.call_json("till", at, json, CallOptions::default()).await.unwrap_err();
+    let error = member(&old).call_json("till", at, json, CallOptions::default()).await.unwrap_err();
     assert!(error.kind == ErrorKind::Invalid && error.message.contains("`discount`"), "{error}");
     assert_eq!(old.bucket("tills").unwrap().call(&Old, "0", Payment { cents: 0 }).await, Ok(70));
     stop([old, new]).await;
@@ -126,7 +128,7 @@ async fn every_key_is_served_after_members_without_the_service_have_joined() {
     let quorum = first.bucket_named("quorum").unwrap();
     for (bucket, key) in buckets.iter().flat_map(|bucket| (0..KEYS).map(move |key| (bucket, key))) {
         assert_eq!(pay(bucket, key, 1).await, Ok(6));
-        assert_eq!(first.preference_list(quorum, key.to_string().as_bytes()).len(), 3);
+        assert_eq!(member(&first).preference_list(quorum, key.to_string().as_bytes()).len(), 3);
     }
     stop(nodes).await;
 }
@@ -158,7 +160,7 @@ async fn rollback_below_the_minimum_is_refused_and_changes_nothing() {
     let newcomer = small(other.path()).service(&Old).join(node.addresses().peer.clone());
     let refusal = newcomer.start().await.err().expect("it is refused").to_string();
     assert!(refusal.contains("version 2 or later") && refusal.contains("has left"), "{refusal}");
-    eventually(async || (node.layout().nodes().len() == 1).then_some(())).await;
+    eventually(async || (member(&node).layout().nodes().len() == 1).then_some(())).await;
     assert_eq!(node.bucket("tills").unwrap().call(&New, "key", payment).await, Ok(140));
     stop([node]).await;
 }

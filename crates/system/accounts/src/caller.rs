@@ -69,7 +69,6 @@ impl Caller {
     }
 
     /// A caller that may read and list. A port uses it for one request, after it has found that the data is public.
-    #[doc(hidden)]
     #[must_use]
     pub fn public(address: &str) -> Self {
         static READER: LazyLock<Arc<User>> =
@@ -120,14 +119,12 @@ impl Caller {
 
     /// Whether its token allows less than its user may do.
     #[must_use]
-    #[doc(hidden)]
     pub fn has_limited_token(&self) -> bool {
         self.token().is_some_and(|token| token.limits.restricts())
     }
 
     /// Whether both callers have tokens of one user with the same limits, as a program has before and after it renews its token.
     #[must_use]
-    #[doc(hidden)]
     pub fn has_token_like(&self, other: &Self) -> bool {
         let tokens = self.token().zip(other.token());
         self.name == other.name && tokens.is_some_and(|(own, other)| own.limits.allows_same(&other.limits))
@@ -170,7 +167,6 @@ impl Caller {
     }
 
     /// Whether the user may receive the events of a key. For a user without any key, only its channels count.
-    #[doc(hidden)]
     #[must_use]
     pub fn sees_events(&self, bucket: BucketId, key: &[u8]) -> bool {
         self.sees(bucket, key) || !self.user.selectors().any(Selector::has_keys)
@@ -184,7 +180,6 @@ impl Caller {
 
     /// Whether one selector lets the user read every key of a bucket.
     #[must_use]
-    #[doc(hidden)]
     pub fn reads_all(&self, bucket: BucketId) -> bool {
         self.token().is_none_or(|token| token.limits.prefix.is_empty())
             && self.user.selectors().any(|selector| selector.reads_all(bucket))
@@ -192,7 +187,6 @@ impl Caller {
 
     /// The permissions in one bucket as text, for a node that runs a script of this caller. It has no password.
     #[must_use]
-    #[doc(hidden)]
     pub fn permissions(&self, bucket: BucketId) -> String {
         match self.token() {
             None => self.user.within(bucket).to_string(),
@@ -205,7 +199,6 @@ impl Caller {
 
     /// A caller with these [`Caller::permissions`], in the bucket with the number 0. Invalid text allows nothing.
     #[must_use]
-    #[doc(hidden)]
     pub fn with_permissions(text: &str) -> Self {
         let mut user = User::read(text).unwrap_or_default();
         user.find_buckets(&|_| Some(BucketId(0)));

@@ -68,11 +68,11 @@ macro_rules! incidents {
 }
 
 /// The counters of an enum that [`incidents`] declares.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct IncidentCounts(Family<[(&'static str, &'static str); 1], Counter>);
 
 impl IncidentCounts {
+    /// A counter at 0 for each reason.
     #[must_use]
     pub fn new(reasons: &[&'static str]) -> Self {
         let family: Family<_, Counter> = Family::default();
@@ -82,10 +82,12 @@ impl IncidentCounts {
         Self(family)
     }
 
+    /// Adds the counters to a registry, as one metric with the label `reason`.
     pub fn register(&self, registry: &mut Registry, name: &str, help: &str) {
         registry.register(name, help, self.0.clone());
     }
 
+    /// Counts one incident.
     pub fn add(&self, reason: &'static str) {
         self.0.get_or_create(&[("reason", reason)]).inc();
     }

@@ -21,7 +21,6 @@ pub trait ClusterLink: Send + Sync {
     fn ask(&self, question: Bytes) -> BoxFuture<'static, Result<Bytes, String>>;
 
     /// Notes that the other node has shown its right to the link, so that its answers may contain the largest cell.
-    #[doc(hidden)]
     fn trust(&self) {}
 }
 

@@ -87,7 +87,6 @@ pub trait Inbox: Send + Sync + 'static {
     fn disconnected(&self, peer: NodeId, unsent: BTreeSet<u64>);
 
     /// Whether a call of [`Inbox::messages`] that blocks now may never return, because the disk hangs.
-    #[doc(hidden)]
     fn is_hung(&self) -> bool {
         false
     }

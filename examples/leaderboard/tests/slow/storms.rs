@@ -1,9 +1,8 @@
 //! The leaderboard under random faults: no acknowledged score is lost, and a board that was reset stays empty.
 
-use bytes::Bytes;
+use slipring::policy::{Durability, OnConflict};
+use slipring::prelude::*;
 use slipring_example_leaderboard::{LEADERBOARD, Leaderboard, Request};
-use slipring_model::BucketPolicy;
-use slipring_model::bucket::{Durability, OnConflict};
 use slipring_sim::{Answer, Exchange, Rng, Scenario, Simulation};
 
 const BOARDS: u32 = 3;

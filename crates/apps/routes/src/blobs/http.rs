@@ -167,7 +167,6 @@ async fn transfer(
 
 /// A ledger as JSON, with its scores from 0 to 1.
 #[must_use]
-#[doc(hidden)]
 pub fn standings(ledger: &Ledger) -> Value {
     serde_json::to_value(credits_of(ledger)).expect("credits are plain data")
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::extract::{Extension, State};
 use axum::response::Json;
 use serde::{Deserialize, Serialize};
-use slipring_federation::{ClusterStatus, Federation};
+use slipring_federation::{ClusterStatus, federation_of};
 use slipring_http::{Failure, Parameters};
 use slipring_model::{ClusterId, NodeId};
 use slipring_node::Node;
@@ -84,7 +84,7 @@ pub(super) async fn clusters(
 ) -> Result<Json<Clusters>, Failure> {
     if query.details {
         let all =
-            Federation::of(&node)?.clusters()?.into_iter().map(|cluster| (cluster.id.to_string(), cluster));
+            federation_of(&node)?.clusters()?.into_iter().map(|cluster| (cluster.id.to_string(), cluster));
         return Ok(Json(Clusters::Details(all.collect())));
     }
     let ids =
@@ -97,7 +97,7 @@ pub(super) async fn clusters(
 fn other_clusters(node: &Node) -> Result<Vec<ClusterStatus>, Failure> {
     check(Right::Observe, None, &[], &[])?;
     // A program may serve these routes on a node without a federation.
-    let Ok(federation) = Federation::of(node) else { return Ok(Vec::new()) };
+    let Ok(federation) = federation_of(node) else { return Ok(Vec::new()) };
     Ok(federation.clusters()?.into_iter().filter(|cluster| !cluster.is_own).collect())
 }
 

@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use axum::response::Json;
 use axum::routing::{get, post};
 use serde::{Deserialize, Serialize};
-use slipring_federation::{CLUSTERS_MAX, Federation, FederationStatus};
+use slipring_federation::{CLUSTERS_MAX, FederationStatus, federation_of};
 use slipring_http::{Failure, JsonBody, Parameters, Routes, base64, erased, grpc};
 use slipring_model::Position;
 use slipring_node::{Internals, Node};
@@ -89,7 +89,7 @@ struct UnsentPage {
 /// - 200: state, epoch, is_changing, is_submitting, bucket, names, lost_names, clusters, is_learning, global_buckets
 ///   and expiry_wait_seconds.
 async fn status(State(node): State<Node>) -> Result<Json<FederationStatus>, Failure> {
-    Ok(Json(Federation::of(&node)?.status().await?))
+    Ok(Json(federation_of(&node)?.status().await?))
 }
 
 /// Makes a token with which one other cluster can join.
@@ -104,7 +104,7 @@ async fn invite(
 ) -> Result<(StatusCode, Json<InvitationToken>), Failure> {
     let Invitation { expires_in_s } = body::read(&body, r#"{"expires_in_s": 3600}"#)?;
     let life_s = expires_in_s.unwrap_or(LIFE_S_DEFAULT);
-    let token = Federation::of(&node)?.invite(Duration::from_secs(life_s)).await?;
+    let token = federation_of(&node)?.invite(Duration::from_secs(life_s)).await?;
     Ok((StatusCode::CREATED, Json(InvitationToken { token, expires_in_s: life_s })))
 }
 
@@ -120,7 +120,7 @@ async fn invite(
 /// - 504: This cluster goes on trying.
 async fn join(State(node): State<Node>, body: JsonBody) -> Result<(StatusCode, Json<Done>), Failure> {
     let Join { token } = body::read(&body, r#"{"token": "slipring-federation1.…"}"#)?;
-    Federation::of(&node)?.join(&token).await?;
+    federation_of(&node)?.join(&token).await?;
     Ok(accepted())
 }
 
@@ -134,7 +134,7 @@ async fn join(State(node): State<Node>, body: JsonBody) -> Result<(StatusCode, J
 /// - 504: The change may still happen.
 async fn leave(State(node): State<Node>, body: JsonBody) -> Result<(StatusCode, Json<Done>), Failure> {
     let Leave { force } = body::read(&body, r#"{"force": false}"#)?;
-    Federation::of(&node)?.leave(force).await?;
+    federation_of(&node)?.leave(force).await?;
     Ok(accepted())
 }
 
@@ -151,7 +151,7 @@ async fn remove(State(node): State<Node>, body: JsonBody) -> Result<(StatusCode,
     if clusters.is_empty() {
         return Err(Failure::invalid("clusters must name at least one cluster; nothing was changed"));
     }
-    Federation::of(&node)?.remove(clusters, force).await?;
+    federation_of(&node)?.remove(clusters, force).await?;
     Ok(accepted())
 }
 

@@ -20,13 +20,13 @@ pub struct Lock {
     holder: String,
 }
 
-impl Lock {
-    /// The lock on a key of a bucket.
-    #[must_use]
-    pub fn new(node: &Node, bucket: BucketId, name: Bytes) -> Self {
-        Self::on(Target::new(node, bucket, name))
-    }
+/// The lock on a key of a bucket.
+#[must_use]
+pub fn lock_at(node: &Node, bucket: BucketId, name: Bytes) -> Lock {
+    Lock::on(Target::new(node, bucket, name))
+}
 
+impl Lock {
     pub(super) fn on(target: Target) -> Self {
         Self { target, holder: String::new() }
     }

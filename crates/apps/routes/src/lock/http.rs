@@ -176,7 +176,7 @@ async fn inspect(
 }
 
 async fn open(node: &Node, path: KeyPath, query: &Query) -> Result<Lock, Failure> {
-    Ok(Lock::new(node, http_bucket::<Locks>(node, query.bucket.as_deref()).await?, path.key))
+    Ok(super::lock_at(node, http_bucket::<Locks>(node, query.bucket.as_deref()).await?, path.key))
 }
 
 fn lease(token: u64, ttl_ms: u64) -> Json<Lease> {

@@ -2,7 +2,9 @@
 
 mod generated;
 
-use slipring_federation::{Federation, Inspection, LIST_NAMES_DEFAULT, Listed, Names, Owner, Put, Reading};
+use slipring_federation::{
+    Inspection, LIST_NAMES_DEFAULT, Listed, Names, Owner, Put, Reading, federation_of,
+};
 use slipring_http::grpc::{Services, failed, refused, services_of};
 use slipring_node::Node;
 use tonic::{Code, Request, Response, Status};
@@ -77,7 +79,7 @@ impl v1::NamesService for Methods {
 
 impl Methods {
     fn names(&self) -> Result<Names, Status> {
-        Ok(Federation::of(&self.0).map_err(failed)?.names())
+        Ok(federation_of(&self.0).map_err(failed)?.names())
     }
 }
 

@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Json, Response};
 use axum::routing::get;
 use serde::{Deserialize, Serialize};
 use slipring_federation::{
-    Federation, LIST_NAMES_DEFAULT, Listed, Names, Owner, Put, Reading, VALUE_BYTES_MAX,
+    LIST_NAMES_DEFAULT, Listed, Names, Owner, Put, Reading, VALUE_BYTES_MAX, federation_of,
 };
 use slipring_http::{BytesField, ErrorDetail, Failure, KeyEncoding, KeyPath, Parameters, base64, erased};
 use slipring_model::{ClusterId, NodeId};
@@ -293,7 +293,7 @@ async fn find(node: &Node, name: Bytes, is_local: bool) -> Result<Owner, Failure
 }
 
 fn names(node: &Node) -> Result<Names, Failure> {
-    Ok(Federation::of(node)?.names())
+    Ok(federation_of(node)?.names())
 }
 
 /// A taken name is an ordinary outcome, so the port does not count it as a refused request.

@@ -19,13 +19,13 @@ use crate::waiting::{Attempt, Awaited, until_done};
 #[derive(Clone)]
 pub struct Queue(pub(super) Target);
 
-impl Queue {
-    /// The queue on a key of a bucket.
-    #[must_use]
-    pub fn new(node: &Node, bucket: BucketId, name: Bytes) -> Self {
-        Self(Target::new(node, bucket, name))
-    }
+/// The queue on a key of a bucket.
+#[must_use]
+pub fn queue_at(node: &Node, bucket: BucketId, name: Bytes) -> Queue {
+    Queue(Target::new(node, bucket, name))
+}
 
+impl Queue {
     /// Adds messages, except for duplicates. Returns their outcomes in the same order.
     ///
     /// # Errors

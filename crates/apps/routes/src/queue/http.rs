@@ -71,7 +71,7 @@ impl Named {
     /// This may create the bucket, so it must follow the port's checks of the body.
     async fn open(self) -> Result<Queue, Failure> {
         let bucket = http_bucket::<Queues>(&self.node, self.bucket.as_deref()).await?;
-        Ok(Queue::new(&self.node, bucket, self.name.into()))
+        Ok(super::queue_at(&self.node, bucket, self.name.into()))
     }
 }
 

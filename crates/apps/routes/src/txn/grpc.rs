@@ -76,9 +76,10 @@ fn result(reply: Reply) -> v1::TxnResult {
             ..empty
         },
         Reply::Value(None) => v1::TxnResult { revision: Some(0), ..empty },
-        Reply::Stored => empty,
         Reply::Deleted(deleted) => v1::TxnResult { deleted: Some(deleted), ..empty },
         Reply::Sum(sum) => v1::TxnResult { sum: Some(sum), ..empty },
+        // `Stored` has no data.
+        _ => empty,
     }
 }
 

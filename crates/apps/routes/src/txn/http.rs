@@ -100,8 +100,9 @@ fn result(reply: &Reply) -> OperationResult {
         Reply::Value(None) => {
             OperationResult::Get { expires_at_ms: None, found: false, revision: Some(0), value: None }
         }
-        Reply::Stored => OperationResult::Put {},
         Reply::Deleted(deleted) => OperationResult::Delete { deleted: *deleted },
         Reply::Sum(sum) => OperationResult::Add { sum: *sum },
+        // `Stored` has no data.
+        _ => OperationResult::Put {},
     }
 }

@@ -36,7 +36,6 @@ pub enum Receivers {
 
 /// Counts subscribers without waiting for peers. It does not keep its node alive.
 #[derive(Clone, Default)]
-#[doc(hidden)]
 pub struct SubscriberCounter {
     hub: Weak<Hub>,
     peering: Weak<Peering>,
@@ -84,7 +83,6 @@ impl SubscriberCounter {
 
 /// Channels whose messages stay on this node. The default value shares no subscriber with the channels of the cluster.
 #[derive(Default)]
-#[doc(hidden)]
 pub struct LocalChannels(Arc<Hub>);
 
 impl LocalChannels {

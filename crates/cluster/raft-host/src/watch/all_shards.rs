@@ -39,6 +39,7 @@ struct ShardPage {
 
 impl WatchCursor {
     /// Moves past a change that a [`BucketWatch`] has returned for a shard.
+    #[doc(hidden)]
     pub fn pass(&mut self, shard: u8, revision: u64) {
         if let Some(own) = self.0.get_mut(usize::from(shard)) {
             *own = revision;

@@ -140,7 +140,7 @@ impl Services {
         let missing = match reader.needs() {
             needed if needed <= Consistency::of(policy) => return Ok(()),
             Consistency::Linearizable => "a linearizable bucket: use the preset strong",
-            Consistency::Quorum | Consistency::Eventual => {
+            _ => {
                 "a bucket in which reads see all acknowledged writes: read_acks and write_acks together must be more than \
                  replicas"
             }

@@ -55,13 +55,11 @@ impl HttpPort {
         #[cfg(feature = "s3")]
         let http = async { _ = tokio::join!(http, s3) };
         companions.http.spawn(http);
-        if settings.has_local_sockets() {
-            let data = settings.data.canonicalize()?;
-            let about =
-                Description { data, http: address, needs_tls: settings.requires_tls()?, needs_login: true };
-            let gateways = local_socket::Gateways { http: to_http, redis };
-            companions.tasks.spawn(local_socket::serve(node.clone(), about, gateways));
-        }
+        let data = settings.data.canonicalize()?;
+        let about =
+            Description { data, http: address, needs_tls: settings.requires_tls()?, needs_login: true };
+        let gateways = local_socket::Gateways { http: to_http, redis };
+        companions.tasks.spawn(local_socket::serve(node.clone(), about, gateways));
         companions.tasks.spawn(limits.watch(node.clone()));
         Ok(())
     }

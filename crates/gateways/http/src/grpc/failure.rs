@@ -27,8 +27,8 @@ pub fn failed(error: Error) -> Status {
         ErrorKind::Overloaded => (Code::ResourceExhausted, "overloaded", UNCHANGED),
         ErrorKind::OutcomeUnknown => (Code::Unknown, "outcome_unknown", UNKNOWN),
         ErrorKind::Corrupt => (Code::DataLoss, "corrupt", UNKNOWN),
-        ErrorKind::Internal => (Code::Internal, "internal", UNKNOWN),
         ErrorKind::Forbidden => (Code::PermissionDenied, "forbidden", UNCHANGED),
+        _ => (Code::Internal, "internal", UNKNOWN),
     };
     status(code, kind, outcome, error.message)
 }

@@ -37,7 +37,6 @@ pub fn dump(value: &Value) -> Vec<u8> {
 
 /// A library of functions, as a bucket stores it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct StoredLibrary {
     /// The source, with its `#!lua` line.
     pub code: Bytes,
@@ -60,7 +59,6 @@ pub fn restore_libraries(payload: &[u8], bytes_max: usize) -> Result<Vec<Bytes>,
 }
 
 /// The payload that a bucket stores. Without a shared library, it equals the payload of FUNCTION DUMP.
-#[doc(hidden)]
 pub fn dump_stored_libraries(libraries: impl IntoIterator<Item = StoredLibrary>) -> Vec<u8> {
     let mut writer = Writer(Vec::new());
     for library in libraries {
@@ -71,7 +69,6 @@ pub fn dump_stored_libraries(libraries: impl IntoIterator<Item = StoredLibrary>)
 }
 
 /// The libraries in the payload that a bucket stores.
-#[doc(hidden)]
 pub fn restore_stored_libraries(payload: &[u8], bytes_max: usize) -> Result<Vec<StoredLibrary>, Invalid> {
     let mut reader = Reader::new(unseal(payload)?.0, bytes_max);
     let mut libraries = Vec::new();

@@ -88,14 +88,12 @@ impl AutoShards {
 impl Layout {
     /// The setting and the splits of a bucket that has, or has had, `shards=auto`.
     #[must_use]
-    #[doc(hidden)]
     #[inline]
     pub fn auto_shards(&self, bucket: BucketId) -> Option<&AutoShards> {
         self.auto_shards.get(&bucket)
     }
 
     /// The buckets whose shards may split, or are splitting.
-    #[doc(hidden)]
     pub fn growing_buckets(&self) -> impl Iterator<Item = (BucketId, &AutoShards)> {
         let all = self.auto_shards.iter().map(|(bucket, auto)| (*bucket, auto));
         all.filter(|(_, auto)| auto.shard_bytes.is_some() || auto.stage.is_some())
@@ -103,7 +101,6 @@ impl Layout {
 
     /// The size above which the shards of a bucket split. `None` unless it has `shards=auto`.
     #[must_use]
-    #[doc(hidden)]
     #[inline]
     pub fn shard_bytes(&self, bucket: BucketId) -> Option<u64> {
         self.auto_shards(bucket)?.shard_bytes
@@ -111,7 +108,6 @@ impl Layout {
 
     /// The stage of a bucket's split, while there is one.
     #[must_use]
-    #[doc(hidden)]
     #[inline]
     pub fn split_stage(&self, bucket: BucketId) -> Option<SplitStage> {
         self.auto_shards(bucket)?.stage
@@ -119,7 +115,6 @@ impl Layout {
 
     /// The number of shards with which a strong bucket was created.
     #[must_use]
-    #[doc(hidden)]
     pub fn first_shards(&self, bucket: BucketId) -> Option<u8> {
         let splits = self.auto_shards(bucket).map_or(0, |auto| auto.splits_after(0));
         Some(self.buckets.get(&bucket)?.policy.shards? >> splits)
@@ -129,7 +124,6 @@ impl Layout {
     ///
     /// # Errors
     /// The obstacle.
-    #[doc(hidden)]
     pub fn check_shard_split(&self, bucket: BucketId) -> Result<(), Refused> {
         let (policy, shards) = self.strong_policy(bucket)?;
         let most = u16::from(limits::BUCKET_SHARDS_MAX).min(self.partition_count());

@@ -47,7 +47,6 @@ pub struct BackupSchedule {
 /// `Feature::ScheduleOptions`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[doc(hidden)]
 pub struct ScheduleOptions {
     /// The schedule keeps the backups and logs that restore any moment of this time.
     pub keep_within_ms: Option<u64>,
@@ -162,7 +161,6 @@ impl BackupChange {
 impl Layout {
     /// The state of the backups.
     #[must_use]
-    #[doc(hidden)]
     pub fn backups(&self) -> &Backups {
         &self.backups
     }
@@ -170,14 +168,12 @@ impl Layout {
     /// The options of the schedule.
     #[must_use]
     #[inline]
-    #[doc(hidden)]
     pub fn schedule_options(&self) -> ScheduleOptions {
         self.schedule_options
     }
 
     /// A number that changes whenever a member starts, joins or leaves.
     #[must_use]
-    #[doc(hidden)]
     pub fn starts(&self) -> u64 {
         self.nodes.values().fold(0, |sum: u64, node| sum.wrapping_add(node.boot ^ node.incarnation))
     }

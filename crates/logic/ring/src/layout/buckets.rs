@@ -72,20 +72,17 @@ impl Layout {
 
     /// Whether a conversion or a rewind keeps a bucket from clients.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_hidden(&self, bucket: BucketId) -> bool {
         self.databases.number_of(bucket) == HIDDEN_DATABASE
     }
 
     /// Whether a conversion, a restore or a rewind is filling a bucket, so that a key may still lack some of its cells.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_being_filled(&self, bucket: BucketId) -> bool {
         self.is_hidden(bucket) || self.backups.restores.contains_key(&bucket)
     }
 
     /// The buckets that clients can use.
-    #[doc(hidden)]
     pub fn visible_buckets(&self) -> impl Iterator<Item = (&BucketId, &BucketEntry)> + Clone {
         self.buckets.iter().filter(|(id, _)| !self.is_hidden(**id))
     }

@@ -24,8 +24,7 @@ const RULES_BYTES_MAX: usize = 64 * 1024;
 
 /// One change to the layout. A repeated command is harmless.
 ///
-/// This enum is frozen, because programs may match all its variants. A new layout command goes into its successor,
-/// `Amendment`.
+/// Its encoding is stored and sent, and `Amendment` shares it. So a new layout command goes into `Amendment`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// A node joins. Partitions begin to move to it until it holds its share.
@@ -145,10 +144,8 @@ pub enum Command {
     /// Follows the other clusters in a global bucket. The cluster proposes it itself. Supported since version 12.
     Global(GlobalChange),
     /// Changes the state of the backups. Supported since version 12.
-    #[doc(hidden)]
     Backup(BackupChange),
     /// Says whether a member keeps files of an application.
-    #[doc(hidden)]
     Keep {
         /// The member.
         node: NodeId,
@@ -460,7 +457,6 @@ impl Layout {
     ///
     /// # Errors
     /// [`Refused::Level`].
-    #[doc(hidden)]
     pub fn check_level(&self, needed: u8) -> Result<(), Refused> {
         let level = self.level();
         if level >= needed {

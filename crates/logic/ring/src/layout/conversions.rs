@@ -103,7 +103,6 @@ impl Conversions {
 
     /// The Unix millisecond at which the last conversion or rewind switched. To a restore its bucket is new, so the schedule takes a backup.
     #[must_use]
-    #[doc(hidden)]
     pub fn switched_ms(&self) -> Option<u64> {
         self.switched_ms
     }
@@ -179,7 +178,6 @@ impl Conversions {
 impl Layout {
     /// The conversions of buckets.
     #[must_use]
-    #[doc(hidden)]
     #[inline]
     pub fn conversions(&self) -> &Conversions {
         &self.conversions
@@ -187,7 +185,6 @@ impl Layout {
 
     /// Whether this is the current run, and both its buckets are still on the same processes.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_valid_run(&self, run: u64) -> bool {
         let Some(running) = self.conversions.running() else { return false };
         let has_stayed = |bucket| {

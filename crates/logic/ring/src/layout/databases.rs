@@ -22,7 +22,6 @@ pub const DATABASES_MAX: u32 = limits::BUCKETS_MAX as u32 / 2;
 /// The database numbers of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[doc(hidden)]
 pub struct Databases {
     /// The databases below this number are reserved: each gets a bucket at its first use.
     count: u32,
@@ -36,7 +35,6 @@ pub struct Databases {
 
 /// The new labels of a bucket. An absent one stays.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub struct Labels {
     /// The bucket.
     pub bucket: BucketId,
@@ -48,7 +46,6 @@ pub struct Labels {
 
 /// A change of names and database numbers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 pub enum LabelChange {
     /// Relabels all these buckets at once, so that one can take a label from another.
     Set(Vec<Labels>),
@@ -139,7 +136,6 @@ impl Layout {
     ///
     /// # Errors
     /// The count is too high, or the founder is too old.
-    #[doc(hidden)]
     pub fn with_databases(mut self, count: u32) -> Result<Self, Refused> {
         if count > 0 {
             self.check_level(INTENTS_LEVEL)?;
@@ -151,13 +147,11 @@ impl Layout {
 
     /// The database numbers.
     #[must_use]
-    #[doc(hidden)]
     pub fn databases(&self) -> &Databases {
         &self.databases
     }
 
     /// The bucket that Redis clients select with this number. `None` also for a reserved database before its first use.
-    #[doc(hidden)]
     #[must_use]
     pub fn bucket_of_database(&self, number: u32) -> Option<BucketId> {
         self.visible_buckets().map(|(id, _)| *id).find(|bucket| self.databases.number_of(*bucket) == number)

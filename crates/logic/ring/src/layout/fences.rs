@@ -113,7 +113,6 @@ impl LabelFences {
 impl Layout {
     /// The fences around changes of names and numbers.
     #[must_use]
-    #[doc(hidden)]
     #[inline]
     pub fn label_fences(&self) -> &LabelFences {
         &self.label_fences
@@ -123,7 +122,6 @@ impl Layout {
     ///
     /// # Errors
     /// The layout refuses the change.
-    #[doc(hidden)]
     pub fn switched_by(&self, switch: &Switch) -> Result<BTreeSet<BucketId>, Refused> {
         let mut after = self.clone();
         after.apply_switch(u64::MAX, switch, 0)?;

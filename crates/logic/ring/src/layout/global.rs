@@ -134,7 +134,6 @@ impl Lineage {
 impl Layout {
     /// The number that tells a bucket of this cluster from all others. It takes eight bytes in a dot.
     #[must_use]
-    #[doc(hidden)]
     pub fn tag(&self, bucket: BucketId) -> u64 {
         self.globals.tags.get(&bucket).copied().unwrap_or_else(|| self.new_tag(bucket.0.into()))
     }
@@ -155,7 +154,6 @@ impl Layout {
 
     /// The lineage of a global bucket.
     #[must_use]
-    #[doc(hidden)]
     pub fn lineage(&self, bucket: BucketId) -> Option<Lineage> {
         let first = || Lineage { id: self.tag(bucket), ..Lineage::default() };
         let is_global = self.buckets.get(&bucket)?.policy.is_global();
@@ -164,14 +162,12 @@ impl Layout {
 
     /// If this cluster has deleted a global bucket during its membership `seat`: the last member of that time.
     #[must_use]
-    #[doc(hidden)]
     pub fn deleted_global(&self, seat: u64, name: &BucketName, lineage: Lineage) -> Option<u32> {
         self.deletion(name, lineage).filter(|_| self.globals.seat.is_none_or(|known| known.id == seat))
     }
 
     /// Whether the layout needs [`GlobalChange::Seat`].
     #[must_use]
-    #[doc(hidden)]
     pub fn lacks_seat(&self, seat: Seat) -> bool {
         let is_known = |known: Seat| known.id == seat.id && known.last_member >= seat.last_member;
         !self.globals.is_empty() && !self.globals.seat.is_some_and(is_known)

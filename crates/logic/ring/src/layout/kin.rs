@@ -36,7 +36,6 @@ pub fn clone_id(original: ClusterId, name: &str) -> ClusterId {
 impl Layout {
     /// The first layout of a cluster, with the Unix millisecond of its founding.
     #[must_use]
-    #[doc(hidden)]
     pub fn founded_at(mut self, at_ms: u64) -> Self {
         self.kin.founded_ms = Some(at_ms);
         self
@@ -44,28 +43,24 @@ impl Layout {
 
     /// The Unix millisecond of the founding. `None` if a release before 0.1.4 has founded the cluster, so it is older than all others.
     #[must_use]
-    #[doc(hidden)]
     pub fn founded_ms(&self) -> Option<u64> {
         self.kin.founded_ms
     }
 
     /// The cluster of which this one is a clone.
     #[must_use]
-    #[doc(hidden)]
     pub fn original(&self) -> Option<ClusterId> {
         self.kin.original
     }
 
     /// Whether an operator has said that another cluster is unrelated.
     #[must_use]
-    #[doc(hidden)]
     pub fn has_dismissed(&self, rival: ClusterId) -> bool {
         self.kin.dismissed.contains(&rival)
     }
 
     /// This layout as that of a clone, with the same epoch.
     #[must_use]
-    #[doc(hidden)]
     pub fn cloned_as(&self, cluster: ClusterId) -> Self {
         let mut clone = self.clone();
         clone.kin = Kin { original: Some(self.cluster), ..self.kin.clone() };

@@ -95,14 +95,12 @@ impl Label {
 impl Layout {
     /// The labels of the buckets that clients can use.
     #[must_use]
-    #[doc(hidden)]
     pub fn labels(&self) -> LabelMap {
         self.buckets.keys().filter_map(|bucket| Some((*bucket, self.label_of(*bucket)?))).collect()
     }
 
     /// The past of the buckets.
     #[must_use]
-    #[doc(hidden)]
     pub fn bucket_history(&self) -> BucketHistory {
         BucketHistory {
             changes: self.label_history.clone(),
@@ -114,7 +112,6 @@ impl Layout {
 
     /// The epoch of the last change of a size limit.
     #[must_use]
-    #[doc(hidden)]
     pub fn limits_changed_in(&self) -> u64 {
         self.limit_history.last().map_or(0, |record| record.epoch)
     }

@@ -64,7 +64,6 @@ impl Layout {
 
     /// The floors of each partition of a bucket.
     #[must_use]
-    #[doc(hidden)]
     pub fn floors(&self, bucket: BucketId) -> Vec<Floors> {
         let mut all = vec![Floors::default(); self.partition_count().into()];
         for (floors, runs) in self.purges.floors.get(&bucket).into_iter().flatten() {
@@ -79,14 +78,12 @@ impl Layout {
 
     /// Whether every member knows these holders. A former one that does not would still serve its copy.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_known_to_all(&self, holders: &Holders) -> bool {
         holders.since <= self.purges.adopted
     }
 
     /// The actors of a partition's replicas at the round `epoch`. `None` if the partition has moved since, or the round is forgotten.
     #[must_use]
-    #[doc(hidden)]
     pub fn actors_at(&self, holders: &Holders, epoch: u64) -> Option<Vec<Actor>> {
         let actor = |replica: &super::Replica| {
             let (_, incarnation) =
@@ -98,7 +95,6 @@ impl Layout {
 
     /// Whether a replica has started since the last round of a partition.
     #[must_use]
-    #[doc(hidden)]
     pub fn has_start_since(&self, holders: &Holders, floors: &Floors) -> bool {
         let is_known = |node: &NodeId| {
             let last =

@@ -134,7 +134,6 @@ impl Rewinds {
 impl Layout {
     /// The state of rewinds.
     #[must_use]
-    #[doc(hidden)]
     pub fn rewinds(&self) -> &Rewinds {
         &self.rewinds
     }

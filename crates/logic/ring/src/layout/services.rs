@@ -48,28 +48,24 @@ impl Services {
 impl Layout {
     /// Whether any member has listed its services. All others should then list theirs.
     #[must_use]
-    #[doc(hidden)]
     pub fn lists_services(&self) -> bool {
         !self.services.is_empty()
     }
 
     /// The services of a member, if it has listed them.
     #[must_use]
-    #[doc(hidden)]
     pub fn services_of(&self, node: NodeId) -> Option<&ServiceList> {
         self.services.members.get(&node)
     }
 
     /// Whether a member runs a service, as far as the layout knows.
     #[must_use]
-    #[doc(hidden)]
     pub fn runs(&self, node: NodeId, service: &str) -> bool {
         self.services_of(node).is_none_or(|list| list.contains_key(service))
     }
 
     /// The lowest version of a service among the members that run it.
     #[must_use]
-    #[doc(hidden)]
     pub fn service_version(&self, service: &str) -> u32 {
         self.stated(service).map(|versions| versions.version).min().unwrap_or(0)
     }
@@ -88,7 +84,6 @@ impl Layout {
     ///
     /// # Errors
     /// The reason, with the next step.
-    #[doc(hidden)]
     pub fn check_services(&self, services: &ServiceList) -> Result<(), String> {
         for (name, ServiceVersions { version, .. }) in services {
             if let Some(floor) = self.services.floors.get(name).filter(|floor| version < *floor) {
@@ -102,7 +97,6 @@ impl Layout {
     }
 
     /// The buckets whose service no member with a share runs.
-    #[doc(hidden)]
     pub fn unserved_buckets(&self) -> impl Iterator<Item = &BucketEntry> {
         let buckets = self.visible_buckets().map(|(_, entry)| entry);
         buckets.filter(|entry| !self.holding().any(|(node, _)| self.runs(node, &entry.policy.service)))
@@ -110,7 +104,6 @@ impl Layout {
 
     /// The buckets in which members without the service hold copies, each with the least number of replicas that can serve a key.
     /// Only nodes for which `is_up` is true count.
-    #[doc(hidden)]
     pub fn partly_served_buckets(
         &self,
         is_up: impl Fn(NodeId) -> bool,

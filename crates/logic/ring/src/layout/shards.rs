@@ -25,7 +25,6 @@ impl Layout {
     ///
     /// # Errors
     /// The number is not possible.
-    #[doc(hidden)]
     pub fn with_cache_replicas(self, replicas: u8) -> Result<Self, Refused> {
         self.with_first_policy(BucketId(1), &BucketPolicy { replicas, ..BucketPolicy::cache() })
     }

@@ -30,7 +30,6 @@ pub enum StopChange {
 impl Layout {
     /// The node that may stop next, and has not started again since.
     #[must_use]
-    #[doc(hidden)]
     pub fn reserved_stop(&self) -> Option<NodeId> {
         let ReservedStop { node, incarnation } = self.reserved_stop?;
         let entry = self.nodes.get(&node)?;

@@ -63,7 +63,6 @@ impl Cell<'_> {
     }
 }
 
-#[doc(hidden)]
 impl Cell<'_> {
     /// Whether this is the empty header that a service's key gets with its first cell.
     #[must_use]

@@ -94,7 +94,6 @@ impl<'a> Cell<'a> {
     }
 
     /// As [`Cell::encode_overwritten`], for a member of a collection, or with `has_cells` for its header.
-    #[doc(hidden)]
     pub fn encode_overwritten_as(
         &self,
         kind: Kind,

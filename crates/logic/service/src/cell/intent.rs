@@ -140,7 +140,6 @@ impl Intent {
 
     /// See [`Cell::deleted_by_clock`].
     #[must_use]
-    #[doc(hidden)]
     pub fn is_by_clock(&self) -> bool {
         self.is_by_clock
     }
@@ -178,7 +177,6 @@ struct Update<'a> {
 impl<'a> Cell<'a> {
     /// The cell after a change with an intent, and the last of the dots that it has used from `dot` on.
     #[must_use]
-    #[doc(hidden)]
     pub fn updated(
         self,
         change: &'a Change,

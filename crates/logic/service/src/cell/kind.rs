@@ -15,16 +15,13 @@ pub fn is_queue(value: &[u8]) -> bool {
 }
 
 /// The value of a lock is this text, its token, a colon and its holder.
-#[doc(hidden)]
 pub const LOCK_MARK: &str = "lock:";
 
 /// Begins the keys in which the Redis port keeps popped elements until their clients have received them.
-#[doc(hidden)]
 pub const UNSENT_PREFIX: &str = "slipring:unsent:";
 
 /// Whether a value has the form of a lock.
 #[must_use]
-#[doc(hidden)]
 pub fn is_lock(value: &[u8]) -> bool {
     let Some(rest) = value.strip_prefix(LOCK_MARK.as_bytes()) else { return false };
     let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
@@ -49,7 +46,6 @@ pub enum Kind {
     /// A stream.
     Stream = 5,
     /// A string of a strong bucket that is stored in pages. Services see it as a `String`.
-    #[doc(hidden)]
     PagedString = 6,
 }
 
@@ -69,7 +65,6 @@ impl Kind {
 
     /// Whether it is a string in either stored form.
     #[must_use]
-    #[doc(hidden)]
     #[inline]
     pub fn is_string(self) -> bool {
         matches!(self, Self::String | Self::PagedString)
@@ -119,7 +114,6 @@ impl Cell<'_> {
 
     /// Whether it is the header of a queue in a strong bucket. Its messages are cells, which commands for strings do not see.
     #[must_use]
-    #[doc(hidden)]
     #[inline]
     pub fn is_queue(&self) -> bool {
         self.queue_like().is_some_and(|header| !header.has_kind())
@@ -131,7 +125,6 @@ impl Cell<'_> {
     }
 
     /// Stores the kind of a string that would otherwise pass for a queue, because its key has had cells.
-    #[doc(hidden)]
     pub fn keep_string(&mut self) {
         if self.is_queue() {
             for sibling in self.siblings.iter_mut() {
@@ -151,7 +144,6 @@ impl Cell<'_> {
 
     /// The same header, in which the write `dot` has a kind.
     #[must_use]
-    #[doc(hidden)]
     pub fn with_kind(self, dot: Dot, kind: Kind) -> Self {
         if kind == Kind::String { self } else { self.with_note(dot, Note::Kind, kind as i64) }
     }

@@ -97,7 +97,6 @@ impl Sibling<'_> {
     }
 
     /// Whether this write has changed only the TTL.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_ttl(&self) -> bool {
         self.is(Role::Ttl)
@@ -116,7 +115,6 @@ impl Cell<'_> {
     /// Whether an [`Intent`](super::Intent) has left a sibling here.
     #[must_use]
     #[inline]
-    #[doc(hidden)]
     pub fn has_roles(&self) -> bool {
         self.siblings.iter().any(Sibling::has_role)
     }

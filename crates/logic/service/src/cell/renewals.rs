@@ -108,7 +108,6 @@ impl Sibling<'_> {
 impl<'a> Cell<'a> {
     /// The renewed content that this stored cell loses by its merge with `received`. `header` is the stored header of a member.
     #[must_use]
-    #[doc(hidden)]
     pub fn lost_renewal(&self, received: &Cell<'_>, header: Option<&[u8]>) -> Option<LostRenewal> {
         // The replica that has made the renewal may lack some members. So a replica that gets the clearing first keeps its own.
         let brings_ttl = || received.ttls().any(|ttl| !self.context.covers(ttl.dot));

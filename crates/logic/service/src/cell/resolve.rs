@@ -20,6 +20,7 @@ pub struct Value<'c> {
     /// The Unix time in milliseconds at which the value expires.
     pub expires_at: Option<u64>,
     /// The origin of the value.
+    #[doc(hidden)]
     pub kind: ValueKind,
 }
 
@@ -115,7 +116,6 @@ impl Cell<'_> {
 
     /// The increments that a concurrent value hides because it is no number: the latest of them, and their sum as a value.
     #[must_use]
-    #[doc(hidden)]
     pub fn hidden_increments(&self) -> Option<(&Sibling<'_>, Vec<u8>)> {
         self.sums().next()?;
         self.winning_bytes().filter(|_| self.total().is_none())?;

@@ -14,7 +14,6 @@ use super::{Cell, Content, Sibling, latest};
 
 /// The retired actors of one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Retired {
     /// The last one of each replica that has any.
     pub last: Vec<Actor>,

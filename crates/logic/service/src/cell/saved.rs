@@ -49,7 +49,6 @@ impl SavedRecord {
     }
 
     /// A record with one value.
-    #[doc(hidden)]
     #[must_use]
     pub fn single(name: Bytes, value: Bytes, expires_at: Option<u64>, kind: Kind) -> Self {
         Self {
@@ -60,28 +59,24 @@ impl SavedRecord {
     }
 
     /// The value of its latest write; empty if there is none.
-    #[doc(hidden)]
     #[must_use]
     pub fn value(&self) -> Bytes {
         self.writes.last().and_then(|write| write.value.clone()).unwrap_or_default()
     }
 
     /// The expiry of its latest write.
-    #[doc(hidden)]
     #[must_use]
     pub fn expires_at(&self) -> Option<u64> {
         self.writes.last()?.expires_at
     }
 
     /// The kind of its latest write.
-    #[doc(hidden)]
     #[must_use]
     pub fn kind(&self) -> Kind {
         self.writes.last().map_or(Kind::String, |write| Kind::with_number(write.kind.into()))
     }
 
     /// Whether its new record needs [`Cell::keep_string`].
-    #[doc(hidden)]
     #[must_use]
     pub fn is_kept_string(&self) -> bool {
         self.writes.last().is_some_and(|write| write.kind == KEPT_STRING)

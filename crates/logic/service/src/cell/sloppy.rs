@@ -17,7 +17,6 @@ impl Sibling<'_> {
     }
 }
 
-#[doc(hidden)]
 impl Cell<'_> {
     /// The same cell, in which the deletion `dot` removes every write with an earlier stamp, whether it has seen that write or not.
     #[must_use]

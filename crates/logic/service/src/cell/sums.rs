@@ -87,7 +87,6 @@ impl<'a> Cell<'a> {
 
     /// Whether an [`Intent`](super::Intent) has left a sum here. Other sums wrap around at 64 bits, and keep the values that they show.
     #[must_use]
-    #[doc(hidden)]
     pub fn has_exact_sums(&self) -> bool {
         self.sums().any(Sibling::has_role)
     }

@@ -11,7 +11,6 @@ use crate::Change;
 impl<'a> Cell<'a> {
     /// The lowest floor under which this cell has no value left. `None` if it keeps one for good.
     #[must_use]
-    #[doc(hidden)]
     pub fn end(&self) -> Option<Floor> {
         self.siblings.first()?;
         let mut expired_ms = 0;
@@ -26,7 +25,6 @@ impl<'a> Cell<'a> {
     /// Whether this cell says nothing that a floor does not. A header may still hide dead cells, so it never counts.
     #[must_use]
     #[inline]
-    #[doc(hidden)]
     pub fn is_under(&self, floor: Floor) -> bool {
         self.last_stamp() <= floor.stamp
             && self.end().is_some_and(|end| floor.covers(end))
@@ -36,7 +34,6 @@ impl<'a> Cell<'a> {
     /// Whether this cell is a tombstone that the author of a newer one may have removed. All replicas have `seen`.
     #[must_use]
     #[inline]
-    #[doc(hidden)]
     pub fn gives_way_to(&self, other: &Cell<'_>, seen: Floor) -> bool {
         // A replica buries cells by itself, so the others may still lack their baselines.
         self.is_under(seen) && other.last_write() > seen.stamp && !self.is_buried()
@@ -44,7 +41,6 @@ impl<'a> Cell<'a> {
 
     /// As [`Cell::merge`], if all replicas have `seen`.
     #[must_use]
-    #[doc(hidden)]
     pub fn merge_above(self, other: Self, seen: Floor) -> Self {
         match (self.gives_way_to(&other, seen), other.gives_way_to(&self, seen)) {
             (true, _) => other,
@@ -55,7 +51,6 @@ impl<'a> Cell<'a> {
 
     /// As [`Cell::changed`], in a partition with a floor. `written` is the time of the write, and `stamp` its place in the order.
     #[must_use]
-    #[doc(hidden)]
     pub fn changed_above(
         self,
         change: &'a Change,

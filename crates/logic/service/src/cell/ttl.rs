@@ -32,7 +32,6 @@ impl Sibling<'_> {
 
 impl Cell<'_> {
     /// The Unix time in milliseconds at which the value of the cell expires.
-    #[doc(hidden)]
     #[must_use]
     pub fn deadline(&self) -> Option<u64> {
         if self.siblings.iter().all(|sibling| sibling.expires_at.is_none()) {
@@ -42,7 +41,6 @@ impl Cell<'_> {
     }
 
     /// The Unix time in milliseconds at which one of its siblings expires.
-    #[doc(hidden)]
     #[must_use]
     #[inline]
     pub fn deadline_of(&self, sibling: &Sibling<'_>) -> Option<u64> {
@@ -136,7 +134,6 @@ impl Cell<'_> {
 
     /// Whether a TTL from a concurrent write extends the value that wins.
     #[must_use]
-    #[doc(hidden)]
     pub fn has_foreign_ttl(&self) -> bool {
         self.base().is_some_and(|base| base.has_own_ttl() && self.deadline() != base.expires_at)
     }

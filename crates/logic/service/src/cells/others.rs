@@ -13,16 +13,6 @@ use crate::cell::{Kind, Write};
 pub(super) type Others<'c> = BTreeMap<Bytes, Cells<'c>>;
 
 impl<'c> Cells<'c> {
-    /// The same view, with the headers of other keys by their names.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn with_others(mut self, headers: &'c Subcells<'c>) -> Self {
-        let now_ms = self.now_ms;
-        let others = headers.iter().map(|(name, header)| (name.clone(), Self::new(header, now_ms)));
-        self.beside.get_or_insert_default().others = others.collect();
-        self
-    }
-
     /// Another key in the footprint of the request. Its value can be read and changed, but it has no values at subkeys.
     ///
     /// # Panics
@@ -34,10 +24,22 @@ impl<'c> Cells<'c> {
         other.rules = rules;
         other
     }
+}
+
+/// For the node and its built-in services.
+#[doc(hidden)]
+impl<'c> Cells<'c> {
+    /// The same view, with the headers of other keys by their names.
+    #[must_use]
+    pub fn with_others(mut self, headers: &'c Subcells<'c>) -> Self {
+        let now_ms = self.now_ms;
+        let others = headers.iter().map(|(name, header)| (name.clone(), Self::new(header, now_ms)));
+        self.beside.get_or_insert_default().others = others.collect();
+        self
+    }
 
     /// Whether this key or another one in the footprint is a collection of Redis.
     #[must_use]
-    #[doc(hidden)]
     #[inline(always)]
     pub fn has_collection(&self) -> bool {
         if self.kind() != Kind::String {
@@ -48,13 +50,11 @@ impl<'c> Cells<'c> {
     }
 
     /// Takes the changes of other keys, by the names of their headers.
-    #[doc(hidden)]
     pub fn take_changes_of_others(&mut self) -> Vec<(Bytes, Change)> {
         self.take_writes_of_others().into_iter().map(|(name, write)| (name, write.change)).collect()
     }
 
     /// As [`Cells::take_changes_of_others`], with the intents.
-    #[doc(hidden)]
     pub fn take_writes_of_others(&mut self) -> Vec<(Bytes, Write)> {
         let others = self.beside.as_mut().map(|beside| take(&mut beside.others)).unwrap_or_default();
         others.into_iter().filter_map(|(name, cells)| Some((name, cells.into_write()?))).collect()

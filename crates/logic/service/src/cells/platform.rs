@@ -12,10 +12,10 @@ use crate::cell::{Cell, Content, Intent, Presence, Value, ValueKind, Write};
 use crate::order::{Place, Rules, Search};
 use crate::query::{Queried, Query};
 
+#[doc(hidden)]
 impl<'c> Cells<'c> {
     /// The same view, with cells that have subkeys.
     #[must_use]
-    #[doc(hidden)]
     pub fn beside(mut self, cells: &'c Subcells<'c>) -> Self {
         self.beside = Some(Box::new(Beside { cells: Some(cells), ..Beside::default() }));
         self
@@ -24,7 +24,6 @@ impl<'c> Cells<'c> {
     /// The same view, where the change gets the dot `next`.
     #[must_use]
     #[inline]
-    #[doc(hidden)]
     pub fn before(mut self, next: Dot) -> Self {
         self.next = Some(next);
         self
@@ -33,7 +32,6 @@ impl<'c> Cells<'c> {
     /// The same view of the key with this name, in a transaction across shards. Its changes get their revisions only at the commit, so
     /// `reached` gives a lower bound for the shard of each key.
     #[must_use]
-    #[doc(hidden)]
     pub fn across_shards(mut self, name: &[u8], reached: impl Fn(&[u8]) -> u64) -> Self {
         self.next = self.next.map(|dot| Dot { counter: reached(name) + 1, ..dot });
         self.shard_revision = Some(reached(name));
@@ -45,7 +43,6 @@ impl<'c> Cells<'c> {
 
     /// Whether [`Cells::next_revision`] is only a lower bound, because the transaction uses several shards.
     #[must_use]
-    #[doc(hidden)]
     pub fn spans_shards(&self) -> bool {
         self.shard_revision.is_some()
     }
@@ -53,7 +50,6 @@ impl<'c> Cells<'c> {
     /// The same view, where the change builds on a shorter context.
     #[must_use]
     #[inline]
-    #[doc(hidden)]
     pub fn shortened(mut self, context: Option<&'c VersionVector>) -> Self {
         self.shortened = context;
         self
@@ -61,20 +57,17 @@ impl<'c> Cells<'c> {
 
     /// Uses the rules of a service from now on.
     #[inline]
-    #[doc(hidden)]
     pub fn follow(&mut self, rules: &'static dyn Rules) {
         self.rules = Some(rules);
     }
 
     /// See [`Cell::has_only_losers`].
     #[must_use]
-    #[doc(hidden)]
     pub fn has_only_losers(&self) -> bool {
         self.cell.has_only_losers(self.rules.map(|rules| rules as &dyn Rules))
     }
 
     /// Selects the cells that a search asks for. Returns `false` if the replicas have named too few.
-    #[doc(hidden)]
     pub fn select(&mut self, search: &Search, until: Option<&Place>) -> bool {
         let Some(rules) = self.rules else { return true };
         let place = |(subkey, value): (&'c Bytes, Value<'_>)| {
@@ -95,13 +88,11 @@ impl<'c> Cells<'c> {
     /// Whether the request may see cells with subkeys.
     #[must_use]
     #[inline]
-    #[doc(hidden)]
     pub fn has_subcells(&self) -> bool {
         self.subcells().is_some()
     }
 
     /// Answers a query from the cells that the request sees, which must be all cells of its key.
-    #[doc(hidden)]
     pub fn answer(&mut self, query: &Query) {
         let Some(rules) = self.rules else { return };
         let place = |(subkey, value): (&Bytes, Value<'_>)| {
@@ -112,7 +103,6 @@ impl<'c> Cells<'c> {
     }
 
     /// Shows the answers to the query of the request.
-    #[doc(hidden)]
     pub fn show(&mut self, queried: Queried) {
         let (cells, beside) = (self.subcells(), self.beside.get_or_insert_default());
         beside.first =
@@ -121,28 +111,24 @@ impl<'c> Cells<'c> {
     }
 
     /// Notes that other replicas may have keys that this one has evicted.
-    #[doc(hidden)]
     pub fn expect_other_keys(&mut self) {
         self.is_partial = true;
     }
 
     /// Notes whether a stand-in may hold a value that no replica has.
     #[inline]
-    #[doc(hidden)]
     pub fn expect_stand_ins(&mut self, has_stand_ins: bool) {
         // Planted bug: in a sloppy bucket, the deletion of a missing key leaves no tombstone.
         self.has_stand_ins = has_stand_ins && !planted("DeleteOnlySeen");
     }
 
     /// Lets the deletion that the request has made also remove the earlier writes that this replica has missed.
-    #[doc(hidden)]
     pub fn delete_by_clock(&mut self) {
         self.intent = Some(Box::new(Intent { is_by_clock: true, ..Intent::overwrite() }));
     }
 
     /// Notes whether other replicas write the key concurrently.
     #[inline]
-    #[doc(hidden)]
     pub fn expect_late_writes(&mut self, has_late_writes: bool) {
         self.has_late_writes = has_late_writes;
     }
@@ -153,7 +139,6 @@ impl<'c> Cells<'c> {
     /// The request has changed a subkey, but its footprint has none.
     #[must_use]
     #[inline]
-    #[doc(hidden)]
     pub fn header_change(&self) -> Option<&Change> {
         let has_others = self.beside.as_ref().is_some_and(|beside| !beside.changes.is_empty());
         assert!(!has_others, "a request changes subkeys only if its footprint has some");
@@ -162,7 +147,6 @@ impl<'c> Cells<'c> {
 
     /// Takes the [`Cells::header_change`].
     #[must_use]
-    #[doc(hidden)]
     pub fn into_change(self) -> Option<Change> {
         self.header_change()?;
         self.change
@@ -171,7 +155,6 @@ impl<'c> Cells<'c> {
     /// The intent of the header's change, unless the change implies it.
     #[must_use]
     #[inline]
-    #[doc(hidden)]
     pub fn stated_intent(&self) -> Option<&Intent> {
         self.intent.as_deref()
     }
@@ -190,7 +173,6 @@ impl<'c> Cells<'c> {
 
     /// As [`Cells::into_change`], with the intent.
     #[must_use]
-    #[doc(hidden)]
     pub fn into_write(self) -> Option<Write> {
         let intent = self.intent();
         Some(Write { change: self.into_change()?, intent })
@@ -198,14 +180,12 @@ impl<'c> Cells<'c> {
 
     /// Every concurrent value, including the increments.
     #[must_use]
-    #[doc(hidden)]
     pub fn alternatives(&self) -> Vec<Bytes> {
         self.cell.alternatives(self.now_ms).into_iter().map(|value| value.into_owned().into()).collect()
     }
 
     /// Whether the value contains increments that a context does not cover.
     #[must_use]
-    #[doc(hidden)]
     pub fn has_increments_beyond(&self, seen: &VersionVector) -> bool {
         let mut sums = self.cell.siblings.iter().filter(|sibling| matches!(sibling.content, Content::Sum(_)));
         sums.any(|sum| !seen.covers(sum.dot)) && self.value().is_some()
@@ -213,7 +193,6 @@ impl<'c> Cells<'c> {
 
     /// Whether the key has only an empty header left. The request must see all its cells.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_hollow(&self) -> bool {
         self.cell.only_holds_cells()
             && self.subcells().is_some_and(|cells| !cells.values().any(Cell::has_value))
@@ -221,14 +200,12 @@ impl<'c> Cells<'c> {
 
     /// See [`Cell::is_emptied`].
     #[must_use]
-    #[doc(hidden)]
     pub fn is_emptied(&self) -> bool {
         self.cell.is_emptied()
     }
 
     /// As [`Cells::into_changes`], with the intents. With `removes_singly`, the request has all cells, and a deletion covers only those.
     #[must_use]
-    #[doc(hidden)]
     pub fn into_writes(mut self, removes_singly: bool) -> (Option<Write>, BTreeMap<Bytes, Write>) {
         let mut intent = self.intent();
         let is_absent = match &self.change {
@@ -279,7 +256,6 @@ impl<'c> Cells<'c> {
     /// A change of a cell also renews the header. So a key that is cleared at the same time keeps its new cells, and the
     /// context of the header covers all cells. The caller passes that header to [`Cell::with_cells`].
     #[must_use]
-    #[doc(hidden)]
     pub fn into_changes(mut self) -> (Option<Change>, BTreeMap<Bytes, Change>) {
         let Some(beside) = self.beside.take() else { return (self.change, BTreeMap::new()) };
         let Beside { mut changes, has_written, .. } = *beside;
@@ -316,9 +292,9 @@ impl<'c> Cells<'c> {
     }
 }
 
+#[doc(hidden)]
 impl Cells<'_> {
     /// Whether the key is a queue.
-    #[doc(hidden)]
     #[must_use]
     #[inline]
     pub fn is_queue(&self) -> bool {
@@ -326,7 +302,6 @@ impl Cells<'_> {
     }
 
     /// Whether the request has written the header of a queue. Its key counts as having cells, even without a message.
-    #[doc(hidden)]
     #[must_use]
     #[inline]
     pub fn writes_queue(&self) -> bool {

@@ -37,7 +37,6 @@ pub struct PagedString<'h> {
 
 impl<'h> PagedString<'h> {
     /// The length of a page.
-    #[doc(hidden)]
     pub const PAGE_BYTES: usize = PAGE_BYTES;
 
     /// Reads the value of a header.

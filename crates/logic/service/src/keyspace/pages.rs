@@ -58,7 +58,6 @@ impl Keyspace<'_> {
     /// page with zeros.
     ///
     /// The edit is in place, unless someone still has the page or a slice of it.
-    #[doc(hidden)]
     #[inline]
     pub fn edit_page<R>(
         &self,
@@ -91,7 +90,6 @@ impl Keyspace<'_> {
     }
 
     /// Replaces or frees a page, as an unsaved edit.
-    #[doc(hidden)]
     pub fn replace_page(&self, key: &Bytes, number: u64, page: Option<Bytes>) {
         if !PagedString::is_page(number) {
             self.provide_home(key);
@@ -115,7 +113,6 @@ impl Keyspace<'_> {
     /// Gives the pages of a collection to an absent key. Returns `false` if they must be copied instead.
     ///
     /// The caller must then write the header of `to`, and delete `from`.
-    #[doc(hidden)]
     pub fn hand_over_pages(&self, from: &Bytes, to: &Bytes) -> Result<bool, Error> {
         if !self.with_entry(from, |entry| entry.home.as_ref().is_some_and(|home| home.unmoved.is_none()))? {
             return Ok(false);
@@ -130,13 +127,11 @@ impl Keyspace<'_> {
     }
 
     /// See [`Source::frees_detached`](super::Source::frees_detached).
-    #[doc(hidden)]
     pub fn frees_detached(&self) -> bool {
         self.source.frees_detached()
     }
 
     /// Makes the unsaved edits of a key a part of the transaction.
-    #[doc(hidden)]
     pub fn save_pages(&self, key: &Bytes) -> Result<(), Error> {
         if let Some(key) = self.cached_key(key)? {
             self.pages().borrow_mut().save(key);
@@ -145,7 +140,6 @@ impl Keyspace<'_> {
     }
 
     /// Takes back the unsaved edits of a key.
-    #[doc(hidden)]
     pub fn revert_unsaved_pages(&self, key: &Bytes) {
         if let Some(key) = self.edited_key(key) {
             self.pages().borrow_mut().revert_unsaved(key);

@@ -72,7 +72,6 @@ impl Keyspace<'_> {
     }
 
     /// The page of a string that contains an offset. It may lack zeros at its end.
-    #[doc(hidden)]
     pub fn string_page(&self, key: &Bytes, string: &PagedString<'_>, offset: usize) -> Result<Bytes, Error> {
         Ok(self.find_page(key, string.page_at(offset))?.unwrap_or_default())
     }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::Context;
 use slipring_client::output::{note, say};
-use slipring_core::host::{Settings, Started};
+use slipring_core::host::{self, Settings, Started};
 use slipring_model::ClusterId;
 use slipring_node::Node;
 
@@ -113,7 +113,7 @@ pub(super) fn report_started(
 }
 
 fn print_started(started: &Started, settings: &Settings) -> anyhow::Result<()> {
-    let node = &started.node;
+    let node = host::member(&started.node);
     let addresses = node.addresses();
     if node.has_founded() {
         say!("slipring founded a new cluster {}", node.cluster());
@@ -123,7 +123,7 @@ fn print_started(started: &Started, settings: &Settings) -> anyhow::Result<()> {
     let nodes = node.layout().nodes().len();
     say!("  cluster  {} of {nodes} {}", node.cluster().short(), if nodes == 1 { "node" } else { "nodes" });
     say!("  data     {}", settings.data.display());
-    if node.redis_address().is_some() {
+    if started.node.redis_address().is_some() {
         say!("  redis    {}; cluster clients: {}", addresses.redis, addresses.redis_cluster);
     }
     if let Some(path) = &started.socket {
@@ -143,7 +143,7 @@ fn print_started(started: &Started, settings: &Settings) -> anyhow::Result<()> {
 
 /// Writes the file atomically, so that a waiting process never reads a part of it.
 fn write_ready_file(started: &Started, path: &Path) -> anyhow::Result<()> {
-    let node = &started.node;
+    let node = host::member(&started.node);
     let addresses = node.addresses();
     let ready = serde_json::json!({
         "redis": addresses.redis,

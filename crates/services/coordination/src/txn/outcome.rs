@@ -24,6 +24,7 @@ pub struct Outcome {
 
 /// The result of one operation. Peers exchange it, so new variants must come at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum Reply {
     /// The value that a read has found, if the key has one.
     Value(Option<Found>),
@@ -75,6 +76,7 @@ pub enum Refusal {
 impl Outcome {
     /// The bytes of all values in the results.
     #[must_use]
+    #[doc(hidden)]
     pub fn bytes(&self) -> usize {
         self.results.iter().map(Reply::bytes).sum()
     }

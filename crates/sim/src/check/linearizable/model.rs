@@ -17,9 +17,6 @@ pub enum State<'h> {
 }
 
 /// One operation with its effect, as far as that is known.
-///
-/// This enum is frozen, because programs may match all its variants. A new operation goes into a private or
-/// `#[non_exhaustive]` successor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step<'h> {
     /// Wrote a value.

@@ -1,6 +1,7 @@
 //! The first request creates the own bucket of a service, on each way to a node.
 
 use slipring::prelude::*;
+use slipring_core::host::member;
 use slipring_ring::Command;
 use tempfile::TempDir;
 use tonic::client::Grpc;
@@ -81,7 +82,7 @@ async fn start() -> (TempDir, Node) {
 async fn delete_created(node: &Node, name: &str) {
     assert!(node.bucket_named(name).is_some(), "{name} was not created");
     let name = name.parse().expect("a name");
-    node.propose(Command::DeleteBucket { name }).await.expect("it is deleted");
+    member(node).propose(Command::DeleteBucket { name }).await.expect("it is deleted");
 }
 
 async fn call_grpc(node: &Node, bucket: &str) -> Result<String, tonic::Code> {
@@ -138,6 +139,6 @@ async fn other_buckets_are_not_created() {
         assert!(response.starts_with("HTTP/1.1 404"), "{path}: {response}");
     }
     assert_eq!(call_grpc(&node, "other").await, Err(tonic::Code::NotFound));
-    assert_eq!(node.layout().buckets().len(), 2);
+    assert_eq!(member(&node).layout().buckets().len(), 2);
     node.shutdown().await.expect("it stops");
 }

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use slipring::prelude::*;
+use slipring_core::host::member;
 use slipring_model::Bug;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -58,7 +59,7 @@ async fn open_paths(node: &Node) -> Vec<Bug> {
     for key in [OWN, FOREIGN] {
         node.bucket("default").expect("a bucket").set(key, key).await.expect("it is stored");
     }
-    let users = node.users();
+    let users = member(node).users();
     users.set("app", vec!["on".into(), "+@all".into(), format!("~*{OWN}*")]).await.expect("valid rules");
     let client =
         Client { node, token: users.create_token("app", Default::default()).await.expect("a token") };

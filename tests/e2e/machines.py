@@ -8,6 +8,7 @@ import subprocess
 import pytest
 
 from conftest import BINARY, COMMAND_TIMEOUT, ROOT
+from manual import fenced
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
 
@@ -33,7 +34,7 @@ on() { (cd $1; HOME=$PWD ip netns exec $1 bash -e -o pipefail -c "$2"); }
 
 def blocks(page, language="sh"):
     """The blocks of a page that are marked with a language. By default, these are its commands."""
-    return re.findall(rf"^```{language}\n(.*?)^```", (ROOT / page).read_text(), re.DOTALL | re.MULTILINE)
+    return fenced((ROOT / page).read_text(), language)
 
 
 def run(folder, *scripts, count=4, timeout=COMMAND_TIMEOUT):

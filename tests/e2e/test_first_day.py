@@ -1,10 +1,11 @@
-"""The commands of the first pages run as they are written, on machines with the default ports."""
+"""The commands of the first pages run as they are written, today and in the last release, on machines with the default ports."""
 
 import re
 
 import pytest
 
-from machines import blocks, needs_root, run
+from machines import needs_root, run
+from manual import each_edition, fenced
 
 pytestmark = needs_root
 
@@ -17,26 +18,29 @@ scp token 10.0.0.2:
 """
 
 
-def test_readme_runs_in_its_order(tmp_path):
-    shown = run(tmp_path, "".join(blocks("README.md")))
+@each_edition("README.md")
+def test_readme_runs_in_its_order(tmp_path, page):
+    shown = run(tmp_path, "".join(fenced(page)))
     assert "OK\nhello" in shown and "layout group of" in shown
 
 
 @pytest.mark.feature_23
-def test_quick_start_runs_in_its_order(tmp_path):
-    shown = run(tmp_path, "".join(blocks("docs/start/quick-start.md")))
+@each_edition("docs/start/quick-start.md")
+def test_quick_start_runs_in_its_order(tmp_path, page):
+    shown = run(tmp_path, "".join(fenced(page)))
     assert "allowed: 4 of 5 remain" in shown and "\nhello again\n" in shown
     last = shown[shown.rindex("│ node ") :]
     assert sorted(re.findall(r"^│ [0-9a-f]{8}\*? (\w) ", last, re.MULTILINE)) == ["a", "c", "d"]
 
 
-def test_three_machines_form_a_secure_cluster(tmp_path):
+@each_edition("docs/start/three-machines.md")
+def test_three_machines_form_a_secure_cluster(tmp_path, page):
     stranger = """# on 10.0.0.4
     redis-cli -h 10.0.0.2 --tls --cacert authority.pem get greeting
     redis-cli -h 10.0.0.2 get greeting || true
     slipring status --node 10.0.0.3 2>&1 || true
     """
-    shown = run(tmp_path, *blocks("docs/start/three-machines.md"), stranger)
+    shown = run(tmp_path, *fenced(page), stranger)
     assert all(f"10.0.0.{n}:6379" in shown.partition("┌")[2] for n in (1, 2, 3))
     assert "one node may be stopped" in shown and "OK\nhellohello\n" in shown
     assert "NOAUTH" in shown and "this port needs TLS" in shown and "use https://" in shown

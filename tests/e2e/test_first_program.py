@@ -8,10 +8,10 @@ import sys
 import pytest
 import redis
 
-from conftest import COMMAND_TIMEOUT, ROOT, Node, answered
+from conftest import COMMAND_TIMEOUT, Node, answered
+from manual import editions, fenced
 from matrix import BUILT, SOURCES, chosen
 
-PAGE = (ROOT / "docs" / "start" / "first-program.md").read_text()
 # For each client of the matrix: the language of its code block, the file, and the command that runs it.
 PROGRAMS = {
     "redis-py-5": ("python", "first.py", [sys.executable]),
@@ -21,14 +21,19 @@ PROGRAMS = {
 }
 
 
-def block(language):
-    (text,) = re.findall(rf"^```{language}\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
+def block(page, language):
+    (text,) = fenced(page, language)
     return text
 
 
+@pytest.fixture(scope="module", params=editions("docs/start/first-program.md"))
+def page(request):
+    return request.param
+
+
 @pytest.fixture(scope="module")
-def node(tmp_path_factory):
-    flags = re.search(r"slipring start (.*) &", block("sh"))[1].split()
+def node(tmp_path_factory, page):
+    flags = re.search(r"slipring start (.*) &", block(page, "sh"))[1].split()
     node = Node(tmp_path_factory.mktemp("node"), 0, extra=flags)
     try:
         node.start()
@@ -38,7 +43,7 @@ def node(tmp_path_factory):
 
 
 @pytest.mark.parametrize("client", [client for client in PROGRAMS if client in chosen()])
-def test_program_prints_what_its_page_says(node, tmp_path, client):
+def test_program_prints_what_its_page_says(page, node, tmp_path, client):
     language, file, command = PROGRAMS[client]
     if language == "go":
         if not (BUILT / client).exists():
@@ -47,7 +52,7 @@ def test_program_prints_what_its_page_says(node, tmp_path, client):
             shutil.copy(SOURCES / "go-redis" / name, tmp_path)
     if language == "javascript":
         (tmp_path / "node_modules").symlink_to(BUILT / "node" / "node_modules")
-    source = block(language)
+    source = block(page, language)
     assert source.count("6379") == 1, "the program must name its port, so that it reaches only this node"
     (tmp_path / file).write_text(source.replace("6379", str(node.redis_port)))
     store = redis.Redis(port=node.redis_port)
@@ -55,6 +60,6 @@ def test_program_prints_what_its_page_says(node, tmp_path, client):
 
     shown = subprocess.check_output([*command, file], cwd=tmp_path, text=True, timeout=COMMAND_TIMEOUT)
 
-    assert shown == block("text")
+    assert shown == block(page, "text")
     assert store.get("visits") == b"1"
     assert store.llen("jobs") == 0

@@ -7,7 +7,8 @@ import redis
 
 from backups import running
 from conftest import http, slipring, wait_until
-from machines import blocks, needs_root, run
+from machines import needs_root, run
+from manual import each_edition, fenced
 from test_input import run as run_command
 from test_input import settings
 
@@ -110,7 +111,8 @@ def test_disperse_changes_all_nodes_or_one():
 @needs_root
 @pytest.mark.feature_61
 @pytest.mark.feature_63
-def test_examples_of_the_manual_run_in_one_folder(tmp_path):
-    shown = run(tmp_path, *blocks("docs/reference/other-systems.md"))
+@each_edition("docs/reference/other-systems.md")
+def test_examples_of_the_manual_run_in_one_folder(tmp_path, page):
+    shown = run(tmp_path, *fenced(page))
     for reply in ("{}hello", 'OK{"name": "Jack"}', 'test[{"addr"', '"name":"alpha"', '"name":"beta"'):
         assert reply in shown

@@ -71,6 +71,10 @@ const READERS: &[(&str, &[Reader])] = &[
     ("book.toml", &[Reader::Step(Step::Book)]),
     ("clippy.toml", &[Reader::Step(Step::Clippy)]),
     ("crates/dev/history/", &[Reader::Part("histories")]),
+    (
+        "crates/dev/xtask/src/release.rs",
+        &[Reader::Package("slipring-last-release"), Reader::Module("manual")],
+    ),
     ("crates/slipring/tests/", &[Reader::Module("test_features")]),
     ("crates/slipring/tests/sources.rs", &[Reader::Step(Step::ClippyAllFeatures), Reader::Part("sources")]),
     ("crates/system/discovery/", &[Reader::Step(Step::ClippyAllFeatures), Reader::Part("sources")]),

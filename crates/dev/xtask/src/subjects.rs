@@ -18,7 +18,7 @@ const SUBJECTS: &[(&str, &str)] = &[
     ),
     (
         "clients",
-        "announced cli clients cluster_clients command_line other_releases first_program matrix nearest programs progress_bars sentinel sidecar tutorial views",
+        "announced cli clients cluster_clients command_line other_releases first_program last_release matrix nearest programs progress_bars sentinel sidecar tutorial views",
     ),
     (
         "http",

@@ -17,7 +17,12 @@ pub trait Hooks: Send + Sync + 'static {
     /// # Errors
     /// Those of [`DataDir::claim_with`], and of the disk key.
     fn claim(&self, settings: &Settings) -> anyhow::Result<DataDir> {
-        Ok(DataDir::claim_with(&settings.data, settings.disk_key()?.as_ref())?)
+        let disk_key = settings.disk_key()?;
+        #[cfg(feature = "old-formats")]
+        let directory = slipring_migrate::claim(&settings.data, disk_key.as_ref(), &mut |_| {})?;
+        #[cfg(not(feature = "old-formats"))]
+        let directory = DataDir::claim_with(&settings.data, disk_key.as_ref())?;
+        Ok(directory)
     }
 
     /// The node begins to look for other nodes. `cluster` is the one to which its data directory belongs.

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressStyle};
 use slipring_client::output::note;
 use slipring_core::host::Settings;
-use slipring_storage::{DataDir, FORMAT, Migrated};
+use slipring_migrate::Migrated;
+use slipring_storage::{DataDir, FORMAT};
 
 /// Without a terminal, the time between two lines about the progress.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
@@ -37,7 +38,7 @@ pub(crate) fn claim(settings: &Settings) -> anyhow::Result<DataDir> {
             *last_line = Instant::now();
         }
     };
-    let claimed = DataDir::claim_reporting(path, settings.disk_key()?.as_ref(), report);
+    let claimed = slipring_migrate::claim(path, settings.disk_key()?.as_ref(), report);
     if let Some((bar, _)) = shown {
         let records = bar.position();
         bar.finish_and_clear();

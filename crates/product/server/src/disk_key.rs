@@ -33,7 +33,7 @@ impl KeyCommand {
         let _owner = Owner::of(&settings.data);
         let new = read_key(&new_key_file, "disk")?;
         let Some(old) = settings.disk_key()? else { bail!("name the present key with --disk-key-file") };
-        let replaced = DataDir::claim_with(&settings.data, Some(&old))?.replace_key(&new);
+        let replaced = DataDir::claim_any_format(&settings.data, Some(&old))?.replace_key(&new);
         replaced
             .context("the data may need either key now; keep both until the node has started with one")?;
         say!("The data in {data} now needs the key in {}.", new_key_file.display());

@@ -16,11 +16,12 @@ use rustix::fs::Access;
 use rustix::io::Errno;
 use slipring_security::Secret;
 
+use crate::disk::{log_folder, mark_file};
 use crate::files::{DATA, FIRST_START, META, OWNER, make_directory, sync_entries, write};
 use crate::lock::Lock;
 use crate::private::restrict;
 use crate::seal::{self, Seal};
-use crate::{DiskEngine, Error, MetaStore, Migrated, format, old_formats};
+use crate::{DiskEngine, Error, MetaStore, format, old_formats};
 
 /// The first bytes of a meta store in clear.
 const META_START: &[u8; 4] = b"redb";
@@ -40,11 +41,11 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Creates the directory if it is missing, locks it, and migrates it if it has an earlier format.
+    /// Creates the directory if it is missing, and locks it.
     ///
     /// # Errors
     /// [`Error::InUse`] if another process holds it; [`Error::Sealed`] if it needs a disk key; [`Error::NewerFormat`];
-    /// [`Error::NoRoomToMigrate`]; [`Error::ReadOnly`]; [`Error::Io`].
+    /// [`Error::ReadOnly`]; [`Error::Io`], also for a directory that needs `slipring-migrate`.
     pub fn claim(path: &Path) -> Result<Self, Error> {
         Self::claim_with(path, None)
     }
@@ -54,36 +55,29 @@ impl DataDir {
     /// # Errors
     /// Those of [`Self::claim`]; [`Error::WrongKey`]; [`Error::NotSealed`] if the directory has data in clear.
     pub fn claim_with(path: &Path, disk_key: Option<&Secret>) -> Result<Self, Error> {
-        Self::claim_reporting(path, disk_key, &mut |_| {})
+        format::check(path)?;
+        old_formats::reject(path)?;
+        Self::claim_any_format(path, disk_key)
     }
 
-    /// As [`Self::claim_with`]. Passes the progress of a migration to `report`.
+    /// As [`Self::claim_with`], also for a directory whose records need a migration before [`Self::disk`] opens them.
     ///
     /// # Errors
     /// Those of [`Self::claim_with`].
-    pub fn claim_reporting(
-        path: &Path,
-        disk_key: Option<&Secret>,
-        report: &mut dyn FnMut(Migrated),
-    ) -> Result<Self, Error> {
+    pub fn claim_any_format(path: &Path, disk_key: Option<&Secret>) -> Result<Self, Error> {
         // A directory of a later release does not even get a lock file.
         format::check(path)?;
         make_directory(path)?;
         let lock_path = path.join("lock");
         [path, &lock_path, &path.join(META), &path.join(DATA)].into_iter().try_for_each(check_writable)?;
-        if !cfg!(feature = "old-formats") {
-            old_formats::reject(path)?;
-        }
         let lock = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&lock_path);
         let lock = lock.map_err(|error| Error::io(&lock_path, &error))?;
         match Lock::take(lock) {
             Ok(lock) => {
                 // Another process may have held the lock during the first check.
-                let is_named = format::check(path)?;
+                format::check(path)?;
                 let mut directory = Self { path: path.to_owned(), seal: None, _lock: lock };
                 directory.seal = directory.unlock(disk_key)?.map(Arc::new);
-                #[cfg(feature = "old-formats")]
-                crate::migration::run(path, is_named, report)?;
                 if directory.trace()?.is_none() {
                     write(&path.join(FIRST_START), b"")?;
                 }
@@ -239,7 +233,7 @@ impl DataDir {
         }
         // Only now is it certain that the directory belongs to a node.
         restrict(&self.path);
-        // The number comes first: a release that knows only format 1 would overlook a segment of the WAL.
+        // The number comes first, so that a release without the present WAL refuses the directory.
         format::note(&self.path)?;
         DiskEngine::open_beside(&data, Some(&self.path), self.seal.clone())
     }
@@ -250,7 +244,27 @@ impl DataDir {
         mark.try_exists().map_err(|error| Error::io(&mark, &error))
     }
 
-    fn check_identity(&self) -> Result<(), Error> {
+    /// The folder of the WAL.
+    #[must_use]
+    pub fn log_path(&self) -> PathBuf {
+        log_folder(&self.path.join(DATA), self.seal.as_deref())
+    }
+
+    /// The file that shows how many batches the WAL has had.
+    #[must_use]
+    pub fn mark_path(&self) -> PathBuf {
+        mark_file(&self.path.join(DATA), self.seal.as_deref())
+    }
+
+    pub(crate) fn seal(&self) -> Option<&Arc<Seal>> {
+        self.seal.as_ref()
+    }
+
+    /// Checks that the directory is new, or has the meta store of its node.
+    ///
+    /// # Errors
+    /// [`Error::NoIdentity`]; [`Error::Io`].
+    pub fn check_identity(&self) -> Result<(), Error> {
         if self.is_new()? || self.has_meta()? {
             return Ok(());
         }

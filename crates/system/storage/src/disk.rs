@@ -10,11 +10,7 @@
 mod accesses;
 mod cache;
 mod compaction;
-#[cfg(feature = "old-formats")]
-mod fjall_store;
 mod flusher;
-#[cfg(feature = "old-formats")]
-mod format_0;
 mod health;
 mod log;
 mod memtable;
@@ -29,6 +25,7 @@ mod sealed;
 mod sizes;
 mod sstable;
 mod store;
+mod tables;
 mod tree;
 mod values;
 mod version;
@@ -46,23 +43,27 @@ use slipring_tasks::{access_disk, block_in_place, is_crowded};
 
 use crate::ballast::Ballast;
 use crate::files::make_directory;
+use crate::format::FormatFile;
 use crate::machine_memory::memory_of_process;
 use crate::mark::{BucketSet, Mark};
 use crate::seal::Seal;
-use crate::{Engine, Error, RecordKey, Unreadable, Write};
+use crate::{Engine, Error, RecordKey, Unreadable, Write, old_formats};
 use cache::Cache;
 use flusher::Flusher;
-#[cfg(feature = "old-formats")]
-pub(crate) use format_0::Format0;
 use health::Health;
 use log::Background;
-use records::{Records, SEALED_LOG, Unflushed};
+pub use record::{RECORD_BYTES_MAX, record_key, unseal};
+pub use records::LOG;
+pub(crate) use records::{SEALED_LOG, log_folder};
+use records::{Records, Unflushed};
 use reopen::Retry;
 use scan::Effort;
 use sizes::Sizes;
 pub use sizes::record_cache_share;
 use store::Store;
-pub(crate) use store::has_old_store;
+pub use sstable::{VALUES, failure as table_failure};
+pub use store::{LOCK, MANIFEST, RECORDS};
+pub use tables::{Tables, write_manifest};
 
 /// The rest of a writer while the store is behind.
 const BEHIND_REST: Duration = Duration::from_millis(5);
@@ -70,8 +71,8 @@ const BEHIND_REST: Duration = Duration::from_millis(5);
 /// Records on disk.
 pub struct DiskEngine {
     dir: PathBuf,
-    /// The data directory, until it has the newest format.
-    unraised: Mutex<Option<PathBuf>>,
+    /// The data directory, if the records belong to one.
+    format: Option<FormatFile>,
     /// Absent only while the files are opened again.
     open: ArcSwapOption<Open>,
     /// Present only during that time.
@@ -114,13 +115,19 @@ impl Open {
     }
 }
 
+/// The path of the mark of the records in `dir`.
+pub(crate) fn mark_file(dir: &Path, seal: Option<&Seal>) -> PathBuf {
+    dir.join(if seal.is_some() { "sealed-mark" } else { "mark" })
+}
+
 fn sizes_of(health: &Health) -> Sizes {
     Sizes::of(memory_of_process(), health.space.default_reserve())
 }
 
 impl DiskEngine {
     /// Whether `dir` contains a sealed log.
-    pub(crate) fn is_sealed(dir: &Path) -> bool {
+    #[must_use]
+    pub fn is_sealed(dir: &Path) -> bool {
         dir.join(SEALED_LOG).is_dir()
     }
 
@@ -143,10 +150,13 @@ impl DiskEngine {
         data_directory: Option<&Path>,
         seal: Option<Arc<Seal>>,
     ) -> Result<Self, Error> {
+        if old_formats::has_old_files(dir)? {
+            return Err(old_formats::not_migrated(dir));
+        }
         make_directory(dir)?;
         let health = Arc::new(Health::of(dir));
         let has_store = Self::is_in(dir)?;
-        let mark_path = dir.join(if seal.is_some() { "sealed-mark" } else { "mark" });
+        let mark_path = mark_file(dir, seal.as_deref());
         let mark = match Mark::open(&mark_path) {
             // The mark is synced before the store is created. So if only the store exists, the mark was lost.
             Err(Error::Damaged { .. }) if !has_store => Mark::create(&mark_path)?,
@@ -159,7 +169,7 @@ impl DiskEngine {
         let torn_buckets = mark.lock().torn_buckets();
         let engine = Self {
             dir: dir.to_owned(),
-            unraised: Mutex::new(data_directory.map(Path::to_owned)),
+            format: data_directory.map(FormatFile::of),
             open: ArcSwapOption::from_pointee(Open::start(records)?),
             unflushed: Mutex::default(),
             mark,
@@ -346,11 +356,8 @@ impl Engine for DiskEngine {
         !self.torn_buckets.includes(BucketSet::of(bucket))
     }
 
-    fn raise_format(&self) -> Result<(), Error> {
-        let mut unraised = self.unraised.lock();
-        unraised.as_deref().map_or(Ok(()), crate::format::note_newest)?;
-        *unraised = None;
-        Ok(())
+    fn raise_format(&self, protocol: u8) -> Result<(), Error> {
+        self.format.as_ref().map_or(Ok(()), |file| file.raise_for(protocol))
     }
 
     fn batches(&self) -> Option<u64> {

@@ -185,12 +185,11 @@ pub trait Engine: Send + Sync + 'static {
         Some(0)
     }
 
-    /// Makes earlier releases refuse the data directory, because they would misread what follows.
+    /// Makes releases without this protocol version refuse the data directory, because they would misread what follows.
     ///
     /// # Errors
     /// The number of the format cannot be stored.
-    #[doc(hidden)]
-    fn raise_format(&self) -> Result<(), Error> {
+    fn raise_format(&self, _protocol: u8) -> Result<(), Error> {
         Ok(())
     }
 
@@ -275,8 +274,8 @@ macro_rules! forward_upkeep {
             self.$inner.batches()
         }
 
-        fn raise_format(&self) -> Result<(), Error> {
-            self.$inner.raise_format()
+        fn raise_format(&self, protocol: u8) -> Result<(), Error> {
+            self.$inner.raise_format(protocol)
         }
 
         fn space(&self) -> Space {

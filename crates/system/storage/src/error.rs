@@ -65,10 +65,10 @@ pub enum Error {
         /// The file.
         place: String,
     },
-    /// The directory has an earlier format, and its disk has no room for a copy of the records. They are unchanged.
+    /// The directory has an earlier format, and its disk has no room for the migration.
     #[error(
-        "the migration of {place} from format 0 needs {} MiB of free space, and its disk has {} MiB; free space, or copy the \
-         directory to a larger disk, and start again; its data is unchanged, and the earlier release still opens it",
+        "the migration of {place} needs {} MiB of free space, and its disk has {} MiB; free space, or copy the \
+         directory to a larger disk, and start again; no data is lost",
         needed.div_ceil(1 << 20),
         free >> 20
     )]
@@ -211,7 +211,8 @@ impl Error {
     }
 
     /// An error of the operating system about `place`.
-    pub(crate) fn io(place: &Path, error: &io::Error) -> Self {
+    #[must_use]
+    pub fn io(place: &Path, error: &io::Error) -> Self {
         let place = place.display().to_string();
         match error.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::Full { place },

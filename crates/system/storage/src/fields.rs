@@ -1,7 +1,7 @@
 //! Decoding of the fields in small files. No input makes it panic.
 
 /// Numbers one after the other, little-endian; `None` when there are no more bytes.
-pub(crate) struct Fields<'b>(pub(crate) &'b [u8]);
+pub struct Fields<'b>(pub &'b [u8]);
 
 impl<'b> Fields<'b> {
     /// Bytes that follow their length.
@@ -10,25 +10,30 @@ impl<'b> Fields<'b> {
         self.0.split_off(..length)
     }
 
-    pub(crate) fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
+    /// The next bytes.
+    pub fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (taken, rest) = self.0.split_first_chunk()?;
         self.0 = rest;
         Some(*taken)
     }
 
-    pub(crate) fn u8(&mut self) -> Option<u8> {
+    /// The next byte.
+    pub fn u8(&mut self) -> Option<u8> {
         self.take().map(u8::from_le_bytes)
     }
 
-    pub(crate) fn u32(&mut self) -> Option<u32> {
+    /// The next number of 4 bytes.
+    pub fn u32(&mut self) -> Option<u32> {
         self.take().map(u32::from_le_bytes)
     }
 
-    pub(crate) fn u64(&mut self) -> Option<u64> {
+    /// The next number of 8 bytes.
+    pub fn u64(&mut self) -> Option<u64> {
         self.take().map(u64::from_le_bytes)
     }
 
-    pub(crate) fn u128(&mut self) -> Option<u128> {
+    /// The next number of 16 bytes.
+    pub fn u128(&mut self) -> Option<u128> {
         self.take().map(u128::from_le_bytes)
     }
 }

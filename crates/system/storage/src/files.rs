@@ -7,15 +7,20 @@ use std::path::Path;
 
 use crate::Error;
 
-pub(crate) const META: &str = "meta.redb";
-pub(crate) const DATA: &str = "data";
+/// The meta store.
+pub const META: &str = "meta.redb";
+/// The folder of the records.
+pub const DATA: &str = "data";
 /// Exists while the directory has no identity yet.
-pub(crate) const FIRST_START: &str = "first-start";
+pub const FIRST_START: &str = "first-start";
 /// Holds the identity that the records belong to, next to the records.
-pub(crate) const OWNER: &str = "owner";
+pub const OWNER: &str = "owner";
 
 /// Writes a small file atomically. When this returns, the file is on disk or does not exist.
-pub(crate) fn write(path: &Path, bytes: &[u8]) -> Result<(), Error> {
+///
+/// # Errors
+/// Any disk error.
+pub fn write(path: &Path, bytes: &[u8]) -> Result<(), Error> {
     let partial = path.with_extension("unfinished");
     let failed = |error: io::Error| Error::io(&partial, &error);
     let mut options = OpenOptions::new();
@@ -49,13 +54,19 @@ pub(crate) fn make_directory(path: &Path) -> Result<(), Error> {
 }
 
 /// Syncs the names in a directory. A synced file is still lost at a power failure if its name is not synced.
-pub(crate) fn sync_entries(directory: &Path) -> Result<(), Error> {
+///
+/// # Errors
+/// Any disk error.
+pub fn sync_entries(directory: &Path) -> Result<(), Error> {
     let synced = File::open(directory).and_then(|directory| directory.sync_all());
     synced.map_err(|error| Error::io(directory, &error))
 }
 
 /// Syncs the names in a directory and in all directories below it.
-pub(crate) fn sync_folders(directory: &Path) -> Result<(), Error> {
+///
+/// # Errors
+/// Any disk error.
+pub fn sync_folders(directory: &Path) -> Result<(), Error> {
     let failed = |error: io::Error| Error::io(directory, &error);
     for entry in std::fs::read_dir(directory).map_err(failed)? {
         let entry = entry.map_err(failed)?;

@@ -8,14 +8,17 @@
 //! | 1 | in a log and the store; names of records are escaped, and `data/owner` names their node |
 //! | 2 | as in 1, but the log has reused segments, which alone hold Raft entries; a small key may be one packed record |
 //! | 3 | as in 2, but records and the layout may have the features of protocol 14 |
+//! | 4 | as in 3, with the features of protocol 15 |
 
 use std::io::{self, Read as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+use parking_lot::Mutex;
 
 use crate::Error;
 use crate::files::write;
 pub use crate::format_numbers::FORMAT;
-use crate::format_numbers::NEWEST_FORMAT;
+use crate::format_numbers::{FORMATS_OF_PROTOCOLS, NEWEST_FORMAT};
 
 pub(crate) const FORMAT_FILE: &str = "format";
 /// Later formats may add lines after the number.
@@ -23,7 +26,10 @@ const READ_BYTES_MAX: u64 = 64;
 
 /// Checks that this release knows the format of a directory. Returns `false` if the directory names none: it is new, or its
 /// release wrote no such file.
-pub(crate) fn check(directory: &Path) -> Result<bool, Error> {
+///
+/// # Errors
+/// [`Error::NewerFormat`], [`Error::UnknownFormat`], [`Error::Io`].
+pub fn check(directory: &Path) -> Result<bool, Error> {
     Ok(read(directory)?.is_some())
 }
 
@@ -46,13 +52,36 @@ fn read(directory: &Path) -> Result<Option<u32>, Error> {
 }
 
 /// Raises the format of a directory to [`FORMAT`].
-pub(crate) fn note(directory: &Path) -> Result<(), Error> {
+///
+/// # Errors
+/// Those of [`check`].
+pub fn note(directory: &Path) -> Result<(), Error> {
     raise(directory, FORMAT)
 }
 
-/// Makes earlier releases refuse a directory.
-pub(crate) fn note_newest(directory: &Path) -> Result<(), Error> {
-    raise(directory, NEWEST_FORMAT)
+/// The format of an open directory.
+pub(crate) struct FormatFile {
+    directory: PathBuf,
+    /// A format that the file is known to have reached.
+    reached: Mutex<u32>,
+}
+
+impl FormatFile {
+    pub(crate) fn of(directory: &Path) -> Self {
+        Self { directory: directory.to_owned(), reached: Mutex::new(FORMAT) }
+    }
+
+    /// Makes releases without this protocol version refuse the directory.
+    pub(crate) fn raise_for(&self, protocol: u8) -> Result<(), Error> {
+        let mut reached = self.reached.lock();
+        for (first, format) in FORMATS_OF_PROTOCOLS.into_iter().rev() {
+            if protocol >= first && *reached < format {
+                raise(&self.directory, format)?;
+                *reached = format;
+            }
+        }
+        Ok(())
+    }
 }
 
 fn raise(directory: &Path, format: u32) -> Result<(), Error> {
@@ -60,4 +89,32 @@ fn raise(directory: &Path, format: u32) -> Result<(), Error> {
         return Ok(());
     }
     write(&directory.join(FORMAT_FILE), format!("{format}\n").as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn format_file_is_read_however_it_was_saved() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let check = |text: &str| {
+            std::fs::write(folder.path().join("format"), text).expect("written");
+            check(folder.path())
+        };
+        let known = ["1", "2", "3", "4", "1\r\n", "\u{feff}1\n", "\n 1 \n"];
+        assert!(known.into_iter().all(|text| check(text) == Ok(true)));
+        assert!(matches!(check("5\nmore"), Err(Error::NewerFormat { format: 5, .. })));
+        assert!(["", "0", "one"].into_iter().all(|text| matches!(check(text), Err(Error::UnknownFormat { .. }))));
+    }
+
+    #[test]
+    fn format_follows_the_protocol_version_and_never_falls() {
+        let folder = tempfile::tempdir().expect("a folder");
+        note(folder.path()).expect("written");
+        for (protocol, format) in [(13, 2), (14, 3), (15, 4), (14, 4)] {
+            FormatFile::of(folder.path()).raise_for(protocol).expect("written");
+            assert_eq!(read(folder.path()), Ok(Some(format)));
+        }
+    }
 }

@@ -3,15 +3,6 @@
 //! Records are ordered by bucket, position and key, so a partition is one contiguous range. Replicas repair
 //! each other's records. Identity and the layout group's log have no other copy; [`MetaStore`] holds them.
 
-#![cfg_attr(
-    not(feature = "old-formats"),
-    allow(
-        dead_code,
-        unused_variables,
-        reason = "the readers of old formats share files with the current one"
-    )
-)]
-
 mod ballast;
 mod data_dir;
 mod disk;
@@ -23,7 +14,6 @@ mod fields;
 mod files;
 mod format;
 mod format_numbers;
-mod journal;
 mod lock;
 mod lsm_files;
 mod machine_memory;
@@ -32,12 +22,11 @@ mod memory;
 mod meta;
 mod meta_check;
 mod meta_file;
-#[cfg(feature = "old-formats")]
-mod migration;
 mod old_formats;
 mod open_files;
 mod packed;
 mod private;
+pub mod raw;
 mod seal;
 mod sealed_file;
 mod spaces;
@@ -51,7 +40,6 @@ pub use format::FORMAT;
 pub use machine_memory::memory_of_process;
 pub use memory::{MemoryEngine, hint_all};
 pub use meta::MetaStore;
-pub use old_formats::Migrated;
 pub use open_files::store_files_max;
 pub use packed::{PackCache, PackLookup, PackedEngine, scan_unpacked};
 pub use spaces::{RecordSpace, SpacedEngine};

@@ -24,7 +24,7 @@ const SLOT_BYTES: u64 = 4096;
 const MAGIC: [u8; 8] = *b"slipmrk2";
 /// Only format 2 counts torn tails.
 const MAGIC_WITH_TORN_TAILS: [u8; 8] = *b"slipmrk3";
-/// The sets of buckets follow here, with a checksum of their own. 0.1.3 reads no further, and erases them when it starts.
+/// The sets of buckets follow here, with a checksum of their own. The marks of early releases lack them.
 const BUCKETS_OFFSET: usize = 56;
 
 /// A set of buckets. Numbers that differ by a multiple of 64 share a bit, so it may contain more buckets than were added.
@@ -54,7 +54,7 @@ impl BucketSet {
 
 /// The file and the newest entry in it.
 #[derive(Debug)]
-pub(crate) struct Mark {
+pub struct Mark {
     path: PathBuf,
     file: File,
     /// The id of the current boot. If the system reports none, this is 0, and no two boots count as the same.
@@ -104,7 +104,10 @@ impl Entry {
 
 impl Mark {
     /// Creates a mark of 0, which is on disk when this returns.
-    pub(crate) fn create(path: &Path) -> Result<Self, Error> {
+    ///
+    /// # Errors
+    /// Any disk error.
+    pub fn create(path: &Path) -> Result<Self, Error> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true).mode(0o600);
         let file = options.open(path).map_err(|error| Error::io(path, &error))?;
@@ -114,8 +117,11 @@ impl Mark {
         Ok(mark)
     }
 
-    /// Opens the mark. Returns [`Error::Damaged`] if it is missing or both slots are unreadable.
-    pub(crate) fn open(path: &Path) -> Result<Self, Error> {
+    /// Opens the mark.
+    ///
+    /// # Errors
+    /// [`Error::Damaged`] if it is missing or both slots are unreadable.
+    pub fn open(path: &Path) -> Result<Self, Error> {
         let damaged =
             |detail: &str| Error::Damaged { place: path.display().to_string(), detail: detail.to_owned() };
         let file =
@@ -139,7 +145,8 @@ impl Mark {
     }
 
     /// The number of batches that the store must contain.
-    pub(crate) fn floor(&self) -> u64 {
+    #[must_use]
+    pub fn floor(&self) -> u64 {
         if self.is_of_this_boot() { self.newest.reached } else { self.newest.synced }
     }
 
@@ -150,7 +157,8 @@ impl Mark {
 
     /// Whether the system has not rebooted since the last entry, so that no power failure can have taken
     /// data.
-    pub(crate) fn is_of_this_boot(&self) -> bool {
+    #[must_use]
+    pub fn is_of_this_boot(&self) -> bool {
         self.boot != 0 && self.newest.boot == self.boot
     }
 
@@ -299,7 +307,7 @@ mod tests {
             (next.last_synced(), next.torn_buckets())
         };
         assert_eq!(torn_after(0, &[]), (1, busy));
-        assert_eq!(torn_after(BUCKETS_OFFSET as u64, &[0; 24]), (1, BucketSet::ALL), "as 0.1.3 writes it");
+        assert_eq!(torn_after(BUCKETS_OFFSET as u64, &[0; 24]), (1, BucketSet::ALL), "a mark without sets");
         assert_eq!(torn_after(BUCKETS_OFFSET as u64, &[0]), (1, BucketSet::ALL), "a damaged set");
         assert_eq!(torn_after(12, b"torn"), (0, BucketSet::ALL), "a damaged slot");
     }

@@ -25,7 +25,8 @@ pub fn store_files_max(limit: u64) -> usize {
 }
 
 /// The most tables that stay open in this process.
-pub(crate) fn tables_of_process() -> usize {
+#[must_use]
+pub fn tables_of_process() -> usize {
     tables_max(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX))
 }
 

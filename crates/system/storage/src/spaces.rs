@@ -22,6 +22,8 @@ use merge::MergedScan;
 
 /// The bits of a bucket's id that select a space. Raft logs, hints and stand-ins use higher ones.
 const SPACE_BITS: u32 = 3 << 28;
+/// The first protocol version whose releases find records in all spaces.
+const SPACES_PROTOCOL: u8 = 14;
 /// The opening of a bucket looks for cells among so many keys. A bucket of queues has far fewer.
 const SKIMMED_KEYS_MAX: usize = 1024;
 
@@ -84,7 +86,7 @@ impl RecordSpace {
 pub struct SpacedEngine {
     engine: Arc<dyn Engine>,
     bucket: BucketId,
-    /// Until then, all records lie among the keys, where the previous release finds them.
+    /// Until then, all records lie among the keys, as in releases before 0.1.4.
     is_divided: AtomicBool,
     /// Whether a cell may lie among the keys. If not, the reads and writes of cells need not look there.
     may_be_mixed: AtomicBool,
@@ -119,7 +121,7 @@ impl SpacedEngine {
     /// The format of the directory cannot be raised.
     pub fn divide(&self) -> Result<(), Error> {
         if !self.is_divided() {
-            self.engine.raise_format()?;
+            self.engine.raise_format(SPACES_PROTOCOL)?;
             self.is_divided.store(true, Ordering::Release);
         }
         Ok(())

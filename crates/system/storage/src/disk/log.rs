@@ -7,12 +7,12 @@
 //! ```
 //!
 //! A batch counts as applied once the operating system has it. Its Raft entries then go into an index, and its other writes into
-//! the memtable. Format 1 has plain appended files instead of segments. A start replays them, and continues in a segment.
+//! the memtable.
 //!
 //! Invariant: a file is reused or removed only after a durable flush that needs neither its batches nor its entries.
 
 mod background;
-mod batch;
+pub(super) mod batch;
 mod entries;
 mod flush_point;
 mod folder;
@@ -41,7 +41,7 @@ pub(super) use background::Background;
 use background::Signal;
 use batch::Batch;
 use entries::Entries;
-use flush_point::FlushPoint;
+pub(super) use flush_point::FlushPoint;
 use folder::Folder;
 use index::{Index, Location, Row};
 pub(super) use recovery::Applied;
@@ -460,7 +460,7 @@ fn unused_files(
     needed: &BTreeSet<u64>,
 ) -> Result<(Vec<folder::Name>, u64), Error> {
     let mut names = folder.names()?;
-    names.retain(|name| !name.has_batches() || name.number < first);
+    names.retain(|name| !name.is_segment() || name.number < first);
     let kept = names.extract_if(.., |name| needed.contains(&name.number));
     let bytes = kept.map(|name| folder.length_of(name)).sum();
     Ok((names, bytes))

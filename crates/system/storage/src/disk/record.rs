@@ -5,8 +5,10 @@
 
 use slipring_model::{BucketId, Position};
 
-use crate::{RecordKey, journal};
+use crate::RecordKey;
 
+/// The most bytes of one record with its checksum.
+pub const RECORD_BYTES_MAX: u64 = 1 << 31;
 /// The length of the checksum.
 pub(super) const SUM_BYTES: usize = 4;
 /// The bytes of a key that precede the record's own key.
@@ -28,7 +30,8 @@ pub(super) fn store_key(at: RecordKey<'_>) -> Vec<u8> {
 }
 
 /// The key of a record from its stored form.
-pub(super) fn record_key(stored: &[u8]) -> Option<RecordKey<'_>> {
+#[must_use]
+pub fn record_key(stored: &[u8]) -> Option<RecordKey<'_>> {
     let (bucket, rest) = stored.split_first_chunk::<4>()?;
     let (position, key) = rest.split_first_chunk::<8>()?;
     let (bucket, position) = (u32::from_be_bytes(*bucket), u64::from_be_bytes(*position));
@@ -48,7 +51,7 @@ pub(super) fn end_key(bucket: BucketId, last: Position) -> Vec<u8> {
 #[inline(always)]
 pub(super) fn seal(record: &[u8], bytes: &mut Vec<u8>) {
     assert!(
-        (record.len() as u64) < journal::RECORD_BYTES_MAX - SUM_BYTES as u64,
+        (record.len() as u64) < RECORD_BYTES_MAX - SUM_BYTES as u64,
         "a record this long could not be read back"
     );
     bytes.extend_from_slice(&checksum(record));
@@ -56,7 +59,8 @@ pub(super) fn seal(record: &[u8], bytes: &mut Vec<u8>) {
 }
 
 /// The record without its checksum, or `None` if they do not match.
-pub(super) fn unseal(sealed: &[u8]) -> Option<&[u8]> {
+#[must_use]
+pub fn unseal(sealed: &[u8]) -> Option<&[u8]> {
     let (sum, record) = sealed.split_first_chunk::<SUM_BYTES>()?;
     (checksum(record) == *sum).then_some(record)
 }

@@ -1,7 +1,7 @@
 //! The records of the engine: Raft entries in the WAL, and all others in the LSM tree.
 
 use std::ops::RangeInclusive;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -17,10 +17,16 @@ use crate::mark::Mark;
 use crate::seal::Seal;
 use crate::{Error, RecordKey, Write};
 
-pub(super) const LOG: &str = "log";
+/// The folder of the WAL.
+pub const LOG: &str = "log";
 /// The log of a sealed directory.
-pub(super) const SEALED_LOG: &str = "sealed-log";
+pub(crate) const SEALED_LOG: &str = "sealed-log";
 const SEGMENT_BYTES_MAX: u64 = 8 * 1024 * 1024;
+
+/// The folder of the WAL of the records in `dir`.
+pub(crate) fn log_folder(dir: &Path, seal: Option<&Seal>) -> PathBuf {
+    dir.join(if seal.is_some() { SEALED_LOG } else { LOG })
+}
 
 /// The receiver of a scan, as in [`crate::Engine::scan`].
 type Visitor<'v> = &'v mut dyn FnMut(Position, &[u8], Option<&[u8]>) -> bool;
@@ -52,12 +58,12 @@ impl Records {
         sizes: Sizes,
         earlier: Option<&Unflushed>,
     ) -> Result<Self, Error> {
-        let (tree, flush_point) = Tree::open(dir, &mark.lock(), health, cache, seal, sizes)?;
+        let (tree, flush_point) = Tree::open(dir, health, cache, seal, sizes)?;
         if let Some(earlier) = earlier {
             tree.restore(&earlier.memtables);
         }
         let options = log::Options {
-            folder: dir.join(if seal.is_some() { SEALED_LOG } else { LOG }),
+            folder: log_folder(dir, seal.map(Arc::as_ref)),
             mark: Arc::clone(mark),
             health: Arc::clone(health),
             seal: seal.cloned(),

@@ -22,7 +22,7 @@ use crate::private::restrict;
 use crate::{Error, lsm_files};
 
 /// The extension of a value file. Its stem is the number of its table.
-pub(super) const VALUES: &str = "values";
+pub const VALUES: &str = "values";
 /// Stands for a record that cannot be read. It has no valid checksum, so it counts as damaged.
 pub(super) const DAMAGED: &[u8] = &[0];
 /// The library ends a block of records at this size.
@@ -326,8 +326,9 @@ impl TableWriter<'_> {
     }
 }
 
-/// Converts an error of the library.
-pub(super) fn failure(place: &Path, error: &lsm_tree::Error) -> Error {
+/// Converts an error of `lsm-tree` about a file.
+#[must_use]
+pub fn failure(place: &Path, error: &lsm_tree::Error) -> Error {
     match error {
         lsm_tree::Error::Io(error) => Error::io(place, error),
         other => Error::Damaged { place: place.display().to_string(), detail: other.to_string() },

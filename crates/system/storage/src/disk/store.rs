@@ -1,7 +1,7 @@
 //! The files of the LSM tree: its tables, and the manifest that names those of the current version.
 //!
-//! The manifest has a checksum, the flush marker, and the runs with their tables. A store of format 1 has the manifest of fjall
-//! instead, until its first commit. The tables of both formats are in the same folder, so the migration copies nothing.
+//! The manifest has a checksum, the flush marker, and the runs with their tables. The tables lie in a folder that fjall
+//! has named for format 1, so the migration from that format moves none.
 //!
 //! Invariant: a table is synced before a manifest names it, and is removed only after a synced manifest has omitted it.
 
@@ -14,23 +14,20 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::sstable::{Sstable, TableFolder, VALUES, failure};
-use super::version::{Run, Version, lookup};
+use super::version::{Run, Version};
+use crate::Error;
 use crate::fields::Fields;
 use crate::files::{self, make_directory, sync_entries, sync_folders};
 use crate::lock::Lock;
-use crate::lsm_files::{self, CURRENT, KEYSPACES, NAMES_TREE, TABLES, damaged, unreadable};
-use crate::mark::Mark;
+use crate::lsm_files::{self, TABLES, damaged, unreadable};
 use crate::private::restrict;
-use crate::{Error, old_formats};
 
-/// The folder of the store, and its lock file, in all formats.
-pub(super) const RECORDS: &str = "records";
-pub(super) const LOCK: &str = "lock";
-/// The key of the number of the last batch. It precedes the keys of all records.
-pub(super) const COUNT_KEY: &[u8] = &[0];
-/// The file that names the version of fjall's format.
-pub(super) const VERSION: &str = "version";
-pub(super) const MANIFEST: &str = "manifest";
+/// The folder of the store.
+pub const RECORDS: &str = "records";
+/// The lock file of the store.
+pub const LOCK: &str = "lock";
+/// The file that names the tables.
+pub const MANIFEST: &str = "manifest";
 /// The folder of a new store, until it is whole.
 const UNFINISHED: &str = "records.unfinished";
 
@@ -39,9 +36,7 @@ pub(super) struct Store {
     pub(super) version: Arc<Version>,
     pub(super) tables: TableFolder,
     path: PathBuf,
-    keyspace: PathBuf,
     next_run_id: u64,
-    has_fjall_files: bool,
     _lock: Lock,
 }
 
@@ -67,36 +62,19 @@ impl Store {
     }
 
     /// Opens the store in `dir`. Creates one if there is none.
-    pub(super) fn open(dir: &Path, mark: &Mark, block_cache_bytes: u64) -> Result<Self, Error> {
+    pub(super) fn open(dir: &Path, block_cache_bytes: u64) -> Result<Self, Error> {
         if !Self::is_in(dir)? {
             create(dir)?;
         }
         let path = dir.join(RECORDS);
         let manifest = path.join(MANIFEST);
-        let is_format_2 = has_format_2(&path)?;
-        if !is_format_2 {
-            if !cfg!(feature = "old-formats") {
-                return Err(old_formats::not_built(dir));
-            }
-            remove_value_files(dir)?;
-            #[cfg(feature = "old-formats")]
-            super::fjall_store::open_keyspace(dir, mark, 0)?;
-        }
         let lock = lock(dir)?;
-        let keyspace = lsm_files::records_keyspace(&path)?;
-        let tables = TableFolder::new(keyspace.join(TABLES), block_cache_bytes);
-        let version = Arc::default();
-        let mut store =
-            Self { version, tables, path, keyspace, next_run_id: 0, has_fjall_files: true, _lock: lock };
-        if is_format_2 {
-            // After a crash, the name of the newest manifest may not be on disk yet, and the files that it omits are removed below.
-            sync_folders(dir)?;
-            let bytes = std::fs::read(&manifest).map_err(|error| unreadable(&manifest, &error))?;
-            store.load(decode(&bytes).ok_or_else(|| damaged(&manifest, "its checksum is wrong"))?)?;
-            store.remove_fjall_files();
-        } else {
-            store.load_format_1()?;
-        }
+        let tables = TableFolder::new(lsm_files::records_keyspace(&path)?.join(TABLES), block_cache_bytes);
+        let mut store = Self { version: Arc::default(), tables, path, next_run_id: 0, _lock: lock };
+        // After a crash, the name of the newest manifest may not be on disk yet, and the files that it omits are removed below.
+        sync_folders(dir)?;
+        let bytes = std::fs::read(&manifest).map_err(|error| unreadable(&manifest, &error))?;
+        store.load(decode(&bytes).ok_or_else(|| damaged(&manifest, "its checksum is wrong"))?)?;
         store.remove_orphans();
         restrict(dir);
         Ok(store)
@@ -112,7 +90,7 @@ impl Store {
     pub(super) fn commit(&mut self, mut next: Version) -> Result<(), Error> {
         next.runs.retain(|run| !run.tables.is_empty());
         let path = self.path.join(MANIFEST);
-        let manifest = encode(&next);
+        let manifest = Manifest::of(&next).encode();
         let written = files::write(&path, &manifest);
         // New tables may fill the disk, so a failure keeps them only if the new manifest may be in place.
         let may_be_in_place = || match std::fs::read(&path) {
@@ -131,7 +109,6 @@ impl Store {
         }
         written?;
         self.version = Arc::new(next);
-        self.remove_fjall_files();
         Ok(())
     }
 
@@ -143,17 +120,6 @@ impl Store {
             version.runs.push(self.new_run(tables));
         }
         self.version = Arc::new(version);
-        Ok(())
-    }
-
-    fn load_format_1(&mut self) -> Result<(), Error> {
-        let manifest = lsm_files::Manifest::read(&self.keyspace)?;
-        let runs = manifest.ok_or_else(|| damaged(&self.keyspace.join(CURRENT), "it is gone"))?.runs;
-        let listed = |run: &Vec<u64>| run.iter().map(|id| Listed { id: *id, ..Listed::default() }).collect();
-        self.load(Manifest { flush_marker: &[], runs: runs.iter().map(listed).collect() })?;
-        let count = lookup(&self.version.runs, COUNT_KEY).map_err(|error| failure(&self.path, &error))?;
-        let marker = count.map(|count| count.stored.value.to_vec());
-        Arc::make_mut(&mut self.version).flush_marker = marker.unwrap_or_default();
         Ok(())
     }
 
@@ -174,63 +140,34 @@ impl Store {
     /// Removes the tables that a crash has left unfinished or obsolete.
     fn remove_orphans(&self) {
         let named: HashSet<u64> = self.version.tables().map(Sstable::id).collect();
-        for path in names_in(&self.tables.path) {
+        for file in std::fs::read_dir(&self.tables.path).into_iter().flatten().flatten() {
+            let path = file.path();
             let id = path.file_stem().and_then(|stem| stem.to_str()?.parse().ok());
             if id.is_some_and(|id| !named.contains(&id)) {
-                remove(&path);
+                // After a failure, the next start tries again.
+                let _ = std::fs::remove_file(&path);
             }
         }
     }
 
-    /// Removes the journals, manifests and other keyspaces of fjall, once the own manifest is durable.
-    fn remove_fjall_files(&mut self) {
-        if !std::mem::take(&mut self.has_fjall_files) {
-            return;
-        }
-        for path in
-            [&self.keyspace, &self.path.join(KEYSPACES), &self.path].into_iter().flat_map(|at| names_in(at))
-        {
-            if !self.tables.path.starts_with(&path) && !path.ends_with(MANIFEST) && !path.ends_with(LOCK) {
-                remove(&path);
-            }
-        }
-    }
 }
 
 /// Creates an empty store. It appears in one step, because a start takes a part of a store for damage.
 fn create(dir: &Path) -> Result<(), Error> {
     let unfinished = dir.join(UNFINISHED);
     make_directory(&lsm_files::records_keyspace(&unfinished)?.join(TABLES))?;
-    files::write(&unfinished.join(MANIFEST), &encode(&Version::default()))?;
+    files::write(&unfinished.join(MANIFEST), &Manifest::of(&Version::default()).encode())?;
     // An interrupted attempt may have left folders whose names are not on disk.
     sync_folders(&unfinished)?;
     std::fs::rename(&unfinished, dir.join(RECORDS)).map_err(|error| Error::io(&unfinished, &error))?;
     sync_entries(dir)
 }
 
-/// Whether `dir` contains a store of format 0 or 1.
-pub(crate) fn has_old_store(dir: &Path) -> Result<bool, Error> {
-    Ok(Store::is_in(dir)? && !has_format_2(&dir.join(RECORDS))?)
-}
-
-/// Whether a store has a manifest, or has lost it. fjall would take the latter for an unfinished store.
-fn has_format_2(store: &Path) -> Result<bool, Error> {
-    let exists = |path: PathBuf| path.try_exists().map_err(|error| Error::io(&path, &error));
-    let has_fjall_files = exists(store.join(VERSION))? || exists(store.join(KEYSPACES).join(NAMES_TREE))?;
-    Ok(exists(store.join(MANIFEST))? || !has_fjall_files && exists(lsm_files::records_keyspace(store)?)?)
-}
-
-/// Removes the value files of a first flush in format 2 that has stored no manifest. fjall takes their names for damage.
-fn remove_value_files(dir: &Path) -> Result<(), Error> {
-    let keyspaces = names_in(&dir.join(RECORDS).join(KEYSPACES));
-    for path in keyspaces.iter().flat_map(|keyspace| names_in(&keyspace.join(TABLES))) {
-        if path.extension().is_some_and(|extension| extension == VALUES) {
-            // That flush may still run in another process.
-            let _lock = lock(dir)?;
-            std::fs::remove_file(&path).map_err(|error| Error::io(&path, &error))?;
-        }
-    }
-    Ok(())
+/// Gives the store in `dir` a manifest with whole tables that have no value files.
+pub(super) fn write_manifest(dir: &Path, runs: &[Vec<u64>], flush_marker: &[u8]) -> Result<(), Error> {
+    let listed = |run: &Vec<u64>| run.iter().map(|id| Listed { id: *id, ..Listed::default() }).collect();
+    let manifest = Manifest { flush_marker, runs: runs.iter().map(listed).collect() };
+    files::write(&dir.join(RECORDS).join(MANIFEST), &manifest.encode())
 }
 
 /// Takes the lock that earlier releases also take.
@@ -247,27 +184,30 @@ fn expect_present(path: &Path) -> Result<(), Error> {
     path.metadata().map(drop).map_err(|error| unreadable(path, &error))
 }
 
-fn names_in(folder: &Path) -> Vec<PathBuf> {
-    std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
-}
-
-/// Removes a file or a folder. After a failure, the next start tries again.
-fn remove(path: &Path) {
-    let _ = if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) };
-}
-
-fn encode(version: &Version) -> Vec<u8> {
-    let counted = |bytes: &[u8]| [&(bytes.len() as u32).to_le_bytes(), bytes].concat();
-    let mut body = counted(&version.flush_marker);
-    for run in &version.runs {
-        body.extend((run.tables.len() as u32).to_le_bytes());
-        for table in &run.tables {
-            body.extend(table.id().to_le_bytes());
-            body.extend(table.value_file_bytes.to_le_bytes());
-            body.extend(counted(if table.is_trimmed() { &table.first } else { &[] }));
-        }
+impl<'m> Manifest<'m> {
+    fn of(version: &'m Version) -> Self {
+        let listed = |table: &'m Sstable| Listed {
+            id: table.id(),
+            value_file_bytes: table.value_file_bytes,
+            first: if table.is_trimmed() { &table.first } else { &[] },
+        };
+        let runs = version.runs.iter().map(|run| run.tables.iter().map(listed).collect()).collect();
+        Self { flush_marker: &version.flush_marker, runs }
     }
-    [&xxh3_64(&body).to_le_bytes()[..], &body].concat()
+
+    fn encode(&self) -> Vec<u8> {
+        let counted = |bytes: &[u8]| [&(bytes.len() as u32).to_le_bytes(), bytes].concat();
+        let mut body = counted(self.flush_marker);
+        for run in &self.runs {
+            body.extend((run.len() as u32).to_le_bytes());
+            for table in run {
+                body.extend(table.id.to_le_bytes());
+                body.extend(table.value_file_bytes.to_le_bytes());
+                body.extend(counted(table.first));
+            }
+        }
+        [&xxh3_64(&body).to_le_bytes()[..], &body].concat()
+    }
 }
 
 fn decode(bytes: &[u8]) -> Option<Manifest<'_>> {

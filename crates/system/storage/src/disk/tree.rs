@@ -23,7 +23,6 @@ use super::sealed::read_value;
 use super::sizes::Sizes;
 use super::store::Store;
 use super::version::Version;
-use crate::mark::Mark;
 use crate::open_files::patiently;
 use crate::seal::Seal;
 use crate::{Error, RecordKey, Write};
@@ -91,14 +90,13 @@ impl Tree {
     /// [`Error::Damaged`] if a file is corrupt or missing.
     pub(super) fn open(
         dir: &Path,
-        mark: &Mark,
         health: &Arc<Health>,
         cache: &Arc<Cache>,
         seal: Option<&Arc<Seal>>,
         sizes: Sizes,
     ) -> Result<(Self, Vec<u8>), Error> {
         cache.clear();
-        let store = Store::open(dir, mark, sizes.block_cache)?;
+        let store = Store::open(dir, sizes.block_cache)?;
         let version = Arc::clone(&store.version);
         let marker = version.flush_marker.clone();
         let tree = Self {

@@ -10,8 +10,6 @@ use slipring_storage::faults::FaultyFile;
 use slipring_storage::{DataDir, DiskEngine, Engine, Error, MetaStore, RecordKey, Write};
 use tempfile::TempDir;
 
-use crate::format_1;
-
 const RECORDS: u64 = 5_000;
 /// Large records after the small ones. They are in a table, and the small ones in the WAL.
 const LARGE: u64 = 30;
@@ -35,13 +33,7 @@ fn with_key<R>(number: u64, run: impl FnOnce(RecordKey<'_>) -> R) -> R {
     run(RecordKey { bucket: BucketId(1), position: Position(number << 40), key: &key })
 }
 
-fn fill(folder: &Path, format: u32) {
-    if format == 1 {
-        let stored = |number| with_key(number, |at| format_1::stored(at, &record(number)));
-        let flushed: Vec<_> = (RECORDS..RECORDS + LARGE).map(stored).collect();
-        let logged: Vec<_> = (0..RECORDS).map(stored).collect();
-        return format_1::write(folder, &flushed, &logged);
-    }
+fn fill(folder: &Path) {
     let engine = DiskEngine::open(folder).expect("opened");
     let write = |number| {
         let bytes = record(number);
@@ -111,13 +103,8 @@ fn places(length: usize) -> Vec<usize> {
 
 #[test]
 fn changed_byte_is_reported_or_harmless_and_never_fatal() {
-    change_bytes(1);
-    change_bytes(2);
-}
-
-fn change_bytes(format: u32) {
     let original = folder();
-    fill(original.path(), format);
+    fill(original.path());
     let all = numbers().count() as u64;
     assert_eq!(readable(original.path()), Ok(all));
     assert_eq!(readable(original.path()), Ok(all));
@@ -139,13 +126,8 @@ fn change_bytes(format: u32) {
 
 #[test]
 fn missing_file_is_reported_or_harmless() {
-    assert!(missed_files(1) >= 6, "manifests, tables, the mark, the version and the journal are missed");
-    assert!(missed_files(2) >= 4, "the manifest, tables, the mark and segments are missed");
-}
-
-fn missed_files(format: u32) -> usize {
     let original = folder();
-    fill(original.path(), format);
+    fill(original.path());
     let all = numbers().count() as u64;
     assert_eq!(readable(original.path()), Ok(all));
     let mut named = 0;
@@ -160,27 +142,22 @@ fn missed_files(format: u32) -> usize {
                 named += 1;
                 let name = gone.display().to_string();
                 // Without the newest file of a log, the number of the last batch is too low.
-                let is_log = [".log", ".seg", ".jnl"].iter().any(|suffix| name.ends_with(suffix));
+                let is_log = name.ends_with(".seg");
                 assert!(place == name || is_log, "{name} was gone, and {place}: {detail}");
                 assert!(detail.contains("gone") || is_log && detail.contains("lost"), "{detail}");
             }
             Err(other) => panic!("{} was gone: {other}", gone.display()),
         }
     }
-    named
+    assert!(named >= 4, "the manifest, tables, the mark and segments are missed");
 }
 
 #[test]
 fn missing_folder_is_reported() {
-    miss_folders(1, &["records/keyspaces/0"]);
-    miss_folders(2, &[]);
-}
-
-fn miss_folders(format: u32, more: &[&str]) {
     let original = folder();
-    fill(original.path(), format);
+    fill(original.path());
     for gone in
-        ["log", "records/keyspaces", "records/keyspaces/1", "records/keyspaces/1/tables"].iter().chain(more)
+        ["log", "records/keyspaces", "records/keyspaces/1", "records/keyspaces/1/tables"]
     {
         let copied = folder();
         copy(original.path(), copied.path());
@@ -395,33 +372,11 @@ fn interrupted_first_start_continues_from_any_step() {
 }
 
 #[test]
-fn store_of_format_1_with_an_unfinished_version_is_created_again() {
-    for length in [0, 3] {
-        let folder = folder();
-        format_1::write(folder.path(), &[], &[]);
-        let cut = || {
-            let version = folder.path().join("records/version");
-            let file =
-                std::fs::File::options().write(true).open(version).expect("the creation ended with it");
-            file.set_len(length).expect("it is cut");
-        };
-        cut();
-        let engine = DiskEngine::open(folder.path()).expect("it had no records");
-        with_key(1, |at| engine.apply(&[Write { at, record: Some(b"kept") }])).expect("stored");
-        engine.sync().expect("synced");
-        drop(engine);
-        cut();
-        let damaged = DiskEngine::open(folder.path()).err().expect("its records are not thrown away");
-        assert!(matches!(damaged, Error::Damaged { .. }), "{damaged}");
-    }
-}
-
-#[test]
 fn interrupted_creation_of_the_store_is_repeated() {
     for left in ["", "keyspaces", "keyspaces/1/tables"] {
         let folder = folder();
         std::fs::create_dir_all(folder.path().join("records.unfinished").join(left)).expect("made");
-        fill(folder.path(), 2);
+        fill(folder.path());
         assert_eq!(readable(folder.path()), Ok(numbers().count() as u64));
         assert!(!folder.path().join("records.unfinished").exists());
     }
@@ -443,6 +398,6 @@ fn parsers_are_for_the_locked_versions_of_the_store() {
     let lock = include_str!("../../../../../Cargo.lock");
     for (name, version) in [("fjall", "3.1.13"), ("lsm-tree", "3.1.10")] {
         let locked = format!("name = \"{name}\"\nversion = \"{version}\"\n");
-        assert!(lock.contains(&locked), "compare journal.rs and manifest.rs with the new files of {name}");
+        assert!(lock.contains(&locked), "compare lsm_files.rs, and the fjall_store of slipring-migrate, with the new files of {name}");
     }
 }

@@ -127,34 +127,6 @@ fn store_reads_while_full_and_writes_again_once_there_is_room() {
 }
 
 #[test]
-fn store_of_format_1_reads_while_full_and_continues_in_a_segment_once_there_is_room() {
-    let Some(disk) = Disk::new(48) else { return };
-    let data = disk.path().join("data");
-    let stored = |number: u64| {
-        let key = number.to_be_bytes();
-        let at = RecordKey { bucket: BucketId(1), position: Position(number << 32), key: &key };
-        crate::format_1::stored(at, &noise(number, 10_000))
-    };
-    let logged: Vec<_> = (1..100).map(stored).collect();
-    crate::format_1::write(&data, &[stored(0)], &logged);
-    let log = data.join("log/0000000000000001.log");
-    let length = log.metadata().expect("a file").len();
-    disk.fill();
-    let engine = disk.open();
-    assert!((0..100).all(|number| has(&engine, number, 10_000)));
-    // The start may have freed a little room.
-    let end = (100..1_000).find(|number| put(&engine, *number, 10_000).is_err()).expect("the disk is full");
-    disk.empty();
-    until_writes_go_on(&engine);
-    put(&engine, end, 10_000).and_then(|()| engine.sync()).expect("there is room");
-    // A flush may have removed the old log by now. Nothing may append to it.
-    assert!(log.metadata().ok().is_none_or(|file| file.len() == length));
-    drop(engine);
-    let engine = disk.open();
-    assert!((0..=end).all(|number| has(&engine, number, 10_000)));
-}
-
-#[test]
 fn unlogged_writes_outlast_a_flush_that_finds_the_disk_full() {
     let Some(disk) = Disk::new(48) else { return };
     let engine = disk.open();

@@ -4,7 +4,6 @@
 
 mod damage;
 mod engines;
-mod format_1;
 mod full;
 mod sealed;
 mod start;

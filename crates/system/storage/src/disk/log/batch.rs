@@ -1,8 +1,8 @@
 //! A batch of writes as the body of a frame, and back.
 //!
 //! A *section* is a list of writes, which a sealed directory seals together. Each write has the length of its key (2 bytes), the
-//! length of its record (4), the key and the record, both in their stored form. A body of format 1 is one section. A body of
-//! format 2 has several, each after its length (4). A Raft entry has its own section there, so that it can be read alone.
+//! length of its record (4), the key and the record, both in their stored form. A body has several sections, each after
+//! its length (4). A Raft entry has its own section, so that it can be read alone.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::folder::Name;
-use super::frame::{ALIGNMENT, Header, MARKER_BYTES, end_marker, header_bytes};
+use super::frame::{ALIGNMENT, Header, HEADER_BYTES, MARKER_BYTES, end_marker};
 use crate::Write;
 use crate::disk::record::{self, PLACE_BYTES, SUM_BYTES, push_key, record_key};
 use crate::seal::Seal;
@@ -29,12 +29,11 @@ pub(super) struct Batch {
 
 impl Batch {
     pub(super) fn of(writes: &[Write<'_>], seal: Option<&Seal>) -> Self {
-        let body_start = header_bytes(true);
         let write_bytes =
             |write| SECTION_HEAD_BYTES + WRITE_HEAD_BYTES + key_bytes(write) + record_bytes(write);
         let body_bytes: usize = writes.iter().map(write_bytes).sum();
-        let mut bytes = Vec::with_capacity(body_start + body_bytes + ALIGNMENT + MARKER_BYTES);
-        bytes.resize(body_start, 0);
+        let mut bytes = Vec::with_capacity(HEADER_BYTES + body_bytes + ALIGNMENT + MARKER_BYTES);
+        bytes.resize(HEADER_BYTES, 0);
         let mut entries = SmallVec::new();
         for section in writes.chunk_by(|one, next| !adds_entry(one) && !adds_entry(next)) {
             bytes.extend_from_slice(&[0; SECTION_HEAD_BYTES]);
@@ -46,7 +45,7 @@ impl Batch {
                 entries.push(start..bytes.len());
             }
         }
-        let (_, body) = bytes.split_at(body_start);
+        let (_, body) = bytes.split_at(HEADER_BYTES);
         let header = Header { length: length_of(body), number: 0, sum: xxh3_64(body), synced: 0 };
         Self { bytes, header, entries }
     }
@@ -54,7 +53,7 @@ impl Batch {
     /// Completes the bytes for a place in a segment. Returns the offset of the next frame.
     pub(super) fn frame(&mut self, file: Name, offset: u64, number: u64, synced: u64) -> u64 {
         Header { number, synced, ..self.header }.encode(file, &mut self.bytes);
-        self.bytes.resize(self.header.frame_bytes(file), 0);
+        self.bytes.resize(self.header.frame_bytes(), 0);
         let end = offset + self.bytes.len() as u64;
         self.bytes.extend_from_slice(&end_marker(file, end));
         end
@@ -77,7 +76,7 @@ fn length_of(bytes: &[u8]) -> u32 {
     u32::try_from(bytes.len()).expect("batches are shorter than 4 GiB")
 }
 
-pub(super) fn push_section(writes: &[Write<'_>], seal: Option<&Seal>, bytes: &mut Vec<u8>) {
+fn push_section(writes: &[Write<'_>], seal: Option<&Seal>, bytes: &mut Vec<u8>) {
     let start = bytes.len();
     for write in writes {
         let key_bytes = u16::try_from(key_bytes(write)).expect("keys are shorter than 64 KiB");
@@ -96,13 +95,10 @@ pub(super) fn push_section(writes: &[Write<'_>], seal: Option<&Seal>, bytes: &mu
 }
 
 /// The sections of a body, each with its range within the frame.
-pub(super) fn sections(mut body: &[u8], is_segment: bool) -> impl Iterator<Item = (Range<usize>, &[u8])> {
-    let body_end = header_bytes(is_segment) + body.len();
+pub(super) fn sections(mut body: &[u8]) -> impl Iterator<Item = (Range<usize>, &[u8])> {
+    let body_end = HEADER_BYTES + body.len();
     std::iter::from_fn(move || {
-        let mut length = body.len();
-        if is_segment {
-            length = u32::from_le_bytes(*body.split_off(..SECTION_HEAD_BYTES)?.first_chunk()?) as usize;
-        }
+        let length = u32::from_le_bytes(*body.split_off(..SECTION_HEAD_BYTES)?.first_chunk()?) as usize;
         let start = body_end - body.len();
         let section = body.split_off(..length).filter(|section| !section.is_empty())?;
         Some((start..start + length, section))
@@ -110,7 +106,7 @@ pub(super) fn sections(mut body: &[u8], is_segment: bool) -> impl Iterator<Item 
 }
 
 /// A section in clear. `None` if it was changed, or if another key has sealed it.
-pub(super) fn open<'b>(section: &'b [u8], seal: Option<&Seal>) -> Option<Cow<'b, [u8]>> {
+pub(in crate::disk) fn open<'b>(section: &'b [u8], seal: Option<&Seal>) -> Option<Cow<'b, [u8]>> {
     match seal {
         Some(seal) => seal.batches.open_random(section).map(Cow::Owned),
         None => Some(Cow::Borrowed(section)),
@@ -118,7 +114,7 @@ pub(super) fn open<'b>(section: &'b [u8], seal: Option<&Seal>) -> Option<Cow<'b,
 }
 
 /// The writes of a section in clear. `None` if one is corrupt.
-pub(super) fn writes(mut section: &[u8]) -> Option<SmallVec<[Write<'_>; 4]>> {
+pub(in crate::disk) fn writes(mut section: &[u8]) -> Option<SmallVec<[Write<'_>; 4]>> {
     let mut writes = SmallVec::new();
     while !section.is_empty() {
         let (key_bytes, rest) = section.split_first_chunk()?;

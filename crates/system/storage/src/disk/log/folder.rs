@@ -16,9 +16,7 @@ use crate::files::{make_directory, sync_entries};
 /// What a file contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
-    /// Batches of format 1. The file ends with its last batch.
-    Appended,
-    /// Batches of format 2. The salt is random, so no client can store a value that passes for a batch after a reuse.
+    /// Batches. The salt is random, so no client can store a value that passes for a batch after a reuse.
     Segment { salt: u32 },
     /// A segment that is still being written ahead.
     Spare,
@@ -40,14 +38,9 @@ impl Name {
         matches!(self.kind, Kind::Segment { .. })
     }
 
-    pub(super) fn has_batches(self) -> bool {
-        self.is_segment() || self.kind == Kind::Appended
-    }
-
     fn parse(text: &str) -> Option<Self> {
         let (number, rest) = text.split_at_checked(16)?;
         let kind = match rest {
-            ".log" => Kind::Appended,
             ".spare" => Kind::Spare,
             ".entries" => Kind::Entries,
             ".index" => Kind::Index,
@@ -94,7 +87,6 @@ impl Folder {
 
     pub(super) fn path_of(&self, Name { number, kind }: Name) -> PathBuf {
         self.path.join(match kind {
-            Kind::Appended => format!("{number:016}.log"),
             Kind::Segment { salt } => format!("{number:016}-{salt:08x}.seg"),
             Kind::Spare => format!("{number:016}.spare"),
             Kind::Entries => format!("{number:016}.entries"),

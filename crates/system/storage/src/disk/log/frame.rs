@@ -1,11 +1,9 @@
 //! The frame around each batch in a file.
 //!
-//! | format | frame; bytes of little-endian numbers in brackets |
-//! |---|---|
-//! | 1 | length of the body (4), number (8), checksum of the body (8), checksum of these (4), body |
-//! | 2 | length (4), number (8), checksum of the body (8), last synced batch (8), checksum of these (4), body, padding |
+//! A frame has the length of its body (4 bytes), its number (8), the checksum of the body (8), the last synced batch (8), the
+//! checksum of these (4), the body, and padding. Numbers are little-endian.
 //!
-//! In format 2, each write ends with an *end marker*, which the next frame overwrites. A start that finds the marker knows that
+//! Each write ends with an *end marker*, which the next frame overwrites. A start that finds the marker knows that
 //! no later batch was synced. Headers and markers depend on the segment's name, so old content of the file never counts.
 
 use slipring_model::planted;
@@ -14,15 +12,12 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::folder::{Kind, LogFile, Name};
 use crate::Error;
 
+pub(super) const HEADER_BYTES: usize = 32;
 pub(super) const MARKER_BYTES: usize = 8;
 /// Frames in a segment begin at multiples of this. So a marker lies within one sector, and a search for headers is fast.
 pub(super) const ALIGNMENT: usize = 8;
 /// The smallest page of the system's cache. The death of a process can end a write between two pages.
 pub(super) const PAGE_BYTES: u64 = 4096;
-
-pub(super) const fn header_bytes(is_segment: bool) -> usize {
-    if is_segment { 32 } else { 24 }
-}
 
 /// The header of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,14 +28,14 @@ pub(super) struct Header {
     pub(super) number: u64,
     /// In a sealed log, the checksum is that of the sealed bytes. Otherwise it would tell something about the writes.
     pub(super) sum: u64,
-    /// The last batch that was synced when this one was written. 0 in format 1.
+    /// The last batch that was synced when this one was written.
     pub(super) synced: u64,
 }
 
 impl Header {
     /// Writes the header to the start of a frame.
     pub(super) fn encode(self, file: Name, frame: &mut [u8]) {
-        let (header, _) = frame.split_at_mut(header_bytes(file.is_segment()));
+        let (header, _) = frame.split_at_mut(HEADER_BYTES);
         let (fields, check) = header.split_last_chunk_mut().expect("a header ends with its checksum");
         let (length, numbers) = fields.split_at_mut(4);
         length.copy_from_slice(&self.length.to_le_bytes());
@@ -53,7 +48,7 @@ impl Header {
 
     /// The header at the start of `bytes`, if there is a whole one.
     pub(super) fn decode(file: Name, bytes: &[u8]) -> Option<Self> {
-        let (fields, check) = bytes.get(..header_bytes(file.is_segment()))?.split_last_chunk()?;
+        let (fields, check) = bytes.get(..HEADER_BYTES)?.split_last_chunk()?;
         if u32::from_le_bytes(*check) != checksum(file, fields) as u32 {
             return None;
         }
@@ -63,7 +58,7 @@ impl Header {
             length: u32::from_le_bytes(*length),
             number: numbers.next()?,
             sum: numbers.next()?,
-            synced: numbers.next().unwrap_or(0),
+            synced: numbers.next()?,
         })
     }
 
@@ -73,14 +68,13 @@ impl Header {
     }
 
     /// The length of the frame.
-    pub(super) fn frame_bytes(self, file: Name) -> usize {
-        let bytes = header_bytes(file.is_segment()) + self.length as usize;
-        if file.is_segment() { bytes.next_multiple_of(ALIGNMENT) } else { bytes }
+    pub(super) fn frame_bytes(self) -> usize {
+        (HEADER_BYTES + self.length as usize).next_multiple_of(ALIGNMENT)
     }
 
     /// The body of a frame, unless it is corrupt.
-    pub(super) fn body(self, file: Name, frame: &[u8]) -> Option<&[u8]> {
-        let body = frame.get(header_bytes(file.is_segment())..)?.get(..self.length as usize)?;
+    pub(super) fn body(self, frame: &[u8]) -> Option<&[u8]> {
+        let body = frame.get(HEADER_BYTES..)?.get(..self.length as usize)?;
         (xxh3_64(body) == self.sum).then_some(body)
     }
 }
@@ -103,9 +97,6 @@ pub(super) fn append_at(segment: &LogFile, offset: u64, bytes: &[u8]) -> Result<
 
 /// Makes `offset` the end of the batches in a file, and removes all that follows.
 pub(super) fn end_at(file: &LogFile, offset: u64) -> Result<(), Error> {
-    if !file.name.is_segment() {
-        return file.truncate(offset);
-    }
     file.truncate(offset + MARKER_BYTES as u64)?;
     file.write(offset, &end_marker(file.name, offset))
 }

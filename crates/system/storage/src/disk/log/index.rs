@@ -71,7 +71,7 @@ impl Index {
             } else if let Some(removed) = self.locations.remove(&place) {
                 self.bytes -= u64::from(removed.length);
             } else {
-                // Format 1 stores its entries in the tree, where they stay until they are removed.
+                // The migration from format 1 leaves its entries in the tree, where they stay until they are removed.
                 others.push(*write);
             }
         }

@@ -4,7 +4,7 @@ use std::io::{BufReader, Read};
 use std::ops::RangeInclusive;
 
 use super::folder::LogFile;
-use super::frame::{ALIGNMENT, Header, end_marker, header_bytes};
+use super::frame::{ALIGNMENT, HEADER_BYTES, Header, end_marker};
 use crate::Error;
 
 const BUFFER_BYTES: usize = 256 * 1024;
@@ -12,7 +12,7 @@ const BUFFER_BYTES: usize = 256 * 1024;
 /// What follows the last whole frame of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
-    /// The end marker; in format 1, the end of the file.
+    /// The end marker.
     Clean,
     /// A frame that is longer than the rest of the file.
     Unfinished,
@@ -49,19 +49,18 @@ impl<'f> Reader<'f> {
         let offset = self.offset;
         let left = (self.length - offset) as usize;
         self.frame.clear();
-        self.fill(left.min(header_bytes(name.is_segment())))?;
-        let is_clean =
-            if name.is_segment() { self.frame.starts_with(&end_marker(name, offset)) } else { left == 0 };
+        self.fill(left.min(HEADER_BYTES))?;
+        let is_clean = self.frame.starts_with(&end_marker(name, offset));
         let header = match Header::decode(name, &self.frame) {
             _ if is_clean => return Ok(Err(End::Clean)),
-            None if left < header_bytes(name.is_segment()) => return Ok(Err(End::Unfinished)),
+            None if left < HEADER_BYTES => return Ok(Err(End::Unfinished)),
             None => return Ok(Err(End::Corrupt)),
             Some(header) if header.number > last + 1 => return Ok(Err(End::Gap)),
-            Some(header) if header.frame_bytes(name) > left => return Ok(Err(End::Unfinished)),
+            Some(header) if header.frame_bytes() > left => return Ok(Err(End::Unfinished)),
             Some(header) => header,
         };
-        self.fill(header.frame_bytes(name))?;
-        let Some(body) = header.body(name, &self.frame) else { return Ok(Err(End::Corrupt)) };
+        self.fill(header.frame_bytes())?;
+        let Some(body) = header.body(&self.frame) else { return Ok(Err(End::Corrupt)) };
         self.offset += self.frame.len() as u64;
         Ok(Ok(Frame { number: header.number, offset, bytes: &self.frame, body }))
     }
@@ -75,7 +74,7 @@ impl<'f> Reader<'f> {
 
 /// The header at the start of a file, if there is one.
 pub(super) fn first_header(file: &LogFile) -> Result<Option<Header>, Error> {
-    let length = file.length()?.min(header_bytes(file.name.is_segment()) as u64);
+    let length = file.length()?.min(HEADER_BYTES as u64);
     Ok(Header::decode(file.name, &file.read(0, length)?))
 }
 
@@ -88,8 +87,8 @@ pub(super) fn last_header(
     let length = segment.length()?;
     let mut found = None;
     for start in (offset..length).step_by(BUFFER_BYTES) {
-        let piece = segment.read(start, (length - start).min((BUFFER_BYTES + header_bytes(true)) as u64))?;
-        for bytes in piece.windows(header_bytes(true)).step_by(ALIGNMENT) {
+        let piece = segment.read(start, (length - start).min((BUFFER_BYTES + HEADER_BYTES) as u64))?;
+        for bytes in piece.windows(HEADER_BYTES).step_by(ALIGNMENT) {
             if Header::peek_number(bytes).is_some_and(|number| numbers.contains(&number)) {
                 // Many places are tried, so a checksum of 4 bytes would not be proof enough.
                 let is_plausible = |header: &Header| header.synced < header.number;

@@ -61,7 +61,7 @@ struct Progress {
 }
 
 impl Recovery<'_> {
-    /// Returns the end of the log. Unless it has a failure, it lies in a segment, and all its batches are synced and marked.
+    /// Returns the end of the log. Unless it has a failure, all its batches are synced and marked.
     pub(super) fn run(mut self) -> Result<Tail, Error> {
         let files = self.files()?;
         let progress = self.replay(&files)?;
@@ -77,24 +77,14 @@ impl Recovery<'_> {
         }
         // On a disk that takes no writes, the node still reads.
         tail.failure = progress.failure.or_else(|| self.cut(&files, &tail, is_torn).err());
-        if tail.failure.is_none() && !tail.file.name.is_segment() {
-            tail.failure = self.leave_format_1(&mut tail).err();
-        }
         Ok(tail)
-    }
-
-    /// Continues in a new segment. The files of format 1 stay until the next flush, so nothing is copied.
-    fn leave_format_1(&mut self, tail: &mut Tail) -> Result<(), Error> {
-        tail.next = Some(self.supply.prepare(Demand::default(), false)?);
-        tail.roll(tail.last);
-        Ok(())
     }
 
     /// The files to replay, at least one.
     fn files(&mut self) -> Result<Vec<Name>, Error> {
         let first = self.flushed.segment;
         let mut files = self.folder.names()?;
-        files.retain(|name| name.has_batches() && name.number >= first);
+        files.retain(|name| name.is_segment() && name.number >= first);
         if first > 0 && files.first().is_none_or(|name| name.number != first) {
             return Err(damaged(&self.folder.path, &format!("its segment {first} is gone")));
         }
@@ -110,14 +100,10 @@ impl Recovery<'_> {
             Progress { last: self.flushed.last, tail: start, stop: start, end: End::Clean, failure: None };
         for name in files {
             let file = self.folder.open(*name)?;
-            // Format 1 does not sync a file before its flush. A broken end does no harm if the tree has what it lacks.
+            // A broken end does no harm if the next file continues after the last whole batch.
             let continues = |first: Header| first.number <= progress.last + 1;
             if progress.end != End::Clean && !reader::first_header(&file)?.is_some_and(continues) {
                 continue;
-            }
-            // A log never returns to format 1.
-            if name.is_segment() && !progress.tail.file.is_segment() {
-                progress.tail = Cursor { file: *name, offset: 0 };
             }
             self.replay_file(&file, &mut progress)?;
         }
@@ -153,11 +139,11 @@ impl Recovery<'_> {
 
     fn apply(&mut self, file: &LogFile, frame: &Frame<'_>) -> Result<(), Error> {
         let foreign = || damaged(&self.folder.path, "a batch belongs to another directory, or was changed");
-        for (range, section) in batch::sections(frame.body, file.name.is_segment()) {
+        for (range, section) in batch::sections(frame.body) {
             let clear = batch::open(section, self.seal).ok_or_else(foreign)?;
             let writes = batch::writes(&clear).ok_or_else(foreign)?;
-            let location = file.name.is_segment().then(|| Location::new(file.name, frame.offset, range));
-            self.memtable.insert(&self.applied.index.apply(&writes, location.into_iter()));
+            let location = Location::new(file.name, frame.offset, range);
+            self.memtable.insert(&self.applied.index.apply(&writes, std::iter::once(location)));
         }
         self.memtable.count_logged(frame.bytes.len() as u64);
         self.applied.last = frame.number;
@@ -170,7 +156,7 @@ impl Recovery<'_> {
         let point = FlushPoint {
             last: self.applied.last,
             unlogged: self.applied.unlogged,
-            segment: if file.name.is_segment() { file.name.number } else { 0 },
+            segment: file.name.number,
             index: index::save(self.folder, &self.applied.index.rows())?,
         };
         Ok(point.encode())
@@ -185,25 +171,15 @@ impl Recovery<'_> {
         let mut newest = None;
         for name in files.iter().filter(|name| **name >= tail.file) {
             let file = self.folder.open(*name)?;
-            let found = if name.is_segment() {
-                let offset = if *name == tail.file { tail.offset } else { 0 };
-                reader::last_header(&file, offset, &(last + 1..=last + BATCHES_MAX))?
-            } else {
-                reader::first_header(&file)?.filter(|header| header.number > last)
-            };
-            newest = found.or(newest);
+            let offset = if *name == tail.file { tail.offset } else { 0 };
+            newest = reader::last_header(&file, offset, &(last + 1..=last + BATCHES_MAX))?.or(newest);
         }
         let was_complete = if self.mark.is_of_this_boot() {
-            // The death of a process interrupts only its last write. In format 1, the file then ends within that write.
+            // The death of a process interrupts only its last write.
             newest.is_some_and(|header| header.number > last + 1)
-                || !stop.file.is_segment() && matches!(end, End::Corrupt | End::Gap)
         } else {
             newest.is_some_and(|header| header.synced > last)
         };
-        if was_complete && end == End::Gap && stop.offset == 0 && !stop.file.is_segment() {
-            let before = Name { number: stop.file.number.saturating_sub(1), ..stop.file };
-            return Err(damaged(&self.folder.path_of(before), "it is gone"));
-        }
         if was_complete && matches!(end, End::Corrupt | End::Unfinished) {
             let detail = format!("the batch at byte {} is corrupt", stop.offset);
             return Err(damaged(&self.folder.path_of(stop.file), &detail));
@@ -213,7 +189,7 @@ impl Recovery<'_> {
             let detail = format!("it has lost its last writes, {} batches or more", required - last);
             return Err(damaged(&self.folder.path, &detail));
         }
-        Ok(end != End::Clean && files.iter().any(|name| name.is_segment()))
+        Ok(end != End::Clean)
     }
 
     /// Removes all that follows the tail for good, because the numbers of those batches are used again.

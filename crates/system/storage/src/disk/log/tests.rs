@@ -9,8 +9,7 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 
-use super::folder::{Kind, LogFile};
-use super::frame::{Header, header_bytes};
+use super::folder::LogFile;
 use super::*;
 
 const SEGMENT_BYTES: u64 = 8192;
@@ -122,25 +121,6 @@ impl Disk {
         self.open(Boot::Same).unwrap()
     }
 
-    /// Adds a file of format 1 with these entries, and returns its path. No mark covers them.
-    fn write_format_1(&self, indexes: RangeInclusive<u64>) -> PathBuf {
-        let file = Folder::at(self.path("log")).unwrap().create(Kind::Appended, |_| Ok(())).unwrap();
-        for index in indexes {
-            let entry = entry(index);
-            let last = index.to_le_bytes();
-            let writes =
-                [Write { at: at(index), record: Some(&entry) }, Write { at: LAST, record: Some(&last) }];
-            let mut body = Vec::new();
-            batch::push_section(&writes, self.seal.as_deref(), &mut body);
-            let sum = xxhash_rust::xxh3::xxh3_64(&body);
-            let mut frame = vec![0; header_bytes(false)];
-            Header { length: body.len() as u32, number: index, sum, synced: 0 }.encode(file.name, &mut frame);
-            frame.extend(body);
-            file.write(file.length().unwrap(), &frame).unwrap();
-        }
-        file.path
-    }
-
     /// Starts with other content in a file, and then restores the mark. Returns the last entry and the torn tails.
     fn start_with(&self, path: &Path, content: &[u8], boot: Boot) -> Option<(u64, u64)> {
         let mark = std::fs::read(self.path("mark")).unwrap();
@@ -243,49 +223,6 @@ fn flipped(bytes: &[u8], place: usize) -> Vec<u8> {
 /// Each byte near the ends of three frames, and some between.
 fn places(frame: usize) -> impl Iterator<Item = usize> {
     (0..3 * frame).filter(move |place| (place + 40) % frame < 100 || place % 97 == 0)
-}
-
-#[test]
-fn format_1_tells_a_crash_from_damage() {
-    let disk = Disk::new();
-    let path = disk.write_format_1(1..=3);
-    let whole = std::fs::read(&path).unwrap();
-    let start_with = |content: &[u8], boot| {
-        let started = disk.start_with(&path, content, boot);
-        let segments = disk.files("seg");
-        assert_eq!(segments.len(), usize::from(started.is_some()), "only a start adds a segment");
-        for segment in segments {
-            std::fs::remove_file(segment).unwrap();
-        }
-        started
-    };
-    let frame = whole.len() / 3;
-    for place in places(frame) {
-        let before = Some(((place / frame) as u64, 0));
-        for boot in [Boot::Same, Boot::Next] {
-            assert_eq!(start_with(&whole[..place], boot), before, "cut at {place}");
-            assert_eq!(disk.bytes() as usize, place / frame * frame, "the rest is cut off");
-        }
-        assert_eq!(start_with(&flipped(&whole, place), Boot::Same), None, "byte {place}");
-        assert_eq!(start_with(&flipped(&whole, place), Boot::Next), before, "byte {place}");
-    }
-    Mark::open(&disk.path("mark")).unwrap().synced(3).unwrap();
-    assert_eq!(start_with(&flipped(&whole, 2 * frame), Boot::Next), None, "format 1 marks each sync");
-}
-
-#[test]
-fn file_of_format_1_gets_no_batch_and_goes_with_the_first_flush() {
-    let disk = Disk::sealed();
-    let path = disk.write_format_1(1..=3);
-    let before = std::fs::read(&path).unwrap();
-    let node = disk.start();
-    assert_eq!(node.append(), 4);
-    node.sync();
-    assert!(std::fs::read(&path).unwrap() == before);
-    let node = disk.start();
-    node.flush();
-    assert!(!path.exists());
-    assert_eq!(disk.start().check(), Ok(()));
 }
 
 #[test]
@@ -438,25 +375,17 @@ fn flush_during_a_replay_keeps_the_entries() {
 
 #[test]
 fn missing_file_is_reported() {
-    for suffix in ["log", "seg"] {
-        let disk = Disk::new();
-        if suffix == "seg" {
-            let node = disk.start();
-            while node.append() < 3 {
-                drop(node.log.roll().unwrap());
-            }
-        } else {
-            for index in 1..=3 {
-                disk.write_format_1(index..=index);
-            }
-        }
-        for path in &disk.files(suffix)[..2] {
-            std::fs::rename(path, disk.path("aside")).unwrap();
-            let error = disk.open(Boot::Same).err().unwrap();
-            assert!(matches!(error, Error::Damaged { .. }), "{error}");
-            assert!(suffix == "seg" || error == folder::damaged(path, "it is gone"), "{error}");
-            std::fs::rename(disk.path("aside"), path).unwrap();
-        }
+    let disk = Disk::new();
+    let node = disk.start();
+    while node.append() < 3 {
+        drop(node.log.roll().unwrap());
+    }
+    drop(node);
+    for path in &disk.files("seg")[..2] {
+        std::fs::rename(path, disk.path("aside")).unwrap();
+        let error = disk.open(Boot::Same).err().unwrap();
+        assert!(matches!(error, Error::Damaged { .. }), "{error}");
+        std::fs::rename(disk.path("aside"), path).unwrap();
     }
 }
 

@@ -7,9 +7,7 @@ use std::sync::Arc;
 use slipring_model::{BucketId, Position};
 
 use super::*;
-use crate::disk::record::{seal, store_key};
 use crate::disk::sizes::Sizes;
-use crate::disk::store::COUNT_KEY;
 use crate::disk::tests::open_with;
 use crate::seal::Seal;
 use crate::{RecordKey, Write};
@@ -203,63 +201,6 @@ fn store_equals_a_map_whichever_step_a_stop_interrupts() {
             }
             store.assert_whole(0..400);
         }
-    }
-}
-
-/// fjall writes overlapping tables, as it did for release 0.1.2.
-fn write_format_1(folder: &Path, rng: &mut fastrand::Rng) -> BTreeMap<u64, Vec<u8>> {
-    let database = fjall::Database::builder(folder.join("records")).worker_threads_unchecked(0).open();
-    let database = database.expect("a store");
-    let keyspace = database.keyspace("records", fjall::KeyspaceCreateOptions::default).expect("a keyspace");
-    let mut model = BTreeMap::new();
-    for flush in 0..12_u8 {
-        let mut table = keyspace.start_ingestion().expect("a table");
-        table.write(COUNT_KEY, 0_u64.to_be_bytes()).expect("written");
-        for key in 0..200 {
-            match rng.u8(..20) {
-                0 => {
-                    table.write_tombstone(store_key(at(key))).expect("written");
-                    model.remove(&key);
-                }
-                kind @ 1..4 => {
-                    let record = vec![flush; if kind == 1 { 40_000 } else { 500 }];
-                    let mut sealed = Vec::new();
-                    seal(&record, &mut sealed);
-                    table.write(store_key(at(key)), sealed).expect("written");
-                    model.insert(key, record);
-                }
-                _ => {}
-            }
-        }
-        table.finish().expect("flushed");
-        if flush == 5 {
-            keyspace.major_compact().expect("compacted");
-        }
-    }
-    model
-}
-
-#[test]
-fn store_of_format_1_keeps_all_records_when_a_flush_or_a_compaction_migrates_it() {
-    for begins_with_flush in [true, false] {
-        let folder = folder();
-        let model = write_format_1(folder.path(), &mut fastrand::Rng::with_seed(7));
-        let mut store = Store::open(folder.path(), TINY, None, model);
-        store.assert_whole(0..200);
-        store.write(7, Some(40_000));
-        if begins_with_flush {
-            store.records.flush(&AtomicBool::new(false)).expect("flushed");
-        } else {
-            crate::disk::tests::compact_fully(&store.records).expect("compacted");
-        }
-        assert!(store.records.tree.view.load().version.tables().any(|table| table.value_file_bytes > 0));
-        assert!(!folder.path().join("records/version").exists());
-        let Store { records, model, .. } = store;
-        drop(records);
-        let mut store = Store::open(folder.path(), TINY, None, model);
-        store.assert_whole(0..200);
-        store.fill(2_000, 1_000);
-        store.assert_whole(0..200);
     }
 }
 

@@ -233,11 +233,6 @@ fn acknowledged_entries_survive_a_power_failure_at_each_step() {
     let seeds = std::env::var("SLIPRING_TEST_LOSSES").map_or(3, |seeds| seeds.parse().unwrap());
     for seed in 0..seeds {
         let disk = if seed % 2 == 0 { Disk::new() } else { Disk::sealed() };
-        // The start then includes the step from format 1 to segments.
-        if seed % 4 < 2 {
-            disk.write_format_1(1..=20);
-            disk.acknowledged.set(20);
-        }
         assert_eq!(survive_each_step(&disk, seed), Ok(()));
     }
 }

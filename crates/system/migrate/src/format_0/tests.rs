@@ -5,11 +5,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use fjall::{Database, KeyspaceCreateOptions};
 use slipring_model::Position;
+use slipring_storage::DataDir;
+use slipring_storage::raw::Mark;
 use tempfile::TempDir;
 
 use super::*;
-use crate::DataDir;
-use crate::mark::Mark;
+use crate::claim;
 
 const IDENTITY: &[u8] = b"sixteen bytes...";
 /// Format 1 takes this key for the name of a cell, unless it is escaped.
@@ -48,7 +49,7 @@ fn format_0() -> (TempDir, Records) {
 /// Starts as a node does. Returns the records by key, and the reports.
 fn start(directory: &Path) -> (Records, Vec<Migrated>) {
     let (mut records, mut reports) = (Records::new(), Vec::new());
-    let claimed = DataDir::claim_reporting(directory, None, &mut |step| reports.push(step)).expect("claimed");
+    let claimed = claim(directory, None, &mut |step| reports.push(step)).expect("claimed");
     let engine = claimed.disk().expect("records");
     claimed.settle(IDENTITY).expect("its own records");
     let note = &mut |position, name: &[u8], record: Option<&[u8]>| {
@@ -65,7 +66,7 @@ fn start(directory: &Path) -> (Records, Vec<Migrated>) {
 /// Ends a migration at one of its reports.
 fn interrupt(directory: &Path, mut reports: usize) {
     let report = &mut |_| reports = reports.checked_sub(1).expect("the planted end");
-    assert!(catch_unwind(AssertUnwindSafe(|| DataDir::claim_reporting(directory, None, report))).is_err());
+    assert!(catch_unwind(AssertUnwindSafe(|| claim(directory, None, report))).is_err());
 }
 
 #[test]
@@ -79,10 +80,8 @@ fn records_are_migrated_once() {
 #[test]
 fn build_without_the_reader_rejects_only_old_directories() {
     let is_rejected = |directory: &Path| {
-        crate::old_formats::reject(directory).is_err_and(|error| error.to_string().contains("`old-formats`"))
+        DataDir::claim(directory).is_err_and(|error| error.to_string().contains("`old-formats`"))
     };
-    assert_eq!(crate::old_formats::reject(tempfile::tempdir().expect("a folder").path()), Ok(()));
-
     let (folder, _) = format_0();
     let directory = folder.path();
     assert!(is_rejected(directory));
@@ -93,7 +92,7 @@ fn build_without_the_reader_rejects_only_old_directories() {
     rename(&directory.join(OLD), &directory.join(DATA)).expect("renamed");
 
     start(directory);
-    assert_eq!(crate::old_formats::reject(directory), Ok(()));
+    assert!(!is_rejected(directory));
 }
 
 #[test]
@@ -140,7 +139,8 @@ fn damaged_record_stays_damaged() {
 #[test]
 fn directory_that_a_release_without_migration_tried_is_migrated() {
     let (folder, records) = format_0();
-    drop(DiskEngine::open(&folder.path().join(DATA)).expect("it opens, and finds no owner later"));
+    std::fs::create_dir(folder.path().join("data/log")).expect("created");
+    std::fs::write(folder.path().join("data/log/0000000000000001.log"), b"").expect("written");
     assert!(start(folder.path()).0 == records);
 }
 
@@ -154,7 +154,7 @@ fn later_format_without_its_owner_is_not_migrated() {
     for name in ["format", "data/owner"] {
         std::fs::remove_file(folder.path().join(name)).expect("removed");
     }
-    let settled = DataDir::claim(folder.path()).expect("claimed").settle(IDENTITY);
+    let settled = claim(folder.path(), None, &mut |_| {}).expect("claimed").settle(IDENTITY);
     assert!(matches!(settled, Err(Error::ForeignRecords { .. })), "{settled:?}");
 }
 
@@ -165,16 +165,3 @@ fn hints_keep_their_head() {
     assert_eq!(name, [&key[..HINT_HEAD_BYTES], &record_name::of_key(AWKWARD)].concat());
 }
 
-#[test]
-fn format_file_is_read_however_it_was_saved() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let check = |text: &str| {
-        std::fs::write(folder.path().join("format"), text).expect("written");
-        format::check(folder.path())
-    };
-    assert!(
-        ["1", "2", "3", "1\r\n", "\u{feff}1\n", "\n 1 \n"].into_iter().all(|text| check(text) == Ok(true))
-    );
-    assert!(matches!(check("4\nmore"), Err(Error::NewerFormat { format: 4, .. })));
-    assert!(["", "0", "one"].into_iter().all(|text| matches!(check(text), Err(Error::UnknownFormat { .. }))));
-}

@@ -5,17 +5,20 @@
 //!
 //! Invariant: at any instant, the old records or the new ones are whole and synced.
 
+mod source;
+
 use std::borrow::Cow;
-use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use slipring_model::{BucketId, record_name};
+use slipring_storage::raw::{
+    self, DATA, FIRST_START, FORMAT_0_RECORDS as OLD, META, OWNER, sync_folders, write,
+};
+use slipring_storage::{DiskEngine, Engine, Error, MetaStore, RecordKey, Write};
 
-use crate::disk::Format0;
-use crate::files::{DATA, FIRST_START, META, OWNER, sync_entries, sync_folders, write};
-use crate::old_formats::OLD;
-use crate::{DiskEngine, Engine, Error, MetaStore, Migrated, RecordKey, Write, format};
+use crate::Migrated;
+use crate::files::{exists, free_bytes, remove, rename, size};
+use source::Format0;
 
 /// The folder of the new records until they are whole.
 const NEW: &str = "data-new";
@@ -35,10 +38,10 @@ const PIECE_BYTES: usize = 4 * 1024 * 1024;
 const LOG_BYTES_MAX: u64 = 256 * 1024 * 1024;
 const SPARE_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Migrates a locked directory if it has format 0, or finishes an interrupted migration. `is_named`: it has a format file.
-pub(crate) fn run(directory: &Path, is_named: bool, report: &mut dyn FnMut(Migrated)) -> Result<(), Error> {
+/// Migrates a locked directory if it has format 0, or finishes an interrupted migration.
+pub(crate) fn migrate(directory: &Path, report: &mut dyn FnMut(Migrated)) -> Result<(), Error> {
     let (data, new, old) = (directory.join(DATA), directory.join(NEW), directory.join(OLD));
-    if !is_named && is_format_0(directory)? {
+    if !raw::names_format(directory)? && is_format_0(directory)? {
         copy_if_room(directory, report)?;
         rename(&data, &old)?;
     }
@@ -48,7 +51,7 @@ pub(crate) fn run(directory: &Path, is_named: bool, report: &mut dyn FnMut(Migra
     if !exists(&data)? {
         rename(&new, &data)?;
     }
-    format::note(directory)?;
+    raw::note_format(directory)?;
     remove(&data.join(COPIED))?;
     remove(&old)
 }
@@ -64,8 +67,7 @@ fn copy_if_room(directory: &Path, report: &mut dyn FnMut(Migrated)) -> Result<()
     let (new, bytes) = (directory.join(NEW), size(&directory.join(DATA))?);
     // A quarter more is for tables that are being merged.
     let needed = bytes + bytes / 4 + bytes.min(LOG_BYTES_MAX) + SPARE_BYTES;
-    let disk = rustix::fs::statvfs(directory).map_err(|error| Error::io(directory, &error.into()))?;
-    let free = disk.f_bavail.saturating_mul(disk.f_frsize).saturating_add(size(&new)?);
+    let free = free_bytes(directory)?.saturating_add(size(&new)?);
     let no_room = |needed| Error::NoRoomToMigrate { place: directory.display().to_string(), needed, free };
     if free < needed {
         return Err(no_room(needed));
@@ -158,36 +160,6 @@ impl Copied {
 
 fn checksum(note: &[u8]) -> [u8; 8] {
     xxhash_rust::xxh3::xxh3_64(note).to_le_bytes()
-}
-
-fn exists(path: &Path) -> Result<bool, Error> {
-    path.try_exists().map_err(|error| Error::io(path, &error))
-}
-
-/// Renames a folder. The new name is on disk when this returns.
-fn rename(from: &Path, to: &Path) -> Result<(), Error> {
-    std::fs::rename(from, to).map_err(|error| Error::io(from, &error))?;
-    sync_entries(to.parent().unwrap_or(Path::new(".")))
-}
-
-/// Removes a file or a folder, if it exists.
-fn remove(path: &Path) -> Result<(), Error> {
-    match if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) } {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::io(path, &error)),
-        _ => Ok(()),
-    }
-}
-
-/// The bytes that a file or a folder takes on the disk; 0 if it does not exist.
-fn size(path: &Path) -> Result<u64, Error> {
-    let failed = |error: io::Error| Error::io(path, &error);
-    match path.metadata() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
-        Ok(folder) if folder.is_dir() => {
-            std::fs::read_dir(path).map_err(failed)?.map(|entry| size(&entry.map_err(failed)?.path())).sum()
-        }
-        file => Ok(file.map_err(failed)?.blocks() * 512),
-    }
 }
 
 #[cfg(test)]

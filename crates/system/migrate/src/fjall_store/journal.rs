@@ -12,12 +12,10 @@ use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
+use slipring_storage::Error;
+use slipring_storage::raw::RECORD_BYTES_MAX;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::Error;
-
-/// The most bytes of one sealed record. A longer record in a journal is damage.
-pub(crate) const RECORD_BYTES_MAX: u64 = 1 << 31;
 /// Follows the checksum at the end of a batch.
 const END_MAGIC: [u8; 4] = *b"FJL\x03";
 /// Type, compression, keyspace, and the lengths of key, value and stored value.

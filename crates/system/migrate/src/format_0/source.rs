@@ -4,19 +4,17 @@ use std::ops::Bound;
 use std::path::{Path, PathBuf};
 
 use fjall::{AbstractTree, Database, Keyspace};
+use slipring_storage::raw::{LOG, MANIFEST, Mark, RECORDS, record_key, unseal};
+use slipring_storage::{Error, RecordKey};
 
-use super::fjall_store::{failure, open_keyspace};
-use super::record::{record_key, unseal};
-use super::records::LOG;
-use super::store::{COUNT_KEY, MANIFEST, RECORDS, Store};
-use crate::mark::Mark;
-use crate::{Error, RecordKey, journal};
+use crate::files::exists;
+use crate::fjall_store::{COUNT_KEY, batches_in, failure, journal, open_keyspace};
 
 /// The migration reads each block once.
 const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 
 /// The open store of a directory in format 0.
-pub(crate) struct Format0 {
+pub(super) struct Format0 {
     dir: PathBuf,
     records: Keyspace,
     _database: Database,
@@ -27,17 +25,16 @@ impl Format0 {
     ///
     /// Only format 0 writes the store's journal. A log alone proves nothing, because a release without this migration creates
     /// one before it refuses the directory.
-    pub(crate) fn is_in(dir: &Path) -> Result<bool, Error> {
-        let is_of_fjall = Store::is_in(dir)? && !dir.join(RECORDS).join(MANIFEST).exists();
+    pub(super) fn is_in(dir: &Path) -> Result<bool, Error> {
+        let is_of_fjall = exists(&dir.join(RECORDS))? && !dir.join(RECORDS).join(MANIFEST).exists();
         Ok(is_of_fjall && (!dir.join(LOG).exists() || journal::has_batches(&dir.join(RECORDS))?))
     }
 
     /// Opens the store, and checks that it has lost no write.
-    pub(crate) fn open(dir: &Path) -> Result<Self, Error> {
+    pub(super) fn open(dir: &Path) -> Result<Self, Error> {
         let mark = Mark::open(&dir.join("mark"))?;
         let (database, records) = open_keyspace(dir, &mark, CACHE_BYTES)?;
-        let count = records.get(COUNT_KEY).map_err(|error| failure(dir, error))?;
-        let batches = count.and_then(|bytes| bytes.as_ref().try_into().ok()).map_or(0, u64::from_be_bytes);
+        let batches = batches_in(dir, &records)?;
         if batches < mark.floor() {
             let detail = format!("it has lost its last writes, {} batches or more", mark.floor() - batches);
             return Err(Error::Damaged { place: dir.display().to_string(), detail });
@@ -46,17 +43,17 @@ impl Format0 {
     }
 
     /// A number that rises with each write to the store.
-    pub(crate) fn version(&self) -> u64 {
+    pub(super) fn version(&self) -> u64 {
         self.records.tree.get_highest_seqno().unwrap_or(0)
     }
 
     /// The number of records, with overwritten and removed ones.
-    pub(crate) fn len_at_most(&self) -> u64 {
+    pub(super) fn len_at_most(&self) -> u64 {
         self.records.tree.approximate_len() as u64
     }
 
     /// Passes each record after the stored key `after` to `with`: its stored key, its place, and its bytes unless they are damaged.
-    pub(crate) fn each_after(
+    pub(super) fn each_after(
         &self,
         after: &[u8],
         with: &mut dyn FnMut(&[u8], RecordKey<'_>, Option<&[u8]>) -> Result<(), Error>,

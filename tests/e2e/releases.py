@@ -36,6 +36,9 @@ RELEASES = ARCHIVES / "releases"
 # The region of each node of a case. The node of the case `backup` is new, and restores it.
 REGIONS = {"regions": ["east", "east", "east", "west"], "stopped": ["east"], "sealed": ["east"], "backup": ["east"]}
 REGIONS |= {"scheduled": ["east"], "rewound": ["east"]}
+# The cases that `unfinished.py` writes.
+UNFINISHED_CASES = {name: ["east"] * 3 for name in ("held", "migrating", "prepared")}
+ALL_CASES = REGIONS | UNFINISHED_CASES
 STRONG_BUCKETS = ("strong", "sharded")
 KEY_BUCKETS = ("default", "world", *STRONG_BUCKETS)
 # No tombstone purge begins within an hour.
@@ -133,8 +136,8 @@ class Case(Data):
         super().__init__()
         self.folder = folder
         # The directories know their addresses. Other tests use none of these.
-        self.network = f"127.99.{list(REGIONS).index(folder.name)}"
-        self.nodes = [self.node(index, region) for index, region in enumerate(REGIONS[folder.name])]
+        self.network = f"127.99.{list(ALL_CASES).index(folder.name)}"
+        self.nodes = [self.node(index, region) for index, region in enumerate(ALL_CASES[folder.name])]
         self.reservation = socket.socket(type=socket.SOCK_DGRAM)
 
     def node(self, index, region):

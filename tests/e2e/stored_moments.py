@@ -136,7 +136,7 @@ def write(case):
     slipring("bucket", "rename", "live", "previous", node=node)
     model["previous"] = model.pop("live")
     case.keys(node, "default").run("SWAPDB", 3, numbers(node)["ledger"])
-    # Release 0.1.3 notes the new numbers only with its next upload, and restores the former ones until then.
+    # A release before 0.1.4 notes the new numbers only with its next upload, and restores the former ones until then.
     note_moment(case)
     edit(case, "relabelled")
     moments["relabelled"] = note_moment(case)

@@ -22,7 +22,6 @@ from test_room import RESERVE, SmallDisks
 from test_watch import events
 
 STRONG = ("--default-preset", "strong")
-HELD = (*STRONG, "--hold-upgrade")
 MIB = 1 << 20
 UNORDERED = ("hash", "set", "zset")
 LIKE_A_QUEUE = b"\0queue\x01" + b"\x01" * 40
@@ -204,8 +203,6 @@ def test_renamed_keys_are_restored_into_other_shards_and_converted(alone, tmp_pa
     db.flushdb(asynchronous=True)
     backup("restore", tmp_path, "--bucket", "default", node=node)
     assert contents(db) == expected
-    with running(1, *HELD) as held:
-        assert "upgrade finish" in refusal("restore", tmp_path, "--bucket", "default", node=held.nodes[0])
 
 
 def test_conversion_follows_a_list_that_is_renamed_meanwhile(alone):
@@ -227,88 +224,6 @@ def test_conversion_follows_a_list_that_is_renamed_meanwhile(alone):
         slipring("bucket", "convert", "default", "--set", "shards=8", node=node)
         wait_until("the new bucket migrates", lambda: metric(node, "shard_migrated_bytes_total") > 3 * MIB)
     assert (db.dbsize(), db.lrange(names[0], 0, -1)) == (1, expected)
-
-
-def test_migration_serves_and_survives_kills_backups_and_a_new_replica(tmp_path):
-    with running(3, *HELD) as cluster:
-        strong.wait_until_whole(cluster)
-        first = strong.leader(cluster, "default")
-        second, third = (node for node in cluster.nodes if node is not first)
-        db = strong.client(second, 0)
-        kinds = fill(db)
-        push(db, "jobs", 70)
-        db.setbit("bits", 100_000, 1)
-        Queue(second, "mails", "default").send("kept")
-        assert not renames_without_a_copy(first, db, "list")
-        expected = contents(db)
-        for node in cluster.nodes:
-            node.extra = tuple(flag for flag in node.extra if flag != "--hold-upgrade")
-        with events(second, "default/jobs") as watch, db.pipeline() as transaction:
-            transaction.watch("jobs")
-            slipring("upgrade", "finish", node=second)
-            wait_until("the status shows it", lambda: "migrates to the present" in json.dumps(strong.status(second)))
-            first.kill()
-            shutil.rmtree(first.data)
-            answered(lambda: db.llen("jobs"))
-            backup("create", tmp_path, node=second)
-            transaction.multi()
-            assert transaction.expire("jobs", 1000).execute() == [True]
-            assert next(event for event in watch if "key" in event)["expires_at_ms"]
-        db.persist("jobs")
-        first.join = second.peer
-        first.extra += ("--replace-self",)
-        first.start()
-        strong.wait_until_whole(cluster)
-        third.kill()
-        assert answered(lambda: contents(db)) == expected
-        wait_until("it ends", lambda: "migrates" not in json.dumps(strong.status(second)))
-        for key in (*kinds, "jobs"):
-            assert renames_without_a_copy(strong.leader(cluster, "default"), db, key)
-        assert [message["body"] for message in Queue(second, "mails", "default").receive()] == ["kept"]
-    with running(1, *STRONG) as other:
-        backup("restore", tmp_path, "--bucket", "default", node=other.nodes[0])
-        assert contents(strong.client(other.nodes[0], 0)) == expected
-
-
-@pytest.mark.parametrize("target", [("--preset", "durable"), ("--set", "shards=4")], ids=["quorum", "strong"])
-def test_conversion_takes_a_hash_that_is_half_migrated(target):
-    with running(1, *HELD) as cluster:
-        [node] = cluster.nodes
-        db = strong.client(node, 0)
-        for first in range(0, 30_000, 1000):
-            db.hset("hash", mapping={field: b"%900d" % field for field in range(first, first + 1000)})
-        expected = db.hgetall("hash")
-        slipring("upgrade", "finish", node=node)
-        wait_until("it migrates", lambda: metric(node, "shard_migrated_bytes_total"))
-        slipring("bucket", "convert", "default", *target, node=node)
-        assert db.hgetall("hash") == expected
-
-
-def test_migration_needs_no_room_for_a_second_copy():
-    with contextlib.closing(SmallDisks(1, (*RESERVE, *HELD))) as cluster:
-        [node] = cluster.nodes
-
-        def resize(mebibytes):
-            """Gives the disk so much room besides its reserve."""
-            subprocess.run(["mount", "-o", f"remount,size={16 + mebibytes}m", node.data], check=True)
-
-        def waits_on_a_full_disk():
-            # A shorter log and compactions make new room.
-            resize(shutil.disk_usage(node.data).used // MIB + 1)
-            return "waits for room" in slipring("status", node=node, check=False).stdout
-
-        resize(400)
-        db = strong.client(node, 0)
-        push(db, "jobs", 64)
-        expected = db.lrange("jobs", 0, -1)
-        assert not waits_on_a_full_disk()
-        slipring("upgrade", "finish", node=node)
-        wait_until("it waits", waits_on_a_full_disk)
-        assert db.lrange("jobs", 0, -1) == expected
-        resize(64 + 32)
-        wait_until("it ends", lambda: "migrates" not in json.dumps(strong.status(node)))
-        assert db.lrange("jobs", 0, -1) == expected
-        assert metric(node, "shard_migrated_bytes_total") > 64 * MIB
 
 
 def test_any_bytes_are_a_string(alone, tmp_path):

@@ -73,19 +73,6 @@ def node():
         yield cluster.nodes[0]
 
 
-def test_command_of_0_1_2_gets_only_records_that_format_1_has(node):
-    """That command would save a page or a splice as a plain string."""
-    bucket = Bucket(node, "strong", "--set", "shards=1")
-    # In postcard: the epoch 0, `Step::ShardPage`, the bucket, and then 0 for the shard, the position and the index.
-    question = bytes([0, 3, bucket.number, 0, 0, 0])
-    bucket.client.set("short", "a plain value")
-    status, body, _ = http(node, "POST", "/v1/backups/steps", data=question)
-    assert status == 200 and b"a plain value" in body
-    edit_pages(bucket.client, 1)
-    status, body, _ = http(node, "POST", "/v1/backups/steps", data=question)
-    assert status == 400 and b"with the cluster's release of slipring" in body
-
-
 def test_restore_brings_all_buckets_to_another_size(tmp_path):
     with running(3) as source, running(2) as target:
         old, new = source.nodes[0], target.nodes[1]

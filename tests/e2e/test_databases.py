@@ -449,13 +449,6 @@ def test_restore_shares_only_the_libraries_that_were_shared(dial, tmp_path):
         assert "does not share it" in error_of(wire.ask("FCALL", "planted", 0))
 
 
-def test_held_upgrade_shares_no_library(dial):
-    with running(1, *PROFILE, "--share-functions", "--hold-upgrade") as cluster:
-        first, second = (dial(cluster.nodes[0].redis_port, number) for number in range(2))
-        assert first.ask("FUNCTION", "LOAD", library("shop", 0)) == b"shop"
-        assert "upgrade has finished" in error_of(second.ask("FCALL", "shop", 0))
-
-
 def test_select_of_the_selected_database_may_stand_anywhere_in_a_transaction(connect):
     lines = "WATCH n|MULTI|SELECT 2|INCR n|SELECT 2|HSET h f v|SELECT 2|EXPIRE n 60|SELECT 2|EXEC"
     assert ask(connect(2), lines)[-1] == [OK, 1, OK, 1, OK, 1, OK]

@@ -14,8 +14,9 @@ import pytest
 
 import stored_keys
 import stored_moments
+import strong
 from backups import backup, running
-from conftest import BINARY, COMMAND_TIMEOUT, keep_logs, slipring, wait_until
+from conftest import BINARY, COMMAND_TIMEOUT, answered, keep_logs, slipring, wait_until
 from formats import ARCHIVES, CASES, SEALED, check, client, get, nodes_of, start
 from operated import metric
 from purging import OFTEN, explain, states, wait_until_purged
@@ -37,10 +38,13 @@ from releases import (
     wal_writes,
 )
 from stored_services import Functions, Names, call
+from test_backlogs import renames_without_a_copy
 from test_extremes import slow_disk
+from unfinished import LISTS, UNFINISHED
 
 FORMATS = sorted(int(path.name.split(".")[0]) for path in ARCHIVES.glob("*.tar.xz"))
-NEWEST_FORMAT = 3
+NEWEST_FORMAT = 4
+NEWEST_PROTOCOL = 15
 STORED = [(number, case) for number in FORMATS for case in [*CASES, *([SEALED] if number >= 1 else [])]]
 # This archive is from a build shortly before its release. The archive `0.1.3-47c1860f` is from the release itself.
 PREVIEW = "0.1.3"
@@ -49,6 +53,7 @@ RELEASED = sorted({path.name.removesuffix(".tar.xz") for path in RELEASES.glob("
 SINGLE_NODES = [("0.1.2", "sealed"), *((name, "stopped") for name in RELEASED)]
 with_schedule = pytest.mark.parametrize("release", [name for name in RELEASED if name != "0.1.2"], indirect=True)
 with_rewind = pytest.mark.parametrize("release", [name for name in RELEASED if name >= "0.1.4"], indirect=True)
+with_unfinished_work = pytest.mark.parametrize("release", [UNFINISHED / "0.1.4.tar.xz"], ids=["0.1.4"], indirect=True)
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount a disk")
 
 
@@ -153,25 +158,20 @@ def test_migrated_cluster_takes_a_new_node(unpack):
 
 
 @pytest.mark.parametrize("number", [0, 1])
-def test_upgrade_of_a_stopped_cluster_finishes_once_its_dead_member_is_removed(unpack, number):
-    *nodes, _dead = unpack(number, "cluster-killed")
-
-    def minimum_protocol():
-        return json.loads(get(nodes[0], "/v1/layout")[1]).get("floor", 0)
-
+def test_stopped_cluster_is_upgraded_without_its_dead_member(unpack, number):
+    *nodes, late = unpack(number, "cluster-killed")
     start_degraded(*nodes)
     check(nodes[0], "cluster-killed")
-    # Collections are stored in a form that the dead member's release cannot read.
+    assert json.loads(get(nodes[0], "/v1/cluster/upgrade")[1])["minimum"] == NEWEST_PROTOCOL
     assert client(nodes[0]).hset("hash", "field", "value") == 1
-    assert minimum_protocol() < 13
+    slipring("bucket", "rename", "lasting", "renamed", node=nodes[1])
+    slipring("bucket", "rename", "renamed", "lasting", node=nodes[1])
 
-    members = json.loads(get(nodes[0], "/v1/layout")[1])["nodes"]
-    [dead] = [member for member, entry in members.items() if entry.get("versions", {}).get("newest", 0) < 13]
-    slipring("remove", "--lost", dead, node=nodes[0])
-    wait_until("the upgrade finishes", lambda: minimum_protocol() >= 14)
-    assert client(nodes[1]).hgetall("hash") == {b"field": b"value"}
-    assert client(nodes[1]).delete("hash") == 1
-    check(nodes[1], "cluster-killed")
+    start([late])
+    nodes[0].kill()
+    assert answered(lambda: client(late).hgetall("hash")) == {b"field": b"value"}
+    assert client(late).delete("hash") == 1
+    check(late, "cluster-killed")
 
 
 def test_kills_during_a_migration_lose_nothing(unpack):
@@ -205,9 +205,9 @@ class Killer:
         number = node.data / "format"
         return number.exists() and int(number.read_text()), kinds
 
-    def kill_at_new_stage(self, node, *more):
+    def kill_at_new_stage(self, node):
         assert time.monotonic() < self.deadline, node.tail()
-        stage = (*self.stage(node), *more)
+        stage = self.stage(node)
         if stage in self.stages[node]:
             time.sleep(0.001)
             return False
@@ -234,14 +234,6 @@ class Killer:
             node.kill()
         setting.unlink()
         start(self.nodes)
-
-    def stop(self, node):
-        """Stops a node, which flushes its memtable. The first new table also counts as a stage."""
-        tables = set(node.data.glob(TABLES))
-        self.stages[node].add((*self.stage(node), False))
-        node.process.terminate()
-        while node.process.poll() is None:
-            self.kill_at_new_stage(node, not tables.issuperset(node.data.glob(TABLES)))
 
 
 @pytest.mark.parametrize(
@@ -278,11 +270,25 @@ def test_migration_waits_for_room_and_for_a_writable_disk(unpack):
         node.kill()
 
 
+@needs_root
+def test_migration_from_format_1_waits_for_room(unpack):
+    [node] = unpack(1, "killed")
+    with own_disk(node.data) as remount:
+        remount(f"size={shutil.disk_usage(node.data).used + 2**19}")
+        assert node.launch().process.wait(COMMAND_TIMEOUT) == 1 and "MiB of free space" in node.tail()
+        assert (node.data / "format").read_text() == "1\n"
+        remount("size=512m")
+        start([node])
+        check(node, "killed")
+        node.kill()
+
+
 @pytest.fixture(scope="module", params=RELEASED)
 def release(request, tmp_path_factory):
-    """The unpacked archive of a release."""
+    """The unpacked archive of a release. The parameter is its number, or the path of another archive."""
+    archive = RELEASES / f"{request.param}.tar.xz" if isinstance(request.param, str) else request.param
     folder = tmp_path_factory.mktemp("release")
-    subprocess.run(["tar", "-xf", RELEASES / f"{request.param}.tar.xz", "-C", folder], check=True)
+    subprocess.run(["tar", "-xf", archive, "-C", folder], check=True)
     yield folder
     shutil.rmtree(folder)
 
@@ -395,25 +401,17 @@ def test_regions_of_a_release_keep_every_kind_of_data(open_case):
 
 @pytest.mark.parametrize("release", ["0.1.2"], indirect=True)
 @pytest.mark.parametrize("name", ["stopped", "sealed", "regions"])
-def test_kills_until_the_old_wal_is_gone_keep_every_kind_of_data(open_case, name):
+def test_kills_during_the_migration_from_format_1_keep_every_kind_of_data(open_case, name):
     case = open_case(name)
     first = case.nodes[0]
     killer = Killer(case.nodes)
     killer.start()
     assert killer.kills >= len(case.nodes)
+    assert not any(path for node in case.nodes for path in node.data.glob(WAL_OF_FORMAT_1))
     case.converge()
     case.check(first)
     # The Raft logs now begin in the tables, and continue in segments.
     case.change(first)
-    if name == "regions":
-        # The archive has no strong bucket in the second region.
-        slipring("bucket", "create", "strong", "--preset", "strong", node=case.nodes[-1])
-    for node in case.nodes:
-        while any(node.data.glob(WAL_OF_FORMAT_1)):
-            # Only a change in a strong bucket makes a stop flush.
-            wait_until("it is written", partial(stored_keys.connect(node, "strong").set, "passing", 1, px=1))
-            killer.stop(node)
-            start([node])
     case.kill()
     start(case.nodes)
     case.converge()
@@ -524,6 +522,72 @@ def test_rewind_of_a_release_can_be_undone(open_case):
     for step in ("--undo", "--finish"):
         slipring("backup", "rewind", step, "--yes", node=node)
         case.check(node)
+
+
+@with_unfinished_work
+def test_held_upgrade_of_a_release_ends_with_every_kind_of_data(open_case):
+    case = open_case("held")
+    first, second, late = case.nodes
+    assert {(node.data / "format").read_text() for node in case.nodes} == {"2\n"}
+
+    # Without a majority, and with a hold, a node changes nothing that the release could not open.
+    first.launch()
+    wait_until("it names the next step", lambda: "start a majority" in first.log.read_text())
+    assert not first.ready.exists() and first.terminate() == 0
+    first.environment["SLIPRING_HOLD_UPGRADE"] = "true"
+    assert first.launch().process.wait(COMMAND_TIMEOUT) == 1 and "without --hold-upgrade" in first.tail()
+    del first.environment["SLIPRING_HOLD_UPGRADE"]
+    assert (first.data / "format").read_text() == "2\n"
+
+    start_degraded(first, second)
+    upgrade = call(first, "GET", "/v1/cluster/upgrade")
+    assert (upgrade["held"], upgrade["minimum"]) == (False, NEWEST_PROTOCOL)
+    start([late])
+    case.check(late)
+    case.change(first)
+    wait_until("its pages have moved", lambda: moves_no_page(case, "many pages"))
+    case.kill()
+    start(case.nodes)
+    case.check(second)
+    assert {(node.data / "format").read_text() for node in case.nodes} == {f"{NEWEST_FORMAT}\n"}
+
+
+def moves_no_page(case, key):
+    """Whether a collection of the bucket `strong` has the present format."""
+    leader = strong.leader(case, "strong")
+    return renames_without_a_copy(leader, stored_keys.connect(leader, "strong"), key)
+
+
+@with_unfinished_work
+def test_shard_continues_the_migration_of_a_release(open_case):
+    case = open_case("migrating")
+    start(case.nodes)
+
+    def migrated_bytes():
+        return sum(metric(node, "shard_migrated_bytes_total") for node in case.nodes)
+
+    # The release has moved more than a fifth of the lists, and less than all of them.
+    total = sum(len(element) for key in LISTS for element in case.expected["keys"]["strong"][key]["value"])
+    wait_until("it goes on", lambda: migrated_bytes() > total / 5)
+    wait_until("it ends", lambda: "migrates" not in json.dumps(strong.status(case.nodes[0])))
+    assert migrated_bytes() < total
+    assert all(moves_no_page(case, key) for key in LISTS)
+    case.check(case.nodes[0])
+
+
+@with_unfinished_work
+def test_prepared_transactions_of_a_release_end_as_they_were_decided(open_case):
+    case = open_case("prepared")
+    model = case.expected["keys"]["sharded"]
+    assert sum(entry["value"] == ["old", "decided"] for entry in model.values()) == 2
+    assert sum(contains(node, WAL, "open in shard") for node in case.nodes) >= 2
+    start(case.nodes)
+    case.check(case.nodes[0])
+    # No key has kept its lock.
+    keys = case.keys(case.nodes[1], "sharded")
+    for key in [key for key in model if key.startswith(("open:", "decided:"))]:
+        keys.delete(key)
+    case.check(case.nodes[2])
 
 
 def test_comparison_finds_each_loss(open_case):

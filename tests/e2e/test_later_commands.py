@@ -227,18 +227,3 @@ def test_conditions_use_the_latest_sibling_and_replace_all(cluster):
     transaction = "MULTI; SET {t}a 1 IFNE 2; INCR {t}a; DELIFEQ {t}a 2; DELEX {t}a; GET {t}a; EXEC"
     assert ask(transaction)[-1] == [OK, 2, 1, 0, NO_STRING]
     assert "on_conflict=latest" in error_of(wire.ask("HSET", "hash", "field", 1))
-
-
-def test_held_upgrade_stores_nothing_that_the_previous_release_lacks():
-    with running(1, "--profile", "redis", "--hold-upgrade") as cluster:
-        wire = Wire(cluster.nodes[0].redis_port)
-        add = ["XADD", "s", "MAXLEN", "~", 9, "IDMP", "p", 1, "*", "f", "v"]
-        gated = [add, ["EVAL", "return redis.call(unpack(ARGV))", 0, *add], ["FUNCTION", "LOAD", LIBRARY]]
-        for words in gated:
-            assert "upgrade finish" in error_of(wire.ask(*words)), words
-        assert wire.ask("XADD", "s", 1, "idmp", "v") == b"1-0"
-        assert wire.ask("FUNCTION", "LOAD", LIBRARY.replace("server.register", "redis.register")) == b"later"
-        assert wire.ask("FUNCTION", "FLUSH") == OK
-        slipring("upgrade", "finish", node=cluster.nodes[0])
-        wait_until("the upgrade has finished", lambda: not error_of(wire.ask(*add)))
-        assert [error_of(wire.ask(*words)) for words in gated] == [""] * 3

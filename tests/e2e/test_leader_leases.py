@@ -109,18 +109,3 @@ def test_flag_needs_strong_databases(tmp_path):
     ports = ("--peer-port", "0", "--redis-port", "0", "--http-port", "0", "--redis-cluster-port", "0")
     done = slipring("start", "--data", tmp_path / "data", *ports, "--lease-reads", check=False)
     assert done.returncode != 0 and "needs strong databases" in done.stderr
-
-
-def test_held_upgrade_admits_no_lease():
-    with running(1, "--hold-upgrade", "--default-preset", "strong") as cluster:
-        (node,) = cluster.nodes
-        for arguments in (
-            ("set", "default"),
-            ("create", "other", "--preset", "strong"),
-            ("create", "other", "--preset", "strong", "--number", "9"),
-            ("convert", "default", "--set", "shards=2"),
-        ):
-            done = slipring("bucket", *arguments, "--set", "reads=lease", node=node, check=False)
-            assert done.returncode != 0 and "upgrade" in done.stderr, arguments
-        slipring("upgrade", "finish", node=node)
-        slipring("bucket", "set", "default", "--set", "reads=lease", node=node)

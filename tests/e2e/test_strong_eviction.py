@@ -276,16 +276,6 @@ def test_configuration_changes_no_existing_cluster(tmp_path):
         assert limit_of(node, "default") == limit_of(node, "db2") == (None, None, None)
 
 
-def test_held_upgrade_admits_no_limit(tmp_path):
-    (tmp_path / "redis.conf").write_text(CONF)
-    with running(1, "--hold-upgrade", "--config", str(tmp_path / "redis.conf")) as cluster:
-        (node,) = cluster.nodes
-        assert limit_of(node, "default") == (None, None, None)
-        for arguments in (("set", "default"), ("create", "other", "--preset", "strong")):
-            done = slipring("bucket", *arguments, "--set", "max_bytes=1GB", node=node, check=False)
-            assert done.returncode != 0 and "upgrade" in done.stderr, arguments
-
-
 @pytest.mark.parametrize(
     ("settings", "advice"),
     [

@@ -18,26 +18,20 @@ import redis
 
 import stored_keys
 import strong
-from backups import backup, contents, refusal
+from backups import backup
 from conftest import BINARY, COMMAND_TIMEOUT, PATIENCE, Cluster, Node, answered, http, is_passing, slipring, wait_until
 from purging import described
 from releases import Data
-from stored_services import Grown
-from strong_clients import put, txn
-from test_across_shards import TRANSFER, A, B, pipelined
-from test_across_shards import create as sharded
-from test_backlogs import STRONG, fill, push, renames_without_a_copy
 from test_backup_moments import quiet_moment, wait_until_covered
 from test_history import History
-from wire import OK, error_of
 
 BEFORE = pathlib.Path(os.environ["SLIPRING_BINARY_BEFORE"])
 # The newest protocol versions of the last release and of this build.
-OLD_PROTOCOL = 13
-NEW_PROTOCOL = 14
+OLD_PROTOCOL = 14
+NEW_PROTOCOL = 15
 HOLD = "--hold-upgrade"
 # The kinds of data that the last release does not know.
-NEW_SERVICES = (Grown,)
+NEW_SERVICES = ()
 # The flags of a node that `Data` fills.
 FOR_ALL_DATA = ("--s3-port", "0", "--partition-bits", "3", "--request-timeout-ms", "60000", "--disk-reserve", "16MiB")
 FILLED = 5_000
@@ -455,26 +449,6 @@ def test_last_command_line_takes_and_restores_backups(current, tmp_path):
             data.saved().check(node)
 
 
-def test_last_command_line_backs_up_during_the_migration_of_its_data(tmp_path):
-    with contextlib.closing(Earlier(1, STRONG)) as cluster, contextlib.closing(Cluster(1, STRONG)) as successor:
-        [node] = cluster.nodes
-        db = strong.client(node, 0)
-        fill(db)
-        push(db, "jobs", 64)
-        old_backup("create", tmp_path, node=node)
-        restart_with(BINARY, node)
-        db = strong.client(node, 0)
-        wait_until("it migrates", lambda: "migrates" in old_slipring("status", node=node))
-        db.rename("zset", "renamed")
-        old_backup("create", tmp_path, node=node)
-        old_backup("restore", tmp_path, node=successor.nodes[0])
-        assert contents(strong.client(successor.nodes[0], 0)) == contents(db)
-        wait_until("it ends", lambda: "migrates" not in old_slipring("status", node=node))
-        assert renames_without_a_copy(node, db, "jobs")
-    with contextlib.closing(Earlier(1, STRONG)) as older:
-        assert "upgrade all nodes" in refusal("restore", tmp_path, node=older.nodes[0])
-
-
 def test_last_command_line_sets_a_schedule(current, tmp_path):
     first, second, _ = current.nodes
     number = strong.create(current, "ledger")
@@ -508,40 +482,29 @@ def test_last_command_line_exports_and_imports(current, tmp_path, preset, suffix
     assert stored_keys.read(stored_keys.connect(second, "copy")) == keys.model
 
 
-def test_rewind_to_a_moment_of_the_last_release_keeps_a_bucket_that_no_backup_had(tmp_path):
+def test_rewind_to_a_moment_of_the_last_release(tmp_path):
     with contextlib.closing(Earlier(1)) as cluster:
         [node] = cluster.nodes
         old_slipring("bucket", "create", "orders", "--preset", "strong", node=node)
         old_slipring("backup", "schedule", str(tmp_path), "--every", "1d", node=node)
         wait_until("a backup covers the present", lambda: json.loads(http(node, "GET", "/v1/backups")[1])["last"])
-        old_slipring("bucket", "create", "carts", node=node)
-        assert http(node, "PUT", "/v1/kv/carts/key", data=b"kept")[0] < 300
+        assert http(node, "PUT", "/v1/kv/orders/key", data=b"then")[0] < 300
         moment = quiet_moment()
         wait_until_covered(moment, tmp_path)
         restart_with(BINARY, node)
         wait_until_finished(cluster)
+        assert http(node, "PUT", "/v1/kv/orders/key", data=b"later")[0] < 300
         slipring("backup", "rewind", "--to", str(moment), "--yes", node=node)
         slipring("backup", "rewind", "--finish", node=node)
-        assert http(node, "GET", "/v1/kv/carts/key")[:2] == (200, b"kept")
+        assert http(node, "GET", "/v1/kv/orders/key")[:2] == (200, b"then")
 
 
-def test_member_of_the_last_release_keeps_requests_within_one_shard():
-    with contextlib.closing(Earlier(1, ("--request-timeout-ms", "10000"))) as cluster:
-        (old,) = cluster.nodes
-        for _ in range(2):
-            cluster.join(old.extra, BINARY)
-        cluster.wait_until_whole()
-        connect = sharded(cluster, "mixed")
-        hidden = "redis.call('SET', KEYS[1], 1) redis.call('SET', ARGV[1], 1)"
-        for index, node in enumerate(cluster.nodes):
-            wire = connect(index)
-            for words in (["MSET", A, 1, B, 1], ["RENAME", A, B], ["EVAL", TRANSFER, 2, A, B, 1]):
-                assert error_of(wire.ask(*words)).startswith("CROSSSLOT"), words
-            assert error_of(pipelined(wire, ["MULTI"], ["SET", A, 1], ["SET", B, 1], ["EXEC"])[-1])
-            assert error_of(wire.ask("EVAL", hidden, 1, A, B))
-            assert "hash tag" in txn(node, put(A, "1"), put(B, "1"), bucket="mixed", status=400)["message"]
-            assert wire.ask("DBSIZE") == 0
-        refused = slipring("bucket", "set", "mixed", "--set", "shards=auto", node=cluster.nodes[1], check=False)
-        assert refused.returncode == 1 and "upgrade" in refused.stderr, refused.stderr
-        restart_with(BINARY, old)
-        wait_until("an open connection may span shards", lambda: wire.ask("MSET", A, 1, B, 1) == OK)
+def test_this_command_line_takes_and_restores_backups_of_the_last_release(tmp_path):
+    data = Data()
+    with contextlib.closing(Earlier(1, FOR_ALL_DATA)) as cluster:
+        data.fill(cluster.nodes[0], omitted=NEW_SERVICES)
+        backup("create", tmp_path, node=cluster.nodes[0])
+    check_restored_by_last_release(data, tmp_path)
+    with contextlib.closing(Earlier(1, FOR_ALL_DATA)) as successor:
+        backup("restore", tmp_path, node=successor.nodes[0])
+        data.saved().check(successor.nodes[0])

@@ -15,6 +15,7 @@ from purging import client, states
 from regions import cut_off, regions
 from test_global import BUCKET, clients_of, nodes_of, scan, spread, wait_for_problem, wait_for_scans
 from upgrading import BEFORE, HOLD, NEW_PROTOCOL, OLD_PROTOCOL, assert_refused
+from upgrading_held import upgrade_together
 
 DEADLINE_MS = 4_000_000_000_000
 STORED = {
@@ -26,13 +27,14 @@ STORED = {
 }
 
 
-def earlier_in(*names):
-    """Lets the regions with these names start with the last release."""
+def earlier_in(*names, flags=()):
+    """Lets the regions with these names start with the last release, and with these flags."""
 
     def prepare(region, node):
         node.extra += ("--exchange-interval-ms", "500", "--partition-bits", "4", "--request-timeout-ms", "5000")
         if region in names:
             node.binary = BEFORE
+            node.extra += flags
 
     return prepare
 
@@ -99,7 +101,7 @@ def check_stored(clients, expected) -> None:
 
 
 def raise_scores(clients, score: int) -> None:
-    """This build has a merge rule for these writes that the last release cannot read. Each must reach every region."""
+    """A region that holds its upgrade to protocol 14 cannot read the merge rule of these writes. Each must reach every region."""
     for writer in clients:
         score += 1
         assert writer.zadd("record:high", {"ada": score}, gt=True, ch=True) == 1
@@ -152,35 +154,34 @@ def test_regions_keep_values_sums_and_ttls_through_a_rolling_upgrade():
         check_stored(clients, STORED | {"stored:count": b"211"})
 
 
-def test_earlier_region_shares_a_new_bucket_that_is_created_after_its_join():
-    with regions(1, 1, prepare=earlier_in("r1")) as members:
+def test_held_region_shares_a_new_bucket_that_is_created_after_its_join():
+    with regions(1, 1, prepare=earlier_in("r1", flags=(HOLD,))) as members:
         clients = spread(members, BUCKET)
         store(clients)
         check_stored(clients, STORED)
         raise_scores(clients, 10)
 
 
-def test_earlier_region_cannot_join_a_bucket_with_the_new_rules():
-    with regions(1, 1, linked=False, prepare=earlier_in("r1")) as (new, old):
+def test_held_region_cannot_join_a_bucket_with_the_new_rules():
+    with regions(1, 1, linked=False, prepare=earlier_in("r1", flags=(HOLD,))) as (new, old):
         spread([new], BUCKET)[0].set("key", "v")
         refused = slipring("federation", "join", new.invite(), node=old.node, check=False)
         assert "upgrade all nodes of the joining cluster" in refused.stderr
-        restart_with(BINARY, old.node)
+        upgrade_together([old.node])
         wait_until_upgraded(old)
         slipring("federation", "join", new.invite(), node=old.node)
         wait_for_scans(clients_of([old]), {"key": b"v"})
 
 
-def test_earlier_region_gets_no_cell_of_a_newcomer_until_it_is_upgraded():
-    with regions(1, 1, linked=False, prepare=earlier_in("r1")) as members:
+def test_held_region_gets_no_cell_of_a_newcomer_until_it_is_upgraded():
+    with regions(1, 1, linked=False, prepare=earlier_in("r1", flags=(HOLD,))) as members:
         new, old = members
         for member in members:
             spread([member], BUCKET)[0].set(member.name, "v")
         slipring("federation", "join", old.invite(), node=new.node)
-        wait_for_problem(old, new, "upgrade this cluster")
-        wait_for_problem(new, old, f"protocol version {NEW_PROTOCOL}")
+        wait_for_problem(new, old, f"protocol version {OLD_PROTOCOL}")
         assert [scan(each) for each in clients_of(members)] == [{"r0": b"v"}, {"r1": b"v"}]
-        restart_with(BINARY, old.node)
+        upgrade_together([old.node])
         wait_for_scans(clients_of(members), {"r0": b"v", "r1": b"v"})
 
 

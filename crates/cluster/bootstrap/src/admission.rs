@@ -29,7 +29,7 @@ pub(crate) struct Descriptor {
     pub(crate) spare: bool,
     /// Whether it joins although another member has the same address.
     pub(crate) as_new: bool,
-    /// Whether it takes the place of a member with its address. A member of the last release ignores this, and refuses it.
+    /// Whether it takes the place of a member with its address.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) replace_self: bool,
     pub(crate) versions: Versions,
@@ -134,7 +134,7 @@ impl Bootstrap {
         let command = match layout.trust() {
             None if self.wanted.protection == Protection::Open => Command::AddNode { node, entry },
             None => {
-                let message = "the cluster has no authority for certificates until all members run this release; try again";
+                let message = "the cluster has no authority for certificates yet; try again";
                 return Err(Error::unavailable(message));
             }
             Some(trust) => {

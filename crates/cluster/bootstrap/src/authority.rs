@@ -10,7 +10,7 @@ use std::time::Duration;
 use slipring_layout_group::{LayoutGroup, PROPOSAL_PATIENCE};
 use slipring_model::{NodeId, planted};
 use slipring_peering::{NodeTrust, Peering, opens};
-use slipring_ring::{Command, Layout, NodeState, SealedAuthority, TRUST_LEVEL, TrustChange};
+use slipring_ring::{Command, Layout, NodeState, SealedAuthority, TrustChange};
 use slipring_security::{Authority, Secret};
 use slipring_storage::MetaStore;
 use slipring_tasks::{Boxed, coarse_sleep};
@@ -55,8 +55,8 @@ pub fn run(peering: Arc<Peering>, group: LayoutGroup) -> Boxed<'static, ()> {
 /// The next step to a cluster with one authority.
 fn next_change(peering: &Peering, layout: &Layout) -> Option<TrustChange> {
     match layout.trust() {
-        None if layout.level() >= TRUST_LEVEL => new_authority(peering).map(TrustChange::Begin),
-        None => None,
+        // The cluster was founded in format 0.
+        None => new_authority(peering).map(TrustChange::Begin),
         Some(trust) => trust.next_step(),
     }
 }

@@ -102,6 +102,16 @@ pub enum StartError {
          --initial-password-file FILE; or add --insecure if you trust the whole network"
     )]
     NoUsers,
+    /// The cluster has not finished its upgrade to the previous release, so this node cannot run beside the others.
+    #[error(
+        "the cluster has not finished its upgrade to 0.1.4, so this node does not start: {obstacle}. Either run all nodes with \
+         0.1.4 first, and end any hold with `slipring upgrade finish`; or stop all nodes, and start them with this release and \
+         without --hold-upgrade, which cannot be taken back"
+    )]
+    UnfinishedUpgrade {
+        /// The reason why this node does not finish it.
+        obstacle: String,
+    },
     /// The transport cannot start.
     #[error("the transport for peers cannot start: {0}")]
     Transport(String),

@@ -48,7 +48,7 @@ pub(crate) struct Introduction {
     latest_start: Option<StartProof>,
 }
 
-/// The state of a member's cluster, for a node of another one. Release 0.1.3 reports the default.
+/// The state of a member's cluster, for a node of another one.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ClusterFacts {
     /// As in its layout.

@@ -96,8 +96,7 @@ impl Bootstrap {
         self.ask(address, &self.returning(false)).await
     }
 
-    /// Asks each reachable member whether it has a connection to a predecessor of this node. The request is the one with
-    /// which this node joined, so a member of the last release answers it, too.
+    /// Asks each reachable member whether it has a connection to a predecessor of this node.
     pub(crate) async fn confirm_vacancy(&self) -> Result<(), String> {
         let (peering, descriptor) = (&self.peering, self.returning(true));
         for (node, address) in peering.members().into_iter().flat_map(|members| members.nodes) {

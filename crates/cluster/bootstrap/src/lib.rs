@@ -8,6 +8,7 @@
 //! - `succeeding` lets a node without its data take the place of the member with its address.
 //! - `searching` finds members that have moved.
 //! - `copies` keeps a copied directory from taking the place of its original, and `dialled` looks for rival clusters.
+//! - `skipping` upgrades a stopped cluster that is more than one release behind.
 //! - `authority` keeps certificates valid.
 //! - `recovery` restores a layout group that has lost its majority.
 
@@ -25,6 +26,7 @@ mod recovery;
 mod registration;
 mod rival;
 mod searching;
+mod skipping;
 mod starting;
 mod succeeding;
 mod waiting;

@@ -1,14 +1,14 @@
 //! Receives messages from other nodes, and passes each to the part of this node that answers it.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::{ReentrantMutex, ReentrantMutexGuard, RwLock};
 use slipring_bootstrap::Bootstrap;
-use slipring_layout_group::AnswerError;
+use slipring_layout_group::{AnswerError, LayoutGroup};
 use slipring_model::{Error, ErrorKind, NodeId, TraceContext};
 use slipring_peering::{Peering, Standing, is_question, may_ask, outdates};
 use slipring_replica::Stores;
@@ -50,6 +50,21 @@ pub(crate) struct Starting {
     pub(crate) peering: Arc<Peering>,
     pub(crate) bootstrap: Arc<Bootstrap>,
     pub(crate) stores: Arc<Stores>,
+    /// Present while the node takes part in the layout group, and in nothing else ([`Bootstrap::raise_minimum`]).
+    pub(crate) group: OnceLock<LayoutGroup>,
+}
+
+impl Starting {
+    fn answer_group(&self, from: NodeId, id: u64, message: Bytes) {
+        let peering = Arc::clone(&self.peering);
+        let Some(group) = self.group.get().cloned() else {
+            return peering.answer(from, id, not_joined().into());
+        };
+        self.peering.tasks.spawn("layout group", async move {
+            let answer = group.answer(message).await.map_err(|error| Error::unavailable(error.to_string()));
+            peering.answer(from, id, answer.map_or_else(Reply::from, Reply::Layout));
+        });
+    }
 }
 
 /// A node that can answer messages.
@@ -155,6 +170,12 @@ impl Inbox for Receiver {
         let mut turn = None;
         for message in messages {
             match message {
+                Message::Request { id, request: Request::Layout(message), .. }
+                    if standing == Standing::Member
+                        && let Present::Starting(node) = &node =>
+                {
+                    node.answer_group(from, id, message);
+                }
                 Message::Request { id, request, trace } => match &node {
                     Present::Running(node) if may_ask(standing, &request) => {
                         let turn = turn.get_or_insert_with(|| PeerBatch::new(Arc::clone(&node.requests)));
@@ -293,9 +314,6 @@ impl Running {
     /// Answers a request that reads or writes many records.
     async fn serve_bulk(&self, request: BulkRequest) -> Reply {
         let reply = match request {
-            BulkRequest::Roots => {
-                Err(Error::new(ErrorKind::Invalid, "this release no longer compares roots"))
-            }
             BulkRequest::Sums(ranges) => self.repair.sums(ranges).await,
             BulkRequest::Survey(survey) => self.repair.purge().survey(survey).await.map(Reply::Stocks),
             BulkRequest::Confirm(confirm) => {

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use slipring_requests::LocalNode;
-use slipring_ring::{Amendment, INTENTS_LEVEL, Layout, NEWEST_LEVEL, Proposal};
+use slipring_ring::{Amendment, NEWEST_LEVEL, Proposal, UpgradeEnd};
 use slipring_tasks::coarse_sleep;
 
 /// The interval between two looks at the members' versions.
@@ -15,14 +15,11 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Runs until the node stops.
 pub(crate) async fn run(local: LocalNode) {
     while !local.view().layout.has_used(NEWEST_LEVEL) {
-        if let Some(step) = next_step(&local.view().layout)
-            && local.routing.group().is_leader()
-        {
-            let proposal = Proposal::Amendment(step);
-            let protocol = proposal.level();
-            match local.routing.submit(proposal).await {
+        if local.view().layout.level() >= NEWEST_LEVEL && local.routing.group().is_leader() {
+            let finish = Amendment::FinishUpgrade { level: NEWEST_LEVEL, end: UpgradeEnd::Automatic, author: None };
+            match local.routing.submit(Proposal::Amendment(finish)).await {
                 Ok(_) => tracing::info!(
-                    protocol,
+                    protocol = NEWEST_LEVEL,
                     "all members are upgraded; nodes of earlier releases can no longer join or start"
                 ),
                 Err(error) => {
@@ -35,9 +32,3 @@ pub(crate) async fn run(local: LocalNode) {
     std::future::pending().await
 }
 
-fn next_step(layout: &Layout) -> Option<Amendment> {
-    if layout.level() >= NEWEST_LEVEL {
-        return Some(Amendment::FinishUpgrade { ends_hold: false, author: None });
-    }
-    (layout.level() >= INTENTS_LEVEL && !layout.has_used(INTENTS_LEVEL)).then_some(Amendment::RequireIntents)
-}

@@ -65,6 +65,7 @@ pub use services::{ServiceList, ServiceVersions};
 pub use spread::{Spread, TableId};
 pub use stops::StopChange;
 pub use table::{Holders, Move, MoveId, Replica};
+pub use upgrades::UpgradeEnd;
 pub use trust::{LEVEL as TRUST_LEVEL, SealedAuthority, TokenEntry, Trust, TrustChange};
 
 use global::Globals;

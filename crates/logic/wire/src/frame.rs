@@ -8,7 +8,7 @@
 //! Invariant: decoding is total: any bytes give a frame or a typed error.
 
 use bytes::{Buf, Bytes};
-use slipring_model::{ClusterId, ErrorKind, Feature, Moment, TraceContext, Versions, limits};
+use slipring_model::{ClusterId, ErrorKind, Moment, TraceContext, Versions, limits};
 use thiserror::Error;
 
 use crate::{Message, Reply, Request};
@@ -16,7 +16,7 @@ use crate::{Message, Reply, Request};
 /// The newest protocol version that this build supports.
 pub const PROTOCOL_VERSION: u8 = PROTOCOL_VERSIONS.newest;
 /// The protocol versions that this build supports: its own, and that of the previous release.
-pub const PROTOCOL_VERSIONS: Versions = Versions { oldest: 13, newest: 14 };
+pub const PROTOCOL_VERSIONS: Versions = Versions { oldest: 14, newest: 15 };
 
 const REQUEST: u8 = 0;
 const REPLY: u8 = 1;

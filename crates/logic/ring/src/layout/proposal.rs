@@ -1,6 +1,7 @@
-//! The entries of the layout group's log: a [`Command`], or one of the changes that came after that enum was frozen.
+//! The entries of the layout group's log: a [`Command`], or an [`Amendment`].
 //!
-//! Invariant: a proposal that contains a command has the bytes of that command, so earlier releases share the log.
+//! Invariant: a proposal that contains a command has the bytes of that command, and no variant changes its number, because the
+//! log is stored and sent.
 
 use std::fmt;
 
@@ -8,17 +9,19 @@ use serde::de::value::{EnumAccessDeserializer, StringDeserializer};
 use serde::de::{DeserializeSeed, EnumAccess, VariantAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use slipring_model::bucket::{ReadMode, SizeLimit};
-use slipring_model::{BucketId, ClusterId, Feature, NodeId};
+use slipring_model::{BucketId, ClusterId, NodeId};
 
 use super::{
     Applied, Author, Command, ConversionChange, FenceChange, LabelChange, Layout, Refused, RewindChange,
-    ServiceList, ShardChange, StopChange, history,
+    ServiceList, ShardChange, StopChange, UpgradeEnd, history,
 };
 
 /// The first protocol version whose cells merge by intent. Earlier releases cannot read these cells.
 pub const INTENTS_LEVEL: u8 = 13;
+/// The protocol version of release 0.1.4. Its proposals keep this level in all later releases, so that each applies them alike.
+const LEVEL_14: u8 = 14;
 /// The protocol version that an upgrade to this release makes the cluster's minimum.
-pub const NEWEST_LEVEL: u8 = 14;
+pub const NEWEST_LEVEL: u8 = 15;
 
 /// Any change to the layout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -30,9 +33,8 @@ pub enum Proposal {
     Command(Command),
 }
 
-/// The successor of [`Command`]. A repeated amendment is harmless, unless it swaps two databases.
+/// A change of protocol version 13 or later. A repeated amendment is harmless, unless it swaps two databases.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Amendment {
     /// Makes [`INTENTS_LEVEL`] the cluster's minimum, so that its local buckets merge by intent.
     RequireIntents,
@@ -46,7 +48,6 @@ pub enum Amendment {
     /// Applies a command. If that creates a global bucket, the bucket merges by intent from its first write.
     CreateWithIntents(Command),
     /// As [`Amendment::UseIntents`], for a later protocol version.
-    #[doc(hidden)]
     RaiseCellLevel {
         /// The bucket.
         bucket: BucketId,
@@ -56,7 +57,6 @@ pub enum Amendment {
         expected_epoch: u64,
     },
     /// As [`Amendment::CreateWithIntents`], for a later protocol version.
-    #[doc(hidden)]
     CreateAtCellLevel {
         /// The command.
         command: Command,
@@ -68,10 +68,8 @@ pub enum Amendment {
     /// Records whether this cluster was removed from its federation, or has lost its votes there.
     SetExcluded(bool),
     /// Sets whether the shards of a bucket record the edits of collections, for an audit log with values.
-    #[doc(hidden)]
     RecordEdits(BucketId, bool),
     /// Sets a backup schedule that has options.
-    #[doc(hidden)]
     Schedule {
         /// The schedule.
         schedule: super::BackupSchedule,
@@ -81,7 +79,6 @@ pub enum Amendment {
         author: Option<Author>,
     },
     /// Takes a step in the conversion of a bucket.
-    #[doc(hidden)]
     Convert {
         /// The step.
         change: ConversionChange,
@@ -89,7 +86,6 @@ pub enum Amendment {
         author: Option<Author>,
     },
     /// Applies a command that creates a bucket, and chooses its database number.
-    #[doc(hidden)]
     CreateNumbered {
         /// The command.
         command: Command,
@@ -99,23 +95,20 @@ pub enum Amendment {
         uses_intents: bool,
     },
     /// Changes names or database numbers of buckets.
-    #[doc(hidden)]
     Relabel {
         /// The change.
         change: LabelChange,
         /// The client that has asked for it.
         author: Option<Author>,
     },
-    /// Makes [`NEWEST_LEVEL`] the cluster's minimum.
-    #[doc(hidden)]
-    FinishUpgrade {
+    /// As [`Amendment::FinishUpgrade`], for version 14. Only stored logs and nodes of release 0.1.4 have it.
+    FinishUpgradeTo14 {
         /// Whether it also ends a hold. Otherwise a hold refuses it.
         ends_hold: bool,
         /// The client that has asked for it.
         author: Option<Author>,
     },
     /// Takes a step of the fence around a change of labels.
-    #[doc(hidden)]
     Fence {
         /// The step.
         change: FenceChange,
@@ -123,7 +116,6 @@ pub enum Amendment {
         author: Option<Author>,
     },
     /// Begins or ends a rewind.
-    #[doc(hidden)]
     Rewind {
         /// The step.
         change: RewindChange,
@@ -131,7 +123,6 @@ pub enum Amendment {
         author: Option<Author>,
     },
     /// Applies a proposal that creates, relabels or deletes buckets, and notes the time in their history.
-    #[doc(hidden)]
     Timed {
         /// The Unix millisecond.
         at_ms: u64,
@@ -139,7 +130,6 @@ pub enum Amendment {
         proposal: Box<Proposal>,
     },
     /// Reserves the next stop of a node, or releases it.
-    #[doc(hidden)]
     Stop {
         /// The change.
         change: StopChange,
@@ -147,7 +137,6 @@ pub enum Amendment {
         author: Option<Author>,
     },
     /// Ends the alert about another cluster.
-    #[doc(hidden)]
     Dismiss {
         /// The other cluster.
         rival: ClusterId,
@@ -155,10 +144,8 @@ pub enum Amendment {
         author: Option<Author>,
     },
     /// Makes the copies of a cluster a cluster of its own, with this id.
-    #[doc(hidden)]
     BecomeClone(ClusterId),
     /// Lists the services of a member.
-    #[doc(hidden)]
     ListServices {
         /// The member.
         node: NodeId,
@@ -168,7 +155,6 @@ pub enum Amendment {
         services: ServiceList,
     },
     /// Sets how a strong bucket confirms its reads.
-    #[doc(hidden)]
     SetReads {
         /// The bucket.
         bucket: BucketId,
@@ -180,7 +166,6 @@ pub enum Amendment {
         author: Option<Author>,
     },
     /// Sets the size limit of a strong bucket, and of the buckets that share it.
-    #[doc(hidden)]
     SetSizeLimit {
         /// The bucket.
         bucket: BucketId,
@@ -192,12 +177,20 @@ pub enum Amendment {
         author: Option<Author>,
     },
     /// Sets `shards=auto`, or takes a step of a split.
-    #[doc(hidden)]
     Shards {
         /// The bucket.
         bucket: BucketId,
         /// The change.
         change: ShardChange,
+        /// The client that has asked for it.
+        author: Option<Author>,
+    },
+    /// Makes a protocol version the cluster's minimum.
+    FinishUpgrade {
+        /// The version.
+        level: u8,
+        /// What it overrides.
+        end: UpgradeEnd,
         /// The client that has asked for it.
         author: Option<Author>,
     },
@@ -210,28 +203,36 @@ impl Proposal {
         match self {
             Self::Amendment(
                 Amendment::RaiseCellLevel { level, .. } | Amendment::CreateAtCellLevel { level, .. },
-            ) => Feature::ExtremeScores.level().max(*level),
-            Self::Amendment(Amendment::Schedule { .. }) => Feature::ScheduleOptions.level(),
-            Self::Amendment(Amendment::FinishUpgrade { .. }) => NEWEST_LEVEL,
-            Self::Amendment(Amendment::Fence { .. }) => Feature::LabelFences.level(),
-            Self::Amendment(Amendment::Rewind { .. }) => Feature::Rewind.level(),
-            Self::Amendment(Amendment::Timed { proposal, .. }) => {
-                proposal.level().max(Feature::LabelHistory.level())
-            }
+            ) => LEVEL_14.max(*level),
+            Self::Amendment(Amendment::FinishUpgrade { level, .. }) => *level,
+            Self::Amendment(Amendment::Timed { proposal, .. }) => proposal.level().max(LEVEL_14),
             Self::Amendment(
-                Amendment::Stop { .. } | Amendment::Dismiss { .. } | Amendment::BecomeClone(_),
-            ) => Feature::Reconciler.level(),
-            Self::Amendment(Amendment::ListServices { .. }) => Feature::Services.level(),
-            Self::Amendment(Amendment::SetReads { .. }) => Feature::Leases.level(),
-            Self::Amendment(Amendment::SetSizeLimit { .. }) => Feature::Eviction.level(),
-            Self::Amendment(Amendment::Shards { .. }) => Feature::ShardSplits.level(),
+                Amendment::Schedule { .. }
+                | Amendment::FinishUpgradeTo14 { .. }
+                | Amendment::Fence { .. }
+                | Amendment::Rewind { .. }
+                | Amendment::Stop { .. }
+                | Amendment::Dismiss { .. }
+                | Amendment::BecomeClone(_)
+                | Amendment::ListServices { .. }
+                | Amendment::SetReads { .. }
+                | Amendment::SetSizeLimit { .. }
+                | Amendment::Shards { .. },
+            ) => LEVEL_14,
             Self::Amendment(
                 Amendment::CreateWithIntents(command) | Amendment::CreateNumbered { command, .. },
             ) => command.level().max(INTENTS_LEVEL),
             Self::Amendment(Amendment::Convert {
                 change: ConversionChange::Begin { policy, .. }, ..
             }) => policy.level().max(INTENTS_LEVEL),
-            Self::Amendment(_) => INTENTS_LEVEL,
+            Self::Amendment(
+                Amendment::RequireIntents
+                | Amendment::UseIntents { .. }
+                | Amendment::SetExcluded(_)
+                | Amendment::RecordEdits(..)
+                | Amendment::Convert { .. }
+                | Amendment::Relabel { .. },
+            ) => INTENTS_LEVEL,
             Self::Command(command) => command.level(),
         }
     }
@@ -252,21 +253,18 @@ impl Proposal {
 impl Layout {
     /// Whether [`INTENTS_LEVEL`] is the cluster's minimum. From then on, no node of an earlier release can join or start.
     #[must_use]
-    #[doc(hidden)]
     pub fn requires_intents(&self) -> bool {
         self.has_used(INTENTS_LEVEL)
     }
 
     /// Whether every node that may ever get a cell of this bucket supports [`INTENTS_LEVEL`]. Once true, it stays true.
     #[must_use]
-    #[doc(hidden)]
     pub fn merges_by_intent(&self, bucket: BucketId) -> bool {
         self.cell_level(bucket) >= INTENTS_LEVEL
     }
 
     /// A protocol version that every node supports that may ever get a cell of this bucket, in any cluster. It never falls.
     #[must_use]
-    #[doc(hidden)]
     pub fn cell_level(&self, bucket: BucketId) -> u8 {
         match self.buckets.get(&bucket) {
             Some(entry) if !entry.policy.is_global() => self.floor,
@@ -279,14 +277,12 @@ impl Layout {
 
     /// Whether this cluster was removed or has lost its votes, so that its writes to global buckets would reach no other.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_excluded_from_federation(&self) -> bool {
         self.globals.is_excluded
     }
 
     /// Whether the shards of a bucket record the edits of collections.
     #[must_use]
-    #[doc(hidden)]
     pub fn records_edits(&self, bucket: BucketId) -> bool {
         self.with_edits.contains(&bucket)
     }
@@ -295,12 +291,9 @@ impl Layout {
     ///
     /// # Errors
     /// A member runs an earlier release, or holds the upgrade.
-    #[doc(hidden)]
     pub fn can_read_proposal(&self, proposal: &Proposal) -> Result<(), Refused> {
         match proposal {
-            Proposal::Amendment(Amendment::FinishUpgrade { ends_hold: true, .. }) => {
-                self.check_installed(proposal.level())
-            }
+            Proposal::Amendment(Amendment::FinishUpgrade { level, end, .. }) => self.check_end(*level, *end),
             // The layout has the versions of the original's members.
             Proposal::Amendment(Amendment::BecomeClone(_)) => Ok(()),
             _ => self.check_level(proposal.level()),
@@ -311,9 +304,8 @@ impl Layout {
     ///
     /// # Errors
     /// As for [`Layout::apply`].
-    #[doc(hidden)]
     pub fn apply_proposal(&mut self, index: u64, proposal: &Proposal) -> Result<Applied, Refused> {
-        let Some(at_ms) = proposal.at_ms().filter(|_| self.uses(Feature::LabelHistory)) else {
+        let Some(at_ms) = proposal.at_ms().filter(|_| self.has_used(LEVEL_14)) else {
             return self.apply_unnoted(index, proposal);
         };
         let (labels, limits) = (self.labels(), self.size_limits());
@@ -328,7 +320,7 @@ impl Layout {
             Proposal::Command(command) => self.apply(index, command),
             // These change the versions of the members, and raise the minimum themselves.
             Proposal::Amendment(
-                amendment @ (Amendment::FinishUpgrade { .. } | Amendment::BecomeClone(_)),
+                amendment @ (Amendment::FinishUpgrade { .. } | Amendment::FinishUpgradeTo14 { .. } | Amendment::BecomeClone(_)),
             ) => self.amend(index, amendment),
             Proposal::Amendment(amendment) => {
                 self.apply_at_level(proposal.level(), |next| next.amend(index, amendment))
@@ -366,9 +358,12 @@ impl Layout {
             Amendment::Convert { change, author } => {
                 return self.change_by(author.as_ref(), |layout| layout.change_conversion(index, change));
             }
-            Amendment::FinishUpgrade { ends_hold, author } => {
-                return self
-                    .change_by(author.as_ref(), |layout| layout.finish_upgrade(NEWEST_LEVEL, *ends_hold));
+            Amendment::FinishUpgradeTo14 { ends_hold, author } => {
+                let end = if *ends_hold { UpgradeEnd::DespiteHold } else { UpgradeEnd::Automatic };
+                return self.change_by(author.as_ref(), |layout| layout.finish_upgrade(LEVEL_14, end));
+            }
+            Amendment::FinishUpgrade { level, end, author } => {
+                return self.change_by(author.as_ref(), |layout| layout.finish_upgrade(*level, *end));
             }
             Amendment::Fence { change, author } => {
                 return self.change_by(author.as_ref(), |layout| layout.change_fence(index, change));
@@ -454,7 +449,7 @@ impl Layout {
             return false;
         }
         self.globals.with_intents.insert(bucket);
-        // Release 0.1.3 applies the amendments of its own version too, and must arrive at the same layout.
+        // A stored entry of version 13 must give the layout that it gave when it was first applied.
         if level > INTENTS_LEVEL {
             self.globals.cell_levels.insert(bucket, level);
         }

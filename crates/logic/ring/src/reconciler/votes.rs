@@ -66,8 +66,6 @@ pub(super) fn choose(layout: &Layout, observed: &Observed) -> BTreeSet<NodeId> {
 }
 
 fn candidates<'l>(layout: &'l Layout, observed: &Observed) -> Vec<Candidate<'l>> {
-    // Release 0.1.3 allows no stop while a vote is not where its own rule puts it, and that rule ignores data.
-    let prefers_data = layout.uses(Feature::Reconciler);
     let mut candidates = Vec::new();
     for (node, entry) in layout.nodes() {
         let votes = observed.voters.contains(node);

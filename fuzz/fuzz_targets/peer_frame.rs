@@ -8,7 +8,7 @@ use libfuzzer_sys::fuzz_target;
 use slipring_model::{BucketId, ClusterId, ErrorKind, NodeId, Position, Signature, StorageId};
 use slipring_wire::{
     Ack, Clear, Cleared, Count, Differences, DigestMany, Execute, ExecuteMany, Fetch, Frame, Greeting, Hello,
-    Keys, Members, MergeCleared, Message, PROTOCOL_VERSIONS, Packed, Page, Reply, Request, Roots, StartProof,
+    Keys, Members, MergeCleared, Message, PROTOCOL_VERSIONS, Packed, Page, Reply, Request, StartProof,
     Store, StoreMany,
 };
 
@@ -39,7 +39,6 @@ fn examples() -> Vec<Bytes> {
             to,
             cells: vec![(key.clone(), cell.clone())],
         }),
-        Request::Roots(Roots { bucket, bits: 8, roots: vec![(1, Bytes::from_static(&[7; 16]))] }),
         Request::Join(Bytes::from("{}")),
         Request::DigestMany(DigestMany { bucket, epoch, keys: Packed::of([[&key[..]]; 2].into_iter()) }),
         Request::StoreMany(StoreMany {

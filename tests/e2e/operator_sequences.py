@@ -60,11 +60,10 @@ def take(run: Run, line: str) -> None:
 class Operator:
     """Draws each step after the one before has run, so that most steps fit the buckets that exist."""
 
-    def __init__(self, run: Run, seed: int, has_rewinds: bool) -> None:
+    def __init__(self, run: Run, seed: int) -> None:
         self.run = run
         self.model = run.model
         self.random = random.Random(seed)
-        self.has_rewinds = has_rewinds
 
     def steps(self, count: int) -> Steps:
         for line in self.day(count):
@@ -81,7 +80,7 @@ class Operator:
         yield self.random.choice(["schedule 2s keep=1000", "schedule 1d"])
         yield from self.moment()
         choices = {self.change: 12, self.moment: 3, self.maintain: 3, self.restore: 3, self.overlap: 3}
-        choices |= {self.rewind: 4} if self.has_rewinds else {}
+        choices |= {self.rewind: 4}
         choices |= {self.pause: 3} if len(self.run.cluster.nodes) > 1 else {}
         while self.run.step < count:
             yield from self.draw(choices)
@@ -195,7 +194,7 @@ class Operator:
 
     def overlap(self) -> Steps:
         """Holds a long command while others run."""
-        kind = self.random.choice(["backup", "schedule", "convert", "restore", *["rewind"] * 2 * self.has_rewinds])
+        kind = self.random.choice(["backup", "schedule", "convert", "restore", "rewind", "rewind"])
         folder = self.random.choice(["unfinished", "data", "manifests"])
         meanwhile = {self.change: 6}
         if kind == "backup":
@@ -230,7 +229,7 @@ class Operator:
         before = self.buckets()
         yield f"pause {index}"
         for _ in range(self.random.randint(1, 2)):
-            yield from self.draw({self.relabel: 6, self.write: 1, self.rewind: 2 * self.has_rewinds})
+            yield from self.draw({self.relabel: 6, self.write: 1, self.rewind: 2})
         touched = [bucket for bucket in self.buckets() if bucket not in before]
         bucket = self.random.choice(touched or self.buckets())
         old_name = self.random.choice([one for one in before if one not in self.buckets()] or before).name

@@ -17,9 +17,7 @@ STEPS = int(os.environ.get("SLIPRING_STEPS", "60"))
 
 
 def play_seed(seed, size, count):
-    # An earlier release runs the other steps.
-    has_rewinds = "rewind" in subcommands("backup")
-    play(size, lambda run: Operator(run, seed, has_rewinds).steps(count), f"seed {seed}")
+    play(size, lambda run: Operator(run, seed).steps(count), f"seed {seed}")
 
 
 def offered(*words):

@@ -193,13 +193,6 @@ impl Settings {
         let Some(limit) = self.redis_conf.size_limit.filter(|_| policy.is_strong()) else {
             return Ok(policy);
         };
-        if self.hold_upgrade {
-            tracing::warn!(
-                "maxmemory-policy has no effect with hold_upgrade, because the previous release cannot evict from strong \
-                 buckets; after `slipring upgrade finish`, set max_bytes and eviction with `slipring bucket set`"
-            );
-            return Ok(policy);
-        }
         let policy = policy.with_size_limit(limit);
         policy.validate()?;
         Ok(policy)

@@ -58,8 +58,6 @@ pub(crate) struct Host {
     pub(crate) token: Option<Token>,
     /// The request timeout of its next processes.
     pub(crate) request_timeout_ms: u64,
-    /// The protocol versions of its next processes, if they imitate another release.
-    pub(crate) versions: Option<Versions>,
     pub(crate) process: Option<Process>,
     pub(crate) is_paused: bool,
     /// Whether its node was told to shut down.
@@ -98,7 +96,6 @@ impl Host {
             replace_after_ms: 0,
             token: None,
             request_timeout_ms: REQUEST_TIMEOUT_MS,
-            versions: None,
             process: None,
             is_paused: false,
             is_stopping: false,
@@ -168,7 +165,6 @@ impl Host {
         };
         let (sync_delay_ms, guest) = (Arc::clone(&self.sync_delay_ms), self.guest.clone());
         let (token, replaces_itself) = (self.token.clone(), self.replaces_itself);
-        let versions = self.versions;
         let serves_alone = self.serves_alone;
         async move {
             let meta = MetaStore::with_backend(file).map_err(|error| error.to_string())?;
@@ -200,7 +196,6 @@ impl Host {
             let node =
                 node.purge_interval(std::time::Duration::from_millis(if seed % 4 < 2 { 150 } else { 1_000 }));
             let node = if token.is_some() { node.protect(token) } else { node };
-            let node = if let Some(versions) = versions { node.versions(versions) } else { node };
             let node = match guest {
                 Some(guest) => guest.install(node),
                 None => node,

@@ -40,50 +40,35 @@ struct SavedBlob {
     files: Vec<FileName>,
 }
 
-/// A bucket as it was at one revision. Without a pin, which earlier releases lack, it is the living bucket.
+/// A bucket as it was at one revision.
 #[derive(Clone, Copy)]
 pub(crate) struct Snapshot {
     bucket: BucketId,
-    pin: Option<UploadId>,
+    pin: UploadId,
 }
 
 impl Snapshot {
     pub(crate) fn pin(session: &mut Session<'_>, bucket: BucketId) -> Result<Self, Error> {
         let pin = UploadId(random());
-        let is_pinned: bool = ask(session, Step::Pin(bucket, pin), Bytes::new())?;
-        Ok(Self { bucket, pin: is_pinned.then_some(pin) })
-    }
-
-    pub(crate) fn is_pinned(self) -> bool {
-        self.pin.is_some()
+        ask::<bool>(session, Step::Pin(bucket, pin), Bytes::new())?;
+        Ok(Self { bucket, pin })
     }
 
     /// If this fails, the pin ends with its lease.
     pub(crate) fn unpin(self, session: &mut Session<'_>) {
-        if let Some(pin) = self.pin {
-            session.tell(&wrapped(Step::Unpin(self.bucket, pin), Bytes::new()));
-        }
+        session.tell(&wrapped(Step::Unpin(self.bucket, self.pin), Bytes::new()));
     }
 
     fn list(self, from: Bytes) -> Step {
-        match self.pin {
-            Some(pin) => Step::ListAt(self.bucket, pin, from),
-            None => Step::List(self.bucket, from),
-        }
+        Step::ListAt(self.bucket, self.pin, from)
     }
 
     fn describe(self, name: Bytes) -> Step {
-        match self.pin {
-            Some(pin) => Step::DescribeAt(self.bucket, pin, name),
-            None => Step::Describe(self.bucket, name),
-        }
+        Step::DescribeAt(self.bucket, self.pin, name)
     }
 
-    fn read(self, name: Bytes, info: &Info, offset: u64) -> Step {
-        match self.pin {
-            Some(pin) => Step::ReadAt(self.bucket, pin, name, offset),
-            None => Step::Read(self.bucket, name, info.root, offset),
-        }
+    fn read(self, name: Bytes, offset: u64) -> Step {
+        Step::ReadAt(self.bucket, self.pin, name, offset)
     }
 }
 
@@ -199,7 +184,7 @@ impl<'s> Saving<'s> {
             let (mut files, mut offset) = (Vec::new(), 0);
             while offset < info.bytes {
                 progress.show(&format!("{}: {shown}", self.work), offset as f64 / info.bytes as f64);
-                let read = wrapped(self.snapshot.read(name.clone(), &info, offset), Bytes::new());
+                let read = wrapped(self.snapshot.read(name.clone(), offset), Bytes::new());
                 let bytes: Option<Bytes> = match session.ask_within(&read, self.read_patience) {
                     // The next description tells whether the blob was replaced, or the pin has expired.
                     Err(error) if error.is_conflict() => None,

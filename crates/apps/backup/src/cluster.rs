@@ -10,6 +10,9 @@ use slipring_ring::BackupChange;
 
 use crate::error::Error;
 
+/// An earlier protocol version has no history of buckets and no objects, so a backup or a restore would go wrong unnoticed.
+const PROTOCOL_MIN: u8 = 14;
+
 /// The delays before a step is repeated.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
@@ -62,7 +65,7 @@ impl<'s> Session<'s> {
         from: Position,
         index: u64,
     ) -> Result<(SavedPage, u64), Error> {
-        self.ask(&Step::ShardPageV2(bucket, shard, from, index))
+        self.ask(&Step::ShardPage(bucket, shard, from, index))
     }
 
     /// The next entries of a shard.
@@ -72,7 +75,7 @@ impl<'s> Session<'s> {
         shard: u8,
         after: LogMark,
     ) -> Result<Vec<SavedEntry>, Error> {
-        self.ask(&Step::LogV2(bucket, shard, after))
+        self.ask(&Step::Log(bucket, shard, after))
     }
 
     pub(crate) fn limit_patience(&mut self, limit: Duration) {
@@ -118,6 +121,13 @@ impl<'s> Session<'s> {
 
     pub(crate) fn catalogue(&mut self) -> Result<Catalogue, Error> {
         let catalogue = Catalogue::from_json(&self.ask::<String>(&Step::Catalogue)?).ok_or_else(foreign)?;
+        if catalogue.level < PROTOCOL_MIN {
+            return Err(Error::Refused(
+                "the cluster has not finished its upgrade to 0.1.4; nothing was done: finish it, or use the slipring command of \
+                 the cluster's own release"
+                    .to_owned(),
+            ));
+        }
         self.epoch = self.epoch.max(catalogue.epoch);
         Ok(catalogue)
     }

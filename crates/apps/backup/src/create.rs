@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use slipring_model::bucket::OnFull;
-use slipring_model::{BucketId, BucketPolicy, Feature, Position};
+use slipring_model::{BucketId, BucketPolicy, Position};
 use slipring_node::backup::{Catalogue, LogReader, SavedPage, Step};
 use slipring_ring::{BackupChange, BucketEntry, TakenBackup};
 
@@ -78,8 +78,6 @@ struct Taking<'t> {
     /// A time before the start that the manifest names.
     began: Instant,
     may_restart: bool,
-    /// The protocol version of the cluster.
-    level: u8,
 }
 
 /// The end of the reading.
@@ -175,7 +173,6 @@ fn attempt(
         written_blob_bytes: 0,
         began,
         may_restart,
-        level: catalogue.level,
     };
     taking.run(&base.iter().flat_map(Manifest::files).cloned().collect())
 }
@@ -336,7 +333,7 @@ impl Taking<'_> {
                     if current != first.bucket && self.may_restart {
                         return Ok(Saved::Outdated);
                     }
-                    if !now.buckets.contains_key(&current) && !self.may_be_converted(first, &now) {
+                    if !now.buckets.contains_key(&current) {
                         let name = self.manifest.content.buckets.remove(index).name;
                         self.progress.warn(&format!("the bucket {name} was deleted during the backup"));
                         continue;
@@ -351,16 +348,10 @@ impl Taking<'_> {
 
     /// The policy of a strong bucket now, if it can have changed since the backup began.
     fn present_policy(&mut self, at: At) -> Result<Option<BucketPolicy>, Error> {
-        if !self.bucket(at).policy.is_strong() || self.level < Feature::ShardSplits.level() {
+        if !self.bucket(at).policy.is_strong() {
             return Ok(None);
         }
         Ok(self.session.catalogue()?.buckets.remove(&at.bucket).map(|entry| entry.policy))
-    }
-
-    /// Whether a bucket that is gone has a namesake. A node of the previous release does not tell a conversion from a deletion.
-    fn may_be_converted(&mut self, at: At, now: &Catalogue) -> bool {
-        let name = &self.bucket(at).name;
-        now.level < Feature::LabelHistory.level() && now.buckets.values().any(|entry| entry.name == *name)
     }
 
     fn save_bucket(&mut self, first: At) -> Result<(), Error> {
@@ -444,11 +435,6 @@ impl Taking<'_> {
 
     fn save_blobs(&mut self, at: At) -> Result<(), Error> {
         let snapshot = Snapshot::pin(&mut self.session, at.bucket)?;
-        if !snapshot.is_pinned() {
-            self.progress.warn(
-                "some members run an earlier release, so the backup may miss a blob that is renamed now",
-            );
-        }
         let saved = self.save_snapshot(at, snapshot);
         snapshot.unpin(&mut self.session);
         saved
@@ -481,7 +467,7 @@ impl Taking<'_> {
 
     /// Whether the saved logs of a bucket must end at one time, because it may have transactions across shards.
     fn has_common_end(&mut self, at: At) -> bool {
-        self.bucket(at).parts.len() > 1 && self.level >= Feature::CrossShardTransactions.level()
+        self.bucket(at).parts.len() > 1
     }
 
     /// Adds the later entries to the saved log of a shard, perhaps only up to a time. Returns `false` if it has no saved log, or if

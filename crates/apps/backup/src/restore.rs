@@ -273,8 +273,7 @@ pub(crate) fn fill_bucket(
     }
     let filled = fill(&planned.sources, session, bucket, restoring.clone(), progress)?;
     if let Some(record) = filled.own_record
-        && let Some(reason) =
-            functions::restore(session, bucket, policy.shards.unwrap_or(1), record, catalogue.level)?
+        && let Some(reason) = functions::restore(session, bucket, policy.shards.unwrap_or(1), record)?
     {
         // The end stays unnoted, so that a continued restore reports this too.
         omissions.missing.push(format!("the functions of the bucket {name}: {reason}"));

@@ -13,7 +13,7 @@ use crate::bucket::BlobBucket;
 use crate::catalog::Records;
 use crate::error::BlobError;
 use crate::host::BlobHost;
-use crate::limits::{INLINE_BYTES_MAX, LIST_MAX};
+use crate::limits::LIST_MAX;
 use crate::message::{Question, encode};
 use crate::reader::Blob;
 use crate::snapshot::{self, Snapshots};
@@ -53,13 +53,8 @@ impl Backups {
                 encode(&(listing.blobs, listing.next))
             }
             Step::Describe(bucket, name) => describe(open(bucket).open(name).await?),
-            Step::Read(bucket, name, root, offset) => {
-                let blob = open(bucket).open(name).await?.filter(|blob| blob.info.root == root);
-                read(host, blob, offset).await?
-            }
             Step::Pin(bucket, id) => {
                 snapshot::begin(&open(bucket).0, id).await?;
-                // The command reads whether the bucket is pinned.
                 encode(&true)
             }
             Step::ListAt(bucket, id, from) => {
@@ -83,8 +78,7 @@ impl Backups {
                 };
                 writer.actor = Actor::Restore;
                 writer.write(data).await?;
-                // The command of release 0.1.2 ends no extent of up to 64 KiB.
-                if ends_extent || end.is_some() && writer.bytes() > INLINE_BYTES_MAX as u64 {
+                if ends_extent {
                     writer.end_extent().await?;
                 }
                 match end {

@@ -16,8 +16,8 @@ pub enum Step {
     List(BucketId, Bytes),
     /// Answered by the `Info` of a blob and the size of each extent, if the name has one.
     Describe(BucketId, Bytes),
-    /// The bytes from an offset on. Answered by `None` if the name no longer has a blob with this root.
-    Read(BucketId, Bytes, Hash, u64),
+    /// Keeps the numbers of the later steps.
+    Retired(slipring_node::backup::Retired),
     /// Writes the data of the question. The offset 0 begins the upload. Answered by `false` if this node does not have the upload at
     /// that offset, and it must begin again.
     Write {
@@ -32,13 +32,13 @@ pub enum Step {
         /// With the last bytes: the root that the blob must have, and its attributes.
         end: Option<(Hash, Attributes)>,
     },
-    /// Begins a snapshot of a bucket under a random id. Answered by `false` if some member is too old for snapshots.
+    /// Begins a snapshot of a bucket under a random id. Answered by `true`.
     Pin(BucketId, Id),
     /// As `List`, in a snapshot. Each step in a snapshot renews its lease, and fails with `Conflict` after the lease has expired.
     ListAt(BucketId, Id, Bytes),
     /// As `Describe`, in a snapshot.
     DescribeAt(BucketId, Id, Bytes),
-    /// As `Read`, in a snapshot.
+    /// The bytes of a blob in a snapshot, from an offset on. Answered by `None` if the name has no blob.
     ReadAt(BucketId, Id, Bytes, u64),
     /// Ends a snapshot.
     Unpin(BucketId, Id),

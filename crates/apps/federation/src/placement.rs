@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use slipring_model::{ClusterId, Error, ErrorKind, Feature, NodeId};
+use slipring_model::{ClusterId, Error, ErrorKind, NodeId};
 use slipring_node::security::{Secret, sha256};
 use tokio::time::Instant;
 
@@ -94,11 +94,6 @@ impl Federation {
                     "several clusters have the region {region}: start this node without federate, and with a token of one of them"
                 )));
             }
-        }
-        if !node.layout().uses(Feature::Formation) {
-            return Err(Error::unavailable(
-                "its cluster admits no new region during an upgrade: upgrade all its nodes, and run `slipring upgrade finish` there",
-            ));
         }
         self.check_never_member(&state, region).await?;
         self.lease(&state, region, asker).await?;

@@ -68,7 +68,11 @@ impl Bootstrap {
         })
     }
 
-    async fn await_minimum(&self, group: &LayoutGroup, mut layout: Arc<Layout>) -> Result<Arc<Layout>, StartError> {
+    async fn await_minimum(
+        &self,
+        group: &LayoutGroup,
+        mut layout: Arc<Layout>,
+    ) -> Result<Arc<Layout>, StartError> {
         let peering = &self.peering;
         loop {
             let members = self.greet_members(&layout).await?;
@@ -76,9 +80,13 @@ impl Bootstrap {
             peering.adopt(&layout);
             if members == Members::Upgraded && group.is_leader() {
                 let level = peering.own.versions.newest;
-                let finish = Amendment::FinishUpgrade { level, end: UpgradeEnd::DespiteMembers, author: None };
+                let finish =
+                    Amendment::FinishUpgrade { level, end: UpgradeEnd::DespiteMembers, author: None };
                 if group.submit(Proposal::Amendment(finish), PROPOSAL_PATIENCE).await.is_ok() {
-                    tracing::info!(protocol = level, "the cluster is upgraded; nodes of earlier releases can no longer start");
+                    tracing::info!(
+                        protocol = level,
+                        "the cluster is upgraded; nodes of earlier releases can no longer start"
+                    );
                 }
             }
             tokio::time::sleep(RETRY_DELAY).await;
@@ -90,7 +98,7 @@ impl Bootstrap {
             if !self.skips_release(&layout) {
                 return Ok(layout);
             }
-            if !group.status().has_leader() {
+            if group.status().leader.is_none() {
                 warn_limited!(
                     "this node answers no client yet, because its cluster comes from an earlier release: start a majority of \
                      the members with this release"
@@ -102,7 +110,10 @@ impl Bootstrap {
     /// Asks the process at the address of each other member for its versions.
     async fn greet_members(&self, layout: &Layout) -> Result<Members, StartError> {
         let own = &self.peering.own;
-        let others = layout.nodes().iter().filter(|(node, entry)| **node != own.id && entry.role.state != NodeState::Lost);
+        let others = layout
+            .nodes()
+            .iter()
+            .filter(|(node, entry)| **node != own.id && entry.role.state != NodeState::Lost);
         let greetings = others.map(|(node, entry)| async move {
             let address = self.peering.moved_to(*node, entry);
             (node, self.introductions.greet(&address).await, address)
@@ -115,7 +126,10 @@ impl Bootstrap {
                 }
                 Err(Unmet::Refused(reason)) => format!("the node at {address} refuses this one ({reason})"),
                 Err(Unmet::Paused(_)) => {
-                    warn_limited!(address, "this node waits for the release of a member that does not answer: resume it or end it");
+                    warn_limited!(
+                        address,
+                        "this node waits for the release of a member that does not answer: resume it or end it"
+                    );
                     members = Members::Unknown;
                     continue;
                 }

@@ -10,7 +10,7 @@ use slipring_model::{BucketId, NodeId, planted};
 use slipring_peering::{NO_MEMBER, Peering, outdates, proof_of};
 use slipring_repair::HeldPartitions;
 use slipring_replica::{Bucket, Stores, View};
-use slipring_ring::{Layout, NEWEST_LEVEL, NodeEntry, NodeState};
+use slipring_ring::{Layout, NodeEntry, NodeState};
 use slipring_tasks::{block_in_place, coarse_sleep, warn_limited};
 
 use crate::running::{Departure, Running};
@@ -39,9 +39,7 @@ pub(crate) fn prepare(
     before: Option<&View>,
     layout: &Arc<Layout>,
 ) -> Result<Arc<View>, String> {
-    if layout.minimum_level() >= NEWEST_LEVEL
-        && let Err(error) = stores.disk.raise_format()
-    {
+    if let Err(error) = stores.disk.raise_format(layout.minimum_level()) {
         warn_limited!(%error, "the data directory keeps its format number for now; the next layout or start tries again");
     }
     let mut buckets: BTreeMap<BucketId, Arc<Bucket>> = BTreeMap::new();

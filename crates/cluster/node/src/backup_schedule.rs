@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use slipring_model::{Error, ErrorKind, Feature, NodeId};
+use slipring_model::{Error, ErrorKind, NodeId};
 use slipring_ring::{BackupChange, BackupSchedule, ScheduleOptions};
 use slipring_tasks::Boxed;
 
@@ -99,7 +99,7 @@ impl Problem {
 /// Sets the schedule.
 ///
 /// # Errors
-/// Those of [`Node::propose`]. `Conflict`: the options need the end of an upgrade.
+/// Those of [`Node::propose`].
 pub fn set(node: &Node, schedule: BackupSchedule, options: ScheduleOptions) -> Boxed<'_, Result<(), Error>> {
     Boxed::new(async move {
         if options.is_default() {
@@ -109,7 +109,6 @@ pub fn set(node: &Node, schedule: BackupSchedule, options: ScheduleOptions) -> B
                 .map(drop);
         }
         check_administrator()?;
-        node.layout().check_feature(Feature::ScheduleOptions)?;
         node.commit_edit(Edit::Schedule(schedule, options)).await.map(drop)
     })
 }
@@ -186,11 +185,6 @@ async fn ask<A: DeserializeOwned>(
     question: &Question,
     patience: Duration,
 ) -> Result<A, String> {
-    // The questions store nothing, so a member that holds the upgrade gets them too.
-    let newest = node.layout().nodes().get(&member).map(|entry| entry.versions.released().newest);
-    if newest.is_some_and(|newest| newest < Feature::ScheduleOptions.level()) {
-        return Err(format!("node {} runs an earlier release", member.short()));
-    }
     let question = Bytes::from(serde_json::to_vec(question).expect("plain data"));
     let answer =
         Internals::of(node).ask_application((member, SERVICE), (question, Bytes::new()), patience).await;

@@ -9,16 +9,16 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_accounts::{Right, check, current_caller};
 use slipring_model::bucket::{ReadMode, SizeLimit};
-use slipring_model::{BucketId, Error, ErrorKind, Feature, KeyEvents, Position};
+use slipring_model::{BucketId, Error, ErrorKind, KeyEvents, Position};
 use slipring_raft_host::{LogHold, LogMark};
 use slipring_requests::Region;
 use slipring_ring::{
     BackupChange, Backups, BucketEntry, BucketHistory, Changes, Command, Databases, LabelChange, Spread,
 };
-use slipring_service::keyspace::{NEEDS_OBJECTS, reunite_objects};
-use slipring_service::{Kind, SavedRecord};
+use slipring_service::SavedRecord;
+use slipring_service::keyspace::reunite_objects;
 use slipring_tasks::{Boxed, run_for};
-use slipring_wire::ToApplication;
+use slipring_wire::{Retired, ToApplication};
 
 use crate::history::Edit;
 use crate::internals::Internals;
@@ -33,10 +33,10 @@ pub enum Step {
     Page(BucketId, Position),
     /// The last entry of a shard. Answered by its mark, and the Unix millisecond before the question.
     Mark(BucketId, u8),
-    /// The next records of a shard, not older than an index. Answered by a `SavedPage`, and the index that it is not newer than.
-    ShardPage(BucketId, u8, Position, u64),
-    /// The entries of a shard after a mark. Answered by a list of `SavedEntry`.
-    Log(BucketId, u8, LogMark),
+    /// Keeps the numbers of the later steps.
+    RetiredShardPage(Retired),
+    /// Keeps the numbers of the later steps.
+    RetiredLog(Retired),
     /// Answered by the number of keys.
     Count(BucketId),
     /// A `BackupChange` as JSON. Answered by the epoch that has it.
@@ -47,19 +47,19 @@ pub enum Step {
     Finish(Vec<BucketId>, BTreeMap<String, String>),
     /// A question and its data, for the application with a service. Answered by the answer of that one.
     Application(String, Bytes, Bytes),
-    /// Keeps entries in the log of a shard. This step and the later ones need protocol version 13.
+    /// Keeps entries in the log of a shard.
     Hold(BucketId, u8, LogHold),
     /// Restores a setting.
     Set(Setting),
     /// Reports damage in a target, for the log and the metrics of the node.
     Damage(String),
-    /// As `ShardPage`, for a backup of format 2, which may contain strings with pages.
-    ShardPageV2(BucketId, u8, Position, u64),
-    /// As `Log`, for a backup of format 2, which may contain splices.
-    LogV2(BucketId, u8, LogMark),
+    /// The next records of a shard, not older than an index. Answered by a `SavedPage`, and the index that it is not newer than.
+    ShardPage(BucketId, u8, Position, u64),
+    /// The entries of a shard after a mark. Answered by a list of `SavedEntry`.
+    Log(BucketId, u8, LogMark),
     /// Restores database numbers.
     Relabel(LabelChange),
-    /// Gives all further entries of a shard a time after this Unix millisecond. Since version 14.
+    /// Gives all further entries of a shard a time after this Unix millisecond.
     PassTime(BucketId, u8, u64),
 }
 
@@ -71,16 +71,6 @@ impl Step {
     }
 }
 
-/// Checks that a backup of format 1 can express these records. Its reader would take any later kind for a plain string.
-fn check_format_1(records: &[SavedRecord]) -> Result<(), Error> {
-    if records.iter().flat_map(|record| &record.writes).all(|write| write.kind <= Kind::Stream as u8) {
-        return Ok(());
-    }
-    let message = "the cluster was upgraded, and the bucket needs format 2 of backups; start the backup again with the cluster's \
-                   release of slipring";
-    Err(Error::new(ErrorKind::Invalid, message))
-}
-
 /// A setting that a new cluster has already, with its default value.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum Setting {
@@ -90,7 +80,7 @@ pub enum Setting {
     CacheBytes(BucketId, Option<NonZeroU64>),
     /// The number of copies of a bucket.
     Copies(BucketId, u8),
-    /// The size limit of a strong bucket. Since version 14.
+    /// The size limit of a strong bucket.
     SizeLimit(BucketId, SizeLimit),
     /// The size above which the shards of a bucket split.
     ShardBytes(BucketId, u64),
@@ -135,7 +125,7 @@ pub struct Catalogue {
     /// The options of the schedule.
     #[serde(default)]
     pub schedule_options: slipring_ring::ScheduleOptions,
-    /// The protocol version of the cluster. A node before version 13 sends none of the fields from here on.
+    /// The protocol version of the cluster. A node too old for this release may send none of the fields from here on.
     #[serde(default)]
     pub level: u8,
     /// The id that the next new bucket gets.
@@ -145,7 +135,7 @@ pub struct Catalogue {
     /// The database numbers.
     #[serde(default)]
     pub databases: Databases,
-    /// The past of the buckets. A node before version 14 sends none.
+    /// The past of the buckets.
     #[serde(default)]
     pub history: BucketHistory,
     /// The `shard_bytes` of each bucket with `shards=auto`.
@@ -153,16 +143,7 @@ pub struct Catalogue {
     pub shard_bytes: Vec<(BucketId, u64)>,
 }
 
-/// A catalogue as it travels. Release 0.1.3 refuses a policy with leases or a size limit, but ignores further fields.
-#[derive(Serialize)]
-struct Sent {
-    #[serde(flatten)]
-    catalogue: Catalogue,
-    with_leases: Vec<BucketId>,
-    size_limits: Vec<(BucketId, SizeLimit)>,
-}
-
-/// The further fields of [`Sent`]. They are read apart, because a flattened struct cannot read numbers as the keys of maps.
+/// The parts of policies that a node of release 0.1.4 sends beside its catalogue.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct FurtherFields {
@@ -185,22 +166,6 @@ impl Catalogue {
             policy.reads = ReadMode::Lease;
         }
         Some(catalogue)
-    }
-
-    fn into_json(mut self) -> String {
-        let mut with_leases = Vec::new();
-        let mut size_limits = Vec::new();
-        for (bucket, BucketEntry { policy, .. }) in &mut self.buckets {
-            if !policy.size_limit().is_default() {
-                size_limits.push((*bucket, policy.size_limit()));
-                *policy = policy.clone().with_size_limit(SizeLimit::default());
-            }
-            if policy.reads == ReadMode::Lease {
-                policy.reads = ReadMode::Quorum;
-                with_leases.push(*bucket);
-            }
-        }
-        serde_json::to_string(&Sent { catalogue: self, with_leases, size_limits }).expect("plain data")
     }
 }
 
@@ -248,27 +213,18 @@ impl Node {
             self.reach(epoch).await?;
             let (quorum, shards) = (self.running.repair.backup(), &self.running.shards);
             Ok(match step {
-                Step::Catalogue => encode(&self.catalogue().await?.into_json()),
+                Step::Catalogue => {
+                    encode(&serde_json::to_string(&self.catalogue().await?).expect("plain data"))
+                }
                 Step::Page(bucket, from) => encode(&quorum.page(self.existing(bucket)?, from).await?),
                 Step::Mark(bucket, shard) => {
                     let now_ms = self.wall_ms();
                     encode(&(shards.backup(self.existing(bucket)?, shard)?.mark().await?, now_ms))
                 }
                 Step::ShardPage(bucket, shard, from, index) => {
-                    let (page, index) =
-                        shards.backup(self.existing(bucket)?, shard)?.page(from, index).await?;
-                    check_format_1(&page.records)?;
-                    encode(&(page, index))
-                }
-                Step::ShardPageV2(bucket, shard, from, index) => {
                     encode(&shards.backup(self.existing(bucket)?, shard)?.page(from, index).await?)
                 }
-                Step::Log(bucket, shard, after) => {
-                    let entries = shards.backup(bucket, shard)?.log(after).await?;
-                    entries.iter().try_for_each(|entry| check_format_1(&entry.records))?;
-                    encode(&entries)
-                }
-                Step::LogV2(bucket, shard, after) => encode(&shards.backup(bucket, shard)?.log(after).await?),
+                Step::Log(bucket, shard, after) => encode(&shards.backup(bucket, shard)?.log(after).await?),
                 Step::PassTime(bucket, shard, time_ms) => {
                     encode(&shards.backup(self.existing(bucket)?, shard)?.pass_time(time_ms).await?)
                 }
@@ -346,9 +302,7 @@ impl Node {
             return self.running.repair.backup().fill(bucket, records).await;
         };
         let mut records = records.to_vec();
-        if reunite_objects(&mut records) && !self.layout().uses(Feature::Objects) {
-            return Err(Error::new(ErrorKind::Invalid, NEEDS_OBJECTS));
-        }
+        reunite_objects(&mut records);
         for shard in 0..count {
             let is_within = |record: &&SavedRecord| Position::of(&record.name).shard(count) == shard;
             let own: Vec<SavedRecord> = records.iter().filter(is_within).cloned().collect();

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use slipring_model::Feature;
 use slipring_ring::{Amendment, Layout, Proposal};
 use slipring_service::Service;
 
@@ -17,8 +16,7 @@ impl Node {
     /// The lowest [`Service::VERSION`] among the members that run this service, also among those that are down. Send a new request
     /// only when this has reached its version. It falls again if a member is rolled back.
     ///
-    /// It is 0 until the members have told their versions, which takes a moment after the first start. They tell them only after an
-    /// upgrade from Slipring 0.1.3 has finished.
+    /// It is 0 until the members have told their versions, which takes a moment after the first start.
     #[must_use]
     pub fn service_version<S: Service>(&self, _service: &S) -> u32 {
         self.running.local.routing.load().layout.service_version(S::NAME)
@@ -38,8 +36,7 @@ impl Running {
             }
             // The layout must have this start, or it would take the list for that of a copy.
             let incarnation = local.peering.own.incarnation;
-            let is_due = layout.uses(Feature::Services)
-                && layout.nodes().get(&local.me).is_some_and(|entry| entry.incarnation == incarnation)
+            let is_due = layout.nodes().get(&local.me).is_some_and(|entry| entry.incarnation == incarnation)
                 && layout.services_of(local.me) != Some(services)
                 && (is_wanted || self.differs(&layout));
             drop(layout);

@@ -4,7 +4,7 @@
 
 use slipring_accounts::{Right, check};
 use slipring_layout_group::PROPOSAL_PATIENCE;
-use slipring_model::{BucketId, BucketName, BucketPolicy, Error, ErrorKind, Feature, planted};
+use slipring_model::{BucketId, BucketName, BucketPolicy, Error, ErrorKind, planted};
 use slipring_ring::{Command, LabelChange, Labels, Switch};
 use slipring_tasks::Boxed;
 
@@ -99,15 +99,9 @@ impl<'n> BucketLabels<'n> {
 
     async fn change(self, change: LabelChange) -> Result<(), Error> {
         // Planted bug: `SWAPDB` commits without a fence, so a node with an older layout still uses the former numbers.
-        if self.0.layout().uses(Feature::LabelFences) && !planted("SwapWithoutFence") {
-            return Fencer::of(self.0)?.switch(Switch::Labels(change)).await;
+        if planted("SwapWithoutFence") {
+            return self.0.commit_edit(Edit::Labels(change)).await.map(drop);
         }
-        // Members of the previous release know no fence.
-        self.0.commit_edit(Edit::Labels(change)).await?;
-        if self.0.poll_members().await {
-            return Ok(());
-        }
-        let message = "the change is made, but some nodes do not use it yet; do not repeat it, and see `slipring status`";
-        Err(Error::new(ErrorKind::OutcomeUnknown, message))
+        Fencer::of(self.0)?.switch(Switch::Labels(change)).await
     }
 }

@@ -16,7 +16,7 @@ use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use slipring_layout_group::PROPOSAL_PATIENCE;
-use slipring_model::{Backoff, BucketId, Error, ErrorKind, Feature, NodeId};
+use slipring_model::{Backoff, BucketId, Error, ErrorKind, NodeId};
 use slipring_ring::{Amendment, Applied, FenceChange, Layout, Proposal, Replica, Switch};
 use slipring_service::RedisReply;
 use slipring_tasks::{Boxed, block_in_place, coarse_sleep};
@@ -108,10 +108,6 @@ impl Fencer {
     /// # Errors
     /// `Unavailable`: too few of them answer.
     pub(crate) async fn confirm_layout(&self) -> Result<(), Error> {
-        let layout = self.node.layout();
-        if !layout.uses(Feature::LabelFences) {
-            return Ok(());
-        }
         let voters = self.node.layout_group().voters;
         let question = Question::default();
         let mut answers: FuturesUnordered<_> =

@@ -2,13 +2,13 @@
 
 use slipring_accounts::{AUDIT, DEFAULT_USER, current_caller};
 use slipring_model::bucket::{ReadMode, SizeLimit};
-use slipring_model::{BucketId, ClusterId, Error, Feature};
+use slipring_model::{BucketId, ClusterId, Error};
 use slipring_repair::Global;
 use slipring_requests::Routing;
 use slipring_ring::{
     Amendment, Applied, Author, BackupChange, Change, Changes, Command, ConversionChange, Databases,
-    FenceChange, LabelChange, Labels, Layout, NodeChange, Proposal, RewindChange, RewindStage, StopChange,
-    Switch, TrustChange,
+    FenceChange, LabelChange, Labels, Layout, NEWEST_LEVEL, NodeChange, Proposal, RewindChange, RewindStage,
+    StopChange, Switch, TrustChange, UpgradeEnd,
 };
 use slipring_tasks::Boxed;
 
@@ -72,15 +72,9 @@ impl Edit {
         }
     }
 
-    async fn proposal(
-        self,
-        routing: &Routing,
-        global: &Global,
-        author: Option<Author>,
-        at_ms: u64,
-    ) -> Proposal {
-        let is_timed = self.needs_time() && routing.load().layout.uses(Feature::LabelHistory);
-        let proposal = self.untimed_proposal(routing, global, author).await;
+    async fn proposal(self, global: &Global, author: Option<Author>, at_ms: u64) -> Proposal {
+        let is_timed = self.needs_time();
+        let proposal = self.untimed_proposal(global, author).await;
         if is_timed {
             Proposal::Amendment(Amendment::Timed { at_ms, proposal: Box::new(proposal) })
         } else {
@@ -88,7 +82,7 @@ impl Edit {
         }
     }
 
-    async fn untimed_proposal(self, routing: &Routing, global: &Global, author: Option<Author>) -> Proposal {
+    async fn untimed_proposal(self, global: &Global, author: Option<Author>) -> Proposal {
         let (mut command, number) = match self {
             Self::Schedule(schedule, options) => {
                 return Proposal::Amendment(Amendment::Schedule { schedule, options, author });
@@ -98,7 +92,8 @@ impl Edit {
             Self::Fence(change) => return Proposal::Amendment(Amendment::Fence { change, author }),
             Self::Rewind(change) => return Proposal::Amendment(Amendment::Rewind { change, author }),
             Self::FinishUpgrade => {
-                return Proposal::Amendment(Amendment::FinishUpgrade { ends_hold: true, author });
+                let (level, end) = (NEWEST_LEVEL, UpgradeEnd::DespiteHold);
+                return Proposal::Amendment(Amendment::FinishUpgrade { level, end, author });
             }
             Self::Stop(change) => return Proposal::Amendment(Amendment::Stop { change, author }),
             Self::Dismiss(rival) => return Proposal::Amendment(Amendment::Dismiss { rival, author }),
@@ -120,11 +115,7 @@ impl Edit {
             Self::Command { command, number } => (command, number),
         };
         if let Some(author) = author {
-            let signed = Command::By { author, command: Box::new(command.clone()) };
-            // An author must not raise the level that an ordinary change needs: members from format 0 may not have started yet.
-            if signed.level() == command.level() || routing.load().layout.has_used(signed.level()) {
-                command = signed;
-            }
+            command = Command::By { author, command: Box::new(command) };
         }
         let proposal = global.proposal_for(command.clone()).await;
         let Some(number) = number else { return proposal };
@@ -219,12 +210,12 @@ pub(crate) fn propose<'a>(
 ) -> Boxed<'a, Result<Applied, Error>> {
     Boxed::new(async move {
         let Some(caller) = current_caller() else {
-            return Ok(routing.submit(edit.proposal(routing, global, None, at_ms).await).await?);
+            return Ok(routing.submit(edit.proposal(global, None, at_ms).await).await?);
         };
         let (user, address) = (caller.name().to_owned(), caller.address().to_owned());
         let change = edit.describe(&routing.load().layout);
         let author = Author { user: user.clone(), address: address.clone(), at_ms, change: change.clone() };
-        let proposed = routing.submit(edit.proposal(routing, global, Some(author), at_ms).await).await;
+        let proposed = routing.submit(edit.proposal(global, Some(author), at_ms).await).await;
         match &proposed {
             Ok(_) => tracing::info!(target: AUDIT, user, address, change, result = "done"),
             Err(error) => tracing::warn!(target: AUDIT, user, address, change, result = %error),

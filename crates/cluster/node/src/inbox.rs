@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use parking_lot::{ReentrantMutex, ReentrantMutexGuard, RwLock};
 use slipring_bootstrap::Bootstrap;
 use slipring_layout_group::{AnswerError, LayoutGroup};
-use slipring_model::{Error, ErrorKind, NodeId, TraceContext};
+use slipring_model::{Error, NodeId, TraceContext};
 use slipring_peering::{Peering, Standing, is_question, may_ask, outdates};
 use slipring_replica::Stores;
 use slipring_requests::{PeerBatch, compare_here, count_held, first_here};

@@ -45,7 +45,6 @@ pub mod scans;
 mod service_table;
 mod settings;
 mod shard_status;
-mod skipped_release;
 mod start;
 mod status;
 mod stops;
@@ -59,6 +58,8 @@ pub use application::Application;
 pub use applications::AuthoritySignature;
 /// The steps of backups and restores, and their answers.
 pub mod backup {
+    pub use slipring_wire::Retired;
+
     pub use slipring_raft_host::{Backlog, LogHold, LogMark, LogReader, SavedEntry};
     pub use slipring_wire::SavedPage;
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use slipring_model::bucket::{EngineKind, OnFull, SizeLimit};
-use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind, Feature, Room, StateKind};
+use slipring_model::{BucketId, BucketPolicy, Error, ErrorKind, Room, StateKind};
 use slipring_ring::{Label, Rewind, RewindChange, RewindPlan, RewindStage, Switch};
 use slipring_tasks::Boxed;
 
@@ -250,7 +250,6 @@ impl<'n> BucketRewinds<'n> {
 
     fn check_possible(self, to_ms: u64) -> Result<(), Error> {
         let layout = self.0.layout();
-        layout.check_feature(Feature::Rewind)?;
         if to_ms > self.0.wall_ms() {
             let message =
                 "that moment is in the future; nothing was changed: check its date and its time zone";

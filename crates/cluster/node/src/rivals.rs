@@ -1,7 +1,7 @@
 //! Lets an operator end the alert about another cluster.
 
 use slipring_accounts::{Right, check};
-use slipring_model::{ClusterId, Error, ErrorKind, Feature};
+use slipring_model::{ClusterId, Error, ErrorKind};
 use slipring_tasks::Boxed;
 
 use crate::history::Edit;
@@ -18,7 +18,6 @@ pub fn dismiss_rival(node: &Node, rival: ClusterId) -> Boxed<'_, Result<(), Erro
             let message = "that is the id of this cluster; `slipring status` shows the id of the other one in its alert";
             return Err(Error::new(ErrorKind::Invalid, message));
         }
-        node.layout().check_feature(Feature::Reconciler)?;
         node.commit_edit(Edit::Dismiss(rival)).await.map(drop)
     })
 }

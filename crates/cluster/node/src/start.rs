@@ -1,6 +1,6 @@
 //! Starts a node: creates its parts in the order in which they depend on each other.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crate::channels::Channels;
@@ -40,7 +40,6 @@ use crate::node::Node;
 use crate::running::{NodeMetrics, Running};
 use crate::service_table::ServiceTable;
 use crate::settings::Settings;
-use crate::skipped_release;
 use crate::write_observers::WriteObservers;
 
 /// The first incarnation of a data directory.
@@ -127,6 +126,7 @@ pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
         bootstrap: Arc::new(Bootstrap::new(Arc::clone(&peering), way, wanted, builder.secret)),
         stores: Arc::new(Stores::new((disk, memory), meta, waits, settings.background_share)),
         peering,
+        group: OnceLock::new(),
     });
     receiver.start(&starting);
     drop(paused);
@@ -159,7 +159,15 @@ pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
     let disk = starting.stores.disk.as_ref();
     let joined = starting.bootstrap.enter(disk, seeds.as_ref(), founding, group).await;
     let Joined { group, layout, keys } = joined.inspect_err(|_| starting.peering.transport().shutdown())?;
-    if builder.serves_alone && skipped_release::outdated_behind_relay(builder.versions, &layout).is_none() {
+    let layout = match with_supported_minimum(&starting, &group, layout, &seeds).await {
+        Ok(layout) => layout,
+        Err(error) => {
+            group.shutdown().await;
+            starting.peering.transport().shutdown();
+            return Err(error);
+        }
+    };
+    if builder.serves_alone {
         starting.peering.starts.allow_alone();
     }
     // The cluster has admitted a new node before it can know its versions. As a dead member it would block the moves, so it runs
@@ -198,6 +206,20 @@ pub(crate) async fn start(builder: Builder) -> Result<Node, StartError> {
             Err(error)
         }
     }
+}
+
+/// Returns a layout whose minimum protocol version lets this node write all that it knows.
+async fn with_supported_minimum(
+    starting: &Starting,
+    group: &LayoutGroup,
+    layout: Arc<Layout>,
+    sources: &Arc<dyn Discovery>,
+) -> Result<Arc<Layout>, StartError> {
+    if !starting.bootstrap.skips_release(&layout) {
+        return Ok(layout);
+    }
+    let group = starting.group.get_or_init(|| group.clone());
+    starting.bootstrap.raise_minimum(group, layout, Arc::clone(sources)).await
 }
 
 /// Takes a new node out of its cluster again, and stops it.
@@ -330,7 +352,6 @@ fn own_start_adopted(local: LocalNode) -> slipring_tasks::Boxed<'static, ()> {
                 .is_some_and(|entry| entry.incarnation >= local.peering.own.incarnation)
         };
         let _has_stopped = local.routing.epochs().wait_for(has_start).await.is_err();
-        skipped_release::wait_until_safe(&local).await;
     })
 }
 

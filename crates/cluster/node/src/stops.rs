@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use slipring_accounts::{Right, check};
-use slipring_model::{Error, ErrorKind, Feature, NodeId};
+use slipring_model::{Error, ErrorKind, NodeId};
 use slipring_ring::reconciler::Wait;
 use slipring_ring::{Change, Changes, Layout, NodeChange, NodeState, StopChange};
 use slipring_tasks::{Boxed, block_in_place};
@@ -29,7 +29,7 @@ impl<'n> StopReservation<'n> {
         Boxed::new(async move { self.0.status().await.stop_advice })
     }
 
-    /// Reserves the next stop for this node, if the advice allows a stop. Until an upgrade has finished, it only gives the advice.
+    /// Reserves the next stop for this node, if the advice allows a stop.
     ///
     /// # Errors
     /// Those of [`Node::propose`]. A reservation of another node is no error, but a reason in the advice.
@@ -39,7 +39,7 @@ impl<'n> StopReservation<'n> {
             let node = self.0;
             let status = node.status().await;
             let mut advice = status.stop_advice;
-            if !advice.allows_stop(is_strict) || !node.layout().uses(Feature::Reconciler) {
+            if !advice.allows_stop(is_strict) {
                 return Ok(advice);
             }
             let change = StopChange::Reserve { node: node.id(), expected_epoch: status.epoch };
@@ -62,10 +62,7 @@ impl<'n> StopReservation<'n> {
     pub fn release(self) -> Boxed<'n, Result<(), Error>> {
         Boxed::new(async move {
             check(Right::Manage, None, &[], &[])?;
-            if self.0.layout().uses(Feature::Reconciler) {
-                self.0.commit_edit(Edit::Stop(StopChange::Release(self.0.id()))).await?;
-            }
-            Ok(())
+            self.0.commit_edit(Edit::Stop(StopChange::Release(self.0.id()))).await.map(drop)
         })
     }
 }

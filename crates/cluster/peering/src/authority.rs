@@ -92,7 +92,7 @@ pub fn may_ask(standing: Standing, request: &Request) -> bool {
         | Request::First(_)
         | Request::Compare(_)
         | Request::Invalidate(_)
-        | Request::Roots(_)
+        | Request::Retired(_)
         | Request::Sums(_)
         | Request::Survey(_)
         | Request::HandOff(_)

@@ -92,7 +92,9 @@ impl Peering {
         layout.nodes().get(&node).map(|entry| self.moved_to(node, entry))
     }
 
-    pub(crate) fn moved_to(&self, node: NodeId, entry: &NodeEntry) -> String {
+    /// The address at which a member was last found.
+    #[must_use]
+    pub fn moved_to(&self, node: NodeId, entry: &NodeEntry) -> String {
         self.moved_members.of(node, &entry.addresses.peer)
     }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use slipring_model::{Error, ErrorKind, Feature, Position};
+use slipring_model::{Error, ErrorKind, Position};
 use slipring_requests::check_resolved;
 use tokio::sync::oneshot;
 
@@ -50,7 +50,7 @@ pub(crate) async fn clear(
     range: RangeInclusive<Position>,
     deleted: &AtomicU64,
 ) -> Result<(), Error> {
-    if range == shard.id.range() && shard.host.local.view().layout.uses(Feature::FlushMarks) {
+    if range == shard.id.range() {
         deleted.fetch_add(
             run(shard, AdminTask::Flush).await.map_err(partly_cleared)?.deleted,
             Ordering::Relaxed,

@@ -337,7 +337,7 @@ impl Replica {
         let (layout, id) = (&ctx.view.layout, ctx.shard.id);
         let Some(holders) = id.holders(layout) else { return };
         self.epoch = layout.epoch();
-        self.follow_format(ctx);
+        Self::divide_spaces(ctx);
         self.page_cache_bytes = memory::page_cache_bytes_max(ctx);
         self.uses_leases =
             layout.buckets().get(&id.bucket).is_some_and(|entry| entry.policy.reads == ReadMode::Lease);

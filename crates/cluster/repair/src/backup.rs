@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all, try_join_all};
-use slipring_model::{BucketId, Error, ErrorKind, Feature, NodeId, Position, limits, planted};
+use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position, limits, planted};
 use slipring_replica::{BucketView, CellAddress, Class, PIECE_RECORDS, Place, Refusal, View, keys_of};
 use slipring_requests::{LocalNode, silent_stand_ins};
 use slipring_service::SavedRecord;
@@ -100,7 +100,7 @@ impl Backup {
             let (end, began) = (from.partition(view.bits).end(view.bits), Instant::now());
             let (mut records, mut next, mut bytes) = (Vec::new(), Some(from), 0);
             while let Some(from) = next.filter(|_| bytes < PAGE_BYTES && began.elapsed() < PAGE_TIME) {
-                let save = || known.bucket.quorum().save_some(from..=end, record_bytes_max(&view));
+                let save = || known.bucket.quorum().save_some(from..=end, limits::CELL_BYTES_MAX);
                 let (mut some, rest) = self.local.stores.budget.run(Class::Asked, save).await?;
                 bytes += some.iter().map(SavedRecord::bytes).sum::<usize>();
                 records.append(&mut some);
@@ -136,7 +136,7 @@ impl Backup {
             }
             let (actor, mut cells) = (local.actor(known, place.mine.ok_or_else(moving)?), Vec::new());
             let others = local.room_of_others(&known.bucket.policy, || place.write_quorums(None));
-            for keys in keys_of(&records, record_bytes_max(&view))?.chunks(PIECE_RECORDS) {
+            for keys in keys_of(&records, limits::CELL_BYTES_MAX)?.chunks(PIECE_RECORDS) {
                 let load = || {
                     let (time, is_alone) = (&local.peering.time, false);
                     let address = CellAddress {
@@ -249,11 +249,6 @@ impl Backup {
             && !known.bucket.quorum().is_closed(at.partition(view.bits));
         is_whole.then_some((known, place)).ok_or_else(moving)
     }
-}
-
-/// The largest record of a backup. Until the upgrade has finished, release 0.1.3 must be able to restore and to replicate it.
-fn record_bytes_max(view: &View) -> usize {
-    if view.layout.uses(Feature::LargeCells) { limits::CELL_BYTES_MAX } else { limits::TRANSACTION_BYTES_MAX }
 }
 
 fn moving() -> Error {

@@ -16,7 +16,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) async fn run(local: LocalNode) {
     while !local.view().layout.has_used(NEWEST_LEVEL) {
         if local.view().layout.level() >= NEWEST_LEVEL && local.routing.group().is_leader() {
-            let finish = Amendment::FinishUpgrade { level: NEWEST_LEVEL, end: UpgradeEnd::Automatic, author: None };
+            let finish =
+                Amendment::FinishUpgrade { level: NEWEST_LEVEL, end: UpgradeEnd::Automatic, author: None };
             match local.routing.submit(Proposal::Amendment(finish)).await {
                 Ok(_) => tracing::info!(
                     protocol = NEWEST_LEVEL,
@@ -31,4 +32,3 @@ pub(crate) async fn run(local: LocalNode) {
     }
     std::future::pending().await
 }
-

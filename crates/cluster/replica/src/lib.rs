@@ -23,6 +23,7 @@ pub use bucket::{
 };
 pub use budget::{Backlog, Budget, Class, PIECE_RECORDS};
 pub use failure::{damaged, is_damage, stored, too_late};
+pub use slipring_ring::EXTREMES_LEVEL;
 pub use stand_in::{HeldCell, LockedStandIn, StandInStore};
 pub use stores::Stores;
 pub use syncer::{DiskWaits, Synced, Syncer, Waiter};

@@ -84,7 +84,7 @@ fn check_footprint(
         Footprint::Keys(others) => {
             for other in others {
                 check_key(&other)?;
-                protocol.check_places(target.view, [target.position, Position::of(&name_of(other))])?;
+                protocol.check_places([target.position, Position::of(&name_of(other))])?;
             }
         }
         Footprint::Header | Footprint::Subkeys(_) | Footprint::All => {}

@@ -80,7 +80,7 @@ impl Committers {
     pub(crate) fn of(&mut self, protocol: Protocol) -> Route<'_> {
         match protocol {
             Protocol::Quorum => Route::Quorum(&mut self.quorum),
-            Protocol::Raft { .. } => Route::Raft(&mut self.raft),
+            Protocol::Raft => Route::Raft(&mut self.raft),
         }
     }
 
@@ -124,7 +124,7 @@ impl TransactionBody {
 
     /// Checks the number and the places of its keys.
     fn check_keys(&self, target: Target<'_>, most: usize) -> Result<(), Error> {
-        Protocol::of(target.bucket).check_places(target.view, self.names().map(|name| Position::of(name)))?;
+        Protocol::of(target.bucket).check_places(self.names().map(|name| Position::of(name)))?;
         if self.names().count() > most {
             let message = format!("a transaction has at most {most} requests; nothing was done");
             return Err(Error::new(ErrorKind::Invalid, message));

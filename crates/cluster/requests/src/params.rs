@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use slipring_model::{BucketId, BucketPolicy, Feature, Moment, NodeId, planted};
+use slipring_model::{BucketId, BucketPolicy, Moment, NodeId, planted};
 use slipring_peering::{PeerDeadline, Peering};
 use slipring_replication::Quorums;
 use slipring_service::Access;
 
 use crate::operation::Operation;
-use crate::target::Target;
 
 /// The time of a forwarded request divided by this number is reserved for the way back of the answer.
 const ANSWER_SHARE: u32 = 10;
@@ -73,20 +72,8 @@ impl RequestParams {
 
     /// Whether these are writes that run without a quorum read.
     #[inline]
-    pub(crate) fn is_blind(&self, target: Target<'_>) -> bool {
+    pub(crate) fn is_blind(&self) -> bool {
         self.access == Access::BlindWrite
-            && (target.view.level >= Feature::MissedWrites.level()
-                || !self.needs_read_for_older_replicas(target))
-    }
-
-    /// A replica of an older release acknowledges an overwrite that has missed increments, so a quorum read must find them first.
-    /// A held upgrade needs no such read: only the code of the replicas matters, and their replies have the old format.
-    fn needs_read_for_older_replicas(&self, Target { view, bucket, place, .. }: Target<'_>) -> bool {
-        // The read must not need more replicas than the write, or the write would fail in an outage that it can survive.
-        let is_as_available = !place.is_sloppy && place.quorum.r <= self.write_acks.unwrap_or(place.quorum.w);
-        view.layout.installed_level() < Feature::MissedWrites.level()
-            && is_as_available
-            && self.is_ordered(&bucket.bucket.policy, &place.write_quorums(self.write_acks))
     }
 
     /// The same parameters for a transaction.

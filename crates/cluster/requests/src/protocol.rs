@@ -2,8 +2,8 @@
 //!
 //! A request asks for the protocol once. Its admission and the choice of its committer then use that answer.
 
-use slipring_model::{Error, ErrorKind, Feature, NodeId, Position};
-use slipring_replica::{BucketView, Place, View};
+use slipring_model::{Error, ErrorKind, NodeId, Position};
+use slipring_replica::{BucketView, Place};
 use slipring_service::{Consistency, Service};
 
 use crate::local_node::LocalNode;
@@ -11,14 +11,14 @@ use crate::local_node::LocalNode;
 #[derive(Clone, Copy)]
 pub(crate) enum Protocol {
     Quorum,
-    Raft { shards: u8 },
+    Raft,
 }
 
 impl Protocol {
     #[inline(always)]
     pub(crate) fn of(bucket: &BucketView) -> Self {
         match bucket.shards {
-            Some(shards) => Self::Raft { shards },
+            Some(_) => Self::Raft,
             None => Self::Quorum,
         }
     }
@@ -31,7 +31,7 @@ impl Protocol {
                 return Err(needs_strong(&bucket.bucket.name, &format!("the service \"{}\"", S::NAME)));
             }
             Self::Quorum => S::INDEXER.is_some(),
-            Self::Raft { .. } => true,
+            Self::Raft => true,
         };
         let owner = bucket.bucket.policy.service.as_str();
         if owner == S::NAME || takes_guest && S::SHARES == Some(owner) {
@@ -42,31 +42,18 @@ impl Protocol {
 
     /// Whether values expire by a clock that needs no agreement between the nodes.
     pub(crate) fn has_own_clock(self) -> bool {
-        matches!(self, Self::Raft { .. })
+        matches!(self, Self::Raft)
     }
 
     /// Checks that one transaction can use all these keys.
-    pub(crate) fn check_places(
-        self,
-        view: &View,
-        positions: impl IntoIterator<Item = Position>,
-    ) -> Result<(), Error> {
-        let mut positions = positions.into_iter();
-        let first = positions.next().unwrap_or_default();
-        let message = match self {
-            Self::Quorum if positions.any(|other| other.slot() != first.slot()) => {
-                "the keys of a transaction must have the same hash tag, such as {user}; nothing was done: rename them, or \
-                 run `slipring bucket convert NAME --preset strong`"
-            }
-            Self::Raft { shards }
-                if !view.layout.uses(Feature::CrossShardTransactions)
-                    && positions.any(|other| other.shard(shards) != first.shard(shards)) =>
-            {
-                "the keys of the transaction are in different shards; nothing was done: give them the same hash tag, such \
-                 as {user}, or upgrade all nodes and run `slipring upgrade finish`"
-            }
-            _ => return Ok(()),
-        };
+    pub(crate) fn check_places(self, positions: impl IntoIterator<Item = Position>) -> Result<(), Error> {
+        let mut slots = positions.into_iter().map(Position::slot);
+        if !matches!(self, Self::Quorum) || slots.next().is_none_or(|first| slots.all(|other| other == first))
+        {
+            return Ok(());
+        }
+        let message = "the keys of a transaction must have the same hash tag, such as {user}; nothing was done: rename them, or \
+                       run `slipring bucket convert NAME --preset strong`";
         Err(Error::new(ErrorKind::Invalid, message))
     }
 
@@ -78,9 +65,7 @@ impl Protocol {
         leader: impl FnOnce() -> Option<NodeId>,
     ) -> Result<NodeId, Error> {
         match self {
-            Self::Raft { .. } => {
-                leader().ok_or_else(|| Error::unavailable("a shard has no leader; try again"))
-            }
+            Self::Raft => leader().ok_or_else(|| Error::unavailable("a shard has no leader; try again")),
             Self::Quorum if place.is_held_by(*me) && peering.may_serve() => Ok(*me),
             Self::Quorum => {
                 let healthy =

@@ -40,7 +40,7 @@ impl Requests {
         if batch.is_shared {
             self.metrics.count_batch(batch.len());
         }
-        if batch.params.is_blind(target) {
+        if batch.params.is_blind() {
             return self.write(target, batch);
         }
         // Without a quorum, or with keys that differ, its requests come here again one by one.

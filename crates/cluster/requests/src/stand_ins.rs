@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use futures::future::join_all;
-use slipring_model::{BucketId, Error, ErrorKind, Feature, NodeId, Position, limits};
+use slipring_model::{BucketId, Error, ErrorKind, NodeId, Position, limits};
 use slipring_replica::{LockedStandIn, Refusal, StandInStore, View, Waiter, damaged};
 use slipring_replication::Quorums;
 use slipring_service::{Access, Cell, digest_of};
@@ -54,10 +54,7 @@ pub(crate) fn may_serve(batch: &mut Batch) -> bool {
 
 /// Whether the only request of a batch is a deletion that may become a blind write, if its replicas have no quorum.
 pub(crate) fn may_delete(target: Target<'_>, batch: &mut Batch) -> bool {
-    target.place.is_sloppy
-        && !batch.is_shared
-        && batch.only().is_deletion()
-        && target.view.layout.uses(Feature::SloppyDeletions)
+    target.place.is_sloppy && !batch.is_shared && batch.only().is_deletion()
 }
 
 /// The stand-in that coordinates a request for which no replica is left. `refusal` is that of the last node in `tried`.

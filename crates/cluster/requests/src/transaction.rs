@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use slipring_accounts::{KeyUse, Right, check};
-use slipring_model::{BucketId, Error, ErrorKind, Feature, Position};
+use slipring_model::{BucketId, Error, Position};
 use slipring_service::Service;
 
-use crate::admission::{Lookup, admit, check_key, name_of};
+use crate::admission::{admit, check_key, name_of};
 use crate::call::{Call, CallOptions};
 use crate::commit::{Admitted, Committers, TransactionBody};
 use crate::entrance::{ReplyTo, ToFuture};
@@ -128,21 +128,8 @@ impl Transaction {
         let view = self.requests.local.routing.load();
         let target =
             Target::of(&view, view.layout.conversions().current_id(self.bucket), Position::of(&name))?;
-        match admit(
-            &self.requests,
-            target,
-            Protocol::of(target.bucket),
-            service,
-            &name,
-            request,
-            &self.options,
-        )? {
-            Lookup::Search | Lookup::Query if !view.layout.uses(Feature::SearchesInTransactions) => {
-                let message = "a transaction cannot contain a search until the upgrade of the cluster has finished; nothing was done: send it alone";
-                Err(Error::new(ErrorKind::Invalid, message))
-            }
-            _ => Ok(name),
-        }
+        admit(&self.requests, target, Protocol::of(target.bucket), service, &name, request, &self.options)?;
+        Ok(name)
     }
 
     /// Runs all requests. Each answers its own call. If the transaction fails, all of them get the same error.

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use slipring_model::Feature;
 use slipring_oracle::{Record, Settings};
+use slipring_replica::EXTREMES_LEVEL;
 
 /// A bucket and what happens to it.
 #[derive(Clone)]
@@ -76,7 +76,7 @@ impl Case {
     /// Two regions of a global bucket.
     #[must_use]
     pub fn new(steps: Vec<Step>) -> Self {
-        let cell_level = Feature::ExtremeScores.level();
+        let cell_level = EXTREMES_LEVEL;
         Self {
             replicas: 2,
             is_global: true,
@@ -99,7 +99,7 @@ impl Case {
         Self { is_global: false, ..self }
     }
 
-    /// The same case with writes in the form of release 0.1.2, as during an upgrade.
+    /// The same case in a global bucket whose other clusters cannot merge the extremes of scores yet.
     #[must_use]
     pub fn without_intents(self) -> Self {
         Self { uses_intents: false, ..self }
@@ -107,8 +107,8 @@ impl Case {
 
     /// The same case while a cluster may still run a release without a feature.
     #[must_use]
-    pub fn without(self, feature: Feature) -> Self {
-        Self { cell_level: feature.level() - 1, ..self }
+    pub fn without_extremes(self) -> Self {
+        Self { cell_level: EXTREMES_LEVEL - 1, ..self }
     }
 
     pub(crate) fn requests(&self) -> impl Iterator<Item = &'static str> {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use slipring_kv::KV;
 use slipring_merges::Step::{self, Exchange, Journal, Run, Sweep, Wait};
 use slipring_merges::{Breadth, Case, Part, check, counting, failure, pairs, schedules, sequence};
-use slipring_model::{Bug, Feature};
+use slipring_model::Bug;
 use slipring_oracle::cases::REDIS;
 use slipring_oracle::table;
 use slipring_service::Service;
@@ -230,7 +230,7 @@ fn conditional_scores_merge_to_the_extreme_once_every_replica_can() {
                 ])
             };
             check([case(extreme, modest), case(modest, extreme), case(extreme, modest).in_one_cluster()]);
-            let failure = failure(case(extreme, modest).without(Feature::ExtremeScores));
+            let failure = failure(case(extreme, modest).without_extremes());
             assert!(failure.expect("the later score wins").contains("the oracle allows"));
         }
     }

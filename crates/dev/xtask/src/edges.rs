@@ -193,7 +193,6 @@ const EDGES: &[(&str, &[&str])] = &[
             "security",
             "interchange",
             "local",
-            "migrate",
             "model",
             "queue",
             "service",

@@ -23,7 +23,8 @@ pub(crate) fn upgrade(revision: &str, binary: &Path) -> Result<Tally> {
     let variables = [("SLIPRING_BINARY_BEFORE", &*before.to_string_lossy())];
     e2e::run_with(
         binary,
-        &["tests/e2e/upgrading.py", "tests/e2e/upgrading_held.py", "tests/e2e/upgrading_regions.py"].map(str::to_owned),
+        &["tests/e2e/upgrading.py", "tests/e2e/upgrading_held.py", "tests/e2e/upgrading_regions.py"]
+            .map(str::to_owned),
         &variables,
     )
 }

@@ -36,7 +36,6 @@ pub(super) async fn cluster(State(node): State<Node>) -> Json<slipring_node::Sta
 /// - Tag: Cluster
 /// - Path `cluster`: The whole id of the other cluster, as the alert shows it.
 /// - 204: The other cluster counts as unrelated.
-/// - 409: The upgrade from 0.1.3 has not finished.
 pub(super) async fn dismiss(
     State(node): State<Node>,
     Path(cluster): Path<String>,

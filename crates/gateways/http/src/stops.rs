@@ -34,7 +34,7 @@ pub(super) async fn advise(
 }
 
 /// Reserves the next stop for this node, if it may be stopped now. No other node is granted a stop until this one has started again,
-/// has left the cluster, or has released it. Until an upgrade from 0.1.3 has finished, nothing is reserved.
+/// has left the cluster, or has released it.
 ///
 /// # Operation
 /// - Tag: Cluster

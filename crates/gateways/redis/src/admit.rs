@@ -31,8 +31,6 @@ pub(crate) enum Rejection {
     NotWhileSubscribed,
     NotInTransaction,
     ReadOnlyScript,
-    /// It must wait for the end of an upgrade. This is the error reply.
-    TooNew(String),
 }
 
 /// Checks a command. `authorize` checks the user's permissions, and is called only for a well-formed command.
@@ -102,7 +100,6 @@ impl Rejection {
             ),
             Self::NotInTransaction => "ERR Command not allowed inside a transaction".to_owned(),
             Self::ReadOnlyScript => "ERR Write commands are not allowed from read-only scripts.".to_owned(),
-            Self::TooNew(error) => error.clone(),
         }
     }
 

@@ -37,7 +37,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Survey<A> {
     /// The answers, ordered by node.
     pub answers: Vec<(NodeId, A)>,
-    /// The nodes without an answer. Until all members are upgraded, these are all other nodes.
+    /// The nodes without an answer.
     pub silent: Vec<NodeId>,
 }
 

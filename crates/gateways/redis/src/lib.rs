@@ -25,7 +25,6 @@ mod spec;
 #[cfg(test)]
 mod test_node;
 mod time_slice;
-mod upgrade;
 mod write;
 
 pub use commands::{InvalidCommand, install};

@@ -100,8 +100,6 @@ pub(crate) struct Facts {
     pub(crate) is_exec: bool,
     /// Whether it is `COPY`, which may name another database.
     pub(crate) is_copy: bool,
-    /// Whether it is `XADD`, which may name a producer.
-    pub(crate) is_xadd: bool,
     /// Whether it is `MSETEX`: a count comes before its pairs, and options for all of them follow.
     pub(crate) is_msetex: bool,
     /// The name in upper case. Absent if a second word belongs to the name.
@@ -138,7 +136,6 @@ impl Spec {
             is_brief: has_one_key && (self.has(FAST) || self.has(WRITE) && !needs_executor),
             is_exec: self.name == "exec",
             is_copy: self.name == "copy",
-            is_xadd: self.name == "xadd" && self.service.is_none(),
             is_msetex: self.name == "msetex" && is_of_strings,
             upper_name: has_one_word.then(|| self.name.to_ascii_uppercase()),
             is_of_strings,

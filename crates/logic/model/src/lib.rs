@@ -8,7 +8,6 @@ mod bug;
 mod causality;
 pub mod copies;
 mod cursor;
-mod feature;
 mod floor;
 mod identity;
 mod key_events;
@@ -34,8 +33,6 @@ pub use bug::{Bug, PlantedBug};
 pub use bug::{CAN_PLANT_BUGS, planted};
 pub use causality::{Actor, Dot, VersionVector};
 pub use cursor::Cursor;
-#[doc(hidden)]
-pub use feature::Feature;
 pub use floor::{Floor, Floors};
 pub use identity::{AuthorityId, ClusterId, InvalidId, NodeId, Signature, StorageId, TokenId};
 pub use key_events::{EventClass, KeyEvents, UnknownClass};

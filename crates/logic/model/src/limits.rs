@@ -20,7 +20,7 @@ pub const PARTITION_BITS_MAX: u8 = 14;
 pub const SIBLINGS_MAX: usize = 64;
 /// The largest cell, in bytes. It contains all concurrent values of a key, and the disk engine stores it as one record.
 pub const CELL_BYTES_MAX: usize = 2047 * 1024 * 1024;
-/// The largest frame for a node of protocol version 13, in bytes. Leaves room for one value of maximum size and its cell.
+/// The largest message without a cell of many siblings, in bytes. Leaves room for one value of maximum size and its cell.
 pub const FRAME_BYTES_MAX: usize = 96 * 1024 * 1024;
 /// The largest frame between peers, in bytes. Leaves room for the largest cell.
 pub const CELL_FRAME_BYTES_MAX: usize = CELL_BYTES_MAX + FRAME_BYTES_MAX;

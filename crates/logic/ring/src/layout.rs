@@ -58,15 +58,15 @@ pub use kin::clone_id;
 pub use label_history::{BucketHistory, Label, LabelMap, LabelRecord, LimitRecord};
 pub use losses::giving_up;
 pub use node::{Addresses, NodeEntry, NodeState, Role, is_older, start_statement};
-pub use proposal::{Amendment, INTENTS_LEVEL, NEWEST_LEVEL, Proposal};
+pub use proposal::{Amendment, EXTREMES_LEVEL, INTENTS_LEVEL, NEWEST_LEVEL, Proposal};
 pub use purges::{LEVEL as PURGE_LEVEL, Round};
 pub use rewinds::{Rewind, RewindChange, RewindPlan, RewindStage, Rewinds, RewoundBucket};
 pub use services::{ServiceList, ServiceVersions};
 pub use spread::{Spread, TableId};
 pub use stops::StopChange;
 pub use table::{Holders, Move, MoveId, Replica};
-pub use upgrades::UpgradeEnd;
 pub use trust::{LEVEL as TRUST_LEVEL, SealedAuthority, TokenEntry, Trust, TrustChange};
+pub use upgrades::UpgradeEnd;
 
 use global::Globals;
 use kin::Kin;

@@ -18,7 +18,7 @@ pub use layout::{
     PURGE_LEVEL, Plan, PlannedMove, Record, Refused, Replica, Role, Round, SealedAuthority, Seat, Spread,
     TRUST_LEVEL, TableId, TokenEntry, Trust, TrustChange, giving_up, is_older, start_statement,
 };
-pub use layout::{Amendment, INTENTS_LEVEL, Proposal, UpgradeEnd};
+pub use layout::{Amendment, EXTREMES_LEVEL, INTENTS_LEVEL, Proposal, UpgradeEnd};
 #[doc(hidden)]
 pub use layout::{AutoShards, ShardChange, SplitStage};
 #[doc(hidden)]

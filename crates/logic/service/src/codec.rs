@@ -1,7 +1,7 @@
 //! The default encoding of requests and responses between nodes: one byte of version, then postcard.
 //!
 //! Postcard names no fields, so another version of a service could take a request for a different one. The fingerprint of its shape
-//! therefore follows a request. Release 0.1.3 sends none, and ignores it.
+//! therefore follows a request.
 
 mod shape;
 

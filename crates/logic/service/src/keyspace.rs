@@ -38,7 +38,7 @@ pub use crate::varint::{put_sized, take_sized};
 pub use batch::{BatchLimits, Reach, Setback, Transactor, Work};
 pub use changes::{KeyChange, Outcome};
 pub use edits::{Edit, Operand};
-pub use home::{Home, NEEDS_OBJECTS, flush_mark, is_flush_mark, reunite_objects};
+pub use home::{Home, flush_mark, is_flush_mark, reunite_objects};
 pub(crate) use home::{ID_START, object_name};
 pub use index::{Index, Indexer, Member};
 pub use key_copy::KeyCopy;

@@ -69,17 +69,6 @@ impl Frame {
         Self { cluster, credit, messages, unknown: Vec::new() }
     }
 
-    /// The largest frame in the version that two nodes have agreed on.
-    #[must_use]
-    #[doc(hidden)]
-    pub const fn bytes_max(version: u8) -> usize {
-        if version >= Feature::LargeCells.level() {
-            limits::CELL_FRAME_BYTES_MAX
-        } else {
-            limits::FRAME_BYTES_MAX
-        }
-    }
-
     /// The bytes of this frame in the newest version.
     #[must_use]
     pub fn encode(&self) -> Bytes {
@@ -119,7 +108,7 @@ impl Frame {
     /// # Errors
     /// [`DecodeError`] for bytes that [`Frame::encode_as`] does not write.
     pub fn decode_as(version: u8, mut bytes: Bytes) -> Result<Self, DecodeError> {
-        if bytes.len() > Self::bytes_max(version) {
+        if bytes.len() > limits::CELL_FRAME_BYTES_MAX {
             return Err(DecodeError::TooLarge);
         }
         match bytes.first() {
@@ -336,19 +325,14 @@ mod tests {
     }
 
     #[test]
-    fn only_a_version_with_large_cells_reads_their_frames() {
+    fn frame_may_exceed_the_usual_size_for_a_large_cell() {
         let cell = vec![0; limits::FRAME_BYTES_MAX].into();
         let frame = Frame::new(
             ClusterId::default(),
             0,
             vec![Message::Reply { id: 1, reply: Reply::Cell(Some(cell)) }],
         );
-        let level = Feature::LargeCells.level();
-        assert!(Frame::decode_as(level, frame.encode_as(level)).is_ok_and(|decoded| decoded == frame));
-        assert_eq!(
-            Frame::decode_as(level - 1, frame.encode_as(level - 1)).err(),
-            Some(DecodeError::TooLarge)
-        );
+        assert!(Frame::decode(frame.encode()).is_ok_and(|decoded| decoded == frame));
     }
 
     #[test]

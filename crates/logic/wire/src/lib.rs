@@ -36,7 +36,7 @@ pub use question::{Question, Unanswered, WhichMembers};
 pub use reply::{Cleared, Differences, Keys, Members, Page, Places, Reply, Slices};
 pub use request::{
     Clear, Compare, Count, Digest, Digests, Execute, Fetch, First, Invalidate, MergeCleared, Pull, Request,
-    Roots, Scan, StartProof, Store, StoreRooms, Sums, ToApplication,
+    Retired, Scan, StartProof, Store, StoreRooms, Sums, ToApplication,
 };
 pub use sorted::{
     BatchRequest, BulkRequest, CopyRequest, MemberRequest, NewcomerRequest, RangeRequest, Sorted,

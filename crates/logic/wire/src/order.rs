@@ -110,7 +110,7 @@ fn order_of(message: &Message) -> Order {
         | Request::Room(_) => Order::Within(vec![Subject::Members]),
         Request::Scan(_)
         | Request::Count(_)
-        | Request::Roots(_)
+        | Request::Retired(_)
         | Request::Digests(_)
         | Request::Sums(_)
         | Request::Pull(_)

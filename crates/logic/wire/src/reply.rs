@@ -29,8 +29,8 @@ pub enum Reply {
     Keys(Keys),
     /// A count.
     Count(u64),
-    /// Only version 11 asked for this. It stays, because later variants must keep their numbers.
-    Roots(Vec<u16>),
+    /// Keeps the numbers of the later variants.
+    Retired(crate::Retired),
     /// How two pages differ.
     Digests(Differences),
     /// An answer of the layout group, opaque here.
@@ -152,7 +152,7 @@ impl Reply {
             }
             Self::HotKeys(keys) => keys.iter().map(|hot| hot.key.len() + 28).sum(),
             Self::MeasuredKeys(page) => page.keys.iter().map(|large| large.key.len() + 24).sum(),
-            Self::Roots(partitions) => partitions.len() * 3,
+            Self::Retired(never) => match *never {},
             Self::Page(Page { cells, .. }) | Self::StillThere(Page { cells, .. }) => weight_of(cells),
             Self::DigestMany(digests) => digests.len() * 11,
             Self::Acks(acks) => acks.iter().map(Ack::weight).sum(),

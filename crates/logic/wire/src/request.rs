@@ -32,8 +32,8 @@ pub enum Request {
     Scan(Scan),
     /// The number of live keys in some partitions.
     Count(Count),
-    /// Only version 11 sent this. It stays, because later variants must keep their numbers.
-    Roots(Roots),
+    /// Keeps the numbers of the later variants.
+    Retired(Retired),
     /// Compare one page of keys and digests.
     Digests(Digests),
     /// A message of the layout group, opaque here.
@@ -184,7 +184,7 @@ impl Request {
             Self::Digests(Digests { entries, .. }) | Self::Pull(Pull { entries, .. }) => {
                 entries.iter().map(|(key, _)| key.len() + 12).sum()
             }
-            Self::Roots(Roots { roots, .. }) => roots.len() * 20,
+            Self::Retired(never) => match *never {},
             Self::Sums(Sums { ranges, .. }) => ranges.len() * 20,
             Self::First(First { key, search, .. }) => key.len() + search.from.len(),
             Self::Compare(Compare { keys, .. }) => keys.iter().map(|(key, _)| key.len() + 14).sum(),
@@ -322,16 +322,9 @@ pub struct Sums {
     pub ranges: Vec<(Position, Position)>,
 }
 
-/// The roots of some partitions of a ring with `1 << bits` of them, from a node of version 11.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Roots {
-    /// The bucket.
-    pub bucket: BucketId,
-    /// The number of bits of a position that name its partition.
-    pub bits: u8,
-    /// Partition and its 16-byte root.
-    pub roots: Vec<(u16, Bytes)>,
-}
+/// The content of a message that no supported release sends. No bytes decode to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Retired {}
 
 /// One page of keys and digests, for comparison.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

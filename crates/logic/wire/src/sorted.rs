@@ -78,8 +78,6 @@ pub enum RangeRequest {
 /// Requests that read or write many records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BulkRequest {
-    /// See [`Request::Roots`].
-    Roots,
     /// See [`Request::Digests`].
     Digests(Digests),
     /// See [`Request::Pull`].
@@ -183,7 +181,6 @@ impl Request {
             Self::DigestScopes(many) => Sorted::Batch(BatchRequest::DigestScopes(many)),
             Self::Scan(scan) => Sorted::Range(RangeRequest::Scan(scan)),
             Self::Count(count) => Sorted::Range(RangeRequest::Count(count)),
-            Self::Roots(_) => Sorted::Bulk(BulkRequest::Roots),
             Self::Sums(ranges) => Sorted::Bulk(BulkRequest::Sums(ranges)),
             Self::Survey(survey) => Sorted::Bulk(BulkRequest::Survey(survey)),
             Self::Confirm(confirm) => Sorted::Bulk(BulkRequest::Confirm(confirm)),

@@ -224,11 +224,6 @@ impl Engine {
             .map_err(|text| [b"ERR Error registering functions: ", text.as_slice()].concat()))
     }
 
-    /// Whether the top level that has just run has used the name `server`.
-    pub(crate) fn has_used_server(&self) -> Outcome<bool> {
-        Ok(self.globals.has_used_server.call(())?)
-    }
-
     fn enter(
         &self,
         entry: Entry,

@@ -20,8 +20,6 @@ pub(crate) struct Globals {
     pub(crate) of_libraries: Table,
     /// Runs a function, and returns whether it succeeded and its result.
     pub(crate) enter: mlua::Function,
-    /// Returns whether the last run was the top level of a library, and has used the name `server`.
-    pub(crate) has_used_server: mlua::Function,
     pub(crate) json_settings: Rc<Cell<json::Settings>>,
     pub(crate) registry: Registry,
 }
@@ -46,10 +44,10 @@ impl Globals {
             registration::install(module, &registry)
         })?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name(catch::PRELUDE);
-        let (of_scripts, of_libraries, enter, has_used_server): (Table, _, _, _) =
+        let (of_scripts, of_libraries, enter): (Table, _, _) =
             prelude.call((table(&install_for_prelude)?, libraries, loading_redis))?;
         lua.set_named_registry_value(ENVIRONMENT, &of_scripts)?;
-        Ok(Self { of_scripts, of_libraries, enter, has_used_server, json_settings, registry })
+        Ok(Self { of_scripts, of_libraries, enter, json_settings, registry })
     }
 }
 

@@ -21,8 +21,6 @@ pub struct Library {
     pub code: Bytes,
     /// The functions, in the order of their registration.
     pub functions: Vec<Function>,
-    /// Whether its top level uses the name `server`, so that release 0.1.3 cannot load it.
-    pub uses_server: bool,
 }
 
 impl Library {
@@ -35,16 +33,15 @@ impl Library {
     pub fn load_within(code: Bytes, granted_bytes: usize) -> Result<Self, String> {
         compiler::check_length(&code).map_err(|text| format!("ERR Error compiling function: {text}"))?;
         let name = header::library_name(&code)?;
-        let (functions, uses_server) = Engine::with(|engine| {
+        let functions = Engine::with(|engine| {
             let chunk = engine.chunk(Kind::Library, sha1_hex(&code), &code)?;
             let mut host = NoStore { granted_bytes, lacks_memory: false };
             engine.run.fuel.set(Some(LOAD_WORK_MAX));
-            let result = engine
-                .hosted(&mut host, code.len(), || Ok((engine.register(&chunk)?, engine.has_used_server()?)));
+            let result = engine.hosted(&mut host, code.len(), || engine.register(&chunk));
             engine.run.fuel.set(None);
             match result {
-                Ok((Ok(registered), uses_server)) => Ok((registered.functions, uses_server)),
-                Ok((Err(text), _)) => Err(String::from_utf8_lossy(&text).replace(['\r', '\n'], " ")),
+                Ok(Ok(registered)) => Ok(registered.functions),
+                Ok(Err(text)) => Err(String::from_utf8_lossy(&text).replace(['\r', '\n'], " ")),
                 Err(stopped)
                     if granted_bytes < MEMORY_BYTES_MAX
                         && (host.lacks_memory || stopped == Stopped::Memory) =>
@@ -60,7 +57,7 @@ impl Library {
         if functions.is_empty() {
             return Err("ERR No functions registered".into());
         }
-        Ok(Self { name, code, functions, uses_server })
+        Ok(Self { name, code, functions })
     }
 }
 

@@ -264,16 +264,9 @@ G.server = G.redis
 getmetatable("").__metatable = protect({ __index = G.string })
 G._G = protect(setmetatable(G, strict))
 
--- Release 0.1.3 cannot load a library whose top level uses the name `server`, so the node must learn of that use.
-local has_used_server = false
 local loading = { redis = protect(setmetatable(loading_redis, strict)) }
-setmetatable(loading, {
-  __index = function(_, name)
-    if name ~= "server" then strict.__index(loading, name) end
-    has_used_server = true
-    return loading.redis
-  end,
-})
+loading.server = loading.redis
+setmetatable(loading, strict)
 local library_globals, library_metatable = protect(loading)
 
 local function report(failure)
@@ -291,10 +284,9 @@ end
 -- The top level of a library sees few globals. Its functions share its environment, but see all globals.
 local function enter(entry, body, keys, arguments)
   library_metatable.__index = entry == TOP_LEVEL and loading or G
-  has_used_server = false
   if entry == FUNCTION then return leave(xpcall(function() return body(keys, arguments) end, report)) end
   if entry == SCRIPT then G.KEYS, G.ARGV = keys, arguments end
   return leave(xpcall(body, report))
 end
 
-return G._G, library_globals, enter, function() return has_used_server end
+return G._G, library_globals, enter

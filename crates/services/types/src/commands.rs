@@ -40,7 +40,6 @@ use crate::call::{Call, Client, Effects};
 use crate::command::{Command, Group};
 use crate::fault::{Done, Fault};
 use crate::indexing;
-pub use streams::names_producer;
 use strings::KvCommand;
 pub use strings::needs_keyspace;
 

@@ -33,7 +33,7 @@ mod walk;
 
 pub use call::{Blocked, Client, Effects};
 pub use command::{Command, Find, Group, KeySpec};
-pub use commands::{COMMANDS, Handler, names_producer, needs_keyspace};
+pub use commands::{COMMANDS, Handler, needs_keyspace};
 pub use conversion::{without_pages, write_members};
 pub use hash::expire_fields;
 pub use indexing::index;

@@ -17,12 +17,10 @@ use crate::world::{Size, World};
 
 const BUCKET: BucketKind = BucketKind::Buffered;
 const RULE: &str = "overwrite";
-/// The founder, which stays up and leads the layout group. An older release could not join a newer founder.
+/// The founder, which stays up and leads the layout group.
 const SURVIVOR: usize = 0;
 /// The number of keys among which those of one preference list are sought.
 const KEYS_TRIED: usize = 1_000;
-/// The versions of release 0.1.3.
-const OLDER_RELEASE: Versions = Versions { oldest: 12, newest: 13 };
 /// The delay of each link while round trips are counted, in simulated milliseconds. All other delays are far shorter.
 const DELAY_MS: u64 = 40;
 
@@ -142,15 +140,6 @@ fn overwrite_that_keeps_missed_writes_is_caught() {
     let violation = verdict.expect_err("the coordinator has missed the writes");
     assert!(violation.checker == RULE, "{violation}");
     assert!(violation.story.contains("105") && violation.story.contains("PFADD"), "{violation}");
-}
-
-/// With the planted bug, the replicas answer as those of release 0.1.3 do.
-#[test]
-fn overwrite_replaces_missed_writes_beside_an_older_release() {
-    assert_passes(0..3, Some(Bug("OverwriteKeepsIncrements")), |world| {
-        world.host(SURVIVOR).versions = Some(OLDER_RELEASE);
-        overwrite_after_restart(world)
-    });
 }
 
 #[test]

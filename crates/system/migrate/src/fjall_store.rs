@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use fjall::{Database, Keyspace, KeyspaceCreateOptions};
 use slipring_storage::Error;
 use slipring_storage::raw::{
-    KEYSPACES, LOCK, MANIFEST, Mark, RECORDS, TABLES, VALUES, VERSION, damaged, records_keyspace, sync_folders,
-    table_failure, tables_of_process,
+    KEYSPACES, LOCK, MANIFEST, Mark, RECORDS, TABLES, VALUES, VERSION, damaged, records_keyspace,
+    sync_folders, table_failure, tables_of_process,
 };
 
 use crate::files::{exists, remove};
@@ -38,7 +38,8 @@ pub(crate) fn read(dir: &Path, mark: &Mark) -> Result<OldTables, Error> {
     let (_database, records) = open_keyspace(dir, mark, 0)?;
     let batches = batches_in(dir, &records)?;
     let keyspace = records_keyspace(&dir.join(RECORDS))?;
-    let manifest = Manifest::read(&keyspace)?.ok_or_else(|| damaged(&keyspace.join(CURRENT), "it is gone"))?;
+    let manifest =
+        Manifest::read(&keyspace)?.ok_or_else(|| damaged(&keyspace.join(CURRENT), "it is gone"))?;
     Ok(OldTables { runs: manifest.runs, batches })
 }
 
@@ -69,7 +70,9 @@ pub(crate) fn remove_leftovers(dir: &Path) -> Result<(), Error> {
 fn remove_value_files(dir: &Path) -> Result<(), Error> {
     let keyspaces = names_in(&dir.join(RECORDS).join(KEYSPACES));
     let files = keyspaces.iter().flat_map(|keyspace| names_in(&keyspace.join(TABLES)));
-    files.filter(|path| path.extension().is_some_and(|kind| kind == VALUES)).try_for_each(|path| remove(&path))
+    files
+        .filter(|path| path.extension().is_some_and(|kind| kind == VALUES))
+        .try_for_each(|path| remove(&path))
 }
 
 fn names_in(folder: &Path) -> Vec<PathBuf> {

@@ -55,7 +55,8 @@ fn convert(directory: &DataDir, data: &Path) -> Result<(), Error> {
     // A record takes a little more room in a table, for its index and its filter.
     let needed = unflushed.bytes + unflushed.bytes / 4 + SPARE_BYTES;
     let free = free_bytes(data)?;
-    let no_room = |needed| Error::NoRoomToMigrate { place: directory.path().display().to_string(), needed, free };
+    let no_room =
+        |needed| Error::NoRoomToMigrate { place: directory.path().display().to_string(), needed, free };
     if free < needed {
         return Err(no_room(needed));
     }

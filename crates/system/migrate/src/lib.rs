@@ -10,8 +10,8 @@
 //!
 //! The records of strong buckets are not migrated here: their changes must pass through the log of their shard.
 
-mod fjall_store;
 mod files;
+mod fjall_store;
 mod format_0;
 mod format_1;
 

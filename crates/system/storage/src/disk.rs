@@ -54,14 +54,14 @@ use health::Health;
 use log::Background;
 pub use record::{RECORD_BYTES_MAX, record_key, unseal};
 pub use records::LOG;
-pub(crate) use records::{SEALED_LOG, log_folder};
 use records::{Records, Unflushed};
+pub(crate) use records::{SEALED_LOG, log_folder};
 use reopen::Retry;
 use scan::Effort;
 use sizes::Sizes;
 pub use sizes::record_cache_share;
-use store::Store;
 pub use sstable::{VALUES, failure as table_failure};
+use store::Store;
 pub use store::{LOCK, MANIFEST, RECORDS};
 pub use tables::{Tables, write_manifest};
 

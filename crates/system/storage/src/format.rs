@@ -105,7 +105,9 @@ mod tests {
         let known = ["1", "2", "3", "4", "1\r\n", "\u{feff}1\n", "\n 1 \n"];
         assert!(known.into_iter().all(|text| check(text) == Ok(true)));
         assert!(matches!(check("5\nmore"), Err(Error::NewerFormat { format: 5, .. })));
-        assert!(["", "0", "one"].into_iter().all(|text| matches!(check(text), Err(Error::UnknownFormat { .. }))));
+        assert!(
+            ["", "0", "one"].into_iter().all(|text| matches!(check(text), Err(Error::UnknownFormat { .. })))
+        );
     }
 
     #[test]

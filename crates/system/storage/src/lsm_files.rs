@@ -24,7 +24,6 @@ const TAIL_MAGIC: [u8; 6] = *b"SFA!\x01\x00";
 /// A table of contents has only a few entries.
 const CONTENTS_BYTES_MAX: u64 = 64 * 1024;
 
-
 /// The folder of the keyspace with the records. Its number is 1, unless fjall's first attempt to create it was interrupted.
 ///
 /// # Errors

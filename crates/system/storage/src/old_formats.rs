@@ -36,8 +36,10 @@ pub(crate) fn not_migrated(place: &Path) -> Error {
 /// # Errors
 /// [`Error::Io`].
 pub fn has_old_files(dir: &Path) -> Result<bool, Error> {
-    let files = [LOG, SEALED_LOG].into_iter().flat_map(|log| std::fs::read_dir(dir.join(log))).flatten().flatten();
-    let has_old_wal = files.map(|file| file.path()).any(|path| path.extension().is_some_and(|kind| kind == "log"));
+    let files =
+        [LOG, SEALED_LOG].into_iter().flat_map(|log| std::fs::read_dir(dir.join(log))).flatten().flatten();
+    let has_old_wal =
+        files.map(|file| file.path()).any(|path| path.extension().is_some_and(|kind| kind == "log"));
     Ok(has_old_store(dir)? || has_old_wal && exists(&dir.join(RECORDS))?)
 }
 

@@ -1,6 +1,4 @@
-//! The policy of a saved bucket, with its leases and its size limit in fields beside it.
-//!
-//! Release 0.1.3 would take a policy with an unknown field for damage. It ignores the further fields, and restores neither.
+//! The policy of a saved bucket. Release 0.1.4 has written its leases and its size limit into fields beside it.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use slipring_model::BucketPolicy;
@@ -16,14 +14,7 @@ struct Fields {
 }
 
 pub(super) fn serialize<S: Serializer>(policy: &BucketPolicy, serializer: S) -> Result<S::Ok, S::Error> {
-    let reads = Some(policy.reads).filter(|reads| *reads != ReadMode::Quorum);
-    let size_limit = Some(policy.size_limit()).filter(|limit| !limit.is_default());
-    let policy = if reads.is_none() && size_limit.is_none() {
-        policy.clone()
-    } else {
-        policy.clone().with_reads(ReadMode::Quorum).with_size_limit(SizeLimit::default())
-    };
-    Fields { policy, reads, size_limit }.serialize(serializer)
+    Fields { policy: policy.clone(), reads: None, size_limit: None }.serialize(serializer)
 }
 
 pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BucketPolicy, D::Error> {

@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use slipring_model::{BucketId, Feature, Position, record_name};
+use slipring_model::{BucketId, Position, record_name};
 use slipring_node::backup::Step;
 use slipring_ring::{BackupChange, Restoring};
 use slipring_service::SavedRecord;
-use slipring_service::keyspace::NEEDS_OBJECTS;
 
 use super::cut::{Cut, Source, cut};
 use super::functions::is_own_record;
@@ -27,8 +26,6 @@ const NOTE_INTERVAL: Duration = Duration::from_secs(2);
 
 struct Filling<'f, 's> {
     session: &'f mut Session<'s>,
-    /// The protocol version of the cluster.
-    level: u8,
     bucket: BucketId,
     restoring: Restoring,
     batch: Vec<SavedRecord>,
@@ -59,7 +56,6 @@ pub(super) fn fill(
     let Some(from) = restoring.next.map(Position) else { return Ok(Filled { keys: 0, own_record: None }) };
     let work = format!("restoring {}", restoring.source);
     let mut filling = Filling {
-        level: session.catalogue()?.level,
         session,
         bucket,
         restoring,
@@ -131,10 +127,6 @@ impl Filling<'_, '_> {
     }
 
     fn add_header(&mut self, header: SavedRecord) -> Result<(), Error> {
-        // A node of an earlier release would store an object as a key.
-        if record_name::is_of_object(&header.name) && self.level < Feature::Objects.level() {
-            return Err(Error::Refused(NEEDS_OBJECTS.to_owned()));
-        }
         self.make_room(header.bytes())?;
         self.push(header);
         Ok(())

@@ -2,7 +2,7 @@
 
 use bytes::Buf;
 use slipring_formats::rdb::{self, StoredLibrary};
-use slipring_model::{BucketId, Feature, Position, limits, record_name};
+use slipring_model::{BucketId, Position, limits, record_name};
 use slipring_node::backup::{LogMark, Step};
 use slipring_service::keyspace::OWN_RECORD_KEY;
 use slipring_service::{SavedRecord, SavedWrite};
@@ -14,31 +14,25 @@ pub(super) fn is_own_record(record: &SavedRecord) -> bool {
     record_name::split(&record.name).0 == OWN_RECORD_KEY
 }
 
-/// Returns the reason if the bucket cannot take the functions. `level` is the protocol version of the cluster.
+/// Returns the reason if the bucket cannot take the functions.
 pub(super) fn restore(
     session: &mut Session<'_>,
     bucket: BucketId,
     shards: u8,
     saved: SavedRecord,
-    level: u8,
 ) -> Result<Option<&'static str>, Error> {
     let position = Position::of(&saved.name);
     let shard = position.shard(shards);
     let (mark, _): (LogMark, u64) = session.ask(&Step::Mark(bucket, shard))?;
     let (page, _) = session.shard_page(bucket, shard, position, mark.index)?;
     let (version, present) = decode(&page.records.into_iter().find(is_own_record).unwrap_or_default())?;
-    let (_, mut libraries) = decode(&saved)?;
+    let (_, libraries) = decode(&saved)?;
     if libraries.iter().all(|library| present.iter().any(|known| known.code == library.code)) {
         return Ok(None);
     } else if !present.is_empty() {
         return Ok(Some(
             "it has other functions; restore it under another name with --as, and use FUNCTION DUMP there",
         ));
-    }
-    if level < Feature::SharedLibraries.level() {
-        for library in &mut libraries {
-            library.is_shared = false;
-        }
     }
     // Nodes cache the libraries by their version, so it must be one that this bucket has never had.
     let value = [&(version + 1).to_be_bytes()[..], &rdb::dump_stored_libraries(libraries)].concat();

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use slipring_model::{BucketName, StateKind};
 use slipring_node::backup::{Catalogue, Step};
-use slipring_ring::{INTENTS_LEVEL, LabelChange, Labels};
+use slipring_ring::{LabelChange, Labels};
 
 use super::{Selection, named};
 use crate::cluster::Session;
@@ -28,10 +28,7 @@ pub(super) fn plan(
     }
     // The clients of the saved cluster itself have followed each change since the backup.
     let keeps_present = selection.may_renumber || manifest.summary.cluster == catalogue.cluster;
-    let numbers = match catalogue.level >= INTENTS_LEVEL {
-        true => available(manifest, selection, catalogue, keeps_present),
-        false => by_id(manifest, selection, catalogue),
-    };
+    let numbers = available(manifest, selection, catalogue, keeps_present);
     let mut lost = Vec::new();
     for saved in selection.of(manifest) {
         let number = manifest.content.database_of(saved);
@@ -63,10 +60,6 @@ pub(super) fn restore(
     numbers: &Numbers,
 ) -> Result<Catalogue, Error> {
     let now = session.catalogue()?;
-    if now.level < INTENTS_LEVEL {
-        // A client may have created a bucket since the plan.
-        return plan(manifest, selection, &now, "no key was restored").map(|_| now);
-    }
     let reserved = if selection.buckets.is_empty() { manifest.content.databases.count() } else { 0 };
     let present = now.buckets.keys().map(|bucket| now.databases.number_of(*bucket));
     let mut highest = present.chain(numbers.keys().copied()).fold(reserved, u32::max);
@@ -123,21 +116,6 @@ fn available(
         let Some((&number, _)) = blocked else { return numbers };
         numbers.remove(&number);
     }
-}
-
-/// The saved numbers that a cluster with nodes of 0.1.2 can give: there a number is an id, and ids only rise.
-fn by_id(manifest: &Manifest, selection: &Selection, catalogue: &Catalogue) -> Numbers {
-    let after_last = catalogue.buckets.keys().next_back().map_or(0, |last| last.0 + 1);
-    let mut next = catalogue.next_bucket.unwrap_or(after_last);
-    let mut numbers = Numbers::new();
-    for saved in selection.of(manifest) {
-        let id = named(catalogue, &saved.name).map_or(next.max(saved.number), |(bucket, _)| bucket.0);
-        next = next.max(id.saturating_add(1));
-        if id == manifest.content.database_of(saved) {
-            numbers.insert(id, saved.name.clone());
-        }
-    }
-    numbers
 }
 
 fn holder(catalogue: &Catalogue, number: u32) -> Option<&BucketName> {

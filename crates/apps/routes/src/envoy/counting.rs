@@ -158,17 +158,8 @@ impl Calls<'_> {
     }
 
     async fn ask(&self, key: &Bytes, request: Request) -> Result<Verdict, Error> {
-        let call = |request| {
-            let options = CallOptions { deadline: self.deadline.left(), ..CallOptions::default() };
-            self.node.call(&LIMITER, self.bucket, key.clone(), request, options)
-        };
-        match (call(request).await, request) {
-            // A coordinator of an earlier release knows no charges, and has done nothing.
-            (Err(error), Request::Charge { rule, cost }) if error.kind == ErrorKind::Invalid => {
-                verdict(call(Request::Take { rule, count: signed(cost) }).await?)
-            }
-            (response, _) => verdict(response?),
-        }
+        let options = CallOptions { deadline: self.deadline.left(), ..CallOptions::default() };
+        verdict(self.node.call(&LIMITER, self.bucket, key.clone(), request, options).await?)
     }
 
     fn is_unchecked(&self, count: &Count) -> bool {

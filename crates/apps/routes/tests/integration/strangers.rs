@@ -21,8 +21,8 @@ use slipring_storage::{MemoryEngine, MetaStore};
 use slipring_transport::{Identity, Inbox, NodeKey, TlsTransport, Transport, tcp};
 use slipring_wire::{
     self as wire, Clear, Count, Differences, Digest, Digests, Execute, ExecuteMany, Fetch, Hello, Keys,
-    Members, MergeCleared, Message, PROTOCOL_VERSIONS, Packed, Page, Publish, Pull, Reply, Request, Roots,
-    Scan, StartProof, Store, StoreRooms, Subscribed, Topic, TopicKind,
+    Members, MergeCleared, Message, PROTOCOL_VERSIONS, Packed, Page, Publish, Pull, Reply, Request, Scan,
+    StartProof, Store, StoreRooms, Subscribed, Topic, TopicKind,
 };
 use tokio::net::TcpListener;
 
@@ -262,7 +262,6 @@ fn changes() -> Vec<Request> {
 fn questions() -> Vec<Request> {
     let (bucket, epoch, key) = (BUCKET, u64::MAX, Bytes::from_static(b"key-0"));
     let (from, to, partitions) = (Position(0), Position(u64::MAX), vec![0, 1]);
-    let roots = vec![(0, Bytes::from_static(&[7; 16]))];
     let entries = vec![(key.clone(), 1)];
     let topic = Topic { kind: TopicKind::Channel, name: key.clone() };
     let words = Bytes::from_static(
@@ -278,7 +277,6 @@ fn questions() -> Vec<Request> {
         }),
         Request::Scan(Scan { bucket, from, to, limit: 9 }),
         Request::Count(Count { bucket, bits: 4, partitions, is_ending: false }),
-        Request::Roots(Roots { bucket, bits: 4, roots }),
         Request::Digests(Digests { bucket, from, to: Position(9), entries: entries.clone() }),
         Request::Pull(Pull { bucket, epoch, from, to: Position(9), entries }),
         Request::Sums(wire::Sums { bucket, ranges: vec![(from, to), (to, from)] }),
@@ -332,7 +330,6 @@ fn replies() -> Vec<Reply> {
         Reply::ExecutedOne { index: 0, response: bytes.clone() },
         Reply::Keys(Keys { keys: vec![bytes.clone()], next: None }),
         Reply::Count(9),
-        Reply::Roots(vec![1]),
         Reply::Digests(Differences { missing: vec![bytes.clone()], cells: Vec::new(), next: None }),
         Reply::Layout(bytes.clone()),
         Reply::Joined(bytes.clone()),

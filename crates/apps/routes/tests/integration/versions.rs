@@ -18,9 +18,9 @@ use tokio::net::TcpListener;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Three releases in a row. Each shares a version only with its neighbours.
-const OLD: Versions = Versions { oldest: 11, newest: 13 };
-const BOTH: Versions = Versions { oldest: 13, newest: 14 };
-const NEW: Versions = Versions { oldest: 14, newest: 15 };
+const OLD: Versions = Versions { oldest: 13, newest: 14 };
+const BOTH: Versions = Versions { oldest: 14, newest: 15 };
+const NEW: Versions = Versions { oldest: 15, newest: 16 };
 
 /// The parts of a node that outlive its process, for any build.
 struct Home {
@@ -121,7 +121,11 @@ async fn stop(nodes: &[Node]) {
 async fn cluster_has_the_new_level_once_its_last_node_is_upgraded() {
     let (homes, mut nodes) = cluster(OLD).await;
     let mut written = Vec::new();
-    for (before, after, level_before, level_after) in [(OLD, BOTH, 13, 14), (BOTH, NEW, 14, 15)] {
+    for (before, after, level_before, level_after) in [(OLD, BOTH, 14, 15), (BOTH, NEW, 15, 16)] {
+        wait_until("the last upgrade has finished", async || {
+            nodes.iter().all(|node| node.layout().has_used(level_before))
+        })
+        .await;
         for turn in 0..homes.len() {
             let (home, node) = (homes.get(turn).expect("a home"), nodes.get_mut(turn).expect("a node"));
             node.shutdown().await.expect("it stops");
@@ -143,7 +147,7 @@ async fn cluster_has_the_new_level_once_its_last_node_is_upgraded() {
         }
     }
     let status = nodes.first().expect("a node").status().await;
-    assert_eq!(status.level, 15);
+    assert_eq!(status.level, 16);
     assert!(status.nodes.iter().all(|node| node.versions == NEW));
     stop(&nodes).await;
 }
@@ -154,22 +158,17 @@ async fn nodes_without_a_common_version_refuse_each_other_and_say_why() {
     let newcomer = Home::new().await.start(NEW, homes.first()).await;
     let reason = newcomer.err().expect("no common version").to_string();
     assert!(
-        reason.contains("11 to 13") && reason.contains("14 to 15") && reason.contains("upgrade"),
+        reason.contains("13 to 14") && reason.contains("15 to 16") && reason.contains("upgrade"),
         "{reason}"
     );
 
     // A member that skips the intermediate version cannot return, and does no harm.
     let last = nodes.pop().expect("the third");
-    let id = last.id();
     last.shutdown().await.expect("it stops");
     let home = homes.last().expect("the third's");
-    let skipped = home.start(NEW, None).await.expect("it starts with its own layout");
-    let first = nodes.first().expect("the founder").clone();
-    write(&first, "during").await;
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    assert!(!first.is_connected(id) && !skipped.is_agreed() && skipped.is_ready().is_err());
-    assert!(!first.status().await.stop_advice.wholeness.is_whole);
-    skipped.shutdown().await.expect("it stops");
+    let reason = home.start(NEW, None).await.err().expect("the others run").to_string();
+    assert!(reason.contains("13 to 14") && reason.contains("stop all nodes"), "{reason}");
+    write(&nodes[0], "during").await;
 
     let back = home.start(BOTH, None).await.expect("it goes on in its cluster");
     wait_until_whole(&back, 3).await;
@@ -179,40 +178,40 @@ async fn nodes_without_a_common_version_refuse_each_other_and_say_why() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stopped_cluster_skips_a_release_though_a_member_never_returns() {
+async fn stopped_cluster_skips_a_release_though_a_member_is_down() {
     let (homes, nodes) = cluster(OLD).await;
     write(&nodes[0], "before").await;
     stop(&nodes).await;
     drop(nodes);
 
-    let mut nodes = Vec::new();
-    for home in &homes[..2] {
-        nodes.push(home.start(NEW, None).await.expect("it starts with its own layout"));
-    }
+    let (first, second) = tokio::join!(homes[0].start(NEW, None), homes[1].start(NEW, None));
+    let mut nodes = vec![first.expect("it starts"), second.expect("it starts")];
     wait_until("both serve", async || nodes.iter().all(Node::is_agreed)).await;
     write(&nodes[0], "after").await;
     assert!(has(&nodes[1], "before").await && has(&nodes[1], "after").await);
-    assert_eq!(nodes[0].layout().level(), OLD.newest);
+    assert_eq!(nodes[0].layout().minimum_level(), NEW.newest);
+
+    nodes.push(homes[2].start(NEW, None).await.expect("it learns the new minimum"));
+    wait_until_whole(&nodes[2], 3).await;
+    assert!(has(&nodes[2], "before").await && has(&nodes[2], "after").await);
     stop(&nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_waits_while_a_peer_could_pass_its_records_to_an_outdated_member() {
+async fn node_does_not_start_while_a_peer_could_pass_its_records_to_an_outdated_member() {
     let (homes, mut nodes) = cluster(OLD).await;
     nodes[1].shutdown().await.expect("it stops");
     nodes[1] = homes[1].start(BOTH, None).await.expect("it goes on in its cluster");
     wait_until_whole(&nodes[1], 3).await;
     nodes[0].shutdown().await.expect("it stops");
     nodes[2].shutdown().await.expect("it stops");
-    nodes[2] = homes[2].start(NEW, None).await.expect("it starts with its own layout");
-    let newest = nodes[2].clone();
-    wait_until("its start is registered", async || newest.layout().nodes()[&newest.id()].versions == NEW)
-        .await;
-    tokio::time::sleep(Duration::from_secs(2)).await;
-    assert!(!newest.is_agreed() && newest.is_ready().is_err());
+    let refused = homes[2].start(NEW, None).await.err().expect("the second node shares a version with both");
+    assert!(matches!(refused, StartError::UnfinishedUpgrade { .. }), "{refused}");
 
-    nodes[0] = homes[0].start(BOTH, None).await.expect("it goes on in its cluster");
-    wait_until_whole(&newest, 3).await;
-    write(&newest, "after").await;
+    for index in [0, 2] {
+        nodes[index] = homes[index].start(OLD, None).await.expect("nothing has changed");
+    }
+    wait_until_whole(&nodes[2], 3).await;
+    assert_eq!(nodes[2].layout().minimum_level(), OLD.newest);
     stop(&nodes).await;
 }

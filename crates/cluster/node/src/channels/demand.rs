@@ -1,7 +1,6 @@
 //! The demand for events of keys: a node without subscribers for them asks its peers to skip it.
 //!
-//! A peer obeys for a few seconds, and not beyond its connection. So a lost message or a restart stops no events for long, and a
-//! node of an earlier release, which never asks, gets all of them.
+//! A peer obeys for a few seconds, and not beyond its connection. So a lost message or a restart stops no events for long.
 //!
 //! Invariant: a node withdraws its request before its first such subscription exists for the client.
 

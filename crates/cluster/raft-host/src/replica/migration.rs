@@ -3,7 +3,7 @@
 //! Each replica notes the range that it has yet to examine, and works it off when it leads. It reads only the keys of what another
 //! leader has migrated.
 
-use slipring_model::{Feature, Room};
+use slipring_model::Room;
 use slipring_replica::Proposal;
 use slipring_tasks::warn_limited;
 
@@ -16,18 +16,16 @@ const LOG_HEADROOM_BYTES: u64 = 16 * 1024 * 1024;
 impl Replica {
     /// The room by which the log decides how many applied entries it keeps.
     pub(super) fn room_for_log(&self, ctx: &ReplicaContext<'_>) -> Room {
-        let may_migrate = self.census.unmigrated.is_some() && ctx.view.layout.uses(Feature::Objects);
+        let may_migrate = self.census.unmigrated.is_some();
         match ctx.disk().room(0) {
             Room::Ample if may_migrate && !ctx.bucket.has_headroom(LOG_HEADROOM_BYTES) => Room::Scarce,
             room => room,
         }
     }
 
-    /// Follows a new layout.
-    pub(super) fn follow_format(&mut self, ctx: &ReplicaContext<'_>) {
-        if !ctx.view.layout.uses(Feature::Objects) {
-            self.census.unmigrated = Some(ctx.range());
-        } else if let Err(error) = ctx.bucket.divide_spaces() {
+    /// Stores new cells apart from the keys. After a failure, the next layout or the first object tries again.
+    pub(super) fn divide_spaces(ctx: &ReplicaContext<'_>) {
+        if let Err(error) = ctx.bucket.divide_spaces() {
             warn_limited!(bucket = %ctx.bucket.name, %error, "the format of the data directory could not be raised");
         }
     }
@@ -37,10 +35,7 @@ impl Replica {
         let layout = &ctx.view.layout;
         let Some(range) = self.census.unmigrated.clone() else { return false };
         // A restore repeats its headers, and a conversion would copy a key again after each step.
-        if !layout.uses(Feature::Objects)
-            || layout.is_being_filled(ctx.bucket.id)
-            || layout.conversions().of_source(ctx.bucket.id).is_some()
-        {
+        if layout.is_being_filled(ctx.bucket.id) || layout.conversions().of_source(ctx.bucket.id).is_some() {
             return false;
         }
         let step = match proposal.migrate(range.clone()) {

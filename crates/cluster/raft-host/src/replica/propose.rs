@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use slipring_model::{Feature, Moment, planted};
+use slipring_model::{Moment, planted};
 use slipring_raft::{EntryId, Totals};
 use slipring_replica::locks::Contender;
 use slipring_replica::{Proposal, Proposed, SplicedRecords};
@@ -347,13 +347,10 @@ impl Replica {
         let log_start = log.at(log.base().index).map_or(0, |(_, totals)| totals.revision);
         proposal = proposal.after(&mut in_flight.changes).writing(ctx.room_of_others());
         proposal = proposal.splicing(log_start, image_bytes_max(ctx) as usize);
-        if ctx.view.layout.uses(Feature::DetachedPages) && !ctx.view.layout.is_being_filled(ctx.bucket.id) {
+        if !ctx.view.layout.is_being_filled(ctx.bucket.id) {
             proposal.allow_detaching();
         }
         proposal.follow_flush(in_flight.flushed_until);
-        if ctx.view.layout.uses(Feature::Objects) {
-            proposal.allow_objects();
-        }
         if ctx.view.layout.records_edits(ctx.bucket.id) {
             proposal.record_edits();
         }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-use slipring_model::{BucketId, Error, Feature, Position};
+use slipring_model::{BucketId, Error, Position};
 use slipring_requests::Region;
 use slipring_tasks::Boxed;
 
@@ -49,19 +49,18 @@ impl Shards {
         })
     }
 
-    /// Prepares a scan or a count: as [`Shards::confirm_leaders`], but a known leader that confirms its own answers is not asked.
+    /// Prepares a scan or a count: as [`Shards::confirm_leaders`], but a known leader is not asked, because it confirms its answers.
     ///
     /// # Errors
     /// `Unavailable`: a shard has no leader.
     pub fn find_leaders<'a>(&'a self, bucket: BucketId, region: &'a Region) -> Boxed<'a, Result<(), Error>> {
-        let are_known = self.host.local.view().layout.uses(Feature::ConfirmedRanges)
-            && self
-                .buckets
-                .load()
-                .get(&bucket)
-                .into_iter()
-                .flat_map(|all| all.iter())
-                .all(|shard| shard.leader().is_some());
+        let are_known = self
+            .buckets
+            .load()
+            .get(&bucket)
+            .into_iter()
+            .flat_map(|all| all.iter())
+            .all(|shard| shard.leader().is_some());
         if are_known { Boxed::new(async { Ok(()) }) } else { self.confirm_leaders(bucket, region) }
     }
 
@@ -91,10 +90,7 @@ impl Shards {
         despite_splits(move || async move {
             let all = self.of(bucket)?;
             let is_whole = |shard: &Arc<Shard>| region.within(&shard.id.range()).eq([shard.id.range()]);
-            if all.len() > 1
-                && all.iter().all(is_whole)
-                && self.host.local.view().layout.uses(Feature::CrossShardTransactions)
-            {
+            if all.len() > 1 && all.iter().all(is_whole) {
                 deleted.fetch_add(transactions::flush(all.into()).await?, Ordering::Relaxed);
                 return Ok(());
             }
@@ -115,8 +111,7 @@ impl Shards {
     pub fn await_flush<'a>(&'a self, bucket: BucketId, region: &'a Region) -> Boxed<'a, Result<(), Error>> {
         despite_splits(move || async move {
             let mut all = self.of(bucket).unwrap_or_default();
-            let has_marks = self.host.local.view().layout.uses(Feature::FlushMarks);
-            all.retain(|shard| has_marks && region.within(&shard.id.range()).next().is_some());
+            all.retain(|shard| region.within(&shard.id.range()).next().is_some());
             try_join_all(all.iter().map(|shard| admin::await_flush(shard))).await.map(drop)
         })
     }

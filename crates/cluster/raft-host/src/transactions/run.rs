@@ -257,7 +257,6 @@ impl<'t> Transaction<'t> {
             fetched,
             Context { now_ms, random, ..self.host.local.context(&bucket.policy) },
         );
-        proposal.allow_objects();
         proposal.allow_detaching();
         if view.layout.records_edits(id) {
             proposal.record_edits();

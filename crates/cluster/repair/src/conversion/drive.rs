@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use slipring_layout_group::ProposeError;
 use slipring_model::bucket::EngineKind;
-use slipring_model::{Backoff, BucketId, Error, ErrorKind, Feature, SLOT_COUNT, planted};
+use slipring_model::{Backoff, BucketId, Error, ErrorKind, SLOT_COUNT, planted};
 use slipring_replica::PAUSE_MAX;
 use slipring_requests::check_handed_off;
 use slipring_ring::{Amendment, Applied, Conversion, ConversionChange, Proposal};
@@ -33,8 +33,6 @@ const LONG_ROUNDS_MAX: u32 = 4;
 const SLOW_LAYOUT_CHANGE: Duration = Duration::from_millis(500);
 /// The time for a change of the layout. It takes many syncs in a row, so slow disks exceed the usual patience.
 const LAYOUT_PATIENCE: Duration = Duration::from_secs(30);
-/// [`Task::SetPause`] has the protocol version of this feature.
-const SET_PAUSE: Feature = Feature::ConversionPauses;
 /// The rounds before the seal, in which the last requests end.
 const DRAIN_ROUNDS_MAX: usize = 2;
 /// The least time for the comparison between two rounds.
@@ -234,21 +232,9 @@ impl<'c> Driver<'c> {
     /// Also lets the members pause for as long as these delays need.
     async fn measure_delays(&mut self, buckets: &Buckets<'_>) -> Result<(), Error> {
         let delays = Delays::measure(buckets, self.layout_change).await?;
-        if self.can_set_pause() {
-            buckets.ask_all::<()>(Task::SetPause(PAUSE_MAX.max(delays.fence_steps()))).await?;
-        }
+        buckets.ask_all::<()>(Task::SetPause(PAUSE_MAX.max(delays.fence_steps()))).await?;
         self.delays = delays;
         Ok(())
-    }
-
-    /// Nothing is stored, so the members' versions are enough.
-    fn can_set_pause(&self) -> bool {
-        self.converter.local.view().layout.installed_level() >= SET_PAUSE.level()
-    }
-
-    /// Whether members of an older release may end their pause before the seal reaches them.
-    fn is_pause_too_short(&self) -> bool {
-        self.delays.fence_steps() > PAUSE_MAX && !self.can_set_pause()
     }
 
     async fn switch(&mut self, copier: &mut Copier<'_>) -> Result<(), Error> {
@@ -259,15 +245,7 @@ impl<'c> Driver<'c> {
         check_handed_off(local, &local.view(), source).await?;
         let began = Instant::now();
         self.next_fence_at = began + self.fences.next_delay() + self.delays.fence_steps();
-        let fence = match self.copy_under_fence(copier).await {
-            Err(error) if error.kind == ErrorKind::Unavailable && self.is_pause_too_short() => {
-                return Err(Error::unavailable(
-                    "the disks or the network need a longer pause than nodes of release 0.1.3 allow; it is tried again: if \
-                     this lasts, upgrade every node",
-                ));
-            }
-            copied => copied?,
-        };
+        let fence = self.copy_under_fence(copier).await?;
         self.propose(ConversionChange::Switch { fence, at_ms: local.peering.time.agreed_ms() }).await?;
         tracing::info!(
             bucket = self.target.0,
@@ -308,8 +286,7 @@ impl<'c> Driver<'c> {
         let source = copier.buckets.conversion.source;
         // Safety needs only the seal. These steps spare the requests in flight its rejection, and keep the sealed time short.
         copier.buckets.ask_all::<()>(Task::Drain).await?;
-        let drain_rounds = if self.is_pause_too_short() { 0 } else { DRAIN_ROUNDS_MAX };
-        for _ in 0..drain_rounds {
+        for _ in 0..DRAIN_ROUNDS_MAX {
             copier.collect().await?;
             copier.copy_dirty().await?;
             if time.start.elapsed() > self.delays.short_round() {

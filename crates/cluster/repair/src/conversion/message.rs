@@ -35,7 +35,7 @@ pub(super) enum Task {
     Seal(u64),
     /// Forces all writes to disk.
     Sync,
-    /// Lets the later fences of this run pause clients for so long before their seal. Release 0.1.3 cannot read it.
+    /// Lets the later fences of this run pause clients for so long before their seal.
     SetPause(Duration),
 }
 

@@ -7,9 +7,9 @@
 //! either in this layout, or refused by the layout group.
 
 use serde::de::DeserializeOwned;
-use slipring_model::{BucketId, BucketName, Error, Feature};
+use slipring_model::{BucketId, BucketName, Error};
 use slipring_replica::View;
-use slipring_ring::{Amendment, BackupChange, Command, INTENTS_LEVEL, Proposal};
+use slipring_ring::{Amendment, BackupChange, Command, EXTREMES_LEVEL, INTENTS_LEVEL, Proposal};
 use slipring_tasks::Boxed;
 
 use super::message::{Question, Reported};
@@ -18,7 +18,7 @@ use super::{Global, globals};
 use crate::anti_entropy::unknown_bucket;
 
 /// The protocol versions that have changed cells, in ascending order.
-const CELL_LEVELS: [u8; 2] = [INTENTS_LEVEL, Feature::ExtremeScores.level()];
+const CELL_LEVELS: [u8; 2] = [INTENTS_LEVEL, EXTREMES_LEVEL];
 
 impl Global {
     /// The proposal for a command. A new global bucket has the cell level of its federation from its first write.

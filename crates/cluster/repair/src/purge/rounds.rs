@@ -8,7 +8,7 @@ use futures::future::join_all;
 use slipring_model::{BucketId, NodeId, Timestamp, planted};
 use slipring_replica::View;
 use slipring_requests::Requests;
-use slipring_ring::{Command, PURGE_LEVEL};
+use slipring_ring::Command;
 use slipring_wire::{Confirm, Question, Stocks, Survey};
 use tokio::time::Instant;
 
@@ -30,8 +30,7 @@ impl Purge {
             let view = self.local.view();
             let leads = self.local.routing.group().is_leader() && self.local.peering.may_serve();
             // Planted bug: replicas never run exchanges.
-            let is_possible =
-                view.level >= PURGE_LEVEL && !view.layout.is_moving() && !planted("SkipExchange");
+            let is_possible = !view.layout.is_moving() && !planted("SkipExchange");
             let waits_for = match leads && is_possible {
                 true => self.round(&requests, &view).await,
                 false => BTreeSet::new(),

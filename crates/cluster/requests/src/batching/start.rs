@@ -12,10 +12,10 @@ use crate::target::Target;
 
 /// Whether requests with these parameters can share a batch.
 #[inline]
-pub(crate) fn can_share(target @ Target { place, .. }: Target<'_>, params: &RequestParams) -> bool {
+pub(crate) fn can_share(Target { place, .. }: Target<'_>, params: &RequestParams) -> bool {
     place.next.is_none()
         && params.read_acks.or(params.write_acks).is_none()
-        && (place.quorum.r <= SHARED_QUORUM_MAX || params.is_blind(target))
+        && (place.quorum.r <= SHARED_QUORUM_MAX || params.is_blind())
 }
 
 /// Makes a request a member of a batch. The caller must add its operation to the list. Returns `None` if no replica can

@@ -1,6 +1,6 @@
 //! Commits through Raft: the requests of one caller form one pipeline for each shard.
 
-use slipring_model::{Feature, limits};
+use slipring_model::limits;
 use slipring_service::{Access, Found};
 use smallvec::SmallVec;
 
@@ -77,10 +77,7 @@ impl Committer for RaftCommitter {
                     waiting.add_commands(further_commands);
                 }
                 operation.count_in_load(waiting);
-                let mut request = ShardRequest::of(operation);
-                request.ends_job =
-                    further_commands > 0 && !admitted.target.view.layout.uses(Feature::ResumedBatches);
-                return self.push(admitted, request);
+                return self.push(admitted, ShardRequest::of(operation));
             }
             // The leader finds the cells.
             Lookup::Search | Lookup::Query => operation.set_found(Found::default()),

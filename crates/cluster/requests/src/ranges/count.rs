@@ -8,7 +8,6 @@ use slipring_model::{BucketId, Error, ErrorKind, NodeId, PartitionId, Position, 
 use slipring_tasks::Boxed;
 use slipring_wire::Count;
 
-use super::leaders::has_confirming_leaders;
 use super::{Ranges, Region};
 use crate::failure::unknown_bucket;
 
@@ -85,7 +84,7 @@ impl Ranges {
 
     async fn count_on(&self, node: NodeId, count: Count) -> Result<u64, Error> {
         let bucket = count.bucket;
-        let is_confirmed = has_confirming_leaders(&self.local.view(), bucket);
+        let is_confirmed = self.local.view().is_strong(bucket);
         if node == self.local.me {
             return if is_confirmed { self.count_shards(&count).await } else { self.count_here(&count) };
         }

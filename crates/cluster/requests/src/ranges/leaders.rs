@@ -5,8 +5,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use slipring_model::{BucketId, Error, Feature, NodeId, PartitionId, Position, limits};
-use slipring_replica::View;
+use slipring_model::{BucketId, Error, NodeId, PartitionId, Position, limits};
 use slipring_tasks::Boxed;
 use slipring_wire::{Count, Keys, RangeRequest, Reply};
 
@@ -17,16 +16,10 @@ const PIECES_MAX: usize = 256;
 /// A node that waits for a leader looks for a successor at this interval.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Whether the leaders of a bucket confirm their answers. Otherwise the asking node must have confirmed them.
-pub(super) fn has_confirming_leaders(view: &View, bucket: BucketId) -> bool {
-    view.is_strong(bucket) && view.layout.uses(Feature::ConfirmedRanges)
-}
-
 impl Ranges {
     /// Whether a peer's request needs [`Ranges::serve_as_leader`].
     #[must_use]
     pub fn needs_leader(&self, request: &RangeRequest) -> bool {
-        // The peer may know of the end of an upgrade before this node does.
         let bucket = match request {
             RangeRequest::Scan(scan) => scan.bucket,
             RangeRequest::Count(count) => count.bucket,

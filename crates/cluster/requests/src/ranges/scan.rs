@@ -17,7 +17,6 @@ use slipring_replica::{BucketView, View};
 use slipring_tasks::Boxed;
 use slipring_wire::{Keys, Scan};
 
-use super::leaders::has_confirming_leaders;
 use super::{Ranges, Region, place_of, within_partition};
 use crate::failure::unknown_bucket;
 
@@ -173,7 +172,7 @@ impl Ranges {
     ) -> Result<Piece, Error> {
         let (from, end) = range.into_inner();
         let (id, local) = (bucket.bucket.id, &self.local);
-        if node == local.me && has_confirming_leaders(view, id) {
+        if node == local.me && view.is_strong(id) {
             let Keys { keys, next } = self.scan_shard(id, from..=end, limit).await?;
             return Ok(Piece { keys, next, end });
         }
@@ -236,7 +235,7 @@ impl Walk<'_> {
         let (ranges, view, bucket) = (self.ranges, self.view, self.bucket);
         let sources = self.sources;
         let (mut looks, mut at_once) = (0, 1);
-        let shards = bucket.shards.filter(|_| has_confirming_leaders(view, bucket.bucket.id));
+        let shards = bucket.shards;
         let bits = shards.map_or(view.bits, |shards| shards.ilog2() as u8);
         while let Some(from) = self.at.filter(|_| looks < LOOKS_PER_PAGE && !self.is_full(count)) {
             let left = count - self.keys.len();

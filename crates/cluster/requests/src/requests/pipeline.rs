@@ -240,7 +240,7 @@ impl Pipeline {
                 }
                 Err(error) => request.failure = Some(error.clone()),
             }
-            if left == 0 && request.has_met_other_shard() && request.widen(&requests.local.routing.load()) {
+            if left == 0 && request.has_met_other_shard() && request.widen() {
                 self.requests.push_front(request);
                 return self.resume(requests, shard, false);
             }
@@ -321,12 +321,10 @@ impl Pipeline {
             return Ok((encoding, bytes.into()));
         }
         put_part(&mut bytes, |bytes| first.encode(bytes))?;
-        let mut has_ended = first.ends_job;
         for request in requests {
             let end = bytes.len();
             // Such a request is the first one of the next job, which reports its error.
-            if std::mem::replace(&mut has_ended, request.ends_job)
-                || request.leaves_shard()
+            if request.leaves_shard()
                 || end > JOB_BYTES
                 || put_part(&mut bytes, |bytes| request.encode(bytes)).is_err()
                 || bytes.len() > JOB_BYTES

@@ -50,8 +50,6 @@ pub struct ShardRequest {
     spans_shards: bool,
     /// Whether a split has put it into another shard than the first request of its pipeline.
     pub(super) is_elsewhere: bool,
-    /// Whether later requests must not share its message. A leader of release 0.1.3 would run them after an unfinished batch.
-    pub(crate) ends_job: bool,
     _trace: Option<Box<Trace>>,
     /// The memory of a large request of a peer. The ports count the requests of this node.
     _held: Option<Held>,
@@ -74,7 +72,7 @@ pub(crate) struct Conditions {
     pub(crate) unchanged: Vec<(Bytes, u64)>,
     /// Steps that change all their keys or none, in order.
     pub(crate) groups: Vec<Range<usize>>,
-    /// They travel after the other fields, where a leader of release 0.1.2 ignores them.
+    /// They travel after the other fields.
     #[serde(skip)]
     pub(crate) ttl_starts: Vec<TtlStart>,
 }
@@ -355,8 +353,7 @@ impl ShardRequest {
         proposal: &mut Proposal<'_>,
         check_time: &dyn Fn() -> Result<(), Error>,
     ) -> Result<Progress, Error> {
-        let may_span =
-            (proposal.has_neighbours() || proposal.is_across_shards()) && self.may_span_shards(view);
+        let may_span = (proposal.has_neighbours() || proposal.is_across_shards()) && self.may_span_shards();
         proposal.set_reaches_all_shards(may_span);
         let mut transactor = ShardTransactor {
             may_span,

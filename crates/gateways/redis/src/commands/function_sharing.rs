@@ -9,7 +9,7 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use slipring_model::{BucketId, Feature};
+use slipring_model::BucketId;
 use slipring_node::Internals;
 use slipring_node::accounts::Caller;
 
@@ -42,7 +42,6 @@ pub(super) fn may_share(session: &Session, command: &[Bytes]) -> bool {
     // No rule names this bucket, so it stands for all buckets, including those of databases that are still unused.
     let any_bucket = BucketId(u32::MAX);
     session.server.shares_functions.load(Ordering::Relaxed)
-        && session.node.layout().uses(Feature::SharedLibraries)
         && session.choices.login.limited().is_none_or(|caller| may_run(session, &caller, any_bucket, command))
 }
 
@@ -51,7 +50,7 @@ pub(super) fn not_shared(session: &Session, source: BucketId) -> String {
     let number = session.node.layout().databases().number_of(source);
     format!(
         "ERR Function not found; database {number} has one of this name, but does not share it: if you trust its library, load \
-         it again as a user with all buckets, once any upgrade has finished"
+         it again as a user with all buckets"
     )
 }
 

@@ -27,7 +27,6 @@ use crate::server::scripts::Functions;
 use crate::session::Handler::{self, Wait};
 use crate::session::Session;
 use crate::spec::flags::*;
-use crate::upgrade;
 use crate::write::Writer;
 
 pub(super) const ROWS: &[Row] = &[
@@ -210,7 +209,6 @@ async fn load(session: &mut Session, command: &Command, length: usize) -> Result
         ));
     }
     let library = load_library(session, Bytes::copy_from_slice(&argument(command, length - 1)))?;
-    upgrade::check_library(&session.node, &library)?;
     change(session, command, std::slice::from_ref(&library), |all| with(all, &library, length > 3)).await?;
     session.writer.bulk(library.name.as_bytes());
     Ok(())
@@ -225,9 +223,6 @@ async fn restore(session: &mut Session, command: &Command) -> Result<(), String>
     }
     let codes = read_payload(session, &argument(command, 2), rdb::restore_libraries)?;
     let libraries = load_libraries(session, codes)?;
-    for library in &libraries {
-        upgrade::check_library(&session.node, library)?;
-    }
     let _held = hold(session, code_bytes(&libraries))?;
     let add = |mut all: Vec<Library>| {
         all.retain(|_| policy != "flush");

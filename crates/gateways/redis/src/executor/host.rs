@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use slipring_formats::resp::{Sink, decimal};
 use slipring_model::{BucketId, Error, ErrorKind, Slot, limits};
+use slipring_node::TopicKind;
 use slipring_node::accounts::Caller;
-use slipring_node::{TopicKind, WeakNode};
 use slipring_service::keyspace::{Keyspace, undeclared};
 use slipring_tasks::warn_limited;
 use slipring_types::{Client, Effects};
@@ -19,8 +19,8 @@ use crate::admit::{self, Rejection};
 use crate::lua::{self, COMPILED_GROWTH, Interrupted, Invocation, MEMORY_BYTES_MAX, Stopped};
 use crate::reply::error_text;
 use crate::server::running::{Owner, Running};
+use crate::slots;
 use crate::spec::{Spec, keys};
-use crate::{slots, upgrade};
 
 /// A trace ends at this size, and has the beginning of each word. `MONITOR` shows no more of a word, and keys are shorter.
 const TRACE_BYTES_MAX: usize = 2 * 1024 * 1024;
@@ -116,11 +116,6 @@ pub(super) fn run_script(
 impl Host<'_> {
     fn admit(&self, spec: &Spec, words: &[Bytes]) -> Result<&'static Body, Rejection> {
         admit::in_script(spec, words, self.caller.as_ref(), self.is_read)?;
-        if spec.facts.is_xadd
-            && let Some(node) = self.script.node.handle.as_ref().and_then(WeakNode::upgrade)
-        {
-            upgrade::check_xadd(&node, words).map_err(Rejection::TooNew)?;
-        }
         let is_allowed = self.script.may_flush || !spec.name.starts_with("flush");
         self.table.body(spec).filter(|_| is_allowed).ok_or(Rejection::NotInScript)
     }

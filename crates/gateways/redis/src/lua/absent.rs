@@ -51,7 +51,6 @@ pub(crate) struct Library {
     pub(crate) name: String,
     pub(crate) code: Bytes,
     pub(crate) functions: Vec<Function>,
-    pub(crate) uses_server: bool,
 }
 
 impl Library {

@@ -39,7 +39,7 @@ pub(crate) enum Question {
     SlowLog(usize),
     /// `bool`, whether it has killed a script.
     KillScripts(super::running::Kill),
-    /// `Option<NodeId>`, the master that the node has selected for Sentinel clients. 0.1.3 rejects it, and has no roles to agree on.
+    /// `Option<NodeId>`, the master that the node has selected for Sentinel clients.
     Master,
 }
 

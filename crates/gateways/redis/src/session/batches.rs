@@ -4,7 +4,7 @@
 //! sends the others once it has taken those replies, and the later requests for their shard are held back until then.
 //!
 //! Invariant: each command runs at most once. If a batch fails as a whole without effect, its commands run again one by one, so that the
-//! error of one is not that of the others. A shard does that by itself, unless it lacks a record or runs release 0.1.3.
+//! error of one is not that of the others. A shard does that by itself, unless it lacks a record.
 
 use std::mem::take;
 

@@ -3,7 +3,7 @@
 //! Invariant: a session derives the rules when it takes a bucket from a layout, so all its pending commands have the same ones.
 
 use bytes::Bytes;
-use slipring_model::{BucketId, Feature, Slot, limits};
+use slipring_model::{BucketId, Slot, limits};
 use slipring_node::{Internals, Node};
 
 use super::View;
@@ -12,7 +12,7 @@ use crate::spec::{Spec, keys};
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot; nothing was done: give them the same hash \
                           tag, or run `slipring bucket convert NAME --preset strong`";
 const CROSS_SHARD: &str = "CROSSSLOT Keys in request don't hash to the same shard; nothing was done: give them the same hash \
-                           tag, or use the ordinary Redis port of a cluster whose upgrade is finished";
+                           tag, or use the ordinary Redis port";
 
 pub(crate) struct BucketRules {
     pub(super) grouping: Grouping,
@@ -64,10 +64,7 @@ impl BucketRules {
         let is_atomic = grouping != Grouping::Slots;
         let without_executor = Internals::of(node).check_collections(bucket).err();
         let has_pages = is_atomic && without_executor.is_none();
-        let spans_shards = hides_shards
-            || matches!(grouping, Grouping::Shards(2..))
-                && view != View::Cluster
-                && node.layout().uses(Feature::CrossShardTransactions);
+        let spans_shards = hides_shards || matches!(grouping, Grouping::Shards(2..)) && view != View::Cluster;
         let reaches_all_keys = has_pages && (grouping == Grouping::Shards(1) || spans_shards);
         let keeps_siblings = Internals::of(node).keeps_string_siblings(bucket);
         Self {

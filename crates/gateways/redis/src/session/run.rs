@@ -12,11 +12,11 @@ use super::pipeline::{Fate, Source};
 use super::route::Obstacle;
 use super::{Handler, Mark, SMALL_BYTES, Session, login, quota};
 use crate::admit::{Origin, admit};
+use crate::lua;
 use crate::reader::{Parsed, WINDOW_COMMANDS_MAX};
 use crate::reply::error_text;
 use crate::spec::flags::{MAY_WRITE, WRITE};
 use crate::spec::{CommandGroup, Spec};
-use crate::{lua, upgrade};
 
 /// The result of [`Session::run`].
 pub(crate) struct Progress {
@@ -134,11 +134,6 @@ impl Session {
         }
         if spec.needs_executor()
             && let Err(error) = self.check_bucket(spec)
-        {
-            return self.reject(spec, &error);
-        }
-        if spec.facts.is_xadd
-            && let Err(error) = upgrade::check_xadd(&self.node, words)
         {
             return self.reject(spec, &error);
         }

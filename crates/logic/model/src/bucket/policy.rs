@@ -13,12 +13,14 @@ use super::{
     ReplicaCount, Replication, SizeLimit,
 };
 use crate::copies::{self, ON_ALL_NODES};
-use crate::{Error, Feature, Quorum, Versions};
+use crate::{Error, Quorum, Versions};
 
 /// The first protocol version with strong buckets, global buckets and `on_conflict = merge`.
 const KINDS_LEVEL: u8 = 12;
 /// The first protocol version with sloppy quorums.
 const SLOPPY_LEVEL: u8 = 13;
+/// The first protocol version with leases, and with size limits of strong buckets.
+const LEASES_LEVEL: u8 = 14;
 
 /// The settings of a bucket. Begin with a preset, and set its fields or call its `with_` methods, in any order.
 ///
@@ -303,10 +305,8 @@ impl BucketPolicy {
     /// The first protocol version with these settings.
     #[must_use]
     pub fn level(&self) -> u8 {
-        if !self.size_limit().is_default() {
-            Feature::Eviction.level()
-        } else if self.reads == ReadMode::Lease {
-            Feature::Leases.level()
+        if !self.size_limit().is_default() || self.reads == ReadMode::Lease {
+            LEASES_LEVEL
         } else if self.is_sloppy() {
             SLOPPY_LEVEL
         } else if self.is_strong() || self.is_global() || self.on_conflict == OnConflict::Merge {

@@ -43,8 +43,7 @@ pub struct BackupSchedule {
     pub since_ms: u64,
 }
 
-/// The settings of a schedule that [`BackupSchedule`] cannot express. Any other value than the default needs
-/// `Feature::ScheduleOptions`.
+/// The settings of a schedule that [`BackupSchedule`] cannot express.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ScheduleOptions {

@@ -1,7 +1,7 @@
 //! The entries of the layout group's log: a [`Command`], or an [`Amendment`].
 //!
-//! Invariant: a proposal that contains a command has the bytes of that command, and no variant changes its number, because the
-//! log is stored and sent.
+//! Invariant: a proposal that contains a command has the bytes of that command, and no variant or field changes its encoded name,
+//! because the log is stored and sent.
 
 use std::fmt;
 
@@ -18,6 +18,8 @@ use super::{
 
 /// The first protocol version whose cells merge by intent. Earlier releases cannot read these cells.
 pub const INTENTS_LEVEL: u8 = 13;
+/// The first protocol version whose cells merge the extremes of scores, and may exceed the usual frame.
+pub const EXTREMES_LEVEL: u8 = 14;
 /// The protocol version of release 0.1.4. Its proposals keep this level in all later releases, so that each applies them alike.
 const LEVEL_14: u8 = 14;
 /// The protocol version that an upgrade to this release makes the cluster's minimum.
@@ -102,6 +104,7 @@ pub enum Amendment {
         author: Option<Author>,
     },
     /// As [`Amendment::FinishUpgrade`], for version 14. Only stored logs and nodes of release 0.1.4 have it.
+    #[serde(rename = "FinishUpgrade")]
     FinishUpgradeTo14 {
         /// Whether it also ends a hold. Otherwise a hold refuses it.
         ends_hold: bool,
@@ -186,6 +189,7 @@ pub enum Amendment {
         author: Option<Author>,
     },
     /// Makes a protocol version the cluster's minimum.
+    #[serde(rename = "FinishUpgradeTo")]
     FinishUpgrade {
         /// The version.
         level: u8,
@@ -320,7 +324,9 @@ impl Layout {
             Proposal::Command(command) => self.apply(index, command),
             // These change the versions of the members, and raise the minimum themselves.
             Proposal::Amendment(
-                amendment @ (Amendment::FinishUpgrade { .. } | Amendment::FinishUpgradeTo14 { .. } | Amendment::BecomeClone(_)),
+                amendment @ (Amendment::FinishUpgrade { .. }
+                | Amendment::FinishUpgradeTo14 { .. }
+                | Amendment::BecomeClone(_)),
             ) => self.amend(index, amendment),
             Proposal::Amendment(amendment) => {
                 self.apply_at_level(proposal.level(), |next| next.amend(index, amendment))
@@ -606,7 +612,8 @@ mod tests {
         assert_eq!(amend(&mut layout, early), Err(Refused::Level { needed: 14, level: 13 }));
 
         layout.apply(9, &start(7, 14)).expect("an upgrade");
-        amend(&mut layout, Amendment::FinishUpgrade { ends_hold: false, author: None }).expect("finished");
+        amend(&mut layout, Amendment::FinishUpgradeTo14 { ends_hold: false, author: None })
+            .expect("finished");
         assert_eq!([DEFAULT, GLOBAL].map(|bucket| layout.cell_level(bucket)), [14, 13]);
         let (outdated, current) = (raise(&layout, 1), raise(&layout, 0));
         assert!(amend(&mut layout, outdated).is_err());

@@ -125,7 +125,10 @@ mod tests {
     fn one_member_holds_the_upgrade_and_the_way_back_stays_open() {
         let mut layout = founded_by(PREVIOUS);
         start(&mut layout, 1, CURRENT.held()).expect("it starts");
-        assert_eq!(finish(&mut layout, UpgradeEnd::DespiteHold), Err(Refused::Level { needed: 15, level: 14 }));
+        assert_eq!(
+            finish(&mut layout, UpgradeEnd::DespiteHold),
+            Err(Refused::Level { needed: 15, level: 14 })
+        );
         start(&mut layout, 2, CURRENT).expect("it starts");
         assert!(finish(&mut layout, UpgradeEnd::Automatic).is_err());
         // A node of the previous release takes the hold for one of its own upgrade.
@@ -148,9 +151,8 @@ mod tests {
 
     #[test]
     fn entry_of_the_previous_release_finishes_only_its_own_upgrade() {
-        // The variant of the proposal, that of the amendment, `ends_hold`, and no author.
-        let stored = Proposal::Amendment(Amendment::FinishUpgradeTo14 { ends_hold: true, author: None });
-        assert_eq!(postcard::to_stdvec(&stored).expect("plain data")[1..], [11, 1, 0]);
+        let bytes = b"\x81\xa9Amendment\x81\xadFinishUpgrade\x82\xa9ends_hold\xc3\xa6author\xc0";
+        let stored: Proposal = rmp_serde::from_slice(bytes).expect("release 0.1.4 has stored it");
         let mut layout = founded_by(SKIPPED);
         start(&mut layout, 1, PREVIOUS.held()).expect("it starts");
         start(&mut layout, 2, CURRENT).expect("it starts");

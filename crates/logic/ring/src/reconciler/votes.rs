@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use slipring_model::{Feature, NodeId, limits, planted};
+use slipring_model::{NodeId, limits, planted};
 
 use super::{Health, Liveness, Observed};
 use crate::layout::{Layout, NodeState};
@@ -79,7 +79,7 @@ fn candidates<'l>(layout: &'l Layout, observed: &Observed) -> Vec<Candidate<'l>>
             Liveness::Flapping if !votes => Claim::Flapping,
             Liveness::Up | Liveness::Flapping | Liveness::Silent => Claim::Sound,
         };
-        let lacks_data = prefers_data && entry.role.share() == 0;
+        let lacks_data = entry.role.share() == 0;
         candidates.push(Candidate {
             node: *node,
             claim,

@@ -2,7 +2,7 @@
 //! of their timestamps. So the score is one that a single server could have reached.
 //!
 //! The condition only chooses the winner among the siblings, and removes none. Merging therefore stays commutative, associative and
-//! idempotent. Release 0.1.3 would choose the latest register, so the note waits for `Feature::ExtremeScores`.
+//! idempotent. Nodes before protocol 14 would choose the latest register, so a global bucket waits for that cell level.
 
 use super::notes::Note;
 use super::{Cell, Sibling};

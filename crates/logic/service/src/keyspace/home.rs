@@ -5,7 +5,7 @@
 //!                 └──────────────────► object ──► pages
 //! ```
 //!
-//! An object looks like a key with cells, so sweeps, fetches and backups need not know it, nor does the previous release's command line.
+//! An object looks like a key with cells, so sweeps, fetches and backups need not know it.
 //! Its name has a hash tag with the slot of the key that created it. Collections of earlier releases keep their pages under their key,
 //! until a migration moves them.
 //!
@@ -27,9 +27,6 @@ const FORMAT: u8 = 2;
 const WITHOUT_PAGES: [u8; 2] = [1, 1];
 /// The bytes of an object's name before its id: the prefix, and a hash tag of two bytes.
 pub(crate) const ID_START: usize = OBJECT.len() + 4;
-
-/// The reason why a cluster without objects rejects a backup.
-pub const NEEDS_OBJECTS: &str = "the backup has collections in the format of release 0.1.4; upgrade all nodes, run `slipring upgrade finish`, and restore again";
 
 /// A hash tag for each slot.
 static TAGS: LazyLock<Vec<[u8; 2]>> = LazyLock::new(|| {
@@ -119,11 +116,10 @@ impl Home {
 }
 
 /// Moves each object among the records of a backup into the slot of its key, because the bucket may now have other shards. Each cell
-/// must follow its header. Returns whether the records need objects.
-pub fn reunite_objects(records: &mut [SavedRecord]) -> bool {
+/// must follow its header.
+pub fn reunite_objects(records: &mut [SavedRecord]) {
     let in_slot = |slot, name: &[u8]| object_name(slot, name.get(ID_START..).unwrap_or_default());
     let mut slot = Slot(0);
-    let mut has_objects = false;
     for record in records {
         let value = record.value();
         if record_name::is_of_object(&record.name) {
@@ -131,16 +127,13 @@ pub fn reunite_objects(records: &mut [SavedRecord]) -> bool {
                 slot = Position::of(&value).slot();
             }
             record.name = in_slot(slot, &record.name);
-            has_objects = true;
         } else if let (Some(home), rest) = Home::split(record.kind(), &value)
             && let Some(write) = record.writes.last_mut()
         {
             let object = in_slot(Position::of(&record.name).slot(), &home.object);
             write.value = Some(Home { object, changed_at: None, ..home }.join(rest));
-            has_objects = true;
         }
     }
-    has_objects
 }
 
 /// The name of the *flush mark* of the shard that begins at a position. While that record exists, all keys with a lower revision
@@ -205,7 +198,7 @@ mod tests {
             SavedRecord::single(home.object.clone(), "new".into(), None, Kind::String),
             SavedRecord::single(page_name(&home.object, 1), "page".into(), None, Kind::String),
         ];
-        assert!(reunite_objects(&mut records));
+        reunite_objects(&mut records);
         assert!(records.iter().all(|record| Position::of(&record.name).slot() == Slot::of(b"new")));
         let [header, _, page] = records;
         assert_eq!(

@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
 use slipring_model::Error;
 use slipring_service::redis_flags::*;
 
@@ -152,23 +151,6 @@ fn read_origin<'c>(call: &Call<'c>, at: usize) -> Done<Origin<'c>> {
     ensure(!producer.is_empty(), "ERR syntax error, IDMP requires a non-empty producer ID")?;
     ensure(!message_id.is_empty(), "ERR syntax error, IDMP requires a non-empty idempotent ID")?;
     Ok(Origin { producer, message_id: Some(message_id) })
-}
-
-/// Whether an `XADD` has `IDMP` or `IDMPAUTO`, and so stores records that release 0.1.3 does not know.
-#[must_use]
-pub fn names_producer(words: &[Bytes]) -> bool {
-    let mut options = words.iter().skip(2);
-    while let Some(option) = options.next() {
-        let is_among = |names: &[&str]| names.iter().any(|name| option.eq_ignore_ascii_case(name.as_bytes()));
-        if is_among(&["maxlen", "minid", "limit"]) {
-            if options.next().is_some_and(|word| word == "=" || word == "~") {
-                options.next();
-            }
-        } else if !is_among(&["nomkstream", "keepref", "delref", "acked"]) {
-            return is_among(&["idmp", "idmpauto"]);
-        }
-    }
-    false
 }
 
 pub(super) fn open<'c>(call: &Call<'c>) -> Done<Stream<'c>> {

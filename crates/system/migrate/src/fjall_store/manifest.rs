@@ -9,7 +9,9 @@ use std::io::{self, Read as _};
 use std::path::Path;
 
 use slipring_storage::Error;
-use slipring_storage::raw::{Fields, KEYSPACES, NAMES_TREE, TABLES, check_table, contents, damaged, folders, unreadable};
+use slipring_storage::raw::{
+    Fields, KEYSPACES, NAMES_TREE, TABLES, check_table, contents, damaged, folders, unreadable,
+};
 use xxhash_rust::xxh3::xxh3_128;
 
 pub(super) const CURRENT: &str = "current";
@@ -116,4 +118,3 @@ fn section<'m>(contents: &[u8], manifest: &'m [u8], name: &[u8]) -> Option<&'m [
     }
     None
 }
-

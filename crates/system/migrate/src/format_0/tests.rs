@@ -164,4 +164,3 @@ fn hints_keep_their_head() {
     let name = escaped(RecordKey { bucket: HINTS, position: Position(0), key: &key });
     assert_eq!(name, [&key[..HINT_HEAD_BYTES], &record_name::of_key(AWKWARD)].concat());
 }
-

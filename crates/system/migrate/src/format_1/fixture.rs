@@ -39,7 +39,10 @@ impl OldDirectory {
         std::fs::create_dir_all(data.join("log")).expect("made");
         std::fs::write(data.join(OWNER), b"one").expect("written");
         std::fs::write(folder.path().join("format"), b"1\n").expect("written");
-        MetaStore::open(&folder.path().join(META)).expect("a store").put(&[("identity", b"one")]).expect("written");
+        MetaStore::open(&folder.path().join(META))
+            .expect("a store")
+            .put(&[("identity", b"one")])
+            .expect("written");
 
         let database = Database::builder(data.join("records")).worker_threads_unchecked(0).open();
         let database = database.expect("a store");
@@ -79,7 +82,8 @@ impl OldDirectory {
         let mut frames = Vec::new();
         for (key, record) in changes.iter().map(stored) {
             self.batches += 1;
-            let lengths = [&(key.len() as u16).to_le_bytes()[..], &(record.len() as u32).to_le_bytes()].concat();
+            let lengths =
+                [&(key.len() as u16).to_le_bytes()[..], &(record.len() as u32).to_le_bytes()].concat();
             let body = [lengths, key, record].concat();
             let length = (body.len() as u32).to_le_bytes();
             let header = [&length[..], &self.batches.to_le_bytes(), &xxh3_64(&body).to_le_bytes()].concat();
@@ -95,7 +99,8 @@ impl OldDirectory {
         let this_boot = xxh3_64(&std::fs::read("/proc/sys/kernel/random/boot_id").expect("Linux has one"));
         let boot = if boot == Boot::Same { this_boot } else { !this_boot };
         // The generation, the batches that were written and synced, and the boot.
-        let mut mark = [b"slipmrk2", [2, batches, batches, boot].map(u64::to_le_bytes).as_flattened()].concat();
+        let mut mark =
+            [b"slipmrk2", [2, batches, batches, boot].map(u64::to_le_bytes).as_flattened()].concat();
         mark.extend(xxh3_64(&mark).to_le_bytes());
         mark.resize(8192, 0);
         std::fs::write(self.path().join("data/mark"), mark).expect("written");

@@ -162,7 +162,8 @@ fn segments_that_continue_the_old_wal_stay_newer() {
         model.extend(record.map(|record| (key, record.to_vec())));
     }
     engine.sync().expect("synced");
-    let segments = files(later.path()).into_iter().filter(|file| file.extension().is_some_and(|kind| kind == "seg"));
+    let segments =
+        files(later.path()).into_iter().filter(|file| file.extension().is_some_and(|kind| kind == "seg"));
     for file in segments.chain(["data/mark", "format"].map(PathBuf::from)) {
         copy_file(later.path(), old.path(), &file);
     }
@@ -193,7 +194,9 @@ fn crash_is_told_from_damage() {
         let copy = copy_of(old.path());
         let started = start(copy.path()).inspect_err(|error| {
             assert!(matches!(error, Error::Damaged { .. }), "{error}");
-            assert!(std::fs::read(copy.path().join("data/log/0000000000000001.log")).expect("kept") == content);
+            assert!(
+                std::fs::read(copy.path().join("data/log/0000000000000001.log")).expect("kept") == content
+            );
             assert_eq!(std::fs::read(copy.path().join("format")).expect("a format"), b"1\n");
         });
         started.ok().map(|model| model.len())
@@ -213,7 +216,9 @@ fn crash_is_told_from_damage() {
 fn changed_byte_is_reported_or_harmless() {
     let (old, model) = filled(2);
     let mut reported = 0;
-    for file in files(old.path()).into_iter().filter(|file| file.starts_with(DATA) && !file.ends_with("owner")) {
+    for file in
+        files(old.path()).into_iter().filter(|file| file.starts_with(DATA) && !file.ends_with("owner"))
+    {
         let whole = std::fs::read(old.path().join(&file)).expect("read");
         // The store keeps lengths at the end of its files.
         let tail = whole.len().saturating_sub(160)..whole.len();

@@ -149,7 +149,6 @@ impl Store {
             }
         }
     }
-
 }
 
 /// Creates an empty store. It appears in one step, because a start takes a part of a store for damage.

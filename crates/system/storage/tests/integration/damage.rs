@@ -156,9 +156,7 @@ fn missing_file_is_reported_or_harmless() {
 fn missing_folder_is_reported() {
     let original = folder();
     fill(original.path());
-    for gone in
-        ["log", "records/keyspaces", "records/keyspaces/1", "records/keyspaces/1/tables"]
-    {
+    for gone in ["log", "records/keyspaces", "records/keyspaces/1", "records/keyspaces/1/tables"] {
         let copied = folder();
         copy(original.path(), copied.path());
         let path = copied.path().join(gone);
@@ -398,6 +396,9 @@ fn parsers_are_for_the_locked_versions_of_the_store() {
     let lock = include_str!("../../../../../Cargo.lock");
     for (name, version) in [("fjall", "3.1.13"), ("lsm-tree", "3.1.10")] {
         let locked = format!("name = \"{name}\"\nversion = \"{version}\"\n");
-        assert!(lock.contains(&locked), "compare lsm_files.rs, and the fjall_store of slipring-migrate, with the new files of {name}");
+        assert!(
+            lock.contains(&locked),
+            "compare lsm_files.rs, and the fjall_store of slipring-migrate, with the new files of {name}"
+        );
     }
 }

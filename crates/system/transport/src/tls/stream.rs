@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use slipring_model::ErrorKind;
+use slipring_model::{ErrorKind, limits};
 use slipring_tasks::{LARGE_BYTES, coarse_sleep, let_others_run};
 use slipring_wire::{Frame, Message, Reply};
 use tokio::task::spawn_blocking;
@@ -68,7 +68,7 @@ pub(super) async fn run(
     // A busy peer may read nothing for long. While it speaks, it lives.
     outgoing.remove_timeout();
     // A node that is no member has the far lower limit of a guest.
-    incoming.allow(Frame::bytes_max(link.version));
+    incoming.allow(limits::CELL_FRAME_BYTES_MAX);
     let reason = tokio::select! {
         biased;
         reason = read(shared, link, backlog, &origin, &mut incoming) => reason,
@@ -117,7 +117,7 @@ async fn write(shared: &Shared, link: &Arc<Link>, backlog: &Arc<Backlog>, outgoi
 
 /// Encodes a frame. If the peer would close the connection because of its size, its requests fail instead.
 fn encode(link: &Link, backlog: &Backlog, mut frame: Frame) -> Bytes {
-    let bytes_max = Frame::bytes_max(link.version);
+    let bytes_max = limits::CELL_FRAME_BYTES_MAX;
     // The weights spare the copy of a frame that cannot be sent.
     if frame.messages.iter().all(|message| message.weight() <= bytes_max) {
         let bytes = frame.encode_as(link.version);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use fastrand::Rng;
-use slipring_model::{BucketId, BucketPolicy, Position, Room, record_name};
+use slipring_model::{BucketId, BucketPolicy, Bug, Position, Room, record_name};
 use slipring_replica::transaction::Step;
 use slipring_replica::{Bucket, Fetching, Proposal, changes};
 use slipring_service::keyspace::{Home, PageCache};
@@ -29,6 +29,7 @@ struct Leader {
     upkeep: Upkeep,
     pages: PageCache,
     census: Census,
+    /// Otherwise it writes collections as a conversion or an old backup leaves them.
     has_objects: bool,
     room: Room,
     now_ms: u64,
@@ -112,9 +113,7 @@ impl Leader {
             .writing(self.room)
             .splicing(0, 0);
         proposal.allow_detaching();
-        if self.has_objects {
-            proposal.allow_objects();
-        }
+        let _old_format = (!self.has_objects).then(|| Bug("PagesUnderKeys").plant());
         if has_upkeep {
             if let Some(range) = self.census.unmigrated.take_if(|_| self.has_objects) {
                 let step = proposal.migrate(range.clone()).expect("the records are sound");

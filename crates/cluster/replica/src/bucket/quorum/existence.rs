@@ -9,7 +9,8 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use slipring_model::limits::SCAN_PIECE_RECORDS;
-use slipring_model::{Error, Feature, Position, limits, record_name};
+use slipring_model::{Error, Position, limits, record_name};
+use slipring_ring::EXTREMES_LEVEL;
 use slipring_service::{Cell, Kind};
 
 use crate::bucket::transaction::records::cells_of;
@@ -30,15 +31,15 @@ impl QuorumReplica {
         self.cell_level.store(level, Ordering::Release);
     }
 
-    /// Whether all those nodes support a feature.
-    pub(crate) fn uses(&self, feature: Feature) -> bool {
-        self.cell_level.load(Ordering::Acquire) >= feature.level()
+    /// Whether all those nodes merge the extremes of scores, and accept cells that exceed the usual frame.
+    pub(crate) fn has_newest_cells(&self) -> bool {
+        self.cell_level.load(Ordering::Acquire) >= EXTREMES_LEVEL
     }
 
     /// The largest cell that every node accepts that may ever receive its records, in any cluster.
     #[must_use]
     pub fn sent_cell_bytes_max(&self) -> usize {
-        if self.uses(Feature::LargeCells) { limits::CELL_BYTES_MAX } else { limits::TRANSACTION_BYTES_MAX }
+        if self.has_newest_cells() { limits::CELL_BYTES_MAX } else { limits::TRANSACTION_BYTES_MAX }
     }
 
     /// Notes that the header of a record's key may disagree with its members.

@@ -111,7 +111,7 @@ impl RecordStore {
         }
     }
 
-    /// Stores the cells of a strong bucket apart from its keys from now on, where the previous release does not find them.
+    /// Stores the cells of a strong bucket apart from its keys from now on.
     ///
     /// # Errors
     /// The format of the directory cannot be raised.

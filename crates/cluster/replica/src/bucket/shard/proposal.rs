@@ -88,7 +88,6 @@ pub struct Proposal<'b> {
     /// The revision after which the leader's log begins. Present if all replicas read splices and strings with pages.
     log_start: Option<u64>,
     may_detach: bool,
-    has_objects: bool,
     /// While a split is prepared: the number of shards by which an object must stay with its key. Otherwise 1.
     object_shards: u8,
     /// The objects that may have lost their keys.
@@ -207,7 +206,6 @@ impl<'b> Proposal<'b> {
             open: None,
             log_start: None,
             may_detach: false,
-            has_objects: false,
             object_shards: 1,
             doubted_objects: BTreeSet::new(),
             image_bytes_max: 0,

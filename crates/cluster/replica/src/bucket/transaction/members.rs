@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use slipring_model::{Dot, Error, Feature, Timestamp, planted};
+use slipring_model::{Dot, Error, Timestamp, planted};
 use slipring_service::keyspace::{KeyChange, Removal, Write, revival, undeclared};
 use slipring_service::{Cell, Cells, Change, Kind, Rules};
 use smallvec::SmallVec;
@@ -210,7 +210,7 @@ impl<'w> MemberWriter<'w, '_> {
             }
         }
         let mark = self.transaction.writes.mark();
-        let keeps_extremes = self.merges() && self.bucket.uses(Feature::ExtremeScores);
+        let keeps_extremes = self.merges() && self.bucket.has_newest_cells();
         for (rank, (subkey, mut member)) in key.members.drain(..).enumerate() {
             if !keeps_extremes {
                 member.intent.drop_extreme();

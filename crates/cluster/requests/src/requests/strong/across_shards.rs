@@ -1,8 +1,7 @@
 //! Finds out whether a request needs a transaction across shards: by the keys that it names, or by those that it has met.
 
 use bytes::Bytes;
-use slipring_model::{Feature, Position, record_name};
-use slipring_replica::View;
+use slipring_model::{Position, record_name};
 use slipring_service::keyspace::Reach;
 
 use super::ShardRequest;
@@ -86,14 +85,13 @@ impl ShardRequest {
     }
 
     /// Makes it a transaction across shards after it [has met another shard](Self::has_met_other_shard), if it may become one.
-    pub(crate) fn widen(&mut self, view: &View) -> bool {
-        self.spans_shards = self.may_span_shards(view);
+    pub(crate) fn widen(&mut self) -> bool {
+        self.spans_shards = self.may_span_shards();
         self.failure.take_if(|_| self.spans_shards);
         self.spans_shards
     }
 
-    pub(super) fn may_span_shards(&self, view: &View) -> bool {
-        view.layout.uses(Feature::CrossShardTransactions)
-            && self.steps.iter().all(|step| step.reach() != Reach::OwnShard)
+    pub(super) fn may_span_shards(&self) -> bool {
+        self.steps.iter().all(|step| step.reach() != Reach::OwnShard)
     }
 }

@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::folder::Name;
-use super::frame::{ALIGNMENT, Header, HEADER_BYTES, MARKER_BYTES, end_marker};
+use super::frame::{ALIGNMENT, HEADER_BYTES, Header, MARKER_BYTES, end_marker};
 use crate::Write;
 use crate::disk::record::{self, PLACE_BYTES, SUM_BYTES, push_key, record_key};
 use crate::seal::Seal;

@@ -263,7 +263,8 @@ impl Source for Reader<'_, '_> {
     }
 
     fn has_objects(&self) -> bool {
-        self.proposal.borrow().has_objects
+        // Planted bug: new collections keep their pages under their key. The tests of the migration begin so.
+        !slipring_model::planted("PagesUnderKeys")
     }
 
     fn records_edits(&self) -> bool {

@@ -14,11 +14,6 @@ use crate::bucket::records::live::Difference;
 use crate::bucket::transaction::visit_cell;
 
 impl Proposal<'_> {
-    /// Gives new collections objects for their pages. Otherwise it writes the format of release 0.1.3.
-    pub fn allow_objects(&mut self) {
-        self.has_objects = true;
-    }
-
     /// Ends the doubted objects that have lost their keys. Their pages stay until a sweep.
     #[inline]
     pub(super) fn release_orphans(&mut self) {

@@ -126,7 +126,7 @@ const READERS: &[(&str, &[Reader])] = &[
     ("tests/e2e/sentinel_clients.py", &[Reader::Part("clients")]),
     ("tests/e2e/sentinel_drill.py", &[Reader::Part("apps")]),
     ("tests/e2e/sentinel_servers.py", &[Reader::Part("apps"), Reader::Part("clients")]),
-    ("tests/e2e/slow.txt", &[Reader::Module("conftest")]),
+    ("tests/e2e/slow.txt", &[Reader::Module("conftest"), Reader::Package("xtask")]),
     ("tests/e2e/slow_disk.c", &[Reader::Part("e2e-overload"), Reader::Module("test_formats")]),
     ("tests/e2e/soak", &[Reader::Part("soak")]),
     ("tests/e2e/storm", &[Reader::Part("histories")]),

@@ -1,4 +1,6 @@
 //! The end-to-end files, grouped by subject. Each subject is small enough for one part of the full run.
+//!
+//! Invariant: each subject has a quick test, so the usual run covers all of them.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,27 +26,35 @@ const SUBJECTS: &[(&str, &str)] = &[
         "http",
         "acks compatibility_routes crustyring envoy features grpc http input limiter locks logs partial_writes profiles queues releases",
     ),
-    ("forming", "addresses discovery forming founding membership recover"),
-    (
-        "rebalancing",
-        "clone coordinators copies healing move_sizes moving placing rivals stops recovering replace_self replacing returning rolling splitting stop_advice",
-    ),
+    ("forming", "discovery forming founding"),
+    ("membership", "addresses membership"),
+    ("recovery", "recover"),
+    ("rebalancing", "coordinators copies move_sizes moving placing splitting"),
+    ("healing", "healing"),
+    ("replacement", "recovering replace_self replacing returning"),
+    ("restarts", "clone rivals rolling stop_advice stops"),
+    ("clocks", "clocks leases order"),
     (
         "replication",
-        "clocks conflicts exchanges expiry faults flushing half_alive history order pauses purge serving_alone sloppy soak_checkers",
+        "conflicts exchanges expiry faults flushing half_alive history pauses purge serving_alone sloppy soak_checkers",
     ),
     (
         "strong",
-        "across_shards shard_splits serializable backlogs conditional_transactions failover leases splices strong leader_leases strong_degraded strong_disks strong_eviction strong_operation strong_replay watch watched_keys",
+        "across_shards shard_splits serializable backlogs conditional_transactions failover splices strong leader_leases strong_eviction strong_operation watch watched_keys",
     ),
+    ("degraded", "strong_degraded strong_disks"),
+    ("replay", "strong_replay"),
     ("federation", "federate federation global regional_apps names rendezvous"),
-    ("storage", "bounds churn draining formats memory_budget room sealed storage"),
+    ("storage", "bounds churn formats memory_budget sealed storage"),
+    ("full-disks", "draining room"),
     ("overload", "connection_rate connections extremes hangs hostile limits overload pipelines quotas"),
     ("security", "browsers forged_gossip join_tokens logins origins reloading tls users"),
     (
         "backups",
-        "backup backup_across_shards backup_changes backup_gaps backup_limits backup_moments backup_proxy backup_s3 backup_schedule backup_credentials drill export import live_import sentinel_import cluster_import",
+        "backup backup_changes backup_gaps backup_limits backup_moments backup_proxy backup_s3 backup_schedule backup_credentials drill",
     ),
+    ("sharded-backups", "backup_across_shards"),
+    ("imports", "cluster_import export import live_import sentinel_import"),
     ("operator", "operator rewind"),
     (
         "blobs",
@@ -100,6 +110,8 @@ fn subject_of(module: &str) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use xtask::shell::root;
 
     use super::*;
@@ -112,6 +124,27 @@ mod tests {
         }
         let unlisted: Vec<_> = unlisted.keys().filter(|module| is_test(module)).collect();
         assert!(unlisted.is_empty(), "add to a subject in subjects.rs: {unlisted:?}");
+        Ok(())
+    }
+
+    #[test]
+    fn each_subject_has_a_quick_test() -> Result<()> {
+        let slow = std::fs::read_to_string(root().join(FOLDER).join("slow.txt"))?;
+        let slow: BTreeSet<&str> = slow.lines().collect();
+        let mut lacking: BTreeSet<&str> = all().collect();
+        for (module, source) in modules(&root())? {
+            let tests = source.lines().filter_map(|line| line.strip_prefix("def test_")?.split_once('('));
+            let mut names = tests.map(|(name, _)| format!("{module}.py::test_{name}"));
+            if let Some(subject) = subject_of(&module)
+                && names.any(|name| !slow.contains(name.as_str()))
+            {
+                lacking.remove(subject);
+            }
+        }
+        assert!(
+            lacking.is_empty(),
+            "slow.txt has all tests of {lacking:?}, so CI runs none; add a quick one"
+        );
         Ok(())
     }
 }

@@ -80,17 +80,6 @@ def test_flag_gives_all_databases_leases_and_a_backup_keeps_them(tmp_path):
         backup("restore", tmp_path, "--bucket", "default", "--as", "copy", node=node)
         assert reads_of(node, "copy") == "lease"
 
-        # The command line of release 0.1.3 refuses a policy with a field that it does not know.
-        status, catalogue = ask(
-            node, "POST", "/v1/backups/steps", b"\0\0", {"Content-Type": "application/octet-stream"}
-        )
-        assert status == 200 and b'"with_leases"' in catalogue and b'"reads"' not in catalogue
-        assert strong.bucket(node, "default")["policy"]["reads"] == "lease"
-        texts = [path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()]
-        (manifest,) = (text for text in texts if b'"policy"' in text)
-        saved = next(one for one in json.loads(manifest.splitlines()[1])["buckets"] if one["name"] == "default")
-        assert saved["reads"] == "lease" and "reads" not in saved["policy"]
-
 
 @pytest.mark.parametrize(
     ("arguments", "advice"),

@@ -253,11 +253,6 @@ def test_databases_of_a_configuration_share_its_limit_and_a_restore_keeps_it(tmp
         slipring("export", tmp_path / "dump.rdb", node=node)
         checked = slipring("import", tmp_path / "dump.rdb", "--check", node=node, check=False)
         assert "evicts keys by allkeys-lru" in checked.stderr
-
-        # The command line of release 0.1.3 refuses a policy with a field that it does not know.
-        _, catalogue = ask(node, "POST", "/v1/backups/steps", b"\0\0", {"Content-Type": "application/octet-stream"})
-        assert b'"size_limits"' in catalogue and b'"limit_scope"' not in catalogue
-        assert {"eviction", "limit_scope"} <= strong.bucket(node, "default")["policy"].keys()
     with running(1, "--profile", "redis") as cluster:
         (node,) = cluster.nodes
         backup("restore", saved, node=node)

@@ -50,10 +50,6 @@ impl OtherClusters for Federation {
         .boxed()
     }
 
-    fn upgraded_members(&self) -> BTreeSet<u32> {
-        self.members_requiring(INTENTS_LEVEL)
-    }
-
     fn members_requiring(&self, level: u8) -> BTreeSet<u32> {
         let Some(state) = self.store.copy() else { return BTreeSet::new() };
         let profiles = &state.roster().profiles;

@@ -20,20 +20,17 @@ const DRIFT_SHARE: u32 = 100;
 /// An older report would shorten deadlines noticeably, so the peer is asked again.
 const AGE_MAX: Duration = Duration::from_secs(5);
 
-/// The deadline of a write for a peer. Absent if the peer's release reports no monotonic clock.
-pub type PeerDeadline = Option<Moment>;
-
 #[derive(Clone, Copy)]
 struct Report {
     heard: Moment,
-    uptime: Option<Moment>,
+    uptime: Moment,
 }
 
 impl Report {
     /// The least time on the peer's clock at a later moment of this node.
-    fn at(self, moment: Moment) -> Option<Moment> {
+    fn at(self, moment: Moment) -> Moment {
         let passed = moment.since(self.heard);
-        Some(self.uptime?.after(passed.saturating_sub(passed / DRIFT_SHARE)))
+        self.uptime.after(passed.saturating_sub(passed / DRIFT_SHARE))
     }
 }
 
@@ -42,10 +39,10 @@ impl Report {
 pub(crate) struct PeerClocks(Mutex<BTreeMap<NodeId, Report>>);
 
 impl PeerClocks {
-    fn note(&self, peer: NodeId, uptime: Option<Moment>, now: Moment) {
+    fn note(&self, peer: NodeId, uptime: Moment, now: Moment) {
         let mut reports = self.0.lock();
         // A report that was slow on its way says less than an earlier one.
-        let known = reports.get(&peer).and_then(|report| report.at(now));
+        let known = reports.get(&peer).map_or(uptime, |report| report.at(now));
         reports.insert(peer, Report { heard: now, uptime: uptime.max(known) });
     }
 
@@ -54,7 +51,7 @@ impl PeerClocks {
         self.0.lock().remove(&peer);
     }
 
-    fn translate(&self, peer: NodeId, deadline: Moment, now: Moment) -> Option<PeerDeadline> {
+    fn translate(&self, peer: NodeId, deadline: Moment, now: Moment) -> Option<Moment> {
         let report = self.0.lock().get(&peer).copied();
         report.filter(|report| now.since(report.heard) < AGE_MAX).map(|report| report.at(deadline))
     }
@@ -63,7 +60,7 @@ impl PeerClocks {
 impl Peering {
     /// A deadline on the clock of a peer. `None` if the peer has not reported its clock recently.
     #[must_use]
-    pub fn known_deadline(&self, peer: NodeId, deadline: Moment, now: Moment) -> Option<PeerDeadline> {
+    pub fn known_deadline(&self, peer: NodeId, deadline: Moment, now: Moment) -> Option<Moment> {
         self.peer_clocks.translate(peer, deadline, now)
     }
 
@@ -71,7 +68,7 @@ impl Peering {
     ///
     /// # Errors
     /// `Unavailable`: the peer did not report its clock before the deadline.
-    pub async fn deadline_for(&self, peer: NodeId, deadline: Moment) -> Result<PeerDeadline, Error> {
+    pub async fn deadline_for(&self, peer: NodeId, deadline: Moment) -> Result<Moment, Error> {
         let known = || self.known_deadline(peer, deadline, self.now());
         if known().is_none() {
             self.request(peer, Request::Clock, deadline.since(self.now())).await;
@@ -83,7 +80,7 @@ impl Peering {
 
     /// Notes the clock in a reply. The task of the connection calls this, so the report cannot outlast its connection.
     pub(crate) fn note_clock(&self, from: NodeId, reply: &Reply) {
-        if let Reply::Clock { uptime, .. } = reply {
+        if let Reply::Clock { uptime: Some(uptime), .. } = reply {
             self.peer_clocks.note(from, *uptime, self.now());
         }
     }
@@ -104,9 +101,9 @@ mod tests {
             let (clocks, mut now) = (PeerClocks::default(), 10_000_000);
             for _ in 0..20 {
                 now += rng.u64(..2_000_000);
-                clocks.note(PEER, Some(theirs(now - rng.u64(100..3_000_000))), Moment(now));
+                clocks.note(PEER, theirs(now - rng.u64(100..3_000_000)), Moment(now));
                 let deadline = now + rng.u64(..2_000_000);
-                let translated = clocks.translate(PEER, Moment(deadline), Moment(now)).flatten();
+                let translated = clocks.translate(PEER, Moment(deadline), Moment(now));
                 assert!(translated.is_some_and(|translated| translated <= theirs(deadline)));
             }
         }
@@ -115,13 +112,11 @@ mod tests {
     #[test]
     fn slow_report_does_not_shorten_deadlines() {
         let (clocks, second) = (PeerClocks::default(), |count: u64| Moment(count * 1_000_000));
-        clocks.note(PEER, Some(second(100)), second(0));
-        clocks.note(PEER, Some(second(101)), second(3));
-        assert_eq!(clocks.translate(PEER, second(4), second(3)), Some(Some(Moment(103_960_000))));
+        clocks.note(PEER, second(100), second(0));
+        clocks.note(PEER, second(101), second(3));
+        assert_eq!(clocks.translate(PEER, second(4), second(3)), Some(Moment(103_960_000)));
         assert_eq!(clocks.translate(PEER, second(9), second(8)), None, "the report is too old");
         clocks.forget(PEER);
         assert_eq!(clocks.translate(PEER, second(4), second(3)), None);
-        clocks.note(PEER, None, second(3));
-        assert_eq!(clocks.translate(PEER, second(4), second(3)), Some(None), "an earlier release");
     }
 }

@@ -33,7 +33,6 @@ pub use authority::{Refusals, Standing, may_ask, may_ask_without_a_connection};
 pub use clock::{Clock, Entropy, SystemClock};
 pub use clock_rounds::run as run_clocks;
 pub use clocks::{AgreedTime, Judgement};
-pub use deadlines::PeerDeadline;
 pub use disputes::{Disputes, NO_MEMBER};
 pub use gossip::{
     ClusterSecret, Datagrams, Dependencies as GossipDependencies, Gossip, GossipCarrier, GossipStatus,

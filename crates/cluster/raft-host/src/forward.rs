@@ -159,6 +159,6 @@ fn describe(shard: &Shard, job: &Job, (to, now): (NodeId, Moment), task: Encoded
     let left = job.deadline.since(now);
     let left_ms = u32::try_from((left - left / ANSWER_SHARE).as_millis()).unwrap_or(u32::MAX);
     let end = job.deadline.min(now.after(left - left / ANSWER_SHARE));
-    let deadline = shard.host.local.peering.known_deadline(to, end, now).flatten().map(|at| at.0);
+    let deadline = shard.host.local.peering.known_deadline(to, end, now).map(|at| at.0);
     Forwarded { number: job.number, doubt: job.doubt, left_ms, deadline, task }
 }

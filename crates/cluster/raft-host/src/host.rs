@@ -40,7 +40,7 @@ impl ShardHost {
         self.send_under(to, shard, body, self.local.routing.load().epoch())
     }
 
-    /// As [`Self::send`]. The epoch of the sender's layout follows the body, where release 0.1.3 ignores it.
+    /// As [`Self::send`]. The epoch of the sender's layout follows the body.
     pub(crate) fn send_under(&self, to: NodeId, shard: ShardId, body: &Body, epoch: u64) -> bool {
         let message = Message::request(0, Request::Shard(encode(&(shard, body, epoch))));
         // Planted bug: votes and heartbeats wait behind the entries on a connection.

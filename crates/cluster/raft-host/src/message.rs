@@ -79,29 +79,29 @@ pub(crate) enum Body {
         from: Position,
         applied: u64,
     },
-    /// A backup reports how far it has saved the log. Supported since version 13.
+    /// A backup reports how far it has saved the log.
     Hold(LogHold),
     /// A question of a replica in doubt. The answer is a `PolledLog`. Only a cluster with version 13 has such replicas.
     Poll,
-    /// The sender's replicas of these shards sleep after these entries. Since version 13.
+    /// The sender's replicas of these shards sleep after these entries.
     NodeHeartbeat(Vec<(ShardId, EntryId)>),
-    /// As `Changes`. The answer also has the `Detail` of each change. Since version 13.
+    /// As `Changes`. The answer also has the `Detail` of each change.
     DetailedChanges {
         after: u64,
         filter: Filter,
     },
-    /// The leader of this term is still at work on these jobs of the receiver. Since version 13.
+    /// The leader of this term is still at work on these jobs of the receiver.
     Running {
         term: u64,
         numbers: Vec<u64>,
     },
     /// The sender leads a shard of this size. Only a bucket with a size limit sends it, which needs version 14.
     Size(ShardSize),
-    /// The sender's transactions that have locks in the shard, or no longer need their decisions. Since version 14.
+    /// The sender's transactions that have locks in the shard, or no longer need their decisions.
     Transactions(Notice),
-    /// A question for the leader's `Gauge`. Since version 14.
+    /// A question for the leader's `Gauge`.
     Gauge,
-    /// A question for the first strays from a position on, in a state that is not before a revision. Since version 14.
+    /// A question for the first strays from a position on, in a state that is not before a revision.
     Strays {
         from: Position,
         revision: u64,
@@ -131,9 +131,9 @@ pub(crate) struct Forwarded {
 pub(crate) enum EncodedTask {
     Request(Bytes),
     Admin(AdminTask),
-    /// Several requests of one connection, in order. Since version 13.
+    /// Several requests of one connection, in order.
     Pipeline(Bytes),
-    /// A step of a transaction across shards. Since version 14.
+    /// A step of a transaction across shards.
     Step(Box<Step>),
 }
 
@@ -151,20 +151,20 @@ pub(crate) enum AdminTask {
         records: Vec<SavedRecord>,
         revision: u64,
     },
-    /// As `Revision`, after the removal of the key with this name if it has expired. Since version 13.
+    /// As `Revision`, after the removal of the key with this name if it has expired.
     RevisionOf(Bytes),
-    /// As `Revision`, after all writes that have begun. The target of a conversion also skips revisions. Since version 13.
+    /// As `Revision`, after all writes that have begun. The target of a conversion also skips revisions.
     Barrier,
-    /// Writes keys in an attempt of a conversion. `deleted` counts the parts whose key was gone. Since version 13.
+    /// Writes keys in an attempt of a conversion. `deleted` counts the parts whose key was gone.
     Overwrite {
         attempt: u64,
         keys: Vec<KeyCopy>,
     },
-    /// Deletes all keys at once. Their records may go in the background. Since version 14.
+    /// Deletes all keys at once. Their records may go in the background.
     Flush,
-    /// `next` is the position that this removal has reached. Since version 14.
+    /// `next` is the position that this removal has reached.
     FlushProgress,
-    /// Gives all later entries a time after this Unix millisecond. Since version 14.
+    /// Gives all later entries a time after this Unix millisecond.
     PassTime(u64),
 }
 

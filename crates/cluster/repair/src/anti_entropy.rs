@@ -190,12 +190,7 @@ impl AntiEntropy {
         if invalidate.keys.is_empty() || planted("KeepReplaced") {
             return true;
         }
-        match self.local.peering.ask(peer, invalidate, self.local.timeouts.request * 4).await {
-            Ok(_) => true,
-            // The peer's release does not know the request.
-            Err(Unanswered::Refused(error)) => error.kind == ErrorKind::Invalid,
-            Err(_) => false,
-        }
+        self.local.peering.ask(peer, invalidate, self.local.timeouts.request * 4).await.is_ok()
     }
 
     /// Removes keys from a cache. Returns the number that it had.
@@ -228,7 +223,7 @@ impl AntiEntropy {
             // A cell that the peer sent now could arrive after the eviction of a newer one.
             self.invalidate(&Invalidate { bucket: bucket.bucket.id, keys: std::mem::take(&mut missing) })?;
         }
-        // Concurrent values may fit no message of release 0.1.3. Between clusters, their holder then sends them in parts.
+        // Concurrent values may exceed what the bucket's cell level allows. Between clusters, their holder then sends them in parts.
         found.cells.retain(|(_, cell)| cell.len() <= bucket.bucket.quorum().sent_cell_bytes_max());
         Ok(Differences { missing, cells: found.cells, next: found.next })
     }

@@ -66,15 +66,8 @@ pub trait OtherClusters: Send + Sync {
         is_long: bool,
     ) -> BoxFuture<'static, Result<Bytes, Error>>;
 
-    /// The other members that are known to require protocol version 13 or later.
-    fn upgraded_members(&self) -> BTreeSet<u32> {
-        BTreeSet::new()
-    }
-
     /// The other members that are known to require this protocol version or a later one.
-    fn members_requiring(&self, level: u8) -> BTreeSet<u32> {
-        if level <= INTENTS_LEVEL { self.upgraded_members() } else { BTreeSet::new() }
-    }
+    fn members_requiring(&self, level: u8) -> BTreeSet<u32>;
 }
 
 /// The members of a federation.

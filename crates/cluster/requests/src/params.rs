@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use slipring_model::{BucketId, BucketPolicy, Moment, NodeId, planted};
-use slipring_peering::{PeerDeadline, Peering};
+use slipring_peering::Peering;
 use slipring_replication::Quorums;
 use slipring_service::Access;
 
@@ -101,15 +101,18 @@ impl RequestParams {
         u32::try_from((left - left / ANSWER_SHARE).as_millis()).unwrap_or(u32::MAX)
     }
 
-    /// The deadline on the clock of a coordinator, if that clock is known. A late read does no harm, so it needs none.
-    pub(crate) fn deadline_for(&self, peering: &Peering, to: NodeId, now: Moment) -> Option<PeerDeadline> {
+    /// The deadline on the clock of a coordinator. `None` if that clock is not known yet.
+    ///
+    /// A late read does no harm, so it has no deadline there.
+    #[expect(clippy::option_option, reason = "the inner option is a field of the message")]
+    pub(crate) fn deadline_for(&self, peering: &Peering, to: NodeId, now: Moment) -> Option<Option<Moment>> {
         // Planted bug: a forwarded write gets its whole time limit again when it arrives.
         match self.access == Access::Read || planted("RestartDeadline") {
             true => Some(None),
             false => {
                 // A delay on the way there must not use up the time for the answer.
                 let left = Duration::from_millis(self.time_left_ms(now).into());
-                peering.known_deadline(to, self.deadline.min(now.after(left)), now)
+                peering.known_deadline(to, self.deadline.min(now.after(left)), now).map(Some)
             }
         }
     }

@@ -150,8 +150,6 @@ tokio = {{ version = "1", features = ["macros", "rt-multi-thread", "time"] }}
 /// The example, for a library with the name `slipring`, and with a pause before its end.
 fn source() -> Result<String> {
     let example = std::fs::read_to_string(root().join(EXAMPLE))?.replace("slipring_core::", "slipring::");
-    // Release 0.1.3 lacks this method.
-    let example = example.replace(".environment()", "");
     let (before, after) =
         example.split_once(SHUTDOWN).with_context(|| format!("{EXAMPLE} lacks {SHUTDOWN}"))?;
     Ok([before, IDLE, SHUTDOWN, after].concat())

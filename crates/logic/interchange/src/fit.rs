@@ -70,7 +70,7 @@ pub enum Misfit {
     NeedsSiblings,
     /// The formats and the protocol of Redis have no form for this data.
     #[error(
-        "{0} travel only in JSON lines; export their bucket in that format, from a node of 0.1.3 or later"
+        "{0} travel only in JSON lines; export their bucket in that format"
     )]
     NeedsJson(&'static str),
     /// A custom service has stored cells under the key, or a string has replaced only the header of a queue.
@@ -83,9 +83,8 @@ pub enum Misfit {
     Forbidden,
     /// The node cannot list the keys that only other replicas store.
     #[error(
-        "buckets that may have more keys, because only one replica was scanned for the user's keys; use a node of 0.1.3 or later \
-         with a user who may read all keys, or \
-         `slipring export` as an administrator"
+        "buckets that may have more keys, because only one replica was scanned for the user's keys; use a user who may \
+         read all keys, or `slipring export` as an administrator"
     )]
     OneReplica,
 }

@@ -68,7 +68,7 @@ impl Bundle {
 pub struct Scope {
     /// The names of single records.
     pub names: Vec<Bytes>,
-    /// The headers of keys that are copied with all their cells. Since version 12, a name may also stand for a slice of them.
+    /// The headers of keys that are copied with all their cells. A name may also stand for a slice of them.
     pub whole: Vec<Bytes>,
 }
 

@@ -24,7 +24,7 @@ pub struct StoreMany {
     pub epoch: u64,
     /// Whether the replica must report values that win over these cells.
     pub is_overwrite: bool,
-    /// Each key with its encoded cell. Since version 13, that may be the bundle of a transaction.
+    /// Each key with its encoded cell. That may be the bundle of a transaction.
     pub cells: Packed<2>,
 }
 

@@ -1,4 +1,4 @@
-//! The question with which a replica becomes the only coordinator of a partition's writes. Since version 13.
+//! The question with which a replica becomes the only coordinator of a partition's writes.
 
 use serde::{Deserialize, Serialize};
 use slipring_model::BucketId;

@@ -56,7 +56,7 @@ pub enum DecodeError {
     Malformed,
     /// The frame exceeds a limit.
     #[error(
-        "the frame is too large for its version of the protocol, or holds more than {} messages",
+        "the frame is too large, or holds more than {} messages",
         limits::FRAME_MESSAGES_MAX
     )]
     TooLarge,

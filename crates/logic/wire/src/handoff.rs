@@ -1,4 +1,4 @@
-//! The questions about the writes that stand-ins hold for the replicas of a sloppy bucket. Since version 13.
+//! The questions about the writes that stand-ins hold for the replicas of a sloppy bucket.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! The questions with which operators look at one replica: its copy of a key, and its conflict journal. Since version 12.
+//! The questions with which operators look at one replica: its copy of a key, and its conflict journal.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! The questions with which the leader of the layout group prepares a round of the purge. Since version 12.
+//! The questions with which the leader of the layout group prepares a round of the purge.
 
 use serde::{Deserialize, Serialize};
 use slipring_model::{BucketId, NodeId, Timestamp};

@@ -80,52 +80,52 @@ pub enum Request {
     Invalidate(Invalidate),
     /// The sender needs no events of keys for a while.
     SkipEvents(SkipEvents),
-    /// A message about a shard of a strong bucket, opaque here. Since version 12. If it has an answer, that is `Executed`.
+    /// A message about a shard of a strong bucket, opaque here. If it has an answer, that is `Executed`.
     ///
     /// The bytes begin with the bucket and the number of the shard.
     Shard(Bytes),
-    /// Compare whole keys. Since version 12.
+    /// Compare whole keys.
     Compare(Compare),
-    /// The sums of some ranges. Since version 12.
+    /// The sums of some ranges.
     Sums(Sums),
-    /// The state of the purge. Since version 12.
+    /// The state of the purge.
     Survey(Survey),
-    /// Make replicas equal for the purge. Since version 12.
+    /// Make replicas equal for the purge.
     Confirm(Confirm),
-    /// Make clusters equal for the purge. Since version 12.
+    /// Make clusters equal for the purge.
     CompareClusters(CompareClusters),
-    /// The state of a copy of a key. Since version 12.
+    /// The state of a copy of a key.
     Inspect(Inspect),
-    /// Values of the conflict journal. Since version 12.
+    /// Values of the conflict journal.
     ListConflicts(ListConflicts),
-    /// Write one of those again. Since version 12.
+    /// Write one of those again.
     Restore(Box<Restore>),
-    /// Records for a backup. Since version 12.
+    /// Records for a backup.
     Save(Save),
-    /// Write records of a backup. Since version 12.
+    /// Write records of a backup.
     Load(Load),
-    /// The most used keys of the next second. Since version 12.
+    /// The most used keys of the next second.
     SampleKeys(SampleKeys),
-    /// The largest keys of a range. Since version 12.
+    /// The largest keys of a range.
     MeasureKeys(MeasureKeys),
-    /// A question of an application to itself on another node. Since version 12.
+    /// A question of an application to itself on another node.
     Application(ToApplication),
-    /// Leave the writes of a partition to the sender. The reply is `Done`. Since version 13.
+    /// Leave the writes of a partition to the sender. The reply is `Done`.
     Claim(Claim),
     /// The agreed time. The reply is `Count` with Unix microseconds, or `Done` if no majority of the clocks has confirmed
-    /// the time. Since version 13.
+    /// the time.
     AgreedTime,
-    /// The subscribers of the sender have changed. The reply is `Done`. Since version 13.
+    /// The subscribers of the sender have changed. The reply is `Done`.
     SubscriberCounts(SubscriberCounts),
-    /// As `ExecuteMany`, where each request is a transaction. Since version 13.
+    /// As `ExecuteMany`, where each request is a transaction.
     TransactMany(ExecuteMany),
-    /// As `DigestMany`, where each row encodes the records that a transaction reads. Since version 13.
+    /// As `DigestMany`, where each row encodes the records that a transaction reads.
     DigestScopes(DigestMany),
-    /// Take over the cells of a stand-in. Since version 13.
+    /// Take over the cells of a stand-in.
     HandOff(HandOff),
-    /// The number of keys that wait for their handoff. Since version 13.
+    /// The number of keys that wait for their handoff.
     CountHeld(CountHeld),
-    /// A datagram of gossip, from a node without UDP. It has no reply. Since version 13.
+    /// A datagram of gossip, from a node without UDP. It has no reply.
     Gossip(Bytes),
 }
 

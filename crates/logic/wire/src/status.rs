@@ -68,7 +68,7 @@ pub struct OwnStatus {
     /// Its lag in each global bucket, for each other cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lags: Vec<OwnLag>,
-    /// The requests of its clients. `None` if it runs an earlier release.
+    /// The requests of its clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<OwnLoad>,
     /// The reasons of its applications why no node should be stopped now.

@@ -1,4 +1,4 @@
-//! The questions with which operators find the keys that load a node: the most used and the largest. Since version 12.
+//! The questions with which operators find the keys that load a node: the most used and the largest.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

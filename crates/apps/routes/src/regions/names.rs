@@ -65,7 +65,7 @@ impl Nearest {
         }
     }
 
-    /// Fails if a node lacks the route of a name. A release without names responds to a read as if the name were free.
+    /// Fails if a node lacks the route of a name. A program without unique names responds to a read as if the name were free.
     async fn check_route(&self, port: &Port, route: &str) -> Result<(), Error> {
         if !port.has_names.load(Relaxed) {
             let (_, answer) =

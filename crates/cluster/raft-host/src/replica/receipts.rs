@@ -18,8 +18,7 @@ use crate::message::Doubt;
 const RESPONSE_BYTES_MAX: usize = 256 * 1024;
 /// A leader reads at most so many bytes of its log for the repeated writes of a proposal.
 const SEARCH_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// These bytes and the lag of the shard's clock may follow the last receipt. No receipt begins like this, so a search ends here,
-/// also in release 0.1.2.
+/// These bytes and the lag of the shard's clock may follow the last receipt. No receipt begins like this, so a search ends here.
 const LAG_MARK: [u8; 3] = [0, 0, 2];
 /// These bytes and the lead of the entry's time over the shard's clock may come last. Since version 14.
 const LEAD_MARK: [u8; 3] = [0, 0, 3];

@@ -289,7 +289,7 @@ impl Cluster<'_> {
         Ok(failed)
     }
 
-    /// Sends a cell with concurrent values that fit no message of release 0.1.3 together.
+    /// Sends a cell with concurrent values that together exceed what the bucket's cell level allows.
     async fn send_in_parts(&self, name: &bytes::Bytes, cell: &[u8]) -> Result<u64, Error> {
         let mut failed = 0;
         for part in Cell::decode(cell).iter().flat_map(Cell::parts) {

@@ -25,9 +25,9 @@ pub(super) enum Question {
     Page(Named, (Position, Position), Vec<(Bytes, u64)>),
     /// Asks for a step of a round of the purge, under an epoch of the members.
     Prepare(Named, u64, Step),
-    /// An encoded `Store` or `Page` from a cluster in which the bucket merges by intent. Since protocol version 13.
+    /// An encoded `Store` or `Page` from a cluster in which the bucket merges by intent.
     WithIntents(Bytes),
-    /// As `WithIntents`, for a later cell level. Since protocol version 14.
+    /// As `WithIntents`, for a later cell level.
     AtLevel(u8, Bytes),
 }
 
@@ -84,13 +84,13 @@ pub(super) struct Offer {
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 pub(super) enum OfferedPolicy {
-    /// As `WithIntents`, for a later cell level. Release 0.1.3 cannot read this form, because it has no field `policy`.
+    /// As `WithIntents`, for a later cell level.
     AtLevel {
         level: u8,
         bucket_policy: BucketPolicy,
         upgraded: BTreeSet<u32>,
     },
-    /// The bucket merges by intent. An earlier release cannot read this form, and asks its operator for an upgrade.
+    /// The bucket merges by intent.
     WithIntents {
         policy: BucketPolicy,
         /// The members that the sender knows to be upgraded. The receiver may be cut off from some of them.

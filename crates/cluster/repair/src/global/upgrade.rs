@@ -126,10 +126,7 @@ impl Global {
 }
 
 pub(super) fn needs_upgrade(level: u8, cluster: &str) -> Error {
-    Error::unavailable(match level {
-        INTENTS_LEVEL => format!("the bucket needs release 0.1.3 or later: upgrade all nodes of {cluster}"),
-        _ => format!(
-            "the bucket needs protocol version {level}: upgrade all nodes of {cluster}, and finish that upgrade"
-        ),
-    })
+    Error::unavailable(format!(
+        "the bucket needs protocol version {level}: upgrade all nodes of {cluster}, and finish that upgrade"
+    ))
 }

@@ -149,8 +149,8 @@ impl Ranges {
         let node = node.ok_or_else(|| Error::unavailable("no replica of a partition can be reached"))?;
         let patience = self.local.timeouts.request * PAGE_TIMEOUTS;
         let deadline = self.local.now().after(patience);
-        let deadline = if node == me { Some(deadline) } else { peering.deadline_for(node, deadline).await? };
-        let clear = Clear { bucket, from, to, deadline };
+        let deadline = if node == me { deadline } else { peering.deadline_for(node, deadline).await? };
+        let clear = Clear { bucket, from, to, deadline: Some(deadline) };
         if node == me {
             let cleared = tokio::time::timeout(patience, self.clear_here(&clear)).await;
             return cleared

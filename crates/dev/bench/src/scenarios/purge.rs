@@ -90,22 +90,19 @@ pub(crate) fn writes(server: &mut Server, size: Size) -> Result<Figures> {
         next += DELETIONS;
         Ok(())
     };
-    // Releases before 0.1.2 have no purge, and lack this metric.
-    let purge_rounds = || metric(&server.nodes, PURGE_ROUNDS).ok();
+    let purge_rounds = || metric(&server.nodes, PURGE_ROUNDS);
     while_repeating(INTERVAL, delete_some, || {
         // A purge round makes all replicas exchange, so all Merkle trees are built after it.
-        wait_until_over(|| Ok(purge_rounds() != Some(0.0)))?;
+        wait_until_over(|| Ok(purge_rounds()? > 0.0))?;
         server.processes.wait_until_quiet()?;
-        let before = purge_rounds();
+        let before = purge_rounds()?;
         let mut figures = Figures::default();
         for pipeline in [1, 100] {
             let step =
                 timed_load(server, Operation::Set, Shape { connections: CONNECTIONS, pipeline }, size)?;
             figures.add_step(&format!("pipelines of {pipeline}"), step);
         }
-        if let Some((before, after)) = before.zip(purge_rounds()) {
-            figures.add("purge rounds", after - before);
-        }
+        figures.add("purge rounds", purge_rounds()? - before);
         Ok(figures)
     })
 }

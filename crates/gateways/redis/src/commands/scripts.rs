@@ -150,7 +150,7 @@ pub(super) fn run(
         reports_effects: session.has_noloop() && !is_read,
         may_flush: session.database.may_flush() && permissions.is_none() && session.rules.reaches_all_keys,
         write_acks: session.write_acks(),
-        database: Some(session.database.number()),
+        database: session.database.number(),
         is_cluster: session.is_cluster(),
         node: ScriptNode::of(&session.node, Some(session.server.catalogue)),
         permissions,

@@ -1,7 +1,7 @@
 //! The encoding of batches and their replies between nodes. A command travels with its name, which all releases know.
 //!
-//! A batch has the fields of release 0.1.2 first, and then a trailer with those that it lacks. That release reads no further than its
-//! last field, and sends no trailer. A second trailer has the fields that release 0.1.3 lacks, in the same way.
+//! A batch has its requests first, and then a trailer with further fields of each. A second trailer has rare fields, and is left out
+//! if no request needs it.
 
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -29,7 +29,7 @@ pub(super) fn encode_batch(batch: &Batch, out: &mut Vec<u8>) {
             put(&script.is_observed, out);
             put(&script.may_flush, out);
             put(&script.write_acks, out);
-            put(&script.database, out);
+            put(&Some(script.database), out);
             put(&script.is_cluster, out);
         } else if let Task::Command { is_reported, redelivers, .. } = task {
             put(&(is_reported, redelivers), out);
@@ -83,15 +83,13 @@ pub(super) fn decode_batch(bytes: &Bytes, node: Option<&ScriptNode>) -> Result<B
         match call.task.as_deref_mut() {
             Some(Task::Script(script)) => {
                 script.node = node.cloned().unwrap_or_default();
-                if !rest.is_empty() {
-                    script.is_observed = take(&mut rest)?;
-                    script.may_flush = take(&mut rest)?;
-                    script.write_acks = take(&mut rest)?;
-                    script.database = take(&mut rest)?;
-                    script.is_cluster = take(&mut rest)?;
-                }
+                script.is_observed = take(&mut rest)?;
+                script.may_flush = take(&mut rest)?;
+                script.write_acks = take(&mut rest)?;
+                script.database = take::<Option<u32>>(&mut rest)?.ok_or_else(malformed)?;
+                script.is_cluster = take(&mut rest)?;
             }
-            None | Some(Task::Command { .. }) if !rest.is_empty() => {
+            None | Some(Task::Command { .. }) => {
                 let sent: (bool, bool) = take(&mut rest)?;
                 if sent != (false, false)
                     && let Task::Command { is_reported, redelivers, .. } = own_task(call)
@@ -224,7 +222,7 @@ mod tests {
     use super::super::message::{Lookups, ScriptCall};
     use super::*;
 
-    /// `SET "" v` in RESP3, and `GET k`, as release 0.1.3 sends them.
+    /// `SET "" v` in RESP3, and `GET k`, in protocol version 14.
     const TWO_COMMANDS: &[u8] =
         b"\x01\x02\0\0\0\0\x03\x03set\0\x01v\x01\0\0\0\0\0\x02\x03get\x01k\0\x01\0\0\0\0";
     /// `+OK` with seven hits, as every release sends it.

@@ -137,7 +137,7 @@ impl Host<'_> {
                     ..Client::default()
                 };
                 let is_local =
-                    |options: &CopyOptions| self.script.database.is_some_and(|own| options.stays_in(own));
+                    |options: &CopyOptions| options.stays_in(self.script.database);
                 let local_copy;
                 let mut words = words;
                 if spec.facts.is_copy

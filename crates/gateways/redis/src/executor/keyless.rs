@@ -142,7 +142,7 @@ impl Context for InScript<'_> {
     }
 
     fn database(&self) -> u32 {
-        self.script.database.unwrap_or(0)
+        self.script.database
     }
 
     fn keys_in_slot(&mut self, _: Slot, _: usize) -> BoxFuture<'_, Result<Vec<Bytes>, Error>> {
@@ -171,7 +171,7 @@ impl Context for InScript<'_> {
 
     /// A transaction has one bucket.
     fn select(&mut self, number: Result<u32, &'static str>) -> Result<(), String> {
-        if self.script.database == Some(number?) {
+        if self.script.database == number? {
             return Ok(());
         }
         Err("ERR SELECT of another bucket is not allowed from script; send it before the script".to_owned())

@@ -53,7 +53,7 @@ pub(crate) enum Task {
         instead_of: u64,
         payload: Bytes,
     },
-    /// A step of `MOVE` or `COPY` between databases. The first word is its key. It needs protocol version 13.
+    /// A step of `MOVE` or `COPY` between databases. The first word is its key.
     Transfer(Step),
 }
 
@@ -78,9 +78,9 @@ pub(crate) struct Script {
     pub(crate) may_flush: bool,
     #[serde(skip)]
     pub(crate) write_acks: WriteAcks,
-    /// The selected database, unless a node of release 0.1.2 has sent the script.
+    /// The selected database.
     #[serde(skip)]
-    pub(crate) database: Option<u32>,
+    pub(crate) database: u32,
     /// Whether its client uses the port for Redis Cluster.
     #[serde(skip)]
     pub(crate) is_cluster: bool,

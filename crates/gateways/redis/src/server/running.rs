@@ -22,7 +22,7 @@ pub(crate) struct Owner {
     pub(crate) node: NodeId,
     pub(crate) is_function: bool,
     pub(crate) permissions: Option<String>,
-    pub(crate) database: Option<u32>,
+    pub(crate) database: u32,
 }
 
 struct LongScript {
@@ -43,7 +43,7 @@ impl Kill {
     /// Returns whether the node ran such a script.
     pub(crate) fn apply(&self, node: NodeId) -> bool {
         let is_selected = |owner: &Owner| {
-            let is_own = owner.permissions == self.permissions && owner.database == Some(self.database);
+            let is_own = owner.permissions == self.permissions && owner.database == self.database;
             owner.node == node
                 && owner.is_function == self.is_function
                 && (self.permissions.is_none() || is_own)

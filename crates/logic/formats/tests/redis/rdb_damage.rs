@@ -136,6 +136,6 @@ fn only_the_record_of_a_bucket_has_shared_libraries() {
     let stored = rdb::dump_stored_libraries(libraries.clone());
     assert_eq!(rdb::restore_stored_libraries(&stored, BYTES_MAX), Ok(libraries.to_vec()));
     assert_eq!(rdb::restore_libraries(&stored, BYTES_MAX), Err(Invalid::Type));
-    // Release 0.1.3 stores and reads this form: the entry 245, a length, and the code.
+    // Stored records have this form: the entry 245, a length, and the code.
     assert!(rdb::dump_stored_libraries([library("own", false)]).starts_with(b"\xf5\x03own"));
 }

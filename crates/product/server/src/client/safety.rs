@@ -98,11 +98,6 @@ impl Stop {
             && let Ok(cluster) = client.ask_json("GET", "/v1/cluster", None)
         {
             match is_allowed {
-                true if at(&cluster, "/reserved_stop").is_null() => {
-                    note!(
-                        "slipring: nothing is reserved until the upgrade has finished, so stop only one node at a time"
-                    );
-                }
                 true => say!("the stop is reserved for this node"),
                 false => status::tell_obstacles(&cluster)?,
             }

@@ -66,9 +66,8 @@ pub(super) async fn open(shared: &Shared, mut secured: Secured) -> Result<Arc<dy
     secured.outgoing.send(Bytes::from_static(OPENING)).await?;
     match secured.incoming.next().await {
         Ok(frame) if frame == OPENING => {}
-        // An older release takes the opening for an invalid greeting.
         Ok(_) | Err(Failed::Refused(_)) => {
-            return Err("it takes no links from other clusters: upgrade it".to_owned().into());
+            return Err("it takes no links from other clusters".to_owned().into());
         }
         Err(failed) => return Err(failed),
     }

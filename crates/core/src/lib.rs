@@ -47,7 +47,13 @@
 //! | `old-formats` | opens the folders of release 0.1.2 and before |
 
 #![cfg_attr(
-    not(all(feature = "s3", feature = "backups", feature = "telemetry", feature = "toml")),
+    not(all(
+        feature = "s3",
+        feature = "backups",
+        feature = "telemetry",
+        feature = "toml",
+        feature = "internals"
+    )),
     allow(
         dead_code,
         unused_variables,
@@ -56,12 +62,7 @@
 )]
 #![cfg_attr(
     not(feature = "internals"),
-    allow(
-        dead_code,
-        unreachable_pub,
-        unused_imports,
-        reason = "only `host` exports what the command line needs"
-    )
+    allow(unreachable_pub, unused_imports, reason = "only `host` exports what the command line needs")
 )]
 
 mod bucket;

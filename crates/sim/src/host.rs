@@ -13,7 +13,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use parking_lot::Mutex;
 use slipring_discovery::StaticSeeds;
-use slipring_model::{NodeId, Versions};
+use slipring_model::NodeId;
 use slipring_node::{DiskWaits, Entropy, MembershipSettings, Node, RecoverError, Remains, Settings};
 use slipring_ring::{Addresses, Layout};
 use slipring_security::Token;

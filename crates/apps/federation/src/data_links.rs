@@ -9,7 +9,6 @@ use futures::future::BoxFuture;
 use slipring_model::Error;
 use slipring_names::Member;
 use slipring_node::{Membership, OtherClusters};
-use slipring_ring::INTENTS_LEVEL;
 
 use crate::federation::Federation;
 use crate::message::{self, Answer, Question};

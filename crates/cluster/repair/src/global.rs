@@ -33,7 +33,7 @@ use prometheus_client::registry::Registry;
 use slipring_model::{BucketId, Error, Moment};
 use slipring_replica::{BucketView, View};
 use slipring_requests::{LocalNode, Requests};
-use slipring_ring::{Amendment, INTENTS_LEVEL, Proposal, Seat};
+use slipring_ring::{Amendment, Proposal, Seat};
 use slipring_tasks::{Boxed, coarse_sleep};
 use slipring_wire::OwnLag;
 use tokio::time::sleep;

@@ -79,6 +79,7 @@ mod switch {
         use super::*;
 
         #[test]
+        #[expect(clippy::disallowed_methods, reason = "a planted bug must not reach another thread")]
         fn bug_lasts_as_long_as_its_guard_and_stays_on_its_thread() {
             let first = Bug("First").plant();
             let second = Bug("Second").plant();

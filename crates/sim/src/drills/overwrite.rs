@@ -4,7 +4,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use slipring_model::{Bug, Versions};
+use slipring_model::Bug;
 
 use super::{HOSTS, PATIENCE_MS, become_whole, node, require};
 use crate::history::BucketKind;

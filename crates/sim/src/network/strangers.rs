@@ -125,7 +125,7 @@ fn reply(rng: &mut Rng) -> Reply {
         9 => Reply::Stale { epoch: u64::MAX },
         10 => Reply::Removed,
         11 => Reply::RolledBack,
-        12 => Reply::Roots(Vec::new()),
+        12 => Reply::Count(0),
         13 => Reply::TakenOver(Vec::new()),
         14 => Reply::Page(Page { cells: Vec::new(), next: None }),
         _ => Reply::Done,

@@ -10,7 +10,7 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use futures::future::join_all;
 use slipring_http::grpc::Deadline;
-use slipring_model::{BucketId, Error, ErrorKind, Parts, planted};
+use slipring_model::{BucketId, Error, Parts, planted};
 use slipring_node::accounts::{self, Caller, KeyUse, Right, User, with_caller};
 use slipring_node::{CallOptions, Node};
 

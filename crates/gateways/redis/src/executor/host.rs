@@ -136,8 +136,7 @@ impl Host<'_> {
                     is_visible: Some(&|key| caller.is_none_or(|caller| caller.sees(OWN_BUCKET, key))),
                     ..Client::default()
                 };
-                let is_local =
-                    |options: &CopyOptions| options.stays_in(self.script.database);
+                let is_local = |options: &CopyOptions| options.stays_in(self.script.database);
                 let local_copy;
                 let mut words = words;
                 if spec.facts.is_copy

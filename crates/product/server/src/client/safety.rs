@@ -7,7 +7,7 @@ use slipring_client::grammar::SECONDS;
 use slipring_client::output::{explain, note, say};
 use slipring_node::StopAdvice;
 
-use super::{Answer, Client, at, few, pod_names, status};
+use super::{Answer, Client, few, pod_names, status};
 
 const RESERVATION: &str = "/v1/cluster/ok-to-stop/reservation";
 /// The interval between two requests.

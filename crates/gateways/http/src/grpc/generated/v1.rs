@@ -530,7 +530,7 @@ pub struct OwnStatus {
     /// The member's lag in each global bucket, for each other cluster.
     #[prost(message, repeated, tag = "11")]
     pub lags: ::prost::alloc::vec::Vec<OwnLag>,
-    /// The requests of the member's clients. Absent if it runs an earlier release.
+    /// The requests of the member's clients.
     #[prost(message, optional, tag = "12")]
     pub load: ::core::option::Option<OwnLoad>,
 }

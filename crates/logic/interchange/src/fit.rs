@@ -69,9 +69,7 @@ pub enum Misfit {
     #[error("the older siblings of a key need a bucket with on_conflict=siblings")]
     NeedsSiblings,
     /// The formats and the protocol of Redis have no form for this data.
-    #[error(
-        "{0} travel only in JSON lines; export their bucket in that format"
-    )]
+    #[error("{0} travel only in JSON lines; export their bucket in that format")]
     NeedsJson(&'static str),
     /// A custom service has stored cells under the key, or a string has replaced only the header of a queue.
     #[error(

@@ -55,10 +55,7 @@ pub enum DecodeError {
     #[error("the frame is malformed")]
     Malformed,
     /// The frame exceeds a limit.
-    #[error(
-        "the frame is too large, or holds more than {} messages",
-        limits::FRAME_MESSAGES_MAX
-    )]
+    #[error("the frame is too large, or holds more than {} messages", limits::FRAME_MESSAGES_MAX)]
     TooLarge,
 }
 

@@ -172,7 +172,6 @@ mod tests {
     fn object_and_flush_mark_lie_in_their_slot() {
         for slot in (0..SLOT_COUNT).map(Slot) {
             let Home { object, .. } = Home::new(slot.end(), u64::MAX >> (slot.0 % 64), 1);
-            // Earlier releases find the position through the key.
             assert_eq!(record_name::key_of(&object), &object[..]);
             let names = [object.clone(), page_name(&object, 0xff_0001), flush_mark(slot.start())];
             assert_eq!(names.each_ref().map(|name| Position::of(name).slot()), [slot; 3]);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use slipring_model::bucket::Eviction;
-use slipring_model::{BucketId, BucketPolicy, Error, Position, Room};
+use slipring_model::{BucketId, BucketPolicy, Bug, Error, Position, Room};
 use slipring_replica::{Bucket, Proposal};
 use slipring_service::keyspace::{Header, Keyspace};
 use slipring_service::{Context, Kind, QUEUE_MARK};
@@ -261,6 +261,8 @@ fn request_above_the_whole_limit_evicts_nothing() {
 
 #[test]
 fn no_policy_takes_the_keys_of_services() {
+    // A page under its key has the form of a queue's message.
+    let _planted = Bug("PagesUnderKeys").plant();
     let queue = [QUEUE_MARK, &[0; 40]].concat();
     let own: [(Bytes, &[u8]); 3] =
         [("lock".into(), b"lock:17:ada"), ("queue".into(), &queue), ("slipring:unsent:{1}:a".into(), b"v")];

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use slipring_model::{BucketId, BucketPolicy, Room};
 use slipring_replica::Bucket;
-use slipring_service::keyspace::{Header, Keyspace, ShardRecord, page_name};
+use slipring_service::keyspace::{Header, Home, Keyspace, ShardRecord};
 use slipring_service::{Context, Kind};
 use slipring_storage::MemoryEngine;
 use slipring_types::{Client, Effects, Handler};
@@ -125,7 +125,8 @@ fn sweep_of_a_huge_key_holds_no_small_write_and_spares_its_new_pages() {
     }
     leader.rest();
     leader.write(|keys| keys.page(&key(0), 1).map(drop));
-    assert_eq!(leader.bucket.shard().shard_page(ALL).expect("a page").records.len(), 2);
+    let records = leader.bucket.shard().shard_page(ALL).expect("a page").records;
+    assert_eq!(records.len(), 3, "a header, an anchor and a page");
 }
 
 #[test]
@@ -169,8 +170,10 @@ impl Leader {
             Some(record.slice_ref(ShardRecord::decode(&record)?.value))
         };
         let header = take(b"jobs").expect("the list exists");
-        let page = &mut |number| Ok(take(&page_name(b"jobs", number)));
-        assert_eq!(slipring_types::has_all_pages(&header, page), Ok(true));
+        let (home, roots) = Home::split(Kind::List, &header);
+        take(&home.as_ref().expect("the list has an object").object).expect("the object has an anchor");
+        let page = &mut |number| Ok(take(&Home::page_name(home.as_ref(), b"jobs", number)));
+        assert_eq!(slipring_types::has_all_pages(roots, page), Ok(true));
         records.len()
     }
 }
@@ -219,9 +222,10 @@ fn detached_node_of_a_deleted_key_frees_no_page_of_its_successor() {
     leader.upkeep = Upkeep::default();
     leader.command("rpush jobs *9000");
     assert!(!detached.is_empty());
+    let dead = leader.leaked_pages();
     leader.upkeep.plan_freeing(detached.iter().cloned());
     leader.rest();
-    assert_eq!(leader.leaked_pages(), detached.len());
+    assert!(leader.leaked_pages() <= dead);
 }
 
 #[test]

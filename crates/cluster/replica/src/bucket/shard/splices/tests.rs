@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use fastrand::Rng;
 use slipring_model::{BucketId, BucketPolicy, Bug, Room};
-use slipring_service::keyspace::{Header, Keyspace, page_name};
+use slipring_service::keyspace::{Header, Home, Keyspace};
 use slipring_service::{Cells, Context, Kind, Scope};
 use slipring_storage::MemoryEngine;
 
@@ -284,9 +284,16 @@ fn collection(state: &Records, key: &[u8]) -> Option<Vec<Option<Bytes>>> {
     let find =
         |wanted: &[u8]| state.iter().find(|(name, _)| name == wanted).map(|(_, record)| record.clone());
     let header = find(key)?;
-    let pages = ShardRecord::decode(&header).filter(|header| header.kind == Kind::List)?.value[0];
+    let value = ShardRecord::decode(&header).filter(|header| header.kind == Kind::List)?.value;
+    let (home, root) = Home::split(Kind::List, value);
+    let pages = root[0];
     let numbers = (1..4).filter(|number| pages >> number & 1 == 1);
-    Some(numbers.map(|number| find(&page_name(key, number))).chain([Some(header)]).collect())
+    Some(
+        numbers
+            .map(|number| find(&Home::page_name(home.as_ref(), key, number)))
+            .chain([Some(header)])
+            .collect(),
+    )
 }
 
 #[test]

@@ -2,10 +2,7 @@
 
 import contextlib
 import itertools
-import json
 import random
-import shutil
-import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -13,12 +10,11 @@ import pytest
 import redis
 
 import strong
-from backups import backup, contents, refusal, running
+from backups import backup, contents, running
 from conftest import answered, http, slipring, wait_until
 from operated import metric
 from test_backup_moments import quiet_moment, schedule, wait_until_covered
 from test_queues import Queue
-from test_room import RESERVE, SmallDisks
 from test_watch import events
 
 STRONG = ("--default-preset", "strong")

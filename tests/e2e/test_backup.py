@@ -15,7 +15,6 @@ from backups import backup, begin, contents, end, refusal, running, write
 from conftest import ROOT, http, is_passing, slipring, wait_until
 from operated import metric
 from purging import client, create
-from sources import Bucket
 
 pytestmark = pytest.mark.feature_69
 MIB = 1 << 20

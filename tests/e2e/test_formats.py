@@ -11,6 +11,7 @@ import time
 from functools import partial
 
 import pytest
+from unfinished import LISTS, UNFINISHED
 
 import stored_keys
 import stored_moments
@@ -40,7 +41,6 @@ from releases import (
 from stored_services import Functions, Names, call
 from test_backlogs import renames_without_a_copy
 from test_extremes import slow_disk
-from unfinished import LISTS, UNFINISHED
 
 FORMATS = sorted(int(path.name.split(".")[0]) for path in ARCHIVES.glob("*.tar.xz"))
 NEWEST_FORMAT = 4
@@ -171,6 +171,9 @@ def test_stopped_cluster_is_upgraded_without_its_dead_member(unpack, number):
     nodes[0].kill()
     assert answered(lambda: client(late).hgetall("hash")) == {b"field": b"value"}
     assert client(late).delete("hash") == 1
+    # One bucket has only two copies, and needs both.
+    assert get(late, "/v1/kv/synced/k")[0] == 503
+    start(nodes[:1])
     check(late, "cluster-killed")
 
 
@@ -276,7 +279,7 @@ def test_migration_from_format_1_waits_for_room(unpack):
     with own_disk(node.data) as remount:
         remount(f"size={shutil.disk_usage(node.data).used + 2**19}")
         assert node.launch().process.wait(COMMAND_TIMEOUT) == 1 and "MiB of free space" in node.tail()
-        assert (node.data / "format").read_text() == "1\n"
+        assert not (node.data / "format").exists(), "its release wrote no number, and could not open a later format"
         remount("size=512m")
         start([node])
         check(node, "killed")
@@ -545,7 +548,7 @@ def test_held_upgrade_of_a_release_ends_with_every_kind_of_data(open_case):
     start([late])
     case.check(late)
     case.change(first)
-    wait_until("its pages have moved", lambda: moves_no_page(case, "many pages"))
+    wait_until("its pages have moved", lambda: moves_no_page(case, "large:list"))
     case.kill()
     start(case.nodes)
     case.check(second)

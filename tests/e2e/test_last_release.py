@@ -16,6 +16,8 @@ from manual import needs_history, released, released_pages
 COMMAND = re.compile(r"(?:^|[\s(`/])slipring +(?=[a-z-])((?:'[^'\n]*'|\"[^\"\n]*\"|[^\n|;&<>()`#'\"])*)", re.MULTILINE)
 # The programs that take `slipring` as the name of a service, a user or a container.
 OTHER_PROGRAMS = re.compile(r"\b(?:cargo|docker|helm|journalctl|kubectl|systemctl)\b(?!.* -- $)")
+# A text that the format of backups hashes.
+NO_COMMAND = "slipring backup key id"
 FLAG = re.compile(r"--[a-z][a-z0-9-]*|-[a-zA-Z]$")
 
 
@@ -67,7 +69,9 @@ def unknown_word(arguments):
 
 @needs_history
 def test_binary_accepts_each_command_line():
-    lines = [(page, line) for page in released_pages() for line in command_lines(released(page))]
+    lines = [
+        (page, line) for page in released_pages() for line in command_lines(released(page).replace(NO_COMMAND, ""))
+    ]
     assert len(lines) > 300, "the manual has more command lines than were found"
     refused = [
         f"{page}: {word} in `slipring {shlex.join(line)}`" for page, line in lines if (word := unknown_word(line))

@@ -10,7 +10,7 @@ from test_commands import described
 import strong
 from backups import running
 from command_cases import DIGEST, commands
-from conftest import http, slipring, wait_until
+from conftest import http
 from sources import Bucket, servers
 from states import fill_siblings, siblings
 from test_types import comparable

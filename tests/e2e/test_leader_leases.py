@@ -10,7 +10,7 @@ import redis
 import strong
 from backups import backup, running
 from conftest import http, slipring, wait_until
-from operated import ask, metric
+from operated import metric
 
 READS = 300
 

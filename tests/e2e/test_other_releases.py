@@ -75,8 +75,7 @@ def test_node_of_another_release_gets_no_command(node, tmp_path, routes, protoco
         "get k",
         f"put k v --password-file {password}",
         "watch k",
-        "cli ping",
-        f"blob put files/k {keys}",
+        f"blob put {keys} files/k",
         "bucket create carts",
         "ok-to-stop --reserve",
         f"export {tmp_path}/export.json",
@@ -89,6 +88,8 @@ def test_node_of_another_release_gets_no_command(node, tmp_path, routes, protoco
         for command in commands:
             done = slipring(*command.split(), "--node", address, check=False)
             assert done.returncode == 1 and step in done.stderr, (command, done.stderr)
+        done = slipring("cli", "--node", address, "ping", check=False)
+        assert done.returncode == 1 and step in done.stderr, done.stderr
         assert not requests
         slipring("health", "--node", address)
     assert not (tmp_path / "export.json").exists() and not list(tmp_path.glob("new/*"))
@@ -101,7 +102,7 @@ def test_nodes_that_can_share_a_cluster_with_this_release_get_commands(node):
     for protocol in (None, own, f"{newest}-{newest + 1}"):
         with mock_node(ROUTES_OF_0_1_4, protocol) as (address, requests):
             slipring("put", "k", "v", "--node", address)
-        assert requests == ["PUT /v1/kv/default/k"]
+        assert requests == ["PUT /v1/kv/default/k?"]
 
 
 def test_only_a_command_that_was_sent_may_have_taken_effect():
@@ -149,7 +150,7 @@ def test_latest_moment_is_refused_if_a_later_release_has_archived_the_log(tmp_pa
         (bucket,) = create([node], "ledger", "--preset", "strong")
         bucket.set("key", "value")
         backup("schedule", tmp_path, "--every", "1h", node=node)
-        wait_until(lambda: list(tmp_path.glob("manifests/2*")) and list(tmp_path.glob("logs/2*")), "backup and segment")
+        wait_until("it has saved", lambda: list(tmp_path.glob("manifests/2*")) and list(tmp_path.glob("logs/2*")))
     segment = max(tmp_path.glob("logs/2*[0-9a-f]"))
     summary, content = read_manifest(segment)
     write_manifest(segment, [summary, content | {"novelty": 1}])

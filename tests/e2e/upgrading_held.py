@@ -10,13 +10,13 @@ import shutil
 import subprocess
 
 import pytest
+from test_history import History
 
 import strong
 from backups import backup, contents, refusal, running
 from conftest import BINARY, PATIENCE, answered, slipring, wait_until
 from operated import metric
 from test_backlogs import MIB, STRONG, fill, push, renames_without_a_copy
-from test_history import History
 from test_queues import Queue
 from test_room import RESERVE, SmallDisks
 from test_watch import events
@@ -47,28 +47,29 @@ def refused_start(node):
 
 
 def test_node_is_refused_untouched_until_its_cluster_has_finished_the_last_upgrade():
-    with contextlib.closing(Earlier(3, (HOLD,))) as cluster, History(cluster) as history:
-        first, _, last = cluster.nodes
-        # The founder leads the layout group.
-        for node in (last, first):
-            assert node.terminate() == 0
-            assert "--hold-upgrade" in refused_start(node)
-            message = refused_start(without_hold(node))
-            assert "still runs an earlier release" in message and "slipring upgrade finish" in message
-            assert (node.data / "format").read_text() == "2\n"
-            node.binary = BEFORE
-            node.start()
-            slipring(*WHOLE, node=node)
-            let_work(history)
+    with contextlib.closing(Earlier(3, (HOLD,))) as cluster:
+        with History(cluster) as history:
+            first, _, last = cluster.nodes
+            # The founder leads the layout group.
+            for node in (last, first):
+                assert node.terminate() == 0
+                assert "--hold-upgrade" in refused_start(node)
+                message = refused_start(without_hold(node))
+                assert "still runs an earlier release" in message and "slipring upgrade finish" in message
+                assert (node.data / "format").read_text() == "2\n"
+                node.binary = BEFORE
+                node.start()
+                slipring(*WHOLE, node=node)
+                let_work(history)
 
-        slipring("upgrade", "finish", node=first)
-        for node in cluster.nodes:
-            wait_until("it knows", lambda node=node: (node.data / "format").read_text() == "3\n")
-        for node in cluster.nodes:
-            restart_with(BINARY, without_hold(node))
-        wait_until_finished(cluster)
-        let_work(history)
-    history.check()
+            slipring("upgrade", "finish", node=first)
+            for node in cluster.nodes:
+                wait_until("it knows", lambda node=node: (node.data / "format").read_text() == "3\n")
+            for node in cluster.nodes:
+                restart_with(BINARY, without_hold(node))
+            wait_until_finished(cluster)
+            let_work(history)
+        history.check()
 
 
 def test_command_line_takes_no_backup_of_such_a_cluster(tmp_path):
@@ -88,7 +89,9 @@ def test_member_that_was_down_returns_only_with_this_build():
         assert answered(lambda: db.append("key", " and after"))
 
         without_hold(late).launch()
-        wait_until("it is refused", lambda: "refuses this start" in late.log.read_text() or late.process.poll() is not None)
+        wait_until(
+            "it is refused", lambda: "refuses this start" in late.log.read_text() or late.process.poll() is not None
+        )
         late.kill()
         late.binary = BINARY
         late.start()

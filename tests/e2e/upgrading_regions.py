@@ -9,13 +9,13 @@ import pathlib
 import threading
 
 import redis
+from upgrading_held import upgrade_together
 
 from conftest import BINARY, PATIENCE, Node, http, is_passing, slipring, wait_until
 from purging import client, states
 from regions import cut_off, regions
 from test_global import BUCKET, clients_of, nodes_of, scan, spread, wait_for_problem, wait_for_scans
 from upgrading import BEFORE, HOLD, NEW_PROTOCOL, OLD_PROTOCOL, assert_refused
-from upgrading_held import upgrade_together
 
 DEADLINE_MS = 4_000_000_000_000
 STORED = {

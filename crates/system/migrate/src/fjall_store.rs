@@ -121,7 +121,7 @@ fn inspect(store: &Path, mark: &Mark) -> Result<(), Error> {
         // The file is empty, and the store does not open without it.
         File::options().create(true).append(true).open(store.join(LOCK)).map_err(failed)?;
         manifest::inspect(store, mark.floor() > 0)?;
-        return journal::inspect(store, !mark.is_of_this_boot());
+        return journal::inspect(store);
     }
     if mark.floor() > 0 {
         return Err(Error::Damaged { place: version.display().to_string(), detail: "it is gone".to_owned() });

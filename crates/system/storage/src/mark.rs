@@ -2,7 +2,8 @@
 //!
 //! A log without its last batches looks like a whole one. So the engine regularly writes the number of its last
 //! batch into this file. If the engine opens with a lower number, it has lost the batches between. A power
-//! failure may take writes that were not synced. So after a reboot the mark proves only the synced number.
+//! failure or a failed volume may take writes that were not synced. So once the file system has been mounted again, the mark
+//! proves only the synced number.
 //!
 //! The mark also names the *busy* buckets: only those can have acknowledged Raft entries after its synced batch.
 //!
@@ -13,8 +14,9 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{AtFlags, StatxFlags};
 use slipring_model::BucketId;
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::Error;
 use crate::files::sync_entries;
@@ -57,8 +59,8 @@ impl BucketSet {
 pub struct Mark {
     path: PathBuf,
     file: File,
-    /// The id of the current boot. If the system reports none, this is 0, and no two boots count as the same.
-    boot: u64,
+    /// The id of the current mount. If the system reports none, this is 0, and no two mounts count as the same.
+    mount: u64,
     newest: Entry,
 }
 
@@ -70,8 +72,8 @@ struct Entry {
     reached: u64,
     /// Batches that were synced.
     synced: u64,
-    /// The boot during which the entry was written.
-    boot: u64,
+    /// The mount during which the entry was written.
+    mount: u64,
     torn_tails: u64,
     /// Only these buckets can have acknowledged Raft entries after the batch `synced`.
     busy: BucketSet,
@@ -84,7 +86,7 @@ impl Entry {
         let has_torn_tails = self.torn_tails > 0;
         let mut bytes = if has_torn_tails { MAGIC_WITH_TORN_TAILS } else { MAGIC }.to_vec();
         bytes.extend(
-            [self.generation, self.reached, self.synced, self.boot].map(u64::to_le_bytes).as_flattened(),
+            [self.generation, self.reached, self.synced, self.mount].map(u64::to_le_bytes).as_flattened(),
         );
         if has_torn_tails {
             bytes.extend(self.torn_tails.to_le_bytes());
@@ -111,7 +113,7 @@ impl Mark {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true).mode(0o600);
         let file = options.open(path).map_err(|error| Error::io(path, &error))?;
-        let mut mark = Self { path: path.to_owned(), file, boot: this_boot(), newest: Entry::default() };
+        let mut mark = Self { path: path.to_owned(), mount: mount_of(&file), file, newest: Entry::default() };
         mark.synced(0)?;
         sync_entries(path.parent().unwrap_or(Path::new(".")))?;
         Ok(mark)
@@ -141,13 +143,13 @@ impl Mark {
             // That slot may have been the newer one, and may have named more buckets.
             newest.busy = BucketSet::ALL;
         }
-        Ok(Self { path: path.to_owned(), file, boot: this_boot(), newest })
+        Ok(Self { path: path.to_owned(), mount: mount_of(&file), file, newest })
     }
 
     /// The number of batches that the store must contain.
     #[must_use]
     pub fn floor(&self) -> u64 {
-        if self.is_of_this_boot() { self.newest.reached } else { self.newest.synced }
+        if self.is_of_this_mount() { self.newest.reached } else { self.newest.synced }
     }
 
     /// The number of batches that were synced.
@@ -155,17 +157,16 @@ impl Mark {
         self.newest.synced
     }
 
-    /// Whether the system has not rebooted since the last entry, so that no power failure can have taken
-    /// data.
+    /// Whether the file system has stayed mounted since the last entry, so that its cache has kept all unsynced data.
     #[must_use]
-    pub fn is_of_this_boot(&self) -> bool {
-        self.boot != 0 && self.newest.boot == self.boot
+    pub fn is_of_this_mount(&self) -> bool {
+        self.mount != 0 && self.newest.mount == self.mount
     }
 
-    /// Acts as if the system had rebooted so often since the last entry.
+    /// Acts as if the file system had been mounted so often since the last entry.
     #[cfg(test)]
-    pub(crate) fn pass_boots(&mut self, count: u64) {
-        self.boot = self.newest.boot.wrapping_add(count);
+    pub(crate) fn pass_mounts(&mut self, count: u64) {
+        self.mount = self.newest.mount.wrapping_add(count);
     }
 
     /// Accepts the loss of unsynced batches: the store continues from `batches`.
@@ -175,7 +176,7 @@ impl Mark {
 
     /// Records that the operating system has this many batches. When this returns, it has the entry too.
     pub(crate) fn reached(&mut self, batches: u64) -> Result<(), Error> {
-        self.write(Entry { reached: batches.max(self.newest.reached), boot: self.boot, ..self.newest })
+        self.write(Entry { reached: batches.max(self.newest.reached), mount: self.mount, ..self.newest })
     }
 
     /// Records that this many batches are synced. When this returns, the entry is synced too.
@@ -187,7 +188,7 @@ impl Mark {
     pub(crate) fn synced_with_busy(&mut self, batches: u64, busy: BucketSet) -> Result<(), Error> {
         let newest = Entry { busy, ..self.newest };
         let reached = batches.max(newest.reached);
-        self.write(Entry { reached, synced: batches.max(newest.synced), boot: self.boot, ..newest })?;
+        self.write(Entry { reached, synced: batches.max(newest.synced), mount: self.mount, ..newest })?;
         self.sync()
     }
 
@@ -206,7 +207,7 @@ impl Mark {
         self.newest.torn = self.newest.busy;
     }
 
-    /// Syncs that count. The entry keeps its boot, because the log still shows the power failure.
+    /// Syncs that count. The entry keeps its mount, because the log still shows the power failure.
     pub(crate) fn save_torn_tails(&mut self) -> Result<(), Error> {
         self.write(self.newest)?;
         self.sync()
@@ -234,10 +235,17 @@ fn read_slot(file: &File, slot: u64) -> io::Result<Option<Entry>> {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
         result => result?,
     }
-    let [magic, generation, reached, synced, boot, fifth, _, busy, torn, _] = words.map(u64::from_le_bytes);
+    let [magic, generation, reached, synced, mount, fifth, _, busy, torn, _] = words.map(u64::from_le_bytes);
     let torn_tails = if magic.to_le_bytes() == MAGIC_WITH_TORN_TAILS { fifth } else { 0 };
-    let entry =
-        Entry { generation, reached, synced, boot, torn_tails, busy: BucketSet(busy), torn: BucketSet(torn) };
+    let entry = Entry {
+        generation,
+        reached,
+        synced,
+        mount,
+        torn_tails,
+        busy: BucketSet(busy),
+        torn: BucketSet(torn),
+    };
     if words.as_flattened().starts_with(&entry.encode_with_buckets()) {
         return Ok(Some(entry));
     }
@@ -246,9 +254,15 @@ fn read_slot(file: &File, slot: u64) -> io::Result<Option<Entry>> {
     Ok(words.as_flattened().starts_with(&entry.encode()).then_some(entry))
 }
 
-/// The id of the current boot; 0 if the system reports none.
-fn this_boot() -> u64 {
-    std::fs::read("/proc/sys/kernel/random/boot_id").map_or(0, |id| xxh3_64(&id).max(1))
+/// An id of the mount with this file that no other mount has, also after a reboot. It is 0 before Linux 6.8, which reuses its ids.
+///
+/// A new container has a new mount too. It then merely accepts what a power failure could explain.
+fn mount_of(file: &File) -> u64 {
+    const UNIQUE_MOUNT_ID: StatxFlags = StatxFlags::from_bits_retain(0x4000);
+    let status = rustix::fs::statx(file, "", AtFlags::EMPTY_PATH, UNIQUE_MOUNT_ID).ok();
+    let status = status.filter(|status| status.stx_mask & UNIQUE_MOUNT_ID.bits() != 0);
+    let boot = std::fs::read("/proc/sys/kernel/random/boot_id").ok();
+    status.zip(boot).map_or(0, |(status, boot)| xxh3_64_with_seed(&boot, status.stx_mnt_id).max(1))
 }
 
 #[cfg(test)]
@@ -275,22 +289,22 @@ mod tests {
     }
 
     #[test]
-    fn mark_requires_only_synced_batches_after_a_reboot() {
+    fn mark_requires_only_synced_batches_on_another_mount() {
         let (_dir, mut mark) = mark();
-        mark.boot = 7;
+        mark.mount = 7;
         mark.synced(10).expect("written");
         mark.reached(15).expect("written");
         let mut next = Mark::open(&mark.path).expect("kept");
-        for (boot, floor) in [(7, 15), (8, 10), (0, 10)] {
-            next.boot = boot;
+        for (mount, floor) in [(7, 15), (8, 10), (0, 10)] {
+            next.mount = mount;
             assert_eq!(next.floor(), floor);
         }
         // The store kept 12 of them. The count continues from there, and the loss is not reported twice.
-        next.boot = 8;
+        next.mount = 8;
         next.resume(12);
         next.reached(13).expect("written");
         let mut last = Mark::open(&mark.path).expect("kept");
-        last.boot = 8;
+        last.mount = 8;
         assert_eq!(last.floor(), 13);
     }
 

@@ -30,11 +30,11 @@ const ITEM: u8 = 2;
 const END: u8 = 3;
 const CLEAR: u8 = 4;
 
-/// Checks all journals of a store. `is_after_power_loss` allows unsynced bytes to be missing.
+/// Checks all journals of a store. The unsynced end of the last one may be missing.
 ///
 /// # Errors
 /// [`Error::Damaged`] if a batch is corrupt.
-pub(crate) fn inspect(store: &Path, is_after_power_loss: bool) -> Result<(), Error> {
+pub(crate) fn inspect(store: &Path) -> Result<(), Error> {
     let numbered = list(store).map_err(|error| Error::io(store, &error))?;
     check_numbers(store, &numbered)?;
     let journals: Vec<&PathBuf> = numbered.iter().map(|(_, path)| path).collect();
@@ -47,7 +47,7 @@ pub(crate) fn inspect(store: &Path, is_after_power_loss: bool) -> Result<(), Err
         if tail == Tail::Unfinished {
             continue;
         }
-        if !is_after_power_loss || number + 1 < journals.len() {
+        if number + 1 < journals.len() {
             return Err(Error::Damaged {
                 place: path.display().to_string(),
                 detail: format!("the batch at byte {} is corrupt", walk.whole),

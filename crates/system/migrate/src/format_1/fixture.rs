@@ -14,13 +14,6 @@ use crate::fjall_store::COUNT_KEY;
 /// The number of a key, and its record. `None` removes the key.
 pub(super) type Change = (u64, Option<Vec<u8>>);
 
-/// Whether the system has rebooted since the last write of the mark.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Boot {
-    Same,
-    Next,
-}
-
 pub(super) fn at(number: u64) -> RecordKey<'static> {
     RecordKey { bucket: BucketId(1), position: Position(number << 32), key: b"key" }
 }
@@ -65,7 +58,7 @@ impl OldDirectory {
             }
         }
         let directory = Self { folder, batches };
-        directory.write_mark(batches, Boot::Same);
+        directory.write_mark(batches);
         directory
     }
 
@@ -95,12 +88,9 @@ impl OldDirectory {
     }
 
     /// Writes a mark which says that so many batches were synced.
-    pub(super) fn write_mark(&self, batches: u64, boot: Boot) {
-        let this_boot = xxh3_64(&std::fs::read("/proc/sys/kernel/random/boot_id").expect("Linux has one"));
-        let boot = if boot == Boot::Same { this_boot } else { !this_boot };
+    pub(super) fn write_mark(&self, batches: u64) {
         // The generation, the batches that were written and synced, and the boot.
-        let mut mark =
-            [b"slipmrk2", [2, batches, batches, boot].map(u64::to_le_bytes).as_flattened()].concat();
+        let mut mark = [b"slipmrk2", [2, batches, batches, 1].map(u64::to_le_bytes).as_flattened()].concat();
         mark.extend(xxh3_64(&mark).to_le_bytes());
         mark.resize(8192, 0);
         std::fs::write(self.path().join("data/mark"), mark).expect("written");

@@ -7,7 +7,7 @@ use slipring_model::{BucketId, Position};
 use slipring_storage::{Engine, Write};
 use tempfile::TempDir;
 
-use super::fixture::{Boot, Change, OldDirectory, at};
+use super::fixture::{Change, OldDirectory, at};
 use super::*;
 use crate::claim;
 
@@ -55,7 +55,7 @@ fn filled(flushes: usize) -> (OldDirectory, Model) {
     for file in [4, 5] {
         old.log(file, &changes(&mut rng, &mut model));
     }
-    old.write_mark(old.batches(), Boot::Same);
+    old.write_mark(old.batches());
     (old, model)
 }
 
@@ -188,9 +188,9 @@ fn crash_is_told_from_damage() {
     let whole = std::fs::read(&log).expect("read");
     let frame = whole.len() / 3;
     // Returns the number of records after a start. A refused start must leave the file to a person who may repair it.
-    let start_with = |content: &[u8], synced: u64, boot: Boot| {
+    let start_with = |content: &[u8], synced: u64| {
         std::fs::write(&log, content).expect("written");
-        old.write_mark(synced, boot);
+        old.write_mark(synced);
         let copy = copy_of(old.path());
         let started = start(copy.path()).inspect_err(|error| {
             assert!(matches!(error, Error::Damaged { .. }), "{error}");
@@ -203,13 +203,10 @@ fn crash_is_told_from_damage() {
     };
     for place in (0..whole.len()).step_by(5) {
         let before = Some(place / frame);
-        for boot in [Boot::Same, Boot::Next] {
-            assert_eq!(start_with(&whole[..place], 0, boot), before, "cut at {place}");
-        }
-        assert_eq!(start_with(&flipped(&whole, place), 0, Boot::Same), None, "byte {place}");
-        assert_eq!(start_with(&flipped(&whole, place), 0, Boot::Next), before, "byte {place}");
+        assert_eq!(start_with(&whole[..place], 0), before, "cut at {place}");
+        assert_eq!(start_with(&flipped(&whole, place), 0), before, "byte {place}");
     }
-    assert_eq!(start_with(&flipped(&whole, 2 * frame), 3, Boot::Next), None, "the mark covers that batch");
+    assert_eq!(start_with(&flipped(&whole, 2 * frame), 3), None, "the mark covers that batch");
 }
 
 #[test]

@@ -98,14 +98,9 @@ impl OldWal {
             unflushed.bytes += body.len() as u64;
             Ok(())
         })?;
-        if let Some(stop) = stop.filter(|stop| stop.end != End::Clean) {
-            let has_successor = self.has_batch_after(unflushed.last + 1)?;
-            // The death of a process interrupts only its last write, and the file then ends within that write.
-            let no_crash_explains = mark.is_of_this_boot() && (stop.end != End::Unfinished || has_successor);
-            // A later release has cut off any torn end before it began a segment.
-            if no_crash_explains || self.is_continued {
-                return Err(self.damage_at(&stop));
-            }
+        // A later release has cut off any torn end before it began a segment.
+        if let Some(stop) = stop.filter(|stop| stop.end != End::Clean && self.is_continued) {
+            return Err(self.damage_at(&stop));
         }
         // The mark of a continued WAL counts its segments too, so the engine compares it.
         let required = if self.is_continued { 0 } else { mark.floor() };
@@ -143,15 +138,6 @@ impl OldWal {
             stop = Some(Stop { file, offset, end });
         }
         Ok(stop)
-    }
-
-    fn has_batch_after(&self, number: u64) -> Result<bool, Error> {
-        for &file in &self.numbers {
-            if self.first_batch(file)?.is_some_and(|first| first > number) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 
     /// The number in the first header of a file, if that is whole.

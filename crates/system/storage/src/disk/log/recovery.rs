@@ -174,7 +174,7 @@ impl Recovery<'_> {
             let offset = if *name == tail.file { tail.offset } else { 0 };
             newest = reader::last_header(&file, offset, &(last + 1..=last + BATCHES_MAX))?.or(newest);
         }
-        let was_complete = if self.mark.is_of_this_boot() {
+        let was_complete = if self.mark.is_of_this_mount() {
             // The death of a process interrupts only its last write.
             newest.is_some_and(|header| header.number > last + 1)
         } else {

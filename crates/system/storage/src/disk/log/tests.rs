@@ -100,7 +100,7 @@ impl Disk {
 
     fn options(&self, boot: Boot) -> Options {
         let mut mark = Mark::open(&self.path("mark")).unwrap();
-        mark.pass_boots((boot == Boot::Next).into());
+        mark.pass_mounts((boot == Boot::Next).into());
         Options {
             folder: self.path("log"),
             mark: Arc::new(Mutex::new(mark)),

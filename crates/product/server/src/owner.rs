@@ -37,8 +37,9 @@ impl Owner {
             let entry = entry?;
             let is_plain =
                 matches!(entry.file_type(), FileType::RegularFile | FileType::Directory | FileType::Unknown);
-            // The file system owns `lost+found`.
-            if is_plain && ![c".", c"..", c"lost+found"].contains(&entry.file_name()) {
+            let name = entry.file_name().to_bytes();
+            let mut foreign = [".", ".."].iter().chain(&slipring_storage::FOLDERS_OF_VOLUMES);
+            if is_plain && !foreign.any(|foreign| foreign.as_bytes() == name) {
                 self.give(folder, entry.file_name(), depth)?;
             }
         }

@@ -27,9 +27,20 @@ use crate::{DiskEngine, Error, MetaStore, format, old_formats};
 const META_START: &[u8; 4] = b"redb";
 /// Holds the data key of a sealed directory, which the disk key opens. Synced before the first sealed byte.
 const SEAL: &str = "seal";
-/// Entries that are no sign of a node: the lock, unfinished files, the keys, and a folder that some file
-/// systems create.
-const NO_TRACE: [&str; 5] = ["lock", "first-start.unfinished", "seal.unfinished", SEAL, "lost+found"];
+/// Entries that are no sign of a node: the lock, unfinished files, and the keys.
+const NO_TRACE: [&str; 4] = ["lock", "first-start.unfinished", "seal.unfinished", SEAL];
+/// Folders that file systems and file servers show in an empty volume. They belong to no node.
+pub const FOLDERS_OF_VOLUMES: [&str; 9] = [
+    "lost+found",
+    ".snapshot",
+    "~snapshot",
+    ".snapshots",
+    ".zfs",
+    "#snapshot",
+    "#recycle",
+    "@eaDir",
+    "System Volume Information",
+];
 
 /// A directory that this process has locked for as long as the value exists.
 #[derive(Debug)]
@@ -283,7 +294,7 @@ impl DataDir {
             let name = entry.map_err(failed)?.file_name();
             names.push(name.to_string_lossy().into_owned());
         }
-        names.retain(|name| !NO_TRACE.contains(&name.as_str()));
+        names.retain(|name| !NO_TRACE.iter().chain(&FOLDERS_OF_VOLUMES).any(|ignored| ignored == name));
         names.sort_by_key(|name| (name != DATA, name != META, name.clone()));
         Ok(names.into_iter().next())
     }

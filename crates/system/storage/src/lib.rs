@@ -32,7 +32,7 @@ mod sealed_file;
 mod spaces;
 mod watched;
 
-pub use data_dir::DataDir;
+pub use data_dir::{DataDir, FOLDERS_OF_VOLUMES};
 pub use disk::{DiskEngine, record_cache_share};
 pub use engine::{Engine, RecordKey, Unreadable, Write};
 pub use error::Error;

@@ -3,12 +3,15 @@
 use std::path::Path;
 use std::sync::LazyLock;
 
-/// The root directory and the file name of control group limits, for versions 2 and 1. Above `memory.high`, the system
-/// slows a process until it hardly runs.
-const GROUP_LIMITS: [(&str, &str); 3] = [
-    ("/sys/fs/cgroup", "memory.max"),
-    ("/sys/fs/cgroup", "memory.high"),
-    ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"),
+/// The root directory, the file name and the start of the line of control group limits, for versions 2 and 1.
+///
+/// Above `memory.high`, the system slows a process until it hardly runs. Only `memory.stat` shows the limit of a parent group that
+/// a container cannot see.
+const GROUP_LIMITS: [(&str, &str, &str); 4] = [
+    ("/sys/fs/cgroup", "memory.max", ""),
+    ("/sys/fs/cgroup", "memory.high", ""),
+    ("/sys/fs/cgroup/memory", "memory.limit_in_bytes", ""),
+    ("/sys/fs/cgroup/memory", "memory.stat", "hierarchical_memory_limit "),
 ];
 
 /// The bytes that this process may use, or `None` if unknown. The first call reads them.
@@ -21,7 +24,9 @@ pub fn memory_of_process() -> Option<u64> {
 fn read() -> Option<u64> {
     let machine = std::fs::read_to_string("/proc/meminfo").ok().and_then(|text| total(&text));
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let limits = GROUP_LIMITS.iter().flat_map(|(root, file)| group_limits(Path::new(root), file, &groups));
+    let limits = GROUP_LIMITS
+        .iter()
+        .flat_map(|(root, file, label)| group_limits(Path::new(root), file, label, &groups));
     limits.chain(machine).min()
 }
 
@@ -33,13 +38,14 @@ fn total(meminfo: &str) -> Option<u64> {
 
 /// The limits of the process's control groups and of their parents. Inside a container, the visible root is the
 /// process's own group.
-fn group_limits(root: &Path, file: &str, groups: &str) -> Vec<u64> {
+fn group_limits(root: &Path, file: &str, label: &str, groups: &str) -> Vec<u64> {
     let mut limits = Vec::new();
     for group in groups.lines().filter_map(|line| line.splitn(3, ':').nth(2)).chain(["/"]) {
         for folder in Path::new(group.trim_start_matches('/')).ancestors() {
             let text = std::fs::read_to_string(root.join(folder).join(file)).unwrap_or_default();
+            let limit = text.lines().find_map(|line| line.strip_prefix(label)).unwrap_or_default();
             // The text "max" means no limit.
-            limits.extend(text.trim().parse::<u64>().ok().filter(|limit| *limit > 0));
+            limits.extend(limit.parse::<u64>().ok().filter(|limit| *limit > 0));
         }
     }
     limits
@@ -63,7 +69,7 @@ mod tests {
         let group = root.path().join("a/b");
         std::fs::create_dir_all(&group).expect("made");
         let limits = || {
-            let mut limits = group_limits(root.path(), "memory.max", "1:cpu:/other\n0::/a/b\n");
+            let mut limits = group_limits(root.path(), "memory.max", "", "1:cpu:/other\n0::/a/b\n");
             limits.sort_unstable();
             limits
         };
@@ -73,5 +79,14 @@ mod tests {
         assert_eq!(limits(), [500]);
         std::fs::write(root.path().join("memory.max"), "400\n").expect("written");
         assert_eq!(limits().first(), Some(&400));
+    }
+
+    #[test]
+    fn limit_of_an_invisible_parent_applies() {
+        let root = tempfile::tempdir().expect("a directory");
+        let (_, file, label) = GROUP_LIMITS[3];
+        let statistics = "rss 7\nhierarchical_memory_limit 300\nhierarchical_memsw_limit 200\n";
+        std::fs::write(root.path().join(file), statistics).expect("written");
+        assert_eq!(group_limits(root.path(), file, label, ""), [300]);
     }
 }

@@ -49,7 +49,7 @@ struct Host<'h> {
     clock_start: Option<Instant>,
     /// The memory that the script may use.
     granted_bytes: usize,
-    running: Running,
+    running: Running<'h>,
     /// Whether other commands of its pipeline are in the same transaction.
     shares_transaction: bool,
     /// The reason for an interruption.
@@ -93,7 +93,7 @@ pub(super) fn run_script(
         trace_bytes: 0,
         clock_start: None,
         granted_bytes: 0,
-        running: Running::default(),
+        running: Running::new(&script.kill_switch),
         shares_transaction,
         failure: None,
     };

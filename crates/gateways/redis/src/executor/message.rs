@@ -8,6 +8,7 @@ use slipring_node::{Node, SubscriberCounter, Topic, WeakNode};
 use slipring_service::keyspace::Waiter;
 
 use super::effects::Effect;
+use crate::server::running::KillSwitch;
 use crate::spec::catalogue::Catalogue;
 
 /// A step of `MOVE` or `COPY` between databases.
@@ -86,6 +87,8 @@ pub(crate) struct Script {
     pub(crate) is_cluster: bool,
     #[serde(skip)]
     pub(crate) node: ScriptNode,
+    #[serde(skip)]
+    pub(crate) kill_switch: KillSwitch,
 }
 
 /// The node that holds a script. It does not travel.

@@ -2,8 +2,8 @@
 //!
 //! Invariant: a kill and the end of a script both remove its entry, under one lock. So a script that counts as killed has no effect.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -57,22 +57,34 @@ impl Kill {
     }
 }
 
+/// The part of a request that outlasts its runs. A transaction across shards runs it again after a conflict, and a kill must still hold.
+#[derive(Clone, Default)]
+pub(crate) struct KillSwitch(OnceLock<Arc<LongScript>>);
+
 /// One run of a script. A short one touches no shared state.
-#[derive(Default)]
-pub(crate) struct Running {
+pub(crate) struct Running<'r> {
+    switch: &'r KillSwitch,
     first_tick: Option<Instant>,
-    long: Option<Arc<LongScript>>,
+    is_registered: bool,
 }
 
-impl Running {
+impl<'r> Running<'r> {
+    pub(crate) fn new(switch: &'r KillSwitch) -> Self {
+        Self { switch, first_tick: None, is_registered: false }
+    }
+
     /// Fails once the script is killed.
     pub(crate) fn tick(&mut self, owner: impl FnOnce() -> Owner) -> Result<(), Error> {
-        if self.long.is_none() && self.first_tick.get_or_insert_with(Instant::now).elapsed() >= LONG_AFTER {
-            let long = Arc::new(LongScript { owner: owner(), is_killed: AtomicBool::new(false) });
-            LONG_SCRIPTS.lock().push(Arc::clone(&long));
-            self.long = Some(long);
+        self.check()?;
+        if !self.is_registered && self.first_tick.get_or_insert_with(Instant::now).elapsed() >= LONG_AFTER {
+            let long = self
+                .switch
+                .0
+                .get_or_init(|| Arc::new(LongScript { owner: owner(), is_killed: AtomicBool::new(false) }));
+            LONG_SCRIPTS.lock().push(Arc::clone(long));
+            self.is_registered = true;
         }
-        self.check()
+        Ok(())
     }
 
     /// Fails if the script was killed. No later kill finds it.
@@ -83,17 +95,17 @@ impl Running {
 
     /// Whether the script has run for so long that it can be killed.
     pub(crate) fn is_long(&self) -> bool {
-        self.long.is_some()
+        self.is_registered
     }
 
     fn unregister(&self) {
-        if let Some(own) = &self.long {
+        if let Some(own) = self.switch.0.get().filter(|_| self.is_registered) {
             LONG_SCRIPTS.lock().retain(|long| !Arc::ptr_eq(long, own));
         }
     }
 
     fn check(&self) -> Result<(), Error> {
-        let Some(long) = self.long.as_ref().filter(|long| long.is_killed.load(Ordering::Relaxed)) else {
+        let Some(long) = self.switch.0.get().filter(|long| long.is_killed.load(Ordering::Relaxed)) else {
             return Ok(());
         };
         let command = if long.owner.is_function { "FUNCTION" } else { "SCRIPT" };
@@ -104,8 +116,30 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for Running<'_> {
     fn drop(&mut self) {
         self.unregister();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn killed_script_stays_killed_in_a_later_run() {
+        let node = NodeId([7; 32]);
+        let owner = || Owner { node, is_function: false, permissions: None, database: 0 };
+        let switch = KillSwitch::default();
+        let mut first = Running::new(&switch);
+        first.tick(owner).unwrap();
+        tokio::time::advance(LONG_AFTER).await;
+        first.tick(owner).unwrap();
+        assert!(Kill { is_function: false, permissions: None, database: 0 }.apply(node));
+        assert!(first.tick(owner).is_err());
+        drop(first);
+
+        let mut second = Running::new(&switch);
+        assert!(second.tick(owner).is_err() && second.end().is_err());
     }
 }

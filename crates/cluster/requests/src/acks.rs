@@ -37,6 +37,24 @@ pub(crate) fn check_acks(
     Ok(())
 }
 
+/// Checks that a strong bucket, which commits with a majority, gives a write the acknowledgements that it asks for.
+///
+/// # Errors
+/// `Invalid`: the write asks for more.
+pub(crate) fn check_majority(options: &CallOptions, access: Access, place: &Place) -> Result<(), Error> {
+    let majority = place.copies() / 2 + 1;
+    match options.write_acks {
+        Some(asked) if asked > majority && access != Access::Read => Err(Error::new(
+            ErrorKind::Invalid,
+            format!(
+                "write_acks is {asked}, and this strong bucket acknowledges a write when {majority} copies have it; nothing \
+                 was done: ask for fewer, or give the bucket more replicas"
+            ),
+        )),
+        _ => Ok(()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use slipring_samples::place;
@@ -65,6 +83,19 @@ mod tests {
         }
         assert_eq!(kind(None, Some(3), Access::Read), None, "a read writes nothing");
         assert_eq!(kind(None, None, Access::ReadModifyWrite), None);
+    }
+
+    #[test]
+    fn strong_write_cannot_ask_for_more_than_a_majority() {
+        let nodes = [1, 2, 3, 4, 5];
+        for (copies, most) in [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3)] {
+            let place = place(&nodes[..copies], None);
+            for asked in 1..=5 {
+                let options = CallOptions { write_acks: Some(asked), ..CallOptions::default() };
+                assert_eq!(check_majority(&options, Access::BlindWrite, &place).is_ok(), asked <= most);
+                assert!(check_majority(&options, Access::Read, &place).is_ok());
+            }
+        }
     }
 
     #[test]

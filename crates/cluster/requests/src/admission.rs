@@ -7,7 +7,7 @@ use slipring_model::{Error, ErrorKind, Position, limits, record_name};
 use slipring_replica::transaction::long_subkey;
 use slipring_service::{Footprint, Query, Service};
 
-use crate::acks::check_acks;
+use crate::acks::{check_acks, check_majority};
 use crate::call::CallOptions;
 use crate::protocol::Protocol;
 use crate::requests::Requests;
@@ -56,6 +56,9 @@ pub(crate) fn admit<S: Service>(
     if options.read_acks.is_some() || options.write_acks.is_some() {
         let replicas = target.view.replicas(target.bucket.bucket.id);
         check_acks(options, service.access(request), (replicas, target.place))?;
+        if target.bucket.shards.is_some() {
+            check_majority(options, service.access(request), target.place)?;
+        }
     }
     if service.names_time(request) && !protocol.has_own_clock() {
         requests.local.peering.time.check_agreed()?;

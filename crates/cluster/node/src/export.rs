@@ -52,7 +52,7 @@ impl<'n> Internals<'n> {
         })
     }
 
-    /// Like [`Node::scan_region`](crate::Node::scan_region), but also finds the keys that one replica lacks. In a quorum bucket, bytes limit a page
+    /// Like [`Node::scan_region`](crate::Node::scan_region), but asks enough replicas to find every acknowledged key, even if reads do not. In a quorum bucket, bytes limit a page
     /// instead of `count`.
     ///
     /// # Errors
@@ -79,7 +79,7 @@ impl<'n> Internals<'n> {
                 self.node.running.shards.confirm_leaders(bucket, region).await?;
                 return check_visible(
                     bucket,
-                    self.node.running.ranges.scan(bucket, region, cursor, count).await?,
+                    self.node.running.ranges.scan(bucket, region, cursor, count, None).await?,
                 );
             }
             let now_ms = self.node.wall_ms();

@@ -19,12 +19,12 @@ impl Node {
     /// Returns about `count` keys from `cursor` on. A full scan returns each key that exists throughout at least once.
     ///
     /// # Errors
-    /// `Unavailable`: no replica of a partition answers. Continue with the same cursor.
+    /// `Unavailable`: too few replicas of a partition answer for a read. Continue with the same cursor.
     pub async fn scan(&self, bucket: BucketId, cursor: Cursor, count: usize) -> Result<ScanPage, Error> {
-        self.scan_region(bucket, &Region::whole(), cursor, count).await
+        self.scan_region(bucket, &Region::whole(), cursor, count, None).await
     }
 
-    /// Like [`Node::scan`], but only in one region.
+    /// Like [`Node::scan`], but only in one region, and with the `read_acks` of a client.
     ///
     /// # Errors
     /// Those of [`Node::scan`].
@@ -34,12 +34,13 @@ impl Node {
         region: &Region,
         cursor: Cursor,
         count: usize,
+        read_acks: Option<u8>,
     ) -> Result<ScanPage, Error> {
         check(Right::List, Some(bucket), &[], &[])?;
         self.check_no_application(bucket)?;
         let scan = |bucket| async move {
             self.running.shards.find_leaders(bucket, region).await?;
-            let mut page = self.running.ranges.scan(bucket, region, cursor, count).await?;
+            let mut page = self.running.ranges.scan(bucket, region, cursor, count, read_acks).await?;
             // Planted bug: a list of keys over HTTP or gRPC has keys that its user must not see.
             page.keys.retain(|key| sees(bucket, key) || planted("UncheckedHttpScan"));
             Ok(page)

@@ -108,10 +108,8 @@ impl Scan {
         let bucket = self.pass_fence().await?;
         check(Right::List, Some(bucket), &[], &[])?;
         running.shards.find_leaders(bucket, &self.region).await?;
-        let mut page = running
-            .ranges
-            .scan_as_read(bucket, &self.region, cursor, PAGE_KEYS, self.options.read_acks)
-            .await?;
+        let mut page =
+            running.ranges.scan(bucket, &self.region, cursor, PAGE_KEYS, self.options.read_acks).await?;
         // The records of a replaced or deleted bucket disappear, so the page may lack some.
         if current(&running.local.view(), self.bucket)?.bucket.id != bucket {
             return Err(Error::unavailable("the bucket was just converted; try again"));

@@ -37,15 +37,6 @@ pub struct ScanPage {
     pub cursor: Cursor,
 }
 
-/// The replicas of a quorum bucket that a scan reads. In a strong bucket, it reads the leaders.
-#[derive(Clone, Copy)]
-enum Sources {
-    /// The first healthy replica, which may lack the latest writes.
-    One,
-    /// As many as a read of one key.
-    Quorum { read_acks: Option<u8> },
-}
-
 /// The result of one read of a partition.
 struct Piece {
     keys: Vec<Bytes>,
@@ -60,7 +51,7 @@ struct Walk<'a> {
     view: &'a View,
     bucket: &'a BucketView,
     region: &'a Region,
-    sources: Sources,
+    read_acks: Option<u8>,
     /// The position to continue at. `None` when everything was read.
     at: Option<Position>,
     keys: Vec<Bytes>,
@@ -69,25 +60,12 @@ struct Walk<'a> {
 
 impl Ranges {
     /// Returns about `count` keys of a region of whole cells, from `cursor` on. It returns at most twice as many,
-    /// except if they belong to one cell.
+    /// except if they belong to one cell. The page shows each write and deletion that a read with `read_acks` would see.
     ///
     /// # Errors
-    /// `Unavailable`: no replica of a partition answers. Continue with the same cursor.
+    /// - `Unavailable`: too few replicas of a partition answer. Continue with the same cursor.
+    /// - `Invalid`: the bucket has fewer copies than `read_acks`.
     pub fn scan<'a>(
-        &'a self,
-        bucket: BucketId,
-        region: &'a Region,
-        cursor: Cursor,
-        count: usize,
-    ) -> Boxed<'a, Result<ScanPage, Error>> {
-        self.scan_from(Sources::One, bucket, region, cursor, count)
-    }
-
-    /// As [`Ranges::scan`], with the consistency of a read: the page shows each write and deletion that a read would see.
-    ///
-    /// # Errors
-    /// `Unavailable`: too few replicas of a partition answer. `Invalid`: the bucket has fewer copies than `read_acks`.
-    pub fn scan_as_read<'a>(
         &'a self,
         bucket: BucketId,
         region: &'a Region,
@@ -95,21 +73,10 @@ impl Ranges {
         count: usize,
         read_acks: Option<u8>,
     ) -> Boxed<'a, Result<ScanPage, Error>> {
-        self.scan_from(Sources::Quorum { read_acks }, bucket, region, cursor, count)
-    }
-
-    fn scan_from<'a>(
-        &'a self,
-        sources: Sources,
-        bucket: BucketId,
-        region: &'a Region,
-        cursor: Cursor,
-        count: usize,
-    ) -> Boxed<'a, Result<ScanPage, Error>> {
         Boxed::new(async move {
             let deadline = self.local.now().after(self.local.timeouts.request);
             for _ in 1..ATTEMPTS {
-                match self.page(sources, bucket, region, cursor, count).await {
+                match self.page(read_acks, bucket, region, cursor, count).await {
                     // Since the view was taken, a partition may have moved or been split.
                     Err(error) if error.kind == ErrorKind::Unavailable && self.local.now() < deadline => {
                         tokio::time::sleep(AGAIN_AFTER).await;
@@ -117,13 +84,13 @@ impl Ranges {
                     page => return page,
                 }
             }
-            self.page(sources, bucket, region, cursor, count).await
+            self.page(read_acks, bucket, region, cursor, count).await
         })
     }
 
     async fn page(
         &self,
-        sources: Sources,
+        read_acks: Option<u8>,
         bucket: BucketId,
         region: &Region,
         cursor: Cursor,
@@ -133,7 +100,7 @@ impl Ranges {
         let bucket = view.bucket(bucket).ok_or_else(unknown_bucket)?;
         let at = region.from(cursor.position()).map(|rest| *rest.start());
         let mut walk =
-            Walk { ranges: self, view: &view, bucket, region, sources, at, keys: Vec::new(), bytes: 0 };
+            Walk { ranges: self, view: &view, bucket, region, read_acks, at, keys: Vec::new(), bytes: 0 };
         let filled = walk.fill(count.clamp(1, limits::SCAN_KEYS_MAX)).await;
         // Keys that were read before a failure are a page, too.
         if walk.at == at {
@@ -146,15 +113,13 @@ impl Ranges {
     /// Reads a range of one partition.
     async fn read_range(
         &self,
-        sources: Sources,
+        read_acks: Option<u8>,
         view: &View,
         bucket: &BucketView,
         range: RangeInclusive<Position>,
         limit: usize,
     ) -> Result<Piece, Error> {
-        if let Sources::Quorum { read_acks } = sources
-            && !bucket.bucket.policy.is_strong()
-        {
+        if !bucket.bucket.policy.is_strong() {
             return self.read_quorum(read_acks, view, bucket, range, limit).await;
         }
         let node = self.source(view, bucket.bucket.id, *range.start())?;
@@ -233,7 +198,7 @@ impl Walk<'_> {
     /// Reads until there are `count` keys or enough bytes.
     async fn fill(&mut self, count: usize) -> Result<(), Error> {
         let (ranges, view, bucket) = (self.ranges, self.view, self.bucket);
-        let sources = self.sources;
+        let read_acks = self.read_acks;
         let (mut looks, mut at_once) = (0, 1);
         let shards = bucket.shards;
         let bits = shards.map_or(view.bits, |shards| shards.ilog2() as u8);
@@ -243,7 +208,7 @@ impl Walk<'_> {
             looks += parts.len();
             let pieces: Vec<_> = parts
                 .into_iter()
-                .map(|range| ranges.read_range(sources, view, bucket, range, left))
+                .map(|range| ranges.read_range(read_acks, view, bucket, range, left))
                 .collect();
             let mut pieces = futures::stream::iter(pieces).buffered(at_once);
             at_once = (at_once * 2).min(LOOKS_AT_ONCE);
@@ -268,7 +233,7 @@ impl Walk<'_> {
             let rest = at..=Cursor::of(at).last_position();
             let piece = self
                 .ranges
-                .read_range(self.sources, self.view, self.bucket, rest, limits::PAGE_RECORDS_MAX)
+                .read_range(self.read_acks, self.view, self.bucket, rest, limits::PAGE_RECORDS_MAX)
                 .await?;
             self.take(piece);
             tokio::task::yield_now().await;

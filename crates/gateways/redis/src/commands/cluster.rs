@@ -428,7 +428,8 @@ pub(super) async fn keys_in_slot(
     let mut cursor = Cursor::START;
     let mut keys = Vec::new();
     loop {
-        let page = session.node.scan_region(bucket, &region, cursor, 256).await?;
+        let page =
+            session.node.scan_region(bucket, &region, cursor, 256, session.choices.options.read_acks).await?;
         keys.extend(page.keys.into_iter().filter(is_visible));
         cursor = page.cursor;
         if cursor.is_start() || keys.len() >= count {

@@ -24,7 +24,13 @@ pub(super) const SERVER_ROWS: &[Row] = &[
         Wait(dbsize),
         ("1.0.0", "Returns the number of keys."),
     ),
-    row("flushall", "[ASYNC | SYNC]", CLEARS, Wait(flushall), ("1.0.0", "Deletes all keys of all buckets.")),
+    row(
+        "flushall",
+        "[ASYNC | SYNC]",
+        CLEARS,
+        Wait(flushall),
+        ("1.0.0", "Deletes all keys of all databases."),
+    ),
     row("flushdb", "[ASYNC | SYNC]", CLEARS, Wait(flushdb), ("1.0.0", "Deletes all keys of the bucket.")),
 ];
 
@@ -71,8 +77,7 @@ fn flush<'s>(session: &'s mut Session, command: &'s Command, takes_all: bool) ->
         if !matches!((command.len(), word(command, 1).as_str()), (1, _) | (2, "async" | "sync")) {
             return session.writer.error(SYNTAX);
         }
-        let mut buckets = if takes_all { session.buckets() } else { vec![session.bucket] };
-        buckets.retain(|bucket| !takes_all || !Internals::of(&session.node).is_application_bucket(*bucket));
+        let buckets = if takes_all { buckets_of_flushall(session) } else { vec![session.bucket] };
         // This comes first, so that only keys that a client reads during the flush get a message of their own.
         session.server.tracking.announce_flush();
         match clear_buckets(session, buckets, Parts::default(), word(command, 1) == "async").await {
@@ -80,6 +85,23 @@ fn flush<'s>(session: &'s mut Session, command: &'s Command, takes_all: bool) ->
             Err(error) => session.writer.error(error_text(&error)),
         }
     })
+}
+
+/// The buckets that `FLUSHALL` clears: the reserved databases and the selected one, or all buckets of keys if none are reserved.
+///
+/// Other programs own the remaining buckets. A cleared bucket of locks, for example, would grant a held lock again.
+pub(crate) fn buckets_of_flushall(session: &Session) -> Vec<BucketId> {
+    let layout = session.node.layout();
+    let databases = layout.databases();
+    let mut buckets = session.buckets();
+    buckets.retain(|bucket| {
+        let is_database = databases.count() == 0
+            || databases.number_of(*bucket) < databases.count()
+            || *bucket == session.bucket;
+        let has_keys = layout.buckets().get(bucket).is_some_and(|entry| entry.policy.service == "kv");
+        is_database && has_keys && !Internals::of(&session.node).is_application_bucket(*bucket)
+    });
+    buckets
 }
 
 /// Clears buckets until one of them fails. `parts` counts those that the command has already cleared.
@@ -151,7 +173,18 @@ fn scan<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()>
             true => {
                 Internals::of(&session.node).scan_quorum(session.bucket, &region, cursor, filter.count).await
             }
-            false => session.node.scan_region(session.bucket, &region, cursor, filter.count).await,
+            false => {
+                session
+                    .node
+                    .scan_region(
+                        session.bucket,
+                        &region,
+                        cursor,
+                        filter.count,
+                        session.choices.options.read_acks,
+                    )
+                    .await
+            }
         };
         match scanned {
             Err(error) => session.writer.error(error_text(&error)),
@@ -207,7 +240,13 @@ fn keys<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()>
         let region = session.region();
         let (mut cursor, mut found, mut bytes) = (Cursor::START, Vec::new(), 0);
         loop {
-            let scanned = session.node.scan_region(session.bucket, &region, cursor, limits::PAGE_RECORDS_MAX);
+            let scanned = session.node.scan_region(
+                session.bucket,
+                &region,
+                cursor,
+                limits::PAGE_RECORDS_MAX,
+                session.choices.options.read_acks,
+            );
             match scanned.await {
                 Err(error) => return session.writer.error(error_text(&error)),
                 Ok(page) => {
@@ -245,7 +284,11 @@ fn randomkey<'s>(session: &'s mut Session, _command: &'s Command) -> BoxFuture<'
         let start = Cursor::of(Position(fastrand::u64(..)));
         for mut cursor in [start, Cursor::START] {
             loop {
-                match session.node.scan_region(session.bucket, &region, cursor, count).await {
+                match session
+                    .node
+                    .scan_region(session.bucket, &region, cursor, count, session.choices.options.read_acks)
+                    .await
+                {
                     Err(error) => return session.writer.error(error_text(&error)),
                     Ok(page) => {
                         if let Some(key) = page.keys.iter().find(is_visible) {

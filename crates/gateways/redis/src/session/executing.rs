@@ -12,7 +12,7 @@ use super::pipeline::Source;
 use super::pushes::ScriptTrace;
 use super::rules::Place;
 use super::{Session, copy, login};
-use crate::commands::keyspace::clear_buckets;
+use crate::commands::keyspace::{buckets_of_flushall, clear_buckets};
 use crate::executor::EXECUTOR;
 use crate::executor::batch::{Batch, CallKind};
 use crate::executor::message::Task;
@@ -53,7 +53,7 @@ impl Session {
         };
         format!(
             "ERR {} needs a strong bucket of the service kv, and \"{bucket}\" is none; nothing was done: run `slipring \
-             bucket convert {bucket} --preset strong`, or found the cluster with `--profile redis`",
+             bucket convert {bucket} --preset strong`",
             name.to_uppercase().replace('|', " ")
         )
     }
@@ -189,10 +189,8 @@ impl Session {
         if let Ok(response) = &mut result
             && response.details.flushes_all()
         {
-            let mut others = self.buckets();
-            others.retain(|bucket| {
-                *bucket != self.bucket && !Internals::of(&self.node).is_application_bucket(*bucket)
-            });
+            let mut others = buckets_of_flushall(self);
+            others.retain(|bucket| *bucket != self.bucket);
             let mut parts = Parts::default();
             parts.note_done();
             if let Err(error) = Box::pin(clear_buckets(self, others, parts, false)).await {

@@ -14,6 +14,7 @@ use slipring_node::{Internals, Node, TopicKind};
 
 use super::{Session, quota, topics};
 use crate::admit::{Origin, Rejection, admit};
+use crate::commands::keyspace::buckets_of_flushall;
 use crate::server::denials::{Denial, Reason};
 use crate::server::reports::Closing;
 use crate::spec::Spec;
@@ -191,10 +192,9 @@ pub(crate) fn check(
         return Ok(());
     }
     if spec.name == "flushall" {
-        return session
-            .buckets()
-            .into_iter()
-            .try_for_each(|bucket| spec.check(caller, Some(bucket), command));
+        // The selected bucket is checked in any case, so that a user without the command never passes.
+        let mut buckets = buckets_of_flushall(session).into_iter().chain([session.bucket]);
+        return buckets.try_for_each(|bucket| spec.check(caller, Some(bucket), command));
     }
     if matches!(spec.name.as_str(), "script|flush" | "script|show") {
         // One cache holds the scripts of all buckets, whichever of them the port shows.

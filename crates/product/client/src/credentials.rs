@@ -129,7 +129,9 @@ fn password_in(input: impl BufRead) -> anyhow::Result<String> {
             break;
         }
     }
-    first_line(&read).context("it is empty; its first line must be the new password")
+    let password = first_line(&read).context("it is empty; its first line must be the new password")?;
+    slipring_local::secrets::check_characters(&password)?;
+    Ok(password)
 }
 
 /// Reads a line from the terminal without showing it.

@@ -75,7 +75,18 @@ def test_node_is_refused_untouched_until_its_cluster_has_finished_the_last_upgra
 def test_command_line_takes_no_backup_of_such_a_cluster(tmp_path):
     with contextlib.closing(Earlier(1, HELD)) as cluster:
         assert "has not finished its upgrade" in refusal("create", tmp_path, node=cluster.nodes[0])
+        assert "must finish its upgrade to 0.1.4" in slipring("upgrade", "status", node=cluster.nodes[0]).stdout
     assert not any(path.is_file() for path in tmp_path.rglob("*"))
+
+
+def test_node_of_the_last_release_finishes_no_later_upgrade():
+    with contextlib.closing(Earlier(2)) as cluster:
+        old, new = cluster.nodes
+        new.extra = (*new.extra, HOLD)
+        restart_with(BINARY, new)
+        wait_until("it sees the hold", lambda: "is held" in slipring("upgrade", "status", node=old).stdout)
+        done = slipring("upgrade", "finish", node=old, check=False)
+        assert done.returncode == 1 and "still held" in done.stderr
 
 
 def test_member_that_was_down_returns_only_with_this_build():

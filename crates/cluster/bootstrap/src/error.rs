@@ -106,7 +106,8 @@ pub enum StartError {
     #[error(
         "the cluster has not finished its upgrade to 0.1.4, so this node does not start: {obstacle}. Either run all nodes with \
          0.1.4 first, and end any hold with `slipring upgrade finish`; or stop all nodes, and start them with this release and \
-         without --hold-upgrade, which cannot be taken back"
+         without --hold-upgrade, which cannot be taken back. If this node has just joined, it stays a member until it starts \
+         again, or until you run `slipring remove --lost` for it"
     )]
     UnfinishedUpgrade {
         /// The reason why this node does not finish it.

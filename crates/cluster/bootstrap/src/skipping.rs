@@ -52,7 +52,8 @@ impl Bootstrap {
     ) -> Boxed<'a, Result<Arc<Layout>, StartError>> {
         Boxed::new(async move {
             if self.peering.own.holds_upgrade {
-                let obstacle = "no later upgrade can be held (--hold-upgrade)".to_owned();
+                let obstacle =
+                    "it has --hold-upgrade, and only an upgrade from a finished 0.1.4 can be held".to_owned();
                 return Err(StartError::UnfinishedUpgrade { obstacle });
             }
             // The members may have restarted at other addresses.

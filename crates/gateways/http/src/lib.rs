@@ -62,6 +62,6 @@ pub use key_path::{KeyEncoding, KeyPath};
 pub use measured::MayWait;
 pub use parameters::Parameters;
 pub use port::{serve, serve_with_local};
-pub use release::{PROTOCOL_HEADER, shares_protocol};
+pub use release::{PROTOCOL_HEADER, PROTOCOL_VERSIONS, shares_protocol};
 pub use routes::Routes;
 pub use side_port::{Client, Protocol, SidePort};

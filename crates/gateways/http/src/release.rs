@@ -4,7 +4,7 @@
 
 use axum::http::HeaderValue;
 use axum::response::Response;
-use slipring_wire::PROTOCOL_VERSIONS;
+pub use slipring_wire::PROTOCOL_VERSIONS;
 
 /// The protocol versions of the node's release, such as `14-15`. The routes for health send it, so it needs no login.
 pub const PROTOCOL_HEADER: &str = "slipring-protocol";

@@ -1,8 +1,10 @@
 //! `slipring upgrade`.
 
+use anyhow::ensure;
 use clap::Subcommand;
 use serde_json::Value;
 use slipring_client::output::{explain, say};
+use slipring_http::PROTOCOL_VERSIONS;
 
 use super::{Client, at, plain};
 
@@ -23,6 +25,11 @@ impl UpgradeCommand {
             Self::Status => client.ask_json("GET", "/v1/cluster/upgrade", None)?,
             Self::Finish => client.ask_json("POST", "/v1/cluster/upgrade/finish", None)?,
         };
+        // A node of the previous release reports success, because its own upgrade has finished.
+        ensure!(
+            matches!(self, Self::Status) || !is_held(&state),
+            "the upgrade is still held, because this node runs the previous release; nothing was changed: upgrade it first"
+        );
         if client.is_json {
             say!("{state}");
             return Ok(());
@@ -49,7 +56,13 @@ impl UpgradeCommand {
         if !behind.is_empty() {
             explain!("these members run an earlier release: {}", behind.join(", "));
         } else if is_held(&state) {
-            explain!("all members run the new release; `slipring upgrade finish` makes that final");
+            explain!("all members run the same release; `slipring upgrade finish` makes that final");
+        }
+        if at(&state, "/minimum").as_u64().is_some_and(|minimum| minimum < PROTOCOL_VERSIONS.oldest.into()) {
+            explain!(
+                "this cluster must finish its upgrade to 0.1.4 before a rolling upgrade to {}",
+                env!("CARGO_PKG_VERSION")
+            );
         }
         Ok(())
     }

@@ -28,7 +28,7 @@ x-node: &node
 
 x-environment: &environment
   SLIPRING_EXPECT: 5
-  # SLIPRING_PROFILE=redis in .env founds the cluster with 16 strong databases.
+  # SLIPRING_PROFILE=quorum in .env founds the cluster with quorum buckets, in place of 16 strong databases.
   SLIPRING_PROFILE: ${SLIPRING_PROFILE:-}
   SLIPRING_JOIN: a:7946,b:7946,c:7946,d:7946,e:7946
   SLIPRING_BIND: 0.0.0.0

@@ -41,6 +41,8 @@ PLAIN_BODY_MAX = 16 * 1024
 SOON = 30
 # Lets data move faster. All processes share one machine, and no test measures latency.
 SOONER = ("--background-share", "12")
+# Most tests begin with a quorum bucket, and create the strong ones that they need. Every release knows these variables.
+QUORUM_SET_UP = {"SLIPRING_DEFAULT_PRESET": "durable", "SLIPRING_DATABASES": "0"}
 # The processes that run tests at the same time, and the number of this one.
 WORKERS = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", 1))
 WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
@@ -157,6 +159,8 @@ class Node:
         self.binary, self.process = BINARY, None
         # Additional environment variables.
         self.environment = {}
+        # The variables with which it founds a cluster, unless it has a profile or a configuration file.
+        self.founding = QUORUM_SET_UP
         self.redis = self.redis_cluster = self.http = self.peer = None
 
     def launch(self):
@@ -171,8 +175,15 @@ class Node:
         if self.join:
             command += ["--join", self.join]
         log = open(self.log, "ab")
-        self.process = subprocess.Popen(command, stdout=log, stderr=log, env={**os.environ, **self.environment})
+        variables = {**(self.founding if self.needs_set_up() else {}), **os.environ, **self.environment}
+        self.process = subprocess.Popen(command, stdout=log, stderr=log, env=variables)
         return self
+
+    def needs_set_up(self):
+        chosen = {*map(str, self.extra), *self.environment}
+        may_found = not self.join or chosen & {"--expect", "--found", "--federate", "SLIPRING_EXPECT"}
+        has_profile = chosen & {"--profile", "--config", "SLIPRING_PROFILE", "SLIPRING_CONFIG"}
+        return may_found and not has_profile and not (self.data / "meta.redb").exists()
 
     def wait(self):
         def is_ready():
@@ -356,6 +367,11 @@ def slipring(*arguments, node=None, check=True):
     done = subprocess.run(command, capture_output=True, text=True, timeout=COMMAND_TIMEOUT)
     assert not check or done.returncode == 0, done.stderr
     return done
+
+
+def with_preset(options):
+    """The options of `bucket create`, with the preset durable unless they name one."""
+    return options if any(str(word).startswith("--preset") for word in options) else (*options, "--preset", "durable")
 
 
 @pytest.fixture(scope="module")

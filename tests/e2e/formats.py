@@ -96,7 +96,7 @@ def values_of(case):
 def fill(nodes, case):
     first = client(nodes[0])
     for name, policy in BUCKETS.items():
-        body = json.dumps({"name": name, "policy": policy}).encode()
+        body = json.dumps({"name": name, "preset": "durable", "policy": policy}).encode()
         assert http(nodes[0], "POST", "/v1/buckets", data=body)[0] == 201
         put(nodes[0], f"/v1/kv/{name}/k", name.encode())
     seen = http(nodes[0], "GET", "/v1/kv/shared/k")[2]["etag"]

@@ -7,7 +7,7 @@ from typing import Any
 
 import redis
 
-from conftest import PATIENCE, Node, slipring, wait_until
+from conftest import PATIENCE, Node, slipring, wait_until, with_preset
 from operated import ask, metric
 
 # A round of the purge takes three of these intervals.
@@ -28,8 +28,8 @@ def described(node: Node, bucket: str) -> dict[str, Any] | None:
 
 
 def create(nodes: Sequence[Node], bucket: str, *options: str) -> list[redis.Redis]:
-    """Creates a bucket through the first node. Returns a client for each node."""
-    slipring("bucket", "create", bucket, *options, node=nodes[0])
+    """Creates a bucket through the first node, by default with quorums. Returns a client for each node."""
+    slipring("bucket", "create", bucket, *with_preset(options), node=nodes[0])
     return [client(node, bucket) for node in nodes]
 
 

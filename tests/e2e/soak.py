@@ -111,7 +111,7 @@ class Soak:
             SPLIT: SHARDED,
             "pages": SHARDED,
             "drafts": SHARDED,
-            CONVERTED: (),
+            CONVERTED: ("--preset", "durable"),
             "world": ("--set", "scope=global"),
             "baskets": SLOPPY,
         }

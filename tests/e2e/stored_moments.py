@@ -23,8 +23,8 @@ BUCKETS = {
     "live": STRONG,
     "resharded": STRONG,
     "dropped": STRONG,
-    "carts": (),
-    "notes": (),
+    "carts": ("--preset", "durable"),
+    "notes": ("--preset", "durable"),
 }
 QUORUM_BUCKETS = ("carts", "notes")
 MOMENTS = ("edited", "flushed", "relabelled", "converted", "last")

@@ -46,7 +46,9 @@ class Run(History):
         with contextlib.closing(FaultyCluster(size, FLAGS)) as self.cluster:
             self.nodes = self.cluster.nodes
             self.storm = Storm(self.cluster, has_cables)
-            slipring("bucket", "create", "fsync", "--set", "durability=fsync", node=self.nodes[0])
+            slipring(
+                "bucket", "create", "fsync", "--preset", "durable", "--set", "durability=fsync", node=self.nodes[0]
+            )
             for node in self.nodes:
                 assert (
                     wait_until("the bucket exists", lambda n=node: described(n, "fsync"))["number"] == BUCKETS["fsync"]

@@ -75,7 +75,7 @@ def node():
 def test_restore_brings_all_buckets_to_another_size(tmp_path):
     with running(3) as source, running(2) as target:
         old, new = source.nodes[0], target.nodes[1]
-        slipring("bucket", "create", "gap", node=old)
+        slipring("bucket", "create", "gap", "--preset", "durable", node=old)
         slipring("bucket", "delete", "gap", node=old)
         create([old], "strong", "--preset", "strong")
         create([old], "sharded", "--preset", "strong", "--set", "shards=4")

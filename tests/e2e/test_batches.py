@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import strong
-from conftest import Node, wait_until
+from conftest import Node, slipring, wait_until
 from operated import metric
 from test_merging import KEY, MERGING, create, is_for_quorum
 from test_types import comparable, is_comparable, together
@@ -181,6 +181,8 @@ def test_scripts_on_the_only_copy_share_batches_and_keep_their_order(tmp_path):
     commands = [["EVAL", script, 1, key, "0.01" if number % 7 == 6 else "0"] for number, key in enumerate(keys)]
     node = Node(tmp_path, 0).start()
     try:
+        # A copy that waits for no sync runs each request at once.
+        slipring("bucket", "convert", "default", "--set", "durability=buffered", "--wait", node=node)
         wire = Wire(node.redis_port)
         listener = Wire(node.redis_port)
         assert wire.ask("CONFIG", "SET", "notify-keyspace-events", "E$") == OK

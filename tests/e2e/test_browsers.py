@@ -97,7 +97,7 @@ def test_link_from_elsewhere_opens_only_the_dashboard(node):
 def test_changes_are_json_and_say_so(node):
     before = state(node)
     changes = [(m, p, body) for m, p, types, body in operations(node) if "application/json" in types or m in ("POST", "PATCH")]
-    assert len(changes) == 49, changes
+    assert len(changes) == 50, changes
     for method, path, body in changes:
         for kind in FORM_TYPES:
             headers = {"Host": node.http, "Origin": f"http://{node.http}", **({"Content-Type": kind} if kind else {})}
@@ -153,7 +153,7 @@ def test_own_hosts_and_own_pages_pass(node):
 def test_the_command_line_goes_on_as_before(node):
     slipring("put", "said", "hello", node=node)
     assert slipring("get", "said", node=node).stdout == "hello\n"
-    slipring("bucket", "create", "made", node=node)
+    slipring("bucket", "create", "made", "--preset", "durable", node=node)
     slipring("bucket", "set", "made", "--replicas", "2", node=node)
     slipring("bucket", "delete", "made", node=node)
     slipring("layout", "plan", "--split", node=node)

@@ -133,7 +133,7 @@ def test_the_command_line_does_what_it_says(cluster):
     assert "reachable" in slipring("status", node=node).stdout
     assert len(json.loads(slipring("status", "--json", node=node).stdout)["nodes"]) == 3
     assert "primaries" in slipring("layout", "show", node=node).stdout
-    slipring("bucket", "create", "cli-made", "--set", "replicas=2", node=node)
+    slipring("bucket", "create", "cli-made", "--preset", "durable", "--set", "replicas=2", node=node)
     assert "cli-made" in slipring("bucket", "list", node=node).stdout
     slipring("bucket", "delete", "cli-made", node=node)
     assert "redis_port" in slipring("config").stdout

@@ -98,7 +98,7 @@ def test_default_preset_warns_in_another_cluster(tmp_path):
         assert "strong" in txn(node, get("k"), status=400)["message"]
     finally:
         node.kill()
-    assert "must be durable or strong" in slipring("config", STRONG[0], "strongest", check=False).stderr
+    assert "must be strong or durable" in slipring("config", STRONG[0], "strongest", check=False).stderr
 
 
 def test_one_branch_runs_and_sees_its_own_changes(strong):

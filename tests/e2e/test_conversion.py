@@ -13,7 +13,7 @@ import redis
 
 import strong
 from backups import backup, contents, running, write
-from conftest import freeze, http, slipring, wait_until
+from conftest import freeze, http, slipring, wait_until, with_preset
 from test_backup_moments import schedule
 from test_extremes import slow_disk
 
@@ -35,7 +35,7 @@ def three():
 
 
 def create(node, line):
-    made = slipring("bucket", "create", *line.split(), "--json", node=node)
+    made = slipring("bucket", "create", *with_preset(line.split()), "--json", node=node)
     return strong.client(node, json.loads(made.stdout)["number"])
 
 

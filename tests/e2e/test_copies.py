@@ -74,7 +74,7 @@ def test_copies_come_and_go_while_clients_write_and_a_node_dies(five):
 
 
 def test_copies_and_drains_are_planned_and_taken_back_together(five):
-    slipring("bucket", "create", "kept", node=five.nodes[0])
+    slipring("bucket", "create", "kept", "--preset", "durable", node=five.nodes[0])
     number = bucket(five, "kept")["number"]
     client = redis.Redis(port=five.nodes[0].redis_port, db=number, decode_responses=True)
     for index in range(500):

@@ -97,7 +97,7 @@ def clients(cluster):
 @pytest.fixture(scope="module")
 def lone(clients, cluster):
     """A bucket of one copy: two of three nodes own nothing of a key."""
-    clients[0]("Buckets/Create", name="lone", policy={"replicas": 1})
+    clients[0]("Buckets/Create", name="lone", preset="durable", policy={"replicas": 1})
     wait_until("all nodes know the bucket", lambda: all(http(n, "GET", "/v1/buckets/lone")[0] == 200 for n in cluster.nodes))
     return "lone"
 
@@ -274,7 +274,7 @@ def test_buckets_are_made_listed_and_deleted(clients, cluster):
 
 def test_a_bucket_gets_another_number_of_copies_and_a_table_of_its_own(clients, cluster):
     a, b, c = clients
-    number = a("Buckets/Create", name="wider", policy={"replicas": 2}).bucket.number
+    number = a("Buckets/Create", name="wider", preset="durable", policy={"replicas": 2}).bucket.number
     wait_until("all nodes know the bucket", lambda: all(http(n, "GET", "/v1/buckets/wider")[0] == 200 for n in cluster.nodes))
     table_of = lambda layout: next(table for table in layout.tables if number in table.buckets)
     assert number not in [made for table in a("Cluster/Layout").tables if table.replicas != 2 for made in table.buckets]

@@ -187,7 +187,7 @@ def test_values_stay_private_after_the_log_goes_on_without_them(alone: Cluster) 
 
 def test_log_pauses_for_a_conversion(alone: Cluster) -> None:
     (node,) = alone.nodes
-    slipring("bucket", "create", "turned", node=node)
+    slipring("bucket", "create", "turned", "--preset", "durable", node=node)
     enable = ("log", "enable", "--bucket", "turned", "--values")
     _, *convert = slipring(*enable, node=node, check=False).stderr.split("`")[1].split()
     slipring(*convert, "--wait", node=node)

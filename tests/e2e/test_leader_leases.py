@@ -96,5 +96,5 @@ def test_impossible_leases_are_rejected(cluster, arguments, advice):
 
 def test_flag_needs_strong_databases(tmp_path):
     ports = ("--peer-port", "0", "--redis-port", "0", "--http-port", "0", "--redis-cluster-port", "0")
-    done = slipring("start", "--data", tmp_path / "data", *ports, "--lease-reads", check=False)
+    done = slipring("start", "--data", tmp_path / "data", *ports, "--profile=quorum", "--lease-reads", check=False)
     assert done.returncode != 0 and "needs strong databases" in done.stderr

@@ -38,7 +38,7 @@ def incidents(node, reason):
 
 def test_first_use_begins_the_log_of_the_cluster(cluster):
     a, b, _ = cluster.nodes
-    slipring("bucket", "create", "early", node=a)
+    slipring("bucket", "create", "early", "--preset", "durable", node=a)
     assert ask(a, "GET", "/v1/logs/_cluster/checkpoint")[0] == 404 and log(a, "list")["logs"] == []
     assert strong.bucket(a, BUCKET) is None, "a read creates no bucket"
     append(a, "first", "entry")

@@ -68,7 +68,7 @@ def test_client_works_with_one_server(cluster, name):
 @pytest.fixture(scope="module")
 def database(cluster):
     """The number of a second bucket."""
-    assert http(cluster.nodes[0], "POST", "/v1/buckets", data=b'{"name": "second"}')[0] in (200, 201)
+    assert http(cluster.nodes[0], "POST", "/v1/buckets", data=b'{"name": "second", "preset": "durable"}')[0] in (200, 201)
     wait_until("all nodes know it", lambda: all(http(node, "GET", "/v1/buckets/second")[0] == 200 for node in cluster.nodes))
     return json.loads(http(cluster.nodes[0], "GET", "/v1/buckets/second")[1])["number"]
 

@@ -8,7 +8,7 @@ import time
 import pytest
 
 import strong
-from conftest import SOON, Cluster, http, slipring, wait_until
+from conftest import SOON, Cluster, http, slipring, wait_until, with_preset
 from cutting import CuttableCluster, host
 from test_types import comparable, is_comparable, run, together
 from typed_commands import KINDS, command
@@ -26,7 +26,7 @@ def alone():
 
 
 def create(cluster, name, *arguments):
-    slipring("bucket", "create", name, *arguments, node=cluster.nodes[0])
+    slipring("bucket", "create", name, *with_preset(arguments), node=cluster.nodes[0])
     for node in cluster.nodes:
         wait_until("each node knows the bucket", lambda node=node: strong.bucket(node, name))
     cluster.wait_until_whole()

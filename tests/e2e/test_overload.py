@@ -29,7 +29,7 @@ def write(port, bucket, key):
 
 def keys_of(cluster, index):
     """Keys of the new bucket "lone" with one copy each, on this node. Also returns the number of the bucket."""
-    slipring("bucket", "create", "lone", "--set", "replicas=1", node=cluster.nodes[0])
+    slipring("bucket", "create", "lone", "--preset", "durable", "--set", "replicas=1", node=cluster.nodes[0])
     layout = json.loads(http(cluster.nodes[0], "GET", "/v1/layout")[1])
     [bucket] = [int(number) for number, bucket in layout["buckets"].items() if bucket["name"] == "lone"]
     holders, me = layout["tables"]["1"], cluster.status(index)["node"]

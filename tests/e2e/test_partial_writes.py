@@ -16,7 +16,12 @@ def survivor():
     cluster = Cluster(2)
     try:
         alive, dead = cluster.nodes
-        assert http(alive, "POST", "/v1/buckets", data=b'{"name": "single", "policy": {"replicas": 1}}')[0] == 201
+        assert (
+            http(
+                alive, "POST", "/v1/buckets", data=b'{"name": "single", "preset": "durable", "policy": {"replicas": 1}}'
+            )[0]
+            == 201
+        )
         limits = b'{"name": "limits", "policy": {"replicas": 1, "service": "limiter"}}'
         assert http(alive, "POST", "/v1/buckets", data=limits)[0] == 201
         cluster.wait_until_whole()

@@ -232,7 +232,7 @@ def test_second_recovered_node_answers_no_client(four):
     wait_until_aside(stopping, "apart from each other")
     assert "to keep this one" in stopping.log.read_text()
     four.nodes = [going_on.wait()]
-    slipring("bucket", "create", "later", node=going_on)
+    slipring("bucket", "create", "later", "--preset", "durable", node=going_on)
     stopping.kill()
     stopping.launch()
     wait_until_aside(stopping, "apart from each other")
@@ -240,4 +240,4 @@ def test_second_recovered_node_answers_no_client(four):
     going_on.kill()
     stopping.kill()
     four.nodes = [stopping.start()]
-    slipring("bucket", "create", "another", node=stopping)
+    slipring("bucket", "create", "another", "--preset", "durable", node=stopping)

@@ -111,7 +111,7 @@ def test_endless_file_is_refused(tmp_path, flags):
 def test_audit_log_is_private(tmp_path):
     with running(tmp_path) as node:
         log = node.data / "audit.log"
-        slipring("bucket", "create", "one", node=node)
+        slipring("bucket", "create", "one", "--preset", "durable", node=node)
         assert log.stat().st_mode & 0o777 == 0o600
         node.kill()
         log.chmod(0o644)

@@ -103,7 +103,7 @@ def test_replacement_survives_kills_and_further_losses(start):
     cluster = start(3)
     victim = cluster.nodes[1]
     # This bucket is an objection, so each of these nodes stays a spare until it is lost, too.
-    slipring("bucket", "create", "single", "--set", "replicas=1", node=cluster.nodes[0])
+    slipring("bucket", "create", "single", "--preset", "durable", "--set", "replicas=1", node=cluster.nodes[0])
     former = wipe(victim)
     for _ in range(3):
         victim.start()
@@ -124,7 +124,7 @@ def test_replacement_survives_kills_and_further_losses(start):
 def test_last_copy_is_not_given_up(start):
     cluster = start(3)
     victim, asked = cluster.nodes[1], cluster.nodes[0]
-    slipring("bucket", "create", "single", "--set", "replicas=1", node=asked)
+    slipring("bucket", "create", "single", "--preset", "durable", "--set", "replicas=1", node=asked)
     former = wipe(victim)
     victim.start()
     wait_for_log(victim, WAITS)

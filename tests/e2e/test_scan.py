@@ -59,7 +59,7 @@ def filled():
     for index in range(KEYS):
         pipe.set(f"k:{index}", index)
     pipe.execute()
-    assert slipring("bucket", "create", "few", node=cluster.nodes[0]).returncode == 0
+    assert slipring("bucket", "create", "few", "--preset", "durable", node=cluster.nodes[0]).returncode == 0
     yield cluster
     cluster.close()
 

@@ -14,7 +14,12 @@ def spread():
     cluster = Cluster(2, ("--request-timeout-ms", "30000"))
     try:
         assert (
-            http(cluster.nodes[0], "POST", "/v1/buckets", data=b'{"name": "single", "policy": {"replicas": 1}}')[0]
+            http(
+                cluster.nodes[0],
+                "POST",
+                "/v1/buckets",
+                data=b'{"name": "single", "preset": "durable", "policy": {"replicas": 1}}',
+            )[0]
             == 201
         )
         cluster.wait_until_whole()

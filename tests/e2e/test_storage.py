@@ -125,7 +125,7 @@ def test_fsync_bucket_survives_a_power_failure(start, disk):
     for loss in range(3):
         node = start(disk.environment())
         if loss == 0:
-            slipring("bucket", "create", "safe", "--set", "durability=fsync", node=node)
+            slipring("bucket", "create", "safe", "--preset", "durable", "--set", "durability=fsync", node=node)
         all_there(node, "safe", acknowledged, b"v")
         deadline = time.monotonic() + random.uniform(0.5, 1.5)
         writer = threading.Thread(target=write_until_refused, args=(node, "safe", acknowledged, b"v"))
@@ -143,7 +143,7 @@ def test_fsync_bucket_survives_a_power_failure(start, disk):
 @pytest.mark.parametrize("durability", ["buffered", "fsync"])
 def test_a_full_disk_refuses_writes_and_serves_reads(start, disk, durability):
     node = start(disk.environment(ROOM=12_000_000))
-    slipring("bucket", "create", "full", "--set", f"durability={durability}", node=node)
+    slipring("bucket", "create", "full", "--preset", "durable", "--set", f"durability={durability}", node=node)
     acknowledged, fill = [], random.Random(1).randbytes(50_000)
     write_until_refused(node, "full", acknowledged, fill)
     assert acknowledged
@@ -169,7 +169,7 @@ def test_a_full_disk_refuses_writes_and_serves_reads(start, disk, durability):
 
 def test_nothing_is_acknowledged_after_a_sync_that_failed(start, disk):
     node = start(disk.environment(SYNCS=120))
-    slipring("bucket", "create", "safe", "--set", "durability=fsync", node=node)
+    slipring("bucket", "create", "safe", "--preset", "durable", "--set", "durability=fsync", node=node)
     acknowledged = []
     refused = write_until_refused(node, "safe", acknowledged, b"v")
     assert acknowledged and refused is not None, (len(acknowledged), node.tail())
@@ -231,16 +231,16 @@ def test_a_node_answers_while_its_disk_hangs(start, disk, tmp_path, workers):
             assert ask("GET", "/healthz")[0] == 200
         wait_until("the node knows that its disk hangs", lambda: ask("GET", "/readyz")[0] == 503)
         assert ask("PUT", "/v1/kv/cache/key", b"later")[0] < 300
-        assert set(answers) <= {503}, "the disk does not hang"
+        assert set(answers) <= {503, 504}, "the disk does not hang"
     finally:
         hangs.unlink()
     for user in users:
         user.join()
-    # Writes that have waited for their whole time limit are refused.
-    assert {200, 204} <= set(answers) <= {200, 204, 503}, answers
+    # A write that has waited for its whole time limit is refused, or has an unknown outcome if it has waited for its sync.
+    assert {200} <= set(answers) <= {200, 204, 503, 504}, answers
     wait_until("the disk takes writes again", lambda: ask("PUT", "/v1/kv/default/later", b"later")[0] == 204)
     written = [ask("GET", f"/v1/kv/default/key:{key}")[0] for key in range(200, 208)]
-    assert written.count(200) == answers.count(204), (written, answers)
+    assert 0 <= written.count(200) - answers.count(204) <= answers.count(504), (written, answers)
     node.kill()
 
 

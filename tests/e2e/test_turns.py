@@ -58,7 +58,7 @@ def test_pipeline_runs_in_few_groups(cluster):
 
 def bucket_of(cluster, name, *settings):
     """A client of a new bucket."""
-    options = [word for setting in settings for word in ("--set", setting)]
+    options = ["--preset", "durable", *(word for setting in settings for word in ("--set", setting))]
     number = json.loads(slipring("bucket", "create", name, "--json", *options, node=cluster.nodes[0]).stdout)["number"]
     cluster.wait_until_whole()
     return redis.Redis(port=cluster.nodes[0].redis_port, db=number, decode_responses=True, socket_timeout=PATIENCE)

@@ -180,7 +180,7 @@ def test_rolling_upgrade_loses_no_write_and_finishes_by_itself(earlier):
 def test_buckets_change_their_names_numbers_and_kinds_during_an_upgrade(earlier):
     """Each step goes through the first node, which is upgraded, and then through the last, which is upgraded last."""
     first, _, last = earlier.nodes
-    slipring("bucket", "create", "name-0", "--number", "5", node=first)
+    slipring("bucket", "create", "name-0", "--number", "5", "--preset", "durable", node=first)
     slipring("bucket", "create", "other", "--number", "6", "--preset", "strong", node=first)
     values = {5: b"renamed", 6: b"other"}
     for number, value in values.items():

@@ -1,5 +1,6 @@
 //! A running node of this process.
 
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,7 +69,8 @@ impl Node {
         Ok(Bucket::new(self.0.node.clone(), self.0.node.own_bucket::<S>().await?))
     }
 
-    /// Creates a bucket for the service that `policy` names.
+    /// Creates a bucket for the service that `policy` names, or returns the bucket that has this name and policy. A quorum bucket
+    /// that exists with [`Durability::Buffered`](crate::policy::Durability::Buffered) also counts, and stays buffered.
     ///
     /// # Errors
     /// - `Invalid`: the name or the policy is invalid, or this node does not run the service.
@@ -77,6 +79,12 @@ impl Node {
     pub async fn create_bucket(&self, name: &str, policy: BucketPolicy) -> Result<Bucket, Error> {
         let invalid = |error: String| Error::new(ErrorKind::Invalid, error);
         let name: BucketName = name.parse().map_err(|error| invalid(format!("{error}")))?;
+        // A policy does not show which of its fields a program has left to the preset.
+        let Ok(policy) = Internals::of(&self.0.node).policy_for_creation(
+            &name.to_string(),
+            Some(policy),
+            &Ok::<_, Infallible>,
+        );
         self.0.node.propose(Command::CreateBucket { name: name.clone(), policy }).await?;
         self.bucket(&name.to_string())
     }

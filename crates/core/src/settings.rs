@@ -158,12 +158,13 @@ impl Settings {
 
     /// The policy of the bucket `default`, if this node founds the cluster.
     pub(crate) fn default_policy(&self) -> anyhow::Result<BucketPolicy> {
-        let preset = &self.default_preset;
+        let implies_quorums = self.default_quorum == "sloppy" && !self.is_set("default_preset");
+        let preset = if implies_quorums { "durable" } else { &self.default_preset };
         let policy = BucketPolicy::preset(preset).with_context(|| {
             SettingError::of_value(
                 "default_preset",
                 preset,
-                "must be durable or strong, or else cache or everywhere",
+                "must be strong or durable, or else cache or everywhere",
             )
         })?;
         match self.default_quorum.as_str() {
@@ -182,7 +183,7 @@ impl Settings {
             return Ok(policy);
         }
         if !policy.is_strong() {
-            let problem = "needs strong databases: add profile = redis, or default_preset = strong";
+            let problem = "needs strong databases: set default_preset = strong";
             bail!(SettingError::of_value("lease_reads", "true", problem));
         }
         Ok(policy.with_reads(ReadMode::Lease))

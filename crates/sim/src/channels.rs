@@ -163,7 +163,7 @@ impl Guest for Channels {
     }
 
     fn policy(&self) -> BucketPolicy {
-        BucketPolicy::durable()
+        crate::history::buffered()
     }
 
     fn work(self: Arc<Self>, client: GuestClient) -> BoxFuture<'static, ()> {

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use slipring_model::BucketPolicy;
-use slipring_model::bucket::Durability;
 use slipring_node::Builder;
 
 use crate::guest::{Guest, GuestClient, GuestFactory};
@@ -74,7 +73,7 @@ impl Guest for Clients {
 
     fn policy(&self) -> BucketPolicy {
         // The simulator also cuts the power of all hosts at the same time.
-        let durable = BucketPolicy { durability: Durability::Fsync, ..BucketPolicy::durable() };
+        let durable = BucketPolicy::durable();
         if self.load == Load::Merging { durable } else { BucketPolicy::strong() }
     }
 

@@ -7,7 +7,7 @@ mod clients;
 use std::ops::Range;
 
 use fastrand::Rng;
-use slipring_model::bucket::{Durability, Replication};
+use slipring_model::bucket::Replication;
 use slipring_model::{BucketId, BucketPolicy, Bug};
 use slipring_node::BucketConversions;
 
@@ -162,7 +162,7 @@ fn other_policy(present: &BucketPolicy, rng: &mut Rng) -> BucketPolicy {
     ];
     let is_other = |kind: &Replication| present.clone().with_replication(*kind) != *present;
     let others: Vec<_> = kinds.into_iter().filter(is_other).collect();
-    let policy = BucketPolicy::durable().with_durability(Durability::Fsync);
+    let policy = BucketPolicy::durable();
     policy.with_replication(rng.choice(others).expect("three are left"))
 }
 

@@ -52,11 +52,10 @@ impl BucketKind {
     /// The buckets that a new cluster does not have yet, with their policies, in the order of their numbers.
     #[must_use]
     pub fn created() -> [(Self, BucketPolicy); 3] {
-        let durable = BucketPolicy::durable;
         [
-            (Self::Fsync, BucketPolicy { durability: Durability::Fsync, ..durable() }),
-            (Self::Single, BucketPolicy { replicas: 1, ..durable() }),
-            (Self::Siblings, BucketPolicy { on_conflict: OnConflict::Siblings, ..durable() }),
+            (Self::Fsync, BucketPolicy::durable()),
+            (Self::Single, BucketPolicy { replicas: 1, ..buffered() }),
+            (Self::Siblings, BucketPolicy { on_conflict: OnConflict::Siblings, ..buffered() }),
         ]
     }
 
@@ -69,6 +68,11 @@ impl BucketKind {
             Self::Buffered | Self::Fsync | Self::Cache | Self::Single => Action::Get,
         }
     }
+}
+
+/// A quorum bucket that does not sync each write, so that a power failure can take acknowledged ones.
+pub(crate) fn buffered() -> BucketPolicy {
+    BucketPolicy::durable().with_durability(Durability::Buffered)
 }
 
 /// The request of a client.

@@ -183,6 +183,7 @@ impl Host {
             let node = slipring_redis::install(node)
                 .service(&slipring_kv::KV)
                 .service(&slipring_coordination::limiter::LIMITER)
+                .default_policy(crate::history::buffered())
                 .join(seeds)
                 .expect(expected)
                 .replace_self(replaces_itself)

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use slipring_model::BucketPolicy;
-use slipring_model::bucket::Durability;
 use slipring_service::Service;
 
 use crate::guest::{Guest, GuestFactory};
@@ -108,7 +107,7 @@ impl<S: Scenario> Simulation<S> {
     pub fn of(scenario: S) -> Self {
         Self {
             scenario: Arc::new(scenario),
-            policy: BucketPolicy { durability: Durability::Fsync, ..BucketPolicy::durable() },
+            policy: BucketPolicy::durable(),
             seeds: 0..50,
             options: Options::default(),
         }
@@ -227,7 +226,8 @@ mod tests {
         // The host has acknowledged the writes that it loses, so no hint brings them back.
         let loss = Fault::Kill { host: 0, down_ms: 500, loses_power: true };
         let plan = Plan { faults: vec![(2_000, loss)] };
-        let mut simulation = Simulation::of(Blind).bucket(BucketPolicy::durable()).faults(plan).seeds(0..3);
+        let mut simulation =
+            Simulation::of(Blind).bucket(crate::history::buffered()).faults(plan).seeds(0..3);
         simulation.run();
         simulation.options.mutant = Some(Bug("SkipExchange"));
         let failure = simulation.first_failure().expect("replicas that never compare");

@@ -10,7 +10,6 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use slipring_model::BucketPolicy;
 pub use slipring_model::Bug;
-use slipring_model::bucket::Durability;
 use slipring_node::Builder;
 use slipring_oracle::bounds;
 
@@ -73,7 +72,7 @@ impl Guest for Clients {
 
     fn policy(&self) -> BucketPolicy {
         // The simulator also cuts the power of all hosts at the same time.
-        BucketPolicy { durability: Durability::Fsync, ..BucketPolicy::durable() }
+        BucketPolicy::durable()
     }
 
     fn work(self: Arc<Self>, mut guest: GuestClient) -> BoxFuture<'static, ()> {

@@ -16,7 +16,6 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use slipring_model::BucketPolicy;
 pub use slipring_model::Bug;
-use slipring_model::bucket::Durability;
 use slipring_node::Builder;
 use tokio::time::sleep;
 
@@ -128,7 +127,7 @@ impl Guest for Client {
 
     fn policy(&self) -> BucketPolicy {
         // Several hosts lose their power, one after another.
-        BucketPolicy { durability: Durability::Fsync, ..BucketPolicy::durable() }
+        BucketPolicy::durable()
     }
 
     fn work(self: Arc<Self>, mut guest: GuestClient) -> BoxFuture<'static, ()> {

@@ -104,7 +104,7 @@ impl Guest for Pairs {
     }
 
     fn policy(&self) -> BucketPolicy {
-        BucketPolicy::durable()
+        crate::history::buffered()
     }
 
     fn work(self: Arc<Self>, mut client: GuestClient) -> BoxFuture<'static, ()> {

@@ -35,6 +35,16 @@ impl<'n> BucketLabels<'n> {
         })
     }
 
+    /// Reserves at least `count` databases. Each bucket keeps its number.
+    pub fn reserve(self, count: u32) -> Boxed<'n, Result<(), Error>> {
+        Boxed::new(async move {
+            check(Right::Manage, None, &[], &[])?;
+            self.0.commit_edit(Edit::Labels(LabelChange::Reserve(count))).await?;
+            Internals::of(self.0).await_members().await;
+            Ok(())
+        })
+    }
+
     /// The bucket of a database. Creates that of a reserved one, without a check of rights.
     ///
     /// A read needs this too: only the layout group knows that no other node has created the bucket and written to it.

@@ -38,7 +38,7 @@ impl Node {
         }
         // No rule for buckets contains one that does not exist yet.
         check(Right::Write, Some(BucketId(u32::MAX)), &[], &[])?;
-        self.create_once(name, self.running.services.own_policy(service)).await
+        self.create_once(name, self.running.services.default_policy(service)).await
     }
 
     /// Creates a bucket, unless one has its name. Returns when all members know it.
@@ -55,7 +55,12 @@ impl Node {
                 return Ok(bucket);
             }
             let invalid = |error| Error::new(ErrorKind::Invalid, format!("the bucket \"{name}\": {error}"));
-            self.commit(Command::CreateBucket { name: name.parse().map_err(invalid)?, policy }).await?;
+            let created =
+                self.commit(Command::CreateBucket { name: name.parse().map_err(invalid)?, policy }).await;
+            // A member with other defaults may have been faster.
+            if self.bucket_named(name).is_none() {
+                created?;
+            }
             // A member that does not know the bucket yet would refuse the request.
             self.poll_members().await;
             self.bucket_named(name)

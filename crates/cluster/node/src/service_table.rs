@@ -29,8 +29,10 @@ pub(crate) struct ServiceTable {
     of_peers: Services,
     json: BTreeMap<&'static str, Arc<JsonCall>>,
     commands: Vec<ServiceCommand>,
-    /// The names of the services' own buckets, by service, with the consistency that they need.
-    own_buckets: BTreeMap<&'static str, (&'static str, Consistency)>,
+    /// The names of the services' own buckets, by service.
+    own_buckets: BTreeMap<&'static str, &'static str>,
+    /// The consistency that each service needs.
+    needs: BTreeMap<&'static str, Consistency>,
     pub(crate) versions: ServiceList,
     /// A name that two services share.
     duplicate: Option<&'static str>,
@@ -117,7 +119,8 @@ impl ServiceTable {
             self.duplicate = Some(S::NAME);
         }
         self.note_versions::<S>();
-        self.own_buckets.extend(S::BUCKET.map(|bucket| (S::NAME, (bucket, S::NEEDS))));
+        self.own_buckets.extend(S::BUCKET.map(|bucket| (S::NAME, bucket)));
+        self.needs.insert(S::NAME, S::NEEDS);
         self.commands.extend(ServiceCommand::all_of(service));
     }
 
@@ -153,19 +156,20 @@ impl ServiceTable {
     }
 
     pub(crate) fn own_bucket(&self, service: &str) -> Option<&'static str> {
-        self.own_buckets.get(service).map(|(name, _)| *name)
+        self.own_buckets.get(service).copied()
     }
 
     /// Whether some service finds its own bucket by this name.
     pub(crate) fn is_own_bucket(&self, name: &str) -> bool {
-        self.own_buckets.values().any(|(own, _)| *own == name)
+        self.own_buckets.values().any(|own| *own == name)
     }
 
-    /// The policy for the own bucket of a service.
-    pub(crate) fn own_policy(&self, service: &str) -> BucketPolicy {
-        let needs_strong =
-            self.own_buckets.get(service).is_some_and(|(_, needs)| *needs == Consistency::Linearizable);
-        let preset = if needs_strong { BucketPolicy::strong() } else { BucketPolicy::durable() };
+    /// The policy of a new bucket of a service, if nobody chooses one.
+    ///
+    /// Only a service that asks for quorums gets them. Any other may lose one of two concurrent writes there.
+    pub(crate) fn default_policy(&self, service: &str) -> BucketPolicy {
+        let wants_quorums = self.needs.get(service) == Some(&Consistency::Quorum);
+        let preset = if wants_quorums { BucketPolicy::durable() } else { BucketPolicy::strong() };
         BucketPolicy { service: service.to_owned(), ..preset }
     }
 

@@ -159,18 +159,18 @@ settings! {
         transport: String = "tcp".to_owned(), WORD, "SLIPRING_TRANSPORT";
         /// The number of partitions of a new cluster, as a power of two: 8 means 256 partitions. 1 to 14.
         partition_bits: u8 = 8, number::<u8>(), "SLIPRING_PARTITION_BITS";
-        /// A set of settings for a new cluster, which any other source overrides. redis gives 16 strong databases, in place of a
-        /// Redis server: default_preset = strong and databases = 16. peer-ring, dnd and disperse give the dialect, the ports
-        /// and the buckets of those systems, and the data directory slipring-data-PORT, after the port for peers.
+        /// A set of settings for a new cluster, which any other source overrides. redis names the defaults: 16 strong databases.
+        /// quorum gives a bucket default with quorums, and the cache as database 1. peer-ring, dnd and disperse give the dialect,
+        /// the ports and the buckets of those systems, and the data directory slipring-data-PORT, after the port for peers.
         profile: String = String::new(), WORD, "SLIPRING_PROFILE";
         /// The number of Redis databases that a new cluster reserves, up to 128. At its first use, each gets a bucket like
         /// default. With 0, database 1 is the bucket cache. Counts only on the node that founds the cluster.
-        databases: u32 = 0, number::<u32>(), "SLIPRING_DATABASES";
-        /// The preset of the bucket default in a new cluster: durable, strong for linearizable requests, cache, or everywhere.
-        /// Counts only on the node that founds the cluster.
-        default_preset: String = "durable".to_owned(), WORD, "SLIPRING_DEFAULT_PRESET";
+        databases: u32 = 16, number::<u32>(), "SLIPRING_DATABASES";
+        /// The preset of the bucket default in a new cluster: strong for linearizable requests, durable for quorums, cache, or
+        /// everywhere. Counts only on the node that founds the cluster.
+        default_preset: String = "strong".to_owned(), WORD, "SLIPRING_DEFAULT_PRESET";
         /// The quorum of the bucket default in a new cluster: strict, or sloppy, so that other nodes accept writes for absent
-        /// replicas. sloppy needs default_preset = durable. Counts only on the node that founds the cluster.
+        /// replicas. sloppy implies default_preset = durable. Counts only on the node that founds the cluster.
         default_quorum: String = "strict".to_owned(), WORD, "SLIPRING_DEFAULT_QUORUM";
         /// Give the strong databases of a new cluster leader leases, so that reads need no round trip. The rates of the nodes'
         /// clocks must differ by less than a tenth. Counts only on the node that founds the cluster.

@@ -10,14 +10,20 @@ const PEER_PORT: &str = "{peer_port}";
 const DATA_OF_PORT: (&str, &str) = ("data", "slipring-data-{peer_port}");
 /// The other systems have no Redis port, so their examples do not give each node its own.
 const ANY_REDIS_PORT: (&str, &str) = ("redis_port", "0");
+/// Database 1 is then the bucket `cache`.
+const NO_DATABASES: (&str, &str) = ("databases", "0");
+const QUORUMS: (&str, &str) = ("default_preset", "durable");
 
 /// Each profile, with the names and values of its settings. `peer_port` comes before the values that use it.
 const PROFILES: &[(&str, &[(&str, &str)])] = &[
     ("redis", &[("default_preset", "strong"), ("databases", "16")]),
+    ("quorum", &[QUORUMS, NO_DATABASES]),
     (
         "peer-ring",
         &[
             ("dialect", "peer-ring"),
+            QUORUMS,
+            NO_DATABASES,
             ("http_port", "4444"),
             ("peer_port", "4445"),
             ANY_REDIS_PORT,
@@ -29,6 +35,7 @@ const PROFILES: &[(&str, &[(&str, &str)])] = &[
         &[
             ("dialect", "dnd"),
             ("default_preset", "everywhere"),
+            NO_DATABASES,
             ("http_port", "6000"),
             ("peer_port", "5000"),
             ANY_REDIS_PORT,
@@ -39,6 +46,8 @@ const PROFILES: &[(&str, &[(&str, &str)])] = &[
         "disperse",
         &[
             ("dialect", "disperse"),
+            QUORUMS,
+            NO_DATABASES,
             ("cache_replicas", "all"),
             ("peer_port", "7946"),
             ANY_REDIS_PORT,

@@ -56,6 +56,7 @@ const SUBJECTS: &[(&str, &str)] = &[
     ("sharded-backups", "backup_across_shards"),
     ("imports", "cluster_import export import live_import sentinel_import"),
     ("operator", "operator rewind"),
+    ("defaults", "defaults"),
     (
         "blobs",
         "blob_disks blob_faults blobs credits key_history log_history s3 s3_browser s3_forms s3_input s3_dialects s3_lifecycle s3_programs s3_web",

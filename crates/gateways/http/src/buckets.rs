@@ -20,7 +20,7 @@ use super::policy::{self, Splitting};
 struct Creation {
     /// `{ pattern = "^[a-z0-9_-]{1,64}$" }`
     name: String,
-    /// `{ enum = ["durable", "cache", "everywhere", "strong"] }`
+    /// By default strong, or durable if a field or the service needs quorums. `{ enum = ["durable", "cache", "everywhere", "strong"] }`
     #[serde(default)]
     preset: Option<String>,
     /// The argument of `SELECT` on the Redis port. By default, it exceeds all earlier numbers.
@@ -67,6 +67,13 @@ struct Modification {
 struct Renaming {
     /// The new name. `{ pattern = "^[a-z0-9_-]{1,64}$" }`
     name: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Reservation {
+    /// The number of reserved databases. It never falls. `{ maximum = 128 }`
+    databases: u32,
 }
 
 #[derive(Serialize)]
@@ -161,9 +168,12 @@ pub(super) async fn create(
         .map_err(|error| Failure::invalid(format!("the body must describe a bucket: {error}")))?;
     let name: BucketName =
         creation.name.parse().map_err(|error| Failure::invalid(format!("name: {error}")))?;
-    let base = policy::preset(creation.preset.as_deref().unwrap_or("durable"))?;
     let splitting = Splitting::take(&mut creation.policy)?;
-    let policy = policy::changed(&base, creation.policy)?;
+    // A wrong number of shards is then no error of a quorum bucket.
+    let preset = creation.preset.as_deref().or(creation.policy.contains_key("shards").then_some("strong"));
+    let preset = preset.map(policy::preset).transpose()?;
+    let with_fields = |preset| policy::changed(&preset, creation.policy.clone());
+    let policy = Internals::of(&node).policy_for_creation(&creation.name, preset, &with_fields)?;
     let shard_bytes = splitting.map(|splitting| splitting.shard_bytes(&policy, None)).transpose()?;
     if let Some(number) = creation.number {
         BucketLabels(&node).create(name.clone(), policy.clone(), number).await?;
@@ -293,6 +303,25 @@ pub(super) async fn rename(
     });
     let users_of_old_name = users.map(|(user, _)| user.clone()).collect();
     Ok(Json(RenamedBucket { bucket: describe(&layout, id, entry), users_of_old_name }))
+}
+
+/// Reserves the Redis databases below a number, so that each gets a bucket like default at its first use. Every bucket keeps its number.
+///
+/// # Operation
+/// - Tag: Buckets
+/// - Body [`Reservation`]
+/// - 200: The buckets.
+/// - 409: The number is too high.
+/// - 503: The layout group has no majority.
+pub(super) async fn reserve(
+    State(node): State<Node>,
+    JsonBody(body): JsonBody,
+) -> Result<Json<BucketList>, Failure> {
+    let reservation: Reservation = serde_json::from_slice(&body).map_err(|error| {
+        Failure::invalid(format!("the body must contain the number of databases: {error}"))
+    })?;
+    BucketLabels(&node).reserve(reservation.databases).await?;
+    Ok(list(State(node)).await)
 }
 
 /// Deletes a bucket and all its data.

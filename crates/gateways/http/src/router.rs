@@ -75,7 +75,10 @@ fn http_router(
                 .delete(erased(conversions::cancel)),
         )
         .route("/v1/buckets/{bucket}/rename", post(erased(buckets::rename)))
-        .route("/v1/buckets", get(erased(buckets::list)).post(erased(buckets::create)))
+        .route(
+            "/v1/buckets",
+            get(erased(buckets::list)).post(erased(buckets::create)).patch(erased(buckets::reserve)),
+        )
         .route(
             "/v1/buckets/{bucket}",
             get(erased(buckets::show)).patch(erased(buckets::change)).delete(erased(buckets::delete)),

@@ -314,9 +314,10 @@ enum BucketCommand {
     /// Create a bucket.
     Create {
         name: String,
-        /// The preset for its policy: durable, cache, everywhere (a copy on each node), or strong (linearizable).
-        #[arg(long, default_value = "durable")]
-        preset: String,
+        /// The preset for its policy: strong (linearizable), durable (quorums), cache, or everywhere (a copy on each node). By default
+        /// strong, or durable if a field or the service needs quorums.
+        #[arg(long)]
+        preset: Option<String>,
         /// A field of the policy that differs from the preset, as FIELD=VALUE. May be repeated. Fields: replicas,
         /// read_acks, write_acks, on_conflict (latest, siblings or merge), engine, durability, ttl_ms, on_full (refuse or evict),
         /// max_bytes, consistency (quorum or strong), shards (a number, or auto), shard_bytes, service, scope (local, or global for all clusters of a federation),
@@ -333,6 +334,12 @@ enum BucketCommand {
     Convert(crate::client::Convert),
     /// Rename a bucket. Its data and its number stay, and the rules of users do not change.
     Rename { name: String, new_name: String },
+    /// Reserve Redis databases. Each gets a bucket like default at its first use, and every existing bucket keeps its number.
+    Reserve {
+        /// The number of databases, up to 128. A new cluster has 16.
+        #[arg(value_parser = slipring_client::grammar::number::<u32>())]
+        count: u32,
+    },
     /// List the buckets.
     List,
     /// Change the number of copies of a bucket, so that data begins to move, the memory of a cache, or the reads, the size limit or the splitting of a strong bucket.
@@ -557,13 +564,14 @@ impl BucketCommand {
     fn run(self, client: &Client) -> anyhow::Result<()> {
         match self {
             Self::Create { name, preset, policy, number } => {
-                client.create_bucket(&name, &preset, &policy, number)
+                client.create_bucket(&name, preset.as_deref(), &policy, number)
             }
             Self::Convert(conversion) => conversion.run(client),
             Self::Rename { name, new_name } => client.rename_bucket(&name, &new_name),
             Self::Set { name, replicas, policy, force, waiting } => {
                 client.change_bucket(&name, (replicas, &policy), &force, &waiting)
             }
+            Self::Reserve { count } => client.reserve_databases(count),
             Self::List => client.buckets(),
             Self::Delete { name, yes } => client.delete_bucket(&name, yes),
         }

@@ -187,7 +187,7 @@ impl Client {
     pub(crate) fn create_bucket(
         &self,
         name: &str,
-        preset: &str,
+        preset: Option<&str>,
         policy: &[String],
         number: Option<u32>,
     ) -> anyhow::Result<()> {
@@ -205,6 +205,20 @@ impl Client {
             if at(&made, "/policy/scope") == "global" {
                 explain!("the other clusters of a federation create it too, each with a number of its own");
             }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn reserve_databases(&self, count: u32) -> anyhow::Result<()> {
+        let request = json!({ "databases": count }).to_string();
+        let list = self.ask_json("PATCH", "/v1/buckets", Some(request.as_bytes()))?;
+        if self.is_json {
+            say!("{list}");
+        } else {
+            let reserved = at(&list, "/databases").as_u64().unwrap_or(0);
+            say!(
+                "the cluster reserves {reserved} databases; `slipring bucket list` shows those that have a bucket"
+            );
         }
         Ok(())
     }
@@ -296,7 +310,7 @@ impl Answer {
         let body: Value = serde_json::from_slice(&self.body).unwrap_or_default();
         match at(&body, "/error/message").as_str() {
             Some(message) if self.status == 401 => {
-                format!("{message}; use --user NAME, or --user-token-file FILE")
+                format!("{}; use --user NAME, or --user-token-file FILE", message.trim_end_matches('.'))
             }
             Some(message) => message.to_owned(),
             None => format!(

@@ -51,7 +51,7 @@ impl<'w> Cluster<'w> {
         }
         let buckets = [
             (STRONG, BucketPolicy::strong().with_shards(STRONG_SHARDS)),
-            (CONVERTED, BucketPolicy::durable()),
+            (CONVERTED, crate::history::buffered()),
         ];
         for (name, policy) in buckets {
             let command = Command::CreateBucket { name: name.parse().expect("the name is valid"), policy };

@@ -102,7 +102,7 @@ fn begin_purge(cluster: &mut Cluster<'_>) -> Result<(), Violation> {
 fn begin_conversion(cluster: &mut Cluster<'_>) -> Result<(), Violation> {
     let layout = cluster.layout();
     let (source, entry) = layout.bucket_named(CONVERTED).expect("it keeps its name");
-    let policy = if entry.policy.is_strong() { BucketPolicy::durable() } else { BucketPolicy::strong() };
+    let policy = if entry.policy.is_strong() { crate::history::buffered() } else { BucketPolicy::strong() };
     let host = cluster.any_host();
     let begun =
         cluster.ask(host, |node| async move { BucketConversions(&node).begin(source, policy).await })?;

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use slipring_kv::{Expiry, Request};
-use slipring_model::bucket::Durability;
 use slipring_model::{BucketId, BucketPolicy, Bug, Error, Position};
 use slipring_node::Node;
 use slipring_ring::Command;
@@ -292,7 +291,7 @@ fn node(clusters: &Clusters<'_>, host: usize) -> Result<Node, Violation> {
 
 /// Hosts lose power, so each write is synced.
 pub(super) fn creation() -> Command {
-    let policy = BucketPolicy { durability: Durability::Fsync, ..BucketPolicy::durable() }.global();
+    let policy = BucketPolicy::durable().global();
     Command::CreateBucket { name: BUCKET.parse().expect("a name"), policy }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use slipring_model::{BucketPolicy, Error};
+use slipring_model::Error;
 use slipring_node::Node;
 use slipring_ring::Command;
 use slipring_security::{Credentials, Secret, Token};
@@ -110,7 +110,7 @@ fn refuse_uncertified(world: &mut World, host: usize) -> Result<(), Violation> {
         client.perform(BucketKind::Cache, NAME.to_owned(), set, true).await;
         let name = NAME.parse().expect("the name is valid");
         // The layouts of the others show the outcome.
-        let _ = member.propose(Command::CreateBucket { name, policy: BucketPolicy::durable() }).await;
+        let _ = member.propose(Command::CreateBucket { name, policy: crate::history::buffered() }).await;
     });
     world.run_for(UNCERTIFIED_MS)?;
     for other in others {

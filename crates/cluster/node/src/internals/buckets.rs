@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use slipring_accounts::{Right, check};
 use slipring_model::bucket::{Durability, ReadMode, SizeLimit};
-use slipring_model::{BucketId, Error, Position, record_name};
+use slipring_model::{BucketId, BucketPolicy, Error, Position, record_name};
 use slipring_replica::KeyTotals;
 use slipring_requests::{CallOptions, Region, ShardLeaders};
 use slipring_ring::{Amendment, Applied, Proposal};
@@ -14,6 +14,40 @@ use super::Internals;
 use crate::history::Edit;
 
 impl<'n> Internals<'n> {
+    /// The policy for a request that creates a bucket. `with_fields` applies the fields of the request to a preset, and validates them.
+    ///
+    /// Without a preset, the bucket is strong unless its fields or its service need quorums. Programs repeat a creation at each
+    /// start, so a bucket that exists decides what the request leaves open: its kind, and whether it syncs.
+    ///
+    /// # Errors
+    /// Those of `with_fields`.
+    pub fn policy_for_creation<E>(
+        self,
+        name: &str,
+        preset: Option<BucketPolicy>,
+        with_fields: &dyn Fn(BucketPolicy) -> Result<BucketPolicy, E>,
+    ) -> Result<BucketPolicy, E> {
+        let is_open = preset.is_none();
+        let preset = preset.unwrap_or_else(BucketPolicy::durable);
+        let strong = if is_open { with_fields(BucketPolicy::strong()).ok() } else { None };
+        let buffered = with_fields(preset.clone().with_durability(Durability::Buffered)).ok();
+        let named = with_fields(preset);
+        if let Some((_, existing)) = self.node.layout().bucket_named(name)
+            && [strong.as_ref(), buffered.as_ref(), named.as_ref().ok()].contains(&Some(&existing.policy))
+        {
+            return Ok(existing.policy.clone());
+        }
+        match strong {
+            Some(strong)
+                if named.is_err()
+                    || self.node.running.services.default_policy(&strong.service).is_strong() =>
+            {
+                Ok(strong)
+            }
+            _ => named,
+        }
+    }
+
     /// The totals of this node's replica of the shard with a position, including expired keys.
     #[must_use]
     pub fn shard_totals(self, bucket: BucketId, position: Position) -> Option<KeyTotals> {

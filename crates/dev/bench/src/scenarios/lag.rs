@@ -38,7 +38,7 @@ type Marker = (String, Instant);
 pub(crate) fn measure(server: &mut Server, writes_per_second: u32, size: Size) -> Result<Figures> {
     let processes = &server.processes;
     let (home, others) = server.regions.split_first().context("a federation has clusters")?;
-    home.command(&["bucket", "create", BUCKET, "--set", "scope=global"])?;
+    home.command(&["bucket", "create", BUCKET, "--set", "scope=global", "--set", "durability=buffered"])?;
     let (mut markers, readers) = connect_when_linked(home, others)?;
     let writers =
         home.nodes.iter().cycle().take(WRITERS as usize).map(connect).collect::<Result<Vec<_>>>()?;

@@ -105,7 +105,7 @@ impl Server {
         match self.setup.storage {
             Storage::Strong => flags.extend(["--default-preset", "strong"]),
             Storage::LeasedStrong => flags.extend(["--default-preset", "strong", "--lease-reads"]),
-            _ => {}
+            _ => flags.extend(["--default-preset", "durable", "--databases", "0"]),
         }
         if self.setup.access == Access::S3 {
             flags.extend(["--s3-port", "0"]);
@@ -168,7 +168,20 @@ fn command_line(server: &mut Server) -> Result<Vec<String>> {
 /// Returns the argument of `SELECT`.
 fn prepare_bucket(server: &Server) -> Result<u16> {
     match server.setup.storage {
-        Storage::Quorum => Ok(0),
+        Storage::Quorum => {
+            // Its peer does not sync each write either.
+            if nodes::http(server.first_node()?.http, "/v1/buckets/default")?.contains("fsync") {
+                server.command(&[
+                    "bucket",
+                    "convert",
+                    "default",
+                    "--set",
+                    "durability=buffered",
+                    "--wait",
+                ])?;
+            }
+            Ok(0)
+        }
         Storage::Cache => Ok(1),
         Storage::Strong | Storage::LeasedStrong => server.wait_for_voters("default", 1).map(|()| 0),
         Storage::Memory => create_bucket(server, "durable", &["engine=memory", "durability=none"]),
@@ -179,7 +192,7 @@ fn prepare_bucket(server: &Server) -> Result<u16> {
             server.wait_for_voters(BUCKET, 1)?;
             Ok(number)
         }
-        Storage::SloppyQuorum => create_bucket(server, "durable", &["quorum=sloppy"]),
+        Storage::SloppyQuorum => create_bucket(server, "durable", &["quorum=sloppy", "durability=buffered"]),
         Storage::SyncedQuorum => create_bucket(server, "durable", &["durability=fsync"]),
         Storage::Sharded(shards) => {
             let setting = format!("shards={shards}");

@@ -6,7 +6,7 @@ use slipring_model::bucket::{
     BucketScope, Durability, EngineKind, Eviction, LimitScope, OnConflict, OnFull, QuorumMode, ReadMode,
 };
 use slipring_model::{BucketName, BucketPolicy, limits};
-use slipring_node::{Force, Node};
+use slipring_node::{Force, Internals, Node};
 use slipring_ring::{Applied, Changes, Command, Spread};
 use tonic::{Request, Response, Status};
 
@@ -31,10 +31,15 @@ impl v1::BucketsService for Buckets {
         let deadline = Deadline::of(request.metadata())?;
         let request = request.into_inner();
         let name = name_of(&request.name)?;
-        let preset = if request.preset.is_empty() { "durable" } else { &request.preset };
-        let preset = BucketPolicy::preset(preset)
-            .ok_or_else(|| invalid("there is no such preset; choose durable, cache, everywhere or strong"))?;
-        let policy = policy_of(preset, request.policy.unwrap_or_default())?;
+        let fields = request.policy.unwrap_or_default();
+        let unknown = || invalid("there is no such preset; choose strong, durable, cache or everywhere");
+        let preset = match request.preset.as_str() {
+            // A wrong number of shards is then no error of a quorum bucket.
+            "" => fields.shards.map(|_| BucketPolicy::strong()),
+            name => Some(BucketPolicy::preset(name).ok_or_else(unknown)?),
+        };
+        let with_fields = |preset| policy_of(preset, fields.clone());
+        let policy = Internals::of(&self.0).policy_for_creation(&request.name, preset, &with_fields)?;
         let command = Command::CreateBucket { name: name.clone(), policy: policy.clone() };
         let applied = deadline.within(self.0.propose(command), UNKNOWN, LATE).await?;
         match applied.map_err(proposal_failed)? {

@@ -72,7 +72,10 @@ pub(crate) fn check(layout: &Layout, number: u32) -> Result<(), String> {
     if number < layout.databases().count() || layout.bucket_of_database(number).is_some() {
         Ok(())
     } else if number < count(layout) {
-        Err(format!("{OUT_OF_RANGE}; {}, or found the cluster with `--profile redis`", remedy(number)))
+        Err(format!(
+            "{OUT_OF_RANGE}; {}, or reserve more databases with `slipring bucket reserve`",
+            remedy(number)
+        ))
     } else {
         Err(OUT_OF_RANGE.to_owned())
     }

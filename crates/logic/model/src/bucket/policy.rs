@@ -71,7 +71,7 @@ pub struct BucketPolicy {
 }
 
 impl BucketPolicy {
-    /// The default: three copies on disk, and majorities.
+    /// Three copies on disk, and majorities. Each copy forces a write to disk before it acknowledges it.
     #[must_use]
     pub fn durable() -> Self {
         Self {
@@ -85,7 +85,7 @@ impl BucketPolicy {
             quorum_mode: QuorumMode::Strict,
             reads: ReadMode::Quorum,
             engine: EngineKind::Disk,
-            durability: Durability::Buffered,
+            durability: Durability::Fsync,
             ttl_ms: None,
             on_full: OnFull::Refuse,
             max_bytes: None,
@@ -114,10 +114,10 @@ impl BucketPolicy {
         Self { replicas: ON_ALL_NODES, read_acks: Some(1), write_acks: Some(1), ..Self::durable() }
     }
 
-    /// One Raft group of three replicas, which force each write to disk.
+    /// The default: one Raft group of three replicas, which force each write to disk.
     #[must_use]
     pub fn strong() -> Self {
-        Self { shards: Some(1), durability: Durability::Fsync, ..Self::durable() }
+        Self { shards: Some(1), ..Self::durable() }
     }
 
     /// The preset with this name: `durable`, `cache`, `everywhere` or `strong`.

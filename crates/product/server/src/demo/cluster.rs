@@ -168,6 +168,7 @@ impl Cluster {
             "SLIPRING_TOKEN",
             "SLIPRING_TOKEN_FILE",
             "SLIPRING_DEFAULT_PRESET",
+            "SLIPRING_PROFILE",
             "SLIPRING_REGION",
         ] {
             command.env_remove(variable);

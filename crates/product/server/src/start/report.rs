@@ -58,12 +58,11 @@ fn note_ignored_preset(settings: &Settings, node: &Node) {
     let is_set = settings.is_set("default_preset");
     let layout = node.layout();
     let reserved = layout.databases().count();
-    if settings.databases > reserved {
+    if settings.is_set("databases") && settings.databases > reserved {
         tracing::warn!(
-            "databases = {} has no effect, because the cluster exists, and reserves {reserved}; add a database: slipring \
-             bucket create NAME --preset {} --number N",
-            settings.databases,
-            settings.default_preset
+            "databases = {wanted} has no effect, because the cluster exists, and reserves {reserved}; change that: slipring \
+             bucket reserve {wanted}",
+            wanted = settings.databases
         );
     }
     let is_strict = layout.bucket_named("default").is_some_and(|(_, entry)| !entry.policy.is_sloppy());

@@ -69,7 +69,7 @@ pub struct CreateBucketRequest {
     /// 1 to 64 characters from a-z, 0-9, '-' and '_'.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// `durable`, `cache`, `everywhere` or `strong`. Empty means `durable`.
+    /// `durable`, `cache`, `everywhere` or `strong`. Empty means `strong`, or `durable` if a field or the service needs quorums.
     #[prost(string, tag = "2")]
     pub preset: ::prost::alloc::string::String,
     /// The fields that differ from the preset.

@@ -10,7 +10,7 @@ from botocore.auth import S3SigV4QueryAuth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from s3 import Port, content, keys, refusal, serving
+from s3 import refusal, serving
 from s3_web import FORM_TYPE, form_body, public_policy, require_signatures
 
 MINIMUM_SIZE = "x-amz-transition-default-minimum-object-size"
@@ -99,22 +99,3 @@ def test_header_may_repeat_a_parameter_of_a_signed_url(port, bucket, signs_heade
         assert port.send("PUT", request.url, b"other", fields | headers).status == 403
     stored = port.s3.get_object(Bucket=bucket, Key="k")
     assert (stored["Body"].read(), stored["Metadata"]) == (b"v", {"by": "ada"})
-
-
-def test_host_that_is_named_like_a_bucket_serves_requests_that_cannot_mean_it(port, bucket):
-    namesake = port.new_bucket()
-    host = {"host": f"{namesake}.example.test"}
-    limited = Port(port.node, port.create_key("default", "--bucket", bucket))
-    assert limited.ask("PUT", f"/{bucket}/limited", b"v", host).status == 200
-    assert port.send("PUT", f"/{bucket}/old", b"v", host | version_2(port, "PUT", f"/{bucket}/old")).status == 200
-    assert b"<Key>old<" in port.ask("GET", f"/{bucket}?list-type=2", headers=host).body
-
-    # A client that means the key BUCKET/old in the namesake sends exactly these requests.
-    for reply in (
-        port.ask("PUT", f"/{bucket}/old", b"other", host),
-        port.ask("DELETE", f"/{bucket}?tagging", headers=host),
-        port.send("DELETE", f"/{bucket}/old", headers=host | version_2(port, "DELETE", f"/{namesake}/{bucket}/old")),
-    ):
-        assert reply.status == 400 and b"--s3-domain" in reply.body
-    assert (keys(port.s3, bucket), keys(port.s3, namesake)) == (["limited", "old"], [])
-    assert content(port.s3, bucket, "old") == b"v"

@@ -76,11 +76,15 @@ def test_bucket_in_an_unknown_host_name_is_rejected(open_port):
         (f"{bucket}.node.test", "PUT", f"/{bucket}/k", b"v"),
         ("misspelled.node.test", "PUT", f"/{bucket}/k", b"v"),
         (f"{bucket}.localhost", "DELETE", f"/{bucket}", b""),
-        ("missing.proxy.test", "PUT", "/photo", b"a photo"),
-        ("missing.proxy.test", "PUT", "/photo?x-id=PutObject", b""),
-        ("missing.proxy.test", "DELETE", f"/{bucket}?x-id=DeleteObject", b""),
-        ("missing.proxy.test", "GET", "/?list-type=2", b""),
-        ("missing.proxy.test", "PUT", "/", b""),
+        (f"{bucket}.proxy.test", "PUT", f"/{bucket}/k", b"v"),
+        ("missing.proxy.test", "PUT", f"/{bucket}/k", b"v"),
+        ("s3.proxy.test", "PUT", f"/{bucket}/k", b"v"),
+        # A proxy has replaced the host name that contained the bucket.
+        ("node.test", "PUT", "/photo", b"a photo"),
+        ("node.test", "PUT", "/photo?x-id=PutObject", b""),
+        ("node.test", "DELETE", f"/{bucket}?x-id=DeleteObject", b""),
+        ("node.test", "GET", "/?list-type=2", b""),
+        ("node.test", "PUT", "/", b""),
     ]:
         reply = open_port.ask(method, target, body, {"host": host})
         assert reply.status == 400 and b"--s3-domain" in reply.body, (host, target)
@@ -88,11 +92,10 @@ def test_bucket_in_an_unknown_host_name_is_rejected(open_port):
     assert open_port.ask("GET", "/photo").code == "NoSuchBucket"
 
 
-def test_path_style_works_through_a_proxy_without_a_domain(open_port):
+def test_known_hosts_are_path_style_without_a_domain(open_port):
     bucket = open_port.new_bucket()
     assert open_port.ask("PUT", f"/{bucket}/k", b"v").status == 200
-    assert open_port.ask("PUT", "/s3").status == 200
-    for host in ("s3.localhost", "s3.node.test", "s3.proxy.test", "store.localhost", f"{bucket}.proxy.test"):
+    for host in ("localhost", "node.test", "store"):
         assert open_port.ask("GET", f"/{bucket}/k", headers={"host": host}).body == b"v", host
 
 

@@ -1,14 +1,13 @@
 //! Whether the host name or the path of a request contains its bucket.
 //!
-//! A request does not say which style it uses, and the wrong guess reaches another bucket. So only a configured domain selects
-//! the virtual-hosted style, and a host name that looks like that style without such a domain is rejected, unless the
-//! rest of the request shows that its bucket is in the path.
+//! A request does not say which style it uses, and the wrong guess reaches another object. So only a configured domain selects
+//! the virtual-hosted style, and a host name that could contain a bucket is rejected unless the node knows it.
 
 use std::net::Ipv4Addr;
 
 use http::request::Parts;
 
-use crate::error::{Code, Error, Result};
+use crate::error::{Code, Result};
 use crate::target::Target;
 use crate::text::header;
 
@@ -19,16 +18,8 @@ pub struct Addressing {
     node_names: Vec<String>,
 }
 
-/// A host name that begins with the name of a bucket, although the request was read as path-style.
-pub(crate) struct Doubt {
-    pub(crate) bucket: String,
-    /// The response, unless the signature or the operation rules that bucket out.
-    pub(crate) rejection: Error,
-}
-
 enum Style<'h> {
     Path,
-    Doubtful(Doubt),
     VirtualHosted { bucket: &'h str },
 }
 
@@ -39,29 +30,21 @@ impl Addressing {
         Self { domains, node_names }
     }
 
-    pub(crate) fn target(
-        &self,
-        head: &Parts,
-        is_bucket: &dyn Fn(&str) -> bool,
-    ) -> Result<(Target, Option<Doubt>)> {
+    pub(crate) fn target(&self, head: &Parts) -> Result<Target> {
         let path = head.uri.path();
         let query = head.uri.query().unwrap_or_default();
         let host = host_name(head)?;
-        match self.style(&host, path, is_bucket)? {
+        match self.style(&host)? {
             Style::VirtualHosted { bucket } => {
                 let key = path.strip_prefix('/').unwrap_or(path);
                 let target = Target::read(&format!("/{bucket}/{key}"), query)?;
-                Ok((Target { is_virtual_hosted: true, ..target }, None))
+                Ok(Target { is_virtual_hosted: true, ..target })
             }
-            Style::Path => Ok((Target::read(path, query)?, None)),
-            Style::Doubtful(doubt) => match Target::read(path, query) {
-                Ok(target) => Ok((target, Some(doubt))),
-                Err(_) => Err(doubt.rejection),
-            },
+            Style::Path => Target::read(path, query),
         }
     }
 
-    fn style<'h>(&self, host: &'h str, path: &str, is_bucket: &dyn Fn(&str) -> bool) -> Result<Style<'h>> {
+    fn style<'h>(&self, host: &'h str) -> Result<Style<'h>> {
         let is_among = |names: &[String], name: &str| names.iter().any(|known| known == name);
         let Some((label, parent)) = host.split_once('.') else { return Ok(Style::Path) };
         if host.parse::<Ipv4Addr>().is_ok() || is_among(&self.domains, host) {
@@ -76,36 +59,14 @@ impl Addressing {
             }
             return Ok(Style::VirtualHosted { bucket: label });
         }
-        let looks_virtual = if parent.parse::<Ipv4Addr>().is_ok() {
-            true
-        } else if !is_hostable(label) {
-            // Otherwise, whoever creates the bucket `s3` would lock out all clients of `s3.example.com`.
-            false
-        } else if is_among(&self.node_names, parent) {
-            // The parent is an endpoint, so an unknown label is a misspelled bucket. But all local proxies share `localhost`.
-            parent != "localhost" || is_bucket(label)
-        } else {
-            // A proxy may be named after its bucket, as in `backups.example.com/backups`.
-            is_bucket(label) && path.split('/').nth(1) != Some(label)
-        };
-        if is_among(&self.node_names, host) || self.domains.is_empty() && !looks_virtual {
+        if is_among(&self.node_names, host) {
             return Ok(Style::Path);
         }
-        let rejection = Code::InvalidRequest.because(format!(
+        Err(Code::InvalidRequest.because(format!(
             "the host name {host:.253} matches no S3 domain of this node; nothing was changed. If {label:.63} is the bucket, \
-             start the node with --s3-domain {parent:.253}, or turn on path-style addressing in the client. Otherwise start it \
-             with --s3-domain {host:.253}"
-        ));
-        if self.domains.is_empty() && is_bucket(label) {
-            return Ok(Style::Doubtful(Doubt { bucket: label.to_owned(), rejection }));
-        }
-        Err(rejection)
+             start the node with --s3-domain {parent:.253}. Otherwise start it with --s3-domain {host:.253}"
+        )))
     }
-}
-
-/// Whether clients put a bucket of this name into the host. For names that break Amazon's rules, they use the path.
-fn is_hostable(label: &str) -> bool {
-    label.len() >= 3 && !label.contains('_')
 }
 
 /// The host of a request in lower case and without its port. For an IPv6 address, it is a fragment without a dot.
@@ -133,10 +94,8 @@ mod tests {
             Addressing::new(domains.iter().map(ToString::to_string).collect(), vec!["node.test".to_owned()]);
         let (head, ()) =
             http::Request::get("/a/b").header("host", host).body(()).expect("a request").into_parts();
-        let (target, doubt) = addressing
-            .target(&head, &|name| ["photos", "node", "10", "s3", "my_files"].contains(&name))
-            .ok()?;
-        doubt.is_none().then(|| format!("{} {}", target.bucket, target.key))
+        let target = addressing.target(&head).ok()?;
+        Some(format!("{} {}", target.bucket, target.key))
     }
 
     #[test]
@@ -154,11 +113,11 @@ mod tests {
     }
 
     #[test]
-    fn likely_bucket_is_rejected_without_a_domain() {
-        for host in ["proxy.example", "s3.node.test", "s3.example", "my_files.example"] {
+    fn unknown_host_is_rejected_without_a_domain() {
+        for host in ["node.test", "localhost:9000", "10.0.0.1"] {
             assert_eq!(resolve(&[], host).as_deref(), Some("a b"), "{host}");
         }
-        for host in ["photos.proxy.example", "photos.node.test", "fotos.node.test", "missing.10.0.0.1"] {
+        for host in ["s3.example", "a.s3.example", "photos.node.test", "a.localhost", "photos.10.0.0.1"] {
             assert_eq!(resolve(&[], host), None, "{host}");
         }
     }

@@ -8,11 +8,11 @@ use http::request::Parts;
 use http::{HeaderMap, Method, Request};
 use slipring_blobs::{BlobBucket, Blobs};
 use slipring_http::{Client, Protocol};
-use slipring_node::accounts::{Caller, with_caller, with_caller_now};
+use slipring_node::accounts::with_caller;
 use slipring_node::{Internals, Node};
 
 use crate::addressing::Addressing;
-use crate::call::{Access, Call, check_use};
+use crate::call::{Access, Call};
 use crate::cors::Admission;
 use crate::error::{Code, Result};
 use crate::form::Form;
@@ -21,7 +21,6 @@ use crate::metrics::{self, Metrics};
 use crate::operation::Operation;
 use crate::request_body::RequestBody;
 use crate::response::Response;
-use crate::signature::ChunkSigner;
 use crate::text::header;
 use crate::{acl, attributes, buckets, deletion, download, listing, multipart, settings, upload};
 
@@ -86,12 +85,10 @@ impl Gateway {
             internals.check_not_stalled(internals.stalls().count())?;
         }
         let blobs = Blobs::of(node)?;
-        let (target, doubt) = self.addressing.target(&head, &|name| blobs.bucket(name).is_some())?;
+        let target = self.addressing.target(&head)?;
         let bucket = blobs.bucket(&target.bucket);
         if head.method == Method::OPTIONS {
-            // A preflight has no effect, so a doubt can wait for the request that follows it.
-            let admitted = preflight(bucket.as_ref(), &head.headers).await;
-            *admission = Some(admitted.map_err(|error| doubt.map_or(error, |doubt| doubt.rejection))?);
+            *admission = Some(preflight(bucket.as_ref(), &head.headers).await?);
             return Ok(Response::ok());
         }
         if let Some((bucket, origin)) = bucket.as_ref().zip(header(&head.headers, "origin")) {
@@ -106,18 +103,8 @@ impl Gateway {
             bucket: bucket.as_ref(),
             is_page_admitted: admission.is_some(),
         };
-        let signature = login.by_signature(&mut head);
-        let operation = Operation::of(&head.method, &target, &head.headers);
-        if let Some(doubt) = doubt {
-            let in_host = blobs.bucket(&doubt.bucket);
-            let is_path_style = operation.as_ref().is_ok_and(|operation| operation.fits_only_buckets())
-                || matches!(&signature, Ok((Some(caller), signer)) if rules_out(in_host.as_ref(), caller, signer.as_ref()));
-            if !is_path_style {
-                return Err(doubt.rejection);
-            }
-        }
-        let (mut signed, signer) = signature?;
-        let operation = operation?;
+        let (mut signed, signer) = login.by_signature(&mut head)?;
+        let operation = Operation::of(&head.method, &target, &head.headers)?;
         let mut form = None;
         if operation == Operation::PostObject {
             if signed.is_some() {
@@ -136,13 +123,6 @@ impl Gateway {
         let call = Call { blobs, access, target, headers: head.headers, body, signer, is_tls: client.is_tls };
         with_caller(caller, run(operation, call, form)).await
     }
-}
-
-/// Whether a valid signature shows that its request is not for the bucket in the host name.
-fn rules_out(in_host: Option<&BlobBucket>, caller: &Caller, signer: Option<&ChunkSigner>) -> bool {
-    // Only version 4 signs chunks. It signs both styles alike, whereas version 2 signs the name of the bucket.
-    signer.is_none()
-        || in_host.is_some_and(|bucket| with_caller_now(caller, || check_use(bucket.id()).is_err()))
 }
 
 /// Answers a browser that asks whether a page may send a request. It has no login, so it does not learn whether the bucket exists.

@@ -126,24 +126,6 @@ impl Operation {
         check_headers(headers).map(|()| operation)
     }
 
-    /// Whether the request would be invalid if the bucket in its path were the key of an object.
-    pub(crate) fn fits_only_buckets(self) -> bool {
-        match self {
-            Self::GetBucketSetting(setting)
-            | Self::PutBucketSetting(setting)
-            | Self::DeleteBucketSetting(setting) => setting != Setting::Tagging,
-            Self::GetBucketLocation
-            | Self::GetBucketVersioning
-            | Self::GetBucketPolicyStatus
-            | Self::ListObjectVersions
-            | Self::ListObjectsV2
-            | Self::ListMultipartUploads
-            | Self::DeleteObjects
-            | Self::PostObject => true,
-            _ => false,
-        }
-    }
-
     fn of_bucket(method: &Method, selector: Option<&str>, target: &Target) -> Option<Self> {
         Some(match (method.as_str(), selector) {
             ("GET", None) if target.get("list-type") == Some("2") => Self::ListObjectsV2,

@@ -143,21 +143,23 @@ def test_cors_rules_admit_only_their_pages(port, bucket):
     assert preflight().code == "AccessForbidden"
 
 
-def test_page_without_a_signature_stays_in_its_bucket(open_port):
+def test_cors_rule_grants_no_permission(open_port):
     bucket = open_port.new_bucket()
-    private = open_port.new_bucket()
-    open_port.s3.put_object(Bucket=private, Key="k", Body=b"private")
-    allow_origin(open_port, bucket, PAGE)
-    assert open_port.send("PUT", f"/{bucket}/k", b"v", {"origin": PAGE}).status == 200
+    open_port.s3.put_object(Bucket=bucket, Key="k", Body=b"private")
+    allow_origin(open_port, bucket, "*", AllowedMethods=["GET", "PUT", "POST", "DELETE"])
     for method, target, body, headers in [
-        ("GET", f"/{private}/k", b"", {}),
-        ("POST", f"/{private}", form_body({"key": "k"}, b"x"), FORM_TYPE),
+        ("GET", f"/{bucket}/k", b"", {}),
+        ("GET", f"/{bucket}?list-type=2", b"", {}),
+        ("PUT", f"/{bucket}/k", b"other", {}),
+        ("POST", f"/{bucket}", form_body({"key": "k"}, b"other"), FORM_TYPE),
         ("DELETE", f"/{bucket}/k", b"", {}),
-        ("GET", f"/{bucket}/k", b"", {"host": "a.example"}),
-        ("PUT", f"/{bucket}/k", b"", {"x-amz-copy-source": f"{private}/k"}),
         ("PUT", f"/{bucket}?policy", public_policy(bucket), {}),
     ]:
-        assert open_port.send(method, target, body, headers | {"origin": PAGE}).code == "AccessDenied", target
+        reply = open_port.send(method, target, body, headers | {"origin": PAGE})
+        assert reply.code == "AccessDenied" and "access-control-allow-origin" in reply.headers, (method, target)
+    assert open_port.ask("GET", f"/{bucket}/k", headers={"origin": PAGE}).body == b"private"
+    open_port.s3.put_bucket_policy(Bucket=bucket, Policy=public_policy(bucket))
+    assert open_port.send("GET", f"/{bucket}/k", headers={"origin": PAGE}).body == b"private"
 
 
 def test_policy_publishes_a_prefix_and_nothing_else(port, bucket):

@@ -96,13 +96,7 @@ impl Gateway {
         }
         // The revision is read first, so that a change during the login leads to another check.
         let revision = internals.accounts().revision();
-        let login = Login {
-            node,
-            client: &client,
-            target: &target,
-            bucket: bucket.as_ref(),
-            is_page_admitted: admission.is_some(),
-        };
+        let login = Login { node, client: &client, target: &target, bucket: bucket.as_ref() };
         let (mut signed, signer) = login.by_signature(&mut head)?;
         let operation = Operation::of(&head.method, &target, &head.headers)?;
         let mut form = None;

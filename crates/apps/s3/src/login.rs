@@ -3,6 +3,8 @@
 //! - A signed request or form runs for the user of its access key.
 //! - One without a signature runs for the user `default`, if that needs no password, and if no foreign page can have sent it.
 //! - If neither may do it, the policy of the bucket may allow a read for everyone.
+//!
+//! A CORS rule grants no permission. It only lets a browser send a request, and show the response to its page.
 
 use http::request::Parts;
 use slipring_blobs::BlobBucket;
@@ -23,8 +25,6 @@ pub(crate) struct Login<'r> {
     pub(crate) target: &'r Target,
     /// The bucket of the target, if it exists.
     pub(crate) bucket: Option<&'r BlobBucket>,
-    /// Whether a CORS rule of the bucket admits the page that has sent the request.
-    pub(crate) is_page_admitted: bool,
 }
 
 impl Login<'_> {
@@ -49,7 +49,7 @@ impl Login<'_> {
 
     pub(crate) async fn caller(&self, signed: Option<Caller>, operation: Operation) -> Result<Caller> {
         use Operation as O;
-        let own = signed.map_or_else(|| self.anonymous(operation), Ok);
+        let own = signed.map_or_else(|| self.anonymous(), Ok);
         let Some(bucket) = self.bucket else { return own };
         let key = [(self.target.key.as_bytes(), KeyUse::READS)];
         let (right, keys) = match operation {
@@ -73,7 +73,7 @@ impl Login<'_> {
         if is_public { Ok(Caller::public(&self.client.address.to_string())) } else { own }
     }
 
-    fn anonymous(&self, operation: Operation) -> Result<Caller> {
+    fn anonymous(&self) -> Result<Caller> {
         let Some(caller) = Internals::of(self.node).accounts().anonymous(&self.client.address.to_string())
         else {
             return Err(Code::AccessDenied
@@ -81,12 +81,8 @@ impl Login<'_> {
         };
         let reason = match self.client.suspicion {
             None => return Ok(caller),
-            Some(Foreign::Page) if self.is_page_admitted && stays_among_objects(operation) => {
-                return Ok(caller);
-            }
             Some(Foreign::Page) => {
-                "the request comes from a web page of another origin; sign it, or let a policy or a CORS rule of the bucket \
-                 allow it"
+                "the request comes from a web page of another origin; sign it, or let a policy of the bucket allow the read"
             }
             Some(foreign) => foreign.message(),
         };
@@ -106,29 +102,4 @@ impl Login<'_> {
                 .because("the signature is wrong; check the secret of the key, and that no proxy changes the host or the path")),
         }
     }
-}
-
-/// A CORS rule opens the objects of one bucket. A copy could read other buckets, and a setting could widen the rule.
-fn stays_among_objects(operation: Operation) -> bool {
-    use Operation as O;
-    matches!(
-        operation,
-        O::GetObject
-            | O::HeadObject
-            | O::GetObjectAcl
-            | O::GetObjectAttributes
-            | O::GetObjectTagging
-            | O::PutObject
-            | O::PostObject
-            | O::PutObjectTagging
-            | O::DeleteObject
-            | O::DeleteObjectTagging
-            | O::ListObjects
-            | O::ListObjectsV2
-            | O::CreateMultipartUpload
-            | O::UploadPart
-            | O::ListParts
-            | O::CompleteMultipartUpload
-            | O::AbortMultipartUpload
-    )
 }

@@ -53,7 +53,7 @@ def founding_token():
 
 
 def slipring_commands(host, security):
-    flags = f"--profile redis --redeliver-pops --sentinel-port {SENTINEL_PORT} --sentinel-roles --bind {host}".split()
+    flags = f"--profile redis --redeliver-pops --sentinel-port {SENTINEL_PORT} --bind {host}".split()
     if security.password:
         pathlib.Path("..", host, "password").write_text(security.password)
         flags += ["--initial-password-file", "password"]

@@ -52,15 +52,15 @@ def nodes(cluster):
 
 
 @pytest.fixture(scope="module")
-def cluster_with_roles():
-    flags = ("--profile", "redis", "--sentinel-port", "0", "--sentinel-roles", "--sentinel-master", "mymaster,jobs")
+def cluster_with_two_names():
+    flags = ("--profile", "redis", "--sentinel-port", "0", "--sentinel-master", "mymaster,jobs")
     with closing(Cluster(3, flags)) as cluster:
         yield cluster
 
 
 @pytest.fixture
-def nodes_with_roles(cluster_with_roles):
-    return settled(cluster_with_roles)
+def nodes_with_two_names(cluster_with_two_names):
+    return settled(cluster_with_two_names)
 
 
 def settled(cluster):
@@ -304,14 +304,15 @@ def roles(node):
     return ask(node.redis_port, "ROLE")[0].decode(), info["role"], fields(ask(node.redis_port, "HELLO"))["role"]
 
 
-def test_each_node_is_a_master_by_default(nodes):
-    assert [roles(node) for node in nodes] == [("master",) * 3] * 3
+def test_each_node_is_a_master_without_a_sentinel_port():
+    with closing(Cluster(2)) as cluster:
+        assert [roles(node) for node in cluster.nodes] == [("master",) * 3] * 2
 
 
-def test_roles_agree_with_sentinel(nodes_with_roles):
-    master, *replicas = nodes_with_roles
+def test_roles_agree_with_sentinel(nodes):
+    master, *replicas = nodes
     is_replica = ("slave", "slave", "replica")
-    assert [roles(node) for node in nodes_with_roles] == [("master",) * 3, is_replica, is_replica]
+    assert [roles(node) for node in nodes] == [("master",) * 3, is_replica, is_replica]
     ports = {node.redis_port for node in replicas}
     assert {int(port) for _, port, _ in ask(master.redis_port, "ROLE")[2]} == ports
     info = redis.Redis(port=master.redis_port).info("replication")
@@ -383,8 +384,8 @@ def test_stopping_node_serves_until_its_clients_can_have_left(nodes, place, even
     assert ask(other.redis_port, "GET", "during the stop") == b"%d" % place
 
 
-def test_temporary_master_sends_its_clients_back(nodes_with_roles):
-    master, *replicas = nodes_with_roles
+def test_temporary_master_sends_its_clients_back(nodes):
+    master, *replicas = nodes
     master.kill()
     wait_until("a replica accepts writes", lambda: ask(replicas[0].redis_port, "SET", "a", 1) == OK)
     [successor] = wait_until("it is the master", lambda: [node for node in replicas if roles(node)[0] == "master"])
@@ -394,8 +395,8 @@ def test_temporary_master_sends_its_clients_back(nodes_with_roles):
             idle.read()
 
 
-def test_temporary_master_that_no_client_has_asked_sends_its_clients_back(nodes_with_roles):
-    master, *replicas = nodes_with_roles
+def test_temporary_master_that_no_client_has_asked_sends_its_clients_back(nodes):
+    master, *replicas = nodes
     first = fields(ask(master.redis_port, "SENTINEL", "REPLICAS", "mymaster")[0])
     successor, other = sorted(replicas, key=lambda node: node.redis_port != int(first["port"]))
     # A restarted node has forgotten the questions of the fixture.
@@ -411,8 +412,8 @@ def test_temporary_master_that_no_client_has_asked_sends_its_clients_back(nodes_
             idle.read()
 
 
-def test_master_has_several_names(nodes_with_roles):
-    port = sentinel_port(nodes_with_roles[1])
+def test_master_has_several_names(nodes_with_two_names):
+    port = sentinel_port(nodes_with_two_names[1])
     assert [fields(one)["name"] for one in ask(port, "SENTINEL", "MASTERS")] == ["mymaster", "jobs"]
     assert ask(port, "ROLE") == [b"sentinel", [b"mymaster", b"jobs"]]
     assert fields(ask(port, "SENTINEL", "MASTER", "jobs"))["name"] == "jobs"
@@ -423,13 +424,13 @@ def test_master_has_several_names(nodes_with_roles):
     assert error_of(ask(port, "SENTINEL", "MASTER", "job")).endswith(
         "use 'mymaster' or 'jobs', or start the nodes with --sentinel-master mymaster,jobs,NAME"
     )
-    with closing(Wire(nodes_with_roles[1].redis_port)) as plain:
+    with closing(Wire(nodes_with_two_names[1].redis_port)) as plain:
         plain.ask("SUBSCRIBE", "+switch-master")
-        assert ask(nodes_with_roles[1].redis_port, "PUBLISH", "+switch-master", "jobs 127.0.0.1 1 127.0.0.1 2") == 0
+        assert ask(nodes_with_two_names[1].redis_port, "PUBLISH", "+switch-master", "jobs 127.0.0.1 1 127.0.0.1 2") == 0
 
 
-def test_each_name_gets_the_events_of_a_failover(nodes_with_roles):
-    master, other, _ = nodes_with_roles
+def test_each_name_gets_the_events_of_a_failover(nodes_with_two_names):
+    master, other, _ = nodes_with_two_names
     failed = f"slave 127.0.0.1:{master.redis_port} 127.0.0.1 {master.redis_port} @ "
     with closing(Wire(sentinel_port(other), None)) as subscriber:
 
@@ -448,10 +449,10 @@ def test_each_name_gets_the_events_of_a_failover(nodes_with_roles):
             "+slave",
             f"slave 127.0.0.1:{other.redis_port} 127.0.0.1 {other.redis_port} @ jobs 127.0.0.1 {master.redis_port}",
         )
-        nodes_with_roles[2].kill()
-        expect("+sdown", f"slave 127.0.0.1:{nodes_with_roles[2].redis_port} ")
-        nodes_with_roles[2].start()
-        expect("-sdown", f"slave 127.0.0.1:{nodes_with_roles[2].redis_port} ")
+        nodes_with_two_names[2].kill()
+        expect("+sdown", f"slave 127.0.0.1:{nodes_with_two_names[2].redis_port} ")
+        nodes_with_two_names[2].start()
+        expect("-sdown", f"slave 127.0.0.1:{nodes_with_two_names[2].redis_port} ")
 
 
 def test_demoted_master_closes_the_connection_in_place_of_an_error(nodes):
@@ -498,9 +499,8 @@ def test_client_outlives_its_master(nodes, name, mode, record_property):
 
 @NEEDS_REDISSON
 @pytest.mark.parametrize("mode", ["plain", "sentinel", "cluster"])
-def test_objects_of_redisson_work(nodes_with_roles, mode):
+def test_objects_of_redisson_work(nodes, mode):
     # Redisson waits for the replicas that INFO counts.
-    nodes = nodes_with_roles
     with Program("redisson-4", mode, addresses(nodes, mode)) as program:
         assert program.step("lock", f"lock:{mode}") == [False, True]
         assert program.step("semaphore", f"semaphore:{mode}") == [False, True]

@@ -208,8 +208,8 @@ settings! {
         sentinel_master: String = "mymaster".to_owned(), TEXT, "SLIPRING_SENTINEL_MASTER";
         /// Let clients of the Sentinel port read the addresses of the nodes without a login.
         sentinel_anonymous: bool = false, SWITCH, "SLIPRING_SENTINEL_ANONYMOUS";
-        /// Report the role that Sentinel names for this node in ROLE, INFO and HELLO, because some clients check it. Every node
-        /// still accepts writes. Set the same on all nodes.
+        /// Report the role that Sentinel names in ROLE, INFO and HELLO even without --sentinel-port, which implies this. For
+        /// Sentinel clients on the Redis port. Set the same on all nodes.
         sentinel_roles: bool = false, SWITCH, "SLIPRING_SENTINEL_ROLES";
         /// Return an element of BLPOP or BRPOP to its list if a failure may have swallowed the reply. A job can then run twice.
         /// Set the same on all nodes.

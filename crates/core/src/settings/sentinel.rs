@@ -31,7 +31,7 @@ impl Settings {
         // `split` returns at least one part.
         sentinel.master_name = names.remove(0);
         sentinel.other_master_names = names;
-        sentinel.reports_roles = self.sentinel_roles;
+        sentinel.reports_roles = port.is_some() || self.sentinel_roles;
         sentinel.port = port;
         sentinel.is_anonymous = self.sentinel_anonymous;
         sentinel.redelivers_pops = self.redeliver_pops;

@@ -1,7 +1,7 @@
 //! The role of a node in ROLE, INFO and HELLO.
 //!
 //! Every node accepts writes, so by default each is a master. Predis, ioredis, redis-rb and rueidis check that a node has the role that
-//! Sentinel has named. For them, a setting makes the plain port report that role.
+//! Sentinel has named. So the plain port reports that role if the node has a Sentinel port, or a setting asks for it.
 
 use futures::future::BoxFuture;
 use slipring_formats::resp::Command;

@@ -81,6 +81,21 @@ def test_info_counts_expired_keys_and_backlogs(node):
     wait_until("each key counts once", lambda: admin.info("stats")["expired_keys"] == 100)
 
 
+def test_new_user_with_limits_gets_only_the_channels_of_its_prefix(node, tmp_path):
+    password = tmp_path / "password"
+    password.write_text("pw")
+    asked = [("SUBSCRIBE", "shop:news"), ("PSUBSCRIBE", "shop:*"), ("SUBSCRIBE", "billing"), ("PSUBSCRIBE", "*")]
+    for name, flags, allowed in [
+        ("everything", ["--read-only"], asked),
+        ("prefix", ["--prefix", "shop:"], asked[:2]),
+        ("bucket", ["--bucket", "default"], []),
+    ]:
+        slipring("user", "add", name, *flags, "--new-password-file", password, node=node)
+        wire = Wire(node.redis_port)
+        assert wire.ask("AUTH", name, "pw") == OK
+        assert [words for words in asked if "NOPERM" not in str(wire.ask(*words))] == allowed, name
+
+
 def test_new_user_runs_programs_within_its_prefix(node, tmp_path):
     password = tmp_path / "password"
     password.write_text("pw")
@@ -100,6 +115,7 @@ def test_new_user_runs_programs_within_its_prefix(node, tmp_path):
     admin.ask("ACL", "SETUSER", "listener", "on", "nopass", "&*", "+@pubsub")
     assert listener.ask("AUTH", "listener", "any") == OK
     listener.ask("SUBSCRIBE", "__keyevent@0__:set")
+    admin.ask("ACL", "SETUSER", "app", "allchannels")
     app.ask("PSUBSCRIBE", "*")
     login = {"Authorization": f"Basic {base64.b64encode(b'app:pw').decode()}"}
     request = urllib.request.Request(f"http://{node.http}/v1/channels/__keyevent@0__:set", headers=login)

@@ -203,6 +203,11 @@ def test_sentinel_port_needs_a_login_unless_it_is_anonymous(is_anonymous):
         with closing(Wire(port, None)) as admin:
             assert admin.ask("AUTH", "secret") == OK
             assert b"process_id" in admin.ask("INFO")
+            with closing(Wire(node.redis_port, None)) as plain, closing(Wire(port, None)) as limited:
+                assert plain.ask("AUTH", "secret") == OK
+                assert plain.ask("ACL", "SETUSER", "app", "on", ">app", "+@pubsub") == OK
+                assert limited.ask("AUTH", "app", "app") == OK
+                assert limited.ask("PSUBSCRIBE", "*") == [b"psubscribe", b"*", 1], "its events need no channel"
             if is_anonymous:
                 info = ask(port, "INFO")
                 assert b"redis_mode:sentinel" in info and b"name=shop" in info and b"process_id" not in info

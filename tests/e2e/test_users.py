@@ -268,11 +268,11 @@ def test_no_grpc_method_forgets_the_check(secured):
 
 TOKENS = {"read-only": {"read_only": True}, "add-only": {"add_only": True}, "prefix": {"prefix": "own:"}, "bucket": {"bucket": "cache"}}
 USERS = {"read-only": ["--read-only"], "prefix": ["--prefix", "own:"], "bucket": ["--bucket", "cache"]}
-# The changes that the limits of a guest allow. `slipring user add` gives all channels to a user that can write.
+# The changes that the limits of a guest allow.
 OWN_CHANGES = {
     "token add-only": {"PUT /v1/blobs/{bucket}/{key}"},
     "token bucket": {"PUT /cache/{key}", "DELETE /cache/{key}"},
-    "user prefix": {"POST /v1/credits/transfers", "POST /v1/channels/{key}", "Channels/Publish", "publish", "spublish"},
+    "user prefix": {"POST /v1/credits/transfers"},
 }
 OWN_CHANGES["user bucket"] = OWN_CHANGES["user prefix"] | OWN_CHANGES["token bucket"]
 
@@ -335,7 +335,7 @@ def test_guest_changes_nothing_shared_with_any_command(secured, guest):
         told = reply(connection, *words, *ARGUMENTS.get(name, "1 " * (abs(arity) - len(words))).split())
         if "no permissions" not in str(told):
             allowed.append((name, told))
-    for command in ["'SET', 'k', 'v'", "'FLUSHDB'", "'FLUSHALL'"] + ([] if "publish" in own else ["'PUBLISH', 'c', 'x'"]):
+    for command in ["'SET', 'k', 'v'", "'FLUSHDB'", "'FLUSHALL'", "'PUBLISH', 'c', 'x'"]:
         told = reply(connection, "EVAL", f"return redis.call({command})", 0)
         if "permissions" not in str(told):
             allowed.append((command, told))

@@ -191,6 +191,10 @@ pub(crate) fn check(
     if spec.has(NO_AUTH) {
         return Ok(());
     }
+    if session.view == super::View::Sentinel && matches!(spec.name.as_str(), "subscribe" | "psubscribe") {
+        // This port has only its own events, and a user without channels needs them to follow a failover.
+        return spec.check(caller, None, command.get(..1).unwrap_or_default());
+    }
     if spec.name == "flushall" {
         // The selected bucket is checked in any case, so that a user without the command never passes.
         let mut buckets = buckets_of_flushall(session).into_iter().chain([session.bucket]);

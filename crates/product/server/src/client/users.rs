@@ -84,10 +84,10 @@ pub(crate) struct Permissions {
     /// Allow only reads.
     #[arg(long)]
     read_only: bool,
-    /// Allow only this bucket. May be repeated.
+    /// Allow only this bucket, and no channels but those of --prefix. May be repeated.
     #[arg(long)]
     bucket: Vec<String>,
-    /// Allow only keys that begin like this. May be repeated.
+    /// Allow only keys and channels that begin like this. May be repeated.
     #[arg(long)]
     prefix: Vec<String>,
 }
@@ -158,7 +158,16 @@ impl Permissions {
         };
         // Redis counts INFO as dangerous, but many libraries begin with it.
         let commands = commands.iter().chain(&["+info"]).chain(shared).map(|rule| (*rule).to_owned());
-        keys.into_iter().chain(["allchannels".to_owned()]).chain(buckets).chain(commands).collect()
+        keys.into_iter().chain(self.channel_rules()).chain(buckets).chain(commands).collect()
+    }
+
+    /// Channels belong to no bucket, so only a prefix can tell the channels of a limited user from those of others.
+    fn channel_rules(&self) -> Vec<String> {
+        if self.prefix.is_empty() && self.bucket.is_empty() {
+            return vec!["allchannels".to_owned()];
+        }
+        let prefixes = self.prefix.iter().filter(|prefix| !prefix.is_empty());
+        prefixes.map(|prefix| format!("&{}*", quoted(prefix))).collect()
     }
 }
 
@@ -334,5 +343,6 @@ mod tests {
         };
         assert_eq!(permissions.rules().first().map(String::as_str), Some("%R~a\\**"));
         assert!(permissions.rules().contains(&"bucket=b".to_owned()));
+        assert_eq!(permissions.channel_rules(), ["&a\\**"]);
     }
 }

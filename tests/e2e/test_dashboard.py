@@ -399,6 +399,33 @@ def test_page_has_the_login_and_the_rights_of_its_user(tmp_path, page):
         assert http(node, "GET", "/v1/cluster")[2]["www-authenticate"].startswith("basic"), "others get the dialog"
 
 
+def test_login_that_the_browser_remembers_does_not_outlast_a_logout(tmp_path, page):
+    with running(tmp_path, *LOCAL) as node:
+        admin = redis.Redis(port=node.redis_port, single_connection_client=True)
+        admin.set("payroll", "hidden")
+        admin.execute_command("ACL", "SETUSER", "default", ">pw")
+        page.open(node, "keys")
+        page.log_in("default", "pw")
+        page.wait_for("payroll")
+        # The browser remembers this login as it does one from its dialog.
+        page.run(
+            """new Promise(done => {
+              const request = new XMLHttpRequest();
+              request.open("GET", "v1/cluster", true, "default", "pw");
+              request.onloadend = () => done();
+              request.send();
+            })"""
+        )
+        status = "fetch('v1/cluster', { headers: { 'X-Requested-With': 'slipring-dashboard' } }).then(r => r.status)"
+        assert page.run(status) == 200
+        # That request had the password in its address, and was not the page's own.
+        page.events.clear()
+        page.activate("Log out")
+        page.wait_for("Log in", "h1")
+        assert "payroll" not in page.text("body")
+        assert page.run(status) == 401, "the browser has dropped the refused login"
+
+
 def test_demonstration_names_the_address_of_the_dashboard():
     with subprocess.Popen([BINARY, "demo", "--keys", "2000"], stdout=subprocess.PIPE, text=True) as demo:
         try:

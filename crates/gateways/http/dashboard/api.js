@@ -68,7 +68,8 @@ export async function send(route, timeoutMs = TIMEOUT_MS, authorization = login?
   const headers = {
     // With this header, a status 401 does not open the browser's own dialog.
     "X-Requested-With": "slipring-dashboard",
-    ...(authorization && { Authorization: authorization }),
+    // A browser adds a login from its own dialog to each request that has none, and no page can end that login.
+    ...(authorization ? { Authorization: authorization } : { "X-Slipring-Anonymous": "true" }),
     ...(json && { "Content-Type": "application/json" }),
   };
   const method = json ? "POST" : "GET";

@@ -30,6 +30,9 @@ use crate::{base64, dashboard, grpc};
 const OPEN: [&str; 6] = ["/", "/explorer", "/health", "/healthz", "/openapi.json", "/readyz"];
 /// The begin of the paths of gRPC services that need no login: health and reflection.
 const OPEN_SERVICES: &str = "/grpc.";
+/// With this header, the dashboard disowns a login that the browser has added. The page could omit that login only together with
+/// the client's certificate and the cookies of a proxy.
+const ANONYMOUS: &str = "x-slipring-anonymous";
 
 /// The longest time between two checks whether a token has ended, as clocks may be set.
 const EXPIRY_INTERVAL_MAX: Duration = Duration::from_secs(60);
@@ -92,7 +95,8 @@ fn admit(node: &Node, caller: &Caller, request: &mut Request) -> Result<Option<S
 
 async fn log_in(node: &Node, headers: &HeaderMap, address: &str) -> Result<Option<Caller>, LoginError> {
     let accounts = Internals::of(node).accounts();
-    let Some(value) = headers.get(header::AUTHORIZATION) else { return Ok(accounts.anonymous(address)) };
+    let login = headers.get(header::AUTHORIZATION).filter(|_| !headers.contains_key(ANONYMOUS));
+    let Some(value) = login else { return Ok(accounts.anonymous(address)) };
     let (scheme, secret) =
         value.to_str().ok().and_then(|text| text.split_once(' ')).ok_or(LoginError::Wrong)?;
     if scheme.eq_ignore_ascii_case("bearer") {

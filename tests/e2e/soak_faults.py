@@ -140,7 +140,7 @@ def command(node, *arguments):
 
 
 def wait_until_healthy(region):
-    done = slipring("ok-to-stop", "--wait", "--timeout", str(PATIENCE), node=region.node, check=False)
+    done = slipring("ok-to-stop", "--allow-outage", "--wait", "--timeout", str(PATIENCE), node=region.node, check=False)
     assert done.returncode == 0, f"{region.name} does not recover: {done.stdout}{done.stderr[-1000:]}"
 
 

@@ -307,7 +307,7 @@ def test_conflicts_and_siblings_are_shown_as_text(page):
         assert page.barriers() == []
         page.activate(r"k\xff")
         page.wait_for("late", ".value")
-        slipring("ok-to-stop", "--wait", node=one)
+        slipring("ok-to-stop", "--allow-outage", "--wait", node=one)
         page.show("keys?bucket=both&key=" + base64.urlsafe_b64encode(b"k\xff").decode().rstrip("="))
         told = page.wait_for("2 siblings")
         assert "left" in told and "right" in told

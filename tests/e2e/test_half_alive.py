@@ -46,7 +46,9 @@ def reasons(cluster):
 
 
 def wait_until_ok_to_stop(cluster):
-    wait_until("the cluster is whole", lambda: http(cluster.nodes[0], "GET", "/v1/cluster/ok-to-stop")[0] == 200)
+    wait_until(
+        "the cluster is whole", lambda: http(cluster.nodes[0], "GET", "/v1/cluster/ok-to-stop?strict=false")[0] == 200
+    )
 
 
 def test_paused_node_runs_no_write_from_its_sockets(fresh):

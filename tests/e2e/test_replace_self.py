@@ -24,7 +24,7 @@ def start():
         cluster = Cluster(size, SETTINGS)
         clusters.append(cluster)
         fill(cluster, KEYS)
-        slipring("ok-to-stop", "--wait", node=cluster.nodes[0])
+        slipring("ok-to-stop", "--allow-outage", "--wait", node=cluster.nodes[0])
         return cluster
 
     yield start
@@ -54,7 +54,7 @@ def assert_whole(cluster, former):
     assert former not in wanted
     wait_until("the new node has the place", lambda: states(cluster) == wanted)
     cluster.wait_until_whole()
-    slipring("ok-to-stop", "--wait", node=cluster.nodes[0])
+    slipring("ok-to-stop", "--allow-outage", "--wait", node=cluster.nodes[0])
     held = lambda: sum((node["own"] or {}).get("keys", 0) for node in cluster.status()["nodes"])
     wait_until("each key has all its copies", lambda: held() == min(3, len(cluster.nodes)) * KEYS)
     for node in cluster.nodes:
@@ -76,7 +76,7 @@ def test_node_gets_zone_weight_and_only_its_former_copies(start):
     slipring("drain", identity(victim), "--wait", node=asked)
     victim.kill()
     victim.start()
-    slipring("ok-to-stop", "--wait", node=asked)
+    slipring("ok-to-stop", "--allow-outage", "--wait", node=asked)
     assert states(cluster)[identity(victim)] == "drained", "a finished replacement does not run again"
 
 

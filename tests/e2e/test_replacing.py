@@ -140,7 +140,7 @@ def test_spares_found_nothing_and_are_put_to_use_by_one_rebalancing(tmp_path):
         slipring("layout", "commit", *restore, node=cluster.nodes[0])
         seen = newest_layout(cluster.nodes)
         assert len(sessions(seen)) <= 1 and seen["epoch"] > before
-        slipring("ok-to-stop", "--wait", node=cluster.nodes[1])
+        slipring("ok-to-stop", "--allow-outage", "--wait", node=cluster.nodes[1])
         # By their own zones and weights. How a member once joined does not matter when it is started again.
         assert all(copies(cluster)[plan_node(cluster, spare)] > 0 for spare in spares)
         assert spares[0].terminate() == 0

@@ -186,7 +186,7 @@ def test_a_node_alone_may_be_stopped(tmp_path):
     node = Node(tmp_path, 0).start()
     try:
         wait_until("it is ready", lambda: is_ready(node))
-        assert "may be stopped" in slipring("ok-to-stop", node=node).stdout
+        assert "a stop is an outage" in slipring("ok-to-stop", node=node).stdout
     finally:
         node.kill()
 

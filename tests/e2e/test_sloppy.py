@@ -31,7 +31,7 @@ class Five:
         self.stand_ins = [node for node in self.nodes if node not in self.replicas]
 
     def wait_until_whole(self):
-        slipring("ok-to-stop", "--wait", node=self.nodes[0])
+        slipring("ok-to-stop", "--allow-outage", "--wait", node=self.nodes[0])
 
     def kill(self, nodes):
         for node in nodes:

@@ -10,13 +10,20 @@ from conftest import Cluster, http, slipring
 def assert_outage(cluster, buckets):
     strong.wait_until_whole(cluster)
     node = cluster.nodes[0]
-    assert json.loads(slipring("ok-to-stop", "--wait", "--json", node=node).stdout)["outage"] == buckets
-    assert cluster.status()["wholeness"]["outage"] == buckets
+    advice = slipring("ok-to-stop", "--wait", "--allow-outage", "--json", node=node).stdout
+    assert json.loads(advice)["outage"] == cluster.status()["wholeness"]["outage"] == buckets
     for command in ("ok-to-stop", "status"):
-        assert ("a stop is an outage" in slipring(command, node=node).stdout) == bool(buckets)
-    assert slipring("ok-to-stop", "--strict", node=node, check=False).returncode == (1 if buckets else 0)
-    assert http(node, "GET", "/v1/cluster/ok-to-stop")[0] == 200
-    assert http(node, "GET", "/v1/cluster/ok-to-stop?strict=true")[0] == (503 if buckets else 200)
+        assert ("a stop is an outage" in slipring(command, node=node, check=False).stdout) == bool(buckets)
+    for flags, query, is_refused in [
+        ([], "", bool(buckets) and len(cluster.nodes) > 1),
+        (["--strict"], "?strict=true", bool(buckets)),
+        (["--allow-outage"], "?strict=false", False),
+    ]:
+        assert http(node, "GET", f"/v1/cluster/ok-to-stop{query}")[0] == (503 if is_refused else 200)
+        done = slipring("ok-to-stop", "--reserve", "--wait", *flags, node=node, check=False)
+        assert done.returncode == int(is_refused) and ("--allow-outage" in done.stderr) == is_refused
+        assert (cluster.status()["reserved_stop"] is None) == is_refused
+        slipring("ok-to-stop", "--release", node=node)
 
 
 def test_stop_is_an_outage_of_the_buckets_that_need_every_copy():

@@ -186,6 +186,15 @@ impl StopAdvice {
     }
 }
 
+impl Status {
+    /// Whether a stop must leave every bucket available, unless the operator decides otherwise. Nobody expects that of a single
+    /// node.
+    #[must_use]
+    pub fn is_strict_by_default(&self) -> bool {
+        self.nodes.len() > 1
+    }
+}
+
 /// The alerts of all members, each once.
 fn alerts_of(reports: &[Option<OwnStatus>]) -> Vec<String> {
     let mut alerts = Vec::new();

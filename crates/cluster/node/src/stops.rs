@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use crate::history::Edit;
 use crate::node::Node;
 use crate::running::Departure;
-use crate::status::StopAdvice;
+use crate::status::{Status, StopAdvice};
 
 /// The interval between two looks at the layout while a node leaves.
 const LEAVING_INTERVAL: Duration = Duration::from_millis(100);
@@ -24,34 +24,39 @@ const BLOCKED_MAX: Duration = Duration::from_secs(30);
 pub struct StopReservation<'n>(pub &'n Node);
 
 impl<'n> StopReservation<'n> {
-    /// The consequences of a stop now. Reserves nothing.
-    pub fn advice(self) -> Boxed<'n, StopAdvice> {
-        Boxed::new(async move { self.0.status().await.stop_advice })
+    /// Whether a node may be stopped now, and the consequences. Reserves nothing.
+    ///
+    /// `is_strict` says whether an outage forbids the stop. By default it does, except on a single node.
+    pub fn advice(self, is_strict: Option<bool>) -> Boxed<'n, (bool, StopAdvice)> {
+        Boxed::new(async move {
+            let status = self.0.status().await;
+            (allows_stop(&status, is_strict), status.stop_advice)
+        })
     }
 
-    /// Reserves the next stop for this node, if the advice allows a stop.
+    /// Reserves the next stop for this node, if [`Self::advice`] allows a stop. Returns whether it is reserved.
     ///
     /// # Errors
     /// Those of [`Node::propose`]. A reservation of another node is no error, but a reason in the advice.
-    pub fn reserve(self, is_strict: bool) -> Boxed<'n, Result<StopAdvice, Error>> {
+    pub fn reserve(self, is_strict: Option<bool>) -> Boxed<'n, Result<(bool, StopAdvice), Error>> {
         Boxed::new(async move {
             check(Right::Manage, None, &[], &[])?;
             let node = self.0;
             let status = node.status().await;
-            let mut advice = status.stop_advice;
-            if !advice.allows_stop(is_strict) {
-                return Ok(advice);
+            if !allows_stop(&status, is_strict) {
+                return Ok((false, status.stop_advice));
             }
+            let mut advice = status.stop_advice;
             let change = StopChange::Reserve { node: node.id(), expected_epoch: status.epoch };
             match node.commit_edit(Edit::Stop(change)).await {
-                Ok(_) => {}
+                Ok(_) => Ok((true, advice)),
                 Err(error) if error.kind == ErrorKind::Conflict => {
                     advice.wholeness.is_whole = false;
                     advice.wholeness.reasons.push(error.message.into_owned());
+                    Ok((false, advice))
                 }
-                Err(error) => return Err(error),
+                Err(error) => Err(error),
             }
-            Ok(advice)
         })
     }
 
@@ -65,6 +70,10 @@ impl<'n> StopReservation<'n> {
             self.0.commit_edit(Edit::Stop(StopChange::Release(self.0.id()))).await.map(drop)
         })
     }
+}
+
+fn allows_stop(status: &Status, is_strict: Option<bool>) -> bool {
+    status.stop_advice.allows_stop(is_strict.unwrap_or_else(|| status.is_strict_by_default()))
 }
 
 impl Node {

@@ -267,7 +267,8 @@ enum Command {
     },
     /// Check whether any one node may be stopped now.
     ///
-    /// That is so if no partition lacks a copy that it could have. The exit code is 1 if not.
+    /// That is so if no partition lacks a copy that it could have, and if all buckets stay available or the node is alone.
+    /// The exit code is 1 if not.
     OkToStop(client::Stop),
     /// End the alert about another cluster that is unrelated to this one.
     Dismiss {

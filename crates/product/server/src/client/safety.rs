@@ -1,11 +1,12 @@
 //! Checks whether a node may be stopped, and waits until it may.
 
+use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use slipring_client::grammar::SECONDS;
 use slipring_client::output::{explain, note, say};
-use slipring_node::StopAdvice;
+use slipring_node::{Status, StopAdvice};
 
 use super::{Answer, Client, few, pod_names, status};
 
@@ -45,7 +46,7 @@ pub(super) fn tell(StopAdvice { wholeness, outage }: &StopAdvice) -> anyhow::Res
     } else if outage.is_empty() {
         explain!("all partitions have their copies: one node may be stopped");
     } else {
-        explain!("a stop is an outage: a node may be stopped, but requests fail until it returns");
+        explain!("a stop is an outage: requests fail until the node returns");
         explain!("  these buckets need every copy: {}", few(outage));
         explain!(
             "  to stay available, give them three copies or more, and fewer acknowledgements than copies"
@@ -57,19 +58,23 @@ pub(super) fn tell(StopAdvice { wholeness, outage }: &StopAdvice) -> anyhow::Res
 /// The options of `slipring ok-to-stop`.
 #[derive(clap::Args)]
 pub(crate) struct Stop {
-    /// Also exit with 1 if a stop is an outage of a bucket, as in a cluster of one or two nodes.
+    /// Allow a stop that is an outage of a bucket, as in a cluster of two nodes.
     #[arg(long)]
+    allow_outage: bool,
+    /// Refuse an outage even if the cluster has only one node.
+    #[arg(long, conflicts_with = "allow_outage")]
     strict: bool,
     /// Reserve the stop for the node that is asked. No other node is granted one until this node has started again, or has left.
     #[arg(long)]
     reserve: bool,
     /// End the reservation of the node that is asked, because it will not be stopped after all.
-    #[arg(long, conflicts_with_all = ["reserve", "strict", "wait"])]
+    #[arg(long, conflicts_with_all = ["reserve", "allow_outage", "strict", "wait"])]
     release: bool,
     /// Ask the node on this machine, as its owner. --node and any login are ignored, also in variables.
     #[arg(long)]
     pub(crate) local: bool,
-    /// In a pod of Kubernetes: allow the stop once its namespace no longer has this service, because all pods are being deleted.
+    /// For the stop hook of a pod: allow the stop once its namespace no longer has this service, because all pods are being
+    /// deleted. Implies --allow-outage, because Kubernetes stops the pod even after a refusal.
     #[arg(long, value_name = "SERVICE", conflicts_with = "release")]
     unless_gone: Option<String>,
     #[command(flatten)]
@@ -82,7 +87,16 @@ impl Stop {
         if self.release {
             return client.done(&client.ask("DELETE", RESERVATION, None)?).map(|()| true);
         }
-        let ask = || if self.reserve { client.reserve_stop(self.strict) } else { client.stop_advice() };
+        let is_strict = Cell::new(true);
+        let ask = || -> anyhow::Result<StopAdvice> {
+            // The command decides, because a node of 0.1.4 has another default.
+            let cluster = client.cluster()?;
+            is_strict.set(self.is_strict(&cluster));
+            if self.reserve && cluster.stop_advice.allows_stop(is_strict.get()) {
+                return client.reserve_stop(is_strict.get());
+            }
+            Ok(cluster.stop_advice)
+        };
         let is_needless = || self.unless_gone.as_deref().is_some_and(pod_names::is_gone);
         let Some(advice) = client.wait_for_advice(self.waiting.deadline(), &ask, &is_needless)? else {
             match client.is_json {
@@ -91,7 +105,11 @@ impl Stop {
             }
             return Ok(true);
         };
-        let is_allowed = advice.allows_stop(self.strict);
+        let is_allowed = advice.allows_stop(is_strict.get());
+        if advice.wholeness.is_whole && !is_allowed {
+            let flag = if self.strict { "without --strict and " } else { "" };
+            note!("slipring: to accept the outage, repeat the command {flag}with --allow-outage");
+        }
         // The exit code must not depend on these details.
         if !client.is_json
             && (self.reserve || !is_allowed)
@@ -103,6 +121,12 @@ impl Stop {
             }
         }
         Ok(is_allowed)
+    }
+
+    /// Whether an outage forbids the stop.
+    fn is_strict(&self, cluster: &Status) -> bool {
+        let accepts_outage = self.allow_outage || self.unless_gone.is_some();
+        self.strict || !accepts_outage && cluster.is_strict_by_default()
     }
 }
 

@@ -119,7 +119,7 @@ def test_browser_refuses_to_parse_text_as_html(filled, page):
 
 def test_keyboard_reaches_a_key_and_text_stays_text(filled, page):
     page.open(filled.nodes[0])
-    page.wait_for("The cluster is healthy", "#banner")
+    page.wait_for("The failure of one node is an outage of: odd.", "#banner")
     wait_until("the nodes are listed", lambda: len(page.rows("Nodes")) == 3)
     assert all(row[1] == "<b>z</b>" for row in page.rows("Nodes"))
     page.activate("Buckets")
@@ -199,6 +199,19 @@ def test_page_tells_of_a_killed_node_and_of_its_own(page):
         for node in [own.launch(), killed.launch()]:
             node.wait()
         page.wait_for("The cluster is healthy", "#banner")
+
+
+def test_two_remaining_nodes_of_three_are_not_healthy(page):
+    with contextlib.closing(Cluster(3, LOCAL)) as cluster:
+        own, _, lost = cluster.nodes
+        cluster.wait_until_three_vote()
+        name = cluster.status(2)["node"]
+        lost.kill()
+        page.open(own)
+        page.wait_for("does not answer", "#banner")
+        slipring("remove", name, "--lost", "--force", "--wait", node=own)
+        told = page.wait_for("The failure of one node is an outage of: default", "#banner")
+        assert "The cluster needs attention" in told
 
 
 def test_lost_majority_and_hanging_node_are_reported(page):

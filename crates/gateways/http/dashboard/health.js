@@ -31,6 +31,7 @@ const BACKUP_PROBLEMS = {
 export function judge(status, federation, backups) {
   const found = [...ofCluster(status), ...status.nodes.flatMap((node) => [...ofNode(node)])];
   if (!status.wholeness.is_whole && found.length === 0) found.push(catchingUp(status));
+  found.push(...ofRedundancy(status));
   if (federation) found.push(...ofFederation(federation));
   if (backups) found.push(...ofBackups(backups));
   const findings = Object.keys(TITLES).flatMap((level) => found.filter((finding) => finding.level === level));
@@ -85,6 +86,18 @@ function* ofCluster(status) {
   if (status.reserved_stop) {
     const step = "Restart or remove it. If it will not stop after all, run `slipring ok-to-stop --release` on it.";
     yield warn(`Node ${nodeName(status.reserved_stop)} has reserved the next stop.`, step);
+  }
+}
+
+/** The copies that even a whole cluster lacks. Nobody expects more of a single node. @param {Status} status @returns {Generator<Finding>} */
+function* ofRedundancy({ nodes, wholeness, under_replicated }) {
+  if (nodes.length === 1 || !wholeness.is_whole) return;
+  if (wholeness.outage?.length) {
+    const step = "Run three nodes or more, and give these buckets three copies and fewer acknowledgements than copies.";
+    yield warn(`The failure of one node is an outage of: ${wholeness.outage.join(", ")}.`, step);
+  } else if (under_replicated > 0) {
+    const step = "Add nodes, or run `slipring bucket set NAME --replicas COPIES`.";
+    yield warn("Some keys have fewer copies than their bucket asks for.", step);
   }
 }
 

@@ -88,6 +88,27 @@ def test_redis_conf_with_only_a_socket(tmp_path, path):
             process.kill()
 
 
+def test_redis_conf_with_only_a_socket_has_no_http_port(tmp_path, path):
+    """Commands without --node try the usual port, so the test has a network of its own."""
+    isolated = ["unshare", "--net", "--pid", "--fork", "--kill-child"]
+    if subprocess.run([*isolated, "true"], capture_output=True, check=False).returncode:
+        pytest.skip("network namespaces need root")
+    (tmp_path / "redis.conf").write_text(f"port 0\nunixsocket {path}\nunixsocketperm 700")
+    script = """
+        ip link set lo up
+        "$0" start --config redis.conf --data elsewhere --ready-file ready > log 2>&1 &
+        until [ -e ready ]; do kill -0 $!; sleep 0.05; done
+        "$0" ok-to-stop --wait
+        "$0" put key "for the owner"
+        "$0" export
+        if "$0" get key --node http://127.0.0.1:7379; then exit 1; fi
+    """
+    command = [*isolated, "sh", "-ec", script, BINARY]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode == 0 and "for the owner" in done.stdout, done.stderr
+    assert "cannot connect" in done.stderr
+
+
 @pytest.mark.parametrize(
     ("name", "advice"), [("missing/redis.sock", "folder must exist"), ("taken.sock", "stop that program")]
 )

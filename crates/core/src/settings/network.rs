@@ -21,8 +21,14 @@ pub(crate) struct ClientAddresses {
 impl Settings {
     /// Whether the node opens this one of the server's usual ports.
     pub(crate) fn opens(&self, port: &str) -> bool {
-        let is_closed = self.redis_conf.closes_tcp() && ["redis_port", "redis_cluster_port"].contains(&port);
+        let is_closed = self.redis_conf.closes_tcp() && port != "peer_port";
         self.embedding.has_server_ports && !is_closed || self.is_set(port)
+    }
+
+    /// Whether commands on this machine reach the node through its local sockets. A server has them even without an HTTP port.
+    #[cfg(feature = "http")]
+    pub(crate) fn has_local_sockets(&self) -> bool {
+        self.embedding.has_server_ports || self.opens("http_port")
     }
 
     pub(crate) fn has_unix_socket(&self) -> bool {
@@ -106,7 +112,8 @@ impl Settings {
         }
         let redis_port =
             "the Redis port, which `Builder::serve_redis` opens; in a redis.conf, set `port` above 0";
-        let http_port = "the HTTP port, which `Builder::serve_http` opens";
+        let http_port =
+            "the HTTP port, which `Builder::serve_http` opens; with `port 0` in a redis.conf, set http_port";
         for (name, is_alone, port) in [
             ("redis_cluster_port", redis_cluster.is_some() && redis.is_none(), redis_port),
             ("sentinel_port", sentinel.is_some() && redis.is_none(), redis_port),

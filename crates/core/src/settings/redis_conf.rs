@@ -160,11 +160,7 @@ impl RedisConf {
             let path = path.display();
             format!("{path} contains data of Redis, which a node does not load; run `slipring import {path} --databases all` once, then move it away")
         });
-        let still_open = self.closed_at.as_ref().map(|place| {
-            format!("{place}: port 0 closes only the Redis ports; the HTTP port admits clients of this machine unless they need a password")
-        });
-        let still_open = still_open.filter(|_| !self.users.need_login);
-        self.notes.iter().cloned().chain(waiting).chain(still_open)
+        self.notes.iter().cloned().chain(waiting)
     }
 }
 

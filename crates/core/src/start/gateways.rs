@@ -69,7 +69,8 @@ impl Gateways {
             );
         }
         #[cfg(feature = "http")]
-        if let Some(tcp) = ports.http {
+        if settings.has_local_sockets() {
+            let tcp = ports.http;
             let port =
                 http::HttpPort { tcp, s3, tls: tls.clone(), limits: self.limits, redis: plain.clone() };
             port.serve(node, settings, companions)?;

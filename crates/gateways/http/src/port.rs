@@ -1,6 +1,6 @@
 //! The port for HTTP/1 and HTTP/2: accepting, the limits of each connection, stopping.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -64,15 +64,15 @@ pub fn serve(
     hosts: Hosts,
     stopping: watch::Receiver<bool>,
 ) -> BoxFuture<'static, ()> {
-    serve_with_local(listener.into(), mpsc::channel(1).1, node, added, hosts, None, stopping)
+    serve_with_local(Some(listener.into()), mpsc::channel(1).1, node, added, hosts, None, stopping)
 }
 
 /// As [`serve`], and also serves the connections of `local`: processes of the same machine, without TLS. They need a login as
-/// any client does. `health_text` replaces the body of `/health`, for clients of another system.
+/// any client does. Without `listener`, they are the only clients. `health_text` replaces the body of `/health`, for clients of another system.
 // Not generic and not inlined, so the code of connections is compiled once, with the settings of this crate.
 #[inline(never)]
 pub fn serve_with_local(
-    listener: ClientListener,
+    listener: Option<ClientListener>,
     local: mpsc::Receiver<UnixStream>,
     node: Node,
     added: Vec<Routes>,
@@ -90,14 +90,14 @@ pub fn serve_with_local(
 }
 
 async fn accept(
-    listener: ClientListener,
+    listener: Option<ClientListener>,
     mut local: mpsc::Receiver<UnixStream>,
     port: Port,
     mut stopping: watch::Receiver<bool>,
 ) {
     let graceful = GracefulShutdown::new();
     loop {
-        let accepted = tokio::select! {
+        let (accepted, tls) = tokio::select! {
             biased;
             // A dropped sender means the same as `true`.
             _ = stopping.wait_for(|is_stopping| *is_stopping) => break,
@@ -105,10 +105,10 @@ async fn accept(
                 port.open((ClientStream::Local(stream), LOOPBACK, LOOPBACK), None, graceful.watcher());
                 continue;
             }
-            accepted = listener.tcp.accept() => accepted,
+            accepted = next_client(listener.as_ref()) => accepted,
         };
         match accepted.and_then(|(stream, client)| port.prepare(stream, client.ip())) {
-            Ok(connection) => port.open(connection, listener.tls.clone(), graceful.watcher()),
+            Ok(connection) => port.open(connection, tls, graceful.watcher()),
             Err(error) => {
                 Disconnection::NotAccepted.note(error);
                 tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -117,6 +117,16 @@ async fn accept(
     }
     drop((listener, local));
     graceful.shutdown().await;
+}
+
+/// The next connection to the port, and the TLS of the port. Never ends without a port.
+async fn next_client(
+    listener: Option<&ClientListener>,
+) -> (std::io::Result<(TcpStream, SocketAddr)>, Option<Arc<ClientTls>>) {
+    match listener {
+        Some(listener) => (listener.tcp.accept().await, listener.tls.clone()),
+        None => std::future::pending().await,
+    }
 }
 
 impl Port {
@@ -268,7 +278,7 @@ mod tests {
         let (stopping, is_stopping) = watch::channel(false);
         let limits = ClientLimits { http_connections: CONNECTIONS_MAX, ..ClientLimits::default() };
         let serving = tokio::spawn(accept(
-            listener.into(),
+            Some(listener.into()),
             mpsc::channel(1).1,
             Port::new(router, hosts, &limits, is_stopping.clone()),
             is_stopping,

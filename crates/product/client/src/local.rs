@@ -47,8 +47,11 @@ impl LocalNode {
             let answer = ask(&name, Question::Describe, DESCRIPTION_TIME).ok()?;
             Some((name, serde_json::from_slice::<Description>(&answer).ok()?))
         })?;
-        let (ip, default) = (about.http.ip(), (Ipv4Addr::LOCALHOST, HTTP_PORT));
-        let is_needed = match about.http.port() == HTTP_PORT && (ip.is_unspecified() || ip == default.0) {
+        let default = (Ipv4Addr::LOCALHOST, HTTP_PORT);
+        let has_default_address = about.http.is_some_and(|http| {
+            http.port() == HTTP_PORT && (http.ip().is_unspecified() || http.ip() == default.0)
+        });
+        let is_needed = match has_default_address {
             true => about.needs_tls || about.needs_login && !has_login,
             // A tunnel or another node at the default address keeps its priority.
             false => TcpStream::connect_timeout(&default.into(), DESCRIPTION_TIME).is_err(),

@@ -41,8 +41,8 @@ pub enum Question {
 pub struct Description {
     /// The data directory.
     pub data: PathBuf,
-    /// The address of the HTTP port.
-    pub http: std::net::SocketAddr,
+    /// The address of the HTTP port, if it is open.
+    pub http: Option<std::net::SocketAddr>,
     /// Whether the HTTP port requires TLS.
     pub needs_tls: bool,
     /// Whether clients must log in.

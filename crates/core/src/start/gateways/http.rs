@@ -14,11 +14,13 @@ pub(super) use self::limit_files::{LimitFiles, read as read_limits};
 use crate::lifecycle::Companions;
 use crate::port_tls::PortTls;
 use crate::settings::Settings;
+use crate::start::ports::address_of;
 use crate::start::s3_port::S3Port;
 
 /// The HTTP port, and all that depends on it.
 pub(super) struct HttpPort {
-    pub(super) tcp: TcpListener,
+    /// Absent if only the local sockets serve HTTP.
+    pub(super) tcp: Option<TcpListener>,
     pub(super) s3: S3Port,
     pub(super) tls: PortTls,
     pub(super) limits: LimitFiles,
@@ -34,17 +36,17 @@ impl HttpPort {
         companions: &mut Companions,
     ) -> anyhow::Result<()> {
         let Self { tcp, s3, tls, limits, redis } = self;
-        let address = tcp.local_addr()?;
+        let address = address_of(&tcp)?;
+        let bound = address.map_or(settings.bind, |address| address.ip());
         let announced = [node.addresses().peer.as_str(), &node.addresses().http];
-        let hosts =
-            Hosts::new(address.ip(), &announced, settings.http_hosts()?).allowing(settings.http_origins()?);
+        let hosts = Hosts::new(bound, &announced, settings.http_hosts()?).allowing(settings.http_origins()?);
         let dialect = settings.dialect()?;
         let routes = slipring_apps::routes_in(dialect, node, limits.domains.clone());
         #[cfg(feature = "s3")]
         let s3 = s3.serve(node, &tls, hosts.clone(), settings.s3_domains()?, companions.stopping.subscribe());
         let (to_http, local) = mpsc::channel(1);
         let http = slipring_http::serve_with_local(
-            ClientListener { tcp, tls: tls.http },
+            tcp.map(|tcp| ClientListener { tcp, tls: tls.http }),
             local,
             node.clone(),
             routes,
@@ -59,7 +61,9 @@ impl HttpPort {
         let about =
             Description { data, http: address, needs_tls: settings.requires_tls()?, needs_login: true };
         let gateways = local_socket::Gateways { http: to_http, redis };
-        companions.tasks.spawn(local_socket::serve(node.clone(), about, gateways));
+        // Without an HTTP port, commands still look for the node under the usual number.
+        let port = address.map_or(settings.http_port, |address| address.port());
+        companions.tasks.spawn(local_socket::serve(node.clone(), about, port, gateways));
         companions.tasks.spawn(limits.watch(node.clone()));
         Ok(())
     }

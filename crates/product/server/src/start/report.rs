@@ -132,7 +132,9 @@ fn print_started(started: &Started, settings: &Settings) -> anyhow::Result<()> {
         say!("  sentinel {address}; master name: {}", settings.sentinel_master);
     }
     let scheme = if settings.requires_tls()? { "https" } else { "http" };
-    say!("  http     {scheme}://{}", addresses.http);
+    if started.node.http_address().is_some() {
+        say!("  http     {scheme}://{}", addresses.http);
+    }
     if let Some(address) = &started.s3 {
         say!("  s3       {scheme}://{address}");
     }

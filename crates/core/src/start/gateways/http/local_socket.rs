@@ -25,15 +25,20 @@ pub(crate) struct Gateways {
     pub(crate) redis: Option<slipring_redis::Port>,
 }
 
-/// Begins to listen. The result answers until it is dropped.
-pub(crate) fn serve(node: Node, about: Description, gateways: Gateways) -> impl Future<Output = ()> {
+/// Begins to listen, under the names of the data directory and of `port`. The result answers until it is dropped.
+pub(crate) fn serve(
+    node: Node,
+    about: Description,
+    port: u16,
+    gateways: Gateways,
+) -> impl Future<Output = ()> {
     if let Err(error) = write_token(&node, &about.data) {
         tracing::warn!(%error, "cannot write the owner's token, so commands on this machine need a login");
     }
     let by_data = listen(name_by_data(&about.data))
         .inspect_err(|error| tracing::warn!(%error, "`slipring health --local` cannot reach this node"));
     // A node at another address of this machine may have the same port.
-    let by_port = listen(name_by_port(about.http.port()));
+    let by_port = listen(name_by_port(port));
     async move {
         let accept = async |listener: io::Result<UnixListener>| {
             let Ok(listener) = listener else { return };

@@ -155,6 +155,8 @@ def test_users_follow_the_file_at_each_start(conf, node):
     assert ask("app", "it's", "SET", "key", 1) == b"OK"
     assert ask("app", "it's", "GET", "key") == "NoPermissionError"
     assert ask("app", "it's", "FLUSHALL") == ask(None, "a #b", "FLUSHALL") == "NoPermissionError"
+    assert ask(None, "a #b", "ACL", "SETUSER", "later", "on", ">later", "~*", "+@all") == b"OK"
+    assert ask("later", "later", "FLUSHALL") == "NoPermissionError"
     assert restart() == 2, "an unchanged file proposes nothing"
 
     conf.write_text(others + "requirepass second")

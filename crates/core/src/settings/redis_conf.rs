@@ -331,9 +331,7 @@ impl Reader {
         conf.users = DeclaredUsers::read(&mut self.directives)?;
         if !conf.users.disabled.is_empty() {
             let commands = Vec::from_iter(conf.users.disabled.iter().cloned()).join(" ");
-            conf.notes.push(format!(
-                "default and the users of the Redis configuration cannot run, under any name: {commands}"
-            ));
+            conf.notes.push(format!("no user can run on this node, under any name: {commands}"));
         }
         Ok(())
     }

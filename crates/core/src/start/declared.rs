@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use slipring_model::{Error, ErrorKind};
-use slipring_node::{Node, StartError};
+use slipring_node::{Internals, Node, StartError};
 use slipring_ring::Command;
 use slipring_tasks::{block_in_place, warn_limited};
 
@@ -16,6 +16,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Waits until the cluster has all that the file declares. Several nodes may do this at once.
 pub(crate) async fn apply(node: &Node, conf: &RedisConf) -> Result<(), StartError> {
+    Internals::of(node).accounts().disable(&conf.users.disabled);
     while let Err(error) = attempt(node, conf).await {
         if error.kind == ErrorKind::Invalid || node.stopped().borrow().is_some() {
             return Err(StartError::Settings(format!("cannot apply the Redis configuration: {error}")));

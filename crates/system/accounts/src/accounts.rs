@@ -1,10 +1,11 @@
 //! All users of the layout, and the logins of clients on this node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use slipring_model::BucketId;
 use tokio::sync::watch;
 
@@ -24,6 +25,8 @@ const NAME_BYTES_MAX: usize = 128;
 /// The users, as this node knows them. The layout has them, and each new layout updates them.
 pub struct Accounts {
     users: ArcSwap<BTreeMap<String, Arc<User>>>,
+    /// The commands that no user may run on this node. Each change of `users` holds this lock.
+    disabled: Mutex<BTreeSet<String>>,
     /// Rises with each change of a user.
     revision: AtomicU64,
     revisions: watch::Sender<u64>,
@@ -88,6 +91,7 @@ impl Default for Accounts {
         let users = ArcSwap::from_pointee(BTreeMap::from([default]));
         Self {
             users,
+            disabled: Mutex::default(),
             revision: 1.into(),
             revisions: watch::Sender::new(1),
             logins: Logins::new(),
@@ -99,7 +103,6 @@ impl Default for Accounts {
 impl Accounts {
     /// Adopts the users of a layout, each with its rules. `find` looks up a bucket.
     pub fn adopt(&self, rules: &BTreeMap<String, String>, find: &dyn Fn(&str) -> Option<BucketId>) {
-        let before = self.users.load();
         let mut users = BTreeMap::new();
         for (name, text) in rules {
             // A user with unknown rules of a later release is disabled.
@@ -108,7 +111,20 @@ impl Accounts {
             users.insert(name.clone(), Arc::new(user));
         }
         users.entry(DEFAULT_USER.to_owned()).or_insert_with(|| Arc::new(User::unrestricted()));
+        self.replace(users, &self.disabled.lock());
+    }
+
+    /// Takes commands from all present and future users, on this node alone. Its owner keeps them.
+    pub fn disable(&self, commands: &BTreeSet<String>) {
+        let mut disabled = self.disabled.lock();
+        disabled.extend(commands.iter().cloned());
+        self.replace(BTreeMap::clone(&self.users()), &disabled);
+    }
+
+    fn replace(&self, mut users: BTreeMap<String, Arc<User>>, disabled: &BTreeSet<String>) {
+        let before = self.users.load();
         for (name, user) in &mut users {
+            Arc::make_mut(user).deny(disabled);
             if let Some(same) = before.get(name).filter(|same| same == &user) {
                 *user = Arc::clone(same);
             }
@@ -418,6 +434,18 @@ mod tests {
         for rules in ["on nopass +@all -debug ~* &*", "on nopass +@write ~a*", "on nopass +acl"] {
             assert!(accounts(&[("default", rules)]).are_open(), "{rules}");
         }
+    }
+
+    #[test]
+    fn disabled_command_stays_away_from_every_user() {
+        let accounts = accounts(&[]);
+        accounts.disable(&BTreeSet::from(["config".to_owned()]));
+        let may_manage = |name: &str| {
+            Caller::of(accounts.users().get(name).expect("a user")).may(Right::Manage, None, &[], &[]).is_ok()
+        };
+        assert!(!may_manage("default"));
+        adopt(&accounts, &[("ada", "on +@all"), ("bob", "on (+config|set)")]);
+        assert!(!["default", "ada", "bob"].into_iter().any(may_manage));
     }
 
     #[test]

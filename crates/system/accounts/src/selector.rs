@@ -111,6 +111,11 @@ impl Selector {
         Ok(())
     }
 
+    /// Takes a command away, with its subcommands.
+    pub(crate) fn deny(&mut self, command: &str) {
+        self.commands.set(false, command);
+    }
+
     fn apply_named(&mut self, rule: &str, knows: &dyn Fn(&str) -> bool) -> Result<(), &'static str> {
         if let Some(name) = rule.strip_prefix("bucket=") {
             return self.add_bucket(name);
@@ -294,12 +299,16 @@ impl Commands {
         if !is_known {
             return Err(UNKNOWN);
         }
+        self.set(is_allowed, word);
+        Ok(())
+    }
+
+    fn set(&mut self, is_allowed: bool, word: &str) {
         // Later rules replace those with the same or a narrower meaning.
         let is_inside =
             |rule: &str| rule.strip_prefix(word).is_some_and(|rest| rest.is_empty() || rest.starts_with('|'));
         self.rules.retain(|(_, rule)| !is_inside(rule));
         self.rules.push((is_allowed, word.to_owned()));
-        Ok(())
     }
 
     fn allow(&self, command: &Command<'_>) -> bool {

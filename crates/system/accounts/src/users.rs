@@ -2,6 +2,7 @@
 //!
 //! The rules are those of `ACL SETUSER` in Redis. The text of a user consists of such rules, and the layout stores it.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use slipring_model::{BucketId, planted};
@@ -248,6 +249,15 @@ impl User {
     /// The permissions outside of parentheses, then those of each parenthesis.
     pub fn selectors(&self) -> impl Iterator<Item = &Selector> {
         std::iter::once(&self.root).chain(&self.selectors)
+    }
+
+    /// Takes commands away, in each selector. Their names must be in lower case.
+    pub fn deny(&mut self, commands: &BTreeSet<String>) {
+        for selector in std::iter::once(&mut self.root).chain(&mut self.selectors) {
+            for command in commands {
+                selector.deny(command);
+            }
+        }
     }
 
     /// Whether clients can log in, with a password or without one.

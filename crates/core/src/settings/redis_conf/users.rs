@@ -20,8 +20,8 @@ const RESET: [&str; 6] = ["off", "resetpass", "resetkeys", "resetchannels", "noc
 pub(crate) struct DeclaredUsers {
     /// The rules of `ACL SETUSER` for each user.
     rules: BTreeMap<String, Vec<String>>,
-    /// The commands that none of them may run.
-    pub(super) disabled: BTreeSet<String>,
+    /// The commands that no user may run on this node.
+    pub(crate) disabled: BTreeSet<String>,
     /// Whether the user `default` is disabled, or needs a password.
     pub(crate) need_login: bool,
 }
@@ -69,7 +69,7 @@ impl DeclaredUsers {
             of_default.extend(rule_as_text(&[b">", line.bytes()?].concat()));
             users.need_login = true;
         }
-        if !of_default.is_empty() || !users.disabled.is_empty() {
+        if !of_default.is_empty() {
             users.rules.insert(DEFAULT_USER.to_owned(), of_default);
         }
         Ok(users)
@@ -84,15 +84,16 @@ impl DeclaredUsers {
 
     /// The rules that turn a stored user into the declared one. `None` if it is as declared. Hashes passwords.
     pub(crate) fn changes(&self, name: &str, stored: Option<&str>) -> anyhow::Result<Option<Vec<String>>> {
-        let current = match stored {
+        let mut current = match stored {
             Some(text) => User::read(text)?,
             None if name == DEFAULT_USER => User::unrestricted(),
             None => User::default(),
         };
-        let mut rules = self.rules.get(name).cloned().unwrap_or_default();
-        let declared = changed(current.clone(), &rules)?;
-        let denials = self.denials(&declared);
-        let wanted = changed(declared, &denials)?;
+        let rules = self.rules.get(name).cloned().unwrap_or_default();
+        let mut wanted = changed(current.clone(), &rules)?;
+        // Release 0.1.4 stores the disabled commands in the users, and its nodes rely on that during an upgrade.
+        current.deny(&self.disabled);
+        wanted.deny(&self.disabled);
         // Each hash has its own salt. But a user that already has a password does not change when it is added.
         let passwords: Vec<String> =
             rules.iter().filter(|rule| rule.starts_with(['>', '#'])).cloned().collect();
@@ -102,17 +103,7 @@ impl DeclaredUsers {
             && wanted.selectors().eq(current.selectors())
             && wanted.password_hashes().count() == current.password_hashes().count()
             && changed(current.clone(), &passwords).is_ok_and(|user| user == current);
-        rules.extend(denials);
         Ok((!is_same).then_some(rules))
-    }
-
-    /// The rules that take the disabled commands from a user, and from each of its selectors.
-    fn denials(&self, user: &User) -> Vec<String> {
-        let mut rules: Vec<String> = self.disabled.iter().map(|command| format!("-{command}")).collect();
-        let denied = rules.join(" ");
-        rules.push("clearselectors".to_owned());
-        rules.extend(user.selectors().skip(1).map(|selector| format!("({selector} {denied})")));
-        rules
     }
 }
 

@@ -6,9 +6,10 @@ import signal
 import pytest
 import redis
 
-from conftest import Node, slipring, wait_until
+from conftest import PATIENCE, Node, slipring, wait_until
 from sources import PROGRAMS, client, servers
 from test_tls import issue
+from wire import OK, Wire
 
 TLS = "tls-port 7000\ntls-cert-file a\ntls-key-file b\n"
 
@@ -169,6 +170,27 @@ def test_users_follow_the_file_at_each_start(conf, node):
     assert restart() == 4
     assert [ask(None, None, "PING"), ask(None, "second", "KEYS", "*")] == ["AuthenticationError", "NoPermissionError"]
     assert "a #b" not in node.log.read_text()
+
+
+def test_user_whose_line_is_removed_cannot_log_in(conf, node):
+    def logins_after_start(text):
+        node.kill()
+        conf.write_text(text)
+        port = node.start().redis_port
+        return [name for name in ("ada", "bob", "made") if Wire(port, None).ask("AUTH", name, "pw") == OK]
+
+    ada, bob = (f"user {name} on >pw ~* &* +@all\n" for name in ("ada", "bob"))
+    assert logins_after_start(ada + bob) == ["ada", "bob"]
+    assert Wire(node.redis_port, None).ask("ACL", "SETUSER", "made", "on", ">pw") == OK
+    assert logins_after_start(ada) == ["ada", "made"]
+    assert logins_after_start("user default off\n" + bob) == ["bob", "made"]
+
+    node.kill()
+    conf.write_text("timeout 0")
+    node.launch()
+    assert node.process.wait(PATIENCE) == 1, "the last administrator cannot be disabled"
+    assert "the line of the user bob was removed" in node.log.read_text()
+    assert logins_after_start(ada) == ["ada", "made"]
 
 
 def test_tls_demands_a_client_certificate_by_default(conf, node):

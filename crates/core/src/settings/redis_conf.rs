@@ -46,6 +46,8 @@ const FIXED_CIPHERS: &str = "is not supported: a node offers AES-GCM and ChaCha2
 /// The parts of the file that no flag expresses. Empty without such a file.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RedisConf {
+    /// Whether the node has such a file.
+    pub(crate) is_given: bool,
     pub(crate) users: DeclaredUsers,
     pub(crate) key_events: KeyEvents,
     /// The limit for the databases of a new cluster, if the file makes Redis evict.
@@ -99,6 +101,7 @@ pub(super) fn read(path: &Path, text: &str) -> anyhow::Result<Content> {
     reader.databases(path)?;
     reader.clients()?;
     reader.note_ignored(path);
+    reader.content.redis_conf.is_given = true;
     Ok(reader.content)
 }
 

@@ -122,7 +122,7 @@ pub(super) async fn prepare(
         )
         .await;
     }
-    declared::apply(node, &settings.redis_conf).await?;
+    declared::apply(node, &settings.redis_conf, &settings.data).await?;
     // A signal during this wait would end the node without a hand-over.
     if waits && !settings.leave_on_stop {
         await_share(node).await;

@@ -78,6 +78,16 @@ def test_lines_become_settings(conf):
     assert read(conf, "port 0", "--redis-port", "1")[0] == {"profile": "redis"}
 
 
+def test_read_only_replica_is_rejected(conf):
+    join = ("--join", "127.0.0.1:1")
+    for rest in ("", "slave-read-only yes"):
+        conf.write_text(f"replicaof 127.0.0.1 1\n{rest}")
+        done = slipring("config", "--config", conf, *join, check=False)
+        assert done.returncode == 1 and "every node accepts them" in done.stderr
+    read(conf, "replicaof 127.0.0.1 1\nreplica-read-only no", *join)
+    read(conf, "replica-read-only yes")
+
+
 def test_valid_toml_keeps_its_meaning(conf):
     assert read(conf, 'bind = "127.0.0.2"') == ({"bind": "127.0.0.2"}, "")
     assert read(conf, "# port 7000") == ({}, "")

@@ -58,6 +58,8 @@ pub(crate) struct RedisConf {
     saved: Vec<PathBuf>,
     /// The places of `replicaof`, `protected-mode yes` and `port 0`, which depend on the flags.
     replica_at: Option<String>,
+    /// Whether the file has `replica-read-only no`.
+    is_writable_replica: bool,
     protected_at: Option<String>,
     closed_at: Option<String>,
 }
@@ -141,7 +143,12 @@ impl RedisConf {
             ensure!(
                 settings.join.iter().any(|source| !source.is_empty()) || DataDir::is_used(&settings.data),
                 "{place}: replicaof marks a replica, but this node would found a separate cluster; add --join with the node \
-                 that replaces the primary, or remove the line"
+                 that replaces the primary, and remove the line"
+            );
+            ensure!(
+                self.is_writable_replica,
+                "{place}: replicaof makes Redis reject writes, but every node accepts them; limit its clients with `user` \
+                 lines, and remove the line or set `replica-read-only no`"
             );
         }
         Ok(())
@@ -216,6 +223,9 @@ impl Reader {
             .take("replicaof")
             .filter(|line| !line.arguments.first().is_some_and(|host| host.eq_ignore_ascii_case(b"no")))
             .map(|line| line.place);
+        if let Some(line) = self.directives.take("replica-read-only") {
+            self.content.redis_conf.is_writable_replica = !line.is_yes()?;
+        }
         for name in ["replica-announce-ip", "cluster-announce-ip"] {
             if let Some(line) = self.directives.take_unless_empty(name) {
                 self.set("advertise", line.text()?, &line)?;

@@ -184,6 +184,8 @@ spec:
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
             - name: SLIPRING_EXPECT
               valueFrom: { configMapKeyRef: { name: slipring, key: expect } }
+            - name: SLIPRING_ZONE
+              valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
             - name: SLIPRING_NAME
               value: "$(POD_NAME)"
             - name: SLIPRING_ADVERTISE

@@ -168,6 +168,8 @@ class Pod:
 
     def variables(self, container):
         fields = {"metadata.name": self.name, "metadata.namespace": self.api.namespace, "status.podIP": self.ip}
+        # Before Kubernetes 1.35, a pod lacks this label.
+        fields["metadata.labels['topology.kubernetes.io/zone']"] = ""
         variables = {"PATH": "/usr/local/bin"}
         for source in container.get("envFrom", []):
             variables |= self.secret(source["secretRef"]["name"])

@@ -257,6 +257,7 @@ def test_held_upgrade_from_the_released_chart_is_rolled_back(operator, tmp_path)
     assert images() == {f"slipring:{version}"}
     for pod in operator.kubelet.running().values():
         assert pod.variables(pod.container)["SLIPRING_HOLD_UPGRADE"] == "true"
+        assert "SLIPRING_ZONE" not in pod.variables(pod.container), "the members have no zones"
     operator.run(finish)
     operator.run(roll_back)
     assert images() == {"slipring:latest"}

@@ -176,12 +176,23 @@ def test_pod_of_any_image_reserves_its_stop(image):
     assert "--reserve" in container["lifecycle"]["preStop"]["exec"]["command"]
 
 
-def test_jobs_remove_nodes_only_on_request(tmp_path):
-    """`helm template` has no cluster to ask, so this copy of the chart states that five nodes run."""
-    chart = shutil.copytree(CHART, tmp_path / "chart")
+def installed_chart(folder, **scale):
+    """`helm template` has no cluster to ask, so this copy of the chart states what is installed."""
+    chart = shutil.copytree(CHART, folder / "chart")
     names = chart / "templates" / "_names.tpl"
-    scale = '{"isKnown": true, "pods": 5, "members": 5}'
-    names.write_text(names.read_text().replace("{{ toJson $scale }}", scale))
+    names.write_text(names.read_text().replace("{{ toJson $scale }}", json.dumps({"isKnown": True} | scale)))
+    return chart
+
+
+def test_nodes_get_zones_unless_the_members_have_none(tmp_path):
+    assert install({})[2]["zone"]["value"] == "zone-of-slipring-0"
+    chart = installed_chart(tmp_path, pods=3, members=3, lacksZones=True)
+    assert "SLIPRING_ZONE" not in render({}, chart=chart).stdout
+    assert "SLIPRING_ZONE" in render({"zoneFromKubernetes": True}, chart=chart).stdout
+
+
+def test_jobs_remove_nodes_only_on_request(tmp_path):
+    chart = installed_chart(tmp_path, pods=5, members=5)
 
     def jobs(**values):
         objects = yaml.safe_load_all(render(values, chart=chart).stdout)

@@ -105,6 +105,7 @@ def founding_token():
 
 def variables_of_pod(entries, name, config):
     variables, fields = {}, {"metadata.name": name, "metadata.namespace": "blue", "status.podIP": "10.0.0.1"}
+    fields["metadata.labels['topology.kubernetes.io/zone']"] = f"zone-of-{name}"
     for entry in entries:
         match entry:
             case {"valueFrom": {"fieldRef": {"fieldPath": field}}}:

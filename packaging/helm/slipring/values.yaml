@@ -52,7 +52,8 @@ extraVolumeMounts: []
 extraEnv: []
 
 # Copies of a key are placed in different zones. Kubernetes 1.35 and later tell a pod its zone.
-zoneFromKubernetes: false
+# auto: yes, except in an installed release whose pods have no zones. Its members would all count as one zone.
+zoneFromKubernetes: auto
 
 storage:
   size: 10Gi

@@ -21,7 +21,7 @@ kubernetes://$(POD_NAMESPACE)/?selector=kubernetes.io/service-name={{ $peers }}
 {{- end -}}
 {{- end }}
 
-{{- /* The size of the installed release, as JSON. `helm template` has no cluster to ask, so `isKnown` is false there. */ -}}
+{{- /* The size of the installed release and whether its pods lack zones, as JSON. `helm template` has no cluster to ask, so `isKnown` is false there. */ -}}
 {{- define "slipring.scale" -}}
 {{- $sets := lookup "apps/v1" "StatefulSet" .Release.Namespace "" -}}
 {{- $scale := dict "isKnown" (not (empty $sets)) "pods" 0 "members" 0 -}}
@@ -31,6 +31,7 @@ kubernetes://$(POD_NAMESPACE)/?selector=kubernetes.io/service-name={{ $peers }}
     {{- $expected := lookup "v1" "ConfigMap" $.Release.Namespace $.Release.Name | dig "data" "expect" "0" -}}
     {{- $_ := set $scale "pods" .spec.replicas -}}
     {{- $_ := set $scale "members" (max .spec.replicas (atoi $expected)) -}}
+    {{- $_ := set $scale "lacksZones" (not (contains "\"SLIPRING_ZONE\"" (toJson .spec.template.spec.containers))) -}}
   {{- end -}}
 {{- end -}}
 {{ toJson $scale }}

@@ -112,7 +112,9 @@ A job adds `isClient` to the scope if it uses the service, or `pod` if it acts f
 - name: SLIPRING_EXPECT
   valueFrom: { configMapKeyRef: { name: {{ $release }}, key: expect } }
 {{- end }}
-{{- if and .Values.zoneFromKubernetes (not $given.zone) }}
+{{- $zones := toString .Values.zoneFromKubernetes }}
+{{- $hasZones := or (eq $zones "true") (and (eq $zones "auto") (not (include "slipring.scale" . | fromJson).lacksZones)) }}
+{{- if and $hasZones (not $given.zone) }}
 - name: SLIPRING_ZONE
   valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
 {{- end }}

@@ -141,7 +141,7 @@ def test_chart_grows_and_shrinks_but_not_below_the_copies(operator):
 
 
 def test_rollback_removes_added_nodes_after_a_rotation_of_the_authority(operator):
-    operator.install("--set removeNodes=true")
+    operator.install()
     operator.fill()
     operator.run("change --set replicas=4")
     operator.slipring("ok-to-stop --wait")
@@ -240,7 +240,7 @@ def test_chart_shrinks_if_clients_need_certificates(operator):
     kubectl create secret generic own --from-file=tls.key --from-file=tls.crt --from-file=ca.crt=tls.crt
     """)
     operator.install("--set replicas=4,tls.secret=own,settings.tls_client_ca=/run/secrets/tls/ca.crt")
-    operator.run("change --set replicas=3,removeNodes=true")
+    operator.run("change --set replicas=3")
     status = operator.slipring("status --json --cert /run/secrets/tls/tls.crt --key /run/secrets/tls/tls.key")
     assert len(json.loads(status)["nodes"]) == 3
 

@@ -191,15 +191,17 @@ def test_nodes_get_zones_unless_the_members_have_none(tmp_path):
     assert "SLIPRING_ZONE" in render({"zoneFromKubernetes": True}, chart=chart).stdout
 
 
-def test_jobs_remove_nodes_only_on_request(tmp_path):
+def test_nodes_leave_before_their_pods_go(tmp_path):
     chart = installed_chart(tmp_path, pods=5, members=5)
 
     def jobs(**values):
         objects = yaml.safe_load_all(render(values, chart=chart).stdout)
         return {one["metadata"]["name"] for one in objects if one and one["kind"] == "Job"}
 
-    assert jobs() == jobs(stopped=True) == set()
-    assert jobs(removeNodes=True) == {"slipring-shrink", "slipring-rollback"}
+    assert jobs() == {"slipring-shrink", "slipring-rollback"}
+    assert jobs(removeNodes=False) == jobs(stopped=True, replicas=5) == set()
+    assert "first start them" in render({"stopped": True}, check=False, chart=chart).stderr
+    assert 'expect: "5"' in render({"replicas": 0}, chart=chart).stdout
 
 
 def test_schedule_to_s3_gets_its_secrets_and_its_account():

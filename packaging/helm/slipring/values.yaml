@@ -1,10 +1,11 @@
 # docs/operate/kubernetes.md has recipes for these values.
 
-# The number of nodes. Before you lower it, set removeNodes, or run `slipring remove` for the last nodes.
+# The number of nodes. Without Helm's hooks, as with Argo CD, run `slipring shrink` before you lower it.
 replicas: 3
 
 # Before Helm removes pods, a job moves their data away, and fails if too few would stay for all copies. It needs a login.
-removeNodes: false
+# Turn this off only if the job cannot log in, and then run `slipring shrink` yourself.
+removeNodes: true
 
 # Stop all nodes at once. Their volumes stay.
 stopped: false

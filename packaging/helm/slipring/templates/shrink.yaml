@@ -1,6 +1,6 @@
 {{- /*
 Nodes leave the cluster before their pods go. If the cluster refuses, the hook fails, and Helm changes nothing.
-The jobs must log in, which not every installation allows, so the operator asks for them.
+The jobs must log in, which not every installation allows, so the operator can turn them off.
 */ -}}
 {{- if eq (toString .Values.removeNodes) "true" -}}
 {{- $replicas := int .Values.replicas -}}

@@ -7,7 +7,8 @@ metadata:
   name: {{ .Release.Name }}
   labels: {{- include "slipring.labels" . | nindent 4 }}
 data:
-  expect: {{ .Values.replicas | quote }}
+  {{- /* Without pods, the members stay, and a later change must still know their number. */}}
+  expect: {{ int .Values.replicas | default (int (include "slipring.scale" . | fromJson).members) | quote }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet

@@ -31,7 +31,7 @@ pub(crate) enum UserCommand {
     #[command(after_help = RULES)]
     Allow {
         name: String,
-        #[arg(required = true, allow_hyphen_values = true)]
+        #[arg(required = true, allow_hyphen_values = true, value_parser = rule)]
         rules: Vec<String>,
     },
     /// Allow logins of a user again.
@@ -118,6 +118,15 @@ pub(crate) struct Limits {
     /// Allow only reads and new blobs. It cannot replace or delete a blob, or change other data.
     #[arg(long, conflicts_with = "read_only")]
     add_only: bool,
+}
+
+/// Rules may begin with a hyphen, so an option after them would pass for one, and the command would go to another node.
+fn rule(word: &str) -> Result<String, &'static str> {
+    if word.starts_with("--") {
+        Err("put the options before the name of the user")
+    } else {
+        Ok(word.to_owned())
+    }
 }
 
 impl Permissions {

@@ -134,6 +134,8 @@ class Model:
         self.pruned: set[str] = set()
         self.moments: dict[str, Moment] = {}
         self.schedule_began_ms: int | None = None
+        # Whether a schedule has ever archived logs in the target.
+        self.has_archive = False
         # The moment and the names of a rewind that has begun, and has not switched.
         self.rewinding: tuple[Moment, tuple[str, ...]] | None = None
         self.rewound: Rewound | None = None
@@ -164,11 +166,6 @@ class Model:
     def surely_has(self, backup: Backup, identity: int | None) -> bool:
         states = self.states(backup.started_ms, backup.finished_ms)
         return backup.is_complete and (identity is None or all(identity in state for state in states))
-
-    def in_last_backup(self, from_ms: int, until_ms: int) -> dict[int, Restorable]:
-        """The result of a restore without a moment that ran between two times."""
-        backups = self.last_backups(from_ms, until_ms)
-        return self.within([(backup.started_ms, backup.finished_ms) for backup in backups])
 
     def at_latest(self, from_ms: int, until_ms: int) -> dict[int, Restorable]:
         """The result of `--at latest`: nothing is older than the last backup."""

@@ -273,6 +273,7 @@ def schedule(run: Run, every: str, keep: str = "2") -> None:
     began_ms = now_ms()
     run.insist(Must.SUCCEED, lambda: run.command("backup", "schedule", *options))
     run.model.schedule_began_ms = None if every == "off" else began_ms
+    run.model.has_archive |= every != "off"
 
 
 @rule()
@@ -337,9 +338,7 @@ def verify(run: Run) -> None:
 
 
 def restorable(model: Model, at: str | None, began_ms: int) -> dict[int, Restorable]:
-    if at is None:
-        return model.in_last_backup(began_ms, now_ms())
-    return model.at_latest(began_ms, now_ms()) if at == "latest" else model.at(model.moments[at])
+    return model.at_latest(began_ms, now_ms()) if at in (None, "latest") else model.at(model.moments[at])
 
 
 def must_restore(model: Model, at: str | None, name: str | None) -> Must:
@@ -353,15 +352,15 @@ def must_restore(model: Model, at: str | None, name: str | None) -> Must:
     last = model.last_backups(now_ms(), now_ms())
     saved = restorable(model, at, now_ms()).values()
     has_name = name is None or any(one.is_required and {name} == {label for label, _ in one.labels} for one in saved)
-    # `latest` fails if the archive may lack writes.
-    is_sure = at is None and has_name and bool(last) and all(one.is_complete for one in last)
+    # `latest` fails if the archive may lack writes. With an archive, a plain restore may also ask for a moment.
+    is_sure = at is None and not model.has_archive and has_name and bool(last) and all(one.is_complete for one in last)
     return must_unless(False, not is_sure)
 
 
 def has_restored(model: Model, must: Must, at: str | None, outcome: Outcome) -> bool:
-    """`--at latest` exits with 1 if writes may be missing, and still restores all that the target has."""
+    """A restore to the latest moment exits with 1 if writes may be missing, and still restores all that the target has."""
     assert outcome.is_done or outcome.is_killed or must is not Must.SUCCEED, f"the restore fails: {outcome.messages}"
-    has_report = at == "latest" and bool(outcome.output) and all(one.is_complete for one in model.backups)
+    has_report = at in (None, "latest") and bool(outcome.output) and all(one.is_complete for one in model.backups)
     return outcome.is_done or has_report
 
 
@@ -372,7 +371,7 @@ def options_of(model: Model, at: str | None) -> list[object]:
 def check_claim(model: Model, at: str | None, found: Bucket, origins: Iterable[int], told: Mapping[str, int]) -> None:
     """A restore says to which time it has returned each bucket, and that is true."""
     if (at_ms := told.get("at_ms")) is not None:
-        assert at == "latest" or at is not None and at_ms == model.moments[at].at_ms, f"another time: {told}"
+        assert at in (None, "latest") or at_ms == model.moments[at].at_ms, f"another time: {told}"
         versions = [model.versions(identity, at_ms - QUIET_MS, at_ms + QUIET_MS) for identity in origins]
         assert any(is_mixture(found, one) for one in versions), f"{told}, but {found} is none of {versions}"
     elif at in model.moments and found.cells:

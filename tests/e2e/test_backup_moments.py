@@ -3,12 +3,13 @@
 import datetime
 import json
 import random
+import re
 import time
 
 import pytest
 
 import strong
-from backups import backup, begin, contents, end, failure, refusal, running
+from backups import backup, begin, contents, end, failure, refusal, running, write
 from conftest import answered, slipring, wait_until
 from operated import metric
 from purging import client, create
@@ -94,11 +95,12 @@ def test_busy_bucket_returns_to_any_moment_after_its_only_backup(tmp_path):
     assert len(listed["backups"]) == 1 and listed["gaps"] == []
     with running(1) as cluster:
         (node,) = cluster.nodes
-        backup("restore", tmp_path, "--at", "latest", node=node)
+        backup("restore", tmp_path, node=node)
         assert contents(client(node, "ledger")) == last
         backup("restore", tmp_path, "--bucket", "ledger", "--as", "then", "--at", moments[1], node=node)
         assert client(node, "then").lrange("list", 0, -1) == [b"0", b"1"]
-        assert "--at latest" in backup("restore", tmp_path, "--bucket", "ledger", "--as", "x", node=node)["skipped"][0]
+        alone = ("--bucket", "ledger", "--as", "x", "--backup", listed["backups"][0]["id"])
+        assert "--at latest" in backup("restore", tmp_path, *alone, node=node)["skipped"][0]
 
 
 def test_archive_takes_new_buckets_and_outlasts_its_leader(tmp_path):
@@ -187,6 +189,43 @@ def names(restored):
     return {bucket["name"] for bucket in restored["buckets"]}
 
 
+def test_plain_restore_has_the_archived_writes(node, tmp_path):
+    bucket = strong_bucket(node, "ledger")
+    (jobs,) = create([node], "jobs", "--preset", "strong")
+    schedule(node, tmp_path)
+    bucket.set("key", "last")
+    jobs.rpush("waiting", "job")
+    jobs.lpop("waiting")
+    end_schedule(node, tmp_path)
+    with running(1) as cluster:
+        backup("restore", tmp_path, node=cluster.nodes[0])
+        assert client(cluster.nodes[0], "ledger").get("key") == b"last"
+
+
+@pytest.mark.parametrize(
+    ("event", "keys", "shards"), [("flush", 20, 1), ("flush", 3000, 1), ("flush", 20, 4), ("deletion", 20, 1)]
+)
+def test_plain_restore_offers_the_moment_before_an_accident(node, tmp_path, event, keys, shards):
+    (bucket,) = create([node], "ledger", "--preset", "strong", "--set", f"shards={shards}")
+    strong_bucket(node, "other")
+    schedule(node, tmp_path)
+    write(bucket, {f"key:{number}": "value" for number in range(keys)})
+    quiet_moment()
+    if event == "flush":
+        bucket.flushdb()
+    else:
+        slipring("bucket", "delete", "ledger", "--yes", node=node)
+        wait_until("a segment begins", lambda: len(list(tmp_path.glob("logs/2*"))) == 2)
+    end_schedule(node, tmp_path)
+    with running(1) as cluster:
+        (new,) = cluster.nodes
+        message = refusal("restore", tmp_path, node=new)
+        assert "--at latest" in message and strong.bucket(new, "other") is None
+        (moment,) = re.findall(rf"--at (\S+): before the {event} of the bucket ledger\n", message)
+        backup("restore", tmp_path, "--at", moment, node=new)
+        assert client(new, "ledger").dbsize() == keys
+
+
 def test_deleted_bucket_returns_only_to_its_own_moments(node, tmp_path):
     strong_bucket(node, "ledger")
     strong_bucket(node, "old")
@@ -244,6 +283,8 @@ def test_ended_schedule_has_every_write_and_a_lost_segment_shows(node, tmp_path)
     segment.unlink()
     assert f"{segment} is missing" in refusal("verify", tmp_path)
     assert "gap or damage" in failure(*latest, "short", node=node)["missing"][0]
+    assert "gap or damage" in refusal("restore", tmp_path, "--bucket", "ledger", "--as", "plain", node=node)
+    assert strong.bucket(node, "plain") is None
 
 
 def test_other_keys_block_nothing_and_hide_nothing(node, tmp_path):

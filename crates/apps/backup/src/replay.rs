@@ -18,8 +18,34 @@ use crate::splices::is_splice;
 pub(crate) const SORTED_BYTES: usize = 32 * 1024 * 1024;
 const RECORD_BYTES: usize = 256;
 
-/// Writes the entries up to a moment to `scratch`, as layers of about `sorted_bytes`. Each log continues the one before, and may
-/// overlap it.
+/// Visits each entry up to a moment once, in order. Each log continues the one before, and may overlap it.
+pub(crate) fn each_entry(
+    logs: &[(Files<'_>, &Log)],
+    at_ms: Option<u64>,
+    visit: &mut dyn FnMut(SavedEntry) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let whole = logs.first().map_or(0, |(_, log)| log.whole.index);
+    let mut joint: Option<LogMark> = None;
+    for (files, log) in logs {
+        let mut reader = files.reader(&log.files);
+        while let Some(entry) = reader.next::<SavedEntry>()? {
+            if let Some(joint) = joint.filter(|joint| entry.mark.index <= joint.index) {
+                if entry.mark.index == joint.index && entry.mark != joint {
+                    return Err(reader.damaged("belongs to another history than the backup"));
+                }
+                continue;
+            }
+            if entry.mark.index > whole && at_ms.is_some_and(|at_ms| entry.mark.time_ms > at_ms) {
+                return Ok(());
+            }
+            visit(entry)?;
+        }
+        joint = Some(log.last);
+    }
+    Ok(())
+}
+
+/// Writes the entries up to a moment to `scratch`, as layers of about `sorted_bytes`.
 pub(crate) fn layers_of(
     logs: &[(Files<'_>, &Log)],
     at_ms: Option<u64>,
@@ -30,36 +56,22 @@ pub(crate) fn layers_of(
     // For each name: its last whole record, if there is one, and the later splices.
     let mut records = BTreeMap::<_, Vec<SavedRecord>>::new();
     let mut bytes = 0;
-    let whole = logs.first().map_or(0, |(_, log)| log.whole.index);
-    let mut joint: Option<LogMark> = None;
-    'logs: for (files, log) in logs {
-        let mut reader = files.reader(&log.files);
-        while let Some(entry) = reader.next::<SavedEntry>()? {
-            if let Some(joint) = joint.filter(|joint| entry.mark.index <= joint.index) {
-                if entry.mark.index == joint.index && entry.mark != joint {
-                    return Err(reader.damaged("belongs to another history than the backup"));
-                }
-                continue;
+    each_entry(logs, at_ms, &mut |entry| {
+        for (position, record) in entry.records.into_iter().map(placed) {
+            bytes += RECORD_BYTES + record.bytes();
+            let changes =
+                records.entry((position, record.name.clone())).or_insert_with(|| Vec::with_capacity(1));
+            if !is_splice(&record) {
+                bytes -= changes.drain(..).map(|old| RECORD_BYTES + old.bytes()).sum::<usize>();
             }
-            if entry.mark.index > whole && at_ms.is_some_and(|at_ms| entry.mark.time_ms > at_ms) {
-                break 'logs;
-            }
-            for (position, record) in entry.records.into_iter().map(placed) {
-                bytes += RECORD_BYTES + record.bytes();
-                let changes =
-                    records.entry((position, record.name.clone())).or_insert_with(|| Vec::with_capacity(1));
-                if !is_splice(&record) {
-                    bytes -= changes.drain(..).map(|old| RECORD_BYTES + old.bytes()).sum::<usize>();
-                }
-                changes.push(record);
-            }
-            if bytes >= sorted_bytes {
-                layers.push(layer_of(scratch, std::mem::take(&mut records).into_values().flatten())?);
-                bytes = 0;
-            }
+            changes.push(record);
         }
-        joint = Some(log.last);
-    }
+        if bytes >= sorted_bytes {
+            layers.push(layer_of(scratch, std::mem::take(&mut records).into_values().flatten())?);
+            bytes = 0;
+        }
+        Ok(())
+    })?;
     layers.push(layer_of(scratch, records.into_values().flatten())?);
     Ok(layers)
 }

@@ -6,9 +6,11 @@
 mod choose;
 mod cut;
 mod fill;
+mod flushes;
 mod functions;
 mod numbers;
 mod relabel;
+mod setbacks;
 mod settings;
 mod strings;
 
@@ -25,7 +27,7 @@ use crate::error::{Error, time};
 use crate::manifest::{Fate, Manifest, SavedBucket};
 use crate::omissions::Omissions;
 use crate::timeline::Timeline;
-use choose::choose;
+use choose::{Chosen, choose};
 use cut::Source;
 use fill::fill;
 
@@ -52,7 +54,7 @@ pub struct Selection {
     pub buckets: Vec<String>,
     /// The name under which the only bucket is restored.
     pub name: Option<BucketName>,
-    /// The moment to restore strong buckets to. By default, that of the backup.
+    /// The moment to restore strong buckets to. By default, that of the named backup, or else the latest one.
     pub moment: Option<Moment>,
     /// The beginning of the id of the saved cluster. A target with several clusters needs it.
     pub cluster: Option<String>,
@@ -61,6 +63,11 @@ pub struct Selection {
 }
 
 impl Selection {
+    /// Whether it leaves the moment to the restore.
+    fn is_open(&self) -> bool {
+        self.moment.is_none() && self.backup.is_none()
+    }
+
     fn has(&self, name: &String) -> bool {
         self.buckets.is_empty() || self.buckets.contains(name)
     }
@@ -124,13 +131,7 @@ impl<'p> Planned<'p> {
         restoring: Restoring,
         catalogue: &Catalogue,
     ) -> Self {
-        let chain = saved.origin.as_ref().map_or(&manifest.summary.chain, |origin| &origin.chain);
-        let mut sources = Vec::new();
-        for (shard, part) in saved.saved_parts().iter().enumerate() {
-            let runs = timeline.runs(manifest, saved, shard, restoring.at_ms.unwrap_or(0));
-            let logs = runs.iter().map(|run| (archive.files(run.chain), run.log)).collect();
-            sources.push(Source { files: archive.files(chain), part, logs });
-        }
+        let sources = sources_of(archive, timeline, manifest, saved, restoring.at_ms.unwrap_or(0));
         let logs = sources.iter().flat_map(|source| &source.logs);
         let saved_revision = logs.map(|(_, log)| log.last.revision).max().unwrap_or(0);
         let revision = first_revision(saved_revision, manifest.summary.started_ms, catalogue.now_ms);
@@ -143,10 +144,28 @@ impl<'p> Planned<'p> {
     }
 }
 
+/// The parts of a saved bucket, with the logs that lead to a Unix millisecond.
+fn sources_of<'s>(
+    archive: &'s Archive,
+    timeline: &'s Timeline,
+    manifest: &'s Manifest,
+    saved: &'s SavedBucket,
+    at_ms: u64,
+) -> Vec<Source<'s>> {
+    let chain = saved.origin.as_ref().map_or(&manifest.summary.chain, |origin| &origin.chain);
+    let mut sources = Vec::new();
+    for (shard, part) in saved.saved_parts().iter().enumerate() {
+        let runs = timeline.runs(manifest, saved, shard, at_ms);
+        let logs = runs.iter().map(|run| (archive.files(run.chain), run.log)).collect();
+        sources.push(Source { files: archive.files(chain), part, logs });
+    }
+    sources
+}
+
 /// Restores buckets that are new or empty.
 ///
 /// # Errors
-/// A bucket has keys, another kind or another number, the backup is damaged, or the cluster has failed. If the cluster has changed, `slipring backup
+/// The user must choose a moment, a bucket has keys, another kind or another number, the backup is damaged, or the cluster has failed. If the cluster has changed, `slipring backup
 /// status` names the buckets.
 pub fn restore(
     archive: &Archive,
@@ -157,13 +176,17 @@ pub fn restore(
     let mut session = Session::new(cluster);
     let before = session.catalogue()?;
     let timeline = Timeline::read(archive)?;
-    if let (Some(Moment::Latest), Some(refusal)) = (selection.moment, &timeline.refusal) {
+    if let Some(refusal) = &timeline.refusal
+        && (selection.is_open() || matches!(selection.moment, Some(Moment::Latest)))
+    {
         return Err(refusal.clone());
     }
     for problem in &timeline.problems {
         progress.warn(problem);
     }
-    let (manifest, mut omissions) = choose(archive, &timeline, &before, selection, progress)?;
+    let Chosen { manifest, moment, mut omissions } =
+        choose(archive, &timeline, &before, selection, progress)?;
+    let selection = &Selection { moment, ..selection.clone() };
     let origins = manifest.content.buckets.iter().filter_map(|saved| saved.origin.as_ref());
     let _pins = archive.pin_all(origins.chain([&manifest.summary]), progress)?;
     let Manifest { summary, content } = &manifest;

@@ -73,6 +73,13 @@ impl Timeline {
         (from_ms <= until_ms).then(|| Cover { bucket: bucket.name.to_string(), from_ms, until_ms })
     }
 
+    /// Whether the target may have archived logs of the cluster of a backup, even unreadable ones.
+    pub(crate) fn may_have_logs(&self, backup: &Summary) -> bool {
+        self.segments_of(backup).next().is_some()
+            || self.locked.iter().any(|segment| segment.cluster == backup.cluster)
+            || self.last_damaged.is_some()
+    }
+
     /// Whether the archive continues a bucket of a backup with any change.
     pub(crate) fn has_later_writes(&self, backup: &Manifest, bucket: &SavedBucket) -> bool {
         (0..bucket.parts.len()).any(|shard| {

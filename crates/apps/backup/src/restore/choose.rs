@@ -7,8 +7,9 @@ use slipring_node::backup::Catalogue;
 use slipring_ring::Restoring;
 
 use super::relabel::{exclude_later_writes, keep_buckets_of_moment, relabel, set_limits};
-use super::{Moment, Selection};
+use super::{Moment, Selection, setbacks};
 use crate::archive::Archive;
+use crate::blobs;
 use crate::cluster::Progress;
 use crate::error::{Error, time};
 use crate::manifest::{CLOCK_SKEW_MS, Cover, Fate, Gap, Manifest, SavedBucket, Summary};
@@ -16,24 +17,42 @@ use crate::moment::BucketsAt;
 use crate::omissions::Omissions;
 use crate::timeline::Timeline;
 
-/// The backup to restore. For a moment, its buckets are those of that moment.
+/// What a restore brings back.
+pub(super) struct Chosen {
+    /// For a moment, its buckets are those of that moment.
+    pub(super) manifest: Manifest,
+    /// `None` for the backup alone.
+    pub(super) moment: Option<Moment>,
+    pub(super) omissions: Omissions,
+}
+
 pub(super) fn choose(
     archive: &Archive,
     timeline: &Timeline,
     catalogue: &Catalogue,
     selection: &Selection,
     progress: &mut dyn Progress,
-) -> Result<(Manifest, Omissions), Error> {
+) -> Result<Chosen, Error> {
     let is_same = |(bucket, restoring): &(&BucketId, &Restoring)| {
         let name = selection.name.as_ref().map_or_else(|| restoring.source.clone(), ToString::to_string);
         selection.has(&restoring.source)
             && catalogue.buckets.get(bucket).is_some_and(|entry| entry.name.to_string() == name)
     };
-    let unfinished = catalogue.backups.restores.iter().find(is_same).map(|(_, restoring)| &restoring.backup);
+    let begun: Vec<_> = catalogue.backups.restores.iter().filter(is_same).collect();
+    let unfinished = begun.first().map(|(_, restoring)| &restoring.backup);
     let ids = archive.chosen(selection.backup.as_ref().or(unfinished).map(String::as_str))?;
     let candidates = of_one_cluster(archive, &ids, selection, progress)?;
-    let Some(moment) = selection.moment else {
-        return Ok((newest(archive, &candidates, selection, None, progress)?, Omissions::default()));
+    // An unfinished restore of a strong bucket has decided between the backup and a moment.
+    let has_begun_moment = begun.iter().any(|(_, restoring)| restoring.at_ms.is_some());
+    let has_begun_log = begun
+        .iter()
+        .filter_map(|(bucket, _)| catalogue.buckets.get(*bucket))
+        .any(|entry| entry.policy.is_strong() && entry.policy.service != blobs::SERVICE);
+    let has_logs = candidates.first().is_some_and(|backup| timeline.may_have_logs(backup));
+    let takes_latest = selection.is_open() && (has_begun_moment || has_logs && !has_begun_log);
+    let Some(moment) = selection.moment.or(takes_latest.then_some(Moment::Latest)) else {
+        let manifest = newest(archive, &candidates, selection, None, progress)?;
+        return Ok(Chosen { manifest, moment: None, omissions: Omissions::default() });
     };
     // An unfinished restore fixes its backup, but it must find the same moment as before.
     let known = match (unfinished.filter(|_| selection.backup.is_none()), candidates.first()) {
@@ -58,12 +77,16 @@ pub(super) fn choose(
         }
         Moment::Latest => {
             let buckets = BucketsAt::read(archive, timeline, &known, None, u64::MAX)?;
-            (newest(archive, &candidates, selection, Some(&buckets), progress)?, buckets)
+            let manifest = newest(archive, &candidates, selection, Some(&buckets), progress)?;
+            if takes_latest && !has_begun_moment {
+                setbacks::check(archive, timeline, &manifest, &buckets, selection)?;
+            }
+            (manifest, buckets)
         }
     };
     set_limits(&mut manifest, timeline, &buckets);
     let omissions = keep_buckets_of_moment(&mut manifest, timeline, &buckets, catalogue, selection);
-    Ok((manifest, omissions))
+    Ok(Chosen { manifest, moment: Some(moment), omissions })
 }
 
 /// The newest backup with the chosen buckets.

@@ -76,8 +76,9 @@ pub(crate) enum BackupCommand {
     },
     /// Fill buckets that are new or empty from a backup.
     ///
-    /// Without --bucket, it restores all buckets, and the users that the cluster lacks. After an interruption, the same command
-    /// continues. The exit code is 1 if data is missing.
+    /// Without --bucket, it restores all buckets, and the users that the cluster lacks. Strong buckets return to the end of their
+    /// archived logs. If a flush, a deleted bucket, a rewind or a gap follows the last backup, the command writes nothing, and prints
+    /// the choices for --at. After an interruption, the same command continues. The exit code is 1 if data is missing.
     Restore(Restoring),
     /// Return the buckets of the running cluster to a past moment, from the target of its schedule.
     ///
@@ -137,7 +138,7 @@ pub(crate) struct Place {
 pub(crate) struct Restoring {
     #[command(flatten)]
     place: Place,
-    /// The backup, as the list shows it. By default, the last one.
+    /// The backup, as the list shows it. Without --at, no later write is restored. By default, the last one.
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
     /// Only this bucket of the backup. With --at: the one that had this name then. May be repeated.

@@ -12,9 +12,9 @@ import pytest
 import redis
 
 from backups import backup, begin, contents, end, refusal, running, write
-from conftest import ROOT, http, is_passing, slipring, wait_until
+from conftest import ROOT, answered, http, is_passing, slipring, wait_until
 from operated import metric
-from purging import client, create
+from purging import client, create, described
 
 pytestmark = pytest.mark.feature_69
 MIB = 1 << 20
@@ -250,10 +250,38 @@ def test_encrypted_backup_needs_its_key(lone, tmp_path):
     slipring("bucket", "delete", "opened", node=lone)
 
 
-def test_restore_refuses_another_kind_of_bucket(lone, tmp_path):
+QUORUM_CLUSTER = ("--default-preset", "durable", "--databases", "0")
+STRONG_CLUSTER = ("--default-preset", "strong", "--databases", "16")
+
+
+@pytest.mark.parametrize(("old", "new"), [(QUORUM_CLUSTER, STRONG_CLUSTER), (STRONG_CLUSTER, QUORUM_CLUSTER)])
+def test_empty_buckets_get_their_saved_kinds_and_numbers(tmp_path, old, new):
+    def labels(node):
+        buckets = [described(node, name) for name in ("default", "cache", "shop")]
+        return [(bucket["number"], bucket["policy"]) for bucket in buckets]
+
+    with running(1, *old) as cluster:
+        (node,) = cluster.nodes
+        create([node], "shop", "--preset", "strong", "--number", "2")[0].rpush("orders", "first")
+        answered(lambda: client(node).set("key", "saved"))
+        backup("create", tmp_path, node=node)
+        saved = labels(node)
+    with running(1, *new) as cluster:
+        (node,) = cluster.nodes
+        (early,) = create([node], "early", "--number", "2")
+        own = described(node, "default")
+        for bucket, cause in ((client(node), "has 1 keys"), (early, "now belongs to early")):
+            answered(lambda bucket=bucket: bucket.set("key", "precious"))
+            assert cause in refusal("restore", tmp_path, node=node)
+            assert bucket.getdel("key") == b"precious" and described(node, "default") == own
+        restored = backup("restore", tmp_path, node=node)
+        assert restored["converted"] == ["default"] and restored["renumbered"]["early"] > 16
+        assert labels(node) == saved
+        assert client(node).get("key") == b"saved" and client(node, "shop").lpop("orders") == b"first"
+
+
+def test_restore_names_what_the_target_lacks(lone, tmp_path):
     backup("create", tmp_path, node=lone)
-    with running(1, "--default-preset", "strong") as cluster:
-        assert "--default-preset" in refusal("restore", tmp_path, node=cluster.nodes[0])
     assert "has no bucket absent" in refusal("restore", tmp_path, "--bucket", "absent", node=lone)
     assert "no finished backup" in refusal("restore", tmp_path / "absent", node=lone)
 

@@ -104,7 +104,7 @@ def test_restore_asks_for_the_cluster_and_keeps_numbers(node, successor, tmp_pat
     assert "several clusters" in messages and lost in messages
     assert "no such backup" in refusal("restore", tmp_path, "--cluster", "absent", node=successor)
 
-    create([successor], "early")
+    create([successor], "early")[0].set("key", "early")
     assert "shop had 2, which now belongs to early" in refusal("restore", tmp_path, "--cluster", lost, node=successor)
     assert described(successor, "shop") is None and backup("status", node=successor)["restores"] == []
     backup("restore", tmp_path, "--cluster", lost, "--renumber", node=successor)

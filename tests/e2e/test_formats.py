@@ -442,6 +442,16 @@ def test_backup_of_a_release_is_restored(open_case, model):
     case.check(node)
 
 
+def test_backup_of_a_quorum_cluster_is_restored_into_a_strong_one(open_case):
+    case = open_case("backup")
+    [node] = case.nodes
+    node.environment |= {"SLIPRING_DEFAULT_PRESET": "strong", "SLIPRING_DATABASES": "16"}
+    start([node])
+    restored = backup("restore", case.folder / "target", node=node)
+    assert (restored["converted"], restored["renumbered"]) == (["default"], {"cache": 1})
+    case.check(node)
+
+
 def test_backup_of_a_release_restores_functions(open_case):
     case = open_case("backup")
     functions = Functions(restore(case, "--bucket", "strong"), case.expected)

@@ -8,14 +8,16 @@ mod cut;
 mod fill;
 mod flushes;
 mod functions;
+mod kinds;
 mod numbers;
 mod relabel;
 mod setbacks;
 mod settings;
 mod strings;
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
-use slipring_model::bucket::OnFull;
 use slipring_model::{BucketId, BucketName, BucketPolicy};
 use slipring_node::backup::{Catalogue, Step};
 use slipring_ring::{BackupChange, BucketEntry, Restoring, TakenBackup};
@@ -68,6 +70,14 @@ impl Selection {
         self.moment.is_none() && self.backup.is_none()
     }
 
+    /// The policy that a saved bucket gets.
+    fn policy_of(&self, saved: &SavedBucket) -> BucketPolicy {
+        match &self.name {
+            Some(name) if *name != saved.name => settings::of_copy(&saved.policy),
+            _ => saved.policy.clone(),
+        }
+    }
+
     fn has(&self, name: &String) -> bool {
         self.buckets.is_empty() || self.buckets.contains(name)
     }
@@ -84,6 +94,10 @@ pub struct Restored {
     pub backup: String,
     /// The buckets.
     pub buckets: Vec<RestoredBucket>,
+    /// The empty buckets that have got their saved kind and policy.
+    pub converted: Vec<String>,
+    /// The new number of each bucket that has got no keys, but another number.
+    pub renumbered: BTreeMap<String, u32>,
     /// The users that were added.
     pub users: Vec<String>,
     /// Those that the cluster had already. They have kept their own rules.
@@ -165,7 +179,7 @@ fn sources_of<'s>(
 /// Restores buckets that are new or empty.
 ///
 /// # Errors
-/// The user must choose a moment, a bucket has keys, another kind or another number, the backup is damaged, or the cluster has failed. If the cluster has changed, `slipring backup
+/// The user must choose a moment, a bucket has keys or another service, a bucket with keys has a saved number, the backup is damaged, or the cluster has failed. If the cluster has changed, `slipring backup
 /// status` names the buckets.
 pub fn restore(
     archive: &Archive,
@@ -192,19 +206,22 @@ pub fn restore(
     let Manifest { summary, content } = &manifest;
     let plan = plan(archive, &timeline, &manifest, selection, &before, &mut omissions)?;
     check_files(plan.iter().map(|(_, planned)| planned))?;
-    for (saved, planned) in &plan {
-        check(&mut session, &before, saved, planned)?;
-    }
-    let numbers = numbers::plan(&manifest, selection, &before, "nothing was restored")?;
-    let policy_of = |saved: &SavedBucket| match &selection.name {
-        Some(name) if *name != saved.name => settings::of_copy(&saved.policy),
-        _ => saved.policy.clone(),
+    let check_all = |session: &mut Session<'_>, catalogue: &Catalogue| {
+        plan.iter().try_for_each(|(saved, planned)| check(session, catalogue, saved, planned))
     };
+    check_all(&mut session, &before)?;
+    let numbers = numbers::plan(&mut session, &manifest, selection, &before)?;
+    let conversions = kinds::plan(&mut session, &manifest, selection, &before)?;
+    if !conversions.is_empty() {
+        let converted = kinds::convert(&mut session, &conversions)?;
+        // Clients may have written meanwhile.
+        check_all(&mut session, &converted)?;
+    }
     for (saved, Planned { name, restoring, .. }) in &plan {
         let number = if selection.name.is_some() { 0 } else { saved.number };
         session.change(&BackupChange::Begin {
             name: name.clone(),
-            policy: policy_of(saved),
+            policy: selection.policy_of(saved),
             number,
             restoring: restoring.clone(),
         })?;
@@ -232,7 +249,12 @@ pub fn restore(
     for (saved, planned) in &plan {
         settings::restore_growth(&mut session, &now, (saved, &planned.name), &mut omissions)?;
         if !is_whole {
-            settings::make_room(&mut session, &now, (&policy_of(saved), &planned.name), &mut omissions)?;
+            settings::make_room(
+                &mut session,
+                &now,
+                (&selection.policy_of(saved), &planned.name),
+                &mut omissions,
+            )?;
         }
     }
     if is_whole {
@@ -242,9 +264,9 @@ pub fn restore(
     for saved in selection.of(&manifest) {
         let present = named(&now, selection.name.as_ref().unwrap_or(&saved.name));
         let grows = saved.shard_bytes.is_some();
-        omissions
-            .skipped
-            .extend(present.and_then(|(_, entry)| settings::difference(&policy_of(saved), grows, entry)));
+        omissions.skipped.extend(
+            present.and_then(|(_, entry)| settings::difference(&selection.policy_of(saved), grows, entry)),
+        );
     }
     if is_whole && summary.cluster != now.cluster {
         omissions.add_cluster(content);
@@ -257,10 +279,20 @@ pub fn restore(
             started_ms: summary.started_ms.min(now.now_ms),
         }))?;
     }
+    let mut renumbered = numbers::changed(&before, &now);
+    renumbered.retain(|name, _| buckets.iter().all(|restored| restored.name != *name));
     let saved_users = if is_whole { content.users.clone() } else { Default::default() };
     let (kept_users, users) = saved_users.keys().cloned().partition(|name| now.users.contains_key(name));
     session.ask::<()>(&Step::Finish(ids, saved_users))?;
-    Ok(Restored { backup: summary.id.clone(), buckets, users, kept_users, omissions })
+    Ok(Restored {
+        backup: summary.id.clone(),
+        buckets,
+        converted: conversions.iter().map(|conversion| conversion.name.to_string()).collect(),
+        renumbered,
+        users,
+        kept_users,
+        omissions,
+    })
 }
 
 /// Returns the number of keys that were sent.
@@ -417,7 +449,7 @@ pub(crate) fn check_files<'p>(plan: impl IntoIterator<Item = &'p Planned<'p>>) -
     Ok(())
 }
 
-/// Checks that a bucket is missing, empty, or has a part of this restore.
+/// Checks that a bucket is missing, is empty and can get the saved kind, or has a part of this restore.
 fn check(
     session: &mut Session<'_>,
     catalogue: &Catalogue,
@@ -425,14 +457,6 @@ fn check(
     Planned { name, restoring, sources, .. }: &Planned<'_>,
 ) -> Result<(), Error> {
     let Some((bucket, BucketEntry { policy, .. })) = named(catalogue, name) else { return Ok(()) };
-    let kind = |policy: &BucketPolicy| {
-        let consistency = match policy.on_full {
-            OnFull::Evict => "cache",
-            _ if policy.is_strong() => "strong bucket",
-            _ => "quorum bucket",
-        };
-        format!("{consistency} of the service {}", policy.service)
-    };
     let beside = format!("restore it under another name with --bucket {} --as NAME", saved.name);
     let problem = match catalogue.backups.restores.get(&bucket) {
         Some(known) if known.is_same(restoring) => return Ok(()),
@@ -440,16 +464,11 @@ fn check(
             "has an unfinished restore of the backup {}; repeat that command, or see `slipring backup status`",
             known.backup
         ),
-        None if kind(policy) != kind(&saved.policy) => {
-            let founding = if catalogue.databases.number_of(bucket) == 0 {
-                "run `slipring bucket convert`, found the cluster with the same --profile and --default-preset"
-            } else {
-                "delete it"
-            };
+        None if !kinds::fits(policy, &saved.policy) && !kinds::is_convertible(policy, &saved.policy) => {
             format!(
-                "is a {}, and the backup has a {}; {founding}, or {beside}",
-                kind(policy),
-                kind(&saved.policy)
+                "is a {}, and the backup has a {}; delete it, or {beside}",
+                kinds::kind_of(policy),
+                kinds::kind_of(&saved.policy)
             )
         }
         None if policy.service == blobs::SERVICE => match blobs::is_empty(session, bucket)? {

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -13,16 +14,21 @@ use slipring_model::{BucketId, Error, ErrorKind, KeyEvents, Position};
 use slipring_raft_host::{LogHold, LogMark};
 use slipring_requests::Region;
 use slipring_ring::{
-    BackupChange, Backups, BucketEntry, BucketHistory, Changes, Command, Databases, LabelChange, Spread,
+    BackupChange, Backups, BucketEntry, BucketHistory, Changes, Command, ConversionOutcome, Databases,
+    LabelChange, Spread,
 };
 use slipring_service::SavedRecord;
 use slipring_service::keyspace::reunite_objects;
 use slipring_tasks::{Boxed, run_for};
 use slipring_wire::{Retired, ToApplication};
 
+use crate::conversions::BucketConversions;
 use crate::history::Edit;
 use crate::internals::Internals;
 use crate::node::Node;
+
+/// The time for which one step waits for the end of a conversion.
+const CONVERSION_WAIT: Duration = Duration::from_secs(5);
 
 /// One step.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -61,6 +67,8 @@ pub enum Step {
     Relabel(LabelChange),
     /// Gives all further entries of a shard a time after this Unix millisecond.
     PassTime(BucketId, u8, u64),
+    /// Converts a bucket to a policy, which is JSON. Fails with `Unavailable` while the conversion runs.
+    Convert(BucketId, String),
 }
 
 impl Step {
@@ -246,6 +254,7 @@ impl Node {
                 }
                 Step::Set(setting) => encode(&self.commit_edit(setting.edit()).await.map(|_| ())?),
                 Step::Relabel(change) => encode(&self.commit_edit(Edit::Labels(change)).await.map(|_| ())?),
+                Step::Convert(bucket, policy) => encode(&self.convert(bucket, &policy).await?),
                 Step::Damage(problem) => {
                     tracing::error!(problem, "a backup is damaged; see `slipring backup verify`");
                     self.running.backup_damage().inc();
@@ -312,6 +321,25 @@ impl Node {
             }
         }
         Ok(())
+    }
+
+    async fn convert(&self, bucket: BucketId, policy: &str) -> Result<(), Error> {
+        let policy = serde_json::from_str(policy)
+            .map_err(|error| Error::new(ErrorKind::Invalid, error.to_string()))?;
+        // An earlier attempt of this step may have converted the bucket, which then has another id.
+        let bucket = self.layout().conversions().current_id(bucket);
+        BucketConversions(self).begin(bucket, policy).await?;
+        let mut epochs = self.running.local.routing.epochs();
+        let ended = epochs.wait_for(|_| self.layout().conversions().of_source(bucket).is_none());
+        if !tokio::time::timeout(CONVERSION_WAIT, ended).await.is_ok_and(|ended| ended.is_ok()) {
+            return Err(Error::unavailable(
+                "the conversion has not ended; see `slipring bucket convert NAME`",
+            ));
+        }
+        match self.layout().conversions().outcome(bucket) {
+            Some(ConversionOutcome::Failed(reason)) => Err(Error::new(ErrorKind::Conflict, reason.clone())),
+            _ => Ok(()),
+        }
     }
 
     fn existing(&self, bucket: BucketId) -> Result<BucketId, Error> {

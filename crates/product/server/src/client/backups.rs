@@ -257,7 +257,7 @@ impl Restoring {
         );
         // The restore may have changed the cluster, and its user must know.
         let restored = restored.inspect_err(|_| state::note_restores(client))?;
-        let Restored { backup, buckets, users, kept_users, omissions } = &restored;
+        let Restored { backup, buckets, converted, renumbered, users, kept_users, omissions } = &restored;
         let mut table = table(&["bucket", "number", "keys"]);
         for bucket in buckets {
             let keys =
@@ -288,7 +288,11 @@ impl Restoring {
                 bucket.number
             );
         }
+        for (name, number) in renumbered {
+            explain!("the bucket {name} now has the number {number}");
+        }
         for (names, text) in [
+            (converted, "these buckets were empty, and now have their saved kind:"),
             (users, "added the users"),
             (kept_users, "these users exist already, and keep their present rules:"),
         ] {

@@ -6,8 +6,8 @@ import pytest
 import redis
 
 from backups import running, write
-from conftest import http, slipring
-from sources import LATER, LIBRARY, Bucket, contents, fill, servers
+from conftest import answered, http, slipring
+from sources import LATER, LIBRARY, Bucket, client, contents, fill, servers
 from states import Queue, fill_siblings, siblings
 
 KEEPS_SIBLINGS = ("durable", "--set", "on_conflict=siblings")
@@ -216,3 +216,39 @@ def test_valkey_loads_fields_that_expire(node, source, tmp_path, size):
     loaded = source("valkey-9.1", snapshot=tmp_path / "valkey.rdb")
     new.run("import", tmp_path / "valkey.rdb")
     assert contents(loaded.client) == contents(new.client) == contents(original.client)
+
+
+def test_all_databases_travel_unless_some_are_chosen(source, tmp_path):
+    server, path = source(), tmp_path / "all.jsonl"
+    for number in (0, 3, 15):
+        client(server.port, number).set("key", number)
+    with running(1, "--default-preset", "strong", "--databases", "16") as cluster:
+        (node,) = cluster.nodes
+        databases = [client(node.redis_port, number) for number in (0, 3, 15)]
+        bystander = client(node.redis_port, 5)
+        answered(lambda: bystander.set("key", "own"))
+        slipring("import", server.saved(), node=node)
+        assert "exported 4 keys" in slipring("export", path, node=node).stdout
+        assert "exported 1 key " in slipring("export", tmp_path / "one", "--bucket", "default", node=node).stdout
+        for origin in ([server.url, "--once"], [path]):
+            assert [database.getset("key", "changed") for database in databases] == [b"0", b"3", b"15"]
+            slipring("import", *origin, "--replace", node=node)
+            assert bystander.get("key") == b"own"
+        assert [database.get("key") for database in databases] == [b"0", b"3", b"15"]
+
+
+def test_only_a_complete_export_replaces_a_file_and_only_an_export(node, source, tmp_path):
+    bucket, snapshot = Bucket(node), source().saved()
+    original = snapshot.read_bytes()
+    assert "no export has written it" in failure(bucket, "export", snapshot) and snapshot.read_bytes() == original
+    for name, options in (("json", []), ("valkey", ["--format", "valkey"]), ("own.rdb", [])):
+        path = tmp_path / name
+        for value in ("first", "second"):
+            bucket.do("SET", "key", value)
+            bucket.run("export", path, *options)
+            assert value.encode() in path.read_bytes()
+    complete = path.read_bytes()
+    bucket.do("SET", "key", "third")
+    Queue(node, bucket.name).fill(0)
+    assert "keeps the earlier export" in failure(bucket, "export", path) and path.read_bytes() == complete
+    assert not list(tmp_path.rglob("*.partial"))

@@ -13,6 +13,7 @@ mod buckets;
 mod fetch;
 mod pipeline;
 
+mod destination;
 mod file;
 mod loader;
 

@@ -32,9 +32,27 @@ impl FromStr for Databases {
 }
 
 impl Databases {
+    /// Database 0, and those of a source that the cluster can store under the same numbers. A cache could lose their keys.
+    pub(crate) fn of_source(client: &dyn Cluster, mut numbers: BTreeSet<u32>) -> anyhow::Result<Self> {
+        let reserved = client.reserved_databases()?;
+        let known = client.bucket_list()?;
+        numbers.retain(|number| {
+            match known.iter().find(|bucket| bucket.get("number") == Some(&json!(number))) {
+                Some(bucket) => {
+                    bucket.pointer("/policy/service").is_some_and(|service| service == "kv")
+                        && bucket.pointer("/policy/on_full").is_none_or(|on_full| on_full != "evict")
+                }
+                None => *number < reserved,
+            }
+        });
+        numbers.insert(0);
+        Ok(Self::These(numbers))
+    }
+
     /// Uses each reserved database once, so that it has a bucket.
     pub(crate) fn open(&self, client: &dyn Cluster, cluster: &mut Server) -> anyhow::Result<()> {
-        self.reserved(client)?.into_iter().try_for_each(|number| cluster.key_count(number).map(drop))
+        let mut numbers = self.reserved(client)?.into_iter().filter(|number| *number > 0);
+        numbers.try_for_each(|number| cluster.key_count(number).map(drop))
     }
 
     fn reserved(&self, client: &dyn Cluster) -> anyhow::Result<Vec<u32>> {

@@ -198,17 +198,9 @@ impl Mirror<'_> {
         Ok(())
     }
 
-    /// INFO has a line such as `db3:keys=7,expires=0` for each database with keys.
     fn note_other_databases(&mut self, report: &mut Report) -> anyhow::Result<()> {
-        let mut lines = Vec::new();
-        for shard in self.source.server.shards() {
-            lines.extend(shard.info("keyspace")?);
-        }
-        for (name, value) in lines {
-            let database = name.strip_prefix("db").and_then(|number| number.parse().ok());
-            let count = value.split(['=', ',']).nth(1).and_then(|count| count.parse().ok());
-            if let (Some(Err(misfit)), Some(count)) =
-                (database.map(|database| self.buckets.of(database)), count)
+        for (database, count) in self.source.server.key_counts()? {
+            if let Err(misfit) = self.buckets.of(database)
                 && !self.buckets.ignores_others
             {
                 report.reject_unnamed(misfit, count);

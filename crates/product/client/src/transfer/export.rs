@@ -1,11 +1,8 @@
 //! `slipring export`: writes buckets into JSON lines or an RDB file, while clients go on.
-//!
-//! Invariant: a file has its name only when it is written to its end and on the disk.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, IsTerminal};
 use std::os::fd::AsFd;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -17,6 +14,7 @@ use slipring_model::{Position, StateKind};
 
 use crate::transfer::buckets::{Buckets, Databases};
 use crate::transfer::cluster::{Cluster, Forbidden};
+use crate::transfer::destination::Destination;
 use crate::transfer::fetch::{Fetcher, Scan};
 use crate::transfer::progress::Progress;
 use crate::transfer::records::BucketExport;
@@ -27,13 +25,13 @@ use crate::transfer::sink::{Format, Sink};
 /// The options of an export.
 #[derive(clap::Args)]
 pub struct Export {
-    /// The file to write, or - for the output.
+    /// The file to write, or - for the output. If it exists, it must be an earlier export.
     #[arg(value_name = "FILE", default_value = "-")]
     file: PathBuf,
-    /// The bucket, which becomes database 0, or DATABASE=NAME for another database. May be repeated.
-    #[arg(long, value_name = "NAME", default_value = "default")]
+    /// Only this bucket, which becomes database 0, or DATABASE=NAME for another database. May be repeated.
+    #[arg(long, value_name = "NAME")]
     bucket: Vec<String>,
-    /// Export these databases under their own numbers: all, or a list such as 0,1,2.
+    /// Export these databases under their own numbers: a list such as 0,1,2, or all, which is the default.
     #[arg(long, value_name = "NUMBERS", conflicts_with = "bucket")]
     databases: Option<Databases>,
     /// The format. By default, rdb if the name of the file ends in .rdb, and otherwise json.
@@ -58,19 +56,7 @@ impl Export {
     /// Writes the buckets to the file. `limit` is the timeout of each reply. Returns `false` if data is left out.
     pub fn run(&self, client: &dyn Cluster, limit: Duration, is_json: bool) -> anyhow::Result<bool> {
         let began = Instant::now();
-        let options = match &self.databases {
-            Some(databases) => databases.as_options(client)?,
-            None => self.bucket.clone(),
-        };
-        let buckets = Buckets::find(client, &options, None)?;
-        if options == ["default"]
-            && client.reserved_databases()? > 1
-            && Databases::All.as_options(client)?.len() > 1
-        {
-            note!(
-                "slipring: this exports only the bucket \"default\"; --databases all exports every database"
-            );
-        }
+        let buckets = self.buckets(client)?;
         let mut fetcher = Fetcher::new(Server::cluster(client, &self.redis, limit)?)?;
         let mut write = |file: &File| {
             let mut sink = Sink::new(file, self.format())?;
@@ -87,9 +73,16 @@ impl Export {
                 written => written.context("the export is incomplete")?,
             }
         } else {
-            let report = into_file(&self.file, write)
-                .with_context(|| format!("cannot export to {}", self.file.display()))?;
-            self.show(&report, &buckets, began.elapsed(), is_json)?;
+            let failure = || format!("cannot export to {}", self.file.display());
+            let destination = Destination::open(&self.file).with_context(failure)?;
+            let report = write(&destination.file).with_context(failure)?;
+            let is_written = destination.finish(self.accepts(&report)).with_context(failure)?;
+            if is_written || is_json {
+                self.show(&report, &buckets, began.elapsed(), is_json)?;
+            }
+            if !is_written {
+                note!("slipring: {} keeps the earlier export", self.file.display());
+            }
             report
         };
         if !report.unfit.is_empty() {
@@ -99,6 +92,16 @@ impl Export {
             note!("slipring: THE EXPORT IS INCOMPLETE; --skip-unfit accepts that");
         }
         Ok(self.accepts(&report))
+    }
+
+    fn buckets(&self, client: &dyn Cluster) -> anyhow::Result<Buckets> {
+        let options = match &self.databases {
+            Some(databases) => databases.as_options(client)?,
+            None if !self.bucket.is_empty() => self.bucket.clone(),
+            None if self.unsent => vec!["default".to_owned()],
+            None => Databases::All.as_options(client)?,
+        };
+        Buckets::find(client, &options, None)
     }
 
     fn format(&self) -> Format {
@@ -198,23 +201,6 @@ fn skipped_part(kind: StateKind) -> Option<&'static str> {
         KeyEvents | BackupSchedule | JoinTokens | S3Secrets | Federation | Members | History
         | ConflictJournal | ScriptCache => Some("the cluster's own state"),
     }
-}
-
-/// Writes under another name first, unless the path is a pipe, a device or a link. Only the owner may read the file.
-fn into_file(path: &Path, write: impl FnOnce(&File) -> anyhow::Result<Report>) -> anyhow::Result<Report> {
-    if path.symlink_metadata().is_ok_and(|metadata| !metadata.is_file()) {
-        return write(&OpenOptions::new().write(true).truncate(true).open(path)?);
-    }
-    let partial = path.with_added_extension("partial");
-    // An earlier export may have left it.
-    let _ = std::fs::remove_file(&partial);
-    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial)?;
-    let written = write(&file).and_then(|report| {
-        file.sync_all()?;
-        std::fs::rename(&partial, path)?;
-        Ok(report)
-    });
-    written.inspect_err(|_| drop(std::fs::remove_file(&partial)))
 }
 
 fn is_closed_pipe(error: &io::Error) -> bool {

@@ -1,7 +1,8 @@
 //! `slipring import`: checks the whole source first, and writes only if it is undamaged and fits.
 
+use std::collections::BTreeSet;
 use std::os::unix::fs::FileTypeExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -40,8 +41,9 @@ pub struct Import {
     /// redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], with rediss:// for TLS. A node of a Redis Cluster stands for all of it.
     #[arg(value_name = "SOURCE")]
     source: PathBuf,
-    /// The bucket for database 0, or DATABASE=NAME for another database. May be repeated.
-    #[arg(long, value_name = "NAME", default_value = "default")]
+    /// The bucket for database 0, or DATABASE=NAME for another database. May be repeated. By default, each database of the source
+    /// keeps its number.
+    #[arg(long, value_name = "NAME")]
     bucket: Vec<String>,
     /// Import these databases into those with the same numbers: all, or a list such as 0,1,2.
     #[arg(long, value_name = "NUMBERS", conflicts_with = "bucket")]
@@ -99,6 +101,12 @@ struct Run<'r> {
     interrupts: &'r Interrupts,
 }
 
+enum Source {
+    /// With the result of their check, if that is known for the final buckets.
+    Files(Files, Option<Report>),
+    Server(Box<Server>),
+}
+
 /// The result of a run.
 struct Outcome {
     /// The contents of the source.
@@ -123,38 +131,71 @@ impl Import {
         let (began, url) = (Instant::now(), self.url()?);
         let database = url.as_ref().and_then(|url| url.path.strip_prefix('/')).map(str::parse).transpose();
         let database = database.ok().context("the path of the source must be the number of a database")?;
+        ensure!(
+            database.is_none() || self.databases.is_none(),
+            "the source names a database; remove that, or --databases"
+        );
         let buckets = match &self.databases {
-            Some(databases) => {
-                ensure!(database.is_none(), "the source names a database; remove that, or --databases");
-                if !self.check {
-                    databases.open(client, &mut Server::cluster(client, &self.redis, limit)?)?;
-                }
-                let mut buckets = Buckets::find(client, &databases.as_options(client)?, None)?;
-                if self.check {
-                    buckets.plan(client, databases)?;
-                }
-                buckets
-            }
-            None => Buckets::find(client, &self.bucket, database)?,
+            Some(databases) => self.numbered_buckets(client, databases, limit)?,
+            None if !self.bucket.is_empty() => Buckets::find(client, &self.bucket, database)?,
+            None if database.is_some() => Buckets::find(client, &["default".to_owned()], database)?,
+            None => self.numbered_buckets(client, &Databases::These([0].into()), limit)?,
         };
-        buckets.warnings.iter().for_each(|warning| note!("slipring: {warning}"));
-        let (cluster, interrupts) = (Server::cluster(client, &self.redis, limit)?, Interrupts::listen()?);
+        let takes_all = self.databases.is_none() && self.bucket.is_empty() && database.is_none();
+        let cluster = Server::cluster(client, &self.redis, limit)?;
+        let interrupts = Interrupts::listen()?;
         let progress = Progress::new(is_json);
-        let mut run = Run {
-            options: self,
-            client,
-            cluster,
-            buckets: &buckets,
-            progress: &progress,
-            interrupts: &interrupts,
+        let transfer = || {
+            let mut buckets = buckets;
+            let mut source = match &url {
+                Some(url) => Source::Server(Box::new(self.source(url, limit)?)),
+                None => Source::Files(Files::open(&self.source)?, None),
+            };
+            if takes_all {
+                let others = source.other_databases(&buckets, &progress)?;
+                if !others.is_empty() {
+                    buckets = self.numbered_buckets(client, &Databases::of_source(client, others)?, limit)?;
+                }
+            }
+            for warning in &buckets.warnings {
+                progress.0.suspend(|| note!("slipring: {warning}"));
+            }
+            let mut run = Run {
+                options: self,
+                client,
+                cluster,
+                buckets: &buckets,
+                progress: &progress,
+                interrupts: &interrupts,
+            };
+            let outcome = match source {
+                Source::Server(server) => run.of_server(*server, is_json)?,
+                Source::Files(files, report) => run.of_files(&files, report)?,
+            };
+            anyhow::Ok((outcome, buckets))
         };
-        let outcome = match &url {
-            Some(url) => self.source(url, limit).and_then(|source| run.of_server(source, is_json)),
-            None => run.of_files(&self.source),
-        };
+        let done = transfer();
         progress.0.finish_and_clear();
-        let outcome = outcome.map_err(|error| anyhow!("{error:#}; {}", interrupts.phase().consequence()))?;
+        let (outcome, buckets) =
+            done.map_err(|error| anyhow!("{error:#}; {}", interrupts.phase().consequence()))?;
         self.show(&outcome, (&buckets, interrupts.phase() != Phase::Checking), began.elapsed(), is_json)
+    }
+
+    /// The buckets with these numbers. A check creates none.
+    fn numbered_buckets(
+        &self,
+        client: &dyn Cluster,
+        databases: &Databases,
+        limit: Duration,
+    ) -> anyhow::Result<Buckets> {
+        if !self.check {
+            databases.open(client, &mut Server::cluster(client, &self.redis, limit)?)?;
+        }
+        let mut buckets = Buckets::find(client, &databases.as_options(client)?, None)?;
+        if self.check {
+            buckets.plan(client, databases)?;
+        }
+        Ok(buckets)
     }
 
     fn url(&self) -> anyhow::Result<Option<Url<'_>>> {
@@ -291,12 +332,39 @@ impl Import {
     }
 }
 
+impl Source {
+    /// The databases that have data, but none of these buckets.
+    fn other_databases(&mut self, buckets: &Buckets, progress: &Progress) -> anyhow::Result<BTreeSet<u32>> {
+        let mut numbers = BTreeSet::new();
+        match self {
+            Self::Files(files, checked) => {
+                let report = check_files(files, buckets, progress)?;
+                numbers.clone_from(&report.other_databases);
+                *checked = numbers.is_empty().then_some(report);
+            }
+            Self::Server(server) => {
+                let address = server.address().to_owned();
+                let counts =
+                    server.key_counts().with_context(|| format!("cannot use the source {address}"))?;
+                numbers.extend(counts.into_keys().filter(|number| buckets.of(*number).is_err()));
+            }
+        }
+        Ok(numbers)
+    }
+}
+
+fn check_files(files: &Files, buckets: &Buckets, progress: &Progress) -> anyhow::Result<Report> {
+    let mut check = Loader::new(buckets, None);
+    files.read((progress, "checking"), &mut |item| check.take(item))?;
+    check.finish()
+}
+
 impl Run<'_> {
-    fn of_files(&mut self, path: &Path) -> anyhow::Result<Outcome> {
-        let files = Files::open(path)?;
-        let mut check = Loader::new(self.buckets, None);
-        files.read((self.progress, "checking"), &mut |item| check.take(item))?;
-        let report = check.finish()?;
+    fn of_files(&mut self, files: &Files, checked: Option<Report>) -> anyhow::Result<Outcome> {
+        let report = match checked {
+            Some(report) => report,
+            None => check_files(files, self.buckets, self.progress)?,
+        };
         let has_commands = report.commands > 0;
         ensure!(
             !has_commands || !self.options.merge,

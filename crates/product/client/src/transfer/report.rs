@@ -1,11 +1,12 @@
 //! The counts of an import or an export, and the keys that it could not take.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::{Value, json};
 use slipring_interchange::{Misfit, quoted};
+use slipring_model::limits::BUCKETS_MAX;
 
 /// The most keys that a report names for one reason.
 const EXAMPLES_MAX: usize = 5;
@@ -26,6 +27,8 @@ pub(crate) struct Report {
     pub(crate) commands: u64,
     pub(crate) libraries: u64,
     pub(crate) unfit: BTreeMap<Misfit, Sample>,
+    /// The databases without a bucket, even beyond the limit of `unfit`.
+    pub(crate) other_databases: BTreeSet<u32>,
     /// Some of the keys that have many members or several pieces, by the numbers of their buckets.
     pub(crate) large_keys: BTreeMap<u32, Vec<Bytes>>,
 }
@@ -39,6 +42,11 @@ pub(crate) struct Sample {
 
 impl Report {
     pub(crate) fn reject(&mut self, misfit: Misfit, key: &[u8]) {
+        if let Misfit::NoBucket(database) = misfit
+            && self.other_databases.len() < BUCKETS_MAX
+        {
+            self.other_databases.insert(database);
+        }
         if self.unfit.len() < REASONS_MAX || self.unfit.contains_key(&misfit) {
             self.unfit.entry(misfit).or_default().add(key);
         }

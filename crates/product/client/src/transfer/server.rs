@@ -6,7 +6,7 @@
 mod masters;
 mod sentinels;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -266,6 +266,22 @@ impl Server {
     pub(crate) fn key_count(&mut self, database: u32) -> anyhow::Result<u64> {
         let count = |shard: &mut Self| Ok(shard.ask(database, command([&"DBSIZE"]))?.count().unwrap_or(0));
         self.shards().iter_mut().map(count).sum()
+    }
+
+    /// The number of keys in each database that has any. INFO has a line such as `db3:keys=7,expires=0` for each.
+    pub(crate) fn key_counts(&mut self) -> anyhow::Result<BTreeMap<u32, u64>> {
+        let mut counts = BTreeMap::new();
+        for shard in self.shards() {
+            for (name, value) in shard.info("keyspace")? {
+                let database = name.strip_prefix("db").and_then(|number| number.parse::<u32>().ok());
+                let count = value.split(['=', ',']).nth(1).and_then(|count| count.parse::<u64>().ok());
+                if let (Some(database), Some(count @ 1..)) = (database, count) {
+                    let sum: &mut u64 = counts.entry(database).or_default();
+                    *sum = sum.saturating_add(count);
+                }
+            }
+        }
+        Ok(counts)
     }
 
     /// The lines of a section of INFO, as names and values. There are none if the server refuses the command.

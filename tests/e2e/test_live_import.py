@@ -219,6 +219,33 @@ def test_large_key_is_followed_member_by_member(node, source, preset):
         assert following.switch_over()["ok"]
 
 
+def test_failover_never_promotes_the_import(node, source):
+    server, bucket = source(), Bucket(node)
+    with Following(bucket, server.url) as following:
+        following.expect("following")
+        server.do("SET", "key", 1)
+        assert server.do("WAIT", 1, 60_000) == 1
+        server.do("FAILOVER", "TIMEOUT", 2000)
+        wait_until("it gives up", lambda: b"master_failover_state:no-failover" in server.do("INFO", "replication"))
+        assert b"master_replid2:0000" in server.do("INFO", "replication") and server.do("SET", "key", 2)
+        assert following.switch_over()["ok"]
+
+
+@pytest.mark.parametrize("is_set_later", [False, True])
+def test_import_is_no_replica_for_min_replicas_to_write(node, source, is_set_later):
+    server, bucket = source(), Bucket(node)
+    server.do("SET", "key", 1)
+    server.do("CONFIG", "SET", "min-replicas-to-write", 0 if is_set_later else 1)
+    with Following(bucket, server.url) as following:
+        following.expect("following")
+        if is_set_later:
+            server.do("CONFIG", "SET", "min-replicas-to-write", 1)
+            following.expect("scanning")
+            wait_until("the feed is closed", lambda: b"connected_slaves:0" in server.do("INFO", "replication"))
+        assert b"min_slaves_good_slaves:0" in server.do("INFO", "replication")
+        assert following.switch_over()["ok"] and bucket.do("GET", "key") == b"1"
+
+
 def test_large_key_is_indexed_before_the_switch(node, source):
     server, bucket = source(), Bucket(node, "durable")
     server.do("SADD", "set", *range(10_000))

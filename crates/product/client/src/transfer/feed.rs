@@ -127,8 +127,11 @@ impl Acknowledging {
     }
 
     /// WAIT on the source counts this offset, so it names only changes that the cluster has.
+    ///
+    /// FAILOVER promotes any replica that has acknowledged the whole stream, and the import has no port. So the offset is one byte
+    /// short. WAIT does not miss that byte, because it appends a request for acknowledgements to the stream.
     fn acknowledge(&mut self) -> io::Result<()> {
-        let offset = self.received.lock().copied_offset;
+        let offset = self.received.lock().copied_offset.saturating_sub(1).max(0);
         self.acknowledged = Instant::now();
         self.connection.send(&[command([&"REPLCONF", &"ACK", &offset.to_string()])])
     }

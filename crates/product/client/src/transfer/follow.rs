@@ -93,9 +93,7 @@ impl<'f> Follower<'f> {
             has_unfit: false,
         };
         follower.persist(Self::require_current_source)?;
-        if !choices.uses_scan {
-            follower.persist(Self::receive_snapshot)?;
-        }
+        follower.persist(Self::receive_snapshot)?;
         Ok(follower)
     }
 
@@ -248,6 +246,9 @@ impl<'f> Follower<'f> {
     }
 
     fn receive_snapshot(&mut self) -> anyhow::Result<()> {
+        if self.choices.uses_scan {
+            return Ok(());
+        }
         let mut snapshots = Vec::new();
         for shard in self.shards() {
             self.mirror.progress.waiting("waiting for the snapshot");
@@ -306,6 +307,11 @@ impl<'f> Follower<'f> {
     fn review_standing(&mut self) -> anyhow::Result<()> {
         for news in self.standing.review(&mut self.mirror.source.server)? {
             self.announce(news.event, &news.text)?;
+        }
+        if let Some(reason) = self.standing.objection_to_feed().filter(|_| !self.choices.uses_scan) {
+            self.choices.uses_scan = true;
+            self.feeds.clear();
+            self.announce("scanning", &format!("{reason}, so the import uses SCAN"))?;
         }
         Ok(())
     }

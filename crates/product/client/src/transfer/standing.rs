@@ -160,6 +160,17 @@ impl Standing {
         self.shards.values().any(Info::is_cut_off)
     }
 
+    /// The reason why the import must not be a replica of the source. The source would count it, and accept writes without a real one.
+    pub(crate) fn objection_to_feed(&self) -> Option<&'static str> {
+        self.shards.values().find_map(|info| match (info.get("role"), info.get("min_slaves_good_slaves")) {
+            (None, _) => Some("the source does not show in INFO whether it has min-replicas-to-write"),
+            (_, Some(_)) => {
+                Some("the source has min-replicas-to-write, and would count the import as a replica")
+            }
+            (_, None) => None,
+        })
+    }
+
     pub(crate) fn failovers(&self) -> &[String] {
         &self.failovers
     }

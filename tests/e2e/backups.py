@@ -3,6 +3,8 @@
 import contextlib
 import json
 import os
+import pathlib
+import shutil
 import subprocess
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -57,6 +59,18 @@ def failure(*arguments: object, node: Node | None = None) -> Any:
 def refusal(*arguments: object, node: Node | None = None, variables: Mapping[str, str] | None = None) -> str:
     """The messages of a command that must fail."""
     return end(begin(*arguments, node=node, variables=variables), 1)[1]
+
+
+def schedule_to_lost_folder(folder: pathlib.Path, every: str, node: Node) -> None:
+    """Sets a schedule, and then takes its folder away, as an unmounted volume does."""
+    folder.mkdir()
+    backup("schedule", folder, "--every", every, node=node)
+    lost = folder.rename(folder.with_name("lost"))
+    # A backup that is running creates the folder again. A link to nowhere prevents that.
+    while not folder.is_symlink():
+        shutil.rmtree(folder, ignore_errors=True)
+        with contextlib.suppress(FileExistsError):
+            folder.symlink_to(lost / "nowhere")
 
 
 @contextlib.contextmanager

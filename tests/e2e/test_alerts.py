@@ -135,7 +135,7 @@ def test_missing_backups_fire_their_alerts(tmp_path):
         history = History(node)
         assert attempt(node, "SET", "key", 1)
         backups.backup("create", tmp_path, node=node)
-        backups.backup("schedule", tmp_path / "absent", "--every", "1m", node=node)
+        backups.schedule_to_lost_folder(tmp_path / "absent", "1s", node)
         wait_until("it fails", lambda: metric(node, "backup_failing"))
         history.read(20)
         history.check("BackupFailing")
@@ -158,7 +158,7 @@ def test_damaged_backup_and_late_log_fire_their_alerts(tmp_path):
         for path in tmp_path.glob("data/*/*"):
             path.write_bytes(bytes(path.stat().st_size))
         backups.backup("create", tmp_path, node=node)
-        backups.backup("schedule", tmp_path / "absent", "--every", "1h", node=node)
+        backups.schedule_to_lost_folder(tmp_path / "absent", "1h", node)
         wait_until("the archive lags", lambda: metric(node, "backup_log_lag_seconds") > 1)
         history.read(10)
         # A real second stands for a minute.

@@ -11,7 +11,7 @@ import time
 import pytest
 import redis
 
-from backups import backup, begin, contents, end, refusal, running, write
+from backups import backup, begin, contents, end, refusal, running, schedule_to_lost_folder, write
 from conftest import ROOT, answered, http, is_passing, slipring, wait_until
 from operated import metric
 from purging import client, create, described
@@ -298,9 +298,12 @@ def test_only_an_administrator_takes_backups(node, tmp_path):
 def test_schedule_takes_backups_and_reports_failures(node, tmp_path):
     target = tmp_path / "volume"
     client(node).set("key", "v")
-    backup("schedule", target, "--every", "1s", "--keep", 1, node=node)
+    assert "is missing" in refusal("schedule", target, "--every", "1s", node=node)
+    assert backup("status", node=node)["schedule"] is None
+    schedule_to_lost_folder(target, "1s", node)
     wait_until("it fails", lambda: "is missing" in slipring("status", node=node).stdout)
-    assert metric(node, "backup_failing") == 1 and metric(node, "backup_last_timestamp_seconds") == 0
+    assert metric(node, "backup_failing") == 1
+    target.unlink()
     target.mkdir()
     wait_until("two are taken", lambda: len(backup("list", target)["backups"]) >= 2)
     state = backup("status", node=node)

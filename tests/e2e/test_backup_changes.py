@@ -116,11 +116,13 @@ def test_next_leader_continues_the_schedule(tmp_path):
 def test_hung_schedule_fails_and_recovers(tmp_path):
     """A pipe without a writer holds its reader, as a hung volume does."""
     key = tmp_path / "key"
-    os.mkfifo(key)
+    key.write_text("ab" * 32)
+    os.mkfifo(tmp_path / "pipe")
     with running(1) as cluster:
         node = cluster.nodes[0]
         failure = lambda: (backup("status", node=node)["failure"] or {}).get("message", "")
         backup("schedule", tmp_path, "--every", "1s", "--key-file", key, node=node)
+        (tmp_path / "pipe").rename(key)
         wait_until("it fails", lambda: metric(node, "backup_failing") == 1 or time.sleep(1))
         wait_until("no second thread begins", lambda: "still hangs" in failure())
         assert "no progress for 60s" in node.log.read_text()
@@ -129,5 +131,5 @@ def test_hung_schedule_fails_and_recovers(tmp_path):
         with key.open("w"):
             key.unlink()
             key.write_text("ab" * 32)
-        wait_until("a backup succeeds", lambda: backup("status", node=node)["last"])
-        assert not failure() and backup("verify", tmp_path, "--key-file", key)["good"]
+        wait_until("a backup succeeds", lambda: not failure())
+        assert backup("verify", tmp_path, "--key-file", key)["good"]

@@ -9,7 +9,7 @@ import urllib.parse
 
 import pytest
 
-from backups import backup, begin, end, failure, running
+from backups import backup, begin, end, failure, refusal, running
 from conftest import PATIENCE, Node, slipring, wait_until
 from purging import client, create
 from s3 import serving
@@ -163,16 +163,46 @@ def test_every_node_tries_the_target_and_reports_the_archive(tmp_path):
     with running(2) as cluster:
         first, second = cluster.nodes
         create(cluster.nodes, "ledger", "--preset", "strong")
-        assert end(begin(*command, node=first))[1].count(f"the folder {target} is missing") == 2
+        assert refusal(*command, node=first).count(f"the folder {target} is missing") == 2
         target.mkdir()
-        assert end(begin(*command, node=second))[1].count("cannot read the backup key file") == 2
+        assert refusal(*command, node=second).count("cannot read the backup key file") == 2
+        key.write_text("ab" * 32)
+        # This file is in the way of the archive, but not of the nodes' trial.
+        (target / "logs").touch()
+        backup(*command, node=first)
         for node in cluster.nodes:
             wait_until("it fails", lambda node=node: "archive of logs is FAILING" in problems(node))
             assert "NOT healthy" in end(begin("status", "--check", node=node), 1)[0]
-        key.write_text("ab" * 32)
+        (target / "logs").unlink()
         for node in cluster.nodes:
             wait_until_healthy(node)
             assert "  ledger    [" in end(begin("status", node=node))[0]
+
+
+def test_folder_that_the_nodes_do_not_share_is_refused(tmp_path):
+    """This path leads each process to its own working directory."""
+    target = "/proc/self/cwd/backups"
+    with running(2) as cluster:
+        first, second = cluster.nodes
+        for node in cluster.nodes:
+            home = tmp_path / str(node.index)
+            (home / "backups").mkdir(parents=True)
+            node.kill()
+            node.binary = node.binary.resolve()
+            with contextlib.chdir(home):
+                node.start()
+        cluster.wait_until_whole()
+        assert "is not shared" in refusal("schedule", target, "--every", "1h", node=first)
+        assert backup("status", node=first)["schedule"] is None and not list(tmp_path.glob("*/backups/*"))
+
+        folder = tmp_path / str(second.index) / "backups"
+        folder.rmdir()
+        folder.symlink_to(tmp_path / str(first.index) / "backups")
+        schedule(first, target)
+        wait_until_healthy(first)
+        folder.unlink()
+        folder.mkdir()
+        assert "is not shared" in str(failure("status", "--check", node=first)["problems"])
 
 
 def test_status_names_a_target_that_rejects_the_archive(node, store):
@@ -201,7 +231,7 @@ def test_target_on_the_own_s3_port_is_named(tmp_path):
         # The endpoint in the variables must still be that of the node.
         node.extra = [str(urllib.parse.urlsplit(port.url).port) if word == "0" else word for word in node.extra]
         node.start()
-        scheduled = lambda: end(begin("schedule", target, "--every", "1h", node=node))[1]
+        scheduled = lambda: slipring("backup", "schedule", target, "--every", "1h", node=node, check=False).stderr
         wait_until("the probe reaches the port", lambda: "OWN S3 port" in scheduled())
 
 

@@ -330,6 +330,9 @@ def test_backups_show_the_last_one_and_a_failure(page, tmp_path):
     with contextlib.closing(Cluster(1)) as cluster:
         (node,) = cluster.nodes
         taken = json.loads(slipring("backup", "create", tmp_path / "good", "--json", node=node).stdout)
+        (tmp_path / MARKUP).mkdir(parents=True)
+        # This file is in the way of every backup.
+        (tmp_path / MARKUP / "manifests").touch()
         slipring("backup", "schedule", tmp_path / MARKUP, "--every", "1h", node=node)
         page.open(node, "backups")
         page.wait_for("The scheduled backup has failed", "#banner")

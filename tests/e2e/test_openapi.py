@@ -3,6 +3,7 @@
 import contextlib
 import json
 import re
+import tempfile
 
 import pytest
 from jsonschema import Draft202012Validator
@@ -17,6 +18,8 @@ TRANSACTION = [
     {"op": "add", "key": "k", "delta": 2},
 ]
 # The request, its body and the expected status. Braces enclose the value of a path parameter.
+# It is removed at the end of the process.
+FOLDER = tempfile.TemporaryDirectory()
 REQUESTS = [
     ("POST /v1/buckets", {"name": "strong", "preset": "strong"}, 201),
     ("POST /v1/buckets", {"name": "all", "preset": "everywhere", "policy": {"on_conflict": "merge"}}, 201),
@@ -65,7 +68,8 @@ REQUESTS = [
     ("GET /v1/blobs/{photos}/{cat}?chunk=0", None, 200),
     ("GET /v1/blobs/{photos}", None, 200),
     ("POST /v1/federation/invitations", {}, 201),
-    ("PUT /v1/backups/schedule", {"target": "/absent", "every_ms": "1h", "keep_within_ms": "30d"}, 200),
+    ("PUT /v1/backups/schedule", {"target": "/absent", "every_ms": "1h"}, 409),
+    ("PUT /v1/backups/schedule", {"target": FOLDER.name, "every_ms": "1h", "keep_within_ms": "30d"}, 200),
     ("POST /v1/backups/probe", None, 200),
     ("GET /v1/backups/window", None, 200),
     ("PUT /v1/users/{ada}", {"rules": ["on", "+@read"]}, 204),

@@ -124,6 +124,7 @@ async fn probe(State(node): State<Node>, _: JsonBody) -> Result<Json<Probed>, Fa
 /// - Body [`NewSchedule`]
 /// - 200: The state of the backups.
 /// - 400: The schedule is invalid.
+/// - 409: A member cannot use the target or the key, or has another folder under that path.
 async fn schedule(State(node): State<Node>, JsonBody(body): JsonBody) -> Result<Json<BackupState>, Failure> {
     check(Right::Govern, None, &[], &[])?;
     let NewSchedule { target, every_ms, keep, key_file, keep_within_ms, no_throttle } =

@@ -32,7 +32,24 @@ pub enum Question {
     /// For the leader. Answered by a [`Window`].
     Window,
     /// Any node tries the target and the key. Answered by an optional [`Problem`].
-    Probe(BackupSchedule),
+    Probe {
+        /// The schedule.
+        #[serde(flatten)]
+        schedule: BackupSchedule,
+        /// The [`TargetFile::Token`] that the asker has written. Release 0.1.4 neither sends nor checks it.
+        token: Option<u64>,
+    },
+    /// Only for the own node. Answered by an optional [`Problem`].
+    Write(BackupSchedule, TargetFile),
+    /// Only for the own node. Answered by an optional [`Problem`].
+    Delete(BackupSchedule, TargetFile),
+}
+
+/// An empty file in the target of a schedule.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub enum TargetFile {
+    /// Has a random name. A node that does not find it has another folder under the same path.
+    Token(u64),
 }
 
 /// The health of the backups, besides the failures that the layout records.
@@ -96,19 +113,26 @@ impl Problem {
     }
 }
 
-/// Sets the schedule.
+/// Sets the schedule, if every member that answers can follow it.
 ///
 /// # Errors
-/// Those of [`Node::propose`].
+/// `Conflict`: a member cannot use the target or the key. Others are those of [`Node::propose`].
 pub fn set(node: &Node, schedule: BackupSchedule, options: ScheduleOptions) -> Boxed<'_, Result<(), Error>> {
     Boxed::new(async move {
+        check_administrator()?;
+        let problems = probe_members(node, &schedule).await?;
+        let failures = problems.iter().filter(|problem| problem.kind == "failing");
+        let failures: Vec<&str> = failures.map(|problem| problem.message.as_str()).collect();
+        if !failures.is_empty() {
+            let message = format!("the schedule was not set: {}", failures.join("; "));
+            return Err(Error::new(ErrorKind::Conflict, message));
+        }
         if options.is_default() {
             return Internals::of(node)
                 .change_backups(BackupChange::Schedule(Some(schedule)))
                 .await
                 .map(drop);
         }
-        check_administrator()?;
         node.commit_edit(Edit::Schedule(schedule, options)).await.map(drop)
     })
 }
@@ -139,33 +163,51 @@ pub fn window(node: &Node) -> Boxed<'_, Window> {
     })
 }
 
-/// Lets every member try the target and the key of the schedule, because any of them may lead next.
+/// Lets every member try the target and the key of the schedule, because any of them may lead next. All must see the same files.
 ///
 /// # Errors
 /// `Forbidden`: the caller is no administrator.
 pub fn probe(node: &Node) -> Boxed<'_, Result<Vec<Problem>, Error>> {
     Boxed::new(async move {
         check_administrator()?;
-        let layout = node.layout();
-        let Some(schedule) = layout.backups().schedule.clone() else { return Ok(Vec::new()) };
-        let question = &Question::Probe(schedule);
-        let probes = layout.nodes().keys().map(|&member| async move {
-            let answer = ask::<Option<Problem>>(node, member, question, TARGET_TIME + ANSWER_TIME).await;
-            answer.unwrap_or_else(|reason| {
-                Some(Problem::new(
-                    "unknown",
-                    format!("the backup target was not tried everywhere, because {reason}"),
-                ))
-            })
-        });
-        let mut problems = Vec::new();
-        for problem in futures::future::join_all(probes).await.into_iter().flatten() {
-            if !problems.contains(&problem) {
-                problems.push(problem);
-            }
-        }
-        Ok(problems)
+        let Some(schedule) = node.layout().backups().schedule.clone() else { return Ok(Vec::new()) };
+        probe_members(node, &schedule).await
     })
+}
+
+async fn probe_members(node: &Node, schedule: &BackupSchedule) -> Result<Vec<Problem>, Error> {
+    let token = u64::from_le_bytes(node.random());
+    let unwritten = ask_own(node, &Question::Write(schedule.clone(), TargetFile::Token(token))).await?;
+    let token = unwritten.is_none().then_some(token);
+    let question = &Question::Probe { schedule: schedule.clone(), token };
+    let layout = node.layout();
+    // A second attempt of this node would only repeat its problem, perhaps after another long wait.
+    let members = layout.nodes().keys().filter(|member| token.is_some() || **member != node.id());
+    let probes = members.map(|&member| async move {
+        let answer = ask::<Option<Problem>>(node, member, question, TARGET_TIME + ANSWER_TIME).await;
+        answer.unwrap_or_else(|reason| {
+            Some(Problem::new(
+                "unknown",
+                format!("the backup target was not tried everywhere, because {reason}"),
+            ))
+        })
+    });
+    let mut problems = Vec::from_iter(unwritten);
+    for problem in futures::future::join_all(probes).await.into_iter().flatten() {
+        if !problems.contains(&problem) {
+            problems.push(problem);
+        }
+    }
+    if let Some(token) = token {
+        // The probe of this node has tried the same right, and has reported any problem.
+        drop(ask_own(node, &Question::Delete(schedule.clone(), TargetFile::Token(token))).await);
+    }
+    Ok(problems)
+}
+
+async fn ask_own(node: &Node, question: &Question) -> Result<Option<Problem>, Error> {
+    let answer = ask(node, node.id(), question, TARGET_TIME + ANSWER_TIME).await;
+    answer.map_err(|reason| Error::unavailable(format!("the backup target was not tried, because {reason}")))
 }
 
 async fn ask_leader<A: DeserializeOwned>(
@@ -194,4 +236,26 @@ async fn ask<A: DeserializeOwned>(
     answer
         .and_then(read)
         .map_err(|error| format!("node {} gave no answer ({})", member.short(), error.message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The question as release 0.1.4 knows it.
+    #[derive(Serialize, Deserialize)]
+    enum Earlier {
+        Probe(BackupSchedule),
+    }
+
+    #[test]
+    fn both_releases_read_the_probe_of_the_other() {
+        let schedule =
+            BackupSchedule { target: "/a".to_owned(), every_ms: 1, keep: 2, key_file: None, since_ms: 3 };
+        let sent = serde_json::json!(Question::Probe { schedule: schedule.clone(), token: Some(u64::MAX) });
+        let Earlier::Probe(read) = serde_json::from_value(sent).unwrap();
+        let sent = serde_json::json!(Earlier::Probe(read));
+        let question = serde_json::from_value(sent).unwrap();
+        assert!(matches!(question, Question::Probe { schedule: read, token: None } if read == schedule));
+    }
 }

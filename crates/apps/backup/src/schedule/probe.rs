@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use slipring_blobs::Blobs;
 use slipring_node::Node;
-use slipring_node::backup_schedule::{Problem, TARGET_TIME};
+use slipring_node::backup_schedule::{Problem, TARGET_TIME, TargetFile};
 use slipring_ring::BackupSchedule;
 
 use super::{ReadKey, open};
@@ -19,26 +19,54 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const LOOKUP_TIME: Duration = Duration::from_secs(1);
 const CONTENT: &[u8] = b"Slipring has tried this target. You can delete this file.\n";
 
-/// Uses every right that a schedule needs, on one small file.
+/// Uses every right that a schedule needs, on one small file. Also looks for the token that another node has written.
 pub(super) async fn run(
     node: &Node,
     watchdog: &mut Watchdog,
     schedule: BackupSchedule,
+    token: Option<u64>,
     read_key: ReadKey,
 ) -> Option<Problem> {
-    let target = schedule.target.clone();
+    let address = schedule.target.clone();
     let runtime = tokio::runtime::Handle::current();
     let own = node.clone();
-    let work = move |pulse| {
-        let archive = open(pulse, &schedule, read_key, PATIENCE)?;
-        with_file(&archive.target, |name| runtime.block_on(own_port(&own, &schedule.target, name)))
+    let work = move |target: &Target| {
+        let problem = with_file(target, |name| runtime.block_on(own_port(&own, &address, name)))?;
+        if let Some(token) = token
+            && !target.has(&name_of(TargetFile::Token(token)))?
+        {
+            return Err(Error::Refused(format!(
+                "its {address} is not shared, because it lacks a file that another node has just written there; mount one \
+                 volume on all nodes, or use S3"
+            )));
+        }
+        Ok(problem)
     };
-    watchdog.run(&target, TARGET_TIME, work).await.unwrap_or_else(|error| {
-        Some(Problem::new(
+    on_target(node, watchdog, schedule, read_key, work).await.unwrap_or_else(Some)
+}
+
+/// Runs short work on the target of a schedule.
+pub(super) async fn on_target<T: Send + 'static>(
+    node: &Node,
+    watchdog: &mut Watchdog,
+    schedule: BackupSchedule,
+    read_key: ReadKey,
+    work: impl FnOnce(&Target) -> Result<T, Error> + Send + 'static,
+) -> Result<T, Problem> {
+    let address = schedule.target.clone();
+    let work = move |pulse| work(&open(pulse, &schedule, read_key, PATIENCE)?.target);
+    watchdog.run(&address, TARGET_TIME, work).await.map_err(|error| {
+        Problem::new(
             "failing",
             format!("node {} CANNOT take the scheduled backups: {error}", node.id().short()),
-        ))
+        )
     })
+}
+
+pub(super) fn name_of(file: TargetFile) -> String {
+    match file {
+        TargetFile::Token(token) => format!("probe-{token:016x}/token"),
+    }
 }
 
 /// Calls `look` with the name of a new file, and removes that again.

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::Serialize;
 use slipring_model::{Error, ErrorKind};
-use slipring_node::backup_schedule::{ArchiveState, Question, SERVICE, Window};
+use slipring_node::backup_schedule::{ArchiveState, Problem, Question, SERVICE, Window};
 use slipring_node::{Application, Internals, Node};
+use slipring_ring::BackupSchedule;
 use slipring_service::RedisReply;
 use tokio::sync::{Mutex, oneshot, watch};
 
@@ -16,6 +17,7 @@ use super::health::Facts;
 use super::survey::Survey;
 use super::{ReadKey, probe};
 use crate::archive::FINISHED;
+use crate::target::Target;
 use crate::watchdog::Watchdog;
 
 type Answer<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send>>;
@@ -42,15 +44,32 @@ impl Reports {
         let answer = match question {
             Question::State => encode(&self.state().await),
             Question::Window => encode(&self.window().await),
-            Question::Probe(schedule) => {
+            Question::Probe { schedule, token } => {
                 let mut watchdog = self.probes.lock().await;
                 if asker.is_closed() {
                     return;
                 }
-                encode(&probe::run(&self.node, &mut watchdog, schedule, self.read_key).await)
+                encode(&probe::run(&self.node, &mut watchdog, schedule, token, self.read_key).await)
+            }
+            Question::Write(schedule, file) => {
+                let name = probe::name_of(file);
+                encode(&self.on_target(schedule, move |target| target.put(&name, &[])).await.err())
+            }
+            Question::Delete(schedule, file) => {
+                let name = probe::name_of(file);
+                encode(&self.on_target(schedule, move |target| target.delete(&name)).await.err())
             }
         };
         drop(asker.send(answer));
+    }
+
+    async fn on_target<T: Send + 'static>(
+        &self,
+        schedule: BackupSchedule,
+        work: impl FnOnce(&Target) -> Result<T, crate::error::Error> + Send + 'static,
+    ) -> Result<T, Problem> {
+        let mut watchdog = self.probes.lock().await;
+        probe::on_target(&self.node, &mut watchdog, schedule, self.read_key, work).await
     }
 
     async fn state(&self) -> ArchiveState {

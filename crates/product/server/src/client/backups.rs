@@ -88,8 +88,8 @@ pub(crate) enum BackupCommand {
     Rewind(rewind::Rewinding),
     /// Let the cluster take backups by itself.
     ///
-    /// One of the nodes takes them. So each node needs the folder, or the variables for S3, and the key file. The command names each
-    /// node that lacks them, but still sets the schedule, because a volume may be mounted later.
+    /// One of the nodes takes them. So all nodes need one shared folder, or the variables for S3, and the key file. If a node lacks
+    /// them, the command names it, and sets no schedule.
     Schedule {
         /// A folder of the nodes, or s3://BUCKET/PREFIX.
         #[arg(required_unless_present = "off", requires = "every")]

@@ -13,7 +13,7 @@ use crate::client::{Client, at, plain, time};
 /// Without a schedule, a backup is too old after so many milliseconds, as for the alert `SlipringBackupOld`.
 const UNSCHEDULED_AGE_MS_MAX: u64 = 2 * 86_400_000;
 
-/// Sets the schedule, and warns of the nodes that cannot follow it.
+/// Sets the schedule, and warns of the nodes that have not tried it, and of a target inside the cluster.
 pub(super) fn set_schedule(client: &Client, schedule: &Value) -> anyhow::Result<()> {
     let mut state =
         client.ask_with_json("PUT", "/v1/backups/schedule", schedule.to_string().as_bytes())?.json()?;

@@ -3,6 +3,7 @@
 import contextlib
 import http.server
 import random
+import shutil
 import threading
 import time
 import urllib.parse
@@ -203,6 +204,32 @@ def test_folder_that_the_nodes_do_not_share_is_refused(tmp_path):
         folder.unlink()
         folder.mkdir()
         assert "is not shared" in str(failure("status", "--check", node=first)["problems"])
+
+
+def test_encrypted_node_needs_a_key_or_a_choice_for_its_backups(tmp_path):
+    key, target = tmp_path / "key", tmp_path / "target"
+    key.write_text("ab" * 32)
+    target.mkdir()
+    hourly = ("schedule", target, "--every", "1h")
+    with running(1, "--disk-key-file", str(key)) as cluster:
+        (node,) = cluster.nodes
+        for command in (("create", target), hourly):
+            assert "--unencrypted" in refusal(*command, node=node) and not list(target.iterdir())
+        assert backup("create", tmp_path / "sealed", "--key-file", key, node=node)["key"]
+        assert backup("create", target, "--unencrypted", node=node)["key"] is None
+        backup(*hourly, "--unencrypted", node=node)
+        wait_until_healthy(node)
+
+        # Without the record of that choice, the schedule is like one of an earlier release.
+        node.kill()
+        shutil.rmtree(target / "unencrypted")
+        node.start()
+        wait_until("status reports it", lambda: "NOT ENCRYPTED" in slipring("status", node=node).stdout)
+        create([node], "ledger", "--preset", "strong")
+        wait_until("the schedule goes on", lambda: backup("status", node=node)["window"]["buckets"])
+        assert "NOT ENCRYPTED" in str(failure("status", "--check", node=node)["problems"])
+        backup(*hourly, "--unencrypted", node=node)
+        wait_until_healthy(node)
 
 
 def test_status_names_a_target_that_rejects_the_archive(node, store):

@@ -214,6 +214,9 @@ async fn start(
     let serving = async {
         prepared?;
         reload.attach(&node, resize);
+        if !settings.disk_key_file.as_os_str().is_empty() {
+            slipring_node::Internals::of(&node).note_disk_key();
+        }
         let tls = match settings.is_tls_automatic() {
             true => exposure::issued_tls(&node, settings, &mut companions)?,
             false => reload.tls(),

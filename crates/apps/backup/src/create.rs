@@ -52,6 +52,8 @@ pub struct Scope {
     pub buckets: Vec<String>,
     /// Whether it must use no file of an earlier backup.
     pub is_full: bool,
+    /// Whether it needs no key although the node encrypts its disk.
+    pub may_be_unencrypted: bool,
 }
 
 /// The result of a backup.
@@ -138,6 +140,13 @@ fn attempt(
     let began = Instant::now();
     let catalogue = session.catalogue()?;
     scope.check(&catalogue)?;
+    if catalogue.has_disk_key && archive.key.is_none() && !scope.may_be_unencrypted {
+        return Err(Error::Refused(
+            "no backup was taken, because the node encrypts its disk, and anybody could read the backup; name a key with \
+             --key-file, or add --unencrypted"
+                .to_owned(),
+        ));
+    }
     let unfinished = archive.unfinished()?;
     let finished = archive.ids()?;
     let mut ids = [&unfinished[..], &finished].concat();

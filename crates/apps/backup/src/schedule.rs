@@ -76,15 +76,20 @@ impl Retry {
 }
 
 /// Takes the backups of the schedule and archives the logs, until the node stops. `read_key` reads a key file.
-pub async fn follow_schedule(node: Node, read_key: ReadKey) {
+///
+/// The node can try a new schedule as soon as this returns, even before the future runs.
+pub fn follow_schedule(node: Node, read_key: ReadKey) -> impl Future<Output = ()> {
     let archived = watch::Sender::default();
-    let _reports = Reports::register(&node, read_key, archived.subscribe());
-    tokio::join!(
-        take_backups(&node, read_key, archived.subscribe()),
-        archiving::run(&node, read_key, &archived),
-        measure(&node, archived.subscribe()),
-        rewinding::run(&node, read_key),
-    );
+    let reports = Reports::register(&node, read_key, archived.subscribe());
+    async move {
+        tokio::join!(
+            take_backups(&node, read_key, archived.subscribe()),
+            archiving::run(&node, read_key, &archived),
+            measure(&node, archived.subscribe()),
+            rewinding::run(&node, read_key),
+            reports.watch_encryption(),
+        );
+    }
 }
 
 async fn measure(node: &Node, archived: watch::Receiver<Archived>) {
@@ -177,7 +182,9 @@ fn take(
     must_prune: bool,
 ) -> Result<Vec<String>, Error> {
     let archive = open(own.pulse.clone(), schedule, read_key, PATIENCE)?;
-    let taken = create(&archive, &mut own.clone(), &Scope::default(), &mut own)?;
+    // A schedule from before the disks were encrypted must go on. Its state reports the lack of a key.
+    let scope = Scope { may_be_unencrypted: true, ..Scope::default() };
+    let taken = create(&archive, &mut own.clone(), &scope, &mut own)?;
     tracing::info!(id = taken.summary.id, bytes = taken.summary.written_bytes, "took a scheduled backup");
     let layout = own.node.layout();
     // A schedule that was set during the backup may keep more.

@@ -46,6 +46,8 @@ struct NewSchedule {
     keep: Option<u32>,
     /// The file on the nodes with the key that encrypts the backups.
     key_file: Option<String>,
+    /// Write backups without a key, although the nodes encrypt their disks. `{ default = false }`
+    unencrypted: Option<bool>,
     /// Also keep all that restores any moment of this time: milliseconds, or a time with units. `{ type = ["integer", "string"] }`
     #[serde(default, deserialize_with = "slipring_input::field::milliseconds")]
     keep_within_ms: Option<u64>,
@@ -124,10 +126,11 @@ async fn probe(State(node): State<Node>, _: JsonBody) -> Result<Json<Probed>, Fa
 /// - Body [`NewSchedule`]
 /// - 200: The state of the backups.
 /// - 400: The schedule is invalid.
-/// - 409: A member cannot use the target or the key, or has another folder under that path.
+/// - 409: A member cannot use the target or the key, or has another folder under that path. Or the node encrypts its disk, and
+///   the schedule has neither key_file nor unencrypted.
 async fn schedule(State(node): State<Node>, JsonBody(body): JsonBody) -> Result<Json<BackupState>, Failure> {
     check(Right::Govern, None, &[], &[])?;
-    let NewSchedule { target, every_ms, keep, key_file, keep_within_ms, no_throttle } =
+    let NewSchedule { target, every_ms, keep, key_file, unencrypted, keep_within_ms, no_throttle } =
         parse_json(&body).map_err(|error| Failure::invalid(format!("the schedule is invalid: {error}")))?;
     let target = target.trim_end_matches('/').to_owned();
     let (every_ms, keep) = (every_ms.unwrap_or(0), keep.unwrap_or(KEEP_DEFAULT));
@@ -138,13 +141,16 @@ async fn schedule(State(node): State<Node>, JsonBody(body): JsonBody) -> Result<
         () if key_file.as_ref().is_some_and(|file| !file.starts_with('/')) => {
             "key_file must be an absolute path"
         }
+        () if key_file.is_some() && unencrypted == Some(true) => {
+            "unencrypted and key_file exclude each other"
+        }
         () if every_ms < EVERY_MS_MIN => "every_ms must be at least one second",
         () if keep == 0 => "keep must be at least 1",
         () if keep_within_ms == Some(0) => "keep_within_ms must be above 0",
         () => {
             let schedule = BackupSchedule { target, every_ms, keep, key_file, since_ms: node.wall_ms() };
             let options = ScheduleOptions { keep_within_ms, no_throttle: no_throttle.unwrap_or(false) };
-            backup_schedule::set(&node, schedule, options).await?;
+            backup_schedule::set(&node, schedule, options, unencrypted.unwrap_or(false)).await?;
             return Ok(described(&node, None));
         }
     };

@@ -50,6 +50,8 @@ pub enum Question {
 pub enum TargetFile {
     /// Has a random name. A node that does not find it has another folder under the same path.
     Token(u64),
+    /// Records that an operator has chosen unencrypted backups of this cluster there. The layout of 0.1.4 has no place for that.
+    Unencrypted,
 }
 
 /// The health of the backups, besides the failures that the layout records.
@@ -64,7 +66,7 @@ pub struct ArchiveState {
 /// Something that needs an operator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
-    /// One of failing, slow, late, gap, old, own_port and unknown. A later release may add kinds.
+    /// One of failing, slow, late, gap, old, own_port, unencrypted and unknown. A later release may add kinds.
     pub kind: String,
     /// What has happened, and the next step.
     pub message: String,
@@ -116,11 +118,26 @@ impl Problem {
 /// Sets the schedule, if every member that answers can follow it.
 ///
 /// # Errors
-/// `Conflict`: a member cannot use the target or the key. Others are those of [`Node::propose`].
-pub fn set(node: &Node, schedule: BackupSchedule, options: ScheduleOptions) -> Boxed<'_, Result<(), Error>> {
+/// `Conflict`: a member cannot use the target or the key, or this node encrypts its disk, and the schedule has neither a key nor
+/// `is_unencrypted`. Others are those of [`Node::propose`].
+pub fn set(
+    node: &Node,
+    schedule: BackupSchedule,
+    options: ScheduleOptions,
+    is_unencrypted: bool,
+) -> Boxed<'_, Result<(), Error>> {
     Boxed::new(async move {
         check_administrator()?;
-        let problems = probe_members(node, &schedule).await?;
+        if schedule.key_file.is_none() && !is_unencrypted && Internals::of(node).has_disk_key() {
+            let message = "the schedule was not set, because this node encrypts its disk, and anybody could read the backups; \
+                           name a key with --key-file, or add --unencrypted";
+            return Err(Error::new(ErrorKind::Conflict, message));
+        }
+        let mut problems = probe_members(node, &schedule).await?;
+        if is_unencrypted && problems.iter().all(|problem| problem.kind != "failing") {
+            problems
+                .extend(ask_own(node, &Question::Write(schedule.clone(), TargetFile::Unencrypted)).await?);
+        }
         let failures = problems.iter().filter(|problem| problem.kind == "failing");
         let failures: Vec<&str> = failures.map(|problem| problem.message.as_str()).collect();
         if !failures.is_empty() {

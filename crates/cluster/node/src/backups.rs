@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -149,6 +150,9 @@ pub struct Catalogue {
     /// The `shard_bytes` of each bucket with `shards=auto`.
     #[serde(default)]
     pub shard_bytes: Vec<(BucketId, u64)>,
+    /// Whether the node that answers encrypts its disk.
+    #[serde(default)]
+    pub has_disk_key: bool,
 }
 
 /// The parts of policies that a node of release 0.1.4 sends beside its catalogue.
@@ -178,6 +182,17 @@ impl Catalogue {
 }
 
 impl Internals<'_> {
+    /// Notes that the data directory is encrypted, so that a backup needs a key or an explicit choice.
+    pub fn note_disk_key(self) {
+        self.node.running.has_disk_key.store(true, Relaxed);
+    }
+
+    /// Whether the data directory is encrypted.
+    #[must_use]
+    pub fn has_disk_key(self) -> bool {
+        self.node.running.has_disk_key.load(Relaxed)
+    }
+
     /// Takes one step. The question is an epoch that this node must have, and a [`Step`].
     ///
     /// # Errors
@@ -296,6 +311,7 @@ impl Node {
             key_events: Some(layout.key_events()),
             databases: layout.databases().clone(),
             history: layout.bucket_history(),
+            has_disk_key: Internals::of(self).has_disk_key(),
             shard_bytes: layout
                 .growing_buckets()
                 .filter_map(|(bucket, auto)| Some((bucket, auto.shard_bytes?)))

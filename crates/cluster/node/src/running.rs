@@ -1,5 +1,6 @@
 //! The parts of a running node, and its own metrics.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
@@ -49,6 +50,8 @@ pub(crate) struct Running {
     pub(crate) move_tracker: MoveTracker,
     /// Whether the node leaves its cluster at its shutdown.
     pub(crate) leaves_on_stop: bool,
+    /// Whether its data directory is encrypted.
+    pub(crate) has_disk_key: AtomicBool,
     pub(crate) departure: Mutex<Departure>,
     pub(crate) accounts: Accounts,
     pub(crate) added_metrics: AddedMetrics,

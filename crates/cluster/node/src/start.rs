@@ -322,6 +322,7 @@ fn run(
         objection: parking_lot::Mutex::default(),
         move_tracker: MoveTracker::default(),
         leaves_on_stop,
+        has_disk_key: false.into(),
         departure: parking_lot::Mutex::default(),
         accounts: Accounts::default(),
         added_metrics: AddedMetrics::default(),

@@ -213,7 +213,7 @@ async fn embedded_node_takes_scheduled_backups() {
         key_file: None,
         since_ms: member(&node).wall_ms(),
     };
-    backup_schedule::set(member(&node), schedule, ScheduleOptions::default()).await.unwrap();
+    backup_schedule::set(member(&node), schedule, ScheduleOptions::default(), false).await.unwrap();
     eventually(async || member(&node).layout().backups().scheduled_ms).await;
     node.shutdown().await.unwrap();
 }

@@ -33,7 +33,7 @@ pub(super) async fn run(
     let work = move |target: &Target| {
         let problem = with_file(target, |name| runtime.block_on(own_port(&own, &address, name)))?;
         if let Some(token) = token
-            && !target.has(&name_of(TargetFile::Token(token)))?
+            && !target.has(&name_of(&own, TargetFile::Token(token)))?
         {
             return Err(Error::Refused(format!(
                 "its {address} is not shared, because it lacks a file that another node has just written there; mount one \
@@ -63,9 +63,10 @@ pub(super) async fn on_target<T: Send + 'static>(
     })
 }
 
-pub(super) fn name_of(file: TargetFile) -> String {
+pub(super) fn name_of(node: &Node, file: TargetFile) -> String {
     match file {
         TargetFile::Token(token) => format!("probe-{token:016x}/token"),
+        TargetFile::Unencrypted => format!("unencrypted/{}", node.layout().cluster()),
     }
 }
 

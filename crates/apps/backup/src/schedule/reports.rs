@@ -6,16 +6,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::Serialize;
 use slipring_model::{Error, ErrorKind};
-use slipring_node::backup_schedule::{ArchiveState, Problem, Question, SERVICE, Window};
+use slipring_node::backup_schedule::{ArchiveState, Problem, Question, SERVICE, TargetFile, Window};
 use slipring_node::{Application, Internals, Node};
 use slipring_ring::BackupSchedule;
 use slipring_service::RedisReply;
+use slipring_tasks::coarse_sleep;
 use tokio::sync::{Mutex, oneshot, watch};
 
 use super::archiving::Archived;
 use super::health::Facts;
 use super::survey::Survey;
-use super::{ReadKey, probe};
+use super::{INTERVAL, PATIENCE, ReadKey, probe};
 use crate::archive::FINISHED;
 use crate::target::Target;
 use crate::watchdog::Watchdog;
@@ -28,15 +29,62 @@ pub(super) struct Reports {
     archived: watch::Receiver<Archived>,
     survey: Survey,
     probes: Mutex<Watchdog>,
+    /// The schedule that writes unencrypted backups of an encrypted node, without an operator's choice.
+    exposing: watch::Sender<Option<BackupSchedule>>,
 }
 
 impl Reports {
     pub(super) fn register(node: &Node, read_key: ReadKey, archived: watch::Receiver<Archived>) -> Arc<Self> {
         let probes = Mutex::new(Watchdog::of("probe"));
-        let reports =
-            Arc::new(Self { node: node.clone(), read_key, archived, survey: Survey::new(), probes });
+        let reports = Arc::new(Self {
+            node: node.clone(),
+            read_key,
+            archived,
+            survey: Survey::new(),
+            probes,
+            exposing: watch::Sender::default(),
+        });
         Internals::of(node).add_application(&reports);
         reports
+    }
+
+    /// Looks once for the operator's choice of each unencrypted schedule, if this node encrypts its disk.
+    pub(super) async fn watch_encryption(&self) {
+        if !Internals::of(&self.node).has_disk_key() {
+            return;
+        }
+        let mut judged = None;
+        loop {
+            coarse_sleep(INTERVAL).await;
+            let schedule = self.node.layout().backups().schedule.clone();
+            let is_new = |schedule: &BackupSchedule| judged.as_ref() != Some(schedule);
+            let Some(schedule) = schedule.filter(|schedule| schedule.key_file.is_none() && is_new(schedule))
+            else {
+                continue;
+            };
+            let name = probe::name_of(&self.node, TargetFile::Unencrypted);
+            // The schedule reports a target that fails.
+            let Ok(is_chosen) = self.on_target(schedule.clone(), move |target| target.has(&name)).await
+            else {
+                coarse_sleep(PATIENCE).await;
+                continue;
+            };
+            if !is_chosen {
+                tracing::warn!("{}", self.exposure(&schedule).message);
+                self.exposing.send_replace(Some(schedule.clone()));
+            }
+            judged = Some(schedule);
+        }
+    }
+
+    fn exposure(&self, schedule: &BackupSchedule) -> Problem {
+        let message = format!(
+            "the backups in {} are NOT ENCRYPTED, although node {} encrypts its disk; set the schedule again with --key-file, or \
+             with --unencrypted",
+            schedule.target,
+            self.node.id().short()
+        );
+        Problem::new("unencrypted", message)
     }
 
     /// Sends no answer to a question that nobody waits for any more.
@@ -52,11 +100,11 @@ impl Reports {
                 encode(&probe::run(&self.node, &mut watchdog, schedule, token, self.read_key).await)
             }
             Question::Write(schedule, file) => {
-                let name = probe::name_of(file);
+                let name = probe::name_of(&self.node, file);
                 encode(&self.on_target(schedule, move |target| target.put(&name, &[])).await.err())
             }
             Question::Delete(schedule, file) => {
-                let name = probe::name_of(file);
+                let name = probe::name_of(&self.node, file);
                 encode(&self.on_target(schedule, move |target| target.delete(&name)).await.err())
             }
         };
@@ -88,6 +136,9 @@ impl Reports {
                 now_ms: self.node.wall_ms(),
             };
             state.problems = facts.problems();
+            if self.exposing.borrow().as_ref() == Some(schedule) {
+                state.problems.push(self.exposure(schedule));
+            }
             state.until_ms = archived.until_ms.filter(|_| archived.has_stored);
         }
         if let Some(last) = &backups.last {

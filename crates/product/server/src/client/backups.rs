@@ -45,6 +45,9 @@ pub(crate) enum BackupCommand {
         /// Only this bucket. May be repeated.
         #[arg(long, value_name = "NAME")]
         bucket: Vec<String>,
+        /// Write the backup without a key, although the node encrypts its disk.
+        #[arg(long, conflicts_with = "key_file")]
+        unencrypted: bool,
     },
     /// List the backups in a target, and the moments to which strong buckets can be restored. Needs no node.
     List(Place),
@@ -109,6 +112,9 @@ pub(crate) enum BackupCommand {
         /// The file on the nodes with the key that encrypts the backups.
         #[arg(long, value_name = "FILE")]
         key_file: Option<String>,
+        /// Write the backups without a key, although the nodes encrypt their disks.
+        #[arg(long, conflicts_with_all = ["key_file", "off"])]
+        unencrypted: bool,
         /// End the schedule. The backups stay.
         #[arg(long, conflicts_with_all = ["target", "every", "keep", "keep_within", "no_throttle", "key_file"])]
         off: bool,
@@ -165,11 +171,11 @@ impl BackupCommand {
     /// Returns `false` if a backup is damaged, or data is missing. `limit` is the time limit of each request.
     pub(crate) fn run(self, client: &Client, limit: Duration) -> anyhow::Result<bool> {
         match self {
-            Self::Create { place, full, bucket } => {
+            Self::Create { place, full, bucket, unencrypted } => {
                 let taken = slipring_backup::create(
                     &place.open(limit)?,
                     &mut Remote::new(client, limit)?,
-                    &Scope { buckets: bucket, is_full: full },
+                    &Scope { buckets: bucket, is_full: full, may_be_unencrypted: unencrypted },
                     &mut Bar::new()?,
                 )?;
                 let Summary { id, written_bytes, total_bytes, .. } = &taken.summary;
@@ -204,8 +210,10 @@ impl BackupCommand {
             Self::Schedule { off: true, .. } => {
                 state::show(client, &client.ask_json("DELETE", "/v1/backups/schedule", None)?)?
             }
-            Self::Schedule { target, every, keep, keep_within, no_throttle, key_file, .. } => {
-                let body = json!({
+            Self::Schedule {
+                target, every, keep, keep_within, no_throttle, key_file, unencrypted, ..
+            } => {
+                let mut body = json!({
                     "target": target,
                     "every_ms": every,
                     "keep": keep,
@@ -213,6 +221,10 @@ impl BackupCommand {
                     "keep_within_ms": keep_within,
                     "no_throttle": no_throttle.then_some(true),
                 });
+                // Release 0.1.4 rejects this field, even if it is null.
+                if let Some(fields) = body.as_object_mut().filter(|_| unencrypted) {
+                    fields.insert("unencrypted".to_owned(), true.into());
+                }
                 state::set_schedule(client, &body)?;
             }
             Self::Status { check } => return state::status(client, check),

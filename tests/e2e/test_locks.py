@@ -1,10 +1,14 @@
 """Locks over three nodes: through HTTP, gRPC, Redis and the command line."""
 
 import json
+import os
+import pathlib
+import pty
 import signal
 import subprocess
 
 import grpc
+import pytest
 import redis
 
 from conftest import BINARY, PATIENCE, slipring, wait_until
@@ -124,6 +128,45 @@ def test_command_and_its_children_stop_when_the_lock_is_lost(cluster):
     # The pipes end only when `sleep` has ended too.
     printed, message = holder.communicate(timeout=PATIENCE)
     assert (holder.returncode, printed) == (1, "") and "the command was stopped" in message
+
+
+@pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP])
+def test_command_and_its_children_end_if_their_holder_cannot_stop_them(cluster, fault):
+    script = "trap '' TERM; sleep 600 & echo $!; wait"
+    holder, child = start(cluster.nodes[0], f"orphan-{fault}", script, "--ttl", "3")
+    holder.send_signal(fault)
+    wait_until("the child has ended", lambda: has_ended(child))
+    holder.send_signal(signal.SIGCONT)
+    _, message = holder.communicate(timeout=PATIENCE)
+    assert fault == signal.SIGKILL or (holder.returncode == 1 and "the lock was lost" in message)
+
+
+def test_children_end_with_a_killed_holder_in_the_foreground(cluster):
+    """The shell stays, because the end of a session would hang up all its processes."""
+    controller, device = pty.openpty()
+    command = [BINARY, "lock", "foreground", "--node", cluster.nodes[0].http, "--"]
+    command += ["sh", "-c", "sleep 600 & echo $PPID $!; wait"]
+    shell = ["setsid", "--ctty", "sh", "-c", '"$@"; read line', "sh", *command]
+    with (
+        open(controller, "wb", buffering=0) as user,
+        open(device, "rb") as terminal,
+        subprocess.Popen(shell, stdin=terminal, stdout=subprocess.PIPE, text=True) as session,
+    ):
+        try:
+            holder, child = session.stdout.readline().split()
+            assert os.getpgid(int(child)) == os.getpgid(int(holder))
+            os.kill(int(holder), signal.SIGKILL)
+            wait_until("the child has ended", lambda: has_ended(child))
+            assert session.poll() is None
+        finally:
+            user.write(b"\n")
+
+
+def has_ended(process):
+    try:
+        return "State:\tZ" in pathlib.Path(f"/proc/{process}/status").read_text()
+    except (FileNotFoundError, ProcessLookupError):
+        return True
 
 
 def test_lock_survives_its_leader(fresh):

@@ -39,6 +39,9 @@ pub use settings::Program;
 
 /// Runs the command line of this process, and returns its exit code.
 pub fn main(program: Program) -> ExitCode {
+    if client::run_if_guard() {
+        return ExitCode::SUCCESS;
+    }
     machine_memory::spare_memory();
     #[cfg(target_os = "linux")]
     huge_pages::defer();

@@ -1,12 +1,14 @@
 //! The command `slipring lock`: runs a program under a lease.
 //!
 //! Invariant: the program is killed before its lease can end. This process counts a lease from the moment at which it sent the
-//! request, which is earlier than the leader counts it.
+//! request, which is earlier than the leader counts it. If this process dies or pauses, its guard kills the program.
 
+mod guard;
 mod lease;
 mod program;
 
 use std::ffi::OsString;
+use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
@@ -20,6 +22,8 @@ use slipring_client::output::{note, say};
 
 use super::long_poll::query;
 use super::{Answer, Client, at, escape};
+use guard::Guard;
+pub(crate) use guard::run_if_guard;
 use lease::{Lease, Renewal};
 use program::Program;
 
@@ -92,7 +96,8 @@ impl Locking {
         let (events, received) = mpsc::channel();
         let signals = events.clone();
         program::listen(move |signal| signals.send(Event::Signalled(signal)).is_ok())?;
-        let mut program = match Program::start(&self.command, lease.token) {
+        let guard = Guard::start().context("cannot start the process that guards the command")?;
+        let mut program = match Program::start(&self.command, lease.token, guard) {
             Ok(program) => program,
             Err(error) => {
                 note!(
@@ -103,6 +108,7 @@ impl Locking {
                 return Ok(if error.kind() == std::io::ErrorKind::NotFound { 127 } else { 126 });
             }
         };
+        program.allow(lease.guarded_time().saturating_sub(since.elapsed()));
         lease.keep(since, move |renewal| events.send(Event::Renewal(renewal)).is_ok());
         let status = supervise(&mut program, (lease, since), &received);
         status.map(program::exit_code).inspect_err(|_| program.stop(lease.grace()))
@@ -118,6 +124,12 @@ fn supervise(
     let mut failure = "the node did not answer".to_owned();
     loop {
         if let Some(status) = program.status()? {
+            let is_killed_by_guard =
+                status.signal() == Some(Signal::KILL.as_raw()) && since.elapsed() >= lease.safe_time();
+            ensure!(
+                !is_killed_by_guard,
+                "the lock was lost, so the command was stopped: this process was paused"
+            );
             return Ok(status);
         }
         let reason = match events.recv_timeout(lease.safe_time().saturating_sub(since.elapsed())) {
@@ -127,6 +139,7 @@ fn supervise(
             }
             Ok(Event::Renewal(Renewal::Done(sent))) => {
                 since = sent;
+                program.allow(lease.guarded_time().saturating_sub(since.elapsed()));
                 continue;
             }
             Ok(Event::Renewal(Renewal::Failed(reason))) => {

@@ -54,6 +54,11 @@ impl Lease {
         self.ttl * 3 / 4
     }
 
+    /// The time after a renewal at which the program is killed.
+    pub(super) fn guarded_time(&self) -> Duration {
+        self.safe_time() + self.grace()
+    }
+
     /// The time that the program has to stop.
     pub(super) fn grace(&self) -> Duration {
         self.ttl / 8

@@ -15,6 +15,8 @@ use futures::stream::{poll_fn, select_all};
 use rustix::process::{Pid, Signal, getpgrp, kill_process, kill_process_group};
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::guard::Guard;
+
 /// The variable with the fencing token.
 const TOKEN_VARIABLE: &str = "SLIPRING_LOCK_TOKEN";
 const FORWARDED: [Signal; 6] =
@@ -26,17 +28,25 @@ const STOP_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) struct Program {
     child: Child,
     has_own_group: bool,
+    guard: Guard,
 }
 
 impl Program {
-    pub(super) fn start(words: &[OsString], token: u64) -> io::Result<Self> {
+    pub(super) fn start(words: &[OsString], token: u64, mut guard: Guard) -> io::Result<Self> {
         let (name, arguments) = words.split_first().ok_or(io::ErrorKind::NotFound)?;
         let (mut command, has_own_group) = (Command::new(name), !is_in_foreground());
         command.args(arguments).env(TOKEN_VARIABLE, token.to_string());
         if has_own_group {
             command.process_group(0);
         }
-        Ok(Self { child: command.spawn()?, has_own_group })
+        let child = command.spawn()?;
+        guard.watch(Pid::from_child(&child), has_own_group);
+        Ok(Self { child, has_own_group, guard })
+    }
+
+    /// Lets the guard kill the program after this time, unless another call follows.
+    pub(super) fn allow(&mut self, time: Duration) {
+        self.guard.allow(time);
     }
 
     /// The status of the program, if it has ended.
@@ -71,6 +81,14 @@ impl Program {
         let pid = Pid::from_child(&self.child);
         // The program may have ended just now.
         let _ = if self.has_own_group { kill_process_group(pid, signal) } else { kill_process(pid, signal) };
+    }
+}
+
+impl Drop for Program {
+    fn drop(&mut self) {
+        if matches!(self.status(), Ok(Some(_))) {
+            self.guard.dismiss();
+        }
     }
 }
 

@@ -551,7 +551,7 @@ def undo(run: Run) -> None:
 def finish(run: Run) -> None:
     model = run.model
     must = must_unless(model.rewinding is not None, model.rewound is None)
-    if run.change(must, model.live, lambda: run.command("backup", "rewind", "--finish")):
+    if run.change(must, model.live, lambda: run.command("backup", "rewind", "--finish", "--yes")):
         model.rewound = None
 
 

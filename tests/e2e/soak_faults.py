@@ -325,7 +325,7 @@ class Faults:
             wait_until("the rewind begins", lambda: process.poll() is not None or is_filling(region.node))
             self.kill([self.random.choice(region.nodes[1:])])
             plan = json.loads(end(process)[0])["buckets"]
-        backup("rewind", "--finish", node=region.node)
+        backup("rewind", "--finish", "--yes", node=region.node)
         assert [(one["name"], one["effect"]) for one in plan] == [(bucket, "exact")], plan
 
 

@@ -141,7 +141,7 @@ def write(case):
     edit(case, "relabelled")
     moments["relabelled"] = note_moment(case)
 
-    slipring("bucket", "delete", "dropped", node=node)
+    slipring("bucket", "delete", "dropped", "--yes", node=node)
     del model["dropped"]
     convert(node, "carts", *STRONG)
     convert(node, "resharded", "--set", "shards=2")

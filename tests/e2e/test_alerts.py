@@ -197,7 +197,7 @@ def test_replaced_audit_log_fires_the_alert_of_its_witness():
         audit_logs.append(home.node, "shared", "first")
         audit_logs.wait_until_witnessed(home.node, "shared")
         history = History(away.node)
-        slipring("bucket", "delete", "audit-logs", node=home.node)
+        slipring("bucket", "delete", "audit-logs", "--yes", node=home.node)
         audit_logs.append(home.node, "shared", "another history")
         audit_logs.wait_until_witnessed(home.node, "shared")
         history.read(2)

@@ -76,7 +76,7 @@ def test_restore_brings_all_buckets_to_another_size(tmp_path):
     with running(3) as source, running(2) as target:
         old, new = source.nodes[0], target.nodes[1]
         slipring("bucket", "create", "gap", "--preset", "durable", node=old)
-        slipring("bucket", "delete", "gap", node=old)
+        slipring("bucket", "delete", "gap", "--yes", node=old)
         create([old], "strong", "--preset", "strong")
         create([old], "sharded", "--preset", "strong", "--set", "shards=4")
         create([old], "siblings", "--set", "on_conflict=siblings")
@@ -223,7 +223,7 @@ def test_damage_is_named_with_its_file(lone, tmp_path, folder, damage, cause):
         assert "NOT ENDED" in messages and "NOT ENDED" in slipring("status", node=lone).stdout
         assert metric(lone, "restores_unfinished") == 1 and "has not ended" in refusal("create", tmp_path, node=lone)
         assert backup("abandon", node=lone)["restores"] == []
-        slipring("bucket", "delete", "copy", node=lone)
+        slipring("bucket", "delete", "copy", "--yes", node=lone)
     output, messages = end(begin("create", tmp_path, "--json", node=lone))
     again = json.loads(output)
     assert str(path) in messages and again["chain"] != taken["chain"]
@@ -247,7 +247,7 @@ def test_encrypted_backup_needs_its_key(lone, tmp_path):
     assert "another key" in refusal("list", target, "--key-file", other)
     backup("restore", target, *beside, "--key-file", key, node=lone)
     assert client(lone, "opened").get("secret") == secret
-    slipring("bucket", "delete", "opened", node=lone)
+    slipring("bucket", "delete", "opened", "--yes", node=lone)
 
 
 QUORUM_CLUSTER = ("--default-preset", "durable", "--databases", "0")

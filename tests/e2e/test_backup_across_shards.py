@@ -77,7 +77,7 @@ class Bank:
     def audit_restore(self, target, acknowledged, *choice):
         backup("restore", target, "--bucket", "bank", "--as", "copy", *choice, node=self.spare)
         counters = self.audit(client(self.spare, "copy"), acknowledged)
-        slipring("bucket", "delete", "copy", node=self.spare)
+        slipring("bucket", "delete", "copy", "--yes", node=self.spare)
         return counters
 
 

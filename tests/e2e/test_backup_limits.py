@@ -81,7 +81,7 @@ def test_rewind_keeps_the_present_settings_unless_they_would_evict(tmp_path):
         for changed_limits in (1, 0):
             plan = done(rewind(node, "--to", moment, "--yes"))
             assert plan.count(f"again with max_bytes={100 * MIB} and allkeys-lru") == changed_limits, plan
-            done(rewind(node, "--finish"))
+            done(rewind(node, "--finish", "--yes"))
             assert [limit_of(node, name)[0] for name in names] == [100 * MIB, 200 * MIB, 100 * MIB]
             assert [keys_after_a_write(node, name) for name in names] == [KEYS] * 3
             assert json.loads(http(node, "GET", "/v1/buckets/raised")[1])["policy"]["reads"] == "lease"

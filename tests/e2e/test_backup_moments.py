@@ -52,7 +52,7 @@ def test_refusal_does_not_blame_a_bucket_that_was_gone_at_the_moment(tmp_path):
         for name in ("ledger", "dropped"):
             create([node], name, "--preset", "strong")[0].set("key", "value")
         backup("create", tmp_path, node=node)
-        slipring("bucket", "delete", "dropped", node=node)
+        slipring("bucket", "delete", "dropped", "--yes", node=node)
         moment = quiet_moment()
         backup("create", tmp_path, "--full", node=node)
     with running(1) as cluster:
@@ -149,7 +149,7 @@ def test_gaps_and_damage_in_the_archive_are_named(tmp_path):
 
         def is_named():
             done = slipring("backup", *beside, "--at", "latest", "--json", node=node, check=False)
-            slipring("bucket", "delete", "copy", node=node)
+            slipring("bucket", "delete", "copy", "--yes", node=node)
             return done.returncode == 1 and "has a gap" in json.loads(done.stdout)["missing"][0]
 
         wait_until("the archive goes on", is_named)
@@ -233,7 +233,7 @@ def test_deleted_bucket_returns_only_to_its_own_moments(node, tmp_path):
     schedule(node, tmp_path)
     moments = []
     for count, name in enumerate(["old", "ledger"], start=2):
-        slipring("bucket", "delete", name, node=node)
+        slipring("bucket", "delete", name, "--yes", node=node)
         wait_until("a segment begins", lambda count=count: len(list(tmp_path.glob("logs/2*"))) == count)
         moments.append(quiet_moment())
         if name == "old":
@@ -318,7 +318,7 @@ def test_refusals_name_the_options_that_work(node, tmp_path):
     second = backup("create", tmp_path, node=node)
     message = refusal("restore", tmp_path, "--at", moment, node=node)
     assert "--bucket ledger" in message and "no saved log" not in message
-    slipring("bucket", "delete", "ledger", node=node)
+    slipring("bucket", "delete", "ledger", "--yes", node=node)
     backup("create", tmp_path, node=node)
     assert f"--backup {second['id']}" in refusal("restore", tmp_path, "--bucket", "ledger", node=node)
 
@@ -333,7 +333,7 @@ def test_deletion_through_any_node_waits_for_the_archive(tmp_path):
             bucket = client(node, f"ledger{node.index}")
             for number in range(10):
                 answered(lambda bucket=bucket, number=number: bucket.set(number, "last"))
-            slipring("bucket", "delete", f"ledger{node.index}", node=node)
+            slipring("bucket", "delete", f"ledger{node.index}", "--yes", node=node)
         deleted = [f"ledger{node.index}" for node in cluster.nodes]
     with running(1) as cluster:
         (node,) = cluster.nodes
@@ -361,9 +361,9 @@ def test_broken_archive_only_delays_a_deletion(node, tmp_path):
     target.rename(tmp_path / "away")
     bucket.set("key", "last")
     moment = quiet_moment()
-    slipring("bucket", "delete", "carts", node=node)
+    slipring("bucket", "delete", "carts", "--yes", node=node)
     assert "may not be archived" not in node.log.read_text()
-    slipring("bucket", "delete", "ledger", node=node)
+    slipring("bucket", "delete", "ledger", "--yes", node=node)
     wait_until("the node warns", lambda: "may not be archived" in node.log.read_text())
     (tmp_path / "away").rename(target)
     assert "covers" in refusal("restore", target, "--bucket", "ledger", "--at", moment, node=node)

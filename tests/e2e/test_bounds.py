@@ -92,7 +92,7 @@ def test_deleted_bucket_gives_its_memory_back(node):
     write(gone, range(2000), 1000)
     client(node, 1).set("key", "kept")
     assert metric(node, "memory_used_bytes") > 2_000_000
-    slipring("bucket", "delete", "gone", node=node)
+    slipring("bucket", "delete", "gone", "--yes", node=node)
     wait_until("the memory is back", lambda: metric(node, "memory_used_bytes") < 1000)
     assert client(node, 1).get("key") == b"kept"
 
@@ -104,7 +104,7 @@ def test_deleted_bucket_gives_its_disk_back(node, preset):
     slipring("bucket", "create", "gone", "--preset", preset, node=node.start())
     write(client(node, bucket(node, "gone")["number"]), range(300 * MIB // VALUE_BYTES), VALUE_BYTES)
     client(node).set("key", "kept")
-    slipring("bucket", "delete", "gone", node=node)
+    slipring("bucket", "delete", "gone", "--yes", node=node)
     node.kill()
     node.start()
     wait_until("the space is back", lambda: bytes_in(node.data) < 64 * MIB, timeout=300)

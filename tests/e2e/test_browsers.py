@@ -155,7 +155,7 @@ def test_the_command_line_goes_on_as_before(node):
     assert slipring("get", "said", node=node).stdout == "hello\n"
     slipring("bucket", "create", "made", "--preset", "durable", node=node)
     slipring("bucket", "set", "made", "--replicas", "2", node=node)
-    slipring("bucket", "delete", "made", node=node)
+    slipring("bucket", "delete", "made", "--yes", node=node)
     slipring("layout", "plan", "--split", node=node)
     slipring("layout", "revert", node=node, check=False)
     slipring("del", "said", node=node)

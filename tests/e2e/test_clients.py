@@ -135,7 +135,7 @@ def test_the_command_line_does_what_it_says(cluster):
     assert "primaries" in slipring("layout", "show", node=node).stdout
     slipring("bucket", "create", "cli-made", "--preset", "durable", "--set", "replicas=2", node=node)
     assert "cli-made" in slipring("bucket", "list", node=node).stdout
-    slipring("bucket", "delete", "cli-made", node=node)
+    slipring("bucket", "delete", "cli-made", "--yes", node=node)
     assert "redis_port" in slipring("config").stdout
     assert "_slipring" in slipring("completions", "bash").stdout
     missing = slipring("status", "--node", "http://127.0.0.1:1", check=False)

@@ -85,7 +85,7 @@ def test_status_shows_leader_lag_and_size(strong, remote, sharded):
         "many shards share a row",
         lambda: re.search(r"many +all 16 +on \d nodes +3 of 3", slipring("status", node=node).stdout),
     )
-    slipring("bucket", "delete", "many", node=node)
+    slipring("bucket", "delete", "many", "--yes", node=node)
 
 
 def test_default_preset_warns_in_another_cluster(tmp_path):

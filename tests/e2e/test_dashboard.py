@@ -347,7 +347,7 @@ def test_backups_draw_the_window_with_its_gap(page, tmp_path):
         (node,) = cluster.nodes
         # Nothing can be restored under this name between its two buckets.
         for _ in range(2):
-            slipring("bucket", "delete", "ledger", node=node, check=False)
+            slipring("bucket", "delete", "ledger", "--yes", node=node, check=False)
             create([node], "ledger", "--preset", "strong")[0].set("key", "value")
             slipring("backup", "create", tmp_path, node=node)
         slipring("backup", "schedule", tmp_path, "--every", "1h", node=node)

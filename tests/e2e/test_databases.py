@@ -262,7 +262,7 @@ def test_databases_may_be_caches(dial):
         (node,) = cluster.nodes
         client = dial(node.redis_port, 3)
         assert client.ask("SET", "k", "v") == OK and strong.bucket(node, "db3")["policy"]["on_full"] == "evict"
-        slipring("bucket", "delete", "db3", node=node)
+        slipring("bucket", "delete", "db3", "--yes", node=node)
         assert ask(client, "GET k|SET k w") == [NO_STRING, OK]
 
 
@@ -282,7 +282,7 @@ def test_numbers_outlast_restart_restore_and_export(tmp_path, dial):
         node.kill()
         node.start()
         backup("create", folder, node=node)
-        slipring("bucket", "delete", "jobs", node=node)
+        slipring("bucket", "delete", "jobs", "--yes", node=node)
         backup("restore", folder, "--bucket", "jobs", node=node)
         assert databases(node) == expected
         slipring("export", file, "--databases", "all", node=node)

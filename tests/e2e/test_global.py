@@ -202,12 +202,12 @@ def test_deletion_of_a_bucket_spreads_and_frees_its_name(world):
     clients = spread(world[::-1], "brief")
     clients[0].set("old", "v")
     wait_for_scans(clients, {"old": b"v"})
-    slipring("bucket", "delete", "brief", node=world[1].node)
+    slipring("bucket", "delete", "brief", "--yes", node=world[1].node)
     wait_until("no cluster has it", lambda: not any(described(node, "brief") for node in nodes_of(world)))
     clients = spread(world, "brief")
     clients[1].set("new", "v")
     wait_for_scans(clients, {"new": b"v"})
-    slipring("bucket", "delete", "brief", node=world[0].node)
+    slipring("bucket", "delete", "brief", "--yes", node=world[0].node)
 
 
 def test_buckets_that_were_made_or_deleted_in_a_cut_merge(world):
@@ -217,7 +217,7 @@ def test_buckets_that_were_made_or_deleted_in_a_cut_merge(world):
         for member in (a, c):
             [twin] = spread([member], "twin")
             assert twin.set(member.name, "v") and twin.incr("count") == 1
-        slipring("bucket", "delete", "renewed", node=a.node)
+        slipring("bucket", "delete", "renewed", "--yes", node=a.node)
         wait_until("r1 has deleted it", lambda: not described(b.node, "renewed"))
         assert spread([a, b], "renewed")[0].set("new", "v") and stale.set("old", "v")
         number = described(c.node, "renewed")["number"]
@@ -225,7 +225,7 @@ def test_buckets_that_were_made_or_deleted_in_a_cut_merge(world):
     wait_until("r2 has the new bucket", lambda: (described(c.node, "renewed") or {}).get("number", number) != number)
     wait_for_scans(clients_of(world, "renewed"), {"new": b"v"})
     for bucket in ("twin", "renewed"):
-        slipring("bucket", "delete", bucket, node=a.node)
+        slipring("bucket", "delete", bucket, "--yes", node=a.node)
 
 
 def test_local_bucket_of_the_same_name_is_left_alone(world):
@@ -239,9 +239,9 @@ def test_local_bucket_of_the_same_name_is_left_alone(world):
     assert "is local here and global there" in slipring("federation", "status", node=c.node, check=False).stdout
     wait_until("the metric shows it", lambda: any(lag_metric(a, c, "blocked", "taken")))
     assert scan(own) == {"own": b"v"} and "scope" not in described(c.node, "taken")["policy"]
-    slipring("bucket", "delete", "taken", node=c.node)
+    slipring("bucket", "delete", "taken", "--yes", node=c.node)
     wait_for_scans(clients_of(world, "taken"), {"shared": b"v"})
-    slipring("bucket", "delete", "taken", node=a.node)
+    slipring("bucket", "delete", "taken", "--yes", node=a.node)
 
 
 def test_each_cluster_chooses_its_number_of_copies(world):
@@ -253,7 +253,7 @@ def test_each_cluster_chooses_its_number_of_copies(world):
     assert clients[0].delete(*keys) == len(keys)
     wait_until_purged(nodes_of(world), "key:0", bucket="thin")
     assert [scan(each) for each in clients] == [{}] * 3
-    slipring("bucket", "delete", "thin", node=world[0].node)
+    slipring("bucket", "delete", "thin", "--yes", node=world[0].node)
 
 
 def test_scope_is_refused_where_it_cannot_hold(world):
@@ -281,7 +281,7 @@ def test_grpc_creates_and_shows_a_global_bucket(world):
         policies = {bucket.name: bucket.policy for bucket in other("Buckets/List").buckets}
         assert "SCOPE_GLOBAL" in str(policies["by-grpc"]) and "SCOPE_LOCAL" in str(policies["default"])
         assert "ON_CONFLICT_MERGE" in str(policies["by-grpc"]) and not policies["by-grpc"].max_bytes
-    slipring("bucket", "delete", "by-grpc", node=world[1].node)
+    slipring("bucket", "delete", "by-grpc", "--yes", node=world[1].node)
 
 
 def test_grpc_shows_the_lag_and_the_waiting_tombstones(world):
@@ -410,7 +410,7 @@ def test_cluster_from_an_old_copy_brings_nothing_back():
         assert f"slipring bucket delete {BUCKET}" in slipring("federation", "status", node=c.node, check=False).stdout
         wait_until("the write stays in r2", lambda: lag(c, a)["lag_seconds"] > 2)
         assert [scan(each) for each in clients[:2]] == [{"stays": b"v"}] * 2
-        slipring("bucket", "delete", BUCKET, node=c.node)
+        slipring("bucket", "delete", BUCKET, "--yes", node=c.node)
         wait_for_scans(clients_of(members), {"stays": b"v"})
         wait_until_current(c)
         assert client(c.node, BUCKET).delete("stays") == 1
@@ -530,7 +530,7 @@ def test_cluster_loses_no_write_by_leaving_and_joining_again():
             assert "no other cluster has all writes" in slipring("federation", "leave", node=c.node, check=False).stderr
         wait_until("it leaves", lambda: slipring("federation", "leave", node=c.node, check=False).returncode == 0)
         wait_for_scans([near], {"unsent": b"v"})
-        slipring("bucket", "delete", BUCKET, node=a.node)
+        slipring("bucket", "delete", BUCKET, "--yes", node=a.node)
         wait_until(
             "both have deleted it", lambda: BUCKET not in slipring("bucket", "list", node=members[1].node).stdout
         )

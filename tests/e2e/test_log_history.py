@@ -93,7 +93,7 @@ def test_witness_reports_only_a_new_key_that_has_lost_entries(tmp_path):
         def restore():
             # A checkpoint of the other cluster would create the bucket again.
             away.node.terminate()
-            slipring("bucket", "delete", BUCKET, node=home.node)
+            slipring("bucket", "delete", BUCKET, "--yes", node=home.node)
             backup("restore", tmp_path, "--bucket", BUCKET, node=home.node)
             append(home.node, "shared", os.urandom(8).hex())
             away.node.start()
@@ -107,6 +107,14 @@ def test_witness_reports_only_a_new_key_that_has_lost_entries(tmp_path):
         assert not incidents(away.node, "rewritten")
         restore()
         assert incidents(away.node, "rewritten") and not incidents(away.node, "fork")
+
+
+def test_deletion_of_a_bucket_without_a_terminal_needs_a_flag():
+    with running(1) as cluster:
+        (node,) = cluster.nodes
+        append(node, "precious", "entry")
+        done = slipring("bucket", "delete", BUCKET, node=node, check=False)
+        assert done.returncode == 1 and "add --yes" in done.stderr and strong.bucket(node, BUCKET)
 
 
 @pytest.mark.parametrize(

@@ -109,7 +109,7 @@ def test_replacement_survives_kills_and_further_losses(start):
         victim.start()
         assert sorted(states(cluster).values()) == ["active", "active", "active", "drained"]
         wipe(victim)
-    slipring("bucket", "delete", "single", node=cluster.nodes[0])
+    slipring("bucket", "delete", "single", "--yes", node=cluster.nodes[0])
     known = set(states(cluster))
     victim.launch()
     wait_until("it is admitted", lambda: set(states(cluster)) - known)
@@ -134,7 +134,7 @@ def test_last_copy_is_not_given_up(start):
 
     victim.kill()
     victim.start()
-    slipring("bucket", "delete", "single", node=asked)
+    slipring("bucket", "delete", "single", "--yes", node=asked)
     assert_whole(cluster, former)
 
 

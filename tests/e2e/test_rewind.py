@@ -171,7 +171,8 @@ def test_each_kind_of_data_returns_from_an_encrypted_schedule_and_comes_back(nod
     done(rewind(node, "--undo"))
     assert seen() == bad
     tokens.append(fencing_token(node))
-    done(rewind(node, "--finish"))
+    assert "add --yes" in refused(rewind(node, "--finish"))
+    done(rewind(node, "--finish", "--yes"))
     assert seen() == bad and blobs.get(node, "photo") == b"overwritten"
     tokens.append(fencing_token(node))
     assert tokens == sorted(set(tokens))
@@ -231,7 +232,7 @@ def test_caches_global_buckets_and_audit_logs_are_left_alone(node, tmp_path):
     assert "logins" in plan and "cache" in plan
     assert [bucket.get("key") for bucket in (client(node), logins, cache)] == [None, b"later", b"later"]
     assert "later" in slipring("log", "get", "events", "1", node=node).stdout
-    done(rewind(node, "--finish"))
+    done(rewind(node, "--finish", "--yes"))
     assert "global" in refused(rewind(node, "--to", moment, "--bucket", "logins", "--yes"))
 
 
@@ -308,7 +309,7 @@ def test_second_rewind_waits_for_the_end_of_the_first():
         for command in (other, mistake.command):
             assert "--finish" in refused(mistake.run(*command))
         assert mistake.values() == {b"new"}
-        done(mistake.run("backup", "rewind", "--finish"))
+        done(mistake.run("backup", "rewind", "--finish", "--yes"))
         refused(mistake.run("backup", "rewind", "--undo"))
         assert mistake.values() == {b"new"}
         done(mistake.run(*other))

@@ -200,6 +200,6 @@ def test_deleted_bucket_leaves_no_replica(tmp_path):
         node.kill()
         assert not any(b"value 7" in file.read_bytes() for file in node.data.rglob("*") if file.is_file())
         check_filled(node.start(), number)
-        slipring("bucket", "delete", "strong", node=node)
+        slipring("bucket", "delete", "strong", "--yes", node=node)
         assert metric(node, "shard_replicas") == 0
         assert client(node, create(cluster, "strong")).dbsize() == 0

@@ -186,7 +186,7 @@ def test_bad_watch_names_the_next_step(alone, node):
         for key in "ba":
             txn(node, put(key, "x"), bucket="halves")
         assert [changes(stream, 1)[0]["key"] for stream in (first, second)] == ["b", "a"]
-        slipring("bucket", "delete", "halves", node=node)
+        slipring("bucket", "delete", "halves", "--yes", node=node)
         assert [event["type"] for event in changes(first, 2)] == ["error"]
 
 

@@ -495,7 +495,7 @@ def test_rewind_to_a_moment_of_the_last_release(tmp_path):
         wait_until_finished(cluster)
         assert http(node, "PUT", "/v1/kv/orders/key", data=b"later")[0] < 300
         slipring("backup", "rewind", "--to", str(moment), "--yes", node=node)
-        slipring("backup", "rewind", "--finish", node=node)
+        slipring("backup", "rewind", "--finish", "--yes", node=node)
         assert http(node, "GET", "/v1/kv/orders/key")[:2] == (200, b"then")
 
 

@@ -361,7 +361,7 @@ enum BucketCommand {
     /// Delete a bucket and all its data. A global bucket is deleted in all clusters that share its history.
     Delete {
         name: String,
-        /// Do not ask for confirmation on a terminal.
+        /// Do not ask for confirmation. Without a terminal, the command needs this.
         #[arg(long)]
         yes: bool,
     },

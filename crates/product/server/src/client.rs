@@ -244,8 +244,8 @@ impl Client {
         // An empty bucket gets the question too, because a client may write before the deletion.
         let question =
             format!("This deletes the bucket \"{name}\" with all its data, and cannot be undone. Delete it?");
-        if !is_confirmed && confirm(&question)? == Some(false) {
-            bail!("the deletion was not confirmed; nothing was changed");
+        if !is_confirmed && confirm(&question)? != Some(true) {
+            bail!("the deletion was not confirmed; nothing was changed: answer on a terminal, or add --yes");
         }
         let answer = self.ask("DELETE", &format!("/v1/buckets/{}", escape(name)), None)?;
         self.done(&answer)

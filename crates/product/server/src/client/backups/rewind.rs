@@ -28,7 +28,7 @@ pub(crate) struct Rewinding {
     /// Only the bucket that had this name at the moment. May be repeated.
     #[arg(long, value_name = "NAME", requires = "to", conflicts_with_all = ["undo", "finish"])]
     bucket: Vec<String>,
-    /// Do not ask for confirmation. Without a terminal, --to only prints its plan unless it has this.
+    /// Do not ask for confirmation. Without a terminal, --finish needs this, and --to otherwise only prints its plan.
     #[arg(long)]
     yes: bool,
     /// Bring the replaced buckets back, and set the rewound ones aside. Cancels a rewind that has not switched yet.
@@ -94,9 +94,11 @@ impl Rewinding {
         if self.finish
             && !self.yes
             && matches!(stage(before), "switched" | "undone")
-            && confirm(&question)? == Some(false)
+            && confirm(&question)? != Some(true)
         {
-            bail!("the end of the rewind was not confirmed; nothing was changed");
+            bail!(
+                "the end of the rewind was not confirmed; nothing was changed: answer on a terminal, or add --yes"
+            );
         }
         let state =
             post(client, &format!("{PATH}/{}", if self.undo { "undo" } else { "finish" }), &json!({}))?;

@@ -495,3 +495,11 @@ def test_ttl_of_fields_never_passes_to_the_key(node, preset, tmp_path):
             client.pexpireat("k", expiry)
         change()
         assert client.pexpiretime("k") == expiry, index
+
+
+@pytest.mark.parametrize(("copies", "options", "kept"), [(5, [], 5), (1, [], 3), (5, ["--set", "replicas=3"], 3)])
+def test_preset_keeps_added_copies(node, copies, options, kept):
+    name = f"copies-{copies}-{kept}"
+    slipring("bucket", "create", name, "--preset", "durable", "--set", f"replicas={copies}", node=node)
+    done = slipring("bucket", "convert", name, "--preset", "strong", *options, "--wait", "--json", node=node)
+    assert json.loads(done.stdout)["policy"]["replicas"] == kept

@@ -5,6 +5,7 @@ use axum::response::Json;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use slipring_model::BucketPolicy;
+use slipring_model::copies::ON_ALL_NODES;
 use slipring_node::accounts::{Right, check};
 use slipring_node::{BucketConversions, Internals, Node};
 use slipring_ring::ConversionOutcome;
@@ -18,7 +19,7 @@ use super::policy::{self, Splitting};
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NewPolicy {
-    /// Replaces all fields besides service and ttl_ms. `{ enum = ["durable", "cache", "everywhere", "strong"] }`
+    /// Replaces all fields besides service, ttl_ms, and more than three replicas. `{ enum = ["durable", "cache", "everywhere", "strong"] }`
     #[serde(default)]
     preset: Option<String>,
     /// Fields that differ from the preset, or else from the current policy.
@@ -92,9 +93,7 @@ pub(super) async fn begin(
     }
     let ends_splitting = asked.policy.contains_key("shards") && layout.shard_bytes(bucket).is_some();
     let base = match asked.preset {
-        Some(preset) => {
-            policy::preset(&preset)?.with_service(&entry.policy.service).with_ttl_ms(entry.policy.ttl_ms)
-        }
+        Some(preset) => with_preset(&entry.policy, policy::preset(&preset)?),
         None if asked.policy.is_empty() => {
             return Err(Failure::invalid("name a preset, or fields of the policy"));
         }
@@ -124,6 +123,14 @@ pub(super) async fn cancel(
 ) -> Result<Json<ConversionReply>, Failure> {
     BucketConversions(&node).cancel(bucket_of(&node, &name)?).await?;
     describe(&node, &name).await.map(Json)
+}
+
+/// A preset chooses the kind of a bucket. It must not take away the copies that an operator has added.
+fn with_preset(present: &BucketPolicy, mut preset: BucketPolicy) -> BucketPolicy {
+    if present.replicas != ON_ALL_NODES && present.replicas > BucketPolicy::durable().replicas {
+        preset.replicas = preset.replicas.max(present.replicas);
+    }
+    preset.with_service(&present.service).with_ttl_ms(present.ttl_ms)
 }
 
 async fn describe(node: &Node, name: &str) -> Result<ConversionReply, Failure> {

@@ -17,7 +17,8 @@ const OUTAGE_MAX: Duration = Duration::from_secs(60);
 #[derive(Args)]
 pub(crate) struct Convert {
     name: String,
-    /// The preset of the new policy: durable, cache, everywhere or strong. The bucket keeps its service and ttl_ms.
+    /// The preset of the new policy: durable, cache, everywhere or strong. The bucket keeps its service, its ttl_ms,
+    /// and more than three replicas.
     #[arg(long)]
     preset: Option<String>,
     /// A field that differs from the preset, or else from the current policy, as FIELD=VALUE. May be repeated.

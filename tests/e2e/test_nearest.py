@@ -9,12 +9,15 @@ import time
 import pytest
 
 from conftest import free_port, slipring, wait_until
+from purging import described
 from regions import regions
 
 pytestmark = pytest.mark.feature_68
 
 NO_EFFECT = json.dumps({"error": {"kind": "unavailable", "message": "nothing was done"}}).encode()
 FAR_SECONDS = 1.5
+# All mock nodes belong to one cluster.
+ANSWERS = {"/v1/buckets": {"buckets": []}, "/v1/layout": {"cluster": "one"}}
 
 
 @contextlib.contextmanager
@@ -25,7 +28,8 @@ def mock_node(distance, status, body=b""):
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self):
             self.rfile.read(int(self.headers.get("Content-Length", 0)))
-            is_probe = self.path in ("/readyz", "/healthz", "/openapi.json")
+            is_probe = self.path in ("/readyz", "/healthz", "/openapi.json", *ANSWERS)
+            reply = json.dumps(ANSWERS[self.path]).encode() if self.path in ANSWERS else body
             if self.path == "/readyz":
                 time.sleep(distance)
             elif not is_probe:
@@ -33,9 +37,9 @@ def mock_node(distance, status, body=b""):
             with contextlib.suppress(OSError):
                 if is_probe or status:
                     self.send_response(200 if is_probe else status)
-                    self.send_header("Content-Length", str(len(body)))
+                    self.send_header("Content-Length", str(len(reply)))
                     self.end_headers()
-                    self.wfile.write(body)
+                    self.wfile.write(reply)
 
         do_PUT = do_POST = do_DELETE = do_GET
 
@@ -71,7 +75,7 @@ def test_wrong_lists_reach_no_node():
     assert not methods
 
 
-def test_commands_outlive_a_region_and_a_lock_stays_in_one(tmp_path):
+def test_commands_outlive_a_region_and_local_writes_stay_in_one(tmp_path):
     with regions(1, 1) as (east, west):
 
         def command(words, *, check=True, first=east.node.http):
@@ -90,14 +94,18 @@ def test_commands_outlive_a_region_and_a_lock_stays_in_one(tmp_path):
         east.kill()
         done = command("get --bucket carts ada")
         assert done.stdout == "tea\n" and f"using the node at {west.node.http}" in done.stderr
-        assert command("cli incr visits").stdout == "1\n"
-        command("queue send jobs first")
-        assert command("queue receive jobs --ack").stdout == "first\n"
+        command("put --bucket carts ada coffee")
+        assert command(f"cli -n {described(west.node, 'carts')['number']} incr visits").stdout == "1\n"
         (tmp_path / "up").write_text("content")
-        command(f"blob put {tmp_path / 'up'} a")
+        writes = ["put k v", "del k", "cli incr visits", "queue send jobs first", "queue receive jobs --ack"]
+        writes += [f"blob put {tmp_path / 'up'} a", "log append events first", "limit ada --rate 5/min"]
+        for words in writes:
+            assert "nodes of one cluster" in command(words, check=False).stderr, words
+        assert slipring("--node", west.node.http, "cli", "dbsize").stdout == "0\n"
+        for words in writes:
+            command(words, first=west.node.http.replace("127.", "http://127."))
         command(f"blob get a {tmp_path / 'down'}")
         assert (tmp_path / "down").read_text() == "content"
-        for words in ("log append events first", "limit ada --rate 5/min", "explain visits", "del visits"):
-            command(words)
+        command("explain visits")
         for words in ("lock job -- true", "queue ack jobs 1", "watch k --after 1"):
             assert "another cluster" in command(words, check=False, first=f"127.0.0.1:{free_port()}").stderr

@@ -21,8 +21,8 @@ use slipring_model::copies;
 use slipring_ring::NodeState;
 
 use crate::client::{
-    self, Admission, Change, Changes, Client, Health, Key, Limit, NewToken, Override, Reach, UserCommand,
-    Users, Waiting,
+    self, Admission, BlobCommand, Change, Changes, Client, ConflictsCommand, Health, Key, Limit, LogCommand,
+    NewToken, Override, Reach, UserCommand, Users, Waiting,
 };
 use crate::demo;
 use crate::disk_key::KeyCommand;
@@ -43,7 +43,7 @@ const LONG_VERSION: &str = if cfg!(debug_assertions) || slipring_model::CAN_PLAN
 struct Cli {
     /// The HTTP address of the node that client commands use. Without it, the owner of a node on this machine needs no other
     /// option, with any address, TLS and users. Commands for data accept several addresses with commas between them. They use the
-    /// nearest ready node, and never repeat a write that may have taken effect.
+    /// nearest ready node, and never repeat a write that may have taken effect. A write to a local bucket needs nodes of one cluster.
     #[arg(
         long,
         global = true,
@@ -144,7 +144,7 @@ enum Command {
     Explain(client::Explaining),
     /// List, show and restore the values that lost against a concurrent write.
     #[command(subcommand)]
-    Conflicts(client::ConflictsCommand),
+    Conflicts(ConflictsCommand),
     /// Print each change of a key in a strong bucket.
     ///
     /// Each line has the revision, put or delete, the key and the value, with tabs between them. If the node fails, the command
@@ -168,7 +168,7 @@ enum Command {
     Queue(client::QueueCommand),
     /// Append to audit logs, and prove and verify their entries.
     #[command(subcommand)]
-    Log(client::LogCommand),
+    Log(LogCommand),
     /// Take and read names that are unique over all clusters of a federation.
     #[command(subcommand)]
     Names(client::NamesCommand),
@@ -177,7 +177,7 @@ enum Command {
     Federation(client::FederationCommand),
     /// Store and read files of any size, with an erasure code.
     #[command(subcommand)]
-    Blob(client::BlobCommand),
+    Blob(BlobCommand),
     /// Show the reputation and the credits that the nodes have earned by keeping blobs, and transfer credits.
     Credits {
         /// Compute them and all balances again from the audit logs, and check those against their signed checkpoints.
@@ -441,7 +441,7 @@ fn run(cli: Cli, matches: &ArgMatches, program: Program) -> anyhow::Result<bool>
     let names_node =
         matches.value_source("node") != Some(ValueSource::DefaultValue) && !cli.command.is_local();
     let node = names_node.then_some(cli.node.as_str());
-    let client = Client::new(node, cli.json, limit).reaching(cli.command.reach())?;
+    let client = Client::new(node, cli.json, limit).reaching(&cli.command.reach())?;
     match cli.command {
         Command::Start { sources, supervision } => start::run(sources.launch(program)?, &supervision)?,
         Command::Join { address, sources, supervision } => {
@@ -526,13 +526,17 @@ impl Command {
 
     fn reach(&self) -> Reach {
         match self {
+            Self::Put { key, .. } | Self::Del { key, .. } => key.write_reach(),
+            Self::Cli(options) => options.reach(),
+            Self::Limit(_)
+            | Self::Conflicts(ConflictsCommand::Restore { .. })
+            | Self::Log(LogCommand::Append { .. } | LogCommand::Enable { .. } | LogCommand::Disable { .. })
+            | Self::Blob(
+                BlobCommand::Put { .. } | BlobCommand::Delete(_) | BlobCommand::CreateBucket { .. },
+            ) => Reach::OneCluster,
             Self::Get { .. }
-            | Self::Put { .. }
-            | Self::Del { .. }
-            | Self::Cli(_)
             | Self::Explain(_)
             | Self::Conflicts(_)
-            | Self::Limit(_)
             | Self::Log(_)
             | Self::History(_)
             | Self::Names(_)

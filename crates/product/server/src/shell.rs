@@ -19,7 +19,7 @@ use slipring_client::{credentials, tls};
 use slipring_formats::resp::{Command, words};
 use slipring_input::text;
 
-use crate::client::Client;
+use crate::client::{BucketLabel, Client, Reach};
 use format::Format;
 pub(crate) use nodes::addresses;
 use nodes::{Nodes, is_queued, name_of};
@@ -67,6 +67,16 @@ pub(crate) struct Options {
 struct Shell {
     nodes: Nodes,
     format: Format,
+}
+
+impl Options {
+    /// Any command may write. With a Redis address, `--node` does not choose the cluster.
+    pub(crate) fn reach(&self) -> Reach {
+        match self.target.read() {
+            Ok(target) if target.addresses.is_empty() => Reach::WriteTo(BucketLabel::Number(self.bucket)),
+            _ => Reach::NearestRegion,
+        }
+    }
 }
 
 /// Runs one command, or those of the input. Returns `false` if a node replied with an error.

@@ -122,7 +122,7 @@ impl QueueCommand {
     /// Receipts belong to one cluster, and a deletion must not depend on distances.
     pub(crate) fn reach(&self) -> Reach {
         match self {
-            Self::Send(_) | Self::Receive(_) | Self::Stats { .. } => Reach::NearestRegion,
+            Self::Stats { .. } => Reach::NearestRegion,
             _ => Reach::OneCluster,
         }
     }

@@ -6,7 +6,7 @@ use anyhow::{Context, bail};
 use serde_json::json;
 use slipring_client::output::{self, note, say};
 
-use super::{Client, at, escape};
+use super::{BucketLabel, Client, Reach, at, escape};
 
 /// A key of a bucket.
 #[derive(clap::Args)]
@@ -32,6 +32,11 @@ pub(crate) struct Change {
 }
 
 impl Key {
+    /// The nodes that may change it.
+    pub(crate) fn write_reach(&self) -> Reach {
+        Reach::WriteTo(BucketLabel::Name(self.bucket.clone()))
+    }
+
     /// The path of the key, with query parameters.
     fn path(&self, more: &[(&str, Option<u64>)]) -> String {
         let read_acks = ("read_acks", self.read_acks.map(u64::from));

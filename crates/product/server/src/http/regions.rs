@@ -19,6 +19,8 @@ const PROBE_LIMITS: Limits =
 pub(super) struct Regions {
     urls: Vec<String>,
     pub(super) chosen: OnceLock<String>,
+    /// Whether the user hears of a choice other than the first address.
+    names_choice: bool,
 }
 
 impl HttpPort {
@@ -31,9 +33,17 @@ impl HttpPort {
                 port.hosts()?;
             }
             let urls = ports.into_iter().map(|port| port.url).collect();
-            self.regions = Some(Arc::new(Regions { urls, chosen: OnceLock::new() }));
+            self.regions = Some(Arc::new(Regions { urls, chosen: OnceLock::new(), names_choice: true }));
         }
         Ok(())
+    }
+
+    /// The same list, for checks before a command. Its choice of a node does not bind this port.
+    pub(crate) fn scout(&self) -> Self {
+        let own = |regions: &Arc<Regions>| {
+            Arc::new(Regions { urls: regions.urls.clone(), chosen: OnceLock::new(), names_choice: false })
+        };
+        Self { regions: self.regions.as_ref().map(own), ..self.clone() }
     }
 
     /// Whether the URL is an accepted list.
@@ -101,7 +111,10 @@ impl HttpPort {
 
 impl Regions {
     fn keep(&self, port: &HttpPort) {
-        if self.chosen.set(port.url.clone()).is_ok() && self.urls.first() != Some(&port.url) {
+        if self.chosen.set(port.url.clone()).is_ok()
+            && self.names_choice
+            && self.urls.first() != Some(&port.url)
+        {
             note!("slipring: using the node at {}", port.url);
         }
     }

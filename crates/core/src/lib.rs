@@ -92,7 +92,7 @@ mod transaction;
 pub use bucket::Bucket;
 pub use builder::Builder;
 pub use error::StartError;
-pub use node::Node;
+pub use node::{DatabaseNumber, Node};
 #[cfg(feature = "federation")]
 pub use slipring_apps::federation::{ClusterStatus, Federation, FederationStatus, Lag};
 pub use slipring_apps::lock::{Holding, Lock};
@@ -127,8 +127,8 @@ pub mod names {
 /// The choices in a [`BucketPolicy`], and the id of a bucket.
 pub mod policy {
     pub use slipring_model::bucket::{
-        BucketId, BucketScope, ConflictResolution, Durability, EngineKind, Eviction, LimitScope, OnConflict,
-        OnFull, QuorumMode, ReadMode, ReplicaCount, Replication,
+        BucketScope, ConflictResolution, Durability, EngineKind, Eviction, LimitScope, OnConflict, OnFull,
+        QuorumMode, ReadMode, ReplicaCount, Replication,
     };
 }
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use slipring_model::{BucketId, BucketName, BucketPolicy, Error, ErrorKind};
+use slipring_model::{BucketName, BucketPolicy, Error, ErrorKind};
 use slipring_node::Internals;
 use slipring_ring::{Addresses, Command};
 use slipring_service::Service;
@@ -30,6 +30,10 @@ struct Process {
     http: Option<SocketAddr>,
 }
 
+/// The argument of `SELECT` for a bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DatabaseNumber(pub u32);
+
 impl Node {
     pub(crate) fn new(lifecycle: Lifecycle, redis: Option<SocketAddr>, http: Option<SocketAddr>) -> Self {
         let lifecycle = Arc::new(lifecycle);
@@ -47,17 +51,18 @@ impl Node {
     /// # Errors
     /// `Invalid`: there is no such bucket.
     pub fn bucket(&self, name: &str) -> Result<Bucket, Error> {
-        let id = self.bucket_named(name).ok_or_else(|| {
+        let id = self.0.node.bucket_named(name).ok_or_else(|| {
             let message = format!("there is no bucket \"{name}\"; create it with create_bucket, or use bucket_of if it is a service's own");
             Error::new(ErrorKind::Invalid, message)
         })?;
         Ok(Bucket::new(self.0.node.clone(), id))
     }
 
-    /// The id of the bucket with this name, if there is one.
+    /// The number by which Redis clients select the bucket with this name, if there is one.
     #[must_use]
-    pub fn bucket_named(&self, name: &str) -> Option<BucketId> {
-        self.0.node.bucket_named(name)
+    pub fn bucket_named(&self, name: &str) -> Option<DatabaseNumber> {
+        let layout = self.0.node.layout();
+        layout.bucket_named(name).map(|(id, _)| DatabaseNumber(layout.databases().number_of(id)))
     }
 
     /// The own bucket of a service, which [`Service::BUCKET`] names. Creates it if it is missing.

@@ -34,7 +34,10 @@ async fn wait_until(condition: &str, is_so: impl Fn() -> bool) {
 }
 
 fn builder(folder: &Path, number: usize) -> Builder {
-    Node::builder(folder.join(number.to_string())).set("partition_bits", PARTITIONS.ilog2()).service(&SCORES)
+    Node::builder(folder.join(number.to_string()))
+        .set("profile", "quorum")
+        .set("partition_bits", PARTITIONS.ilog2())
+        .service(&SCORES)
 }
 
 async fn join(folder: &Path, number: usize, first: &Node) -> Node {
@@ -44,7 +47,7 @@ async fn join(folder: &Path, number: usize, first: &Node) -> Node {
 /// Waits until these nodes are all members, know each other, and have their shares.
 async fn settle(nodes: &[&Node]) {
     let is_spread = |node: &Node, name: &str| {
-        let Some(id) = node.bucket_named(name) else { return true };
+        let Some(id) = member(node).bucket_named(name) else { return true };
         let lists: Vec<_> =
             (0..100).map(|number| member(node).preference_list(id, &player(number))).collect();
         lists.iter().all(|replicas| replicas.len() == 3)
@@ -436,7 +439,7 @@ async fn each_partition_has_one_primary_while_nodes_join_and_stop() {
         workers.push(Worker::new(&bucket(&fourth, name)));
         share(workers, *count, 3 * *count).await;
     }
-    let id = first.bucket_named("quorum").expect("it exists");
+    let id = member(&first).bucket_named("quorum").expect("it exists");
     for key in (0..100).map(player) {
         let partition = bucket(&first, "quorum").partition_of(&key).expect("a partition");
         let replicas = member(&first).preference_list(id, &key);

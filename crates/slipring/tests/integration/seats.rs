@@ -6,7 +6,6 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use slipring::prelude::*;
 use slipring::service::Query;
-use slipring_core::host::member;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -120,8 +119,7 @@ async fn ask(port: SocketAddr, database: u32, commands: &[&str]) -> String {
 async fn check_bucket(node: &Node, name: &str, policy: BucketPolicy) -> Result<(), Error> {
     let bucket = node.create_bucket(name, BucketPolicy { service: "seats".to_owned(), ..policy }).await?;
     let port = node.redis_address().expect("the port is open");
-    let database =
-        member(node).layout().databases().number_of(node.bucket_named(name).expect("it was created"));
+    let database = node.bucket_named(name).expect("it was created").0;
     let hold = |show: &'static str, seat: &str, for_ms| {
         bucket.call(&SEATS, show, Request::Hold { seat: seat.to_owned(), for_ms })
     };

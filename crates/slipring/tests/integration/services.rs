@@ -258,7 +258,7 @@ async fn transaction_changes_all_keys_of_one_hash_tag_or_none() {
     for call in calls {
         assert!(call.await.is_err_and(|error| error.message.contains("panicked")));
     }
-    let id = node.bucket_named("fragile").expect("it exists");
+    let id = member(&node).bucket_named("fragile").expect("it exists");
     assert!(
         member(&node).scan(id, slipring_model::Cursor::START, 10).await.expect("it answers").keys.is_empty()
     );
@@ -273,7 +273,7 @@ async fn panic_in_a_service_fails_only_its_request() {
     let bucket = node.create_bucket("fragile", policy("fragile")).await.expect("a bucket");
     let error = bucket.call(&FRAGILE, "key", true).await.expect_err("it panicked");
     assert!(error.kind == ErrorKind::Internal && error.message.contains("\"fragile\" panicked"), "{error}");
-    let id = node.bucket_named("fragile").expect("it exists");
+    let id = member(&node).bucket_named("fragile").expect("it exists");
     let page = member(&node).scan(id, slipring_model::Cursor::START, 10).await.expect("it answers");
     assert!(page.keys.is_empty(), "the change before the panic has no effect");
     let replies = ask(node.redis_address(), "FRAGILE.RUN key\r\nPING\r\nQUIT\r\n").await;

@@ -86,7 +86,7 @@ async fn handle_follows_its_bucket_through_conversions() {
     let (node, bucket) = start(&folder).await;
     let mut count = 0;
     for policy in [BucketPolicy::durable(), BucketPolicy::strong()] {
-        let id = node.bucket_named("default").expect("it keeps its name");
+        let id = member(&node).bucket_named("default").expect("it keeps its name");
         slipring_node::BucketConversions(member(&node)).begin(id, policy).await.expect("it begins");
         while member(&node).layout().conversions().running().is_some() {
             count += 1;

@@ -92,7 +92,7 @@ async fn request_with_a_new_field_runs_on_the_member_that_reads_it() {
         assert_eq!(tills.call(&New, key.to_string(), payment).await, Ok(70));
     }
 
-    let at = (old.bucket_named("tills").unwrap(), Bytes::from("0"));
+    let at = (member(&old).bucket_named("tills").unwrap(), Bytes::from("0"));
     let json = br#"{"cents": 100, "discount": 30}"#;
     let error = member(&old).call_json("till", at, json, CallOptions::default()).await.unwrap_err();
     assert!(error.kind == ErrorKind::Invalid && error.message.contains("`discount`"), "{error}");
@@ -125,7 +125,7 @@ async fn every_key_is_served_after_members_without_the_service_have_joined() {
         nodes.push(join(small(&folder.path().join(number.to_string())), &first).await);
     }
     settle(&nodes.iter().collect::<Vec<_>>()).await;
-    let quorum = first.bucket_named("quorum").unwrap();
+    let quorum = member(&first).bucket_named("quorum").unwrap();
     for (bucket, key) in buckets.iter().flat_map(|bucket| (0..KEYS).map(move |key| (bucket, key))) {
         assert_eq!(pay(bucket, key, 1).await, Ok(6));
         assert_eq!(member(&first).preference_list(quorum, key.to_string().as_bytes()).len(), 3);

@@ -27,7 +27,9 @@ impl Refusal {
                 problems: vec![Problem::new("failing", message)],
             }),
             Question::Window => serde_json::to_vec(&Window { problems: vec![message], ..Window::default() }),
-            Question::Probe(_) => serde_json::to_vec(&Some(Problem::new("failing", message))),
+            Question::Probe { .. } | Question::Write(..) | Question::Delete(..) => {
+                serde_json::to_vec(&Some(Problem::new("failing", message)))
+            }
         }
     }
 }

@@ -218,7 +218,7 @@ def test_siblings_stay_or_stop_the_conversion(node):
     tag = http(node, "PUT", path, data=b"empty")[2]["etag"]
     for value in (b"milk", b"tea"):
         http(node, "PUT", path, "-H", f"If-Match: {tag}", data=value)
-    convert(node, "carts --set durability=fsync --wait")
+    convert(node, "carts --set durability=buffered --wait")
     assert http(node, "GET", path)[0] == 300
     assert '"ada" has siblings' in refused(node, "convert carts --preset strong --wait")
 
@@ -229,7 +229,7 @@ def test_old_etags_fail_and_rights_stay(node):
     ada = strong.client(node, client.get_connection_kwargs()["db"], username="ada", password="secret")
     path = "/v1/kv/tagged/key"
     tags = []
-    for line in ("--set durability=fsync", "--preset strong", "--set shards=2", "--preset durable"):
+    for line in ("--set durability=buffered", "--preset strong", "--set shards=2", "--preset durable"):
         assert ada.set("key", line) and ada.ttl("key") > 0
         tags.append(http(node, "GET", path)[2]["etag"])
         convert(node, f"tagged {line} --wait")
@@ -347,7 +347,7 @@ def test_slot_of_many_pages_keeps_its_latest_writes(node):
         keys.reverse()
 
 
-@pytest.mark.parametrize("line", ["--preset strong", "--set durability=fsync"])
+@pytest.mark.parametrize("line", ["--preset strong", "--set durability=buffered"])
 def test_conversion_resumes_after_each_kill(three, line):
     client = strong.client(three.nodes[0], 0)
     fill(client)

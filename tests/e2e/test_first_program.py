@@ -33,8 +33,9 @@ def page(request):
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory, page):
-    flags = re.search(r"slipring start (.*) &", block(page, "sh"))[1].split()
+    flags = re.search(r"slipring start (.*)&", block(page, "sh"))[1].split()
     node = Node(tmp_path_factory.mktemp("node"), 0, extra=flags)
+    node.founding = {}
     try:
         node.start()
         yield node

@@ -532,7 +532,7 @@ def test_rewind_of_a_release_can_be_undone(open_case):
     start([node])
     case.check(node)
     case.expected["keys"] = case.expected["set_aside"]
-    for step in ("--undo", "--finish", "--yes"):
+    for step in ("--undo", "--finish"):
         slipring("backup", "rewind", step, "--yes", node=node)
         case.check(node)
 

@@ -146,7 +146,7 @@ def test_siblings_beyond_a_usual_frame_are_repaired_converted_and_restored(tmp_p
         away.start()
         wait_until("the third replica has both", lambda: siblings_on_each(cluster) == [2, 2, 2])
         cluster.wait_until_whole()
-        conversion = ("bucket", "convert", "carts", "--set", "durability=fsync", "--wait")
+        conversion = ("bucket", "convert", "carts", "--set", "durability=buffered", "--wait")
         wait_until(
             "the node reaches every member",
             lambda: "needs every member" not in slipring(*conversion, node=second, check=False).stderr,

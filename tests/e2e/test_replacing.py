@@ -31,7 +31,7 @@ def join_spare(cluster, zone="default"):
     id_ = plan_node(cluster, spare)
     assert placed(cluster) == before and id_ not in copies(cluster)
     assert role(cluster, id_) == {"zone": zone, "weight": 7, "state": "drained"}
-    slipring("ok-to-stop", "--wait", node=cluster.nodes[0])
+    slipring("ok-to-stop", "--allow-outage", "--wait", node=cluster.nodes[0])
     return spare, id_
 
 

@@ -49,7 +49,7 @@ class Client(threading.Thread):
 
 def judged(node):
     """Whether a node may be stopped, as this one sees it."""
-    status, body, _ = http(node, "GET", "/v1/cluster/ok-to-stop")
+    status, body, _ = http(node, "GET", "/v1/cluster/ok-to-stop?strict=false")
     found = json.loads(body)
     assert (status == 200) == found["is_whole"], found
     return found

@@ -243,9 +243,9 @@ def test_unsigned_request_is_of_the_user_default(tmp_path):
     with serving(tmp_path) as port:
         unsigned, bucket = port.client(signature_version=botocore.UNSIGNED), port.new_bucket()
         unsigned.put_object(Bucket=bucket, Key="k", Body=DATA)
-        for page in ({"Origin": "https://a.example"}, {"Host": "a.example"}):
+        for page in ({"Origin": "https://a.example"}, {"Host": "foreign"}):
             assert port.send("GET", f"/{bucket}/k", headers=page).code == "AccessDenied"
-        assert port.ask("GET", f"/{bucket}/k", headers={"host": "a.example"}).body == DATA
+        assert port.ask("GET", f"/{bucket}/k", headers={"host": "foreign"}).body == DATA
         port.command("user", "passwd", "default", given="a password\n")
         assert refusal(unsigned.get_object, Bucket=bucket, Key="k") == "AccessDenied"
         assert content(port.s3, bucket, "k") == DATA

@@ -35,7 +35,7 @@ NEW_SERVICES = ()
 # The flags of a node that `Data` fills.
 FOR_ALL_DATA = ("--s3-port", "0", "--partition-bits", "3", "--request-timeout-ms", "60000", "--disk-reserve", "16MiB")
 FILLED = 5_000
-WHOLE = ("ok-to-stop", "--wait", "--timeout", str(PATIENCE))
+WHOLE = ("ok-to-stop", "--allow-outage", "--wait", "--timeout", str(PATIENCE))
 
 
 class Earlier(Cluster):
@@ -407,7 +407,7 @@ def test_last_command_line_manages_buckets(current):
     with light_load(current) as history:
         assert len(json.loads(old_slipring("status", "--json", node=first))["nodes"]) == 3
         assert f"protocol {NEW_PROTOCOL}" in old_slipring("status", node=first)
-        old_slipring(*WHOLE, node=first)
+        old_slipring("ok-to-stop", "--wait", "--timeout", PATIENCE, node=first)
         old_slipring("bucket", "create", "jobs", "--number", 5, node=first)
         old_slipring("put", "--bucket", "jobs", "key", "value", node=first)
         old_slipring("bucket", "set", "jobs", "--replicas", 2, node=first)

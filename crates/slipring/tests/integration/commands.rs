@@ -92,8 +92,9 @@ fn node_serves_with_closed_output() {
     let folder = tempfile::tempdir().expect("a folder");
     let (_, asked) = with_node(folder.path(), &[], |place| {
         let http = address(place, "http");
-        ["status", "ok-to-stop"].map(|command| {
-            let output = slipring(&["--node", &http, command]).stdout(unread()).output().expect("the binary");
+        [&["status"][..], &["ok-to-stop", "--wait"]].map(|command| {
+            let output =
+                slipring(&["--node", &http]).args(command).stdout(unread()).output().expect("the binary");
             (output.status.code(), told(&output))
         })
     });

@@ -55,7 +55,7 @@ pub(super) const ROWS: &[Row] = &[
         Wait(role::role),
         (
             "2.8.12",
-            "Returns `master`, or with `--sentinel-port` or `--sentinel-roles` the role that Sentinel names. Every node accepts writes.",
+            "Returns `master`, or with a Sentinel port the role that Sentinel names. Every node accepts writes.",
         ),
     ),
     row(

@@ -13,9 +13,10 @@ use crate::{Error, ErrorKind, Quorum};
 /// Each kind of policy as 0.1.4 writes it: its JSON, the hash of its MessagePack, and its protocol version.
 #[test]
 fn stored_bytes_never_change() {
+    let buffered = |policy: BucketPolicy| policy.with_durability(Durability::Buffered);
     let stored = [
         (
-            BucketPolicy::durable(),
+            buffered(BucketPolicy::durable()),
             r#"{"service":"kv","replicas":3,"read_acks":null,"write_acks":null,"on_conflict":"latest","engine":"disk","durability":"buffered","ttl_ms":null}"#,
             0x48a3_19ba_250a_df98,
             2,
@@ -27,7 +28,7 @@ fn stored_bytes_never_change() {
             10,
         ),
         (
-            BucketPolicy::everywhere(),
+            buffered(BucketPolicy::everywhere()),
             r#"{"service":"kv","replicas":"all","read_acks":1,"write_acks":1,"on_conflict":"latest","engine":"disk","durability":"buffered","ttl_ms":null}"#,
             0xbbad_7d1b_8ac9_8ef8,
             10,
@@ -45,13 +46,13 @@ fn stored_bytes_never_change() {
             12,
         ),
         (
-            BucketPolicy::durable().global(),
+            buffered(BucketPolicy::durable()).global(),
             r#"{"service":"kv","replicas":3,"read_acks":null,"write_acks":null,"on_conflict":"latest","engine":"disk","durability":"buffered","ttl_ms":null,"scope":"global"}"#,
             0x2781_791c_c5fa_5956,
             12,
         ),
         (
-            BucketPolicy::durable().global().merging(),
+            buffered(BucketPolicy::durable()).global().merging(),
             r#"{"service":"kv","replicas":3,"read_acks":null,"write_acks":null,"on_conflict":"merge","engine":"disk","durability":"buffered","ttl_ms":null,"scope":"global"}"#,
             0x43ce_b650_150c_c6f2,
             12,
@@ -61,7 +62,7 @@ fn stored_bytes_never_change() {
                 on_conflict: OnConflict::Siblings,
                 read_acks: Some(1),
                 write_acks: Some(3),
-                ..BucketPolicy::durable()
+                ..buffered(BucketPolicy::durable())
             },
             r#"{"service":"kv","replicas":3,"read_acks":1,"write_acks":3,"on_conflict":"siblings","engine":"disk","durability":"buffered","ttl_ms":null}"#,
             0x55b7_3282_1ec5_6e82,
@@ -85,7 +86,7 @@ fn stored_bytes_never_change() {
             10,
         ),
         (
-            BucketPolicy::durable().with_quorum_mode(QuorumMode::Sloppy),
+            buffered(BucketPolicy::durable()).with_quorum_mode(QuorumMode::Sloppy),
             r#"{"service":"kv","replicas":3,"read_acks":null,"write_acks":null,"on_conflict":"latest","engine":"disk","durability":"buffered","ttl_ms":null,"quorum":"sloppy"}"#,
             0xd9d7_a2ba_c635_f358,
             13,

@@ -151,7 +151,7 @@ def test_siblings_beyond_a_usual_frame_are_repaired_converted_and_restored(tmp_p
             "the node reaches every member",
             lambda: "needs every member" not in slipring(*conversion, node=second, check=False).stderr,
         )
-        wait_until("the bucket is converted", lambda: described(second, "carts")["policy"]["durability"] == "fsync")
+        wait_until("the bucket is converted", lambda: described(second, "carts")["policy"]["durability"] == "buffered")
         slipring("backup", "create", tmp_path / "backup", node=away)
     with roomy_cluster(2, "durable") as (cluster, _):
         slipring("backup", "restore", tmp_path / "backup", node=cluster.nodes[0])

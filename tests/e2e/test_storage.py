@@ -188,6 +188,8 @@ def test_nothing_is_acknowledged_after_a_sync_that_failed(start, disk):
 def test_a_node_answers_while_its_disk_hangs(start, disk, tmp_path, workers):
     hangs = tmp_path / "hangs"
     node = start({**disk.environment(HANGS=hangs), "SLIPRING_WORKERS": workers, "SLIPRING_DISK_CACHE": "1MiB"})
+    # Without a wait for a sync, each write is either done or refused.
+    slipring("bucket", "convert", "default", "--set", "durability=buffered", "--wait", node=node)
     acknowledged, fill = [], random.Random(1).randbytes(1_000_000)
 
     def write_up_to(count, value):
@@ -231,16 +233,16 @@ def test_a_node_answers_while_its_disk_hangs(start, disk, tmp_path, workers):
             assert ask("GET", "/healthz")[0] == 200
         wait_until("the node knows that its disk hangs", lambda: ask("GET", "/readyz")[0] == 503)
         assert ask("PUT", "/v1/kv/cache/key", b"later")[0] < 300
-        assert set(answers) <= {503, 504}, "the disk does not hang"
+        assert set(answers) <= {503}, "the disk does not hang"
     finally:
         hangs.unlink()
     for user in users:
         user.join()
-    # A write that has waited for its whole time limit is refused, or has an unknown outcome if it has waited for its sync.
-    assert {200} <= set(answers) <= {200, 204, 503, 504}, answers
+    # Writes that have waited for their whole time limit are refused.
+    assert {200, 204} <= set(answers) <= {200, 204, 503}, answers
     wait_until("the disk takes writes again", lambda: ask("PUT", "/v1/kv/default/later", b"later")[0] == 204)
     written = [ask("GET", f"/v1/kv/default/key:{key}")[0] for key in range(200, 208)]
-    assert 0 <= written.count(200) - answers.count(204) <= answers.count(504), (written, answers)
+    assert written.count(200) == answers.count(204), (written, answers)
     node.kill()
 
 

@@ -225,7 +225,7 @@ fn detached_node_of_a_deleted_key_frees_no_page_of_its_successor() {
     let dead = leader.leaked_pages();
     leader.upkeep.plan_freeing(detached.iter().cloned());
     leader.rest();
-    assert!(leader.leaked_pages() <= dead);
+    assert_eq!(leader.leaked_pages(), dead);
 }
 
 #[test]

@@ -43,7 +43,7 @@ mod witness;
 pub use federation::{Federation, Witness};
 pub use formation::start_federated;
 pub use install::{federation_of, install};
-pub use limits::{CLUSTERS_MAX, LIST_NAMES_DEFAULT, LIST_NAMES_MAX, REGION_BYTES_MAX, VALUE_BYTES_MAX};
+pub use limits::{CLUSTERS_MAX, LIST_NAMES_DEFAULT, LIST_NAMES_MAX, VALUE_BYTES_MAX};
 pub use listing::{Listed, Listing};
 pub use names::{Inspection, Names, Owner, Put, Reading};
 pub use roster::{RemoteNode, check_region};

@@ -6,8 +6,6 @@ use std::time::Duration;
 pub const CLUSTERS_MAX: usize = 16;
 /// The most bytes of the value of a name.
 pub const VALUE_BYTES_MAX: usize = 64 * 1024;
-/// The most bytes of the name of a region.
-pub const REGION_BYTES_MAX: usize = 64;
 /// The most names that a client can ask for in one page of a list.
 pub const LIST_NAMES_MAX: usize = 10_000;
 /// The names in a page if the client sets no number.

@@ -9,7 +9,8 @@ use slipring_names::acceptor::RESERVED;
 use slipring_names::{Member, Members};
 use slipring_ring::INTENTS_LEVEL;
 
-use crate::limits::{LISTED_NODES_MAX, REGION_BYTES_MAX};
+use crate::limits::LISTED_NODES_MAX;
+use slipring_node::REGION_BYTES_MAX;
 
 /// The most bytes of an address: a host name and a port.
 const ADDRESS_BYTES_MAX: usize = 260;

@@ -19,7 +19,8 @@ use crate::settings::SettingError;
 /// The time after which a new cluster gives up a silent member. It outlasts a reboot, and the update of an operating system.
 pub const REPLACE_AFTER_MS_DEFAULT: u64 = 30 * 60 * 1_000;
 const REPLACE_AFTER_MS_RANGE: std::ops::RangeInclusive<u64> = 1_000..=2_592_000_000;
-const REGION_BYTES_MAX: usize = 64;
+/// The most bytes of the name of a region.
+pub const REGION_BYTES_MAX: usize = 64;
 /// The most bytes of one setting as JSON, because every layout contains it.
 const VALUE_BYTES_MAX: usize = 64 * 1024;
 /// For these settings, the cluster has only a default: the value of a node overrides it.

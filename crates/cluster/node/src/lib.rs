@@ -78,7 +78,7 @@ pub use crate::channels::{LocalChannels, SubscriberCounter};
 pub use builder::StartingNode;
 pub use builder::{Builder, TransportFactory};
 pub use cluster_settings::{
-    ChosenSettings, ClusterSettings, Dialect, REPLACE_AFTER_MS_DEFAULT, SettingStatus,
+    ChosenSettings, ClusterSettings, Dialect, REGION_BYTES_MAX, REPLACE_AFTER_MS_DEFAULT, SettingStatus,
 };
 pub use conflicts::{CONFLICTS_LISTED_MAX, Conflict, ConflictPage};
 pub use conversions::BucketConversions;

@@ -45,7 +45,7 @@ const HTTP: &[Stated] = &[
 #[rustfmt::skip]
 const FEDERATION: &[Stated] = &[
     ("apps/federation/src/limits.rs", "CLUSTERS_MAX", "the clusters"),
-    ("apps/federation/src/limits.rs", "REGION_BYTES_MAX", "the name of a region"),
+    ("cluster/node/src/cluster_settings.rs", "REGION_BYTES_MAX", "the name of a region"),
     ("apps/federation/src/limits.rs", "LISTED_NODES_MAX", "the nodes of a cluster that the others know"),
     ("apps/federation/src/limits.rs", "VALUE_BYTES_MAX", "the value of a name"),
     ("apps/federation/src/limits.rs", "REQUEST_ID_BYTES_MAX", "the id of a request"),

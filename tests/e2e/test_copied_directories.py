@@ -9,13 +9,14 @@ import redis
 
 from backups import backup
 from conftest import slipring, wait_until
-from fleets import SMALL, Fleet, assert_filled, fill, id_of, paused, read, start_together, values
+from fleets import SMALL, Fleet, assert_filled, fill, id_of, members, paused, read, start_together, values
 from purging import client
 from regions import ask, sockets
 from strong import bucket, status
 
 # Longer than an election of the layout group and one of a shard together.
 ELECTIONS_S = 6
+DOUBTED = "does not answer or runs from a copy"
 
 
 def copy_of(node):
@@ -94,6 +95,77 @@ def test_node_is_not_given_up_on_the_strength_of_a_copy():
         wait_until(
             "it has caught up", lambda: not any(n["own"].get("may_lack_writes") for n in status(copied)["nodes"])
         )
+
+
+def test_older_copy_counts_for_no_read_quorum():
+    with Fleet("aaaaa", *SMALL) as fleet:
+        witness, behind, copied, *others = fleet.nodes
+        fill(witness)
+        fleet.wait_until_whole()
+        with paused(copied):
+            older = copy_of(copied)
+        assert behind.terminate() == 0
+        written = {f"key:{number}".encode(): b"%d" % number for number in range(200)}
+        wait_until(
+            "the writes are taken", lambda: all(client(witness, "default").set(*pair) for pair in written.items())
+        )
+        witness.kill()
+        copied.kill()
+
+        copied.data = older
+        start_together([behind, copied])
+        wait_until(
+            "the copy has started",
+            lambda: any((n["own"] or {}).get("may_lack_writes") for n in status(others[0])["nodes"]),
+        )
+        rejected = 0
+        for node in [behind, copied, *others]:
+            reader = client(node, "default")
+            for key, value in written.items():
+                try:
+                    assert reader.get(key) == value
+                except redis.RedisError:
+                    rejected += 1
+            with contextlib.suppress(redis.RedisError):
+                assert set(reader.scan_iter("key:*")) == set(written)
+            with contextlib.suppress(redis.RedisError):
+                assert reader.dbsize() >= len(written)
+        assert rejected > 0
+
+        witness.start()
+        fleet.wait_until_whole()
+        wait_until("it serves", lambda: client(copied, "default").mget(written) == list(written.values()))
+
+
+def test_node_is_not_given_up_while_another_replica_is_silent():
+    """The silent replica may be a copy that lacks the writes."""
+    with Fleet("aaaaa", *SMALL) as fleet:
+        fill(fleet.nodes[0])
+        fleet.wait_until_whole()
+        asked, silent, dead = replicas_of(fleet, "strong")
+        former = id_of(dead)
+        dead.kill()
+        with paused(silent):
+            wait_until(
+                "it objects",
+                lambda: DOUBTED in slipring("remove", "--lost", former, node=asked, check=False).stderr,
+            )
+            assert former in members(asked)
+
+
+def test_node_does_not_replace_itself_on_the_strength_of_a_copy():
+    with Fleet("aaaaa", *SMALL) as fleet:
+        fill(fleet.nodes[0])
+        fleet.wait_until_whole()
+        asked, copied, wiped = replicas_of(fleet, "strong")
+        former = id_of(wiped)
+        wiped.kill()
+        move_to_new_disks(copied)
+        shutil.rmtree(wiped.data)
+        wiped.join, wiped.extra = asked.peer, (*wiped.extra, "--replace-self")
+        wiped.launch()
+        wait_until("it objects", lambda: DOUBTED in wiped.log.read_text())
+        assert former in members(asked)
 
 
 def test_one_node_moves_to_a_new_disk_and_the_schedule_goes_on(tmp_path):

@@ -135,7 +135,7 @@ impl Bootstrap {
         }
         let former = succession.predecessors(&layout, me);
         former.iter().try_for_each(|node| self.check_gone(*node)).map_err(Delay::Passing)?;
-        let copies = peering.outdated_copies(&layout, STATUS_TIMEOUT).await;
+        let copies = peering.doubted_among(layout.nodes().keys().copied().collect(), STATUS_TIMEOUT).await;
         self.check_harmless(&layout, &changes, &copies)?;
         // This node dials itself when it dials a predecessor. Only the other members can have a connection to it.
         self.confirm_vacancy().await.map_err(Delay::Passing)?;

@@ -84,12 +84,12 @@ impl Running {
             && self.shards.has_settled_doubts(&view)
     }
 
-    /// Why some changes should give no node up, as long as other members run from copies.
+    /// Why some changes should give no node up, as long as other members run from copies, or are silent.
     pub(crate) async fn objection_of_copies(&self, changes: &Changes) -> Option<String> {
         changes.nodes.iter().find_map(Change::given_up)?;
         let layout = Arc::clone(&self.local.view().layout);
-        let mut copies = self.local.peering.outdated_copies(&layout, self.local.timeouts.request).await;
-        copies.extend(self.local.peering.starts.may_lack_writes().then_some(self.local.me));
+        let members = layout.nodes().keys().copied().collect();
+        let copies = self.local.peering.doubted_among(members, self.local.timeouts.request).await;
         block_in_place(|| objection_of_copies(&layout, &changes.nodes, &copies))
     }
 

@@ -165,14 +165,17 @@ impl Peering {
         Boxed::new(async move { read_status(&self.request(peer, Request::Status, patience).await?) })
     }
 
-    /// The other members that run from a copied directory, and may still lack writes that they have acknowledged.
-    pub fn outdated_copies<'a>(&'a self, layout: &'a Layout, patience: Duration) -> Boxed<'a, Vec<NodeId>> {
+    /// The nodes that may lack writes which they have acknowledged: they run from a copied directory, or do not say that they do not.
+    pub fn doubted_among(&self, nodes: Vec<NodeId>, patience: Duration) -> Boxed<'_, Vec<NodeId>> {
         Boxed::new(async move {
-            let others =
-                layout.nodes().keys().copied().filter(|node| *node != self.own.id && self.is_up(*node));
-            let ask =
-                |node| async move { self.status_of(node, patience).await?.may_lack_writes.then_some(node) };
-            futures::future::join_all(others.map(ask)).await.into_iter().flatten().collect()
+            let ask = |node| async move {
+                let is_doubted = match node == self.own.id {
+                    true => self.starts.may_lack_writes(),
+                    false => self.status_of(node, patience).await.is_none_or(|own| own.may_lack_writes),
+                };
+                is_doubted.then_some(node)
+            };
+            futures::future::join_all(nodes.into_iter().map(ask)).await.into_iter().flatten().collect()
         })
     }
 

@@ -178,11 +178,15 @@ impl Backup {
                 .exchange(view, (*peer, Class::Asked), bucket, |other| std::ptr::eq(other, place));
             tokio::time::timeout(PATIENCE / 2, exchanging).await == Ok(Ok(true))
         };
-        let equal = 1 + join_all(peers.map(exchange).collect::<Vec<_>>())
-            .await
-            .into_iter()
-            .filter(|is_equal| *is_equal)
-            .count();
+        let mut equal = vec![me];
+        let exchanged = peers.map(async |peer| exchange(peer).await.then_some(*peer));
+        equal.extend(join_all(exchanged.collect::<Vec<_>>()).await.into_iter().flatten());
+        // The replica that is missing may have the only copy of a write that an outdated one has acknowledged.
+        if equal.len() < place.replicas.len() {
+            let doubted = peering.doubted_among(equal.clone(), PATIENCE / 4).await;
+            equal.retain(|node| !doubted.contains(node));
+        }
+        let equal = equal.len();
         let needed = place.replicas.len() + 1 - usize::from(place.quorum.w);
         if let Some(node) = silent.first().filter(|_| equal >= needed && equal < needed + silent.len()) {
             return Err(Error::unavailable(format!(

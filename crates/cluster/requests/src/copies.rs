@@ -7,7 +7,7 @@ use slipring_peering::is_question;
 use slipring_replica::{BucketView, Refusal, View, Waiter, transaction};
 use slipring_wire::{CopyRequest, Digest, Fetch, Reply, Store};
 
-use crate::failure::unknown_bucket;
+use crate::failure::{outdated, unknown_bucket};
 use crate::local_node::LocalNode;
 use crate::stand_ins;
 
@@ -146,13 +146,18 @@ impl Copies {
         read: impl FnOnce(&BucketView, Position) -> Result<R, Error>,
     ) -> Result<R, Refusal> {
         let position = Position::of(key);
-        let reply = read(held(&self.local.routing.load(), bucket, position)?, position)?;
+        let reply = read(held(&self.local, &self.local.routing.load(), bucket, position)?, position)?;
         check_fence(&self.local.routing.load(), bucket, position, epoch).map(|()| reply)
     }
 }
 
 /// The bucket, if this node holds a copy of the position that can be read.
-pub(crate) fn held(view: &View, bucket: BucketId, position: Position) -> Result<&BucketView, Refusal> {
+pub(crate) fn held<'v>(
+    local: &LocalNode,
+    view: &'v View,
+    bucket: BucketId,
+    position: Position,
+) -> Result<&'v BucketView, Refusal> {
     let (known, place) = view.place(bucket, position).ok_or_else(unknown_bucket)?;
     if place.mine.is_none() {
         return Err(Refusal::Stale);
@@ -160,6 +165,9 @@ pub(crate) fn held(view: &View, bucket: BucketId, position: Position) -> Result<
     if known.bucket.quorum().is_closed(position.partition(view.bits)) {
         let message = "this node is still removing an earlier copy of the partition; try again";
         return Err(Error::unavailable(message).into());
+    }
+    if local.is_outdated(known, place) {
+        return Err(outdated().into());
     }
     Ok(known)
 }

@@ -82,6 +82,13 @@ pub(crate) fn with_service(error: Error, service: &str) -> Error {
     }
 }
 
+#[cold]
+pub(crate) fn outdated() -> Error {
+    Error::unavailable(
+        "a replica runs from a copy of its directory, and has not caught up with the others; nothing was done: start all nodes, and try again",
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use slipring_replication::Side;

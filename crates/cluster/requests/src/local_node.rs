@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
-use slipring_model::bucket::OnFull;
+use slipring_model::bucket::{EngineKind, OnFull};
 use slipring_model::{
     Actor, BucketId, BucketPolicy, Error, ErrorKind, Moment, NodeId, Quorum, Room, planted,
 };
@@ -126,6 +126,25 @@ impl LocalNode {
             && place.next.as_ref().is_none_or(|next| suffices(&next.replicas, next.quorum))
             // The node may have sealed this bucket before its restart, and the conversion may have switched since.
             && view.layout.conversions().of_source(bucket).is_none()
+    }
+
+    /// Whether reads must not count this node's copy of a place, because its directory is a copy that may lack acknowledged writes.
+    ///
+    /// It still counts if reads ask all replicas, or may miss writes anyway.
+    #[inline]
+    pub(crate) fn is_outdated(&self, bucket: &BucketView, place: &Place) -> bool {
+        let Quorum { n, r, w } = place.quorum;
+        self.peering.starts.may_lack_writes()
+            && bucket.bucket.policy.engine == EngineKind::Disk
+            && !bucket.bucket.policy.is_strong()
+            && r < n
+            && u16::from(r) + u16::from(w) > u16::from(n)
+    }
+
+    /// Whether this node's copy of a place may answer reads.
+    #[inline]
+    pub(crate) fn may_read(&self, bucket: &BucketView, place: &Place) -> bool {
+        self.peering.may_serve() && !self.is_outdated(bucket, place)
     }
 
     /// The context in which a service runs on a bucket.

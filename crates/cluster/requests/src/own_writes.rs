@@ -247,6 +247,9 @@ fn run_here(
     mut operation: impl Operation + 'static,
 ) -> Result<(), Error> {
     requests.local.peering.check_may_serve()?;
+    if requests.local.is_outdated(target.bucket, target.place) {
+        return Err(crate::failure::outdated());
+    }
     // One of these replicas has each acknowledged write, even if the bucket asks fewer for a read.
     let Quorum { n, r, w } = target.place.quorum;
     let read_acks = r.max(n + 1 - w.min(n));

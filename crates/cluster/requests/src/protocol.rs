@@ -60,13 +60,14 @@ impl Protocol {
     /// The node that answers scans and counts for a place: a healthy replica, or the leader of the shard.
     pub(crate) fn source(
         self,
-        LocalNode { me, peering, .. }: &LocalNode,
+        local @ LocalNode { me, peering, .. }: &LocalNode,
+        bucket: &BucketView,
         place: &Place,
         leader: impl FnOnce() -> Option<NodeId>,
     ) -> Result<NodeId, Error> {
         match self {
             Self::Raft => leader().ok_or_else(|| Error::unavailable("a shard has no leader; try again")),
-            Self::Quorum if place.is_held_by(*me) && peering.may_serve() => Ok(*me),
+            Self::Quorum if place.is_held_by(*me) && local.may_read(bucket, place) => Ok(*me),
             Self::Quorum => {
                 let healthy =
                     place.replicas.iter().copied().find(|node| node != me && peering.is_reachable(*node));

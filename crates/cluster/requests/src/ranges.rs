@@ -71,7 +71,7 @@ impl Ranges {
     /// The node that answers for a position: the first healthy replica, or the leader of a shard.
     fn source(&self, view: &View, bucket: BucketId, at: Position) -> Result<NodeId, Error> {
         let (known, place) = place_of(view, bucket, at)?;
-        match Protocol::of(known).source(&self.local, place, || self.shards.leader(bucket, at)) {
+        match Protocol::of(known).source(&self.local, known, place, || self.shards.leader(bucket, at)) {
             Err(_) if self.local.may_serve_alone(view, bucket, place) => Ok(self.local.me),
             source => source,
         }

@@ -63,12 +63,16 @@ impl Requests {
 
     /// Whether a read asks for one answer, and this node may give it.
     #[inline]
-    pub(crate) fn is_own_copy_enough(&self, Target { place, .. }: Target<'_>, options: &CallOptions) -> bool {
+    pub(crate) fn is_own_copy_enough(
+        &self,
+        Target { bucket, place, .. }: Target<'_>,
+        options: &CallOptions,
+    ) -> bool {
         options.read_acks.unwrap_or(place.quorum.r) == 1
             && place.next.is_none()
             && !place.is_sloppy
             && place.is_held_by(self.local.me)
-            && self.local.peering.may_serve()
+            && self.local.may_read(bucket, place)
     }
 
     /// Checks that enough replicas take messages. This comes before any change here. If a replica is overloaded later, the

@@ -221,7 +221,7 @@ impl Requests {
     ) -> Option<NodeId> {
         let LocalNode { me, peering, .. } = &self.local;
         let policy = &bucket.bucket.policy;
-        let may_serve = peering.may_serve();
+        let may_serve = self.local.may_read(bucket, place);
         // A peer that chooses a next replica may already know that the move has ended.
         let has_copy = place.is_held_by(*me) || params.origin == Origin::Peer && place.mine.is_some();
         if has_copy && may_serve && params.is_free && !tried.contains(me) {

@@ -184,7 +184,7 @@ fn first_in_own_copy<'a>(requests: &'a Requests, first: &'a First) -> Boxed<'a, 
 /// Reads on in this node's copy. Returns the places, and whether no other cells follow, once all cells were read.
 fn look(requests: &Requests, first: &First, position: Position) -> Result<Option<(Vec<Place>, bool)>, Error> {
     let view = requests.local.view();
-    let bucket = held(&view, first.bucket, position).map_err(|_| moving())?;
+    let bucket = held(&requests.local, &view, first.bucket, position).map_err(|_| moving())?;
     let rules = requests.services.rules(&bucket.bucket.policy.service)?;
     let limit = first.search.limit.min(2 * limits::SEARCH_CELLS_MAX);
     first_of(&bucket.bucket, &first.key, &Search { limit, ..first.search.clone() }, rules)

@@ -43,18 +43,18 @@ pub fn objection(
         .or_else(|| overlaps_no_more(layout, &next)))
 }
 
-/// Why some changes should not give nodes up while others run from these copied directories, which may be of any age.
+/// Why some changes should not give nodes up while the data of the `doubted` nodes may be a copy of any age.
 #[must_use]
-pub fn objection_of_copies(layout: &Layout, changes: &[Change], copies: &[NodeId]) -> Option<String> {
-    let copy = copies.first()?;
-    (partitions_at_risk(layout, changes, |node| copies.contains(&node)) > partitions_at_risk(layout, changes, |_| false))
-        .then(|| {
-            format!(
-                "node {} runs from a copy of its directory, so acknowledged writes may be only on the nodes that would be given up: \
-                 start those first",
-                copy.short()
-            )
-        })
+pub fn objection_of_copies(layout: &Layout, changes: &[Change], doubted: &[NodeId]) -> Option<String> {
+    let at_risk = |doubted: &[NodeId]| partitions_at_risk(layout, changes, |node| doubted.contains(&node));
+    let anyway = at_risk(&[]);
+    // The last node of the shortest such list is one that matters.
+    let count = (1..=doubted.len()).find(|count| at_risk(&doubted[..*count]) > anyway)?;
+    Some(format!(
+        "node {} does not answer or runs from a copy of its directory, so acknowledged writes may be only on the nodes that would be \
+         given up: start all nodes that you can, and try again",
+        doubted[count - 1].short()
+    ))
 }
 
 /// The partitions of all buckets that may lose acknowledged writes by some changes, if the data of further nodes does not count.

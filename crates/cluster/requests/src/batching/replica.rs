@@ -67,7 +67,8 @@ impl Copies {
         let positions = positions(&keys);
         let view = self.local.routing.load();
         // In a loop without locks, the cache misses of these checks overlap.
-        let known = positions.iter().try_fold(None, |_, at| held(&view, *bucket, *at).map(Some))?;
+        let known =
+            positions.iter().try_fold(None, |_, at| held(&self.local, &view, *bucket, *at).map(Some))?;
         let Some(known) = known else { return Ok(Some(Reply::DigestMany(Vec::new()))) };
         known.bucket.prefetch_reads(&positions);
         digests.reserve(keys.len() - digests.len());
@@ -92,7 +93,7 @@ impl Copies {
         for ([row], digest) in rows.into_iter().zip(&mut digests).filter(|([row], _)| !row.is_empty()) {
             let set: ReadSet = postcard::from_bytes(row).map_err(|_| malformed())?;
             let position = Position::of(&set.key);
-            let copy = &held(&view, *bucket, position)?.bucket;
+            let copy = &held(&self.local, &view, *bucket, position)?.bucket;
             if set.has_equal_keys(copy.quorum(), position) {
                 *digest = set.digest(copy.quorum(), position);
             }

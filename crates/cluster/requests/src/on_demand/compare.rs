@@ -167,7 +167,7 @@ impl Requests {
         let mut keeps_lock = false;
         while self.local.now() < end {
             let view = self.local.view();
-            let bucket = held(&view, bucket, position).map_err(|_| moving())?;
+            let bucket = held(&self.local, &view, bucket, position).map_err(|_| moving())?;
             if let Some(found) = look(bucket.bucket.quorum())? {
                 return Ok(found);
             }

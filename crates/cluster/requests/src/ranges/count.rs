@@ -136,6 +136,9 @@ impl Ranges {
         let Count { bucket, bits, partitions, is_ending } = count;
         let (view, bits) = (self.local.view(), *bits);
         let known = view.bucket(*bucket).ok_or_else(unknown_bucket)?;
+        if known.places.first().is_some_and(|place| self.local.is_outdated(known, place)) {
+            return Err(crate::failure::outdated());
+        }
         let bucket = &known.bucket;
         if !(1..=limits::PARTITION_BITS_MAX).contains(&bits) {
             return Err(Error::new(ErrorKind::Invalid, "the ring cannot have so many partitions"));

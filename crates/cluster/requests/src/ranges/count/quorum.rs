@@ -16,7 +16,7 @@ use futures::{StreamExt, TryStreamExt};
 use slipring_model::{Error, NodeId, PartitionId, Position, Slot};
 use slipring_replica::{BucketView, Class, View};
 use slipring_replication::Sum;
-use slipring_wire::Sums;
+use slipring_wire::{Count, Sums};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::ranges::{Ranges, place_of};
@@ -73,7 +73,7 @@ impl Ranges {
                 continue;
             }
             polls.insert(partition, Poll { needed, sums: Vec::new() });
-            for node in self.candidates(place) {
+            for node in self.candidates(bucket, place) {
                 asked.entry(node).or_default().push(partition);
             }
         }
@@ -95,6 +95,14 @@ impl Ranges {
         timeout(patience, repaired).await.map_err(|_| no_comparison())?
     }
 
+    /// Whether a candidate is no outdated copy. Such a copy gives sums, which its repair needs, but refuses even an empty count.
+    async fn counts_for_reads(&self, node: NodeId, view: &View, bucket: &BucketView) -> bool {
+        let nothing =
+            Count { bucket: bucket.bucket.id, bits: view.bits, partitions: Vec::new(), is_ending: false };
+        node == self.local.me
+            || self.local.peering.ask(node, nothing, self.local.timeouts.request).await.is_ok()
+    }
+
     /// Collects the sums of whole partitions, until a quorum agrees on each or no further answer is worth the wait.
     async fn poll_replicas(
         &self,
@@ -107,7 +115,13 @@ impl Ranges {
         for (node, partitions) in asked {
             let whole = |partition: &PartitionId| partition.start(view.bits)..=partition.end(view.bits);
             let ranges: Vec<Range> = partitions.iter().map(whole).collect();
-            answers.push(async move { (*node, partitions, self.sums(*node, bucket, &ranges).await) });
+            answers.push(async move {
+                let (counts, sums) = tokio::join!(
+                    self.counts_for_reads(*node, view, bucket),
+                    self.sums(*node, bucket, &ranges)
+                );
+                (*node, partitions, sums.ok().filter(|_| counts))
+            });
         }
         let mut deadline = Instant::now() + self.local.timeouts.request;
         while let Ok(Some((node, partitions, sums))) = timeout_at(deadline, answers.next()).await {

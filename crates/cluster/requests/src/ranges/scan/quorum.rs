@@ -18,6 +18,7 @@ use slipring_wire::{Fetch, Store};
 use super::Piece;
 use crate::acks::check_acks;
 use crate::call::CallOptions;
+use crate::failure::unknown_bucket;
 use crate::ranges::{Ranges, place_of};
 
 /// The most keys of one range whose cells are fetched at the same time.
@@ -88,7 +89,7 @@ impl Ranges {
         let options = CallOptions { read_acks, ..CallOptions::default() };
         check_acks(&options, Access::Read, (view.replicas(bucket), place))?;
         let needed = usize::from(read_acks.unwrap_or(place.quorum.r));
-        let mut candidates = self.candidates(place);
+        let mut candidates = self.candidates(view.bucket(bucket).ok_or_else(unknown_bucket)?, place);
         if candidates.is_empty() && self.local.may_serve_alone(view, bucket, place) {
             candidates.push(self.local.me);
         }
@@ -154,11 +155,12 @@ impl Ranges {
     }
 
     /// The replicas that can answer: this node first, and doubtful peers last.
-    pub(in crate::ranges) fn candidates(&self, place: &Place) -> Vec<NodeId> {
+    pub(in crate::ranges) fn candidates(&self, bucket: &BucketView, place: &Place) -> Vec<NodeId> {
         let me = self.local.me;
         let peering = &self.local.peering;
-        let is_up =
-            |node: &NodeId| if *node == me { peering.may_serve() } else { peering.is_reachable(*node) };
+        let is_up = |node: &NodeId| {
+            if *node == me { self.local.may_read(bucket, place) } else { peering.is_reachable(*node) }
+        };
         let mut candidates: Vec<NodeId> = place.replicas.iter().copied().filter(is_up).collect();
         candidates.sort_by_cached_key(|node| (*node != me, peering.is_doubtful(*node)));
         candidates

@@ -56,6 +56,7 @@ def test_change_holds_on_all_nodes_when_the_command_returns(fleet):
         ("replace_after_ms=soon", "replace_after_ms"),
         ("sentinel_master=a b", "one word"),
         ("dialect", "NAME=VALUE"),
+        ("region=us", "region is given twice"),
     ],
 )
 def test_invalid_change_names_its_rule_and_changes_nothing(fleet, change, advice):

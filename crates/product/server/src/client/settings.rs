@@ -1,6 +1,6 @@
 //! `slipring settings`.
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use serde_json::{Map, Value};
 use slipring_client::output::{explain, say};
 use slipring_local::grammar::{MILLISECONDS, SWITCH};
@@ -52,6 +52,11 @@ fn values_of(changes: &[String]) -> anyhow::Result<Map<String, Value>> {
         let (name, text) =
             change.split_once('=').with_context(|| format!("{change} must have the form NAME=VALUE"))?;
         let name = name.trim_start_matches('-').replace('-', "_");
+        let is_list = defaults.get(&name).is_some_and(Value::is_array);
+        ensure!(
+            is_list || !values.contains_key(&name),
+            "{name} is given twice; nothing was changed: give it one value"
+        );
         let invalid = |problem| anyhow!("{name} {problem}");
         let value = match defaults.get(&name) {
             Some(Value::Bool(_)) => (SWITCH.read)(text).map_err(invalid)?.into(),

@@ -3,12 +3,13 @@
 import contextlib
 import http.server
 import json
+import subprocess
 import threading
 import time
 
 import pytest
 
-from conftest import free_port, slipring, wait_until
+from conftest import BINARY, COMMAND_TIMEOUT, free_port, slipring, wait_until
 from purging import described
 from regions import regions
 
@@ -95,12 +96,32 @@ def test_commands_outlive_a_region_and_local_writes_stay_in_one(tmp_path):
         done = command("get --bucket carts ada")
         assert done.stdout == "tea\n" and f"using the node at {west.node.http}" in done.stderr
         command("put --bucket carts ada coffee")
-        assert command(f"cli -n {described(west.node, 'carts')['number']} incr visits").stdout == "1\n"
+        carts = described(west.node, "carts")["number"]
+        assert command(f"cli -n {carts} incr visits").stdout == "1\n"
+        # After RESET, an UNSUBSCRIBE makes the shell connect again.
+        lines = [
+            "select 0",
+            "set k v",
+            f"select {carts}",
+            "incr visits",
+            "reset",
+            "set k v",
+            "unsubscribe",
+            "set k v",
+            "dbsize",
+        ]
+        shell = [BINARY, "--node", f"{east.node.http},{west.node.http}", "cli", "-n", str(carts)]
+        done = subprocess.run(
+            shell, input="\n".join(lines), capture_output=True, text=True, timeout=COMMAND_TIMEOUT, check=False
+        )
+        assert (done.stdout + done.stderr).count("database 0 is not global") == 3 and done.returncode == 1
+        assert "\n2\n" in done.stdout and done.stdout.endswith("\n0\n")
         (tmp_path / "up").write_text("content")
         writes = ["put k v", "del k", "cli incr visits", "queue send jobs first", "queue receive jobs --ack"]
         writes += [f"blob put {tmp_path / 'up'} a", "log append events first", "limit ada --rate 5/min"]
         for words in writes:
-            assert "nodes of one cluster" in command(words, check=False).stderr, words
+            done = command(words, check=False)
+            assert done.returncode == 1 and "nodes of one cluster" in done.stdout + done.stderr, words
         assert slipring("--node", west.node.http, "cli", "dbsize").stdout == "0\n"
         for words in writes:
             command(words, first=west.node.http.replace("127.", "http://127."))

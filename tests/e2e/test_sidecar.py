@@ -7,15 +7,18 @@ import time
 from contextlib import closing, contextmanager
 from types import SimpleNamespace
 
+import grpc
 import kubernetes_validate
 import pytest
 import redis
 import yaml
 
 from conftest import BINARY, ROOT, SOON, Cluster, Node, free_port, freeze, http, slipring, wait_until
-from test_grpc import Client
+from purging import described
+from regions import regions
+from test_grpc import Client, refused
 from test_packaging import KUBERNETES
-from wire import Wire, error_of
+from wire import OK, Wire, error_of
 
 
 @contextmanager
@@ -168,6 +171,124 @@ def test_sidecar_uses_only_the_clusters_that_it_was_given(tmp_path):
             used.start()
             wait_until("it finds a stranger", lambda: "belongs to another cluster" in proxy.log.read_text())
             assert node_behind(proxy, nodes) is None
+
+
+def check_only_global_writes(proxy, node):
+    """Each protocol writes to the global bucket `carts`, and only reads the local bucket `default`."""
+    advice, carts = "nodes of one cluster", described(node, "carts")["number"]
+    buckets = slipring("bucket", "list", "--json", node=node).stdout.count('"name"')
+    with closing(Wire(proxy.redis_port)) as wire:
+        assert wire.ask("GET", "home") == node.http.encode()
+        for words in ("SET stray 1", "DEL home", "FLUSHDB", "EVAL return 0"):
+            assert advice in error_of(wire.ask(*words.split())), words
+        assert wire.ask("SELECT", carts) == OK and wire.ask("SET", "stray", 1) == OK
+        for words in (
+            "MOVE stray 0",
+            "COPY stray stray DB 0",
+            f"SWAPDB 0 {carts}",
+            "FLUSHALL",
+            "FUNCTION FLUSH",
+            "CL.THROTTLE k 1 1 1",
+        ):
+            assert advice in error_of(wire.ask(*words.split())), words
+        for words in ("MULTI", "SELECT 0", "SET stray 1"):
+            wire.ask(*words.split())
+        assert advice in str(wire.ask("EXEC"))
+        wire.ask("RESET")
+        assert advice in error_of(wire.ask("SET", "stray", 1))
+        assert wire.ask("PUBLISH", "news", "hello") == 0
+
+    assert http(proxy, "GET", "/v1/kv/default/home")[:2] == (200, node.http.encode())
+    assert http(proxy, "PUT", "/v1/kv/carts/stray", data=b"1")[0] < 300
+    hash_set = b'{"command": "HSET", "arguments_base64": ["YQ", "YQ"]}'
+    assert http(proxy, "POST", "/v1/collections/carts/hash", "-s", data=hash_set)[0] == 200
+    for method, path, data in (
+        ("PUT", "/v1/kv/default/stray", b"1"),
+        ("DELETE", "/v1/kv/default/home", None),
+        ("POST", "/v1/collections/default/hash", hash_set),
+        ("POST", "/v1/services/kv/default/stray", b"{}"),
+        ("PUT", "/kv/stray", b"{}"),
+        ("POST", "/v1/queues/jobs/send", b"{}"),
+        ("POST", "/v1/locks/job", b"{}"),
+    ):
+        status, body, _ = http(proxy, method, path, "-s", data=data)
+        assert status == 400 and advice in body.decode(), path
+
+    with closing(Client(proxy)) as client:
+        assert client.value(b"home") == node.http.encode()
+        client("Kv/Put", bucket="carts", key=b"stray", value=b"1")
+        for method, fields in (("Kv/Put", {"key": b"stray"}), ("Kv/Delete", {"key": b"home"}), ("Queues/Send", {})):
+            refusal = refused(client, method, **fields)
+            assert (refusal.code, refusal.outcome) == (
+                grpc.StatusCode.INVALID_ARGUMENT,
+                "unchanged",
+            ) and advice in refusal.text
+
+    assert slipring("--node", node.http, "cli", "keys", "*").stdout == "home\n"
+    assert slipring("bucket", "list", "--json", node=node).stdout.count('"name"') == buckets
+
+
+def test_sidecar_of_several_regions_writes_only_to_global_buckets(tmp_path):
+    with regions(1, 1) as (east, west):
+        nodes = [east.node, west.node]
+        seeds = ",".join(node.http for node in nodes)
+        slipring("bucket", "create", "carts", "--set", "scope=global", node=east.node)
+        wait_until("both have the bucket", lambda: "carts" in slipring("bucket", "list", node=west.node).stdout)
+        for node in nodes:
+            slipring("put", "home", node.http, node=node)
+
+        with sidecar(tmp_path, "--node", seeds) as proxy:
+            used = wait_until("a region answers", lambda: node_behind(proxy, nodes))
+            check_only_global_writes(proxy, used)
+            used.kill()
+            [left] = [node for node in nodes if node is not used]
+            wait_until("the other region answers", lambda: node_behind(proxy, [left]))
+            check_only_global_writes(proxy, left)
+
+        with sidecar(tmp_path, "--node", seeds) as started_in_outage:
+            check_only_global_writes(started_in_outage, left)
+        with sidecar(tmp_path, "--node", f"{left.http},http://{left.http}") as of_one_region:
+            check_protocols(of_one_region)
+
+
+def test_second_cluster_ends_local_writes_with_tls_and_passwords(tmp_path):
+    _, second = nodes = [Node(tmp_path, index, extra=("--tls", "auto")) for index in range(2)]
+    authorities, password = tmp_path / "authorities.pem", tmp_path / "password"
+    password.write_text("secret\n")
+    try:
+        for node in nodes:
+            node.start()
+            authority = wait_until("the CA is written", (node.data / "client-authority.pem").read_text)
+            with authorities.open("a") as file:
+                file.write(authority)
+            redis.Redis(port=node.redis_port, ssl=True, ssl_ca_certs=str(authorities)).config_set(
+                "requirepass", "secret"
+            )
+        second.kill()
+        seeds = ",".join(f"https://{node.http}" for node in nodes)
+        with (
+            sidecar(
+                tmp_path, "--node", seeds, "--ca", authorities, "--user", "default", "--password-file", password
+            ) as proxy,
+            closing(Wire(proxy.redis_port, None)) as early,
+        ):
+            # Without a federation, a silent address counts as a node of the same cluster.
+            assert early.ask("AUTH", "secret") == OK and early.ask("SET", "key", "value") == OK
+            second.start()
+            with pytest.raises(ConnectionError):
+                early.read()
+            with closing(Wire(proxy.redis_port, None)) as wire:
+                assert error_of(wire.ask("GET", "key")).startswith("NOAUTH")
+                assert wire.ask("AUTH", "secret") == OK
+                assert "database 0 is not global" in error_of(wire.ask("SET", "key", "other"))
+            assert http(proxy, "GET", "/v1/layout")[0] == 401
+            assert http(proxy, "GET", "/v1/layout", "-u", "default:secret")[0] == 200
+            status, body, _ = http(proxy, "PUT", "/v1/kv/default/key", "-u", "default:secret", data=b"other")
+            assert status == 400 and b"not global" in body
+    finally:
+        for node in nodes:
+            if node.process:
+                node.kill()
 
 
 def test_haproxy_configuration_of_the_manual_survives_a_kill(fresh, tmp_path):

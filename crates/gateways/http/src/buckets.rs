@@ -13,6 +13,7 @@ use super::failure::Failure;
 use super::json::JsonBody;
 use super::layout::{Progress, progress};
 use super::policy::{self, Splitting};
+use super::write_scope;
 
 /// The request for a new bucket: a preset, and the fields of the policy that differ from it.
 #[derive(Deserialize)]
@@ -343,9 +344,10 @@ pub(super) async fn delete(
 /// The bucket with this name.
 ///
 /// # Errors
-/// If there is none.
+/// If there is none, or if the request writes, and its connection may not write to this bucket.
 pub fn bucket_of(node: &Node, name: &str) -> Result<BucketId, Failure> {
-    node.bucket_named(name).ok_or_else(|| no_such(name))
+    let bucket = node.bucket_named(name).ok_or_else(|| no_such(name))?;
+    if write_scope::excludes(node, bucket) { Err(Failure::invalid(write_scope::REFUSAL)) } else { Ok(bucket) }
 }
 
 pub(super) fn no_such(name: &str) -> Failure {

@@ -35,6 +35,7 @@ use tower::Service;
 
 use crate::measured::measure_grpc;
 use crate::watch_pages::WatchPages;
+use crate::write_scope;
 
 pub use body::response;
 pub use call::Call;
@@ -171,10 +172,11 @@ fn path<S: NamedService>(_service: &S) -> String {
 /// The bucket with this name, or `default` if the name is empty.
 ///
 /// # Errors
-/// If there is none.
+/// If there is none, or if the call writes, and its connection may not write to this bucket.
 pub fn bucket_of(node: &Node, name: &str) -> Result<BucketId, Status> {
     let name = if name.is_empty() { "default" } else { name };
-    node.bucket_named(name).ok_or_else(|| no_such_bucket(name))
+    let bucket = node.bucket_named(name).ok_or_else(|| no_such_bucket(name))?;
+    if write_scope::excludes(node, bucket) { Err(invalid(write_scope::REFUSAL)) } else { Ok(bucket) }
 }
 
 fn no_such_bucket(name: &str) -> Status {

@@ -1,7 +1,7 @@
 //! The guard in front of every route of the port, for HTTP and gRPC. A refused request reaches no handler.
 //!
 //! The guard refuses requests that a web page may have sent (`hosts`), and requests of reserve connections for anything
-//! but health. It applies the rate of the connection. It also ends request bodies that arrive too slowly.
+//! but health. It applies the rate and the write scope of the connection. It also ends request bodies that arrive too slowly.
 
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -27,6 +27,7 @@ use super::connections::Connection;
 use super::failure::Failure;
 use super::hosts::{Foreign, Hosts};
 use super::refusal::Asked;
+use super::write_scope::{self, Verdict, WriteScope};
 
 /// The paths that a connection in the reserve may request.
 const HEALTH: [&str; 4] = ["/health", "/healthz", "/readyz", "/metrics"];
@@ -44,6 +45,7 @@ pub(super) struct Guard {
     pub(super) hosts: Arc<Hosts>,
     pub(super) connection: Arc<Connection>,
     pub(super) rate: Option<Arc<ConnectionRate>>,
+    pub(super) write_scope: WriteScope,
     /// The local address of the connection.
     pub(super) arrived: IpAddr,
     /// The address of the client.
@@ -53,7 +55,7 @@ pub(super) struct Guard {
 
 impl Guard {
     /// The response to a request that the guard refuses, or answers itself.
-    fn refusal<B>(&self, request: &Request<B>) -> Option<Response> {
+    fn refusal<B>(&self, request: &Request<B>, verdict: Verdict) -> Option<Response> {
         let is_grpc = grpc::is_grpc(request.headers());
         let asked = (request.version(), request.uri(), request.headers());
         let is_allowed = || self.hosts.allowed_origin(request.headers()).is_some();
@@ -78,6 +80,12 @@ impl Guard {
             return Some(match is_grpc {
                 true => grpc::overloaded(message),
                 false => Failure::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", message).into_response(),
+            });
+        }
+        if verdict == Verdict::Refused {
+            return Some(match is_grpc {
+                true => grpc::invalid(write_scope::REFUSAL).into_http(),
+                false => Failure::invalid(write_scope::REFUSAL).into_response(),
             });
         }
         let (rate, path) = (self.rate.as_ref()?, request.uri().path());
@@ -108,7 +116,8 @@ where
         let asked =
             Asked { client: self.client, method: request.method().clone(), uri: request.uri().clone() };
         let end = End { asked, origin, is_http1: request.version() < Version::HTTP_2, guard: self.clone() };
-        if let Some(refusal) = self.refusal(&request) {
+        let verdict = self.write_scope.judge(&request);
+        if let Some(refusal) = self.refusal(&request, verdict) {
             let body = request.into_body();
             return Box::pin(async move {
                 let is_whole = read_refused(body).await;
@@ -127,12 +136,17 @@ where
         request.extensions_mut().insert(ClientAddress(self.client));
         request.extensions_mut().insert(Arc::clone(&self.connection));
         let answering = self.router.call(request);
-        Box::pin(async move {
+        let responding = async move {
             let answer = answering.await?;
             let answer = if arrival.is_late() && !is_grpc { too_late() } else { answer };
             let answer = end.mark(answer, arrival.is_whole());
             Ok(answer.map(|body| Body::new(TrackedBody { body, _request: active })))
-        })
+        };
+        if verdict == Verdict::NeedsGlobalBucket {
+            Box::pin(write_scope::needing_global_bucket(responding))
+        } else {
+            Box::pin(responding)
+        }
     }
 }
 

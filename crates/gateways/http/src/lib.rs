@@ -50,6 +50,7 @@ mod upgrade;
 mod users;
 mod watch;
 mod watch_pages;
+mod write_scope;
 
 pub use buckets::bucket_of;
 pub use bytes_field::{BytesField, bytes_field};
@@ -66,3 +67,4 @@ pub use port::{serve, serve_with_local};
 pub use release::{PROTOCOL_HEADER, PROTOCOL_VERSIONS, shares_protocol};
 pub use routes::Routes;
 pub use side_port::{Client, Protocol, SidePort};
+pub use write_scope::{GLOBAL_WRITES, GLOBAL_WRITES_ACCEPTED};

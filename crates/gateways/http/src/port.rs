@@ -25,6 +25,7 @@ use super::refusal::Refusal;
 use super::router::router;
 use super::routes::Routes;
 use super::stream::{TrackedStream, limit_unsent_bytes};
+use super::write_scope::WriteScope;
 
 /// The largest request head, and the most bytes that are read ahead of a body.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
@@ -153,24 +154,29 @@ impl Port {
     /// Serves one connection in its own task.
     fn open(&self, (stream, client, arrived): Accepted, tls: Option<Arc<ClientTls>>, watcher: Watcher) {
         let open = self.connections.register();
-        let guard = Guard {
+        let mut guard = Guard {
             router: self.router.clone(),
             hosts: Arc::clone(&self.hosts),
             connection: Arc::clone(&open.connection),
             rate: self.connection_rate.map(ConnectionRate::new).map(Arc::new),
+            write_scope: WriteScope::All,
             arrived,
             client,
             stopping: self.stopping.clone(),
         };
         slipring_tasks::spawn(async move {
-            let stream = tokio::select! {
-                stream = begin(stream, tls) => stream,
+            let begun = tokio::select! {
+                biased;
+                begun = async { WriteScope::negotiate(begin(stream, tls).await?).await } => begun,
                 reason = open.connection.must_close() => return reason.note(client),
+                // A silent client must not delay the stop.
+                _ = guard.stopping.wait_for(|is_stopping| *is_stopping) => return,
             };
-            let stream = match stream {
-                Ok(stream) => stream,
+            let (write_scope, stream) = match begun {
+                Ok(begun) => begun,
                 Err(error) => return tracing::debug!(%error, "a connection has not begun"),
             };
+            guard.write_scope = write_scope;
             let server = server(open.connection.is_reserve());
             let stream = TokioIo::new(TrackedStream::new(stream, Arc::clone(&open.connection)));
             let serving = server.serve_connection(stream, TowerToHyperService::new(guard));

@@ -537,7 +537,6 @@ impl Command {
     fn reach(&self) -> Reach {
         match self {
             Self::Put { key, .. } | Self::Del { key, .. } => key.write_reach(),
-            Self::Cli(options) => options.reach(),
             Self::Limit(_)
             | Self::Conflicts(ConflictsCommand::Restore { .. })
             | Self::Log(LogCommand::Append { .. } | LogCommand::Enable { .. } | LogCommand::Disable { .. })
@@ -545,6 +544,7 @@ impl Command {
                 BlobCommand::Put { .. } | BlobCommand::Delete(_) | BlobCommand::CreateBucket { .. },
             ) => Reach::OneCluster,
             Self::Get { .. }
+            | Self::Cli(_)
             | Self::Explain(_)
             | Self::Conflicts(_)
             | Self::Log(_)

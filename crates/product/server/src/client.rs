@@ -63,7 +63,7 @@ pub(crate) use members::member_url;
 pub(crate) use moves::{Changes, Override};
 pub(crate) use names::NamesCommand;
 pub(crate) use queues::QueueCommand;
-pub(crate) use reach::{BucketLabel, Reach};
+pub(crate) use reach::{Reach, is_advertised};
 pub(crate) use safety::{Stop, Waiting};
 pub(crate) use shrink::Shrink;
 pub(crate) use tokens::{Admission, NewToken};

@@ -19,7 +19,7 @@ use slipring_client::{credentials, tls};
 use slipring_formats::resp::{Command, words};
 use slipring_input::text;
 
-use crate::client::{BucketLabel, Client, Reach};
+use crate::client::Client;
 use format::Format;
 pub(crate) use nodes::addresses;
 use nodes::{Nodes, is_queued, name_of};
@@ -69,16 +69,6 @@ struct Shell {
     format: Format,
 }
 
-impl Options {
-    /// Any command may write. With a Redis address, `--node` does not choose the cluster.
-    pub(crate) fn reach(&self) -> Reach {
-        match self.target.read() {
-            Ok(target) if target.addresses.is_empty() => Reach::WriteTo(BucketLabel::Number(self.bucket)),
-            _ => Reach::NearestRegion,
-        }
-    }
-}
-
 /// Runs one command, or those of the input. Returns `false` if a node replied with an error.
 pub(crate) fn run(
     options: Options,
@@ -90,7 +80,12 @@ pub(crate) fn run(
     if target.uses_tls && tls::of_clients().is_none() {
         tls.apply()?;
     }
+    // With a Redis address, `--node` does not choose the cluster.
+    let is_chosen_by_node = target.addresses.is_empty();
     let mut nodes = Nodes::new(addresses(target.addresses, client)?, options.random, limit)?;
+    if is_chosen_by_node && client.may_span_clusters() {
+        nodes.allow_only_global_writes();
+    }
     let login = target.login.map(|(name, password)| ["AUTH".to_owned(), name, password]);
     if let Some(command) = login.or_else(credentials::auth_command) {
         nodes.prepare(command);

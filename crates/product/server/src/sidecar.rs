@@ -1,12 +1,14 @@
 //! `slipring sidecar`: local ports that pass each connection to a ready node.
 //!
-//! `probes` finds the members and checks their health, `pool` selects a node, and `relay` copies the bytes.
+//! `probes` finds the members and checks their health, `seeds` tells whether they may belong to several clusters, `pool` selects a node,
+//! and `relay` copies the bytes.
 //!
 //! Invariant: a client connection reaches at most one node, and ends with it. So the sidecar never repeats a command.
 
 mod pool;
 mod probes;
 mod relay;
+mod seeds;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;

@@ -13,7 +13,6 @@ use crate::REDIS_VERSION;
 use crate::executor::keyless::Context;
 use crate::server::clients::Label;
 use crate::session::Handler::{Anywhere, Now, Wait};
-use crate::session::database::Database;
 use crate::session::{Choices, Session, Transaction, login, wrong_arity};
 use crate::spec::flags::{
     ALL_SHARDS, ALL_SUCCEEDED, ALLOW_BUSY, ANY_TIME, DIFFERS, FAST, NEVER_QUEUED, NO_AUTH, PLAIN, SECRET,
@@ -93,7 +92,7 @@ fn quit(session: &mut Session, _command: &Command) {
 
 /// As in Redis, the name and version of the client library remain.
 fn reset(session: &mut Session, _command: &Command) {
-    session.database = Database::default();
+    session.database = session.database.reset();
     session.follow_database();
     session.transaction = Transaction::default();
     session.choices = Choices::default();
@@ -178,6 +177,11 @@ impl Greeting {
 
 fn hello<'s>(session: &'s mut Session, command: &'s Command) -> BoxFuture<'s, ()> {
     Box::pin(async move {
+        // A sidecar or a shell with nodes of several clusters sends this before its client logs in.
+        if command.len() == 2 && word(command, 1) == "global-writes" {
+            session.database.allow_only_global_writes();
+            return session.writer.ok();
+        }
         let Greeting { is_resp3, login, name } = match Greeting::read(command, session.writer.is_resp3) {
             Ok(greeting) => greeting,
             Err(error) => return session.writer.error(error),

@@ -23,6 +23,9 @@ pub(crate) const NO_BUCKET: BucketId = BucketId(u32::MAX);
 /// A failure to create a bucket rejects commands for so long. Otherwise each command of a pipeline would wait for its own timeout.
 const FAILURE_TIME: Duration = Duration::from_secs(1);
 
+/// The commands that can write outside of the selected database.
+const ACROSS_DATABASES: [&str; 4] = ["copy", "flushall", "move", "swapdb"];
+
 /// The database of a session.
 #[derive(Default)]
 pub(crate) struct Database {
@@ -37,9 +40,21 @@ pub(crate) struct Database {
     failure: Option<(Instant, String)>,
     /// Whether the last `SELECT` has failed. Many clients go on as if it had not.
     is_unintended: bool,
+    /// Whether the client chooses among several clusters, and so may write only to global buckets. It lasts as long as the connection.
+    needs_global_writes: bool,
 }
 
 impl Database {
+    /// The state after `RESET`.
+    pub(crate) fn reset(&self) -> Self {
+        Self { needs_global_writes: self.needs_global_writes, ..Self::default() }
+    }
+
+    /// Rejects all further writes to local buckets.
+    pub(crate) fn allow_only_global_writes(&mut self) {
+        self.needs_global_writes = true;
+    }
+
     pub(crate) fn number(&self) -> u32 {
         self.number
     }
@@ -55,7 +70,7 @@ impl Database {
     /// Whether [`Session::database_refusal`] may reject a command.
     #[inline(always)]
     pub(super) fn may_refuse(&self) -> bool {
-        self.failure.is_some() || self.is_unintended
+        self.failure.is_some() || self.is_unintended || self.needs_global_writes
     }
 }
 
@@ -119,7 +134,7 @@ impl Session {
             );
             return Err(error);
         }
-        self.database = Database { number, epoch: self.database.epoch, ..Database::default() };
+        self.database = Database { number, epoch: self.database.epoch, ..self.database.reset() };
         self.bind(&layout);
         self.registration.client.relabel(|label| label.bucket = number);
         Ok(())
@@ -191,9 +206,33 @@ impl Session {
                 self.database.number
             ));
         }
+        if self.database.needs_global_writes
+            && let Some(problem) = self.local_write(spec)
+        {
+            return Some(format!(
+                "ERR {problem}, and --node may list several clusters; nothing was done: write to a global bucket, or give the sidecar \
+                 or the shell the nodes of one cluster"
+            ));
+        }
         let (_, error) = self.database.failure.as_ref().filter(|_| uses_bucket(spec))?;
         self.transaction.watched.has_failed |= spec.name == "watch";
         Some(error.clone())
+    }
+
+    /// Says how a command may change a local bucket, if it may.
+    fn local_write(&self, spec: &Spec) -> Option<String> {
+        if !spec.has(WRITE | MAY_WRITE) {
+            return None;
+        }
+        let own_bucket =
+            spec.service.and_then(|service| Internals::of(&self.node).bucket_instead(service, self.bucket));
+        let name = spec.name.as_str();
+        if own_bucket.is_some() || ACROSS_DATABASES.contains(&name) || name.starts_with("function|") {
+            return Some(format!("'{name}' can write to a bucket that is not global"));
+        }
+        let layout = self.node.layout();
+        let is_global = layout.buckets().get(&self.bucket).is_some_and(|entry| entry.policy.is_global());
+        (!is_global).then(|| format!("database {} is not global", self.database.number))
     }
 
     fn bind(&mut self, layout: &Layout) {

@@ -1,7 +1,6 @@
 //! The addresses that a command accepts in `--node`.
 
 use anyhow::{Context, ensure};
-use serde_json::Value;
 use slipring_apps::regions::PROBE_TIMEOUT;
 use slipring_input::address::{self, HTTP_PORT};
 
@@ -14,18 +13,16 @@ pub(crate) enum Reach {
     OneNode,
     /// Any node of one cluster. In a second cluster, a lock would get a second holder, and a receipt or a revision another meaning.
     OneCluster,
-    /// As `NearestRegion` if this bucket is global, and otherwise as `OneCluster`. In another cluster, a write to a local bucket
+    /// As `NearestRegion` if the bucket with this name is global, and otherwise as `OneCluster`. In another cluster, a write to a local bucket
     /// would succeed, and its readers would never see it.
-    WriteTo(BucketLabel),
+    WriteTo(String),
     /// Any node of any cluster.
     NearestRegion,
 }
 
-/// The way in which a command names its bucket.
-#[derive(PartialEq, Eq)]
-pub(crate) enum BucketLabel {
-    Name(String),
-    Number(u32),
+/// Whether a URL has one of the HTTP addresses that the members of a cluster advertise.
+pub(crate) fn is_advertised(url: &str, advertised: &[&str]) -> bool {
+    address::url(url).is_ok_and(|url| advertised.contains(&url.address.with_port(HTTP_PORT).as_str()))
 }
 
 impl Client {
@@ -37,8 +34,7 @@ impl Client {
         if !self.port.is_list() {
             return Ok(self);
         }
-        // The check must not settle on a node, because only the first request of a command fails over.
-        let scout = Self { port: self.port.scout(), is_json: false };
+        let scout = self.scout();
         match reach {
             Reach::OneNode | Reach::NearestRegion => {}
             Reach::WriteTo(bucket) if scout.is_global(bucket)? => {}
@@ -52,15 +48,21 @@ impl Client {
         Ok(self)
     }
 
-    fn is_global(&self, label: &BucketLabel) -> anyhow::Result<bool> {
-        let is_meant = |bucket: &&Value| match label {
-            BucketLabel::Name(name) => at(bucket, "/name") == name.as_str(),
-            BucketLabel::Number(number) => at(bucket, "/number") == *number,
-        };
+    /// Whether the addresses are not known to belong to one cluster.
+    pub(crate) fn may_span_clusters(&self) -> bool {
+        self.port.is_list() && self.scout().check_one_cluster().is_err()
+    }
+
+    /// A client for checks. They must not settle on a node, because only the first request of a command fails over.
+    fn scout(&self) -> Self {
+        Self { port: self.port.scout(), is_json: false }
+    }
+
+    fn is_global(&self, name: &str) -> anyhow::Result<bool> {
         Ok(self
             .bucket_list()?
             .iter()
-            .find(is_meant)
+            .find(|bucket| at(bucket, "/name") == name)
             .is_some_and(|bucket| at(bucket, "/policy/scope") == "global"))
     }
 
@@ -72,9 +74,7 @@ impl Client {
         let chosen = self.port.url();
         for port in self.port.each() {
             let url = port.url();
-            let is_advertised = address::url(url)
-                .is_ok_and(|url| advertised.contains(&url.address.with_port(HTTP_PORT).as_str()));
-            if url == chosen || is_advertised {
+            if url == chosen || is_advertised(url, &advertised) {
                 continue;
             }
             match Self::new(Some(url), false, PROBE_TIMEOUT).ask_json("GET", "/v1/layout", None) {

@@ -6,7 +6,7 @@ use anyhow::{Context, bail};
 use serde_json::json;
 use slipring_client::output::{self, note, say};
 
-use super::{BucketLabel, Client, Reach, at, escape};
+use super::{Client, Reach, at, escape};
 
 /// A key of a bucket.
 #[derive(clap::Args)]
@@ -34,7 +34,7 @@ pub(crate) struct Change {
 impl Key {
     /// The nodes that may change it.
     pub(crate) fn write_reach(&self) -> Reach {
-        Reach::WriteTo(BucketLabel::Name(self.bucket.clone()))
+        Reach::WriteTo(self.bucket.clone())
     }
 
     /// The path of the key, with query parameters.

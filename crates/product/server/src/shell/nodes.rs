@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use slipring_client::connection::{Closer, Connection, LOCAL, Reply};
 use slipring_client::output::visible;
 use slipring_formats::resp::Command;
+use slipring_http::GLOBAL_WRITES;
 use slipring_ring::Addresses;
 
 use crate::client::Client;
@@ -36,6 +37,8 @@ pub(super) struct Nodes {
     is_in_transaction: bool,
     /// The commands for `setup` that wait for EXEC.
     queued: BTreeMap<String, Command>,
+    /// Whether the cluster was chosen among several, so that its nodes must reject writes to local buckets.
+    needs_global_writes: bool,
     running: Running,
 }
 
@@ -92,7 +95,21 @@ impl Nodes {
             bail!("no node of this cluster has a Redis port");
         }
         let (setup, queued, running) = (BTreeMap::new(), BTreeMap::new(), Running::default());
-        Ok(Self { nodes, is_random, limit, setup, is_in_transaction: false, queued, running })
+        Ok(Self {
+            nodes,
+            is_random,
+            limit,
+            setup,
+            is_in_transaction: false,
+            queued,
+            needs_global_writes: false,
+            running,
+        })
+    }
+
+    /// Lets all connections write only to global buckets, whatever they select.
+    pub(super) fn allow_only_global_writes(&mut self) {
+        self.needs_global_writes = true;
     }
 
     /// Sends a command on every new connection before all others.
@@ -205,6 +222,16 @@ impl Nodes {
     /// Opens a connection for the command `next`, which replaces an earlier one of the same name.
     fn open(&self, next: &str) -> anyhow::Result<Connection> {
         let mut connection = Connection::open(self.address(), self.limit)?;
+        if self.needs_global_writes {
+            let command: Command = GLOBAL_WRITES.split_whitespace().map(Bytes::from).collect();
+            connection.send(&[&command])?;
+            if let Reply::Error(error) = connection.receive()? {
+                bail!(
+                    "the node does not agree to protect its local buckets ({}); upgrade it, or list the nodes of one cluster in --node",
+                    visible(&String::from_utf8_lossy(&error))
+                );
+            }
+        }
         for (_, command) in self.setup.iter().filter(|(name, _)| *name != next) {
             connection.send(&[command])?;
             // Without a password, the node refuses the next command too.

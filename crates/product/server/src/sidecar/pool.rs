@@ -20,10 +20,20 @@ pub(super) struct Endpoint {
     pub(super) redis: String,
 }
 
+/// The way of a new connection.
+pub(super) struct Route {
+    pub(super) endpoint: Endpoint,
+    /// Whether the node must reject writes to its local buckets.
+    pub(super) needs_global_writes: bool,
+    /// The signal that closes the connection.
+    pub(super) closed: watch::Receiver<()>,
+}
+
 pub(super) struct Pool {
     choice: Choice<Endpoint>,
     /// Each relayed connection has a receiver, and closes at a message or when its sender is dropped.
     members: BTreeMap<Endpoint, watch::Sender<()>>,
+    needs_global_writes: bool,
     started_at: Instant,
     /// The number of seeds that have neither answered nor failed yet.
     pub(super) pending_seeds: usize,
@@ -31,7 +41,25 @@ pub(super) struct Pool {
 
 impl Pool {
     pub(super) fn new(now: Instant, seeds: usize) -> Self {
-        Self { choice: Choice::default(), members: BTreeMap::new(), started_at: now, pending_seeds: seeds }
+        Self {
+            choice: Choice::default(),
+            members: BTreeMap::new(),
+            needs_global_writes: false,
+            started_at: now,
+            pending_seeds: seeds,
+        }
+    }
+
+    /// Returns whether this is a change. A change closes all connections, because each keeps the rule with which it began.
+    pub(super) fn set_needs_global_writes(&mut self, needs_global_writes: bool) -> bool {
+        let is_change = self.needs_global_writes != needs_global_writes;
+        self.needs_global_writes = needs_global_writes;
+        if is_change {
+            for close in self.members.values() {
+                close.send_replace(());
+            }
+        }
+        is_change
     }
 
     /// Replaces the members of a cluster. Returns the new ones.
@@ -63,10 +91,13 @@ impl Pool {
         self.choice.selected()
     }
 
-    /// The node for a new connection, and the signal that closes the connection.
-    pub(super) fn route(&self) -> Option<(Endpoint, watch::Receiver<()>)> {
+    pub(super) fn route(&self) -> Option<Route> {
         let (endpoint, close) = self.members.get_key_value(self.selected()?)?;
-        (self.health(endpoint)? < Health::Down).then(|| (endpoint.clone(), close.subscribe()))
+        (self.health(endpoint)? < Health::Down).then(|| Route {
+            endpoint: endpoint.clone(),
+            needs_global_writes: self.needs_global_writes,
+            closed: close.subscribe(),
+        })
     }
 
     /// Records the result of a probe, and selects again. `rtt` is present if the node has answered.
@@ -113,7 +144,7 @@ mod tests {
     fn probe(pool: &mut Pool, second: u64, rank: u64, health: Health) -> Option<u64> {
         let rtt = (health != Down).then(|| Duration::from_millis(if rank == 0 { 50 } else { 1 }));
         pool.record(pool.started_at + Duration::from_secs(second), &endpoint(rank), health, rtt);
-        pool.route().map(|(endpoint, _)| endpoint.rank)
+        pool.route().map(|route| route.endpoint.rank)
     }
 
     fn ready_pool() -> Pool {
@@ -131,7 +162,7 @@ mod tests {
     #[test]
     fn connections_survive_only_a_short_outage() {
         let mut pool = ready_pool();
-        let (_, closed) = pool.route().unwrap();
+        let closed = pool.route().unwrap().closed;
         assert_eq!(probe(&mut pool, 10, 1, Down), Some(2));
         assert_eq!(probe(&mut pool, 11, 1, Ready), Some(2));
         probe(&mut pool, 20, 1, Unready);
@@ -145,7 +176,7 @@ mod tests {
         let mut pool = ready_pool();
         assert_eq!([1, 2].map(|rank| probe(&mut pool, 10, rank, Down)), [Some(2), None]);
         assert_eq!([11, 12].map(|second| probe(&mut pool, second, 0, Ready)), [None, Some(0)]);
-        let (_, closed) = pool.route().unwrap();
+        let closed = pool.route().unwrap().closed;
         assert_eq!([Unready, Ready].map(|health| probe(&mut pool, 13, 2, health)), [Some(0), Some(2)]);
         assert!(closed.has_changed().unwrap());
     }
@@ -153,7 +184,7 @@ mod tests {
     #[test]
     fn unready_node_is_better_than_none() {
         let mut pool = ready_pool();
-        let (_, closed) = pool.route().unwrap();
+        let closed = pool.route().unwrap().closed;
         probe(&mut pool, 1, 0, Down);
         probe(&mut pool, 1, 2, Down);
         assert_eq!([1, 9].map(|second| probe(&mut pool, second, 1, Unready)), [Some(1); 2]);

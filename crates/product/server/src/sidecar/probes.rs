@@ -23,6 +23,7 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::pool::{Endpoint, Health, Pool};
+use super::seeds::Seeds;
 use crate::client::member_url;
 use crate::http::HttpPort;
 
@@ -56,6 +57,9 @@ pub(super) struct Probes {
     pub(super) pool: Mutex<Pool>,
     /// Notified after each probe.
     pub(super) probed: Notify,
+    /// The last reason why a node has not agreed to reject writes to its local buckets.
+    pub(super) last_refusal: Mutex<LastError>,
+    seeds: Mutex<Seeds>,
     learned: Mutex<BTreeMap<ClusterId, Learned>>,
     ranks: RandomState,
     /// The addresses on which the sidecar listens.
@@ -64,9 +68,12 @@ pub(super) struct Probes {
 
 impl Probes {
     pub(super) fn start(seeds: Vec<String>, own: [SocketAddr; 2]) -> anyhow::Result<Arc<Self>> {
+        let urls = seeds.iter().map(|seed| HttpPort::new(Some(seed), SETUP_TIMEOUT).url().to_owned());
         let probes = Arc::new(Self {
             pool: Mutex::new(Pool::new(Instant::now(), seeds.len())),
             probed: Notify::new(),
+            last_refusal: Mutex::default(),
+            seeds: Mutex::new(Seeds::new(urls.collect())),
             learned: Mutex::default(),
             ranks: RandomState::new(),
             own,
@@ -126,13 +133,40 @@ impl Probes {
         expected: Option<ClusterId>,
     ) -> anyhow::Result<ClusterId> {
         let membership = link.membership().await?;
+        let needs_federation = self.seeds.lock().depends_on_federation(link.port.url());
+        let is_federated = needs_federation && link.may_be_federated().await?;
         let url = link.port.url();
         ensure!(
             expected.is_none_or(|expected| expected == membership.cluster),
             "the node at {url} belongs to another cluster now; to use that cluster, restart the sidecar"
         );
+        // This comes first, so that no connection reaches a second cluster with the right to write to its local buckets.
+        self.review_seeds(url, &membership, is_federated);
         self.adopt(url, &membership)?;
         Ok(membership.cluster)
+    }
+
+    fn review_seeds(&self, source: &str, membership: &Membership, is_federated: bool) {
+        let advertised: Vec<&str> =
+            membership.nodes.values().map(|entry| entry.addresses.http.as_str()).collect();
+        let mut seeds = self.seeds.lock();
+        seeds.note_cluster(source, membership.cluster, &advertised);
+        if is_federated {
+            seeds.note_federation();
+        }
+        let may_span_clusters = seeds.may_span_clusters();
+        if !self.pool.lock().set_needs_global_writes(may_span_clusters) {
+            return;
+        }
+        if may_span_clusters {
+            note!(
+                "slipring: --node has several clusters, or an address that has not answered yet; clients may write only to global buckets"
+            );
+        } else {
+            note!(
+                "slipring: all addresses of --node belong to one cluster; clients may write to all buckets"
+            );
+        }
     }
 
     fn adopt(self: &Arc<Self>, source: &str, membership: &Membership) -> anyhow::Result<()> {
@@ -271,6 +305,13 @@ impl Link {
             _ => "",
         };
         bail!("the node at {url} does not list its members: {reason}{advice}")
+    }
+
+    /// Whether the node does not deny that there are other clusters.
+    async fn may_be_federated(&mut self) -> anyhow::Result<bool> {
+        let (status, body) = self.get("/clusters", credentials::authorization(), SETUP_TIMEOUT).await?;
+        let clusters: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+        Ok(!status.is_success() || clusters.as_object().is_none_or(|clusters| clusters.len() != 1))
     }
 
     async fn get(

@@ -220,6 +220,9 @@ impl Inbox for Receiver {
                     | Sorted::Range(_)
                     | Sorted::Bulk(_)
                     | Sorted::Shard(_)
+                    | Sorted::Shards(_)
+                    | Sorted::Relay(_)
+                    | Sorted::Relayed(_)
                     | Sorted::Member(_)
                     | Sorted::LaterStart(_),
                 ) => {
@@ -301,6 +304,20 @@ impl Running {
                 });
             }
             Sorted::Shard(message) => return self.shards.receive(from, id, &message),
+            Sorted::Shards(messages) => return self.shards.receive_all(from, &messages),
+            Sorted::Relay(relay) => return self.local.peering.relay(from, relay),
+            Sorted::Relayed(relay) => {
+                let peer = relay.peer;
+                for message in self.local.peering.take_relayed(from, relay) {
+                    match message {
+                        Message::Request { id, request, trace } => {
+                            self.serve(turn, (peer, id), request, trace)
+                        }
+                        Message::Reply { id, reply } => self.local.peering.replied(peer, id, reply),
+                    }
+                }
+                return;
+            }
             Sorted::Member(request) => return self.serve_member(from, id, request),
             Sorted::LaterStart(proof) => check_start(&self.local.peering, &self.bootstrap, from, &proof),
             // These requests never arrive on a connection between members.

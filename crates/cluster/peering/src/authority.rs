@@ -110,6 +110,9 @@ pub fn may_ask(standing: Standing, request: &Request) -> bool {
         | Request::Digests(_)
         | Request::Pull(_)
         | Request::Shard(_)
+        | Request::Shards(_)
+        | Request::Relay(_)
+        | Request::Relayed(_)
         | Request::Moves
         | Request::Clock
         | Request::AgreedTime

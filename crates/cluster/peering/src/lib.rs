@@ -21,6 +21,7 @@ mod peer_rooms;
 mod peering;
 mod presence;
 mod questions;
+mod relays;
 mod serving;
 mod stalls;
 mod start_proof;

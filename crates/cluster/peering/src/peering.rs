@@ -23,6 +23,7 @@ use crate::moved_members::MovedMembers;
 use crate::newer_members::NewerMembers;
 use crate::peer_rooms::PeerRooms;
 use crate::questions::{Questions, Unexpected};
+use crate::relays::{Detours, may_be_relayed};
 use crate::stalls::Stalls;
 use crate::starts::Starts;
 use crate::this_node::ThisNode;
@@ -55,6 +56,7 @@ pub struct Peering {
     /// The layout that lists the members. `None` until this node is a member.
     pub(crate) layout: watch::Sender<Option<Arc<Layout>>>,
     pub(crate) transport: Arc<dyn Transport>,
+    pub(crate) detours: Detours,
     questions: Questions,
 }
 
@@ -71,6 +73,7 @@ impl Peering {
     ) -> Self {
         Self {
             questions: Questions::new(own.incarnation),
+            detours: Detours::default(),
             own,
             time,
             tasks,
@@ -124,7 +127,7 @@ impl Peering {
             self.metrics.note_refused(to, message);
         }
         let is_page = matches!(reply, Reply::Page(_));
-        if !self.send(to, Message::Reply { id, reply }) {
+        if !self.send_or_relay(to, Message::Reply { id, reply }) {
             // Pages of large values fill the queue. The peer would wait for several timeouts before it asks again.
             if is_page && !self.takes_more(to) {
                 let error = Error::new(ErrorKind::Overloaded, "too many pages wait for this peer; ask again");
@@ -153,7 +156,8 @@ impl Peering {
     pub fn request(&self, to: NodeId, request: Request, patience: Duration) -> Boxed<'_, Option<Reply>> {
         Boxed::new(async move {
             let question = self.questions.open(to);
-            if !self.send(to, Message::request(question.id, request)) {
+            let send = if may_be_relayed(&request) { Self::send_or_relay } else { Self::send };
+            if !send(self, to, Message::request(question.id, request)) {
                 return None;
             }
             question.answer(patience).await
@@ -215,6 +219,7 @@ impl Peering {
     pub fn peer_lost(&self, peer: NodeId) {
         self.questions.end(peer);
         self.peer_clocks.forget(peer);
+        self.detours.close_through(peer);
         self.health.disconnected(peer);
     }
 

@@ -207,7 +207,7 @@ impl ShardBackup {
 pub(crate) fn note_hold(shard: &Shard, hold: LogHold) {
     shard.holds.lock().note(hold, shard.host.local.now());
     // Writes may have waited for this report.
-    shard.wake_replica.notify_one();
+    shard.wake_replica();
 }
 
 /// The next records of this node's replica, as in [`ShardBackup::page`].

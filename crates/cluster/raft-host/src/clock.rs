@@ -6,8 +6,8 @@
 //!
 //! Invariant: while one of the possible times is right, no lease ends early by more than the slew rate allows.
 
-use serde::{Deserialize, Serialize};
 use slipring_model::Moment;
+use slipring_raft::Lag;
 
 /// The clock gains or loses at most one part in so many.
 const SLEW_DIVISOR: u64 = 200;
@@ -15,15 +15,6 @@ const SLEW_DIVISOR: u64 = 200;
 const STEP_US: i64 = 1_000_000;
 /// Possible times that differ by at most so many microseconds count as one.
 const EXACT_US: i64 = 100_000;
-
-/// The state of a clock that has granted leases while it may have been behind. It is stored, so its fields must not change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Lag {
-    /// The clock is behind by at most so many microseconds.
-    max_us: i64,
-    /// The last of these leases ends at this time of the shard.
-    until_ms: u64,
-}
 
 /// The clock of one leader.
 #[derive(Debug)]

@@ -1,13 +1,19 @@
-//! Sends the jobs of this node to the leader of their shard on another node, and finds that leader.
+//! Sends the jobs of this node to the leaders of their shards on other nodes, and finds those leaders.
+//!
+//! One task does that for all shards, so each leading node gets one message. It is not the driver, which a hanging disk can block.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use slipring_model::{Moment, NodeId};
+use slipring_replica::View;
+use slipring_wire::{Message, Request};
 
+use crate::host::ShardHost;
 use crate::job::{Job, MESSAGE_BYTES};
-use crate::message::{Body, Doubt, EncodedTask, Forwarded, Outcome};
-use crate::queues::{Leader, Sent};
+use crate::message::{Body, Doubt, EncodedTask, Forwarded, Outcome, encode};
+use crate::outbox::{EnvelopeId, Outbox};
+use crate::queues::{LeaderId, Queues, Sent};
 use crate::shard::Shard;
 
 /// The backoff between two questions for the leader.
@@ -16,24 +22,65 @@ const ASK_BACKOFF: Duration = Duration::from_millis(40);
 const SUSPICIOUS: Duration = Duration::from_millis(300);
 /// The time of a job divided by this number is reserved for the way back of its answer.
 const ANSWER_SHARE: u32 = 10;
+/// A round takes no further shard after it has encoded this many bytes.
+const ROUND_BYTES: usize = 4 * MESSAGE_BYTES;
+/// The most members that are asked to reach a possible leader for this node.
+const RELAYS_MAX: usize = 2;
 
-/// Forwards jobs until the shard ends.
-pub(crate) async fn run(shard: Arc<Shard>) {
-    while !shard.has_ended() {
-        shard.wake_forwarder.notified().await;
+/// The jobs of one shard in a message that has not left yet.
+struct Posted<'s> {
+    shard: &'s Shard,
+    leader: LeaderId,
+    envelope: EnvelopeId,
+    numbers: Vec<u64>,
+}
+
+/// Forwards jobs until the node stops.
+pub(crate) async fn run(host: Arc<ShardHost>) {
+    let mut ready = Vec::new();
+    loop {
+        host.forwarder.wait().await;
         // All connections with input add their jobs to the same message. A message costs more than a look at the sockets.
         tokio::task::yield_now().await;
+        host.forwarder.take(&mut ready);
+        forward_all(&host, &ready);
+        ready.clear();
+    }
+}
+
+fn forward_all(host: &ShardHost, shards: &[Arc<Shard>]) {
+    // The leaders take the epoch of this view for that of all jobs, so each must be valid in it.
+    let view = host.local.view();
+    let mut outbox = Outbox::new(&view);
+    let mut posted = Vec::new();
+    let mut bytes = 0;
+    for shard in shards {
+        if bytes >= ROUND_BYTES {
+            shard.wake_forwarder();
+            continue;
+        }
         if shard.passes_jobs_on() {
             shard.pass_waiting_on();
         }
-        while forward_some(&shard) {}
-        let now = shard.host.local.now();
+        let Some((leader, numbers, message)) = take_jobs(shard, &view) else { continue };
+        bytes += message.bytes();
+        let envelope = outbox.push(host, leader.node, shard.id, &message);
+        posted.push(Posted { shard, leader, envelope, numbers });
+    }
+    let unsent = outbox.send(host);
+    for Posted { shard, leader, numbers, .. } in
+        posted.into_iter().filter(|posted| unsent.contains(&posted.envelope))
+    {
+        ran(shard, leader, 0, numbers.into_iter().map(|number| (number, Outcome::NotRun)).collect());
+    }
+    let now = host.local.now();
+    for shard in shards {
         let queues = shard.queues.lock();
         let is_slow = queues.sent.first_key_value().is_some_and(|(_, sent)| now.since(sent.at) > SUSPICIOUS);
         let is_lost = queues.leader.is_none() && queues.len() > 0;
         drop(queues);
         if is_slow || is_lost {
-            find_leader(&shard);
+            find_leader(shard);
         }
     }
 }
@@ -51,15 +98,25 @@ pub(crate) fn find_leader(shard: &Shard) {
     // During a move, a former target may lead.
     let may_lead =
         |node: &&NodeId| **node != local.me && (holders.next.is_some() || holders.of(**node).is_some());
-    view.layout
-        .nodes()
-        .keys()
-        .filter(may_lead)
-        .for_each(|node| _ = shard.host.send(*node, id, &Body::FindLeader));
+    let members = || view.layout.nodes().keys();
+    let is_relay = |node: &&NodeId| **node != local.me && local.peering.is_reachable(**node);
+    for node in members().filter(may_lead) {
+        if local.peering.is_reachable(*node) {
+            shard.host.send(*node, id, &Body::FindLeader);
+            continue;
+        }
+        // The other replicas must reach their leader, so they come first.
+        let mut relays: Vec<_> = members().filter(is_relay).collect();
+        relays.sort_by_key(|relay| holders.of(**relay).is_none());
+        for via in relays.into_iter().take(RELAYS_MAX) {
+            let question = Request::Shard(encode(&(id, Body::FindLeader)));
+            local.peering.send_via(*via, *node, Message::request(0, question));
+        }
+    }
 }
 
 /// Takes the outcomes of jobs that were sent in a term.
-pub(crate) fn ran(shard: &Shard, from: Leader, commit: u64, outcomes: Vec<(u64, Outcome)>) {
+pub(crate) fn ran(shard: &Shard, from: LeaderId, commit: u64, outcomes: Vec<(u64, Outcome)>) {
     let (mut answers, mut queues) = (shard.answers(), shard.queues.lock());
     queues.note_commit(from.term, commit);
     // A job that was sent again has only the outcome of its last attempt.
@@ -102,57 +159,56 @@ pub(crate) fn keep_waiting(shard: &Shard, term: u64, numbers: &[u64]) {
     }
 }
 
-/// Sends one message with jobs. Returns whether more may wait.
-fn forward_some(shard: &Shard) -> bool {
-    let (local, mut answers) = (&shard.host.local, shard.answers());
+/// Notes the first waiting jobs as sent. Returns their leader, their numbers and their message.
+fn take_jobs(shard: &Shard, view: &View) -> Option<(LeaderId, Vec<u64>, Body)> {
+    let local = &shard.host.local;
+    let mut answers = shard.answers();
     let mut queues = shard.queues.lock();
-    let Some(leader) = queues.leader.filter(|leader| leader.node != local.me) else { return false };
-    let queues_now = &mut *queues;
-    let mut waiting =
-        queues_now.writes.drain(..).chain(queues_now.reads.drain(..)).collect::<Vec<_>>().into_iter();
+    let leader = queues.leader.filter(|leader| leader.node != local.me)?;
+    // A job that has arrived during this round may rely on a later layout than the message states.
+    if local.routing.load().epoch() != view.epoch() {
+        shard.wake_forwarder();
+        return None;
+    }
+    let Queues { writes, reads, .. } = &mut *queues;
+    let mut waiting = writes.drain(..).chain(reads.drain(..)).collect::<Vec<_>>().into_iter();
     drop(queues);
     let now = local.now();
-    // The leader takes the epoch of this view for that of all jobs, so each must be valid in it.
-    let view = local.view();
-    let mut jobs = Vec::new();
-    let mut forwarded = Vec::new();
+    let mut jobs = Vec::with_capacity(waiting.len());
+    let mut forwarded = Vec::with_capacity(waiting.len());
     let mut bytes = 0;
     while let Some(job) = (bytes < MESSAGE_BYTES).then(|| waiting.next()).flatten() {
         let Some(mut job) = answers.send_back(job) else { continue };
-        match job.check_labels(&view, shard.id.bucket).and_then(|()| job.task.encode()) {
+        match job.check_labels(view, shard.id.bucket).and_then(|()| job.task.encode()) {
             Ok(task) => {
-                bytes += match &task {
-                    EncodedTask::Request(encoded) | EncodedTask::Pipeline(encoded) => 32 + encoded.len(),
-                    EncodedTask::Admin(_) => 64,
-                    EncodedTask::Step(step) => step.bytes(),
-                };
+                bytes += task.bytes();
                 forwarded.push(describe(shard, &job, (leader.node, now), task));
                 jobs.push(job);
             }
             Err(error) => answers.give(job, Err(error)),
         }
     }
-    let origin = view.layout.nodes().get(&local.me).map_or(0, |entry| entry.raft_id);
-    let message = Body::Run { term: leader.term, origin, jobs: forwarded };
-    // The lock keeps the answer and a new leader out until the jobs are noted.
-    let (has_more, mut queues) = (waiting.len() > 0, shard.queues.lock());
+    let has_more = waiting.len() > 0;
+    let mut queues = shard.queues.lock();
     queues.put_back(waiting);
-    if jobs.is_empty() {
-        return false;
-    }
-    if queues.leader != Some(leader) || !shard.host.send_under(leader.node, shard.id, &message, view.epoch())
-    {
+    if queues.leader != Some(leader) {
         queues.put_back(jobs.into_iter());
-        match queues.leader == Some(leader) {
-            true => queues.lose(leader.node, &mut answers),
-            false => shard.wake(&queues),
-        }
-        return false;
+        shard.wake(&queues);
+        return None;
+    }
+    if has_more {
+        shard.wake_forwarder();
+    }
+    if jobs.is_empty() {
+        return None;
     }
     shard.host.requests().metrics.forwarded.inc_by(jobs.iter().map(|job| job.task.attempted() as u64).sum());
+    let numbers = jobs.iter().map(|job| job.number).collect();
+    // They are noted before they leave, so that neither their answer nor a new leader can miss them.
     let attempt = Doubt { term: leader.term, after: queues.commit };
     queues.sent.extend(jobs.into_iter().map(|job| (job.number, Sent { job, attempt, at: now })));
-    has_more
+    let origin = view.layout.nodes().get(&local.me).map_or(0, |entry| entry.raft_id);
+    Some((leader, numbers, Body::Run { term: leader.term, origin, jobs: forwarded }))
 }
 
 fn describe(shard: &Shard, job: &Job, (to, now): (NodeId, Moment), task: EncodedTask) -> Forwarded {

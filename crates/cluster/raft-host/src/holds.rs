@@ -202,7 +202,7 @@ mod tests {
         log.push(&Entry {
             id: EntryId { term: 1, index: log.last().index + 1 },
             totals: Totals { time_ms, ..Totals::default() },
-            body: Body::Changes { changes: changes.clone(), receipts: Bytes::new() },
+            body: Body::Changes { changes: changes.clone(), notes: slipring_raft::Notes::default() },
         });
     }
 

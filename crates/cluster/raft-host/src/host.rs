@@ -5,13 +5,16 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
-use slipring_model::{Error, NodeId, planted};
+use slipring_model::{Error, NodeId};
 use slipring_requests::{LocalNode, Requests};
-use slipring_wire::{Message, Reply, Request, Unanswered};
+use slipring_wire::{Reply, Request, Unanswered};
 
 use crate::generations::Generations;
 use crate::message::{Body, ShardId, encode};
 use crate::metrics::Metrics;
+use crate::outbox::Outbox;
+use crate::ready::ReadyList;
+use crate::shard::Shard;
 use crate::sizes::ShardSizes;
 use crate::wake_ups::WakeUps;
 
@@ -25,6 +28,9 @@ pub(crate) struct ShardHost {
     pub(crate) log_entries: u64,
     /// The number of the next job.
     pub(crate) next_job: AtomicU64,
+    /// The shards with work for each driver, and those with jobs for other nodes.
+    pub(crate) drivers: Box<[ReadyList<Shard>]>,
+    pub(crate) forwarder: ReadyList<Shard>,
     pub(crate) wake_ups: WakeUps,
     pub(crate) sizes: ShardSizes,
     pub(crate) is_stopping: AtomicBool,
@@ -37,18 +43,9 @@ impl ShardHost {
 
     /// Queues a message that has no answer. Returns `false` if it will never leave.
     pub(crate) fn send(&self, to: NodeId, shard: ShardId, body: &Body) -> bool {
-        self.send_under(to, shard, body, self.local.routing.load().epoch())
-    }
-
-    /// As [`Self::send`]. The epoch of the sender's layout follows the body.
-    pub(crate) fn send_under(&self, to: NodeId, shard: ShardId, body: &Body, epoch: u64) -> bool {
-        let message = Message::request(0, Request::Shard(encode(&(shard, body, epoch))));
-        // Planted bug: votes and heartbeats wait behind the entries on a connection.
-        if body.is_urgent() && !planted("HeartbeatsBehindData") {
-            self.local.peering.transport().send_urgent(to, message).is_ok()
-        } else {
-            self.local.peering.send(to, message)
-        }
+        let mut outbox = Outbox::new(&self.local.routing.load());
+        outbox.push(self, to, shard, body);
+        outbox.send(self).is_empty()
     }
 
     /// Asks another node.

@@ -2,21 +2,17 @@
 //!
 //! Invariant: a write with an earlier attempt in doubt is never reported as refused.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use slipring_model::{BucketId, Error, ErrorKind, Moment, NodeId};
 use slipring_replica::View;
 use slipring_replica::locks::{Age, Mode, Target};
-use slipring_requests::{
-    Encoding, LocalNode, Pipeline, check_epoch, check_room_for_response, send_past_queue,
-};
-use slipring_wire::{Message, Request};
+use slipring_requests::{Encoding, LocalNode, Pipeline, check_epoch, check_room_for_response};
 use tokio::sync::oneshot;
 
 use crate::holds::Throttle;
 use crate::host::ShardHost;
-use crate::message::{AdminOutcome, AdminTask, Body, Doubt, EncodedTask, Outcome, ShardId, encode};
+use crate::message::{AdminOutcome, AdminTask, Body, Doubt, EncodedTask, Outcome, ShardId};
+use crate::outbox::Outbox;
 use crate::step::{Action, Step, StepAnswer};
 
 /// A message with outcomes or jobs ends once it has so many bytes.
@@ -34,6 +30,8 @@ pub(crate) struct Job {
     pub(crate) peer: Option<Peer>,
     /// Present once it has waited for a transaction across shards.
     pub(crate) wait: Option<Box<LockWait>>,
+    /// Whether its first request is known to need more than a moment.
+    pub(crate) is_long: bool,
 }
 
 /// The wait of a job for the locks of others.
@@ -77,7 +75,14 @@ pub(crate) struct Answers<'s> {
     shard: ShardId,
     /// A committed index, for the peers.
     pub(crate) commit: u64,
-    outcomes: BTreeMap<(NodeId, u64), (Vec<(u64, Outcome)>, usize)>,
+    for_peers: Vec<PeerOutcomes>,
+}
+
+/// The outcomes of the jobs that a peer has sent in one term, by their numbers.
+struct PeerOutcomes {
+    to: (NodeId, u64),
+    outcomes: Vec<(u64, Outcome)>,
+    bytes: usize,
 }
 
 /// Names a job of another node.
@@ -198,7 +203,7 @@ impl Task {
 
 impl<'s> Answers<'s> {
     pub(crate) fn new(host: &'s ShardHost, shard: ShardId) -> Self {
-        Self { host, shard, commit: 0, outcomes: BTreeMap::new() }
+        Self { host, shard, commit: 0, for_peers: Vec::new() }
     }
 
     /// Answers a job with the response of its last run, or with an error.
@@ -271,21 +276,32 @@ impl<'s> Answers<'s> {
 
     /// Tells a peer the outcome of a job that it has sent in a term.
     pub(crate) fn tell(&mut self, to: (NodeId, u64), number: u64, outcome: Outcome) {
-        let (outcomes, bytes) = self.outcomes.entry(to).or_default();
-        *bytes += if let Outcome::Done(response) = &outcome { 16 + response.len() } else { 256 };
-        outcomes.push((number, outcome));
-        if *bytes >= MESSAGE_BYTES {
+        let at = self.for_peers.iter().position(|peer| peer.to == to).unwrap_or_else(|| {
+            self.for_peers.push(PeerOutcomes { to, outcomes: Vec::new(), bytes: 0 });
+            self.for_peers.len() - 1
+        });
+        let peer = self.for_peers.get_mut(at).expect("it was found or added");
+        peer.bytes += outcome.bytes();
+        peer.outcomes.push((number, outcome));
+        if peer.bytes >= MESSAGE_BYTES {
             self.send();
         }
     }
 
-    pub(crate) fn send(&mut self) {
-        for ((node, term), (outcomes, _)) in std::mem::take(&mut self.outcomes) {
-            let body = Body::Ran { term, commit: self.commit, outcomes };
-            if !self.host.send(node, self.shard, &body) {
-                let message = Message::request(0, Request::Shard(encode(&(self.shard, &body))));
-                send_past_queue(&self.host.local.peering, node, message);
-            }
+    /// Moves the outcomes for peers into an outbox.
+    #[inline]
+    pub(crate) fn post(&mut self, outbox: &mut Outbox) {
+        while let Some(PeerOutcomes { to: (node, term), outcomes, .. }) = self.for_peers.pop() {
+            outbox.push(self.host, node, self.shard, &Body::Ran { term, commit: self.commit, outcomes });
+        }
+    }
+
+    #[inline]
+    fn send(&mut self) {
+        if !self.for_peers.is_empty() {
+            let mut outbox = Outbox::new(&self.host.local.routing.load());
+            self.post(&mut outbox);
+            outbox.send(self.host);
         }
     }
 }

@@ -1,14 +1,15 @@
 //! The shards of strong buckets on one node: its replicas, and the way of each request to its leader.
 //!
 //! The leader alone runs a request, and its log carries the changed records. Reading order: `shards` has all shards of the node.
-//! In `queues`, a `job` waits for the leader; `forward` sends it to another node, and `replica` runs it here. `supervise` begins and ends
-//! replicas, `fill` fetches the records that one lacks, and `watch` reads the log for clients. `transactions` runs the requests that span shards.
+//! In `queues`, a `job` waits for the leader; `forward` sends it to another node, and `replica` runs it here, in a tick of the `driver`.
+//! `supervise` begins and ends replicas, `fill` fetches the records that one lacks, and `watch` reads the log for clients. `transactions` runs the requests that span shards.
 //! `splitter` decides when the shards of a bucket split, and `lineage` leads from a shard to its halves.
 
 mod admin;
 mod backup;
 mod clock;
 mod coordinated;
+mod driver;
 mod fill;
 mod forward;
 mod generations;
@@ -20,9 +21,11 @@ mod load;
 mod message;
 mod metrics;
 mod node_heartbeats;
+mod outbox;
 mod poll;
 mod queues;
 mod reachability;
+mod ready;
 mod receive;
 mod replica;
 mod shard;
@@ -32,6 +35,7 @@ mod splitter;
 mod step;
 mod store;
 mod supervise;
+mod sync;
 mod transactions;
 mod unsafe_recovery;
 mod waiters;

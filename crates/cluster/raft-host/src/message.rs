@@ -5,7 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use slipring_model::{BucketId, Error, Moment, Position};
-use slipring_raft::{EntryId, Envelope};
+use slipring_raft::{EntryId, Envelope, Message};
 use slipring_ring::{Holders, Layout};
 use slipring_service::SavedRecord;
 use slipring_service::keyspace::KeyCopy;
@@ -228,6 +228,33 @@ pub(crate) struct Filter {
 }
 
 impl Body {
+    /// About the bytes of its entries, requests or responses.
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            Self::Raft(Envelope { message: Message::Append { entries, .. }, .. }) => {
+                entries.iter().map(|entry| entry.size() as usize).sum()
+            }
+            Self::Run { jobs, .. } => jobs.iter().map(|job| job.task.bytes()).sum(),
+            Self::Ran { outcomes, .. } => outcomes.iter().map(|(_, outcome)| outcome.bytes()).sum(),
+            _ => 0,
+        }
+    }
+
+    /// Whether it may take a detour: it is between the leader and the node of a client.
+    pub(crate) fn may_be_relayed(&self) -> bool {
+        matches!(
+            self,
+            Self::FindLeader
+                | Self::Leads { .. }
+                | Self::Run { .. }
+                | Self::Ran { .. }
+                | Self::Running { .. }
+                | Self::Wake { .. }
+                | Self::Unwoken { .. }
+                | Self::Transactions(_)
+        )
+    }
+
     /// Whether it overtakes data on its connection.
     pub(crate) fn is_urgent(&self) -> bool {
         match self {
@@ -241,6 +268,24 @@ impl Body {
                     | Self::Transactions(_)
             ),
         }
+    }
+}
+
+impl EncodedTask {
+    /// About its size.
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            Self::Request(encoded) | Self::Pipeline(encoded) => 32 + encoded.len(),
+            Self::Admin(_) => 64,
+            Self::Step(step) => step.bytes(),
+        }
+    }
+}
+
+impl Outcome {
+    /// About its size.
+    pub(crate) fn bytes(&self) -> usize {
+        if let Self::Done(response) = self { 16 + response.len() } else { 256 }
     }
 }
 

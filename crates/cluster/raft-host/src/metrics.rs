@@ -7,6 +7,7 @@ use prometheus_client::registry::Registry;
 #[derive(Default)]
 pub(crate) struct Metrics {
     pub(crate) elections: Counter,
+    pub(crate) ticks: Counter,
     pub(crate) entries: Counter,
     pub(crate) entry_bytes: Counter,
     pub(crate) read_rounds: Counter,
@@ -43,6 +44,11 @@ impl Metrics {
         let all = Self::default();
         for (name, help, counter) in [
             ("shard_elections", "Times that this node began to lead a shard", &all.elections),
+            (
+                "shard_ticks",
+                "Rounds of work on the ready shards, each with at most one WAL append",
+                &all.ticks,
+            ),
             ("shard_entries", "Entries with changes that this node made as a leader", &all.entries),
             ("shard_entry_bytes", "Bytes of the changes and receipts in these entries", &all.entry_bytes),
             ("shard_read_rounds", "Times that this node asked a majority to confirm reads", &all.read_rounds),

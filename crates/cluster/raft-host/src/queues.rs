@@ -24,7 +24,7 @@ const ROUNDS_MAX: usize = 32;
 
 /// A leader that has applied all earlier terms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Leader {
+pub(crate) struct LeaderId {
     pub(crate) node: NodeId,
     pub(crate) term: u64,
 }
@@ -94,7 +94,7 @@ pub(crate) struct Queues {
     pub(crate) sleeping: Option<Sleeping>,
     pub(crate) keepalive: Option<Keepalive>,
     pub(crate) long_run: Option<LongRun>,
-    pub(crate) leader: Option<Leader>,
+    pub(crate) leader: Option<LeaderId>,
     /// The highest term that had a leader, and the highest committed index, as far as this node knows.
     pub(crate) term: u64,
     pub(crate) commit: u64,
@@ -136,6 +136,11 @@ impl Queues {
         self.reads.iter_mut().chain(&mut self.writes).chain(&mut self.parked).chain(sent).chain(ran)
     }
 
+    /// The jobs that have not run.
+    pub(crate) fn waiting_mut(&mut self) -> impl Iterator<Item = &mut Job> {
+        self.reads.iter_mut().chain(&mut self.writes).chain(&mut self.parked)
+    }
+
     pub(crate) fn is_in_long_run(&self, now: Moment) -> bool {
         self.long_run.as_ref().is_some_and(|run| now < run.until)
     }
@@ -145,9 +150,14 @@ impl Queues {
         let long_run = self.long_run.as_ref().filter(|_| self.is_in_long_run(now));
         let is_postponed =
             |job: &&Job| long_run.is_some() || job.peer.as_ref().is_some_and(|peer| peer.is_postponed);
-        let ran = self.ran.iter().flat_map(|(_, jobs)| jobs).filter(is_postponed).filter_map(Job::of_peer);
+        let waiting = self.reads.iter().chain(&self.writes).chain(&self.parked);
+        let all = self.ran.iter().flat_map(|(_, jobs)| jobs).chain(waiting);
         let mut numbers = BTreeMap::<NodeId, Vec<u64>>::new();
-        for job in ran.chain(long_run.iter().flat_map(|run| run.peer_jobs.iter().copied())) {
+        for job in all
+            .filter(is_postponed)
+            .filter_map(Job::of_peer)
+            .chain(long_run.iter().flat_map(|run| run.peer_jobs.iter().copied()))
+        {
             numbers.entry(job.node).or_default().push(job.number);
         }
         numbers
@@ -180,7 +190,7 @@ impl Queues {
     }
 
     /// Notes a leader. Returns the number of writes that are repeated for it.
-    pub(crate) fn follow(&mut self, leader: Leader, commit: u64, answers: &mut Answers<'_>) -> u64 {
+    pub(crate) fn follow(&mut self, leader: LeaderId, commit: u64, answers: &mut Answers<'_>) -> u64 {
         if leader.term < self.term {
             return 0;
         }

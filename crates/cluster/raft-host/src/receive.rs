@@ -9,7 +9,7 @@ use slipring_wire::Reply;
 
 use crate::job::{Job, Peer, Task};
 use crate::message::{Body, Forwarded, Outcome, encode};
-use crate::queues::{Event, Leader};
+use crate::queues::{Event, LeaderId};
 use crate::shard::{Report, Shard, is_full, overloaded};
 use crate::watch::Depth;
 use crate::{fill, forward, splitter, watch};
@@ -34,14 +34,14 @@ pub(crate) fn receive(shard: &Arc<Shard>, (from, id): (NodeId, u64), body: Body,
         Body::Unwoken { name } => shard.post(Event::Unwoken(name)),
         Body::FindLeader => {
             let queues = shard.queues.lock();
-            if let Some(Leader { term, .. }) = queues.leader.filter(|leader| leader.node == host.local.me) {
+            if let Some(LeaderId { term, .. }) = queues.leader.filter(|leader| leader.node == host.local.me) {
                 host.send(from, shard.id, &Body::Leads { term, commit: queues.commit });
             }
         }
-        Body::Leads { term, commit } => shard.follow(Leader { node: from, term }, commit),
+        Body::Leads { term, commit } => shard.follow(LeaderId { node: from, term }, commit),
         Body::Run { term, origin, jobs } => accept(shard, (from, origin), term, epoch, jobs),
         Body::Ran { term, commit, outcomes } => {
-            forward::ran(shard, Leader { node: from, term }, commit, outcomes)
+            forward::ran(shard, LeaderId { node: from, term }, commit, outcomes)
         }
         Body::Running { term, numbers } => forward::keep_waiting(shard, term, &numbers),
         Body::Page { from: first, to, applied } => {
@@ -105,13 +105,15 @@ fn accept(shard: &Shard, (node, origin): (NodeId, u64), term: u64, epoch: u64, f
         let (number, deadline, doubt) = (one.number, one.deadline(now), one.doubt);
         let peer = Some(Peer { node, origin, term, response: None, is_postponed: false });
         match Task::decode(host, one.task) {
-            Ok(task) => jobs.push(Job { task, number, deadline, epoch, doubt, peer, wait: None }),
+            Ok(task) => {
+                jobs.push(Job { task, number, deadline, epoch, doubt, peer, wait: None, is_long: false })
+            }
             Err(error) => answers.tell((node, term), number, Outcome::Failed(error)),
         }
     }
     let mut queues = shard.queues.lock();
     let (leads, mut must_wake) =
-        (queues.leader == Some(Leader { node: host.local.me, term }) && !shard.passes_jobs_on(), false);
+        (queues.leader == Some(LeaderId { node: host.local.me, term }) && !shard.passes_jobs_on(), false);
     for job in jobs {
         match leads {
             false => drop(answers.send_back(job)),

@@ -1,7 +1,7 @@
 //! A replica of a shard: its Raft machine, its log on disk, and the records to which it applies entries.
 //!
-//! One step takes all events that have arrived, stores their effects, applies committed entries, lets a leader run the waiting jobs,
-//! and sends the messages. The step never waits for a sync.
+//! A step has two halves. The first takes all events that have arrived, applies committed entries, and lets a leader run the waiting
+//! jobs. The driver then stores the effects, and the second half sends the messages. A step never waits for a sync.
 //!
 //! Invariant: no message leaves before its effects are stored. After a failed write the replica is closed, and opened again from
 //! the disk, as after a crash.
@@ -9,11 +9,13 @@
 mod admin_tasks;
 mod apply;
 mod census;
+mod chores;
 mod conversion;
 mod detached;
+mod dispatch;
 mod eviction;
 mod in_flight;
-mod leading;
+mod leader;
 mod ledger;
 mod lock_waits;
 mod long_run;
@@ -34,6 +36,7 @@ mod time;
 mod upkeep;
 mod watched_keys;
 
+use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -41,25 +44,32 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use slipring_model::bucket::ReadMode;
-use slipring_model::{Error, NodeId, PartitionId, Position, Room};
+use slipring_model::{Error, Moment, NodeId, PartitionId, Position, Room};
 use slipring_raft::{Aim, Effect, Entry, Envelope, Health, Input, Message, Raft};
 use slipring_replica::{BucketView, ShardState, View};
 use slipring_requests::LocalNode;
 use slipring_ring::NodeState;
 use slipring_service::Cell;
 use slipring_storage::Engine;
+use slipring_tasks::LARGE_BYTES;
 use slipring_wire::OwnShard;
 
 use crate::job::Answers;
 use crate::message::{Body, Sum};
-use crate::queues::{Event, Leader};
+use crate::outbox::Outbox;
+use crate::queues::{Event, LeaderId};
 use crate::shard::{Report, Shard};
 use crate::store::{Applied, Batch, Census, Gap, Recovery, State, Store};
-use leading::Leading;
+use crate::sync::{PendingSync, SyncKind};
+use dispatch::gains_from_pause;
+use leader::Leader;
 pub(crate) use long_run::{GRACE, STOP_PATIENCE, check_moment, too_long};
 pub(crate) use pages::{no_other_copy, overlap};
 pub(crate) use recovery::salvage_entries;
 pub(crate) use split::Inheritance;
+
+/// An idle replica keeps the room for this many events.
+const EVENTS_KEPT: usize = 8;
 
 /// The shard of a replica, and the layout for one piece of its work.
 pub(crate) struct ReplicaContext<'s> {
@@ -68,17 +78,35 @@ pub(crate) struct ReplicaContext<'s> {
     pub(crate) view: &'s View,
     known: &'s BucketView,
     pub(crate) bucket: &'s ShardState,
+    tick: Tick<'s>,
+}
+
+/// What the replicas of one tick share.
+#[derive(Clone, Copy)]
+pub(crate) struct Tick<'t> {
+    /// Absent for work outside of the driver.
+    pub(crate) outbox: Option<&'t RefCell<Outbox>>,
+    /// A moment shortly before the work. Events and jobs may have arrived since.
+    pub(crate) now: Moment,
+    /// Whether no other shard waits for this one.
+    pub(crate) may_run_long: bool,
 }
 
 pub(crate) struct Replica {
     pub(crate) raft: Raft,
     store: Store,
     effects: Vec<Effect>,
-    /// Messages that wait for the end of the step.
-    outbox: Vec<(NodeId, Envelope, Option<RangeInclusive<u64>>)>,
+    /// The events of the last step, kept for their memory.
+    events: Vec<Event>,
+    /// The writes of this step, until the driver has stored them.
+    unstored: Batch,
+    sync: PendingSync,
+    /// Messages that wait for these writes.
+    unsent: Vec<(NodeId, Envelope, Option<RangeInclusive<u64>>)>,
     /// The last entries. All that are not applied are here, so damage on disk cannot stop a running replica.
     tail: VecDeque<Entry>,
     memory: memory::LogMemory,
+    unapplied_bytes: u64,
     /// As in [`State`] and [`Applied`].
     missing: Option<RangeInclusive<Position>>,
     whole_at: u64,
@@ -107,15 +135,17 @@ pub(crate) struct Replica {
     /// The length of that pause for the next page.
     page_ticks: u8,
     /// The leader for which the keepalive of the shard was made.
-    keepalive_leader: Option<Leader>,
+    keepalive_leader: Option<LeaderId>,
     /// The epoch of the layout that the machine aims at.
     epoch: u64,
     target: Vec<NodeId>,
     uses_leases: bool,
     page_cache_bytes: usize,
-    leading: Option<Leading>,
+    leader: Option<Leader>,
     /// The first long request of the current step.
     long_run: Option<long_run::Start>,
+    /// Whether this step has met a long request that it may not run.
+    needs_own_task: bool,
     heard_time: Option<time::HeardTime>,
     /// Present once it has applied its split. It then only helps the other replicas to do so too.
     pub(crate) inheritance: Option<Arc<Inheritance>>,
@@ -127,27 +157,44 @@ pub(crate) struct Replica {
     failure: Option<Error>,
 }
 
-/// The next duties of the task that runs a replica.
+/// What the driver must do for a replica after its step.
+#[expect(clippy::struct_excessive_bools, reason = "the duties are independent")]
 pub(crate) struct Stepped {
-    pub(crate) sync: Option<SyncKind>,
+    pub(crate) sync: Option<(SyncKind, PendingSync)>,
+    pub(crate) needs_own_task: bool,
     pub(crate) has_more: bool,
     pub(crate) are_notices_paused: bool,
     /// Whether jobs wait for the spacing between two rounds or entries.
     pub(crate) awaits_spacing: bool,
 }
 
-/// Whether a sync also waits for the mark of the WAL.
-#[derive(Clone, Copy)]
-pub(crate) enum SyncKind {
-    Plain,
-    Marked,
-}
-
 impl<'s> ReplicaContext<'s> {
     /// Returns `None` if the view does not have the bucket.
     pub(crate) fn of(shard: &'s Shard, view: &'s View) -> Option<Self> {
+        Self::in_tick(shard, view, Tick { outbox: None, now: shard.host.local.now(), may_run_long: true })
+    }
+
+    /// As [`Self::of`], for a step.
+    #[inline]
+    pub(crate) fn in_tick(shard: &'s Shard, view: &'s View, tick: Tick<'s>) -> Option<Self> {
         let known = view.bucket(shard.id.bucket)?;
-        Some(Self { shard, local: &shard.host.local, view, known, bucket: known.bucket.shard() })
+        Some(Self { shard, local: &shard.host.local, view, known, bucket: known.bucket.shard(), tick })
+    }
+
+    /// Sends a message at the end of the tick. It may get lost.
+    fn send(&self, to: NodeId, body: &Body) {
+        match self.tick.outbox {
+            Some(outbox) => _ = outbox.borrow_mut().push(&self.shard.host, to, self.shard.id, body),
+            None => _ = self.shard.host.send(to, self.shard.id, body),
+        }
+    }
+
+    /// Sends the outcomes for peers at the end of the tick.
+    #[inline]
+    fn post(&self, answers: &mut Answers<'_>) {
+        if let Some(outbox) = self.tick.outbox {
+            answers.post(&mut outbox.borrow_mut());
+        }
     }
 
     fn disk(&self) -> &dyn Engine {
@@ -169,15 +216,79 @@ impl<'s> ReplicaContext<'s> {
 }
 
 impl Replica {
-    /// Does all work that is due. `is_synced`: the sync that the last step has asked for is complete.
+    /// The first half of a step. Returns whether it has left work for the next one.
     ///
     /// # Errors
-    /// A write has failed, and the replica must be closed.
-    pub(crate) fn step(&mut self, ctx: &ReplicaContext<'_>, is_synced: bool) -> Result<Stepped, Error> {
+    /// A write or a sync has failed, and the replica must be closed.
+    pub(crate) fn advance(&mut self, ctx: &ReplicaContext<'_>) -> Result<bool, Error> {
+        assert!(self.unstored.is_empty() && self.unsent.is_empty(), "the last step has ended");
         self.failure.take().map_or(Ok(()), Err)?;
+        self.take_inputs(ctx)?;
+        let stored_until = self.take_effects(ctx);
+        let mut answers = ctx.shard.answers();
+        answers.commit = self.raft.commit();
+        let applied_before = self.raft.applied().0;
+        let mut has_more = self.apply(ctx, stored_until, &mut answers)?;
+        // A new leader serves only once it has applied all earlier terms, and a former one must confirm no read.
+        self.follow_role(ctx, &mut answers);
+        if let Some(leader) = &mut self.leader {
+            leader.follow_locks(ctx, &self.raft);
+            leader.answer_confirmed(ctx, &self.raft, &mut answers);
+            // These replies must not wait for the next proposal, which may run a long script.
+            ctx.post(&mut answers);
+            let pauses = self.raft.applied().0 != applied_before && gains_from_pause(ctx);
+            has_more |= pauses || self.run_jobs(ctx, &mut answers);
+        }
+        ctx.post(&mut answers);
+        // One message to each follower now carries the new entry, the commit index and the round of the reads.
+        self.raft.flush(&mut self.effects);
+        // The store may block this thread while other shards run their requests.
+        self.count_memory();
+        // These are the new entry, and the vote of an election that the flush has begun.
+        self.take_effects(ctx);
+        self.update_recovery(ctx);
+        Ok(has_more)
+    }
+
+    /// The writes that the driver must store between the halves of a step.
+    #[inline]
+    pub(crate) fn unstored(&self) -> &Batch {
+        &self.unstored
+    }
+
+    /// The second half of a step. A leader sends its entry before its own sync, so that the two overlap.
+    pub(crate) fn finish(&mut self, ctx: &ReplicaContext<'_>) -> Stepped {
+        self.unstored.clear();
+        self.send(ctx);
+        let mut answers = ctx.shard.answers();
+        answers.commit = self.raft.commit();
+        // The flush may have ended the lead.
+        self.follow_role(ctx, &mut answers);
+        let (mut has_more, mut awaits_spacing) = (false, false);
+        if let Some(leader) = &self.leader {
+            // The only voter confirms its own rounds at once.
+            has_more = leader.answer_confirmed(ctx, &self.raft, &mut answers)
+                && ctx.shard.queues.lock().waiting() > 0;
+            awaits_spacing = leader.awaits_spacing(ctx, &self.raft);
+        }
+        ctx.post(&mut answers);
+        self.fall_asleep(ctx);
+        let kind = if self.raft.needs_marked_sync() { SyncKind::Marked } else { SyncKind::Plain };
+        Stepped {
+            sync: self.raft.begin_sync().then(|| (kind, self.sync.clone())),
+            needs_own_task: std::mem::take(&mut self.needs_own_task),
+            has_more,
+            are_notices_paused: self.raft.are_commit_notices_paused(),
+            awaits_spacing,
+        }
+    }
+
+    /// Passes all that has happened since the last step to the machine.
+    fn take_inputs(&mut self, ctx: &ReplicaContext<'_>) -> Result<(), Error> {
+        let is_synced = self.sync.take_ended()?;
         let mut queues = ctx.shard.queues.lock();
         let sleeping = queues.sleeping.take();
-        let events = queues.events.replace(Vec::new()).unwrap_or_default();
+        let mut events = queues.events.replace(std::mem::take(&mut self.events)).unwrap_or_default();
         drop(queues);
         // The ticks of the sleep come before anything that has ended it.
         let has_slept = self.wake(ctx, sleeping);
@@ -187,53 +298,30 @@ impl Replica {
         if self.epoch != ctx.view.epoch() {
             self.aim(ctx);
         }
-        // A promise must count from after the arrival of its request.
-        self.raft.set_uptime(ctx.local.peering.time.uptime());
+        // A promise must count from after the arrival of its request. The only voter gives and needs none.
+        if !events.is_empty() || !self.raft.is_only_voter() {
+            self.raft.set_uptime(ctx.local.peering.time.uptime());
+        }
         let has_ticked = events.iter().any(|event| matches!(event, Event::Tick));
         if ctx.local.peering.may_serve() {
-            for event in events {
+            for event in events.drain(..) {
                 self.handle(ctx, event);
             }
         } else {
+            events.clear();
             self.input(Input::Suspended);
         }
+        events.shrink_to(EVENTS_KEPT);
+        self.events = events;
         self.renew_keepalive(ctx, has_ticked || has_slept);
         self.raft.count_answers();
-        // Received entries must be in the WAL before their changes reach the memtable, which a flush may store at any time.
-        self.persist(ctx)?;
-        let mut answers = ctx.shard.answers();
-        answers.commit = self.raft.commit();
-        let applied_before = self.raft.applied().0;
-        let mut has_more = self.apply(ctx, &mut answers)?;
-        // A new leader serves only once it has applied all earlier terms, and a former one must confirm no read.
-        self.follow_role(ctx, &mut answers);
-        self.follow_locks(ctx);
-        self.answer_confirmed(ctx, &mut answers);
-        // These replies must not wait for the next proposal, which may run a long script.
-        answers.send();
-        let pauses = self.raft.applied().0 != applied_before && self.gains_from_pause(ctx);
-        let now = ctx.local.now();
-        has_more |= pauses || self.run_jobs(ctx, now, &mut answers);
-        // One message to each follower now carries the new entry, the commit index and the round of the reads.
-        self.raft.flush(&mut self.effects);
-        // The store may block this thread while other shards run their requests.
-        self.count_memory();
-        // The second call stores the new entry, and the vote of an election that the flush has begun. The leader sends the entry
-        // before its own sync, so that the two overlap.
-        self.persist(ctx)?;
-        self.send(ctx);
-        // The flush may have ended the lead.
-        self.follow_role(ctx, &mut answers);
-        // The only voter confirms its own rounds at once.
-        has_more |= self.answer_confirmed(ctx, &mut answers) && ctx.shard.queues.lock().waiting() > 0;
-        self.fall_asleep(ctx);
-        let kind = if self.raft.needs_marked_sync() { SyncKind::Marked } else { SyncKind::Plain };
-        Ok(Stepped {
-            sync: self.raft.begin_sync().then_some(kind),
-            has_more,
-            are_notices_paused: self.raft.are_commit_notices_paused(),
-            awaits_spacing: self.awaits_spacing(ctx, now),
-        })
+        Ok(())
+    }
+
+    /// Whether its next step may copy or apply so much that other shards should not wait for it.
+    #[inline]
+    pub(crate) fn has_large_entries(&self) -> bool {
+        self.unapplied_bytes >= LARGE_BYTES as u64
     }
 
     /// Ends the lead, before the replica is dropped.
@@ -248,12 +336,12 @@ impl Replica {
     pub(crate) fn is_readable(&self) -> bool {
         !self.has_split()
             && self.missing.is_none()
-            && (self.raft.applied().0.index >= self.whole_at || self.leading.is_some())
+            && (self.raft.applied().0.index >= self.whole_at || self.leader.is_some())
     }
 
     /// Whether it leads, and has an entry that is not applied.
     pub(crate) fn has_pending_proposal(&self) -> bool {
-        self.leading.is_some() && self.raft.applied().0 != self.raft.log().last()
+        self.leader.is_some() && self.raft.applied().0 != self.raft.log().last()
     }
 
     pub(crate) fn report(&self) -> Report {
@@ -311,13 +399,13 @@ impl Replica {
                     || !ctx.bucket.cell(Position::of(&name), &name).is_ok_and(|record| {
                         record.is_none_or(|record| Cell::decode(&record).is_ok_and(|cell| !cell.has_value()))
                     });
-                if let Some(leading) = &mut self.leading {
-                    leading.wake(ctx, &name, has_value);
+                if let Some(leader) = &mut self.leader {
+                    leader.wake(ctx, &name, has_value);
                 }
             }
             Event::Transactions(notice) => {
-                if let Some(leading) = &mut self.leading {
-                    leading.ledger.hear(notice);
+                if let Some(leader) = &mut self.leader {
+                    leader.ledger.hear(notice);
                 }
             }
             Event::Tick => {
@@ -400,19 +488,26 @@ impl Replica {
         Applied { id, totals, kept_from: self.kept_from }
     }
 
-    /// Stores the effects of the machine in one batch, and keeps its messages for later.
-    fn persist(&mut self, ctx: &ReplicaContext<'_>) -> Result<(), Error> {
+    /// Turns the effects of the machine into writes and messages. Returns the last index that may be applied before those writes.
+    ///
+    /// An entry must be in the WAL before its changes reach the memtable, which a flush may store at any time.
+    #[inline]
+    fn take_effects(&mut self, ctx: &ReplicaContext<'_>) -> u64 {
+        if self.effects.is_empty() && !self.is_state_changed {
+            return u64::MAX;
+        }
         let saved_bytes = |effect: &Effect| if let Effect::Save(entry) = effect { entry.size() } else { 0 };
         let bytes = self.effects.iter().map(saved_bytes).sum();
-        long_run::copy_entries(ctx, bytes, || self.take_effects(ctx).apply(ctx.disk()))
+        long_run::copy_entries(ctx, bytes, || self.encode_effects(ctx))
     }
 
-    /// Returns the writes for the effects of the machine. The caller must store them.
-    fn take_effects(&mut self, ctx: &ReplicaContext<'_>) -> Batch {
-        let (mut batch, mut has_restarted) = (self.store.batch(), false);
+    fn encode_effects(&mut self, ctx: &ReplicaContext<'_>) -> u64 {
+        let mut stored_until = u64::MAX;
+        let mut has_restarted = false;
+        let batch = &mut self.unstored;
         for effect in self.effects.drain(..) {
             match effect {
-                Effect::Send { to, envelope, entries } => self.outbox.push((to, envelope, entries)),
+                Effect::Send { to, envelope, entries } => self.unsent.push((to, envelope, entries)),
                 Effect::SaveVote => self.is_state_changed = true,
                 Effect::Save(entry) => {
                     self.raft.excuse_silence(apply::ticks_for(&entry));
@@ -420,12 +515,14 @@ impl Replica {
                         self.heard_time =
                             Some(time::HeardTime { time_ms: entry.totals.time_ms, at: ctx.local.now() });
                     }
+                    stored_until = stored_until.min(entry.id.index - 1);
                     batch.entry(&entry);
                     self.tail.push_back(entry);
                 }
                 Effect::Remove(indices) => {
                     self.tail.retain(|entry| !indices.contains(&entry.id.index));
                     batch.remove(indices);
+                    stored_until = 0;
                 }
                 Effect::ReportDivergence => {
                     ctx.shard.host.metrics.differences.inc();
@@ -452,20 +549,23 @@ impl Replica {
                 self.gap.after = before.totals.revision;
             }
             self.gap.until = before.totals.revision.max(self.raft.applied().1.revision);
-            batch.gap(self.gap);
+            self.unstored.gap(self.gap);
             // Earlier pages may belong to another history, with higher indices. All of them are fetched again.
             self.whole_at = 0;
             self.last_images = 0;
             self.lose(ctx, ctx.range());
             self.checkpointed = self.applied();
             self.set_census(ctx, Census::unknown(ctx.shard.id));
-            batch.applied(&self.checkpointed, &self.census);
+            self.unstored.applied(&self.checkpointed, &self.census);
+            stored_until = 0;
         }
         if std::mem::take(&mut self.is_state_changed) {
-            batch.state(&self.state());
+            let state = self.state();
+            self.unstored.state(&state);
+            // Applying an entry may write a newer state, which this one would replace.
+            stored_until = 0;
         }
-        self.update_recovery(ctx, &mut batch);
-        batch
+        stored_until
     }
 
     fn send(&mut self, ctx: &ReplicaContext<'_>) {
@@ -473,16 +573,16 @@ impl Replica {
             self.effects.is_empty() && !self.is_state_changed,
             "no message leaves before its effects are stored"
         );
-        for (to, mut envelope, indices) in std::mem::take(&mut self.outbox) {
+        let mut unsent = std::mem::take(&mut self.unsent);
+        for (to, mut envelope, indices) in unsent.drain(..) {
             let mut bytes = 0;
             if let (Message::Append { entries, .. }, Some(indices)) = (&mut envelope.message, indices) {
                 *entries = indices.map_while(|index| self.entry(ctx, index)).collect();
                 bytes = entries.iter().map(Entry::size).sum();
             }
-            long_run::copy_entries(ctx, bytes, || {
-                ctx.shard.host.send(to, ctx.shard.id, &Body::Raft(envelope))
-            });
+            long_run::copy_entries(ctx, bytes, || ctx.send(to, &Body::Raft(envelope)));
         }
+        self.unsent = unsent;
     }
 
     /// An entry of the log. If it is damaged, the log begins after it from now on.

@@ -3,9 +3,10 @@
 //! Lock order: `slot`, then `queues`, `report` or `watches`, then `holds`. Only `slot` is held while the disk works.
 
 pub(crate) mod lineage;
+mod slot;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use slipring_model::{Error, ErrorKind, Moment, Room, limits};
@@ -23,12 +24,13 @@ use crate::host::ShardHost;
 use crate::job::{Answers, Job, Task};
 use crate::load::Load;
 use crate::message::{Body, ShardId};
-use crate::queues::{Event, Leader, Queues};
-use crate::replica::{Replica, ReplicaContext, check_moment};
+use crate::queues::{Event, LeaderId, Proof, Queues};
+use crate::replica::{GRACE, Replica, ReplicaContext, check_moment};
 use crate::store::Store;
 use crate::watch_index::WatchIndex;
 use lineage::Lineage;
 pub(crate) use lineage::latest;
+pub(crate) use slot::Slot;
 
 /// A replica that is so many events behind drops messages. Raft sends them again.
 const EVENTS_MAX: usize = 1024;
@@ -46,8 +48,12 @@ pub(crate) struct Shard {
     pub(crate) report: Mutex<Report>,
     pub(crate) holds: Mutex<Holds>,
     pub(crate) load: Load,
-    pub(crate) wake_replica: Notify,
-    pub(crate) wake_forwarder: Notify,
+    handle: Weak<Self>,
+    /// The number of its driver.
+    driver: usize,
+    /// Whether it is in the ready list of its driver, and in that of the forwarder.
+    pub(crate) awaits_driver: AtomicBool,
+    pub(crate) awaits_forwarder: AtomicBool,
     pub(crate) wake_filler: Notify,
     /// The revision that the replica has applied.
     pub(crate) revision: watch::Sender<u64>,
@@ -62,16 +68,6 @@ pub(crate) struct Shard {
     pub(crate) is_uncounted: AtomicBool,
     /// Present while this node leads, and has found records of an earlier format.
     pub(crate) migration: Mutex<Option<MigrationProgress>>,
-}
-
-/// The replica, and the worth of its records. They keep that worth if a failed write closes the replica.
-#[derive(Default)]
-pub(crate) struct Slot {
-    pub(crate) replica: Option<Replica>,
-    /// Whether the records are the state after some entry.
-    pub(crate) is_readable: bool,
-    /// Whether they have every acknowledged write, because no other replica votes.
-    pub(crate) is_only_copy: bool,
 }
 
 /// The state of the replica, for readers that must not wait for the disk.
@@ -115,10 +111,12 @@ impl std::fmt::Display for MigrationProgress {
 }
 
 impl Shard {
-    pub(crate) fn new(host: Arc<ShardHost>, store: Store, parent: Option<&Self>) -> Self {
+    pub(crate) fn new(host: Arc<ShardHost>, store: Store, parent: Option<&Self>) -> Arc<Self> {
         // The first messages of an inherited lead may overtake the split on this node.
         let queues = Queues { events: parent.map(|_| Vec::new()), ..Queues::default() };
-        Self {
+        Arc::new_cyclic(|handle| Self {
+            handle: Weak::clone(handle),
+            driver: (store.id.bucket.0 as usize + usize::from(store.id.number)) % host.drivers.len(),
             id: store.id,
             store,
             lineage: Lineage::new(parent),
@@ -129,8 +127,8 @@ impl Shard {
             report: Mutex::default(),
             holds: Mutex::default(),
             load: Load::default(),
-            wake_replica: Notify::new(),
-            wake_forwarder: Notify::new(),
+            awaits_driver: AtomicBool::new(false),
+            awaits_forwarder: AtomicBool::new(false),
             wake_filler: Notify::new(),
             revision: watch::Sender::new(0),
             watches: Mutex::default(),
@@ -138,6 +136,23 @@ impl Shard {
             coordinated: Mutex::default(),
             is_unsettled: AtomicBool::new(false),
             lag_ms: AtomicU64::new(0),
+        })
+    }
+
+    /// Lets the replica take a step in the next tick.
+    #[inline]
+    pub(crate) fn wake_replica(&self) {
+        self.host.drivers.get(self.driver).expect("the host has this driver").add(self, &self.handle);
+    }
+
+    pub(crate) fn wake_forwarder(&self) {
+        self.host.forwarder.add(self, &self.handle);
+    }
+
+    /// Lets the timer go on speaking for a replica whose step has made progress, so that its disk does not hang yet.
+    pub(crate) fn extend_keepalive(&self) {
+        if let Some(keepalive) = &mut self.queues.lock().keepalive {
+            keepalive.until = keepalive.until.max(self.host.local.now().after(GRACE));
         }
     }
 
@@ -145,7 +160,7 @@ impl Shard {
         Answers::new(&self.host, self.id)
     }
 
-    pub(crate) fn leader(&self) -> Option<Leader> {
+    pub(crate) fn leader(&self) -> Option<LeaderId> {
         self.queues.lock().leader
     }
 
@@ -173,7 +188,7 @@ impl Shard {
     /// Takes a task of a client of this node. It has entered under the layout `epoch`.
     pub(crate) fn submit(&self, task: Task, deadline: Moment, epoch: u64) {
         let number = self.host.next_job.fetch_add(1, Ordering::Relaxed);
-        let job = Job { task, number, deadline, epoch, doubt: None, peer: None, wait: None };
+        let job = Job { task, number, deadline, epoch, doubt: None, peer: None, wait: None, is_long: false };
         let mut queues = self.queues.lock();
         if self.passes_jobs_on() {
             drop(queues);
@@ -194,10 +209,10 @@ impl Shard {
     /// Wakes the task that takes the waiting jobs.
     pub(crate) fn wake(&self, queues: &Queues) {
         let is_for_replica = queues.is_led_by(self.host.local.me) && !self.passes_jobs_on();
-        if is_for_replica { &self.wake_replica } else { &self.wake_forwarder }.notify_one();
+        if is_for_replica { self.wake_replica() } else { self.wake_forwarder() }
     }
 
-    pub(crate) fn follow(&self, leader: Leader, commit: u64) {
+    pub(crate) fn follow(&self, leader: LeaderId, commit: u64) {
         let (mut answers, mut queues) = (self.answers(), self.queues.lock());
         self.host.metrics.repeats.inc_by(queues.follow(leader, commit, &mut answers));
         self.wake(&queues);
@@ -208,7 +223,7 @@ impl Shard {
         let Some(events) = queues.events.as_mut().filter(|events| events.len() < EVENTS_MAX) else { return };
         events.push(event);
         drop(queues);
-        self.wake_replica.notify_one();
+        self.wake_replica();
     }
 
     /// Passes an event to the leader, or its message if that is another node. It may get lost.
@@ -260,6 +275,11 @@ impl Shard {
             }
             return;
         }
+        if queues.is_in_long_run(now) {
+            for job in queues.waiting_mut() {
+                job.postpone(local, now.after(local.timeouts.request));
+            }
+        }
         let (unrun, unsure) = queues.take_late(now);
         let error = queues.end.clone().unwrap_or_else(|| Error::unavailable(late(&queues)));
         self.wake(&queues);
@@ -277,9 +297,15 @@ impl Shard {
     pub(crate) fn end(&self, error: Error) {
         self.queues.lock().end = Some(error);
         self.end_late(Moment(u64::MAX));
-        [&self.wake_replica, &self.wake_forwarder, &self.wake_filler]
-            .into_iter()
-            .for_each(Notify::notify_one);
+        self.wake_replica();
+        self.wake_filler.notify_one();
+    }
+
+    /// Takes the first jobs that have run, and whose proof is due. The caller answers them without the lock of the queues.
+    #[inline]
+    pub(crate) fn take_ran(&self, is_due: impl Fn(&Proof) -> bool) -> Option<(Proof, Vec<Job>)> {
+        let ran = &mut self.queues.lock().ran;
+        Some(ran.remove(ran.iter().position(|(proof, _)| is_due(proof))?))
     }
 
     pub(crate) fn has_ended(&self) -> bool {

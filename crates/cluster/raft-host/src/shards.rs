@@ -23,6 +23,7 @@ use slipring_requests::{
 use slipring_service::keyspace::Waiter;
 use slipring_storage::{RecordSpace, Unreadable};
 use slipring_tasks::{Boxed, warn_limited};
+use slipring_wire::Packed;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
@@ -33,12 +34,13 @@ use crate::message::{Body, ShardId};
 use crate::metrics::Metrics;
 use crate::node_heartbeats::{self};
 use crate::queues::Event;
+use crate::ready::ReadyList;
 use crate::replica::{ReplicaContext, no_other_copy, overlap};
 use crate::shard::{BucketShards, Report, Shard};
 use crate::sizes::ShardSizes;
 use crate::store::Store;
 use crate::wake_ups::{WakeUp, WakeUps};
-use crate::{admin, fill, forward, receive, supervise, transactions, unsafe_recovery};
+use crate::{admin, driver, fill, forward, receive, supervise, transactions, unsafe_recovery};
 
 /// The interval of heartbeats. One timer serves all shards, so that their messages share frames.
 const TICK: Duration = Duration::from_millis(100);
@@ -75,6 +77,10 @@ impl Shards {
             generations: Generations::open(local.stores.meta.clone())?,
             log_entries,
             next_job: AtomicU64::new(local.peering.own.incarnation << 40),
+            drivers: (0..driver::count())
+                .map(|_| ReadyList::new(|shard: &Shard| &shard.awaits_driver))
+                .collect(),
+            forwarder: ReadyList::new(|shard: &Shard| &shard.awaits_forwarder),
             wake_ups: WakeUps::default(),
             sizes: ShardSizes::default(),
             is_stopping: AtomicBool::new(false),
@@ -97,11 +103,15 @@ impl Shards {
         for id in self.host.generations.shards().into_iter().filter(|id| view.layout.has_deleted(id.bucket)) {
             local.peering.tasks.run(
                 "removal of a shard",
-                supervise::run(Arc::new(Shard::new(Arc::clone(&self.host), Store { id, splits: 0 }, None))),
+                supervise::run(Shard::new(Arc::clone(&self.host), Store { id, splits: 0 }, None)),
             );
         }
         self.adopt(&view);
         requests.route_with(Arc::downgrade(self) as Weak<dyn ShardRouter>);
+        for number in 0..self.host.drivers.len() {
+            local.peering.tasks.run("driver of shards", driver::run(Arc::clone(&self.host), number));
+        }
+        local.peering.tasks.run("forwarding to leaders", forward::run(Arc::clone(&self.host)));
         local.peering.tasks.run("timer of shards", Arc::clone(self).run_timer());
     }
 
@@ -160,9 +170,8 @@ impl Shards {
         let start = |number: u8| {
             let store = Store { id: ShardId { bucket, number, of }, splits: (of / first).ilog2() };
             let parent = parents.get(usize::from(number / 2)).map(Arc::as_ref);
-            let shard = Arc::new(Shard::new(Arc::clone(&self.host), store, parent));
+            let shard = Shard::new(Arc::clone(&self.host), store, parent);
             tasks.run("shard", supervise::run(Arc::clone(&shard)));
-            tasks.run("forwarding to a shard", forward::run(Arc::clone(&shard)));
             tasks.run("filling of a shard", fill::run(Arc::clone(&shard)));
             shard
         };
@@ -184,11 +193,23 @@ impl Shards {
         self.buckets.load().values().flat_map(|all| all.iter()).chain(&ancestors).for_each(visit);
     }
 
+    /// Handles the messages of one tick of a member.
+    pub fn receive_all(&self, from: NodeId, messages: &Packed<1>) {
+        let Some(rows) = messages.rows() else { return self.note_invalid(from) };
+        for [message] in rows {
+            self.receive(from, 0, message);
+        }
+    }
+
+    fn note_invalid(&self, from: NodeId) {
+        self.host.metrics.invalid_messages.inc();
+        warn_limited!(peer = %from.short(), "a message about a shard cannot be read; upgrade the older node");
+    }
+
     /// Handles a message of a member.
     pub fn receive(&self, from: NodeId, id: u64, message: &[u8]) {
         let Ok(((shard, body), rest)) = postcard::take_from_bytes::<(ShardId, Body)>(message) else {
-            self.host.metrics.invalid_messages.inc();
-            return warn_limited!(peer = %from.short(), "a message about a shard cannot be read; upgrade the older node");
+            return self.note_invalid(from);
         };
         let epoch = postcard::from_bytes(rest).unwrap_or(0);
         let buckets = self.buckets.load();
@@ -318,7 +339,7 @@ impl Shards {
     fn wake_after(&self, shard: Arc<Shard>, epoch: u64) {
         self.host.local.peering.tasks.spawn("end of a shard", async move {
             shard.host.local.routing.at_least(epoch, Duration::from_secs(3_600)).await;
-            shard.wake_replica.notify_one();
+            shard.wake_replica();
         });
     }
 

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use slipring_model::{BucketId, Error, ErrorKind, Position};
-use slipring_raft::{Base, Entry, EntryId, Totals, Vote, Voters};
+use slipring_raft::{Base, Entry, EntryId, Notes, Totals, Vote, Voters};
 use slipring_replica::stored;
 use slipring_storage::{Engine, RecordKey, Write};
 
@@ -26,6 +26,8 @@ use crate::message::ShardId;
 const VERSION: u8 = 1;
 const INDEX_BITS: u32 = 55;
 const SPLITS_BITS: u32 = 3;
+/// A batch that is used again keeps the room for this many records.
+const RECORDS_KEPT: usize = 16;
 const STATE: &[u8] = b"state";
 const APPLIED: &[u8] = b"applied";
 const RECOVERY: &[u8] = b"recovery";
@@ -94,8 +96,8 @@ pub(crate) struct Gap {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Split {
     pub(crate) base: Base,
-    /// The end of its receipts, with the lag of the shard's clock.
-    pub(crate) lag: Bytes,
+    /// They have only the note of the shard's clock.
+    pub(crate) notes: Notes,
 }
 
 /// The place of one replica's log.
@@ -240,9 +242,17 @@ impl Batch {
     }
 
     pub(crate) fn writes(&self) -> Vec<Write<'_>> {
+        self.iter().collect()
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Write<'_>> {
         let all = self.records.iter();
         all.map(|(index, key, record)| Write { at: self.store.at(*index, key), record: record.as_deref() })
-            .collect()
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.records.clear();
+        self.records.shrink_to(RECORDS_KEPT);
     }
 
     pub(crate) fn apply(&self, engine: &dyn Engine) -> Result<(), Error> {

@@ -1,30 +1,26 @@
-//! The task of a shard on this node: it begins a replica when the layout asks for one, runs it, and removes it afterwards.
+//! The task of a shard on this node: it begins a replica when the layout asks for one, lends it to the driver, and removes it afterwards.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::OptionFuture;
 use slipring_model::bucket::EngineKind::Disk;
 use slipring_model::{Error, Room, planted};
 use slipring_raft::{Vote, Voters};
 use slipring_replica::{View, Waiter, is_damage};
 use slipring_storage::RecordSpace;
-use slipring_tasks::{block_in_place, let_others_run, lock, warn_limited};
+use slipring_tasks::{block_in_place, lock, warn_limited};
 use tokio::sync::oneshot;
 
 use crate::generations::{Note, Stage};
-use crate::load::Counted;
 use crate::message::ShardId;
 use crate::poll;
-use crate::queues::{Event, ROUND_SPACING};
-use crate::replica::{Inheritance, Replica, ReplicaContext, Stepped, SyncKind, salvage_entries};
+use crate::replica::{Inheritance, Replica, ReplicaContext, salvage_entries};
 use crate::shard::{Report, Shard, Slot};
 use crate::store::{Applied, Census, State};
+use crate::sync::not_synced;
 
 /// The rest after a failure.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
-/// The followers of a busy shard may learn of its last commit so much later, which saves a message to each for every entry.
-const NOTICE_PAUSE: Duration = Duration::from_millis(5);
 
 /// Supervises the shard until it has retired, or until its bucket is deleted and its records are gone.
 pub(crate) async fn run(shard: Arc<Shard>) {
@@ -136,7 +132,7 @@ async fn begin(shard: &Shard, view: &View, last: Option<Note>) -> Result<(), Err
         if is_founding { Census { totals: Some((0, 0)), unmigrated: None } } else { Census::unknown(id) };
     batch.applied(&Applied::default(), &census);
     batch.apply(local.stores.disk.as_ref())?;
-    sync(shard, SyncKind::Marked).await.map_err(|_| not_synced())?;
+    sync(shard).await?;
     shard.host.generations.set(id, Some(Note { generation, stage: Stage::Active }))
 }
 
@@ -149,7 +145,7 @@ async fn inherit(shard: &Shard, inheritance: &Inheritance) -> Result<(), Error> 
     }
     let disk = local.stores.disk.as_ref();
     inheritance.first_records(shard.store).apply(disk)?;
-    sync(shard, SyncKind::Marked).await.map_err(|_| not_synced())?;
+    sync(shard).await?;
     shard.host.generations.set(shard.id, Some(Note { generation, stage: Stage::Active }))?;
     live(shard, generation, Some(inheritance)).await
 }
@@ -203,22 +199,21 @@ async fn live(shard: &Shard, generation: u64, inheritance: Option<&Inheritance>)
     {
         return Err(Error::unavailable("the disk takes no writes"));
     }
-    match block_in_place(|| open(shard, generation, inheritance)) {
+    let mut run = match block_in_place(|| open(shard, generation, inheritance)) {
         Err(error) if is_damage(&error) => {
             tracing::error!(shard = %id, %error, "a replica has lost its log, and joins its group under a new id; check the disk");
             host.metrics.lost_logs.inc();
             return end();
         }
         opened => opened?,
-    }
-    let served = {
-        let mut serving = std::pin::pin!(serve(shard));
-        tokio::select! {
-            biased;
-            served = &mut serving => served,
-            () = poll::run(shard) => serving.await,
-        }
     };
+    shard.wake_replica();
+    let ended = tokio::select! {
+        biased;
+        ended = &mut run => ended,
+        () = poll::run(shard) => run.await,
+    };
+    let served = ended.expect("only this task empties the slot");
     shard.queues.lock().events = None;
     let replica = lock(&shard.slot).replica.take();
     replica.into_iter().for_each(|replica| replica.close(shard, &host.local.view()));
@@ -232,109 +227,23 @@ async fn live(shard: &Shard, generation: u64, inheritance: Option<&Inheritance>)
     host.generations.set(id, Some(Note { generation, stage: Stage::Retired }))
 }
 
-fn open(shard: &Shard, generation: u64, inheritance: Option<&Inheritance>) -> Result<(), Error> {
+fn open(
+    shard: &Shard,
+    generation: u64,
+    inheritance: Option<&Inheritance>,
+) -> Result<oneshot::Receiver<Result<(), Error>>, Error> {
     let (mut slot, view) = (shard.slot.lock(), shard.host.local.view());
     let ctx = ReplicaContext::of(shard, &view).ok_or_else(|| Error::unavailable("the bucket was deleted"))?;
-    slot.replica = Some(Replica::open(&ctx, generation, inheritance)?);
-    publish(shard, &mut slot);
-    Ok(())
+    let run = slot.begin_run(Replica::open(&ctx, generation, inheritance)?, view.epoch());
+    slot.publish(shard);
+    Ok(run)
 }
 
-async fn serve(shard: &Shard) -> Result<(), Error> {
-    let (mut syncing, mut is_synced) = (None, false);
-    let mut notice_pause = None;
-    let mut spacing = None;
-    while let Some(Stepped { sync: kind, has_more, are_notices_paused, awaits_spacing }) =
-        step(shard, is_synced)?
-    {
-        if awaits_spacing && spacing.is_none() {
-            spacing = Some(Box::pin(tokio::time::sleep(ROUND_SPACING)));
-        }
-        if are_notices_paused && notice_pause.is_none() {
-            notice_pause = Some(Box::pin(tokio::time::sleep(NOTICE_PAUSE)));
-        }
-        if let Some(kind) = kind {
-            syncing = Some(sync(shard, kind));
-        }
-        if has_more {
-            shard.wake_replica.notify_one();
-            tokio::task::yield_now().await;
-        }
-        is_synced = tokio::select! {
-            biased;
-            Some(synced) = OptionFuture::from(syncing.as_mut()) => synced.map(|()| true).map_err(|_| not_synced())?,
-            Some(()) = OptionFuture::from(notice_pause.as_mut()) => {
-                notice_pause = None;
-                shard.post(Event::NoticePauseEnded);
-                false
-            }
-            Some(()) = OptionFuture::from(spacing.as_mut()) => {
-                spacing = None;
-                false
-            }
-            () = shard.wake_replica.notified() => false,
-        };
-        if is_synced {
-            syncing = None;
-        } else {
-            // The connections that are ready now add their jobs to the same proposal.
-            let_others_run().await;
-        }
-    }
-    Ok(())
-}
-
-/// Returns `None` if the replica must end.
-fn step(shard: &Shard, is_synced: bool) -> Result<Option<Stepped>, Error> {
-    let (mut slot, view) = (lock(&shard.slot), shard.host.local.view());
-    let (Some(replica), Some(ctx)) = (&mut slot.replica, ReplicaContext::of(shard, &view)) else {
-        return Ok(None);
-    };
-    let Some(holders) = shard.id.holders(&view.layout) else { return Ok(None) };
-    // A move ends only after the group has its target as voters. Voters that are newer than the layout show a later move.
-    let is_left = holders.next.is_none() && holders.of(ctx.local.me).is_none();
-    if is_left && replica.raft.log().voters().epoch <= view.epoch() || shard.id.is_outlived(&view) {
-        return Ok(None);
-    }
-    let began = view.layout.shard_bytes(shard.id.bucket).map(|_| ctx.local.now());
-    let stepped = replica.step(&ctx, is_synced);
-    began.inspect(|began| {
-        shard.load.add(Counted::BusyMicros, ctx.local.now().since(*began).as_micros() as usize)
-    });
-    replica.end_long_run(&ctx);
-    let stepped = stepped?;
-    publish(shard, &mut slot);
-    Ok(Some(stepped))
-}
-
-fn publish(shard: &Shard, slot: &mut Slot) {
-    let Some(replica) = &slot.replica else { return };
-    let (raft, (applied, totals)) = (&replica.raft, replica.raft.applied());
-    slot.is_readable = replica.is_readable();
-    // An entry that is not applied was not acknowledged, unless it is from before the start.
-    let is_current = slot.is_only_copy || applied == raft.log().last();
-    slot.is_only_copy = slot.is_readable && is_current && raft.is_only_voter();
-    *shard.report.lock() = replica.report();
-    if let Some(inheritance) = replica.inheritance.as_ref().filter(|_| !shard.lineage.has_split()) {
-        shard.lineage.own.send_modify(|own| own.inheritance = Some(Arc::clone(inheritance)));
-        shard.watches.lock().wake_all();
-    }
-    shard
-        .revision
-        .send_if_modified(|revision| std::mem::replace(revision, totals.revision) != totals.revision);
-}
-
-fn sync(shard: &Shard, kind: SyncKind) -> oneshot::Receiver<()> {
+/// Forces the first records of a log to disk. They must never pass for a torn write.
+async fn sync(shard: &Shard) -> Result<(), Error> {
     let (done, synced) = oneshot::channel();
-    shard.host.local.stores.syncer.wait(match kind {
-        SyncKind::Plain => Waiter::Client(done),
-        SyncKind::Marked => Waiter::Marked(done),
-    });
-    synced
-}
-
-fn not_synced() -> Error {
-    Error::unavailable("the log could not be forced to disk")
+    shard.host.local.stores.syncer.wait(Waiter::Marked(done));
+    synced.await.map_err(|_| not_synced())
 }
 
 /// Removes the log and the records of an ended replica. Returns `false` if the layout wants a new one first.

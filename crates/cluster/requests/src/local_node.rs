@@ -154,8 +154,10 @@ impl LocalNode {
         Self::context_at(self.peering.time.agreed_ms(), policy)
     }
 
+    /// As [`Self::context`], at a given time.
+    #[must_use]
     #[inline]
-    pub(crate) fn context_at(now_ms: u64, policy: &BucketPolicy) -> Context {
+    pub fn context_at(now_ms: u64, policy: &BucketPolicy) -> Context {
         Context {
             now_ms,
             random: 0,

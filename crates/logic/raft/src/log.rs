@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::notes::Notes;
 use crate::voters::Voters;
 
 /// The bytes that count for an entry besides its changes.
@@ -54,8 +55,8 @@ pub enum Body {
     Changes {
         /// The changed records.
         changes: Bytes,
-        /// The responses to forwarded requests, in case they are repeated.
-        receipts: Bytes,
+        /// All that changes no record.
+        notes: Notes,
     },
 }
 
@@ -90,8 +91,8 @@ impl Entry {
     /// About its bytes on disk and between nodes.
     #[must_use]
     pub fn size(&self) -> u64 {
-        let Body::Changes { changes, receipts } = &self.body else { return ENTRY_BYTES };
-        ENTRY_BYTES + (changes.len() + receipts.len()) as u64
+        let Body::Changes { changes, notes } = &self.body else { return ENTRY_BYTES };
+        ENTRY_BYTES + (changes.len() + notes.receipts.bytes()) as u64
     }
 }
 

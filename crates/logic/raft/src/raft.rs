@@ -25,6 +25,7 @@ use slipring_model::{Moment, NodeId, planted};
 
 use crate::log::{Base, Body, Entry, EntryId, Log, Totals};
 use crate::message::{Envelope, Health, Message};
+use crate::notes::Notes;
 use crate::voters::{Absent, Member, Voters};
 use doubt::Doubt;
 pub use doubt::PolledLog;
@@ -255,10 +256,10 @@ impl Raft {
     pub fn propose(
         &mut self,
         totals: Totals,
-        (changes, receipts): (Bytes, Bytes),
+        (changes, notes): (Bytes, Notes),
         effects: &mut Vec<Effect>,
     ) -> EntryId {
-        self.append_own(totals, Body::Changes { changes, receipts }, effects)
+        self.append_own(totals, Body::Changes { changes, notes }, effects)
     }
 
     /// Notes, before the first input, that the entries up to an index were committed before the start.

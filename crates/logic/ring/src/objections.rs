@@ -49,11 +49,12 @@ pub fn objection_of_copies(layout: &Layout, changes: &[Change], doubted: &[NodeI
     let at_risk = |doubted: &[NodeId]| partitions_at_risk(layout, changes, |node| doubted.contains(&node));
     let anyway = at_risk(&[]);
     // The last node of the shortest such list is one that matters.
-    let count = (1..=doubted.len()).find(|count| at_risk(&doubted[..*count]) > anyway)?;
+    let mut lists = (1..=doubted.len()).map(|count| doubted.split_at(count).0);
+    let node = lists.find(|list| at_risk(list) > anyway)?.last()?;
     Some(format!(
         "node {} does not answer or runs from a copy of its directory, so acknowledged writes may be only on the nodes that would be \
          given up: start all nodes that you can, and try again",
-        doubted[count - 1].short()
+        node.short()
     ))
 }
 

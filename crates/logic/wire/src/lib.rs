@@ -35,8 +35,8 @@ pub use purge::{CompareClusters, Confirm, Stock, Stocks, Survey};
 pub use question::{Question, Unanswered, WhichMembers};
 pub use reply::{Cleared, Differences, Keys, Members, Page, Places, Reply, Slices};
 pub use request::{
-    Clear, Compare, Count, Digest, Digests, Execute, Fetch, First, Invalidate, MergeCleared, Pull, Request,
-    Retired, Scan, StartProof, Store, StoreRooms, Sums, ToApplication,
+    Clear, Compare, Count, Digest, Digests, Execute, Fetch, First, Invalidate, MergeCleared, Pull, Relay,
+    Request, Retired, Scan, StartProof, Store, StoreRooms, Sums, ToApplication,
 };
 pub use sorted::{
     BatchRequest, BulkRequest, CopyRequest, MemberRequest, NewcomerRequest, RangeRequest, Sorted,

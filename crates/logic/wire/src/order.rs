@@ -19,6 +19,7 @@ enum Subject {
     /// A request may have several replies.
     Replies(u64),
     Channels,
+    Detours,
     Members,
 }
 
@@ -69,6 +70,12 @@ impl Message {
     }
 }
 
+fn of_shards<'m>(messages: impl Iterator<Item = &'m [u8]>) -> Order {
+    let subject =
+        |message| postcard::from_bytes(message).map(|(bucket, number)| Subject::Shard(bucket, number));
+    messages.map(subject).collect::<Result<_, _>>().map_or(Order::Barrier, Order::Within)
+}
+
 fn order_of(message: &Message) -> Order {
     let request = match message {
         Message::Reply { id, .. } => return Order::Within(vec![Subject::Replies(*id)]),
@@ -93,10 +100,12 @@ fn order_of(message: &Message) -> Order {
             let slots = partition.start(claim.bits).slot().0..=partition.end(claim.bits).slot().0;
             Order::Within(slots.map(|slot| Subject::Slot(claim.bucket, Slot(slot))).collect())
         }
-        Request::Shard(bytes) => match postcard::from_bytes(bytes) {
-            Ok((bucket, number)) => Order::Within(vec![Subject::Shard(bucket, number)]),
-            Err(_) => Order::Barrier,
+        Request::Shard(message) => of_shards([&message[..]].into_iter()),
+        Request::Shards(messages) => match messages.rows() {
+            Some(rows) => of_shards(rows.into_iter().flatten()),
+            None => Order::Barrier,
         },
+        Request::Relay(_) | Request::Relayed(_) => Order::Within(vec![Subject::Detours]),
         Request::Publish(_)
         | Request::Subscribed(_)
         | Request::SkipEvents(_)

@@ -5,11 +5,11 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use slipring_model::{BucketId, Moment, Position, Room, Signature, StorageId};
+use slipring_model::{BucketId, Moment, NodeId, Position, Room, Signature, StorageId};
 use slipring_service::{SavedRecord, Scope, Search};
 
 use crate::backup::{Load, Save};
-use crate::batch::{DigestMany, ExecuteMany, StoreMany};
+use crate::batch::{DigestMany, ExecuteMany, Packed, StoreMany};
 use crate::claim::Claim;
 use crate::handoff::{CountHeld, HandOff};
 use crate::inspect::{Inspect, ListConflicts, Restore};
@@ -127,6 +127,21 @@ pub enum Request {
     CountHeld(CountHeld),
     /// A datagram of gossip, from a node without UDP. It has no reply.
     Gossip(Bytes),
+    /// Several messages about shards, each with the bytes of a `Shard`. None has an answer.
+    Shards(Packed<1>),
+    /// Pass these messages on to the peer. It has no reply.
+    Relay(Relay),
+    /// These messages come from the peer. It has no reply.
+    Relayed(Relay),
+}
+
+/// Messages between two members without a link, on their way through a third one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Relay {
+    /// The member at the other end.
+    pub peer: NodeId,
+    /// An encoded [`Frame`](crate::Frame).
+    pub frame: Bytes,
 }
 
 /// A question to an application, opaque here.
@@ -180,7 +195,10 @@ impl Request {
             | Self::Shard(bytes)
             | Self::Join(bytes)
             | Self::Introduce(bytes)
-            | Self::Gossip(bytes) => bytes.len(),
+            | Self::Gossip(bytes)
+            | Self::Relay(Relay { frame: bytes, .. })
+            | Self::Relayed(Relay { frame: bytes, .. }) => bytes.len(),
+            Self::Shards(messages) => messages.weight(),
             Self::Digests(Digests { entries, .. }) | Self::Pull(Pull { entries, .. }) => {
                 entries.iter().map(|(key, _)| key.len() + 12).sum()
             }

@@ -3,15 +3,15 @@
 use bytes::Bytes;
 
 use crate::backup::{Load, Save};
-use crate::batch::{DigestMany, ExecuteMany, StoreMany};
+use crate::batch::{DigestMany, ExecuteMany, Packed, StoreMany};
 use crate::claim::Claim;
 use crate::handoff::{CountHeld, HandOff};
 use crate::inspect::{Inspect, ListConflicts, Restore};
 use crate::publish::{Publish, SkipEvents, Subscribed, SubscriberCounts};
 use crate::purge::{CompareClusters, Confirm, Survey};
 use crate::request::{
-    Clear, Compare, Count, Digest, Digests, Execute, Fetch, First, Invalidate, MergeCleared, Pull, Request,
-    Scan, StartProof, Store, StoreRooms, Sums, ToApplication,
+    Clear, Compare, Count, Digest, Digests, Execute, Fetch, First, Invalidate, MergeCleared, Pull, Relay,
+    Request, Scan, StartProof, Store, StoreRooms, Sums, ToApplication,
 };
 use crate::usage::{MeasureKeys, SampleKeys};
 
@@ -34,6 +34,12 @@ pub enum Sorted {
     Bulk(BulkRequest),
     /// See [`Request::Shard`].
     Shard(Bytes),
+    /// See [`Request::Shards`].
+    Shards(Packed<1>),
+    /// See [`Request::Relay`].
+    Relay(Relay),
+    /// See [`Request::Relayed`].
+    Relayed(Relay),
     /// To the node as a member.
     Member(MemberRequest),
     /// Proves itself: any node may send it.
@@ -204,6 +210,9 @@ impl Request {
             Self::Invalidate(keys) => Sorted::Bulk(BulkRequest::Invalidate(keys)),
             Self::Layout(message) => Sorted::Member(MemberRequest::Layout(message)),
             Self::Shard(message) => Sorted::Shard(message),
+            Self::Shards(messages) => Sorted::Shards(messages),
+            Self::Relay(relay) => Sorted::Relay(relay),
+            Self::Relayed(relay) => Sorted::Relayed(relay),
             Self::Status => Sorted::Member(MemberRequest::Status),
             Self::Goodbye => Sorted::Member(MemberRequest::Goodbye),
             Self::Moves => Sorted::Member(MemberRequest::Moves),

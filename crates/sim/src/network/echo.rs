@@ -22,8 +22,11 @@ pub(super) fn echo(frame: &Bytes) -> Option<Bytes> {
 
 fn may_be_repeated(message: &Message) -> bool {
     let Message::Request { request, .. } = message else { return true };
-    if let Request::Shard(bytes) = request {
-        return bytes.get(SHARD_ID_BYTES) != Some(&REQUESTS_FOR_LEADER);
+    let has_no_jobs = |message: &[u8]| message.get(SHARD_ID_BYTES) != Some(&REQUESTS_FOR_LEADER);
+    match request {
+        Request::Shard(message) => return has_no_jobs(message),
+        Request::Shards(messages) => return messages.rows().into_iter().flatten().flatten().all(has_no_jobs),
+        _ => {}
     }
     !matches!(
         request,
@@ -33,6 +36,8 @@ fn may_be_repeated(message: &Message) -> bool {
             | Request::Restore(_)
             | Request::Join(_)
             | Request::Goodbye
+            | Request::Relay(_)
+            | Request::Relayed(_)
             | Request::Publish(_)
             | Request::SkipEvents(_)
             | Request::SubscriberCounts(_)

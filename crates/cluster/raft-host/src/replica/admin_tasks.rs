@@ -4,8 +4,9 @@ use slipring_model::Error;
 use slipring_replica::Proposal;
 use slipring_requests::Progress;
 
+use super::run_job::JobRunner;
 use super::watched_keys::{self, ExpiredFields};
-use super::{Replica, ReplicaContext, conversion};
+use super::{ReplicaContext, conversion};
 use crate::message::{AdminOutcome, AdminTask, is_flushing};
 
 pub(super) fn is_restoring(ctx: &ReplicaContext<'_>) -> bool {
@@ -23,7 +24,7 @@ pub(super) fn check_not_restoring(ctx: &ReplicaContext<'_>) -> Result<(), Error>
     Ok(())
 }
 
-impl Replica {
+impl JobRunner<'_> {
     pub(super) fn run_admin_task(
         &self,
         ctx: &ReplicaContext<'_>,
@@ -69,7 +70,7 @@ impl Replica {
                 }
             },
             AdminTask::FlushProgress if proposal.is_flushing(&ctx.range())? => {
-                (0, self.leading.as_ref().and_then(|leading| leading.upkeep.flush_position()).or(Some(start)))
+                (0, self.flush_position.or(Some(start)))
             }
             AdminTask::FlushProgress => (0, None),
             AdminTask::Overwrite { attempt, ref keys } => {

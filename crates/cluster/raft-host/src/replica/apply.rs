@@ -61,14 +61,19 @@ pub(super) fn has_before_images(entry: &Entry) -> bool {
 }
 
 impl Replica {
-    /// Returns whether more entries wait.
+    /// Applies committed entries up to `stored_until`. Returns whether more entries wait.
     pub(super) fn apply(
         &mut self,
         ctx: &ReplicaContext<'_>,
+        stored_until: u64,
         answers: &mut Answers<'_>,
     ) -> Result<bool, Error> {
         let (began, is_paused) =
             (self.raft.applied().0.index, self.paused_ticks > 0 && self.raft.leader() != Some(ctx.local.me));
+        if stored_until == 0 {
+            // The log or the state on disk is behind the machine, so nothing else may be written before this step's append.
+            return Ok(true);
+        }
         if self.room_for_log(ctx) == Room::Scarce {
             self.shorten_log(ctx)?;
         }
@@ -79,7 +84,10 @@ impl Replica {
                 self.uncounted.take().inspect(|range| ctx.bucket.recount_within(range));
             }
             let has_more = applied < self.raft.commit() && !is_paused;
-            if !has_more || self.raft.log().bytes_between(began, applied) >= STEP_BYTES {
+            if !has_more
+                || applied >= stored_until
+                || self.raft.log().bytes_between(began, applied) >= STEP_BYTES
+            {
                 return Ok(has_more);
             }
             let entry = self.entry(ctx, applied + 1).expect("entries stay in memory until they are applied");
@@ -120,10 +128,10 @@ impl Replica {
             batch.detached(names);
         }
         let ticks = ticks_for(entry);
-        let mut apply = || match &mut self.leading {
+        let mut apply = || match &mut self.leader {
             // Its author still has the results of the splices.
-            Some(leading) if leading.in_flight.begins_with(entry.id) => {
-                leading.in_flight.apply_first(ctx.bucket, &batch.writes()).map(Some)
+            Some(leader) if leader.in_flight.begins_with(entry.id) => {
+                leader.in_flight.apply_first(ctx.bucket, &batch.writes()).map(Some)
             }
             _ => {
                 let fetching = Fetching { missing: self.missing.clone(), is_ahead: index <= self.whole_at };
@@ -135,8 +143,8 @@ impl Replica {
         self.set_census(ctx, census);
         let is_author = sequel.is_some();
         // A job of this entry may have written an expired key again, and its events must come later.
-        if let Some((leading, sequel)) = self.leading.as_mut().zip(sequel) {
-            leading.follow_commit(ctx, sequel);
+        if let Some((leader, sequel)) = self.leader.as_mut().zip(sequel) {
+            leader.follow_commit(ctx, sequel);
         }
         if let Some(names) = detached {
             self.detached = names;
@@ -214,7 +222,7 @@ impl Replica {
         if lacks_room {
             holds.release_silent(ctx.local.now());
         }
-        let slowest = slowest.min(holds.compactable(log, ctx.shard.id.of, ctx.local.now()));
+        let slowest = slowest.min(holds.compactable(log, ctx.shard.id.of, ctx.tick.now));
         drop(holds);
         let may_go = |index: &u64| {
             let kept = log.bytes_between(*index, applied);
@@ -227,11 +235,9 @@ impl Replica {
 
     /// Answers the jobs that waited for the entry at this index.
     fn answer_entry(&self, ctx: &ReplicaContext<'_>, applied: EntryId, answers: &mut Answers<'_>) {
-        let mut queues = ctx.shard.queues.lock();
-        queues.note_commit(applied.term, applied.index);
-        let due = queues.take_ran(|proof| matches!(proof, Proof::Entry(id) if id.index == applied.index));
-        drop(queues);
-        for (proof, jobs) in due {
+        ctx.shard.queues.lock().note_commit(applied.term, applied.index);
+        let is_due = |proof: &Proof| matches!(proof, Proof::Entry(id) if id.index == applied.index);
+        while let Some((proof, jobs)) = ctx.shard.take_ran(is_due) {
             if proof == Proof::Entry(applied) {
                 jobs.into_iter().for_each(|job| answers.give(job, Ok(())));
             } else {

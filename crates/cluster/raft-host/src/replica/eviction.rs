@@ -17,13 +17,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use slipring_model::bucket::SizeLimit;
 use slipring_model::{EventClass, Moment, record_name};
-use slipring_raft::Totals;
 use slipring_replica::{Proposal, Proposed};
 use slipring_ring::SplitStage;
 use slipring_service::KeyEvent;
 use slipring_tasks::warn_limited;
 
-use super::leading::Leading;
+use super::chores::Chores;
 use super::ledger::Ledger;
 use super::recount::Recount;
 use super::{Replica, ReplicaContext};
@@ -50,51 +49,61 @@ pub(super) struct Limiter {
     flushed_until: u64,
 }
 
-impl Replica {
-    /// Prepares a proposal for the limit, after its upkeep and before its requests. `totals` are those that it builds on.
+impl Chores {
+    /// Lets a proposal note the keys that its requests use, if eviction goes by that.
+    #[inline]
+    pub(super) fn track_uses(
+        &mut self,
+        ctx: &ReplicaContext<'_>,
+        proposal: &mut Proposal<'_>,
+    ) -> Option<SizeLimit> {
+        let limit = self.follow_limit(ctx)?;
+        let evictor = &self.limiter.as_ref()?.evictor;
+        if evictor.needs_uses() {
+            proposal.track_uses();
+        }
+        Some(limit)
+    }
+
+    /// Prepares a proposal of writes for the limit, after its upkeep and before its requests. It builds on a shard of `bytes`.
     pub(super) fn enforce_limit(
         &mut self,
         ctx: &ReplicaContext<'_>,
         proposal: &mut Proposal<'_>,
-        totals: Totals,
         ledger: &Ledger,
-        is_of_reads: bool,
+        bytes: u64,
+        applied_revision: u64,
     ) {
-        let Some(leading) = &mut self.leading else { return };
-        let Some(limit) = leading.follow_limit(ctx) else { return };
-        let bytes = leading.bytes_under_limit(totals.bytes, ledger);
-        let Some(Limiter { evictor, .. }) = &mut leading.limiter else { return };
-        if evictor.needs_uses() {
-            proposal.track_uses();
-        }
-        if is_of_reads {
-            return;
-        }
+        let Some(limit) = self.track_uses(ctx, proposal) else { return };
+        let bytes = self.bytes_under_limit(bytes, ledger);
+        let Some(Limiter { evictor, .. }) = &mut self.limiter else { return };
         // A conversion that is about to switch would not copy the deletions any more, and its barrier must not wait.
         if ctx.bucket.capture.check_unsealed().is_err() {
-            return leading.upkeep.hold_for_eviction(false);
+            return self.upkeep.hold_for_eviction(false);
         }
         // Eviction waits for this search, so it must not take a tick for each piece.
-        if leading.upkeep.hurry_search() {
-            ctx.shard.wake_replica.notify_one();
+        if self.upkeep.hurry_search() {
+            ctx.shard.wake_replica();
         }
         let fill = Fill {
             bytes,
-            applied_revision: self.raft.applied().1.revision,
+            applied_revision,
             max_bytes: limit.max_bytes.map_or(u64::MAX, NonZeroU64::get),
             share: ctx.shard.host.sizes.share(&ctx.view.layout, ctx.shard.id, limit),
         };
-        if let Err(error) = evictor.run(proposal, &mut leading.upkeep, fill) {
+        if let Err(error) = evictor.run(proposal, &mut self.upkeep, fill) {
             warn_limited!(bucket = %ctx.bucket.name, %error, "keys could not be evicted");
         }
     }
+}
 
+impl Replica {
     /// Tells the other shards under the same limit the size of this one. Call it at each tick.
     pub(super) fn report_size(&mut self, ctx: &ReplicaContext<'_>) {
         let host = &ctx.shard.host;
         let bytes = self.raft.applied().1.bytes;
         let is_pending = self.has_pending_proposal();
-        let Some(leading) = &mut self.leading else {
+        let Some(leader) = &mut self.leader else {
             // An outdated size would make the shards that this node leads evict too much.
             let is_current =
                 self.raft.leader().is_some() && self.raft.applied().0.index >= ctx.shard.heard().index;
@@ -105,12 +114,13 @@ impl Replica {
             }
             return;
         };
-        leading.follow_limit(ctx);
+        leader.chores.follow_limit(ctx);
         // An entry in flight may have ended a count or a transaction, and the applied size does not show that yet.
-        let bytes = leading.bytes_under_limit(bytes.min(self.raft.log().totals().bytes), &leading.ledger);
-        let Some(limiter) = &mut leading.limiter else { return };
+        let bytes =
+            leader.chores.bytes_under_limit(bytes.min(self.raft.log().totals().bytes), &leader.ledger);
+        let Some(limiter) = &mut leader.chores.limiter else { return };
         limiter.backlog_ticks =
-            if leading.upkeep.may_have_backlog() { limiter.backlog_ticks.saturating_add(1) } else { 0 };
+            if leader.chores.upkeep.may_have_backlog() { limiter.backlog_ticks.saturating_add(1) } else { 0 };
         limiter.has_news = is_pending || limiter.backlog_ticks > 0;
         let bytes = match limiter.backlog_ticks {
             0 => bytes,
@@ -127,12 +137,12 @@ impl Replica {
         }
         limiter.reported = Some((size, now));
         for node in ctx.view.layout.nodes().keys().filter(|node| **node != ctx.local.me) {
-            host.send(*node, ctx.shard.id, &Body::Size(size));
+            ctx.send(*node, &Body::Size(size));
         }
     }
 }
 
-impl Leading {
+impl Chores {
     /// Begins, changes or ends the limiter, as the layout says. Returns the limit.
     fn follow_limit(&mut self, ctx: &ReplicaContext<'_>) -> Option<SizeLimit> {
         let limit = limit_of(&ctx.view.layout, ctx.shard.id.bucket);
@@ -150,14 +160,14 @@ impl Leading {
         limit
     }
 
-    /// The part of the shard's bytes that counts against the limit. A proposal takes the ledger out of the leader.
+    /// The part of the shard's bytes that counts against the limit.
     fn bytes_under_limit(&self, bytes: u64, ledger: &Ledger) -> u64 {
         // After a split, `bytes` is an estimate, and the other half may have nearly all of them.
         self.recount.as_ref().map_or(bytes, Recount::bytes).saturating_sub(ledger.exempt_bytes())
     }
 
     /// Takes the uses of a shard that has split.
-    pub(super) fn bequeath_uses(&mut self) -> Option<Arc<Uses>> {
+    pub(super) fn hand_off_uses(&mut self) -> Option<Arc<Uses>> {
         Some(self.limiter.take()?.evictor.uses.bequeath())
     }
 
@@ -169,18 +179,20 @@ impl Leading {
         }
     }
 
-    /// Notes the uses and the changes of a finished proposal, whether or not it becomes an entry.
-    pub(super) fn note_for_limit(&mut self, proposed: &Proposed, now_ms: u64) {
-        let Some(limiter) = &mut self.limiter else { return };
+    /// Notes the uses and the changes of a finished proposal, whether or not it becomes an entry. Returns whether the next
+    /// proposal must wait until all entries are applied.
+    pub(super) fn note_for_limit(&mut self, proposed: &Proposed, now_ms: u64) -> bool {
+        let Some(limiter) = &mut self.limiter else { return false };
         limiter.evictor.note(proposed, &mut self.upkeep, now_ms);
         limiter.has_news |= !proposed.changes.is_empty();
         let has_flushed = proposed.flushed_until > limiter.flushed_until;
         limiter.flushed_until = limiter.flushed_until.max(proposed.flushed_until);
         // Upkeep must meet new garbage before the next decision, and finds it only among the stored records.
-        if has_flushed || !proposed.cleared.is_empty() || !proposed.detached.is_empty() {
-            self.in_flight.needs_drain = true;
+        let has_garbage = has_flushed || !proposed.cleared.is_empty() || !proposed.detached.is_empty();
+        if has_garbage {
             self.upkeep.tick();
         }
+        has_garbage
     }
 
     /// Whether the leader needs a tick to report its size.

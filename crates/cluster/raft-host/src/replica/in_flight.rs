@@ -9,15 +9,18 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use slipring_model::{Moment, Position, Room};
-use slipring_raft::EntryId;
+use slipring_model::{Moment, Position, Room, planted};
+use slipring_raft::{EntryId, Raft};
 use slipring_replica::locks::Locks;
-use slipring_replica::{Refusal, ShardState, SplicedRecords, Uncommitted};
-use slipring_service::KeyEvent;
+use slipring_replica::{Proposal, Refusal, ShardState, SplicedRecords, Uncommitted};
+use slipring_ring::SplitStage;
 use slipring_service::keyspace::PageCache;
+use slipring_service::{Context, KeyEvent};
 use slipring_storage::Write;
 
-use super::{Replica, ReplicaContext};
+use super::apply::image_bytes_max;
+use super::leader::{Leader, OwnLog};
+use super::{ReplicaContext, lock_waits};
 use crate::queues::ROUND_SPACING;
 
 /// No proposal begins while so many entries are in flight, or so many bytes.
@@ -75,6 +78,68 @@ impl InFlight {
         self.entries.iter().any(|entry| entry.sequel.has_upkeep)
     }
 
+    /// A proposal for reads, on the applied state.
+    #[inline]
+    pub(super) fn begin_reads<'b>(
+        &'b mut self,
+        ctx: &ReplicaContext<'b>,
+        log: &OwnLog<'_>,
+        context: Context,
+    ) -> Proposal<'b> {
+        let mut proposal = self.begin(ctx, log.raft.applied().1.revision, context);
+        // The cache is ahead of the applied state while entries are in flight.
+        if self.entries.is_empty() {
+            proposal = proposal.with_pages(&mut self.pages, log.page_cache_bytes);
+        }
+        if self.has_locks {
+            proposal = proposal.with_locks(&mut self.locks);
+        }
+        proposal
+    }
+
+    /// A proposal for changes, on top of the entries in flight.
+    #[inline]
+    pub(super) fn begin_writes<'b>(
+        &'b mut self,
+        ctx: &ReplicaContext<'b>,
+        own: &OwnLog<'_>,
+        context: Context,
+    ) -> Proposal<'b> {
+        let log = own.raft.log();
+        // Planted bug: a new leader runs requests on a state that lacks earlier entries.
+        assert!(
+            self.is_empty() == (own.raft.applied().0 == log.last()) || planted("RunBeforeApplied"),
+            "a proposal begins on the state after the last entry"
+        );
+        let mut proposal = self.begin(ctx, log.totals().revision, context);
+        proposal = proposal.with_pages(&mut self.pages, own.page_cache_bytes);
+        if self.has_locks {
+            lock_waits::reserve(ctx, &mut self.locks);
+            proposal = proposal.with_locks(&mut self.locks);
+        }
+        let log_start = log.at(log.base().index).map_or(0, |(_, totals)| totals.revision);
+        proposal = proposal.after(&mut self.changes).writing(ctx.room_of_others());
+        proposal = proposal.splicing(log_start, image_bytes_max(ctx) as usize);
+        if !ctx.view.layout.is_being_filled(ctx.bucket.id) {
+            proposal.allow_detaching();
+        }
+        proposal.follow_flush(self.flushed_until);
+        if ctx.view.layout.records_edits(ctx.bucket.id) {
+            proposal.record_edits();
+        }
+        proposal
+    }
+
+    #[inline]
+    fn begin<'b>(&mut self, ctx: &ReplicaContext<'b>, revision: u64, context: Context) -> Proposal<'b> {
+        let mut proposal = Proposal::new(ctx.bucket, revision, context).within(ctx.range());
+        if matches!(ctx.view.layout.split_stage(ctx.bucket.id), Some(SplitStage::Preparing { .. })) {
+            proposal.prepare_for_shards(2 * ctx.shard.id.of);
+        }
+        self.has_locks |= ctx.shard.id.of > 1 || proposal.has_neighbours();
+        proposal
+    }
+
     pub(super) fn push(
         &mut self,
         id: EntryId,
@@ -103,21 +168,23 @@ impl InFlight {
     }
 }
 
-impl Replica {
+impl Leader {
     /// The moment from which the next proposal of writes may begin. `None` if it must wait for a commit.
-    pub(super) fn next_proposal(&self, ctx: &ReplicaContext<'_>, now: Moment) -> Option<Moment> {
-        let leading = self.leading.as_ref().filter(|_| self.raft.accepts_changes())?;
-        let in_flight = &leading.in_flight;
+    pub(super) fn next_proposal(&self, ctx: &ReplicaContext<'_>, raft: &Raft) -> Option<Moment> {
+        if !raft.accepts_changes() {
+            return None;
+        }
+        let (in_flight, now) = (&self.in_flight, ctx.tick.now);
         let Some((first, last)) = in_flight.entries.front().zip(in_flight.entries.back()) else {
             return Some(Moment(0));
         };
         let must_wait = in_flight.needs_drain
             // The only voter syncs one batch at a time, so smaller entries would be committed no earlier.
-            || self.raft.is_only_voter() && !in_flight.was_full
+            || raft.is_only_voter() && !in_flight.was_full
             || in_flight.entries.len() >= ENTRIES_MAX
-            || self.raft.log().bytes_between(first.id.index - 1, last.id.index) >= BYTES_MAX
+            || raft.log().bytes_between(first.id.index - 1, last.id.index) >= BYTES_MAX
             || now.since(first.began) >= AGE_MAX
-            || leading.upkeep.holds_writes()
+            || self.chores.upkeep.holds_writes()
             // The room for a change is judged by the stored records.
             || ctx.disk().room(BYTES_MAX) != Room::Ample
             || ctx.room_of_others() != Room::Ample;

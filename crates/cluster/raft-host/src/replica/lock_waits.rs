@@ -3,34 +3,31 @@
 use std::sync::atomic::Ordering;
 
 use slipring_model::Moment;
+use slipring_raft::Raft;
 use slipring_replica::Proposal;
 use slipring_replica::locks::{Age, Contender, Locks, Mode, Target};
 
-use super::{Replica, ReplicaContext};
+use super::ReplicaContext;
+use super::leader::Leader;
 use crate::job::{Job, LockWait, Task};
 use crate::step::Action;
 
-impl Replica {
-    /// Follows the applied entries and the released locks. Returns whether parked jobs can run now.
-    pub(super) fn follow_locks(&mut self, ctx: &ReplicaContext<'_>) -> bool {
-        let Some(leading) =
-            self.leading.as_mut().filter(|leading| leading.in_flight.has_locks || ctx.shard.id.of > 1)
-        else {
-            return false;
-        };
-        let locks = &mut leading.in_flight.locks;
-        locks.note_applied(self.raft.applied().1.revision);
-        let is_unsettled =
-            locks.is_unapplied(Target::Shard) || leading.ledger.has_prepared_by(Moment(u64::MAX));
+impl Leader {
+    /// Follows the applied entries and the released locks.
+    #[inline]
+    pub(super) fn follow_locks(&mut self, ctx: &ReplicaContext<'_>, raft: &Raft) {
+        if !self.in_flight.has_locks && ctx.shard.id.of == 1 {
+            return;
+        }
+        let locks = &mut self.in_flight.locks;
+        locks.note_applied(raft.applied().1.revision);
+        let is_unsettled = locks.is_unapplied(Target::Shard) || self.ledger.has_prepared_by(Moment(u64::MAX));
         ctx.shard.is_unsettled.store(is_unsettled, Ordering::Release);
         if !locks.take_released() {
-            return false;
+            return;
         }
         ctx.shard.host.metrics.wounds.inc_by(locks.take_wounded());
-        let mut queues = ctx.shard.queues.lock();
-        let has_parked = !queues.parked.is_empty();
-        queues.unpark();
-        has_parked
+        ctx.shard.queues.lock().unpark();
     }
 }
 

@@ -1,13 +1,13 @@
 //! Requests that may run for long, such as scripts.
 //!
-//! Such a request first runs like any other. If it needs more than a moment, it begins again on a thread without other tasks, and the
-//! timer of the shard sends the heartbeats. The first attempt has had no effect, because changes join the proposal only at the end.
+//! Such a request first runs like any other. If it needs more than a moment, its shard leaves the driver. The request begins again
+//! on a thread without other tasks, and the timer sends the heartbeats. The first attempt has had no effect, because changes join the proposal only at the end.
 //! A request that names many keys has no first attempt.
 //!
-//! A long run does not count against the jobs that have begun, and the timer tells their senders to keep waiting. All other jobs stay
-//! in the queue, and are rejected at their deadlines.
+//! A long run does not count against the time of any job of its shard, and the timer tells their senders to keep waiting. Only a
+//! job whose client has asked for a short timeout ends meanwhile.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -16,11 +16,11 @@ use slipring_replica::Proposal;
 use slipring_requests::{LocalNode, Progress};
 use slipring_tasks::{LARGE_BYTES, block_in_place, is_crowded, warn_limited};
 
-use super::propose::JobBatch;
+use super::run_job::JobBatch;
 use super::{Replica, ReplicaContext};
 use crate::job::Job;
 use crate::message::Body;
-use crate::queues::{Keepalive, Leader, LongRun};
+use crate::queues::{Keepalive, LeaderId, LongRun};
 use crate::shard::Shard;
 
 /// The time of the first attempt.
@@ -54,11 +54,11 @@ pub(crate) fn check_moment(local: &LocalNode, began: Moment) -> Result<(), Error
 impl Replica {
     /// Lets the timer speak for this replica, in case the step takes long.
     pub(super) fn renew_keepalive(&mut self, ctx: &ReplicaContext<'_>, has_ticked: bool) {
-        let leader = self.raft.leader().map(|node| Leader { node, term: self.raft.vote().term });
+        let leader = self.raft.leader().map(|node| LeaderId { node, term: self.raft.vote().term });
         if std::mem::replace(&mut self.keepalive_leader, leader) == leader && !has_ticked {
             return;
         }
-        let until = ctx.local.now().after(GRACE);
+        let until = ctx.tick.now.after(GRACE);
         ctx.shard.queues.lock().keepalive = self.raft.keepalive().map(|(receivers, envelope)| Keepalive {
             body: Body::Raft(envelope),
             receivers,
@@ -87,27 +87,36 @@ impl Replica {
         for job in queues.ran.iter_mut().flat_map(|(_, jobs)| jobs) {
             job.postpone(local, job.deadline.after(extension));
         }
+        for job in queues.waiting_mut() {
+            job.postpone(local, now.after(local.timeouts.request + took.min(COMMIT_TIME_MAX)));
+        }
     }
 }
 
-/// Calls `run` once or twice, with the check of its time.
+/// Calls `run` once or twice, with the check of its time. Returns `None` if the shard must leave its driver first.
 pub(super) fn run_long<'b>(
     ctx: &ReplicaContext<'_>,
-    batch: &mut JobBatch,
+    batch: &mut JobBatch<'_>,
     proposal: &mut Proposal<'b>,
+    is_known_long: bool,
     mut run: impl FnMut(&mut Proposal<'b>, &dyn Fn() -> Result<(), Error>) -> Result<Progress, Error>,
-) -> Result<Progress, Error> {
+) -> Option<Result<Progress, Error>> {
     let local = ctx.local;
-    let began = local.now();
-    let is_long = Cell::new(false);
-    let first = run(proposal, &|| check_moment(local, began).inspect_err(|_| is_long.set(true)));
-    // A batch keeps the commands before the one that was late.
-    if !is_long.get() || first.is_ok() {
-        return first;
+    if !is_known_long {
+        // Most requests never ask for the time.
+        let began = OnceCell::new();
+        let is_long = Cell::new(false);
+        let check_time =
+            || check_moment(local, *began.get_or_init(|| local.now())).inspect_err(|_| is_long.set(true));
+        let first = run(proposal, &check_time);
+        // A batch keeps the commands before the one that was late.
+        if !is_long.get() || first.is_ok() {
+            return Some(first);
+        }
     }
     // The replies to the entries in flight must not wait for a long run.
     if !proposal.is_drained() {
-        return Ok(Progress::Later);
+        return Some(Ok(Progress::Later));
     }
     // The first attempt may have ended at a pause of the process.
     let began = local.now();
@@ -125,21 +134,31 @@ pub(super) fn run_long<'b>(
 }
 
 /// Calls `run` on a thread without other tasks, while the timer sends the heartbeats. It does so until the step ends,
-/// because the entry of such a request also needs long to be stored.
-pub(super) fn run_apart<R>(ctx: &ReplicaContext<'_>, batch: &mut JobBatch, run: impl FnOnce() -> R) -> R {
+/// because the entry of such a request also needs long to be stored. Returns `None` if the shard must leave its driver first.
+pub(super) fn run_apart<R>(
+    ctx: &ReplicaContext<'_>,
+    batch: &mut JobBatch<'_>,
+    run: impl FnOnce() -> R,
+) -> Option<R> {
+    if !ctx.tick.may_run_long {
+        return None;
+    }
+    if let Some(outbox) = ctx.tick.outbox {
+        outbox.borrow_mut().send(&ctx.shard.host);
+    }
     let local = ctx.local;
     let now = local.now();
-    batch.long_run.get_or_insert(Start { at: now, stalls: local.peering.stalls.count() });
+    batch.sorted.long_run.get_or_insert(Start { at: now, stalls: local.peering.stalls.count() });
     let until = now.after(local.timeouts.script + GRACE);
-    let peer_jobs = batch.done.iter().filter_map(Job::of_peer).chain(batch.running).collect();
+    let peer_jobs = batch.sorted.done.iter().filter_map(Job::of_peer).chain(batch.running).collect();
     let mut queues = ctx.shard.queues.lock();
-    queues.put_back(batch.waiting.drain(..));
+    queues.put_back(batch.sorted.waiting.drain(..));
     queues.long_run = Some(LongRun { peer_jobs, until });
     if let Some(keepalive) = &mut queues.keepalive {
         keepalive.until = until;
     }
     drop(queues);
-    block_in_place(run)
+    Some(block_in_place(run))
 }
 
 /// Stores or sends entries of so many bytes. For large ones, the timer must run meanwhile and send the heartbeats.
@@ -148,10 +167,7 @@ pub(super) fn copy_entries<R>(ctx: &ReplicaContext<'_>, bytes: u64, copy: impl F
     if bytes < LARGE_BYTES as u64 || is_crowded() {
         return copy();
     }
-    // The step has made progress, so the disk does not hang yet.
-    if let Some(keepalive) = &mut ctx.shard.queues.lock().keepalive {
-        keepalive.until = keepalive.until.max(ctx.local.now().after(GRACE));
-    }
+    ctx.shard.extend_keepalive();
     block_in_place(copy)
 }
 

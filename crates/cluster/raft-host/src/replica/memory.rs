@@ -38,15 +38,14 @@ impl Replica {
         let applied = self.raft.applied().0.index;
         let before_tail = self.tail.front().map_or(applied, |entry| entry.id.index.saturating_sub(1));
         let index_bytes = (log.last().index - log.base().index) * INDEX_ENTRY_BYTES;
-        let in_flight = self.leading.as_ref().map(|leading| &leading.in_flight);
+        let in_flight = self.leader.as_ref().map(|leader| &leader.in_flight);
         let page_bytes = in_flight.map_or(0, |in_flight| in_flight.pages.bytes());
         self.memory
             .history
             .set((index_bytes + log.bytes_between(before_tail, applied)) as usize + page_bytes);
         let spliced_bytes = in_flight.map_or(0, |in_flight| in_flight.changes.bytes());
-        self.memory
-            .unapplied
-            .set(spliced_bytes + COPIES_OF_ENTRY * log.bytes_between(applied, log.last().index) as usize);
+        self.unapplied_bytes = log.bytes_between(applied, log.last().index);
+        self.memory.unapplied.set(spliced_bytes + COPIES_OF_ENTRY * self.unapplied_bytes as usize);
     }
 }
 

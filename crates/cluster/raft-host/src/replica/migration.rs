@@ -3,7 +3,9 @@
 //! Each replica notes the range that it has yet to examine, and works it off when it leads. It reads only the keys of what another
 //! leader has migrated.
 
-use slipring_model::Room;
+use std::ops::RangeInclusive;
+
+use slipring_model::{Position, Room};
 use slipring_replica::Proposal;
 use slipring_tasks::warn_limited;
 
@@ -29,45 +31,49 @@ impl Replica {
             warn_limited!(bucket = %ctx.bucket.name, %error, "the format of the data directory could not be raised");
         }
     }
+}
 
-    /// Adds the next step to a proposal without changes. Returns whether another one can follow at once.
-    pub(super) fn migrate(&mut self, ctx: &ReplicaContext<'_>, proposal: &mut Proposal<'_>) -> bool {
-        let layout = &ctx.view.layout;
-        let Some(range) = self.census.unmigrated.clone() else { return false };
-        // A restore repeats its headers, and a conversion would copy a key again after each step.
-        if layout.is_being_filled(ctx.bucket.id) || layout.conversions().of_source(ctx.bucket.id).is_some() {
-            return false;
-        }
-        let step = match proposal.migrate(range.clone()) {
-            Ok(step) => step,
-            Err(error) => {
-                warn_limited!(bucket = %ctx.bucket.name, %error, "the migration of a shard cannot go on");
-                return false;
-            }
-        };
-        ctx.shard.host.metrics.migrated_bytes.inc_by(step.moved_bytes as u64);
-        self.census.unmigrated = step.next.map(|next| next..=*range.end());
-        let mut shown = ctx.shard.migration.lock();
-        let Some(next) = step.next else {
-            if shown.take().is_some() {
-                tracing::info!(bucket = %ctx.bucket.name, shard = ctx.shard.id.number, "a shard has the present format");
-            }
-            return false;
-        };
-        if step.moved_bytes > 0 || step.lacks_room || shown.is_some() {
-            let shard = ctx.range();
-            *shown = Some(MigrationProgress {
-                percent: (next.0 - shard.start().0) / ((shard.end().0 - shard.start().0) / 100),
-                moved_bytes: shown.map_or(0, |shown| shown.moved_bytes) + step.moved_bytes as u64,
-                lacks_room: step.lacks_room,
-            });
-        }
-        if !step.lacks_room {
-            // A step without changes has no entry, whose commit would bring the next one.
-            ctx.shard.wake_replica.notify_one();
-        }
-        !step.lacks_room
+/// Adds the next step to a proposal without changes. Returns whether another one can follow at once.
+pub(super) fn migrate(
+    ctx: &ReplicaContext<'_>,
+    unmigrated: &mut Option<RangeInclusive<Position>>,
+    proposal: &mut Proposal<'_>,
+) -> bool {
+    let layout = &ctx.view.layout;
+    let Some(range) = unmigrated.clone() else { return false };
+    // A restore repeats its headers, and a conversion would copy a key again after each step.
+    if layout.is_being_filled(ctx.bucket.id) || layout.conversions().of_source(ctx.bucket.id).is_some() {
+        return false;
     }
+    let step = match proposal.migrate(range.clone()) {
+        Ok(step) => step,
+        Err(error) => {
+            warn_limited!(bucket = %ctx.bucket.name, %error, "the migration of a shard cannot go on");
+            return false;
+        }
+    };
+    ctx.shard.host.metrics.migrated_bytes.inc_by(step.moved_bytes as u64);
+    *unmigrated = step.next.map(|next| next..=*range.end());
+    let mut shown = ctx.shard.migration.lock();
+    let Some(next) = step.next else {
+        if shown.take().is_some() {
+            tracing::info!(bucket = %ctx.bucket.name, shard = ctx.shard.id.number, "a shard has the present format");
+        }
+        return false;
+    };
+    if step.moved_bytes > 0 || step.lacks_room || shown.is_some() {
+        let shard = ctx.range();
+        *shown = Some(MigrationProgress {
+            percent: (next.0 - shard.start().0) / ((shard.end().0 - shard.start().0) / 100),
+            moved_bytes: shown.map_or(0, |shown| shown.moved_bytes) + step.moved_bytes as u64,
+            lacks_room: step.lacks_room,
+        });
+    }
+    if !step.lacks_room {
+        // A step without changes has no entry, whose commit would bring the next one.
+        ctx.shard.wake_replica();
+    }
+    !step.lacks_room
 }
 
 #[cfg(test)]

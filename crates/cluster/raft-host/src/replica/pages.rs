@@ -47,7 +47,7 @@ impl Replica {
         page: Option<Page>,
     ) -> bool {
         self.paused_ticks = 0;
-        ctx.shard.wake_replica.notify_one();
+        ctx.shard.wake_replica();
         let is_late = page.as_ref().is_some_and(|page| page.applied < self.raft.applied().0.index);
         let ticks = if is_late { 2 * self.page_ticks } else { self.page_ticks - 1 };
         self.page_ticks = ticks.clamp(PAUSE_TICKS, PAUSE_TICKS_MAX);
@@ -139,7 +139,7 @@ impl Replica {
         self.raft.commit_alone();
         self.paused_ticks = 0;
         let applied = (|| {
-            while self.apply(ctx, &mut ctx.shard.answers())? {}
+            while self.apply(ctx, u64::MAX, &mut ctx.shard.answers())? {}
             if self.raft.applied().0 != self.raft.log().last() {
                 return Err(Error::unavailable("the partitions were just split"));
             }
@@ -161,7 +161,9 @@ impl Replica {
         }
         super::ledger::report_unsettled(ctx, self.raft.applied().1.time_ms);
         self.raft.take_over_alone(beyond, revision, &mut self.effects);
-        let mut batch = self.take_effects(ctx);
+        self.take_effects(ctx);
+        self.update_recovery(ctx);
+        let mut batch = std::mem::replace(&mut self.unstored, self.store.batch());
         // In the same batch: after a crash, the only voter could never fetch the records that a new log lacks.
         self.missing = None;
         self.whole_at = 0;

@@ -12,9 +12,10 @@ use slipring_ring::SplitStage;
 use slipring_service::keyspace::Wait;
 use slipring_service::ledger::{Line, ShardWrites, TransactionId};
 
+use super::ReplicaContext;
 use super::admin_tasks::check_not_restoring;
 use super::ledger::{Ledger, Stage, targets_of};
-use super::{Replica, ReplicaContext};
+use super::run_job::JobRunner;
 use crate::load::Counted;
 use crate::step::{Action, Reading, Step, StepAnswer};
 
@@ -28,7 +29,7 @@ pub(super) enum Stepped {
     Later,
 }
 
-impl Replica {
+impl JobRunner<'_> {
     /// `time_ms` is the time of the proposal's entry.
     pub(super) fn run_step(
         &self,
@@ -38,6 +39,7 @@ impl Replica {
         ledger: &mut Ledger,
         time_ms: u64,
     ) -> Result<Stepped, Error> {
+        assert!(proposal.takes_changes(), "a step runs in the order of the writes");
         let id = step.id;
         if step.action.is_undecided() {
             ctx.bucket.capture.check_unsealed()?;

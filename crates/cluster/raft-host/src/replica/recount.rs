@@ -8,8 +8,9 @@ use slipring_model::{Error, Position};
 use slipring_replica::{Proposal, Proposed};
 use slipring_tasks::warn_limited;
 
+use super::ReplicaContext;
+use super::chores::Chores;
 use super::ledger::Ledger;
-use super::{Replica, ReplicaContext};
 
 pub(super) struct Recount {
     next: Position,
@@ -54,22 +55,21 @@ impl Recount {
     }
 }
 
-impl Replica {
+impl Chores {
     /// Takes the next step on a proposal of writes without changes. Returns the size before that proposal, once it is known.
     pub(super) fn recount(
         &mut self,
         ctx: &ReplicaContext<'_>,
         proposal: &mut Proposal<'_>,
         ledger: &mut Ledger,
+        is_drained: bool,
     ) -> Option<u64> {
-        let is_drained = !self.has_pending_proposal();
-        let leading = self.leading.as_mut()?;
-        let recount = leading.recount.as_mut()?;
+        let recount = self.recount.as_mut()?;
         if is_drained && std::mem::take(&mut recount.is_due) {
             match recount.count(*ctx.range().end(), proposal, ledger) {
                 Ok(None) => {}
                 Ok(Some(bytes)) => {
-                    leading.recount = None;
+                    self.recount = None;
                     ctx.shard.is_uncounted.store(false, Ordering::Relaxed);
                     return Some(bytes);
                 }

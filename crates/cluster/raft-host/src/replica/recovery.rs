@@ -9,7 +9,7 @@ use slipring_replica::{Fetching, ShardState, is_damage, stored};
 use slipring_storage::Engine;
 
 use super::{Replica, ReplicaContext};
-use crate::store::{Applied, Batch, Gap, Recovery, Store};
+use crate::store::{Applied, Gap, Recovery, Store};
 
 /// A doubt that has ended since the replica opened.
 #[derive(Clone, Copy)]
@@ -52,11 +52,11 @@ impl Replica {
         Ok(if is_of_this_log { commit.index } else { 0 })
     }
 
-    /// Adds the [`Recovery`] record to a batch with the latest entries, if it is due.
-    pub(super) fn update_recovery(&mut self, ctx: &ReplicaContext<'_>, batch: &mut Batch) {
+    /// Adds the [`Recovery`] record to the writes of the step, if it is due.
+    pub(super) fn update_recovery(&mut self, ctx: &ReplicaContext<'_>) {
         let Recovery { mut commit, mut settled_tails } = self.recovery;
         // Under load, the next entry brings a batch within the same step.
-        let is_due = !batch.is_empty() || commit.index < self.raft.applied().0.index;
+        let is_due = !self.unstored.is_empty() || commit.index < self.raft.applied().0.index;
         if is_due && !self.raft.is_only_voter() {
             commit = self.raft.log().at(self.raft.commit()).expect("the log has its commit index").0;
         }
@@ -67,7 +67,7 @@ impl Replica {
         let recovery = Recovery { commit, settled_tails };
         if recovery != self.recovery {
             self.recovery = recovery;
-            batch.recovery(&recovery);
+            self.unstored.recovery(&recovery);
         }
     }
 

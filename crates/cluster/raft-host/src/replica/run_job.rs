@@ -2,20 +2,24 @@
 //!
 //! Invariant: a deferred request has had no effect, and no later request of its pipeline has run.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
-use slipring_model::{Error, Moment, planted};
+use slipring_model::{Error, Moment, Position, planted};
+use slipring_raft::{NewReceipts, Raft};
 use slipring_replica::locks::{Contender, Mode, Obstacle, Target};
 use slipring_replica::{Proposal, is_damage, too_late};
 use slipring_requests::{EncodedOutcomes, Pipeline, Progress, ShardRequest};
+use smallvec::SmallVec;
 
 use super::admin_tasks::{check_not_restoring, is_restoring};
-use super::long_run::{run_apart, run_long};
+use super::ledger::Ledger;
+use super::long_run::{self, run_apart, run_long};
 use super::participant::Stepped;
-use super::propose::{JobBatch, REQUESTS_MAX};
 use super::receipts::{self, Earlier};
-use super::{Replica, ReplicaContext, lock_waits};
-use crate::job::{Answers, Job, Task, unknown};
+use super::watched_keys::RecentDeletions;
+use super::{ReplicaContext, lock_waits};
+use crate::job::{Answers, Job, PeerJob, Task, unknown};
 use crate::load::Counted;
 use crate::message::{AdminTask, encode};
 use crate::step::Action;
@@ -23,29 +27,124 @@ use crate::step::Action;
 /// A proposal with scripts, collections or large requests also ends after this time.
 const TIME_SLICE: Duration = Duration::from_millis(10);
 
+/// A proposal takes no further job after this many requests.
+pub(super) const REQUESTS_MAX: usize = 1024;
+/// The most bytes that one proposal changes, and that it reads. Its last request may exceed them.
+pub(super) const CHANGED_BYTES_MAX: usize = 1024 * 1024;
+const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// The keys that are prefetched together.
+const PREFETCH_KEYS: usize = 32;
+
+/// What the jobs of a proposal may read of their leader.
+pub(super) struct JobRunner<'r> {
+    pub(super) raft: &'r Raft,
+    pub(super) deletions: &'r RecentDeletions,
+    /// The position that the removal of flushed keys has reached.
+    pub(super) flush_position: Option<Position>,
+    pub(super) earlier: &'r Earlier,
+}
+
+/// The jobs that run on one proposal, sorted by their results.
+pub(super) struct JobBatch<'l> {
+    pub(super) sorted: SortedJobs,
+    pub(super) ledger: &'l mut Ledger,
+    pub(super) began: Moment,
+    /// The time of its entry.
+    time_ms: u64,
+    is_out_of_time: bool,
+    /// Whether the next request is known to need more than a moment.
+    is_first_long: bool,
+    requests: usize,
+    /// The job that runs now, if a peer has sent it.
+    pub(super) running: Option<PeerJob>,
+}
+
+#[derive(Default)]
+pub(super) struct SortedJobs {
+    /// They have not begun.
+    pub(super) waiting: VecDeque<Job>,
+    pub(super) done: Vec<Job>,
+    /// They need the next proposal of writes.
+    pub(super) later: Vec<Job>,
+    /// They need another leader, or a later layout.
+    pub(super) parked: Vec<Job>,
+    pub(super) receipts: NewReceipts,
+    pub(super) long_run: Option<long_run::Start>,
+    /// Whether the first waiting job may run only outside of the driver.
+    pub(super) needs_own_task: bool,
+}
+
+impl<'l> JobBatch<'l> {
+    #[inline]
+    pub(super) fn new(jobs: VecDeque<Job>, ledger: &'l mut Ledger, began: Moment, time_ms: u64) -> Self {
+        let sorted =
+            SortedJobs { done: Vec::with_capacity(jobs.len()), waiting: jobs, ..SortedJobs::default() };
+        Self {
+            sorted,
+            ledger,
+            began,
+            time_ms,
+            is_out_of_time: false,
+            is_first_long: false,
+            requests: 0,
+            running: None,
+        }
+    }
+
+    #[inline]
+    fn has_room(&self, proposal: &Proposal<'_>) -> bool {
+        let (changed, read) = proposal.sizes();
+        !self.is_out_of_time
+            && changed + self.sorted.receipts.bytes() < CHANGED_BYTES_MAX
+            && read < READ_BYTES_MAX
+    }
+}
+
 /// Why a request has no outcome yet. It has had no effect.
 enum Deferral {
+    OwnTask,
     NextProposal,
     NextTick,
     /// The release of a lock on one of these, or the end of a prepared transaction.
     Release(Vec<Target>),
 }
 
-impl Replica {
+impl JobRunner<'_> {
+    /// Runs the waiting jobs in order, as far as the proposal has room.
+    pub(super) fn run_all(
+        &self,
+        ctx: &ReplicaContext<'_>,
+        proposal: &mut Proposal<'_>,
+        batch: &mut JobBatch<'_>,
+        answers: &mut Answers<'_>,
+    ) {
+        prefetch(ctx, &mut batch.sorted.waiting);
+        while batch.requests < REQUESTS_MAX
+            && !batch.sorted.needs_own_task
+            && batch.has_room(proposal)
+            && let Some(job) = batch.sorted.waiting.pop_front()
+        {
+            if let Some(job) = self.admit(ctx, job, batch.began, answers) {
+                self.run(ctx, job, proposal, batch, answers);
+            }
+        }
+        proposal.set_contender(Contender::default());
+    }
+
     /// Returns the job if it must run. Otherwise answers it.
-    pub(super) fn admit(
+    #[inline]
+    fn admit(
         &self,
         ctx: &ReplicaContext<'_>,
         mut job: Job,
-        earlier: &Earlier,
+        now: Moment,
         answers: &mut Answers<'_>,
     ) -> Option<Job> {
         if job.peer.as_ref().is_some_and(|peer| peer.term != self.raft.vote().term) {
             return answers.send_back(job);
         }
-        let now = ctx.local.now();
         job.excuse_pause(ctx.local, now);
-        match earlier.of(ctx, &job) {
+        match self.earlier.of(ctx, &job) {
             Ok(None) if now < job.deadline => match job.check_labels(ctx.view, ctx.bucket.id) {
                 Ok(()) => return Some(job),
                 Err(error) => answers.give(job, Err(error)),
@@ -60,15 +159,16 @@ impl Replica {
         None
     }
 
-    pub(super) fn run(
+    fn run(
         &self,
         ctx: &ReplicaContext<'_>,
         mut job: Job,
         proposal: &mut Proposal<'_>,
-        batch: &mut JobBatch,
+        batch: &mut JobBatch<'_>,
         answers: &mut Answers<'_>,
     ) {
         batch.running = job.of_peer();
+        batch.is_first_long = job.is_long;
         let contender = lock_waits::contender(&job);
         proposal.set_contender(contender);
         let ran = match &mut job.task {
@@ -93,7 +193,11 @@ impl Replica {
                 let ran = self.run_pipeline(ctx, pipeline, contender, outcomes.as_mut(), proposal, batch);
                 if let Some((peer, outcomes)) = job.peer.as_mut().zip(outcomes) {
                     if outcomes.needs_receipt() {
-                        receipts::add(&mut batch.receipts, (peer.origin, job.number), outcomes.receipt());
+                        receipts::add(
+                            &mut batch.sorted.receipts,
+                            (peer.origin, job.number),
+                            outcomes.receipt(),
+                        );
                     }
                     peer.response = Some(outcomes.finish());
                 }
@@ -108,13 +212,13 @@ impl Replica {
                 Err(Deferral::Release(Vec::new()))
             }
             Task::Admin { task: AdminTask::Revision, .. }
-                if batch.is_of_reads
+                if !proposal.takes_changes()
                     && proposal.locks().is_some_and(|locks| locks.is_unapplied(Target::Shard)) =>
             {
                 Err(Deferral::NextProposal)
             }
             Task::Step { step, answer, .. } => {
-                let stepped = self.run_step(ctx, step, proposal, &mut batch.ledger, batch.time_ms);
+                let stepped = self.run_step(ctx, step, proposal, batch.ledger, batch.time_ms);
                 let is_provisional = matches!(stepped, Ok(Stepped::Provisional(_)));
                 let progress = stepped.map(|stepped| match stepped {
                     Stepped::Later => Progress::Later,
@@ -132,7 +236,7 @@ impl Replica {
                     if !is_provisional
                         && matches!(step.action, Action::Prepare { .. } | Action::Commit { .. })
                     {
-                        receipts::add(&mut batch.receipts, (peer.origin, job.number), Some(&response));
+                        receipts::add(&mut batch.sorted.receipts, (peer.origin, job.number), Some(&response));
                     }
                     peer.response = Some(Ok(response));
                 }
@@ -149,7 +253,7 @@ impl Replica {
                 if let Some(peer) = job.peer.as_mut().filter(|_| matches!(ran, Ok(Ok(())))) {
                     let response = encode(outcome);
                     if proposal.revision() > before {
-                        receipts::add(&mut batch.receipts, (peer.origin, job.number), Some(&response));
+                        receipts::add(&mut batch.sorted.receipts, (peer.origin, job.number), Some(&response));
                     }
                     peer.response = Some(Ok(response));
                 }
@@ -157,13 +261,18 @@ impl Replica {
             }
         };
         match ran {
-            Ok(Ok(())) => batch.done.push(job),
+            Ok(Ok(())) => batch.sorted.done.push(job),
             Ok(Err(error)) => answers.give(job, Err(error)),
-            Err(Deferral::NextProposal) => batch.later.push(job),
-            Err(Deferral::NextTick) => batch.parked.push(job),
+            Err(Deferral::OwnTask) => {
+                job.is_long = true;
+                batch.sorted.needs_own_task = true;
+                batch.sorted.waiting.push_front(job);
+            }
+            Err(Deferral::NextProposal) => batch.sorted.later.push(job),
+            Err(Deferral::NextTick) => batch.sorted.parked.push(job),
             Err(Deferral::Release(targets)) => {
                 lock_waits::note_wait(ctx, &mut job, &targets, proposal);
-                batch.parked.push(job);
+                batch.sorted.parked.push(job);
             }
         }
     }
@@ -176,7 +285,7 @@ impl Replica {
         contender: Contender,
         mut outcomes: Option<&mut EncodedOutcomes>,
         proposal: &mut Proposal<'_>,
-        batch: &mut JobBatch,
+        batch: &mut JobBatch<'_>,
     ) -> Result<(), Deferral> {
         let (mut count, mut commands) = (0, 0);
         for request in pipeline.requests_mut().take(REQUESTS_MAX) {
@@ -192,7 +301,7 @@ impl Replica {
                 proposal.set_contender(Contender { mode, ..contender });
             }
             let result = self.run_request(ctx, request, proposal, batch);
-            match self.outcome_of(result, proposal) {
+            match result.map_or(Err(Deferral::OwnTask), |result| self.outcome_of(result, proposal)) {
                 Ok(outcome) => request.set_outcome(outcome),
                 Err(deferral) if count == 0 => return Err(deferral),
                 Err(_) => break,
@@ -223,29 +332,50 @@ impl Replica {
         Ok(())
     }
 
+    /// Returns `None` if the shard must leave its driver first.
     fn run_request(
         &self,
         ctx: &ReplicaContext<'_>,
         request: &mut ShardRequest,
         proposal: &mut Proposal<'_>,
-        batch: &mut JobBatch,
-    ) -> Result<Progress, Error> {
-        check_not_restoring(ctx)?;
-        if batch.is_of_reads && self.has_pending_proposal() && request.is_search()
-            || self.check_watched(ctx, request.watched(), proposal)? == Progress::Later
-        {
-            return Ok(Progress::Later);
+        batch: &mut JobBatch<'_>,
+    ) -> Option<Result<Progress, Error>> {
+        let is_known_long = std::mem::take(&mut batch.is_first_long);
+        match self.check_ready(ctx, request, proposal) {
+            Ok(Progress::Done) => {}
+            other => return Some(other),
         }
         let on = (ctx.shard.host.requests(), ctx.view, ctx.bucket);
         let result = if request.is_on_demand() {
-            run_long(ctx, batch, proposal, |proposal, check_time| request.run(on, proposal, check_time))
+            run_long(ctx, batch, proposal, is_known_long, |proposal, check_time| {
+                request.run(on, proposal, check_time)
+            })
         } else if request.is_large() {
             run_apart(ctx, batch, || request.run(on, proposal, &|| Ok(())))
         } else {
-            return request.run(on, proposal, &|| Ok(()));
+            return Some(request.run(on, proposal, &|| Ok(())));
         };
         batch.is_out_of_time = ctx.local.now().since(batch.began) > TIME_SLICE;
         result
+    }
+
+    #[inline]
+    fn check_ready(
+        &self,
+        ctx: &ReplicaContext<'_>,
+        request: &ShardRequest,
+        proposal: &mut Proposal<'_>,
+    ) -> Result<Progress, Error> {
+        check_not_restoring(ctx)?;
+        // The orders of keys follow the entries in flight.
+        if !proposal.takes_changes() && request.is_search() && self.raft.applied().0 != self.raft.log().last()
+        {
+            return Ok(Progress::Later);
+        }
+        match request.watched() {
+            [] => Ok(Progress::Done),
+            watched => self.check_watched(ctx, watched, proposal),
+        }
     }
 
     /// The outcome that a client may hear after a run.
@@ -270,5 +400,19 @@ impl Replica {
             }
             Err(error) => Ok(Err(error)),
         }
+    }
+}
+
+/// Lets the CPU cache misses of the next requests overlap.
+fn prefetch(ctx: &ReplicaContext<'_>, jobs: &mut VecDeque<Job>) {
+    let pipelines = jobs.iter_mut().filter_map(|job| match &mut job.task {
+        Task::Pipeline(pipeline) => Some(pipeline),
+        Task::Admin { .. } | Task::Step { .. } => None,
+    });
+    let requests = pipelines.flat_map(Pipeline::requests_mut).take(REQUESTS_MAX);
+    let mut positions: SmallVec<[Position; PREFETCH_KEYS]> = requests.map(ShardRequest::position).collect();
+    positions.dedup();
+    for positions in positions.chunks(PREFETCH_KEYS).filter(|positions| positions.len() > 1) {
+        ctx.bucket.prefetch(positions);
     }
 }

@@ -13,8 +13,8 @@ impl Replica {
     pub(super) fn wake(&mut self, ctx: &ReplicaContext<'_>, sleeping: Option<Sleeping>) -> bool {
         let Some(Sleeping { sleep, .. }) = sleeping else { return false };
         self.raft.wake(&sleep, ctx.local.peering.time.agreed_ms());
-        if let Some(leading) = &mut self.leading {
-            leading.skip(sleep.ticks());
+        if let Some(leader) = &mut self.leader {
+            leader.skip(sleep.ticks());
         }
         true
     }
@@ -25,8 +25,8 @@ impl Replica {
         if self.wants_checkpoint || self.paused_ticks > 0 || self.range_to_fetch(ctx).is_some() {
             return;
         }
-        let alarm = match &self.leading {
-            Some(leading) => leading.alarm(ctx),
+        let alarm = match &self.leader {
+            Some(leader) => leader.alarm(ctx),
             None => Some(Alarm { ticks: 2 * SLEEP_TICKS_MAX, time_ms: u64::MAX }),
         };
         ctx.shard.queues.lock().sleeping = alarm.map(|alarm| Sleeping { sleep, alarm, epoch: self.epoch });

@@ -10,13 +10,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use slipring_model::Position;
-use slipring_raft::{Base, Body, Entry, EntryId, Totals, Vote};
+use slipring_raft::{Base, Body, Control, Entry, EntryId, Notes, Totals, Vote};
 use slipring_tasks::warn_limited;
 
 use super::eviction::Uses;
-use super::leading::Leading;
-use super::propose::JobBatch;
-use super::receipts::SPLIT_MARK;
+use super::leader::{Leader, OwnLog};
+use super::propose::Basis;
 use super::time::{HeardTime, entry_time_ms};
 use super::watched_keys::RecentDeletions;
 use super::{Replica, ReplicaContext, overlap};
@@ -62,7 +61,7 @@ impl Inheritance {
         batch.entry(&Entry {
             id: first,
             totals,
-            body: Body::Changes { changes: Bytes::new(), receipts: self.split.lag.clone() },
+            body: Body::Changes { changes: Bytes::new(), notes: self.split.notes.clone() },
         });
         batch.recovery(&Recovery { commit: first, settled_tails: self.settled_tails });
         batch.gap(self.gap);
@@ -73,51 +72,50 @@ impl Inheritance {
     }
 }
 
+impl Leader {
+    /// Proposes the split, unless this leader has. After a failure, the next tick tries again.
+    pub(super) fn propose_split(&mut self, ctx: &ReplicaContext<'_>, log: &mut OwnLog<'_>) {
+        if self.has_proposed_split || !log.raft.accepts_changes() {
+            return;
+        }
+        let id = ctx.shard.id;
+        let totals = log.raft.log().totals();
+        let upper_start = *Position::of_shard(2 * id.number + 1, 2 * id.of).start();
+        let began = ctx.local.now();
+        let context = self.time.context(ctx, began, totals, false);
+        let mut proposal = self.in_flight.begin_writes(ctx, log, context);
+        let divided = proposal
+            .copy_flush_mark(*ctx.range().start(), upper_start)
+            .and_then(|()| self.ledger.divide(&mut proposal, upper_start));
+        let proposed = proposal.finish();
+        if let Err(error) = divided {
+            return warn_limited!(shard = %id, %error, "a shard cannot split");
+        }
+        self.has_proposed_split = true;
+        let now_ms = context.now_ms;
+        let totals = Totals { time_ms: entry_time_ms(ctx, now_ms, totals.time_ms, 0), ..totals };
+        let notes = Notes { control: Some(Control::Split), ..Notes::default() };
+        self.append(ctx, log, proposed, notes, Basis { began, now_ms, totals, has_upkeep: false });
+    }
+}
+
 impl Replica {
     #[inline]
     pub(crate) fn has_split(&self) -> bool {
         self.inheritance.is_some()
     }
 
-    /// Proposes the split, unless this leader has. After a failure, the next tick tries again.
-    pub(super) fn propose_split(&mut self, ctx: &ReplicaContext<'_>) {
-        let may_propose = self.raft.accepts_changes();
-        let Some(leading) =
-            self.leading.as_mut().filter(|leading| may_propose && !leading.has_proposed_split)
-        else {
-            return;
-        };
-        let mut in_flight = std::mem::take(&mut leading.in_flight);
-        let mut ledger = std::mem::take(&mut leading.ledger);
-        let (id, totals) = (ctx.shard.id, self.raft.log().totals());
-        let upper_start = *Position::of_shard(2 * id.number + 1, 2 * id.of).start();
-        let mut proposal = self.begin_proposal(ctx, &mut in_flight, totals, false);
-        let now_ms = proposal.now_ms();
-        let divided = proposal
-            .copy_flush_mark(*ctx.range().start(), upper_start)
-            .and_then(|()| ledger.divide(&mut proposal, upper_start));
-        let proposed = proposal.finish();
-        let leading = self.leading.as_mut().expect("a proposal does not end the lead");
-        (leading.in_flight, leading.ledger) = (in_flight, ledger);
-        if let Err(error) = divided {
-            return warn_limited!(shard = %id, %error, "a shard cannot split");
-        }
-        leading.has_proposed_split = true;
-        let totals = Totals { time_ms: entry_time_ms(ctx, now_ms, totals.time_ms, 0), ..totals };
-        let mut batch =
-            JobBatch { began: ctx.local.now(), receipts: SPLIT_MARK.to_vec(), ..JobBatch::default() };
-        self.append_proposed(ctx, proposed, totals, now_ms, &mut batch, false);
-    }
-
     /// The split, if this entry is one.
     #[inline]
     pub(super) fn split_in(&self, entry: &Entry) -> Option<Split> {
-        let Body::Changes { receipts, .. } = &entry.body else { return None };
-        let lag = receipts.strip_prefix(&SPLIT_MARK).filter(|_| !self.has_split())?;
+        let Body::Changes { notes, .. } = &entry.body else { return None };
+        if notes.control != Some(Control::Split) || self.has_split() {
+            return None;
+        }
         let voters = self.raft.log().voters_at(entry.id.index).clone();
         Some(Split {
             base: Base { id: entry.id, totals: entry.totals, voters },
-            lag: Bytes::copy_from_slice(lag),
+            notes: Notes { clock: notes.clock, ..Notes::default() },
         })
     }
 
@@ -128,16 +126,17 @@ impl Replica {
         ctx.shard.host.metrics.splits.inc();
         self.uncounted.take().inspect(|range| ctx.bucket.recount_within(range));
 
-        if let Some(leading) = self.leading.as_mut().filter(|_| is_author) {
-            leading.wake_all(ctx);
+        if let Some(leader) = self.leader.as_mut().filter(|_| is_author) {
+            leader.wake_all(ctx);
             // These may begin before the bucket got its setting.
-            self.applied_deletions = Some(leading.deletions.clone());
+            self.applied_deletions = Some(leader.deletions.clone());
         }
         self.bequeath(split, is_author);
     }
 
     pub(super) fn bequeath(&mut self, split: Split, is_author: bool) {
-        let uses = self.leading.as_mut().filter(|_| is_author).and_then(Leading::bequeath_uses);
+        let uses =
+            self.leader.as_mut().filter(|_| is_author).and_then(|leader| leader.chores.hand_off_uses());
         self.inheritance = Some(Arc::new(Inheritance {
             uses: Mutex::new(uses.map_or_else(Vec::new, |uses| vec![uses; 2])),
             generation: self.raft.me().generation,

@@ -8,12 +8,13 @@
 use std::sync::atomic::Ordering;
 
 use slipring_model::{Moment, Room, planted};
-use slipring_raft::{Body, Totals};
+use slipring_raft::{Body, ClockNote, Raft, Totals};
 use slipring_replica::Proposed;
+use slipring_requests::LocalNode;
 use slipring_service::Context;
 
-use super::{Replica, ReplicaContext, receipts};
-use crate::clock::{Lag, ShardClock};
+use super::{Replica, ReplicaContext};
+use crate::clock::ShardClock;
 
 /// The time of a shard waits for its clock if the log is ahead by less than so many milliseconds. With a larger lead, most
 /// clocks were wrong.
@@ -43,30 +44,31 @@ impl Replica {
         let time_ms = self.raft.log().totals().time_ms;
         let heard = self.heard_time.filter(|heard| heard.time_ms == time_ms);
         let at = heard.map_or_else(|| ctx.local.now(), |heard| heard.at);
-        let (lag, lead_ms) = self.logged_lag_and_lead(ctx).unwrap_or_default();
+        let ClockNote { lag, lead_ms } = self.logged_clock(ctx).unwrap_or_default();
         let last_ms = time_ms.saturating_sub(lead_ms);
         LeaderTime { clock: ShardClock::resume(last_ms, at, lag), last_ms, is_lag_logged: lag.is_some() }
     }
 
-    fn logged_lag_and_lead(&mut self, ctx: &ReplicaContext<'_>) -> Option<(Option<Lag>, u64)> {
+    fn logged_clock(&mut self, ctx: &ReplicaContext<'_>) -> Option<ClockNote> {
         for index in (self.raft.log().base().index + 1..=self.raft.log().last().index).rev() {
-            if let Body::Changes { receipts, .. } = self.entry(ctx, index)?.body {
-                return Some(receipts::lag_and_lead(&receipts));
+            if let Body::Changes { notes, .. } = self.entry(ctx, index)?.body {
+                return Some(notes.clock);
             }
         }
         None
     }
+}
 
-    /// Steers the clock of a leader. Returns whether the leader knows the time well enough to run jobs.
-    pub(super) fn steer_clock(&mut self, ctx: &ReplicaContext<'_>) -> bool {
-        let Some(leading) = &mut self.leading else { return false };
-        let clock = &mut leading.time.clock;
+impl LeaderTime {
+    /// Steers the clock. Returns whether the leader knows the time well enough to run jobs.
+    pub(super) fn steer(&mut self, ctx: &ReplicaContext<'_>, raft: &Raft) -> bool {
+        let clock = &mut self.clock;
         let time = &ctx.local.peering.time;
         let judgement = time.judgement();
-        let now = time.now();
+        let now = ctx.tick.now;
         if !judgement.possible_us.is_empty() {
             clock.steer(now, &judgement.possible_us);
-        } else if self.raft.log().voters().members.len() == 1 {
+        } else if raft.log().voters().members.len() == 1 {
             clock.steer(now, &[time.offset_us()]);
         } else {
             // The own clock may be hours ahead. The nodes that have elected this leader will tell theirs within a second.
@@ -77,41 +79,43 @@ impl Replica {
         true
     }
 
-    /// The context of a proposal that runs on the state with these totals.
-    pub(super) fn context(&self, ctx: &ReplicaContext<'_>, totals: Totals, is_of_reads: bool) -> Context {
+    /// The context of a proposal that runs on the state with these totals. `now` must be after the arrival of its jobs, or a TTL
+    /// could begin before its command.
+    pub(super) fn context(
+        &self,
+        ctx: &ReplicaContext<'_>,
+        now: Moment,
+        totals: Totals,
+        is_of_reads: bool,
+    ) -> Context {
         let peering = &ctx.local.peering;
-        let leading = self.leading.as_ref().expect("only a leader runs turns");
-        let now = peering.now();
-        let mut now_ms = leading.time.clock.time_ms(now);
-        if leading.time.last_ms.saturating_sub(now_ms) < LEAD_MS_MAX {
-            now_ms = now_ms.max(leading.time.last_ms);
+        let mut now_ms = self.clock.time_ms(now);
+        if self.last_ms.saturating_sub(now_ms) < LEAD_MS_MAX {
+            now_ms = now_ms.max(self.last_ms);
         }
         // Planted bug: a read of a strong bucket says "expired" by the leader's own clock, and the log does not have it.
         if is_of_reads && planted("ExpireWithoutEntry") {
             now_ms = peering.time.wall_ms();
         }
         let random = (totals.revision ^ peering.own.boot).wrapping_add(now.0 << 20);
-        Context { now_ms, random, ..ctx.local.context(&ctx.bucket.policy) }
+        Context { random, ..LocalNode::context_at(now_ms, &ctx.bucket.policy) }
     }
 
     /// Whether a proposal of writes at this time needs an entry even without changes, to repeat the lag or to end it.
     pub(super) fn must_log_lag(&self, ctx: &ReplicaContext<'_>, now_ms: u64) -> bool {
-        let is_due =
-            |time: &LeaderTime| time.is_lag_logged && now_ms.abs_diff(time.last_ms) >= LAG_INTERVAL_MS;
-        self.leading.as_ref().is_some_and(|leading| is_due(&leading.time))
+        self.is_lag_logged
+            && now_ms.abs_diff(self.last_ms) >= LAG_INTERVAL_MS
             && ctx.disk().room(0) == Room::Ample
             && ctx.room_of_others() == Room::Ample
     }
-}
 
-impl LeaderTime {
     /// Whether the clock, or the log's note of it, may be behind the agreed time.
     pub(super) fn may_lag(&self) -> bool {
         self.is_lag_logged || self.clock.may_lag()
     }
 
-    /// Notes the leases in the next entry, and appends the lag and the lead to its receipts. It has run at `now_ms`, and gets `time_ms`.
-    pub(super) fn note(&mut self, proposed: &Proposed, now_ms: u64, time_ms: u64, receipts: &mut Vec<u8>) {
+    /// Notes the leases in the next entry, and returns its note of the clock. It has run at `now_ms`, and gets `time_ms`.
+    pub(super) fn note(&mut self, proposed: &Proposed, now_ms: u64, time_ms: u64) -> ClockNote {
         self.last_ms = now_ms;
         if self.clock.may_lag()
             && let Some(until_ms) = proposed.last_deadline_ms()
@@ -119,12 +123,7 @@ impl LeaderTime {
             self.clock.grant(until_ms);
         }
         self.is_lag_logged = self.clock.lag().is_some();
-        if let Some(lag) = self.clock.lag() {
-            receipts::add_lag(receipts, lag);
-        }
-        if time_ms > now_ms {
-            receipts::add_lead(receipts, time_ms - now_ms);
-        }
+        ClockNote { lag: self.clock.lag(), lead_ms: time_ms.saturating_sub(now_ms) }
     }
 }
 

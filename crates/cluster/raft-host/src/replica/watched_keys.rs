@@ -15,6 +15,7 @@ use slipring_requests::Progress;
 use slipring_service::Kind;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::run_job::JobRunner;
 use super::{Replica, ReplicaContext};
 
 /// The leaders of a bucket remember so many deletions.
@@ -107,7 +108,9 @@ impl Replica {
             .get_or_insert_with(|| RecentDeletions::new(before, id.of))
             .note(changes, revision);
     }
+}
 
+impl JobRunner<'_> {
     /// Checks that no key has changed after its revision.
     ///
     /// # Errors
@@ -155,7 +158,7 @@ impl Replica {
     /// Whether one of the keys was deleted after its revision, and up to `until`. `None` if the log cannot tell.
     fn has_deleted(&self, ctx: &ReplicaContext<'_>, keys: &AbsentKeys, until: u64) -> Option<bool> {
         let Some(since) = keys.values().copied().min() else { return Some(false) };
-        let recent = &self.leading.as_ref()?.deletions;
+        let recent = self.deletions;
         let aborts = |deletion: Deletion| deletion.revision <= until && deletion.aborts(keys);
         let mut later = recent.deletions.iter().rev().take_while(|deletion| deletion.revision > since);
         if later.any(|deletion| aborts(*deletion)) {
@@ -169,7 +172,7 @@ impl Replica {
         let last = log.last().index.min(log.last_up_to(recent.after)? + 1);
         let search = || {
             for index in before + 1..=last {
-                let entry = self.store.entry(ctx.disk(), index).ok()??;
+                let entry = ctx.shard.store.entry(ctx.disk(), index).ok()??;
                 if let Body::Changes { changes, .. } = &entry.body
                     && deletions(changes, entry.totals.revision).any(aborts)
                 {

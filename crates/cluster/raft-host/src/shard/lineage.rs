@@ -101,7 +101,7 @@ impl Shard {
     /// Sends all jobs to the successors from now on. The router must know them already.
     pub(crate) fn give_way(&self, successors: &BucketShards) {
         self.lineage.successors.get_or_init(|| Arc::clone(successors));
-        self.wake_forwarder.notify_one();
+        self.wake_forwarder();
     }
 
     /// Whether its jobs belong to its successors.

@@ -45,8 +45,14 @@ struct State {
 fn never_blocks(message: &Message) -> bool {
     matches!(
         message,
-        Message::Request { request: Request::Shard(_) | Request::Layout(_) | Request::Clock, .. }
-            | Message::Reply { reply: Reply::Layout(_) | Reply::Clock { .. }, .. }
+        Message::Request {
+            request: Request::Shard(_)
+                | Request::Shards(_)
+                | Request::Relay(_)
+                | Request::Layout(_)
+                | Request::Clock,
+            ..
+        } | Message::Reply { reply: Reply::Layout(_) | Reply::Clock { .. }, .. }
     )
 }
 

@@ -20,7 +20,7 @@ const ALL: RangeInclusive<Position> = Position(0)..=Position(u64::MAX);
 const LATER_MS: u64 = 1_000_000;
 
 /// The proposals of a leader, without a log. Each takes a millisecond.
-struct Leader {
+struct LeaderId {
     bucket: Bucket,
     upkeep: Upkeep,
     evictor: Evictor,
@@ -31,7 +31,7 @@ struct Leader {
     evicted: Vec<Bytes>,
 }
 
-impl Leader {
+impl LeaderId {
     fn new(policy: Eviction) -> Self {
         let name = "pages".parse().expect("a name");
         let bucket =
@@ -128,7 +128,7 @@ struct History {
 }
 
 /// Writes 1,000 keys, of which half have a TTL, and then reads and writes them at random.
-fn exercise(leader: &mut Leader) -> BTreeMap<Bytes, History> {
+fn exercise(leader: &mut LeaderId) -> BTreeMap<Bytes, History> {
     let mut rng = fastrand::Rng::with_seed(7);
     let mut model = BTreeMap::<Bytes, History>::new();
     for step in 0..4_000 {
@@ -152,7 +152,7 @@ fn exercise(leader: &mut Leader) -> BTreeMap<Bytes, History> {
 #[test]
 fn each_policy_evicts_the_keys_that_the_model_ranks_low() {
     for policy in Eviction::ALL.iter().copied().filter(|policy| *policy != Eviction::Never) {
-        let mut leader = Leader::new(policy);
+        let mut leader = LeaderId::new(policy);
         let model = exercise(&mut leader);
         leader.shrink_to(88);
         assert!((leader.max_bytes - 200..=leader.max_bytes).contains(&leader.bytes), "{policy:?}");
@@ -180,7 +180,7 @@ fn each_policy_evicts_the_keys_that_the_model_ranks_low() {
 
 #[test]
 fn new_leader_evicts_by_the_last_writes() {
-    let mut leader = Leader::new(Eviction::AllkeysLru);
+    let mut leader = LeaderId::new(Eviction::AllkeysLru);
     for number in 0..500 {
         leader.write(|keys| set(keys, &key(number), &[0; 100], None));
     }
@@ -192,7 +192,7 @@ fn new_leader_evicts_by_the_last_writes() {
 #[test]
 fn pages_that_wait_for_their_sweep_cost_no_other_key() {
     for (count, pages, expected) in [(100, 10, 5..=7), (10, 600, 1..=1)] {
-        let mut leader = Leader::new(Eviction::AllkeysLru);
+        let mut leader = LeaderId::new(Eviction::AllkeysLru);
         for number in 0..count {
             leader.write(|keys| {
                 for page in 1..=pages {
@@ -209,7 +209,7 @@ fn pages_that_wait_for_their_sweep_cost_no_other_key() {
 
 #[test]
 fn eviction_keeps_pace_with_large_requests() {
-    let mut leader = Leader::new(Eviction::AllkeysLru);
+    let mut leader = LeaderId::new(Eviction::AllkeysLru);
     for round in 0..8 {
         leader.write(|keys| {
             (round * 5_000..(round + 1) * 5_000).try_for_each(|number| set(keys, &key(number), b"v", None))
@@ -225,7 +225,7 @@ fn eviction_keeps_pace_with_large_requests() {
 #[test]
 fn shard_without_evictable_keys_rejects_growth_until_a_deletion() {
     for policy in [Eviction::Never, Eviction::VolatileLru] {
-        let mut leader = Leader::new(policy);
+        let mut leader = LeaderId::new(policy);
         leader.write(|keys| (0..300).try_for_each(|number| set(keys, &key(number), &[0; 100], None)));
         leader.shrink_to(90);
         let add = |keys: &Keyspace<'_>| set(keys, &key(999), b"v", None);
@@ -245,7 +245,7 @@ fn put_list(keys: &Keyspace<'_>, key: &Bytes, pages: u64) -> Result<(), Error> {
 
 #[test]
 fn write_waits_for_the_sweep_that_makes_room_and_the_limit_holds() {
-    let mut leader = Leader::new(Eviction::Never);
+    let mut leader = LeaderId::new(Eviction::Never);
     leader.write(|keys| put_list(keys, &key(0), 10_000));
     leader.shrink_to(50);
     leader.write(|keys| keys.remove(&key(0)).map(drop));
@@ -257,7 +257,7 @@ fn write_waits_for_the_sweep_that_makes_room_and_the_limit_holds() {
 
 #[test]
 fn garbage_of_an_earlier_leader_costs_no_key() {
-    let mut leader = Leader::new(Eviction::AllkeysLru);
+    let mut leader = LeaderId::new(Eviction::AllkeysLru);
     leader.write(|keys| (1..20_000).try_for_each(|number| set(keys, &key(number), b"v", None)));
     let live_bytes = leader.bytes;
     for number in 20_000..20_008 {
@@ -275,7 +275,7 @@ fn garbage_of_an_earlier_leader_costs_no_key() {
 
 #[test]
 fn key_that_gets_a_ttl_in_a_full_shard_is_found() {
-    let mut leader = Leader::new(Eviction::VolatileTtl);
+    let mut leader = LeaderId::new(Eviction::VolatileTtl);
     leader.write(|keys| (0..300).try_for_each(|number| set(keys, &key(number), &[0; 100], None)));
     leader.shrink_to(90);
     assert!(leader.evictor.is_stuck());
@@ -286,7 +286,7 @@ fn key_that_gets_a_ttl_in_a_full_shard_is_found() {
 
 #[test]
 fn request_above_the_whole_limit_evicts_nothing() {
-    let mut leader = Leader::new(Eviction::AllkeysLru);
+    let mut leader = LeaderId::new(Eviction::AllkeysLru);
     leader.max_bytes = 10_000;
     leader.write(|keys| set(keys, &key(0), b"v", None));
     assert!(
@@ -304,7 +304,7 @@ fn no_policy_takes_the_keys_of_services() {
     let own: [(Bytes, &[u8]); 3] =
         [("lock".into(), b"lock:17:ada"), ("queue".into(), &queue), ("slipring:unsent:{1}:a".into(), b"v")];
     for policy in [Eviction::AllkeysRandom, Eviction::VolatileTtl] {
-        let mut leader = Leader::new(policy);
+        let mut leader = LeaderId::new(policy);
         leader.write(|keys| {
             keys.put_own_record("functions".into());
             set(keys, &key(0), b"lock: no token", Some(LATER_MS))?;

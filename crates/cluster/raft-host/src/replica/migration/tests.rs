@@ -23,7 +23,7 @@ const LISTS: [&str; 4] = ["a", "b", "c", "d"];
 type Command = Vec<String>;
 
 /// The proposals of a leader, without a log. It applies its entries as a follower does.
-struct Leader {
+struct LeaderId {
     engine: Arc<MemoryEngine>,
     bucket: Bucket,
     upkeep: Upkeep,
@@ -81,7 +81,7 @@ fn run(proposal: &mut Proposal<'_>, commands: &[Command]) -> String {
     String::from_utf8(replies).expect("text")
 }
 
-impl Leader {
+impl LeaderId {
     fn new() -> Self {
         let engine = Arc::new(MemoryEngine::new());
         Self {
@@ -212,7 +212,7 @@ fn lists_equal_their_model_and_no_page_leaks() {
     let mut half_moved = 0;
     for seed in 0..16 {
         let mut rng = Rng::with_seed(seed);
-        let mut leader = Leader::new();
+        let mut leader = LeaderId::new();
         let mut lists = BTreeMap::new();
         for key in LISTS {
             lists.insert(key, Vec::from_iter(0..2500));
@@ -256,9 +256,9 @@ fn lists_equal_their_model_and_no_page_leaks() {
 
 #[test]
 fn migration_needs_no_second_copy_and_changes_no_key() {
-    let mut leader = Leader::new();
+    let mut leader = LeaderId::new();
     leader.ask(push("a-key-of-usual-length", 0..9000));
-    let Leader { revision, bytes, reported, .. } = leader;
+    let LeaderId { revision, bytes, reported, .. } = leader;
     leader.has_objects = true;
     leader.room = Room::Scarce;
     leader.propose(true, |_| ());
@@ -281,7 +281,7 @@ fn migration_needs_no_second_copy_and_changes_no_key() {
 
 #[test]
 fn flush_ends_all_keys_with_one_small_entry_and_reports_each() {
-    let mut leader = Leader::new();
+    let mut leader = LeaderId::new();
     leader.has_objects = true;
     leader.ask(many_strings(20_000));
     let before = leader.revision;
@@ -298,7 +298,7 @@ fn flush_ends_all_keys_with_one_small_entry_and_reports_each() {
 }
 
 /// The records of a backup, with each object before its key.
-fn save(leader: &Leader) -> [Vec<SavedRecord>; 2] {
+fn save(leader: &LeaderId) -> [Vec<SavedRecord>; 2] {
     let saved =
         |(name, record): (Vec<u8>, Vec<u8>)| SavedRecord::of(&name, &Cell::decode(&record).expect("a cell"));
     let all = records(leader.bucket.engine.as_ref()).into_iter().map(saved);
@@ -308,7 +308,7 @@ fn save(leader: &Leader) -> [Vec<SavedRecord>; 2] {
 #[test]
 fn restore_replaces_the_pages_that_an_expiry_or_a_deletion_has_left() {
     for (steps, end) in [(9, "pexpire jobs 5"), (1, "del jobs")] {
-        let mut leader = Leader::new();
+        let mut leader = LeaderId::new();
         leader.ask(push("jobs", 0..1500));
         leader.has_objects = true;
         for _ in 0..steps {
@@ -331,7 +331,7 @@ fn restore_replaces_the_pages_that_an_expiry_or_a_deletion_has_left() {
 
 #[test]
 fn service_that_replaces_a_collection_beside_an_expired_key_ends_its_object() {
-    let mut leader = Leader::new();
+    let mut leader = LeaderId::new();
     leader.has_objects = true;
     leader.ask(push("jobs", 0..100));
     leader.ask(command("psetex lock 5 owner"));
@@ -352,7 +352,7 @@ fn service_that_replaces_a_collection_beside_an_expired_key_ends_its_object() {
 
 #[test]
 fn migration_and_flush_leave_expiry_to_the_trusted_clock() {
-    let mut leader = Leader::new();
+    let mut leader = LeaderId::new();
     leader.ask(many_strings(3000));
     leader.ask(push("flushed", 0..100));
     leader.propose(false, |proposal| proposal.flush(ALL)).expect("there is room");

@@ -58,7 +58,10 @@ impl Crashed {
         let proposed = proposal.finish();
         let id = EntryId { term: 1, index };
         let totals = Totals { revision: proposed.revision, ..Totals::default() };
-        let body = Body::Changes { changes: proposed.changes.clone().into(), receipts: Bytes::new() };
+        let body = Body::Changes {
+            changes: proposed.changes.clone().into(),
+            notes: slipring_raft::Notes::default(),
+        };
         let mut logged = STORE.batch();
         logged.entry(&Entry { id, totals, body });
         logged.apply(&*self.disk).expect("the disk works");

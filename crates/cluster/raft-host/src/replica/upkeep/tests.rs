@@ -15,7 +15,7 @@ use super::*;
 const ALL: RangeInclusive<Position> = Position(0)..=Position(u64::MAX);
 
 /// The proposals of a leader, without a log. Each takes a millisecond.
-struct Leader {
+struct LeaderId {
     bucket: Bucket,
     upkeep: Upkeep,
     revision: u64,
@@ -23,7 +23,7 @@ struct Leader {
     now_ms: u64,
 }
 
-impl Leader {
+impl LeaderId {
     fn new() -> Self {
         let name = "jobs".parse().expect("a name");
         let bucket =
@@ -91,7 +91,7 @@ fn garbage_stays_bounded_for_any_shape_of_keys() {
     // Each round writes more than one proposal can remove.
     const ROUND_RECORDS: u64 = 6000;
     for (pages, ttl_ms) in [(0, Some(1)), (1, Some(1)), (1, None), (2999, Some(1)), (2999, None)] {
-        let mut leader = Leader::new();
+        let mut leader = LeaderId::new();
         let count = ROUND_RECORDS / (pages + 1);
         let mut round_bytes = None;
         for round in 0..12 {
@@ -117,7 +117,7 @@ fn garbage_stays_bounded_for_any_shape_of_keys() {
 
 #[test]
 fn sweep_of_a_huge_key_holds_no_small_write_and_spares_its_new_pages() {
-    let mut leader = Leader::new();
+    let mut leader = LeaderId::new();
     leader.write(|keys| create(keys, 0, 20_000, None));
     for pages in (1..=10).rev() {
         let waited = leader.write(|keys| keys.remove(&key(0)).and_then(|_| create(keys, 0, pages, None)));
@@ -131,7 +131,7 @@ fn sweep_of_a_huge_key_holds_no_small_write_and_spares_its_new_pages() {
 
 #[test]
 fn patrol_removes_the_garbage_of_an_earlier_leader() {
-    let mut leader = Leader::new();
+    let mut leader = LeaderId::new();
     leader.write(|keys| (0..3000).try_for_each(|number| create(keys, number, 2, None)));
     leader.write(|keys| (0..3000).try_for_each(|number| keys.remove(&key(number)).map(drop)));
     leader.upkeep = Upkeep::default();
@@ -140,7 +140,7 @@ fn patrol_removes_the_garbage_of_an_earlier_leader() {
     assert_eq!((leader.bytes, leader.upkeep.patrol), (0, None));
 }
 
-impl Leader {
+impl LeaderId {
     /// Runs a command in which `*N` stands for so many elements of a third of a page.
     fn command(&mut self, text: &str) {
         let expand = |word: &str| match word.strip_prefix('*') {
@@ -180,7 +180,7 @@ impl Leader {
 
 #[test]
 fn trim_changes_few_records_and_upkeep_frees_the_rest() {
-    let mut leader = Leader::new();
+    let mut leader = LeaderId::new();
     leader.command("rpush jobs *9000");
     for trim in ["ltrim jobs 4000 -1", "ltrim jobs 10 20"] {
         let before = leader.revision;
@@ -194,7 +194,7 @@ fn trim_changes_few_records_and_upkeep_frees_the_rest() {
 
 #[test]
 fn patrol_finds_what_is_left_of_a_trim() {
-    let mut leader = Leader::new();
+    let mut leader = LeaderId::new();
     leader.command("rpush jobs *9000");
     leader.command("ltrim jobs -5 -1");
     leader.write(|_| Ok(()));
@@ -213,7 +213,7 @@ fn patrol_finds_what_is_left_of_a_trim() {
 
 #[test]
 fn detached_node_of_a_deleted_key_frees_no_page_of_its_successor() {
-    let mut leader = Leader::new();
+    let mut leader = LeaderId::new();
     leader.command("rpush jobs *9000");
     leader.command("ltrim jobs -5 -1");
     let detached = std::mem::take(&mut leader.upkeep.detached);
@@ -230,7 +230,7 @@ fn detached_node_of_a_deleted_key_frees_no_page_of_its_successor() {
 
 #[test]
 fn new_leader_finishes_the_sweep_of_a_deleted_key() {
-    let mut leader = Leader::new();
+    let mut leader = LeaderId::new();
     leader.command("rpush jobs *9000");
     leader.command("del jobs");
     leader.upkeep = Upkeep::of_new_leader(Position(0));

@@ -268,6 +268,13 @@ impl<'b> Proposal<'b> {
         Self { pages, pages_home: Some(home), ..self }
     }
 
+    /// Whether it is a proposal of writes.
+    #[must_use]
+    #[inline]
+    pub fn takes_changes(&self) -> bool {
+        self.others.is_some()
+    }
+
     /// The revision before its first change.
     #[must_use]
     pub fn base_revision(&self) -> u64 {

@@ -1,16 +1,21 @@
-//! The state of a leader that serves requests, and its work besides them: expiry, dead cells, and sums for its followers.
+//! The leader of a shard: the state that exists only while this replica serves requests in one term, with its begin and its end.
+//!
+//! `dispatch` chooses its jobs, `propose` runs them, and `chores` adds its own changes.
 
+use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use slipring_model::{Error, EventClass, Position, limits, planted, record_name};
-use slipring_replica::{Proposal, Proposed, changes};
+use slipring_model::{EventClass, Position, record_name};
+use slipring_raft::{Effect, Raft};
+use slipring_replica::{Proposed, changes};
 use slipring_service::keyspace::Waiter;
 use slipring_service::{Cell, KeyEvent};
 use slipring_tasks::warn_limited;
 
 use super::apply::run_again;
-use super::eviction::{self, Limiter};
+use super::chores::Chores;
+use super::eviction;
 use super::in_flight::{InFlight, Sequel};
 use super::ledger::Ledger;
 use super::new_ttls::NewTtls;
@@ -23,42 +28,69 @@ use super::watched_keys::RecentDeletions;
 use super::{Replica, ReplicaContext};
 use crate::job::Answers;
 use crate::message::{Body, Sum};
-use crate::queues::{Alarm, Leader, Proof};
+use crate::queues::{Alarm, LeaderId, Proof};
 use crate::waiters::Waiters;
 
 /// A bucket compares one page in so many ticks.
 const TICKS_PER_SUM: u32 = 10;
-/// The lead of the agreed time over the time at which values may be dropped, in milliseconds.
-const DROP_MARGIN_MS: u64 = 2_000;
 
-pub(super) struct Leading {
+pub(super) struct Leader {
     pub(super) term: u64,
     pub(super) time: LeaderTime,
     pub(super) deletions: RecentDeletions,
-    pub(super) upkeep: Upkeep,
     pub(super) in_flight: InFlight,
     pub(super) ledger: Ledger,
-    /// Present while the bucket has a size limit.
-    pub(super) limiter: Option<Limiter>,
-    /// Present while the size of the shard is an estimate.
-    pub(super) recount: Option<Recount>,
+    pub(super) chores: Chores,
     pub(super) has_proposed_split: bool,
-    new_ttls: NewTtls,
     /// The position of the next sum.
     compared: Position,
     /// Whether the last sum has reached the end of the shard, and no entry has followed it.
-    has_compared_all: bool,
+    pub(super) has_compared_all: bool,
     waiters: Waiters,
     /// The ticks since the last sum.
     ticks: u32,
 }
 
+/// The parts of its replica that a leader uses to propose.
+pub(super) struct OwnLog<'r> {
+    pub(super) raft: &'r mut Raft,
+    pub(super) effects: &'r mut Vec<Effect>,
+    /// The keys that may need a migration.
+    pub(super) unmigrated: &'r mut Option<RangeInclusive<Position>>,
+    pub(super) uses_leases: bool,
+    pub(super) page_cache_bytes: usize,
+}
+
 impl Replica {
+    /// # Panics
+    /// This replica does not lead, or has a leader of another term.
+    #[inline]
+    pub(super) fn leader_and_log(&mut self) -> (&mut Leader, OwnLog<'_>) {
+        let leader = self.leader.as_mut().expect("only a leader proposes");
+        assert_eq!(leader.term, self.raft.vote().term, "a leader serves only in its own term");
+        let log = OwnLog {
+            raft: &mut self.raft,
+            effects: &mut self.effects,
+            unmigrated: &mut self.census.unmigrated,
+            uses_leases: self.uses_leases,
+            page_cache_bytes: self.page_cache_bytes,
+        };
+        (leader, log)
+    }
+
     /// Begins or ends the service of requests, as the machine's role says.
+    #[inline]
     pub(super) fn follow_role(&mut self, ctx: &ReplicaContext<'_>, answers: &mut Answers<'_>) {
-        let (shard, me) = (ctx.shard, ctx.local.me);
         let term = self.raft.leads_since().filter(|_| !self.has_split()).map(|_| self.raft.vote().term);
-        if self.leading.take_if(|leading| Some(leading.term) != term).is_some() {
+        if term != self.leader.as_ref().map(|leader| leader.term) {
+            self.change_role(ctx, term, answers);
+        }
+    }
+
+    #[cold]
+    fn change_role(&mut self, ctx: &ReplicaContext<'_>, term: Option<u64>, answers: &mut Answers<'_>) {
+        let (shard, me) = (ctx.shard, ctx.local.me);
+        if self.leader.take().is_some() {
             ctx.bucket.forget_orders(&ctx.range());
             *shard.migration.lock() = None;
             shard.lag_ms.store(0, Ordering::Relaxed);
@@ -70,7 +102,7 @@ impl Replica {
             drop(queues);
             run_again(ctx, unconfirmed.into_iter().flat_map(|(_, jobs)| jobs).collect(), answers);
         }
-        let Some(term) = term.filter(|_| self.leading.is_none()) else { return };
+        let Some(term) = term else { return };
         let mut in_flight = InFlight::default();
         let ledger = match Ledger::load(ctx, self.raft.is_only_voter(), &mut in_flight.locks) {
             Ok(ledger) => ledger,
@@ -88,86 +120,87 @@ impl Replica {
         shard.is_uncounted.store(recount.is_some(), Ordering::Relaxed);
         let revision = self.raft.applied().1.revision;
         let known = self.applied_deletions.clone().filter(|deletions| deletions.end_at(revision));
-        self.leading = Some(Leading {
+        self.leader = Some(Leader {
             term,
-            recount,
             has_proposed_split: false,
             time: self.resume_time(ctx),
             deletions: known.unwrap_or_else(|| RecentDeletions::new(revision, shard.id.of)),
-            upkeep,
             in_flight,
             ledger,
-            limiter: None,
-            new_ttls: NewTtls::new(shard.id.of),
+            chores: Chores { upkeep, limiter: None, recount, new_ttls: NewTtls::new(shard.id.of) },
             compared: *ctx.range().start(),
             has_compared_all: false,
             waiters: Waiters::new(shard.host.requests().clients.budget.waiters().clone()),
             ticks: 0,
         });
-        if let Some((leading, uses)) = self.leading.as_mut().zip(self.inherited_uses.take()) {
-            leading.inherit_uses(ctx, uses);
+        if let Some((leader, uses)) = self.leader.as_mut().zip(self.inherited_uses.take()) {
+            leader.chores.inherit_uses(ctx, uses);
         }
         let commit = self.raft.commit();
-        shard.follow(Leader { node: me, term }, commit);
+        shard.follow(LeaderId { node: me, term }, commit);
         for node in ctx.view.layout.nodes().keys().filter(|node| **node != me) {
-            shard.host.send(*node, shard.id, &Body::Leads { term, commit });
+            ctx.send(*node, &Body::Leads { term, commit });
         }
-    }
-
-    /// Answers the jobs of confirmed rounds. Returns whether there were any.
-    pub(super) fn answer_confirmed(&self, ctx: &ReplicaContext<'_>, answers: &mut Answers<'_>) -> bool {
-        if self.leading.is_none() {
-            return false;
-        }
-        let confirmed = self.raft.confirmed();
-        let applied = self.raft.applied().0.index;
-        let due = ctx
-            .shard
-            .queues
-            .lock()
-            .take_ran(|proof| matches!(proof, Proof::ReadIndex { round, seen, .. } if *round <= confirmed && *seen <= applied));
-        let has_any = !due.is_empty();
-        due.into_iter().flat_map(|(_, jobs)| jobs).for_each(|job| answers.give(job, Ok(())));
-        has_any
     }
 
     pub(super) fn tick_leader(&mut self, ctx: &ReplicaContext<'_>) {
-        let Some(leading) = &mut self.leading else { return };
-        leading.upkeep.tick();
-        leading.waiters.tick();
-        leading.recount.iter_mut().for_each(Recount::tick);
-        leading.ledger.tick(ctx, &mut leading.in_flight.locks);
-        leading.ticks += 1;
-        if leading.ticks_to_sum(ctx) > 0 {
+        let Some(leader) = &mut self.leader else { return };
+        leader.chores.upkeep.tick();
+        leader.waiters.tick();
+        leader.chores.recount.iter_mut().for_each(Recount::tick);
+        leader.ledger.tick(ctx, &mut leader.in_flight.locks);
+        leader.ticks += 1;
+        if leader.ticks_to_sum(ctx) > 0 {
             return;
         }
-        leading.ticks = 0;
-        let (from, range) = (leading.compared, ctx.range());
+        leader.ticks = 0;
+        let (from, range) = (leader.compared, ctx.range());
         // The bucket notes damage, and this replica repairs it once another one leads.
         let Ok(page) = ctx.bucket.brief_page(from..=*range.end()) else {
-            return leading.compared = *range.start();
+            return leader.compared = *range.start();
         };
-        leading.compared = page.next.unwrap_or(*range.start());
-        leading.has_compared_all = page.next.is_none();
+        leader.compared = page.next.unwrap_or(*range.start());
+        leader.has_compared_all = page.next.is_none();
         let to = page.next.map_or(*range.end(), |next| Position(next.0 - 1));
         let is_bare = |record: &[u8]| Cell::decode(record).is_ok_and(|cell| cell.is_bare());
         if page.records.iter().any(|(name, record)| !record_name::is_key(name) || is_bare(record)) {
-            leading.upkeep.patrol_from(from);
+            leader.chores.upkeep.patrol_from(from);
         }
         let sum = Body::Sum(Sum { applied: self.raft.applied().0.index, from, to, sum: sum_of(&page) });
-        self.raft.followers().for_each(|node| _ = ctx.shard.host.send(node, ctx.shard.id, &sum));
+        for node in self.raft.followers() {
+            ctx.send(node, &sum);
+        }
     }
 }
 
-impl Leading {
+impl Leader {
+    /// Answers the jobs of confirmed rounds. Returns whether there were any.
+    pub(super) fn answer_confirmed(
+        &self,
+        ctx: &ReplicaContext<'_>,
+        raft: &Raft,
+        answers: &mut Answers<'_>,
+    ) -> bool {
+        assert_eq!(self.term, raft.vote().term, "a round confirms reads only in its own term");
+        let is_confirmed = |proof: &Proof| matches!(proof, Proof::ReadIndex { round, seen, .. } if *round <= raft.confirmed() && *seen <= raft.applied().0.index);
+        let mut has_any = false;
+        while let Some((_, jobs)) = ctx.shard.take_ran(is_confirmed) {
+            has_any = true;
+            for job in jobs {
+                answers.give(job, Ok(()));
+            }
+        }
+        has_any
+    }
+
     /// The next work of an idle leader. `None` if it has work now.
     pub(super) fn alarm(&self, ctx: &ReplicaContext<'_>) -> Option<Alarm> {
-        if !self.upkeep.is_idle()
+        if !self.chores.upkeep.is_idle()
             || !self.waiters.is_empty()
             || !self.ledger.is_empty()
-            || self.recount.is_some()
+            || self.chores.recount.is_some()
             || self.time.may_lag()
-            || self.has_size_to_report(ctx)
+            || self.chores.has_size_to_report(ctx)
         {
             return None;
         }
@@ -177,7 +210,7 @@ impl Leading {
     }
 
     pub(super) fn is_upkeep_due(&self) -> bool {
-        self.upkeep.is_due() && !self.in_flight.has_upkeep()
+        self.chores.upkeep.is_due() && !self.in_flight.has_upkeep()
     }
 
     /// Notes the ticks of a sleep.
@@ -187,58 +220,6 @@ impl Leading {
 
     fn ticks_to_sum(&self, ctx: &ReplicaContext<'_>) -> u32 {
         (TICKS_PER_SUM * u32::from(ctx.shard.id.of)).saturating_sub(self.ticks)
-    }
-
-    /// Adds the removal of expired values and dead cells to a proposal.
-    pub(super) fn upkeep(&mut self, ctx: &ReplicaContext<'_>, proposal: &mut Proposal<'_>, now_ms: u64) {
-        let time = &ctx.local.peering.time;
-        // Planted bug: a read of a strong bucket says "expired" by the leader's own clock, and the log does not have it.
-        let expired_ms = match time.drop_ms().filter(|_| !planted("ExpireWithoutEntry")) {
-            // A clock that only this node believes must not remove values that no client asks for.
-            None => 0,
-            // The time for dropping waits for a slow clock, which the shard's clock has left out.
-            Some(_) if time.judgement().is_disputed => now_ms,
-            Some(drop_ms) => now_ms.min(drop_ms + DROP_MARGIN_MS),
-        };
-        let flush_position = self.upkeep.flush_position();
-        let removed = self.upkeep.run(ctx.bucket, &ctx.range(), proposal, expired_ms);
-        // A piece without flushed keys has no entry, whose commit would bring the next one.
-        if self.upkeep.flush_position() != flush_position {
-            ctx.shard.wake_replica.notify_one();
-        }
-        if let Err(error) = removed.and(self.expire_new_ttls(ctx, proposal)) {
-            warn_limited!(bucket = %ctx.bucket.name, %error, "expired values or dead cells could not be removed");
-        }
-    }
-
-    fn expire_new_ttls(
-        &mut self,
-        ctx: &ReplicaContext<'_>,
-        proposal: &mut Proposal<'_>,
-    ) -> Result<(), Error> {
-        if !doubts_own_clock(ctx) {
-            self.new_ttls.clear();
-        }
-        for _ in 0..limits::PAGE_RECORDS_MAX {
-            let Some(name) = self.new_ttls.take_due(proposal.now_ms()) else { return Ok(()) };
-            proposal.expire(&name)?;
-        }
-        // The next proposal removes the rest.
-        self.upkeep.tick();
-        Ok(())
-    }
-
-    /// Notes the changes of the next entry.
-    pub(super) fn note(&mut self, ctx: &ReplicaContext<'_>, proposed: &Proposed, now_ms: u64) {
-        let restore = ctx.view.layout.backups().restores.get(&ctx.bucket.id);
-        let is_target = ctx.view.layout.conversions().of_target(ctx.bucket.id).is_some();
-        // The deadlines in a backup or a conversion come from another clock.
-        if doubts_own_clock(ctx) && !is_target && restore.is_none_or(|restore| restore.is_served) {
-            self.new_ttls.note(proposed, now_ms);
-        }
-        self.deletions.note(&proposed.changes, proposed.revision);
-        self.upkeep.note(proposed);
-        self.has_compared_all = false;
     }
 
     /// Notes the waiters of a proposal, and wakes those of its changed keys. Their next requests run after its entry, so they need not
@@ -276,7 +257,7 @@ impl Leading {
 
     /// Plans the sweeps for an applied entry, and publishes the events of the keys and fields that it has removed.
     pub(super) fn follow_commit(&mut self, ctx: &ReplicaContext<'_>, sequel: Sequel) {
-        self.upkeep.plan_sweeps(&sequel.cleared);
+        self.chores.upkeep.plan_sweeps(&sequel.cleared);
         let selected = ctx.view.layout.key_events();
         let database = ctx.view.layout.databases().number_of(ctx.bucket.id);
         eviction::publish(ctx, sequel.evicted);
@@ -290,9 +271,4 @@ impl Leading {
             ctx.local.events.happened(selected, database, &event);
         }
     }
-}
-
-/// Whether this is a single node after a restart or a step of its clock.
-fn doubts_own_clock(ctx: &ReplicaContext<'_>) -> bool {
-    ctx.view.layout.nodes().len() == 1 && ctx.local.peering.time.drop_ms().is_none()
 }

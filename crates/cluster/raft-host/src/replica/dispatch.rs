@@ -1,0 +1,147 @@
+//! Chooses the jobs that a leader runs in one step: first the reads, and then the writes that may share the next entry.
+
+use std::collections::VecDeque;
+
+use slipring_model::planted;
+use slipring_raft::Raft;
+
+use super::leader::Leader;
+use super::run_job::{REQUESTS_MAX, SortedJobs};
+use super::{Replica, ReplicaContext};
+use crate::holds::Throttle;
+use crate::job::{Answers, Job};
+use crate::queues::{LeaderId, Proof};
+
+/// Whether the next proposal should wait until the replies of the last one have left, and the sockets were polled.
+///
+/// A worker that syncs reads no requests meanwhile. So an early sync overlaps with nothing, and serves fewer writes.
+pub(super) fn gains_from_pause(ctx: &ReplicaContext<'_>) -> bool {
+    ctx.local.stores.syncer.runs_on_worker() && !ctx.shard.queues.lock().writes.is_empty()
+}
+
+impl Replica {
+    /// Returns whether more jobs can run at once.
+    pub(super) fn run_jobs(&mut self, ctx: &ReplicaContext<'_>, answers: &mut Answers<'_>) -> bool {
+        let (leader, mut log) = self.leader_and_log();
+        if !leader.time.steer(ctx, log.raft) {
+            return false;
+        }
+        if ctx.known.shards > Some(ctx.shard.id.of) {
+            leader.propose_split(ctx, &mut log);
+            // Planted bug: the leader of a shard takes writes after it has proposed its split.
+            if !planted("WriteToParent") {
+                return false;
+            }
+        }
+        let is_upkeep_due = leader.is_upkeep_due();
+        let mut queues = ctx.shard.queues.lock();
+        let has_work = is_upkeep_due || queues.has_jobs() != (false, false);
+        if !has_work || queues.leader != Some(LeaderId { node: ctx.local.me, term: leader.term }) {
+            return false;
+        }
+        let is_free = |of_reads| queues.next_round(of_reads).is_some_and(|next| next <= ctx.tick.now);
+        let may_read = is_free(true);
+        let may_write = is_free(false) && leader.may_propose(ctx, log.raft);
+        let throttle = if may_write { throttle(ctx, log.raft, &queues.writes) } else { Throttle::Open };
+        let reads = if may_read { take(ctx, &mut queues.reads) } else { VecDeque::new() };
+        drop(queues);
+        // Reads come first, because the orders of keys follow the proposal of the writes.
+        let mut has_run = !reads.is_empty();
+        if has_run {
+            let earlier = self.earlier(ctx, &reads);
+            let (leader, mut log) = self.leader_and_log();
+            let (proof, sorted) = leader.read(ctx, &mut log, reads, &earlier, answers);
+            self.file(ctx, proof, sorted);
+        }
+        if may_write {
+            // The writes have stayed in the queue, where they can end even if a read runs for long.
+            let writes = take_writes(ctx, throttle);
+            let is_upkeep_due = is_upkeep_due && throttle == Throttle::Open;
+            if is_upkeep_due || !writes.is_empty() {
+                has_run = true;
+                let earlier = self.earlier(ctx, &writes);
+                let (leader, mut log) = self.leader_and_log();
+                let (proof, sorted) = leader.propose(ctx, &mut log, writes, &earlier, is_upkeep_due, answers);
+                self.file(ctx, proof, sorted);
+            }
+        }
+        let (leader, log) = self.leader_and_log();
+        if has_run {
+            leader.follow_locks(ctx, log.raft);
+        }
+        let (has_reads, has_writes) = ctx.shard.queues.lock().has_jobs();
+        (has_reads || has_writes && leader.may_propose(ctx, log.raft)) && (has_run || !is_current(ctx))
+    }
+
+    /// Returns the jobs of a proposal to the queues.
+    fn file(&mut self, ctx: &ReplicaContext<'_>, proof: Option<Proof>, sorted: SortedJobs) {
+        self.long_run = self.long_run.or(sorted.long_run);
+        self.needs_own_task |= sorted.needs_own_task;
+        let mut queues = ctx.shard.queues.lock();
+        if !sorted.done.is_empty() {
+            queues.ran.push((proof.expect("a job that has run waits for a proof"), sorted.done));
+        }
+        queues.parked.extend(sorted.parked);
+        queues.put_back(sorted.waiting.into_iter());
+        for job in sorted.later.into_iter().rev() {
+            queues.writes.push_front(job);
+        }
+    }
+}
+
+impl Leader {
+    fn may_propose(&self, ctx: &ReplicaContext<'_>, raft: &Raft) -> bool {
+        self.next_proposal(ctx, raft).is_some_and(|next| next <= ctx.tick.now)
+    }
+
+    /// Whether jobs wait only for the spacing between two rounds or entries.
+    pub(super) fn awaits_spacing(&self, ctx: &ReplicaContext<'_>, raft: &Raft) -> bool {
+        let queues = ctx.shard.queues.lock();
+        let awaits_round = queues.awaits_spacing(ctx.tick.now);
+        let has_writes = !queues.writes.is_empty();
+        drop(queues);
+        awaits_round || has_writes && self.next_proposal(ctx, raft).is_some_and(|next| ctx.tick.now < next)
+    }
+}
+
+/// A step can take long. A job that has arrived meanwhile may rely on a later layout, such as the end of a restore.
+fn is_current(ctx: &ReplicaContext<'_>) -> bool {
+    ctx.local.routing.load().epoch() == ctx.view.epoch()
+}
+
+/// Takes the jobs for one proposal.
+fn take(ctx: &ReplicaContext<'_>, queue: &mut VecDeque<Job>) -> VecDeque<Job> {
+    if queue.is_empty() || !is_current(ctx) {
+        return VecDeque::new();
+    }
+    queue.drain(..queue.len().min(REQUESTS_MAX)).collect()
+}
+
+/// While a reader of the log throttles the shard, only the jobs that hold or await locks may run.
+fn take_writes(ctx: &ReplicaContext<'_>, throttle: Throttle) -> VecDeque<Job> {
+    let writes = &mut ctx.shard.queues.lock().writes;
+    if throttle == Throttle::Open {
+        return take(ctx, writes);
+    }
+    let (mut passing, held): (VecDeque<Job>, _) =
+        std::mem::take(writes).into_iter().partition(|job| job.task.passes(throttle));
+    let taken = take(ctx, &mut passing);
+    passing.extend(held);
+    *writes = passing;
+    taken
+}
+
+/// What the readers that save the log ask of the waiting writes now. The next tick asks again.
+fn throttle(ctx: &ReplicaContext<'_>, raft: &Raft, writes: &VecDeque<Job>) -> Throttle {
+    let now = ctx.tick.now;
+    let spares_writers = ctx.view.layout.schedule_options().no_throttle;
+    match ctx.shard.holds.lock().throttle(raft.log(), ctx.shard.id.of, spares_writers, now) {
+        // The other half of the timeout is for the commit.
+        Throttle::Delay
+            if writes.iter().any(|job| job.deadline.since(now) <= ctx.local.timeouts.request / 2) =>
+        {
+            Throttle::Open
+        }
+        throttle => throttle,
+    }
+}

@@ -64,7 +64,8 @@ impl Running {
             if record.has_caught_up && record.paused_schedule_ms.is_none() {
                 return;
             }
-            coarse_sleep(SEARCH_INTERVAL).await;
+            // Reads wait for the end of the catch-up.
+            coarse_sleep(if record.has_caught_up { SEARCH_INTERVAL } else { START_INTERVAL }).await;
         }
     }
 

@@ -382,6 +382,12 @@ impl Running {
                 local.me.short()
             ));
         }
+        if local.peering.starts.may_lack_writes() {
+            cautions.push(format!(
+                "node {} runs from a copy of its directory, and counts for no read until it has caught up with all other replicas",
+                local.me.short()
+            ));
+        }
         for known in view.buckets() {
             if let held @ 1.. = self.repair.held_keys(known.bucket.id) {
                 hints += held;

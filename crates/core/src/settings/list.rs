@@ -96,7 +96,7 @@ macro_rules! settings {
 
 settings! {
     "Node" {
-        /// The node's data directory. It contains the node's identity: never copy it, and never use it for two nodes.
+        /// The node's data directory. It contains the node's identity, so never use it or a copy of it for a second node.
         data: PathBuf = PathBuf::from(DATA_FOLDER), FOLDER, "SLIPRING_DATA";
         /// A name for the node. Commands accept it in place of the node's id, if no other node has the same name. Also read
         /// from NODE_NAME.

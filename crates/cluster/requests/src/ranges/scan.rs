@@ -172,7 +172,10 @@ impl Ranges {
     /// Returns a page of this node's keys to a peer.
     pub(super) fn scan_here(&self, scan: &Scan) -> Result<Keys, Error> {
         let view = self.local.view();
-        let (bucket, _) = place_of(&view, scan.bucket, scan.from)?;
+        let (bucket, place) = place_of(&view, scan.bucket, scan.from)?;
+        if self.local.is_outdated(bucket, place) {
+            return Err(crate::failure::outdated());
+        }
         if !self.is_whole(&view, scan.bucket, scan.from) {
             let message = "this node does not hold the whole partition; ask another replica";
             return Err(Error::unavailable(message));

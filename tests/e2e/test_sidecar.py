@@ -196,6 +196,9 @@ def check_only_global_writes(proxy, node):
         assert advice in str(wire.ask("EXEC"))
         wire.ask("RESET")
         assert advice in error_of(wire.ask("SET", "stray", 1))
+        assert "Sentinel client would leave" in error_of(wire.ask("SENTINEL", "MASTERS"))
+    shell = slipring("cli", "SET", "stray", "1", node=proxy, check=False)
+    assert advice in shell.stdout + shell.stderr
         assert wire.ask("PUBLISH", "news", "hello") == 0
 
     assert http(proxy, "GET", "/v1/kv/default/home")[:2] == (200, node.http.encode())
@@ -309,3 +312,23 @@ def test_haproxy_configuration_of_the_manual_survives_a_kill(fresh, tmp_path):
         check_protocols(proxy)
         fresh.nodes[1].kill()
         wait_until("a node without a majority is not used", lambda: "no server available" in proxy.log.read_text())
+
+
+def test_shell_with_addresses_of_two_clusters_writes_no_local_key_into_the_second(tmp_path):
+    first, second = nodes = [Node(tmp_path, index) for index in range(2)]
+    try:
+        addresses = [word for node in nodes for word in ("-u", node.start().redis)]
+        command = [BINARY, "cli", "--node", first.http, *addresses]
+        with subprocess.Popen(
+            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+        ) as shell:
+            shell.stdin.write("SET before 1\n")
+            shell.stdin.flush()
+            assert shell.stdout.readline() == "OK\n"
+            first.kill()
+            output, _ = shell.communicate("SET after 1\n")
+        assert "nodes of one cluster" in output
+        assert redis.Redis(port=second.redis_port).dbsize() == 0
+    finally:
+        for node in nodes:
+            node.kill()

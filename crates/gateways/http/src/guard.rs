@@ -168,6 +168,9 @@ impl End {
         if self.is_http1 && is_last {
             answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
+        if self.guard.write_scope == WriteScope::Global {
+            answer.headers_mut().insert(write_scope::GLOBAL_WRITES_HEADER, HeaderValue::from_static("?1"));
+        }
         if let Some(origin) = &self.origin {
             cors::share(&mut answer, origin.clone());
         }

@@ -67,4 +67,4 @@ pub use port::{serve, serve_with_local};
 pub use release::{PROTOCOL_HEADER, PROTOCOL_VERSIONS, shares_protocol};
 pub use routes::Routes;
 pub use side_port::{Client, Protocol, SidePort};
-pub use write_scope::{GLOBAL_WRITES, GLOBAL_WRITES_ACCEPTED};
+pub use write_scope::{GLOBAL_WRITES, GLOBAL_WRITES_ACCEPTED, GLOBAL_WRITES_HEADER};

@@ -18,6 +18,8 @@ use crate::grpc;
 pub const GLOBAL_WRITES: &str = "HELLO GLOBAL-WRITES\r\n";
 /// The reply to [`GLOBAL_WRITES`], on both ports. A client must wait for it.
 pub const GLOBAL_WRITES_ACCEPTED: &str = "+OK\r\n";
+/// Each response on such a connection has this header, so that a client of the sidecar does not go around it.
+pub const GLOBAL_WRITES_HEADER: &str = "slipring-global-writes";
 
 pub(crate) const REFUSAL: &str = "the request may change data that is not global, and the sidecar may have nodes of several clusters in \
                                   --node; nothing was done: use a global bucket, or a sidecar with the nodes of one cluster";

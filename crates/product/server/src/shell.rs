@@ -82,9 +82,12 @@ pub(crate) fn run(
     }
     // With a Redis address, `--node` does not choose the cluster.
     let is_chosen_by_node = target.addresses.is_empty();
+    let has_several_given = target.addresses.len() > 1;
     let mut nodes = Nodes::new(addresses(target.addresses, client)?, options.random, limit)?;
     if is_chosen_by_node && client.may_span_clusters() {
         nodes.allow_only_global_writes();
+    } else if has_several_given {
+        nodes.compare_clusters();
     }
     let login = target.login.map(|(name, password)| ["AUTH".to_owned(), name, password]);
     if let Some(command) = login.or_else(credentials::auth_command) {

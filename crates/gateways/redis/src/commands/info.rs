@@ -113,6 +113,7 @@ pub(super) async fn section(session: &Session, name: &str) -> Fields {
 fn server(session: &Session) -> Vec<(&'static str, String)> {
     let (node, uptime) = (&session.node, session.server.since.elapsed().as_secs());
     vec![
+        ("slipring_cluster", session.node.cluster().to_string()),
         ("os", format!("{} {}", std::env::consts::OS, std::env::consts::ARCH)),
         ("arch_bits", usize::BITS.to_string()),
         ("process_id", std::process::id().to_string()),

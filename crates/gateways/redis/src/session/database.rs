@@ -206,6 +206,13 @@ impl Session {
                 self.database.number
             ));
         }
+        if self.database.needs_global_writes && spec.name.starts_with("sentinel") {
+            return Some(
+                "ERR the sidecar may have nodes of several clusters in --node, and a Sentinel client would leave it for one of them; \
+                 connect to the sidecar as to a plain Redis server"
+                    .to_owned(),
+            );
+        }
         if self.database.needs_global_writes
             && let Some(problem) = self.local_write(spec)
         {

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, ensure};
 use slipring_apps::regions::PROBE_TIMEOUT;
+use slipring_http::GLOBAL_WRITES_HEADER;
 use slipring_input::address::{self, HTTP_PORT};
 
 use super::{Client, at};
@@ -50,7 +51,15 @@ impl Client {
 
     /// Whether the addresses are not known to belong to one cluster.
     pub(crate) fn may_span_clusters(&self) -> bool {
-        self.port.is_list() && self.scout().check_one_cluster().is_err()
+        let scout = self.scout();
+        // One address may be that of a sidecar with several clusters.
+        let is_restricted = || {
+            scout
+                .port
+                .ask("GET", "/healthz", &[])
+                .is_ok_and(|health| health.headers().contains_key(GLOBAL_WRITES_HEADER))
+        };
+        self.port.is_list() && scout.check_one_cluster().is_err() || self.local().is_none() && is_restricted()
     }
 
     /// A client for checks. They must not settle on a node, because only the first request of a command fails over.

@@ -3,7 +3,7 @@
 //! The first node gets the next command. If it is gone, the next one takes its place. A command without a reply is not
 //! repeated, because it may have taken effect.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,6 +39,8 @@ pub(super) struct Nodes {
     queued: BTreeMap<String, Command>,
     /// Whether the cluster was chosen among several, so that its nodes must reject writes to local buckets.
     needs_global_writes: bool,
+    /// Present if the addresses may belong to several clusters: those that have answered so far.
+    clusters: Option<BTreeSet<String>>,
     running: Running,
 }
 
@@ -77,6 +79,15 @@ pub(crate) fn addresses(given: Vec<String>, client: &Client) -> anyhow::Result<V
     Ok(given)
 }
 
+/// The id of the cluster at the other end, if the server tells it.
+fn cluster_of(connection: &mut Connection) -> anyhow::Result<Option<String>> {
+    let command: Command = ["INFO", "server"].into_iter().map(Bytes::from).collect();
+    connection.send(&[&command])?;
+    let Reply::Text(info) = connection.receive()? else { return Ok(None) };
+    let info = String::from_utf8_lossy(&info);
+    Ok(info.lines().find_map(|line| line.strip_prefix("slipring_cluster:")).map(str::to_owned))
+}
+
 /// The name of a command in capital letters.
 pub(super) fn name_of(command: &Command) -> String {
     command.first().map(|name| String::from_utf8_lossy(name).to_ascii_uppercase()).unwrap_or_default()
@@ -103,6 +114,7 @@ impl Nodes {
             is_in_transaction: false,
             queued,
             needs_global_writes: false,
+            clusters: None,
             running,
         })
     }
@@ -110,6 +122,11 @@ impl Nodes {
     /// Lets all connections write only to global buckets, whatever they select.
     pub(super) fn allow_only_global_writes(&mut self) {
         self.needs_global_writes = true;
+    }
+
+    /// Allows only writes to global buckets once a node of a second cluster has answered.
+    pub(super) fn compare_clusters(&mut self) {
+        self.clusters = Some(BTreeSet::new());
     }
 
     /// Sends a command on every new connection before all others.
@@ -220,8 +237,21 @@ impl Nodes {
     }
 
     /// Opens a connection for the command `next`, which replaces an earlier one of the same name.
-    fn open(&self, next: &str) -> anyhow::Result<Connection> {
+    fn open(&mut self, next: &str) -> anyhow::Result<Connection> {
         let mut connection = Connection::open(self.address(), self.limit)?;
+        for (_, command) in self.setup.iter().filter(|(name, _)| *name != next) {
+            connection.send(&[command])?;
+            // Without a password, the node refuses the next command too.
+            if let Reply::Error(error) = connection.receive()?
+                && !error.starts_with(b"NOAUTH")
+            {
+                bail!(visible(&String::from_utf8_lossy(&error)));
+            }
+        }
+        if let Some(clusters) = &mut self.clusters {
+            clusters.extend(cluster_of(&mut connection)?);
+            self.needs_global_writes |= clusters.len() > 1;
+        }
         if self.needs_global_writes {
             let command: Command = GLOBAL_WRITES.split_whitespace().map(Bytes::from).collect();
             connection.send(&[&command])?;
@@ -230,15 +260,6 @@ impl Nodes {
                     "the node does not agree to protect its local buckets ({}); upgrade it, or list the nodes of one cluster in --node",
                     visible(&String::from_utf8_lossy(&error))
                 );
-            }
-        }
-        for (_, command) in self.setup.iter().filter(|(name, _)| *name != next) {
-            connection.send(&[command])?;
-            // Without a password, the node refuses the next command too.
-            if let Reply::Error(error) = connection.receive()?
-                && !error.starts_with(b"NOAUTH")
-            {
-                bail!(visible(&String::from_utf8_lossy(&error)));
             }
         }
         Ok(connection)

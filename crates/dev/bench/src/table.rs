@@ -402,21 +402,34 @@ fn resources(table: &mut Table) {
         table.add(group, &format!("nodes-{nodes}"), "empty nodes without clients", idle::empty);
     }
 
-    let mut count =
-        |name, setup: Setup, keys, operations: &'static [Operation], pipelines: &'static [usize]| {
-            let group =
-                Group::new("instructions", setup.with(Variant::Callgrind)).keys(keys).long().seconds(3);
-            let work = |server: &mut Server, size| instructions::measure(server, operations, pipelines, size);
-            table.add(group, name, "instructions and allocations for a request, under valgrind", work);
+    let mut count = |name,
+                     setup: Setup,
+                     keys,
+                     operations: &'static [Operation],
+                     connections,
+                     pipelines: &'static [usize]| {
+        let group = Group::new("instructions", setup.with(Variant::Callgrind)).keys(keys).long().seconds(3);
+        let work = move |server: &mut Server, size| {
+            instructions::measure(server, operations, connections, pipelines, size)
         };
-    count("in-memory", MEMORY, 20_000, &[Get, Set], &[1, 16]);
-    count("quorum", QUORUM, 20_000, &[Get, Set], &[16]);
-    count("in-memory3", MEMORY_3, 20_000, &[Get, Set], &[100]);
-    count("strong", STRONG, 5_000, &[Get, Set], &[16]);
-    count("sharded", Setup::new(Storage::Sharded(8), 1), 5_000, &[Get, Set], &[16]);
-    count("cache", CACHE, 20_000, &[Get, Set], &[1, 16]);
-    count("types/quorum", QUORUM, 2_000, &[INCR, HSET, HGETALL, SADD, ZADD, PFADD, EVAL], &[16]);
-    count("types/strong", STRONG, 2_000, &[INCR, HSET, HGETALL, SADD, ZADD, PFADD, LPUSH, XADD, EVAL], &[16]);
+        table.add(group, name, "instructions and allocations for a request, under valgrind", work);
+    };
+    count("in-memory", MEMORY, 20_000, &[Get, Set], 1, &[1, 16]);
+    count("quorum", QUORUM, 20_000, &[Get, Set], 1, &[16]);
+    count("in-memory3", MEMORY_3, 20_000, &[Get, Set], 1, &[100]);
+    count("strong", STRONG, 5_000, &[Get, Set], 1, &[1, 16]);
+    count("strong50", STRONG, 10_000, &[Get, Set], 50, &[1]);
+    count("sharded", Setup::new(Storage::Sharded(8), 1), 5_000, &[Get, Set], 1, &[16]);
+    count("cache", CACHE, 20_000, &[Get, Set], 1, &[1, 16]);
+    count("types/quorum", QUORUM, 2_000, &[INCR, HSET, HGETALL, SADD, ZADD, PFADD, EVAL], 1, &[16]);
+    count(
+        "types/strong",
+        STRONG,
+        2_000,
+        &[INCR, HSET, HGETALL, SADD, ZADD, PFADD, LPUSH, XADD, EVAL],
+        1,
+        &[16],
+    );
 }
 
 /// The work of operators, and that of the nodes in the background.

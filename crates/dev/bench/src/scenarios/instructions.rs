@@ -36,13 +36,14 @@ struct Counts {
 pub(crate) fn measure(
     server: &Server,
     operations: &[Operation],
+    connections: usize,
     pipelines: &[usize],
     size: Size,
 ) -> Result<Figures> {
     // Under valgrind every pipeline is slow, and each entry of the slow log takes allocations.
     server.endpoint.client()?.ask(&["CONFIG", "SET", "slowlog-log-slower-than", "-1"])?;
-    // With one connection, each pipeline causes the same steps. With several, the steps would depend on their timing.
-    let mut clients = Clients::open(&server.endpoint, 1, size.keys)?;
+    // With one connection, each pipeline causes the same steps. With several, the steps depend a little on their timing.
+    let mut clients = Clients::open(&server.endpoint, connections, size.keys)?;
     // Each binary gets the same scores and values.
     fastrand::seed(1);
     for round in 1..=WARM_UPS {

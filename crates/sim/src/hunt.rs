@@ -35,7 +35,7 @@ pub struct Hunt {
 }
 
 /// Every mutant in code that the simulator runs.
-pub const HUNTS: [Hunt; 97] = [
+pub const HUNTS: [Hunt; 98] = [
     hunt(Bug("AckBeforeStored"), 10, None).caught_at(1),
     hunt(Bug("AckBeforeSync"), 10, Some(include_str!("../plans/blackout.json"))),
     hunt(Bug("CountHintAsAck"), 20, Some(include_str!("../plans/isolations.json"))).caught_at(8),
@@ -126,6 +126,8 @@ pub const HUNTS: [Hunt; 97] = [
         .strong()
         .from(4)
         .caught_at(5),
+    hunt(Bug("AckBeforeSharedSync"), 30, Some(include_str!("../plans/blackout_with_slow_disks.json")))
+        .strong(),
     hunt(Bug("RunRepeatAgain"), 10, Some(include_str!("../plans/leaders_die_with_slow_disks.json"))).strong(),
     hunt(Bug("RunBeforeApplied"), 10, Some(include_str!("../plans/leaders_die_with_slow_disks.json")))
         .strong()

@@ -17,6 +17,8 @@ mod latency;
 mod leases;
 #[cfg(test)]
 mod lost_entries;
+#[cfg(test)]
+mod ticks;
 mod watchers;
 pub mod wrong_clocks;
 

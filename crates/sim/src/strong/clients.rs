@@ -40,7 +40,10 @@ pub(super) struct Clients {
 
 impl Clients {
     pub(super) fn new(seed: u64) -> Self {
-        let shards = 1 << (seed % 3);
+        Self::with_shards(seed, 1 << (seed % 3))
+    }
+
+    pub(super) fn with_shards(seed: u64, shards: u8) -> Self {
         let (accounts, watchers) = (Accounts::new(shards), Arc::new(Watchers::new(shards)));
         Self {
             shards,
